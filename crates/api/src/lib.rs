@@ -1,5 +1,5 @@
 //! The client-facing APIs: etcd's gRPC services and the HTTP/1 endpoints.
 
-pub mod facts;
 pub mod http;
+pub mod member_health;
 pub mod v3;

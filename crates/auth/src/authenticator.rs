@@ -13,7 +13,7 @@ use tracing::warn;
 
 use crate::jwt::JwtTokens;
 use crate::options::{self, AuthConfigError, TokenOptions};
-use crate::passwords::Passwords;
+use crate::passwords::PasswordHasher;
 use crate::simple::{self, SimpleTokens};
 use crate::user::CallUser;
 
@@ -25,7 +25,7 @@ const KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The credentials that came with a call.
 #[derive(Clone, Copy)]
-pub struct Credentials<'a> {
+pub struct CallCredentials<'a> {
     /// A token, with or without `Bearer ` in front.
     pub token: Option<&'a [u8]>,
     /// The common name of the verified client certificate.
@@ -47,7 +47,7 @@ pub struct Authenticator {
     /// Issues and checks tokens.
     pub tokens: TokenProvider,
     /// Hashes and checks passwords.
-    pub passwords: Passwords,
+    pub passwords: PasswordHasher,
     /// `--client-cert-auth`.
     trusts_certificate_names: bool,
 }
@@ -62,14 +62,14 @@ impl Authenticator {
             0 => SIMPLE_TTL_SECONDS_DEFAULT,
             seconds => seconds,
         });
-        let tokens = match options::parse(&config.auth_token)? {
+        let tokens = match options::parse_auth_token_flag(&config.auth_token)? {
             TokenOptions::Disabled => TokenProvider::Disabled,
             TokenOptions::Simple => TokenProvider::Simple(SimpleTokens::new(simple_ttl)),
             TokenOptions::Jwt(options) => TokenProvider::Jwt(Box::new(JwtTokens::open(options)?)),
         };
         Ok(Self {
             tokens,
-            passwords: Passwords::new(config.bcrypt_cost, metrics),
+            passwords: PasswordHasher::new(config.bcrypt_cost, metrics),
             trusts_certificate_names: config.client_tls.client_cert_auth,
         })
     }
@@ -79,9 +79,9 @@ impl Authenticator {
     ///
     /// # Errors
     /// `InvalidAuthToken`, even if the call also has a certificate.
-    pub fn identify(
+    pub fn identify_user(
         &self,
-        credentials: Credentials<'_>,
+        credentials: CallCredentials<'_>,
         store: &AuthStore,
     ) -> Result<CallUser, RequestError> {
         let status = store.status();
@@ -95,8 +95,10 @@ impl Authenticator {
         let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
         let user = match &self.tokens {
             TokenProvider::Disabled => None,
-            TokenProvider::Simple(tokens) => tokens.user(token, Instant::now()).map(current),
-            TokenProvider::Jwt(tokens) => tokens.user(token, SystemTime::now()),
+            TokenProvider::Simple(tokens) => tokens
+                .validate_and_refresh(token, Instant::now())
+                .map(current),
+            TokenProvider::Jwt(tokens) => tokens.verify_token(token, SystemTime::now()),
         };
         user.ok_or_else(|| {
             warn!(token_fingerprint = fingerprint(token), "invalid auth token");
@@ -107,9 +109,10 @@ impl Authenticator {
     /// Whether a simple token claims to come from a log entry after `applied`. The member has to catch up before it
     /// can judge such a token.
     #[must_use]
-    pub fn is_token_ahead(&self, token: &[u8], applied: LogIndex) -> bool {
+    pub fn is_token_newer_than(&self, token: &[u8], applied: LogIndex) -> bool {
         matches!(self.tokens, TokenProvider::Simple(_))
-            && simple::split(token).is_some_and(|(_, before_login)| before_login >= applied)
+            && simple::split_secret_and_index(token)
+                .is_some_and(|(_, before_login)| before_login >= applied)
     }
 
     /// Applies a change from the log to the simple tokens.
@@ -123,7 +126,7 @@ impl Authenticator {
     pub async fn watch_key_files(self: Arc<Self>) {
         while let TokenProvider::Jwt(tokens) = &self.tokens {
             tokio::time::sleep(KEY_RELOAD_INTERVAL).await;
-            tokens.reload(SystemTime::now());
+            tokens.reload_keys(SystemTime::now());
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Identifies callers. This is the member-local half of authentication.
 //!
-//! [`Passwords`] checks a login. [`Authenticator`] turns the token or certificate of a later call into a [`CallUser`].
+//! [`PasswordHasher`] checks a login. [`Authenticator`] turns the token or certificate of a later call into a [`CallUser`].
 //! What that user may do is replicated state and decided by [`kvorum_member::auth`].
 //!
 //! No type in this crate that holds a password, key or token implements `Debug`.
@@ -13,9 +13,9 @@ mod random;
 mod simple;
 mod user;
 
-pub use authenticator::{Authenticator, Credentials, TokenProvider};
+pub use authenticator::{Authenticator, CallCredentials, TokenProvider};
 pub use jwt::JwtTokens;
 pub use options::AuthConfigError;
-pub use passwords::Passwords;
+pub use passwords::PasswordHasher;
 pub use simple::SimpleTokens;
 pub use user::CallUser;

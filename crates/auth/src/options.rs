@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum_config::Span;
+use kvorum_config::GoDuration;
 use tracing::warn;
 
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
@@ -44,19 +44,25 @@ pub(crate) struct JwtOptions {
     pub(crate) ttl: Duration,
 }
 
-pub(crate) fn parse(flag: &OsStr) -> Result<TokenOptions, AuthConfigError> {
+pub(crate) fn parse_auth_token_flag(flag: &OsStr) -> Result<TokenOptions, AuthConfigError> {
     let invalid = |reason: String| Err(AuthConfigError::Invalid(reason));
     let parts = flag.as_bytes().split(|byte| *byte == b',');
     let mut parts = parts
         .map(<[u8]>::trim_ascii)
         .filter(|part| !part.is_empty());
-    let kind = text(parts.next().unwrap_or_default());
+    let kind = trimmed_string(parts.next().unwrap_or_default());
     let mut options = BTreeMap::new();
     for part in parts {
         let Some(equals) = part.iter().position(|byte| *byte == b'=') else {
-            return invalid(format!("{:?} is not of the form name=value", text(part)));
+            return invalid(format!(
+                "{:?} is not of the form name=value",
+                trimmed_string(part)
+            ));
         };
-        let (name, value) = (text(&part[..equals]), part[equals + 1..].trim_ascii());
+        let (name, value) = (
+            trimmed_string(&part[..equals]),
+            part[equals + 1..].trim_ascii(),
+        );
         if options.insert(name.clone(), value).is_some() {
             return invalid(format!("{name:?} is given twice"));
         }
@@ -72,14 +78,16 @@ pub(crate) fn parse(flag: &OsStr) -> Result<TokenOptions, AuthConfigError> {
 fn jwt_options(mut options: BTreeMap<String, &[u8]>) -> Result<JwtOptions, AuthConfigError> {
     let mut take = |name: &str| options.remove(name).filter(|value| !value.is_empty());
     let path = |value: &[u8]| PathBuf::from(OsStr::from_bytes(value));
-    let ttl = match take("ttl").map(text) {
+    let ttl = match take("ttl").map(trimmed_string) {
         None => JWT_TTL_DEFAULT,
-        Some(ttl) => Span::parse(&ttl).map(Span::to_duration).ok_or_else(|| {
-            AuthConfigError::Invalid(format!("ttl {ttl:?} is not a duration such as 5m"))
-        })?,
+        Some(ttl) => GoDuration::parse(&ttl)
+            .map(GoDuration::to_duration)
+            .ok_or_else(|| {
+                AuthConfigError::Invalid(format!("ttl {ttl:?} is not a duration such as 5m"))
+            })?,
     };
     let parsed = JwtOptions {
-        method: text(take("sign-method").unwrap_or_default()),
+        method: trimmed_string(take("sign-method").unwrap_or_default()),
         private_key: take("priv-key").map(path),
         public_key: take("pub-key").map(path),
         ttl,
@@ -90,7 +98,7 @@ fn jwt_options(mut options: BTreeMap<String, &[u8]>) -> Result<JwtOptions, AuthC
     Ok(parsed)
 }
 
-fn text(bytes: &[u8]) -> String {
+fn trimmed_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes.trim_ascii()).into_owned()
 }
 
@@ -99,9 +107,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blanks_extra_commas_and_any_path_are_accepted() {
+    fn flag_tolerates_whitespace_extra_commas_and_unusual_paths() {
         let flag = OsStr::from_bytes(b"jwt, sign-method = RS256,,priv-key=/a=b/\xe9, ttl=90s,\r");
-        let Ok(TokenOptions::Jwt(options)) = parse(flag) else {
+        let Ok(TokenOptions::Jwt(options)) = parse_auth_token_flag(flag) else {
             panic!("not parsed as JWT options");
         };
         assert_eq!((&*options.method, options.ttl.as_secs()), ("RS256", 90));

@@ -31,24 +31,24 @@ const WAITING_LOGINS_MAX: usize = 32_768;
 const NICENESS: i32 = 5;
 
 /// Hashes and checks passwords.
-pub struct Passwords {
+pub struct PasswordHasher {
     cost: u32,
     threads: Arc<Semaphore>,
     /// Never leaves this process, so the cache is useless without it.
     cache_key: hmac::Key,
-    logins: Mutex<HashMap<String, Arc<UserLogins>>>,
+    logins: Mutex<HashMap<String, Arc<UserLoginCache>>>,
     metrics: Arc<Metrics>,
 }
 
 #[derive(Default)]
-struct UserLogins {
+struct UserLoginCache {
     /// Held while a password of this user is checked.
     checking: Arc<tokio::sync::Mutex<()>>,
     /// The HMAC over user, stored hash and password of the last successful check, and when it was made.
     verified: Mutex<Option<(hmac::Tag, Instant)>>,
 }
 
-impl UserLogins {
+impl UserLoginCache {
     fn is_verified(&self, login: &hmac::Tag, now: Instant) -> bool {
         let verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
         verified.is_some_and(|(tag, at)| {
@@ -63,7 +63,7 @@ impl UserLogins {
     }
 }
 
-impl Passwords {
+impl PasswordHasher {
     pub(crate) fn new(cost: u64, metrics: Arc<Metrics>) -> Self {
         let cost = match cost {
             4..=31 => cost as u32,
@@ -107,7 +107,7 @@ impl Passwords {
         password: &[u8],
     ) -> Result<(), RequestError> {
         let login = self.cache_tag([user.as_bytes(), stored_hash, password]);
-        let logins = self.logins_of(user);
+        let logins = self.login_cache_for_user(user);
         if logins.is_verified(&login, Instant::now()) {
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl Passwords {
         context.sign()
     }
 
-    fn logins_of(&self, user: &str) -> Arc<UserLogins> {
+    fn login_cache_for_user(&self, user: &str) -> Arc<UserLoginCache> {
         let mut table = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
         if table.len() >= CACHED_USERS_MAX && !table.contains_key(user) {
             table.retain(|_, logins| Arc::strong_count(logins) > 1);
@@ -174,10 +174,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cached_check_holds_for_one_minute_and_one_combination() {
-        let passwords = Passwords::new(4, Arc::new(Metrics::new(false)));
+    fn password_cache_matches_exact_credentials_for_one_minute() {
+        let passwords = PasswordHasher::new(4, Arc::new(Metrics::new(false)));
         let tag = |parts: [&str; 3]| passwords.cache_tag(parts.map(str::as_bytes));
-        let (logins, before) = (passwords.logins_of("ann"), Instant::now());
+        let (logins, before) = (passwords.login_cache_for_user("ann"), Instant::now());
         let right = tag(["ann", "hash", "secret"]);
         logins.set_verified(right);
         assert!(logins.is_verified(&right, before + Duration::from_secs(59)));
@@ -193,12 +193,15 @@ mod tests {
 
     #[test]
     fn cache_is_bounded_and_keeps_logins_in_progress() {
-        let passwords = Passwords::new(4, Arc::new(Metrics::new(false)));
-        let in_progress = passwords.logins_of("ann");
+        let passwords = PasswordHasher::new(4, Arc::new(Metrics::new(false)));
+        let in_progress = passwords.login_cache_for_user("ann");
         for user in 0..2 * CACHED_USERS_MAX {
-            passwords.logins_of(&user.to_string());
+            passwords.login_cache_for_user(&user.to_string());
         }
         assert!(passwords.logins.lock().unwrap().len() <= CACHED_USERS_MAX);
-        assert!(Arc::ptr_eq(&in_progress, &passwords.logins_of("ann")));
+        assert!(Arc::ptr_eq(
+            &in_progress,
+            &passwords.login_cache_for_user("ann")
+        ));
     }
 }

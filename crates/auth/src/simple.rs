@@ -26,17 +26,17 @@ pub struct SimpleTokens {
     epoch: Instant,
     ttl_millis: u64,
     tokens_max: usize,
-    table: RwLock<Table>,
+    table: RwLock<SimpleTokenTable>,
 }
 
 #[derive(Default)]
-struct Table {
-    by_secret: HashMap<Box<[u8]>, Token>,
+struct SimpleTokenTable {
+    by_secret: HashMap<Box<[u8]>, SimpleTokenEntry>,
     /// Expired tokens are removed when the table has grown to this size.
     sweep_at: usize,
 }
 
-struct Token {
+struct SimpleTokenEntry {
     user: Arc<str>,
     index: LogIndex,
     last_used: AtomicU64,
@@ -67,7 +67,7 @@ impl SimpleTokens {
     }
 
     pub(crate) fn apply(&self, change: &TokenChange, now: Instant) {
-        let now = self.millis(now);
+        let now = self.millis_since_epoch(now);
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         match change {
             TokenChange::Issue {
@@ -76,9 +76,9 @@ impl SimpleTokens {
                 user,
             } => {
                 if table.by_secret.len() >= table.sweep_at {
-                    self.sweep(&mut table, now);
+                    self.evict_expired_and_excess_tokens(&mut table, now);
                 }
-                let token = Token {
+                let token = SimpleTokenEntry {
                     user: user.as_str().into(),
                     index: *index,
                     last_used: AtomicU64::new(now),
@@ -86,14 +86,14 @@ impl SimpleTokens {
                 table.by_secret.insert(secret.0.as_bytes().into(), token);
             }
             TokenChange::RevokeUser(user) => table.by_secret.retain(|_, it| *it.user != **user),
-            TokenChange::RevokeAll => *table = Table::default(),
+            TokenChange::RevokeAll => *table = SimpleTokenTable::default(),
         }
     }
 
     /// Returns the user of a valid token and extends the token's life.
-    pub(crate) fn user(&self, token: &[u8], now: Instant) -> Option<Arc<str>> {
-        let (secret, suffix) = split(token)?;
-        let now = self.millis(now);
+    pub(crate) fn validate_and_refresh(&self, token: &[u8], now: Instant) -> Option<Arc<str>> {
+        let (secret, suffix) = split_secret_and_index(token)?;
+        let now = self.millis_since_epoch(now);
         let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
         let token = table.by_secret.get(secret)?;
         let last_used = token.last_used.load(Ordering::Relaxed);
@@ -108,9 +108,10 @@ impl SimpleTokens {
         Some(Arc::clone(&token.user))
     }
 
-    fn sweep(&self, table: &mut Table, now: u64) {
+    fn evict_expired_and_excess_tokens(&self, table: &mut SimpleTokenTable, now: u64) {
         let tokens = &mut table.by_secret;
-        let recency = |token: &Token| (token.last_used.load(Ordering::Relaxed), token.index);
+        let recency =
+            |token: &SimpleTokenEntry| (token.last_used.load(Ordering::Relaxed), token.index);
         tokens.retain(|_, token| now.saturating_sub(recency(token).0) <= self.ttl_millis);
         let excess = tokens.len().saturating_sub(self.tokens_max / 2);
         if excess > 0 {
@@ -121,13 +122,13 @@ impl SimpleTokens {
         table.sweep_at = 2 * tokens.len();
     }
 
-    fn millis(&self, now: Instant) -> u64 {
+    fn millis_since_epoch(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.epoch).as_millis() as u64
     }
 }
 
 /// Splits a token into its secret and its log index.
-pub(crate) fn split(token: &[u8]) -> Option<(&[u8], LogIndex)> {
+pub(crate) fn split_secret_and_index(token: &[u8]) -> Option<(&[u8], LogIndex)> {
     let dot = token.iter().rposition(|byte| *byte == b'.')?;
     let index = str::from_utf8(&token[dot + 1..]).ok()?.parse().ok()?;
     Some((&token[..dot], LogIndex(index)))
@@ -139,7 +140,7 @@ mod tests {
 
     use super::*;
 
-    fn issue(tokens: &SimpleTokens, second: u64) -> String {
+    fn issue_token_at(tokens: &SimpleTokens, second: u64) -> String {
         let (secret, index) = (SimpleTokens::new_secret(), LogIndex(second + 5));
         let token = SimpleTokens::format(&secret, index);
         let (secret, user) = (TokenSecret(secret), "ann".to_owned());
@@ -155,13 +156,13 @@ mod tests {
 
     fn is_valid(tokens: &SimpleTokens, token: &str, second: u64) -> bool {
         let now = tokens.epoch + Duration::from_secs(second);
-        tokens.user(token.as_bytes(), now).is_some()
+        tokens.validate_and_refresh(token.as_bytes(), now).is_some()
     }
 
     #[test]
     fn token_expires_when_unused_for_its_ttl() {
         let tokens = SimpleTokens::new(Duration::from_secs(10));
-        let token = issue(&tokens, 0);
+        let token = issue_token_at(&tokens, 0);
         let valid = [9, 18, 29, 30].map(|second| is_valid(&tokens, &token, second));
         assert_eq!(valid, [true, true, false, false]);
     }
@@ -170,9 +171,9 @@ mod tests {
     fn full_table_drops_the_least_recently_used_tokens() {
         let mut tokens = SimpleTokens::new(Duration::from_secs(1000));
         tokens.tokens_max = 8;
-        let (busy, idle) = (issue(&tokens, 0), issue(&tokens, 1));
+        let (busy, idle) = (issue_token_at(&tokens, 0), issue_token_at(&tokens, 1));
         for second in 2..100 {
-            issue(&tokens, second);
+            issue_token_at(&tokens, second);
             assert!(is_valid(&tokens, &busy, second));
             assert!(tokens.table.read().unwrap().by_secret.len() <= 8);
         }

@@ -40,11 +40,11 @@ impl CallUser {
     /// Keeps the identity valid through later changes to users, for work that outlasts its request. An identity that
     /// is already outdated in `store` stays outdated.
     #[must_use]
-    pub fn lasting(mut self, store: &AuthStore) -> Self {
+    pub fn exempt_from_future_revision_checks(mut self, store: &AuthStore) -> Self {
         if let Some((name, revision)) = &mut self.0
             && *revision >= store.status().revision
         {
-            *revision = Principal::lasting(name).revision;
+            *revision = Principal::valid_at_any_revision(name).revision;
         }
         self
     }

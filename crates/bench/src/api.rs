@@ -15,9 +15,9 @@ use kvorum_proto::etcdserverpb::{
 };
 use prost::Message;
 
-use crate::endpoint::Endpoint;
-use crate::fields::Fields;
-use crate::http2::Connection;
+use crate::endpoint::ServerEndpoint;
+use crate::fields::ProtobufFields;
+use crate::http2::GrpcConnection;
 use crate::keys;
 
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
@@ -30,63 +30,67 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for calls that process the whole store.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-fn call<M: Message + Default>(
-    endpoint: &Endpoint,
+fn call_unary<M: Message + Default>(
+    endpoint: &ServerEndpoint,
     path: &str,
     request: &impl Message,
     timeout: Duration,
 ) -> Result<M> {
-    let response = Connection::ask(endpoint, path, &request.encode_to_vec(), timeout)?;
+    let response = GrpcConnection::call_unary(endpoint, path, &request.encode_to_vec(), timeout)?;
     M::decode(&response[..]).with_context(|| format!("{path}: cannot decode the response"))
 }
 
 /// Reads one key, which need not exist, to test that the server is serving. Returns the number of keys found.
-pub(crate) fn read_any(endpoint: &Endpoint, serializable: bool, timeout: Duration) -> Result<i64> {
+pub(crate) fn probe_read(
+    endpoint: &ServerEndpoint,
+    serializable: bool,
+    timeout: Duration,
+) -> Result<i64> {
     let request = RangeRequest {
         key: keys::PREFIX.as_bytes().to_vec().into(),
         serializable,
         ..RangeRequest::default()
     };
-    let response: RangeResponse = call(endpoint, RANGE, &request, timeout)?;
+    let response: RangeResponse = call_unary(endpoint, RANGE, &request, timeout)?;
     Ok(response.count)
 }
 
 /// Counts only the benchmark's keys.
-pub(crate) fn count(endpoint: &Endpoint) -> Result<(u64, i64)> {
+pub(crate) fn key_count_and_revision(endpoint: &ServerEndpoint) -> Result<(u64, i64)> {
     let request = RangeRequest {
         key: keys::PREFIX.as_bytes().to_vec().into(),
         range_end: keys::range_end().into(),
         count_only: true,
         ..RangeRequest::default()
     };
-    let response: RangeResponse = call(endpoint, RANGE, &request, CALL_TIMEOUT)?;
+    let response: RangeResponse = call_unary(endpoint, RANGE, &request, CALL_TIMEOUT)?;
     let revision = response.header.unwrap_or_default().revision;
     Ok((u64::try_from(response.count)?, revision))
 }
 
-pub(crate) fn status(endpoint: &Endpoint, timeout: Duration) -> Result<StatusResponse> {
+pub(crate) fn status(endpoint: &ServerEndpoint, timeout: Duration) -> Result<StatusResponse> {
     let path = "/etcdserverpb.Maintenance/Status";
-    call(endpoint, path, &StatusRequest::default(), timeout)
+    call_unary(endpoint, path, &StatusRequest::default(), timeout)
 }
 
 /// Authenticates and returns the token.
-pub(crate) fn log_in(endpoint: &Endpoint, name: &str, password: &str) -> Result<String> {
+pub(crate) fn log_in(endpoint: &ServerEndpoint, name: &str, password: &str) -> Result<String> {
     let request = AuthenticateRequest {
         name: name.to_owned(),
         password: password.to_owned(),
     };
     let path = "/etcdserverpb.Auth/Authenticate";
-    let response: AuthenticateResponse = call(endpoint, path, &request, CALL_TIMEOUT)?;
+    let response: AuthenticateResponse = call_unary(endpoint, path, &request, CALL_TIMEOUT)?;
     Ok(response.token)
 }
 
 /// Enables authentication on a throwaway server. Returns the token of a user who may use only the keys of the loads.
-pub(crate) fn enable_auth(endpoint: &Endpoint) -> Result<String> {
+pub(crate) fn enable_auth(endpoint: &ServerEndpoint) -> Result<String> {
     const USER: &str = "bench";
     const PASSWORD: &str = "bench";
     let auth = |method: &str, request: Vec<u8>| {
         let path = format!("/etcdserverpb.Auth/{method}");
-        Connection::ask(endpoint, &path, &request, CALL_TIMEOUT)
+        GrpcConnection::call_unary(endpoint, &path, &request, CALL_TIMEOUT)
     };
     for name in ["root", USER] {
         let user = AuthUserAddRequest {
@@ -119,20 +123,24 @@ pub(crate) fn enable_auth(endpoint: &Endpoint) -> Result<String> {
 }
 
 /// Grants a lease and returns its id.
-pub(crate) fn grant(endpoint: &Endpoint, ttl_seconds: i64) -> Result<i64> {
+pub(crate) fn grant_lease(endpoint: &ServerEndpoint, ttl_seconds: i64) -> Result<i64> {
     let request = LeaseGrantRequest {
         ttl: ttl_seconds,
         ..LeaseGrantRequest::default()
     };
-    let response: LeaseGrantResponse = call(endpoint, LEASE_GRANT, &request, CALL_TIMEOUT)?;
-    ensure!(response.id != 0, "lease grant returned no ID: {}", response.error);
+    let response: LeaseGrantResponse = call_unary(endpoint, LEASE_GRANT, &request, CALL_TIMEOUT)?;
+    ensure!(
+        response.id != 0,
+        "lease grant returned no ID: {}",
+        response.error
+    );
     Ok(response.id)
 }
 
 /// Compacts to `revision`. With `physical`, waits until the compaction has finished on disk.
-pub(crate) fn compact(endpoint: &Endpoint, revision: i64, physical: bool) -> Result<()> {
+pub(crate) fn compact(endpoint: &ServerEndpoint, revision: i64, physical: bool) -> Result<()> {
     let request = CompactionRequest { revision, physical }.encode_to_vec();
-    Connection::ask(
+    GrpcConnection::call_unary(
         endpoint,
         "/etcdserverpb.KV/Compact",
         &request,
@@ -142,34 +150,40 @@ pub(crate) fn compact(endpoint: &Endpoint, revision: i64, physical: bool) -> Res
 }
 
 /// Gives free space back to the file system.
-pub(crate) fn defragment(endpoint: &Endpoint) -> Result<()> {
+pub(crate) fn defragment(endpoint: &ServerEndpoint) -> Result<()> {
     let request = DefragmentRequest::default().encode_to_vec();
     let path = "/etcdserverpb.Maintenance/Defragment";
-    Connection::ask(endpoint, path, &request, LONG_CALL_TIMEOUT)?;
+    GrpcConnection::call_unary(endpoint, path, &request, LONG_CALL_TIMEOUT)?;
     Ok(())
 }
 
 /// Reads a whole snapshot and returns its length in bytes.
-pub(crate) fn snapshot(endpoint: &Endpoint) -> Result<u64> {
+pub(crate) fn download_snapshot(endpoint: &ServerEndpoint) -> Result<u64> {
     const BLOB: u64 = 3;
     let request = SnapshotRequest::default().encode_to_vec();
     let path = "/etcdserverpb.Maintenance/Snapshot";
     let mut bytes = 0;
-    Connection::ask_stream(endpoint, path, &request, LONG_CALL_TIMEOUT, |message| {
-        let mut fields = Fields(message);
-        while let Some((field, value)) = fields.next()? {
-            if field == BLOB {
-                bytes += value.bytes().len() as u64;
+    GrpcConnection::call_server_streaming(
+        endpoint,
+        path,
+        &request,
+        LONG_CALL_TIMEOUT,
+        |message| {
+            let mut fields = ProtobufFields(message);
+            while let Some((field, value)) = fields.next()? {
+                if field == BLOB {
+                    bytes += value.as_bytes().len() as u64;
+                }
             }
-        }
-        Ok(())
-    })?;
+            Ok(())
+        },
+    )?;
     ensure!(bytes > 0, "the snapshot is empty");
     Ok(bytes)
 }
 
 /// Returns `None` if the server does not export the metric.
-pub(crate) fn metric(endpoint: &Endpoint, name: &str) -> Result<Option<f64>> {
+pub(crate) fn read_metric(endpoint: &ServerEndpoint, name: &str) -> Result<Option<f64>> {
     let mut stream = TcpStream::connect_timeout(&endpoint.address, CALL_TIMEOUT)?;
     stream.set_read_timeout(Some(CALL_TIMEOUT))?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
@@ -190,19 +204,19 @@ pub(crate) fn metric(endpoint: &Endpoint, name: &str) -> Result<Option<f64>> {
 }
 
 /// Adds a member and returns its ID.
-pub(crate) fn member_add(endpoint: &Endpoint, peer_url: &str) -> Result<u64> {
+pub(crate) fn member_add(endpoint: &ServerEndpoint, peer_url: &str) -> Result<u64> {
     let request = MemberAddRequest {
         peer_ur_ls: vec![peer_url.to_owned()],
         ..MemberAddRequest::default()
     };
     let path = "/etcdserverpb.Cluster/MemberAdd";
-    let response: MemberAddResponse = call(endpoint, path, &request, CALL_TIMEOUT)?;
+    let response: MemberAddResponse = call_unary(endpoint, path, &request, CALL_TIMEOUT)?;
     Ok(response.member.context("no member was added")?.id)
 }
 
-pub(crate) fn member_remove(endpoint: &Endpoint, id: u64) -> Result<()> {
+pub(crate) fn member_remove(endpoint: &ServerEndpoint, id: u64) -> Result<()> {
     let request = MemberRemoveRequest { id }.encode_to_vec();
     let path = "/etcdserverpb.Cluster/MemberRemove";
-    Connection::ask(endpoint, path, &request, CALL_TIMEOUT)?;
+    GrpcConnection::call_unary(endpoint, path, &request, CALL_TIMEOUT)?;
     Ok(())
 }

@@ -9,25 +9,25 @@ use kvorum_client::{Tls, TlsOptions};
 use kvorum_proto::list;
 
 use crate::api;
-use crate::compare::Plan;
-use crate::endpoint::Endpoint;
+use crate::compare::ComparisonPlan;
+use crate::endpoint::ServerEndpoint;
 use crate::keys::{KEY_BYTES_MIN, KeySpace};
-use crate::load::{Kind, Load};
-use crate::measure::Times;
+use crate::load::{LoadConfig, LoadKind};
+use crate::measure::RunDurations;
 use crate::servers;
-use crate::suite::{Size, Suite};
-use crate::target::Target;
+use crate::suite::{Suite, SuiteSize};
+use crate::target::TargetServers;
 
 /// Load generator and benchmark suite for etcd servers.
 #[derive(Parser)]
 #[command(version)]
-pub(crate) struct Arguments {
+pub(crate) struct BenchArguments {
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: BenchCommand,
 }
 
 #[derive(Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum BenchCommand {
     /// Put random keys
     Put(LoadArguments),
     /// Put keys: 90% overwrites, 10% new keys
@@ -69,22 +69,22 @@ pub(crate) enum Command {
     },
 }
 
-impl Command {
+impl BenchCommand {
     /// Returns `None` unless the command runs a single load.
-    pub(crate) fn load(&self) -> Option<(Kind, &LoadArguments)> {
+    pub(crate) fn as_load(&self) -> Option<(LoadKind, &LoadArguments)> {
         Some(match self {
-            Self::Put(load) => (Kind::Put, load),
-            Self::Churn(load) => (Kind::Churn, load),
-            Self::Range(load) => (Kind::Range, load),
-            Self::Txn(load) => (Kind::Txn, load),
-            Self::Mixed(load) => (Kind::Mixed, load),
-            Self::List(load) => (Kind::List, load),
-            Self::Page(load) => (Kind::Page, load),
-            Self::Watch(load) => (Kind::Watch, load),
-            Self::PutWatched(load) => (Kind::PutWatched, load),
-            Self::LeaseGrant(load) => (Kind::LeaseGrant, load),
-            Self::KeepAlive(load) => (Kind::KeepAlive, load),
-            Self::Stm(load) => (Kind::Stm, load),
+            Self::Put(load) => (LoadKind::Put, load),
+            Self::Churn(load) => (LoadKind::Churn, load),
+            Self::Range(load) => (LoadKind::Range, load),
+            Self::Txn(load) => (LoadKind::Txn, load),
+            Self::Mixed(load) => (LoadKind::Mixed, load),
+            Self::List(load) => (LoadKind::List, load),
+            Self::Page(load) => (LoadKind::Page, load),
+            Self::Watch(load) => (LoadKind::Watch, load),
+            Self::PutWatched(load) => (LoadKind::PutWatched, load),
+            Self::LeaseGrant(load) => (LoadKind::LeaseGrant, load),
+            Self::KeepAlive(load) => (LoadKind::KeepAlive, load),
+            Self::Stm(load) => (LoadKind::Stm, load),
             Self::Expire(_)
             | Self::Suite(_)
             | Self::Compare(_)
@@ -123,21 +123,23 @@ struct TargetArguments {
 }
 
 impl TargetArguments {
-    fn target(&self) -> Result<Target> {
-        let tls = self.tls()?;
+    fn resolve_target(&self) -> Result<TargetServers> {
+        let tls = self.tls_config()?;
         let endpoints = self.endpoints.join(",");
         let endpoints = list::items(&endpoints);
         let endpoints = endpoints
             .into_iter()
-            .map(|endpoint| Endpoint::parse(endpoint, tls.as_ref()));
-        let mut target = Target {
+            .map(|endpoint| ServerEndpoint::parse(endpoint, tls.as_ref()));
+        let mut target = TargetServers {
             endpoints: endpoints.collect::<Result<_>>()?,
             pids: self.server_pids.clone(),
         };
         if let Some(user) = &self.user {
-            let (name, password) = user.split_once(':').context("--user must have the form name:password")?;
+            let (name, password) = user
+                .split_once(':')
+                .context("--user must have the form name:password")?;
             // The token is valid on every member.
-            let token = api::log_in(target.first()?, name, password)?;
+            let token = api::log_in(target.first_endpoint()?, name, password)?;
             for endpoint in &mut target.endpoints {
                 endpoint.token = Some(token.clone());
             }
@@ -146,7 +148,7 @@ impl TargetArguments {
     }
 
     /// Returns `None` if no TLS flag was given.
-    fn tls(&self) -> Result<Option<Tls>> {
+    fn tls_config(&self) -> Result<Option<Tls>> {
         let options = TlsOptions {
             ca_file: self.cacert.clone(),
             cert_file: self.cert.clone(),
@@ -221,7 +223,7 @@ pub(crate) struct LoadArguments {
 }
 
 impl LoadArguments {
-    pub(crate) fn load(&self, kind: Kind) -> Result<Load> {
+    pub(crate) fn to_load_config(&self, kind: LoadKind) -> Result<LoadConfig> {
         ensure!(
             self.key_bytes >= KEY_BYTES_MIN,
             "--key-bytes must be at least {KEY_BYTES_MIN}"
@@ -231,9 +233,9 @@ impl LoadArguments {
             "--read-percent must be at most 100, got {}",
             self.read_percent
         );
-        let defaults = Load::new(kind);
+        let defaults = LoadConfig::new(kind);
         let cores = || std::thread::available_parallelism().map_or(1, Into::into);
-        Ok(Load {
+        Ok(LoadConfig {
             kind,
             connections: self.connections.unwrap_or(defaults.connections),
             in_flight: self.in_flight.unwrap_or(defaults.in_flight),
@@ -260,12 +262,12 @@ impl LoadArguments {
         })
     }
 
-    pub(crate) fn target(&self) -> Result<Target> {
-        self.servers.target()
+    pub(crate) fn resolve_target(&self) -> Result<TargetServers> {
+        self.servers.resolve_target()
     }
 
-    pub(crate) fn times(&self) -> Result<Times> {
-        Ok(Times {
+    pub(crate) fn durations(&self) -> Result<RunDurations> {
+        Ok(RunDurations {
             warm_up: Duration::try_from_secs_f64(self.warm_up)?,
             window: Duration::try_from_secs_f64(self.seconds)?,
         })
@@ -294,18 +296,18 @@ pub(crate) struct ExpireArguments {
 }
 
 impl ExpireArguments {
-    pub(crate) fn target(&self) -> Result<Target> {
-        self.servers.target()
+    pub(crate) fn resolve_target(&self) -> Result<TargetServers> {
+        self.servers.resolve_target()
     }
 
     /// Counted from the first grant.
-    pub(crate) fn lead(&self) -> Result<Duration> {
+    pub(crate) fn time_until_expiry(&self) -> Result<Duration> {
         Ok(Duration::try_from_secs_f64(self.lead)?)
     }
 
     /// Applies to each of the two phases.
-    pub(crate) fn times(&self) -> Result<Times> {
-        Ok(Times {
+    pub(crate) fn durations(&self) -> Result<RunDurations> {
+        Ok(RunDurations {
             warm_up: Duration::from_secs(1),
             window: Duration::try_from_secs_f64(self.seconds)?,
         })
@@ -334,7 +336,7 @@ pub(crate) struct SuiteArguments {
     #[arg(value_enum, required = true)]
     pub(crate) suites: Vec<Suite>,
     #[command(flatten)]
-    pub(crate) sides: SideArguments,
+    pub(crate) sides: ComparisonOptions,
 }
 
 #[derive(Args)]
@@ -346,11 +348,11 @@ pub(crate) struct CompareArguments {
     #[arg(long)]
     pub(crate) name: Option<String>,
     #[command(flatten)]
-    pub(crate) sides: SideArguments,
+    pub(crate) sides: ComparisonOptions,
 }
 
 #[derive(Args)]
-pub(crate) struct SideArguments {
+pub(crate) struct ComparisonOptions {
     /// Path to server binary A
     #[arg(long, default_value = "target/release/etcd")]
     a: PathBuf,
@@ -395,18 +397,18 @@ pub(crate) struct SideArguments {
     pub(crate) out: Option<PathBuf>,
 }
 
-impl SideArguments {
-    pub(crate) fn size(&self) -> Size {
+impl ComparisonOptions {
+    pub(crate) fn suite_size(&self) -> SuiteSize {
         match (self.smoke, self.quick) {
-            (true, _) => Size::Smoke,
-            (_, true) => Size::Quick,
-            _ => Size::Full,
+            (true, _) => SuiteSize::Smoke,
+            (_, true) => SuiteSize::Quick,
+            _ => SuiteSize::Full,
         }
     }
 
-    pub(crate) fn plan(&self, name: &str) -> Result<Plan> {
-        let size = self.size();
-        let mut times = size.times();
+    pub(crate) fn to_plan(&self, name: &str) -> Result<ComparisonPlan> {
+        let size = self.suite_size();
+        let mut times = size.default_durations();
         if let Some(seconds) = self.warm_up {
             times.warm_up = Duration::try_from_secs_f64(seconds)?;
         }
@@ -420,15 +422,15 @@ impl SideArguments {
             }
             let label = match label {
                 Some(label) => label.clone(),
-                None => own_name(&servers::version(binary)?),
+                None => label_from_version(&servers::version_output(binary)?),
             };
             sides.push((binary.clone(), label));
         }
         let names: Vec<_> = sides.iter().map(|(_, label)| label.as_str()).collect();
         let title = format!("{}: {}", names.join(" and "), name);
-        Ok(Plan {
+        Ok(ComparisonPlan {
             size,
-            rounds: self.rounds.unwrap_or(size.rounds()),
+            rounds: self.rounds.unwrap_or(size.default_rounds()),
             times,
             flags: self.flags.clone(),
             directory: self.directory.clone().unwrap_or_else(std::env::temp_dir),
@@ -447,7 +449,7 @@ impl Suite {
     }
 }
 
-impl Size {
+impl SuiteSize {
     /// As on the command line.
     pub(crate) fn name(self) -> String {
         value_name(self)
@@ -460,9 +462,12 @@ fn value_name(value: impl ValueEnum) -> String {
 }
 
 /// Derives a server's label from its `--version` output.
-fn own_name(version: &[String]) -> String {
+fn label_from_version(version: &[String]) -> String {
     let after_prefix = |start: &str| version.iter().find_map(|line| line.strip_prefix(start));
-    match (after_prefix("Kvorum Version: "), after_prefix("etcd Version: ")) {
+    match (
+        after_prefix("Kvorum Version: "),
+        after_prefix("etcd Version: "),
+    ) {
         (Some(kvorum), _) => format!("Kvorum {kvorum}"),
         (None, Some(etcd)) => format!("etcd {etcd}"),
         _ => "unknown".to_owned(),
@@ -471,16 +476,16 @@ fn own_name(version: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Arguments, own_name};
+    use super::{BenchArguments, label_from_version};
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_valid() {
         use clap::CommandFactory;
-        Arguments::command().debug_assert();
+        BenchArguments::command().debug_assert();
     }
 
     #[test]
-    fn servers_are_called_what_they_call_themselves() {
+    fn server_label_comes_from_version_output() {
         let lines = |lines: &[&str]| {
             lines
                 .iter()
@@ -488,7 +493,10 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let ours = lines(&["etcd Version: 3.7.1", "Kvorum Version: 0.1.0"]);
-        assert_eq!(own_name(&ours), "Kvorum 0.1.0");
-        assert_eq!(own_name(&lines(&["etcd Version: 3.5.1"])), "etcd 3.5.1");
+        assert_eq!(label_from_version(&ours), "Kvorum 0.1.0");
+        assert_eq!(
+            label_from_version(&lines(&["etcd Version: 3.5.1"])),
+            "etcd 3.5.1"
+        );
     }
 }

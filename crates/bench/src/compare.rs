@@ -7,19 +7,21 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use crate::load;
-use crate::measure::{Run, Times};
-use crate::results::{self, Outcome, Results, Scenario, Side, Turn};
-use crate::servers::{self, Servers, Setup};
-use crate::suite::{Fixture, Group, Size, Spec, Stage};
-use crate::usage::Machine;
+use crate::measure::{RunDurations, RunResult};
+use crate::results::{
+    self, BenchmarkResults, ComparedServer, RoundOutcome, RoundRecord, ScenarioInfo,
+};
+use crate::servers::{self, LocalCluster, LocalClusterConfig};
+use crate::suite::{ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize};
+use crate::usage::MachineInfo;
 
-pub(crate) struct Plan {
+pub(crate) struct ComparisonPlan {
     /// One or two server binaries with their labels.
     pub(crate) sides: Vec<(PathBuf, String)>,
     pub(crate) flags: Vec<String>,
-    pub(crate) size: Size,
+    pub(crate) size: SuiteSize,
     pub(crate) rounds: usize,
-    pub(crate) times: Times,
+    pub(crate) times: RunDurations,
     /// Parent of the data directories.
     pub(crate) directory: PathBuf,
     /// Base name of the output files.
@@ -29,7 +31,10 @@ pub(crate) struct Plan {
 }
 
 /// Runs all groups and prints progress to stderr. A failed round is recorded and does not stop the others.
-pub(crate) fn run(plan: &Plan, groups: &[Group]) -> Result<Results> {
+pub(crate) fn run_comparison(
+    plan: &ComparisonPlan,
+    groups: &[ScenarioGroup],
+) -> Result<BenchmarkResults> {
     ensure!(plan.rounds > 0, "at least one round is needed");
     ensure!(
         (1..=2).contains(&plan.sides.len()),
@@ -37,18 +42,18 @@ pub(crate) fn run(plan: &Plan, groups: &[Group]) -> Result<Results> {
         plan.sides.len()
     );
     let sides = plan.sides.iter().map(|(binary, name)| {
-        Ok(Side {
+        Ok(ComparedServer {
             name: name.clone(),
-            version: servers::version(binary)?,
+            version: servers::version_output(binary)?,
         })
     });
-    let mut results = Results {
+    let mut results = BenchmarkResults {
         name: plan.name.clone(),
         title: plan.title.clone(),
         notes: plan.notes.clone(),
-        command: results::command(),
-        commit: results::commit(),
-        machine: Machine::here(),
+        command: results::command_line(),
+        commit: results::git_commit(),
+        machine: MachineInfo::detect(),
         sides: sides.collect::<Result<_>>()?,
         flags: plan.flags.clone(),
         rounds: plan.rounds,
@@ -58,16 +63,18 @@ pub(crate) fn run(plan: &Plan, groups: &[Group]) -> Result<Results> {
         turns: Vec::new(),
     };
     for group in groups {
-        let mut stages = Stages::new(plan, &group.fixture);
+        let mut stages = GroupRunner::new(plan, &group.fixture);
         for spec in &group.scenarios {
-            results.scenarios.push(scenario(spec, &group.fixture));
-            let rounds = if spec.is_long { 1 } else { plan.rounds };
+            results
+                .scenarios
+                .push(describe_scenario(spec, &group.fixture));
+            let rounds = if spec.is_single_round { 1 } else { plan.rounds };
             for round in 1..=rounds {
                 for index in 0..plan.sides.len() {
-                    let outcome = stages.turn(index, spec);
+                    let outcome = stages.run_round(index, spec);
                     let side = ['a', 'b'][index];
-                    tell(&spec.name, side, &outcome)?;
-                    results.turns.push(Turn {
+                    print_round_result(&spec.name, side, &outcome)?;
+                    results.turns.push(RoundRecord {
                         scenario: spec.name.clone(),
                         side,
                         round,
@@ -80,7 +87,7 @@ pub(crate) fn run(plan: &Plan, groups: &[Group]) -> Result<Results> {
     Ok(results)
 }
 
-fn scenario(spec: &Spec, fixture: &Fixture) -> Scenario {
+fn describe_scenario(spec: &ScenarioSpec, fixture: &ServerFixture) -> ScenarioInfo {
     let often = if fixture.is_fresh {
         "in each round"
     } else {
@@ -88,12 +95,12 @@ fn scenario(spec: &Spec, fixture: &Fixture) -> Scenario {
     };
     let filled = fixture
         .keys
-        .map(|keys| format!("{}, {often}", keys.in_words()));
+        .map(|keys| format!("{}, {often}", keys.describe()));
     let own = Some(spec.written_before.clone()).filter(|own| !own.is_empty());
     let parts: Vec<String> = filled.into_iter().chain(own).collect();
-    Scenario {
+    ScenarioInfo {
         name: spec.name.clone(),
-        what: spec.what.clone(),
+        what: spec.description.clone(),
         members: fixture.members,
         is_fresh: fixture.is_fresh,
         written_before: if parts.is_empty() {
@@ -107,14 +114,14 @@ fn scenario(spec: &Spec, fixture: &Fixture) -> Scenario {
 }
 
 /// Owns the running servers of each side for one scenario group.
-struct Stages<'a> {
-    plan: &'a Plan,
-    fixture: &'a Fixture,
-    running: Vec<Option<Servers>>,
+struct GroupRunner<'a> {
+    plan: &'a ComparisonPlan,
+    fixture: &'a ServerFixture,
+    running: Vec<Option<LocalCluster>>,
 }
 
-impl<'a> Stages<'a> {
-    fn new(plan: &'a Plan, fixture: &'a Fixture) -> Self {
+impl<'a> GroupRunner<'a> {
+    fn new(plan: &'a ComparisonPlan, fixture: &'a ServerFixture) -> Self {
         Self {
             plan,
             fixture,
@@ -123,38 +130,38 @@ impl<'a> Stages<'a> {
     }
 
     /// A failed round leaves the servers in an unknown state, so they are replaced.
-    fn turn(&mut self, index: usize, spec: &Spec) -> Outcome {
-        let result = self.play(index, spec);
+    fn run_round(&mut self, index: usize, spec: &ScenarioSpec) -> RoundOutcome {
+        let result = self.try_run_round(index, spec);
         if self.fixture.is_fresh || result.is_err() {
             self.running[index] = None;
         }
-        result.unwrap_or_else(|error| Outcome {
+        result.unwrap_or_else(|error| RoundOutcome {
             failure: Some(format!("{error:#}")),
-            ..Outcome::default()
+            ..RoundOutcome::default()
         })
     }
 
-    fn play(&mut self, index: usize, spec: &Spec) -> Result<Outcome> {
+    fn try_run_round(&mut self, index: usize, spec: &ScenarioSpec) -> Result<RoundOutcome> {
         // Flush the writes of earlier rounds, so that they do not slow this one.
         rustix::fs::sync();
         if self.running[index].is_none() {
-            self.running[index] = Some(self.start(index)?);
+            self.running[index] = Some(self.start_and_preload(index)?);
         }
         let Some(servers) = &mut self.running[index] else {
             anyhow::bail!("no servers are running");
         };
-        let mut context = Stage {
+        let mut context = ScenarioContext {
             servers,
             times: self.plan.times,
             size: self.plan.size,
         };
-        (spec.play)(&mut context)
+        (spec.run_round)(&mut context)
     }
 
-    fn start(&self, index: usize) -> Result<Servers> {
+    fn start_and_preload(&self, index: usize) -> Result<LocalCluster> {
         let mut flags = self.fixture.flags.clone();
         flags.extend(self.plan.flags.iter().cloned());
-        let servers = Servers::start(Setup {
+        let servers = LocalCluster::start(LocalClusterConfig {
             binary: self.plan.sides[index].0.clone(),
             parent: self.plan.directory.clone(),
             members: self.fixture.members,
@@ -163,19 +170,19 @@ impl<'a> Stages<'a> {
             has_tls: self.fixture.has_tls,
         })?;
         if let Some(keys) = self.fixture.keys {
-            load::fill(keys, keys.count, &servers.target())?;
+            load::preload_keys(keys, keys.count, &servers.target_all_members())?;
         }
         Ok(servers)
     }
 }
 
-fn tell(scenario: &str, side: char, outcome: &Outcome) -> Result<()> {
+fn print_round_result(scenario: &str, side: char, outcome: &RoundOutcome) -> Result<()> {
     let mut output = std::io::stderr();
     if let Some(failure) = &outcome.failure {
         writeln!(output, "{scenario:<26} {side} failed: {failure}")?;
     }
     for phase in &outcome.phases {
-        let Run {
+        let RunResult {
             per_second,
             latency_us,
             ..

@@ -9,7 +9,7 @@ use rustls::client::Resumption;
 use rustls::{ClientConfig, ClientConnection};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Endpoint {
+pub(crate) struct ServerEndpoint {
     pub(crate) address: SocketAddr,
     /// Host and port as given, sent as `:authority`.
     pub(crate) authority: String,
@@ -19,7 +19,7 @@ pub(crate) struct Endpoint {
     pub(crate) token: Option<String>,
 }
 
-impl From<SocketAddr> for Endpoint {
+impl From<SocketAddr> for ServerEndpoint {
     /// Plaintext and unauthenticated.
     fn from(address: SocketAddr) -> Self {
         Self {
@@ -31,7 +31,7 @@ impl From<SocketAddr> for Endpoint {
     }
 }
 
-impl Endpoint {
+impl ServerEndpoint {
     /// Parses `host:port`, `http://host:port` or `https://host:port`. Without a scheme, uses TLS if `tls` is
     /// given.
     pub(crate) fn parse(text: &str, tls: Option<&Tls>) -> Result<Self> {
@@ -43,7 +43,9 @@ impl Endpoint {
             }
             "http" => None,
             "" => tls.cloned(),
-            _ => bail!("endpoint {text}: expected host:port, http://host:port or https://host:port"),
+            _ => {
+                bail!("endpoint {text}: expected host:port, http://host:port or https://host:port")
+            }
         };
         let authority = rest.trim_end_matches('/');
         let parsed = Authority::parse(authority);
@@ -68,7 +70,7 @@ impl Endpoint {
     }
 
     /// Returns `None` for a plaintext endpoint.
-    pub(crate) fn greeting(&self) -> Result<Option<ClientConnection>> {
+    pub(crate) fn new_tls_session(&self) -> Result<Option<ClientConnection>> {
         let Some(tls) = &self.tls else {
             return Ok(None);
         };
@@ -84,10 +86,10 @@ impl Endpoint {
 
 #[cfg(test)]
 mod tests {
-    use super::{Endpoint, Tls, TlsOptions};
+    use super::{ServerEndpoint, Tls, TlsOptions};
 
     #[test]
-    fn the_scheme_decides_and_without_one_the_flags_do() {
+    fn url_scheme_overrides_tls_flags() {
         let tls = Tls::new(&TlsOptions::default()).unwrap();
         for (text, with_flags, secure) in [
             ("127.0.0.1:1", false, false),
@@ -97,9 +99,13 @@ mod tests {
             ("HTTP://127.0.0.1:1", true, false),
             ("https://[::1]:1", true, true),
         ] {
-            let endpoint = Endpoint::parse(text, with_flags.then_some(&tls)).unwrap();
+            let endpoint = ServerEndpoint::parse(text, with_flags.then_some(&tls)).unwrap();
             assert_eq!(endpoint.is_secure(), secure, "{text}");
-            assert_eq!(endpoint.greeting().unwrap().is_some(), secure, "{text}");
+            assert_eq!(
+                endpoint.new_tls_session().unwrap().is_some(),
+                secure,
+                "{text}"
+            );
             assert!(!endpoint.authority.contains('/'), "{text}");
         }
         for text in [
@@ -108,7 +114,7 @@ mod tests {
             "ftp://127.0.0.1:1",
             "127.0.0. 1:1",
         ] {
-            assert!(Endpoint::parse(text, None).is_err(), "{text}");
+            assert!(ServerEndpoint::parse(text, None).is_err(), "{text}");
         }
     }
 }

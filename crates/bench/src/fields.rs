@@ -5,16 +5,16 @@
 use anyhow::{Context, Result, bail};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Value<'a> {
+pub(crate) enum FieldValue<'a> {
     /// A varint, or a fixed number of 4 or 8 bytes.
     Number(u64),
     /// Bytes, a string or a message.
     Bytes(&'a [u8]),
 }
 
-impl<'a> Value<'a> {
+impl<'a> FieldValue<'a> {
     /// Returns 0 for a length-delimited field.
-    pub(crate) fn number(self) -> u64 {
+    pub(crate) fn as_number(self) -> u64 {
         match self {
             Self::Number(number) => number,
             Self::Bytes(_) => 0,
@@ -22,7 +22,7 @@ impl<'a> Value<'a> {
     }
 
     /// Returns an empty slice for a number.
-    pub(crate) fn bytes(self) -> &'a [u8] {
+    pub(crate) fn as_bytes(self) -> &'a [u8] {
         match self {
             Self::Number(_) => &[],
             Self::Bytes(bytes) => bytes,
@@ -31,11 +31,11 @@ impl<'a> Value<'a> {
 }
 
 /// The fields of a message in order.
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+pub(crate) struct ProtobufFields<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Fields<'a> {
+impl<'a> ProtobufFields<'a> {
     /// The next field with its number; `None` at the end.
-    pub(crate) fn next(&mut self) -> Result<Option<(u64, Value<'a>)>> {
+    pub(crate) fn next(&mut self) -> Result<Option<(u64, FieldValue<'a>)>> {
         const VARINT: u64 = 0;
         const FIXED_64: u64 = 1;
         const BYTES: u64 = 2;
@@ -43,21 +43,21 @@ impl<'a> Fields<'a> {
         if self.0.is_empty() {
             return Ok(None);
         }
-        let key = self.varint()?;
+        let key = self.read_varint()?;
         let value = match key & 7 {
-            VARINT => Value::Number(self.varint()?),
+            VARINT => FieldValue::Number(self.read_varint()?),
             BYTES => {
-                let length = self.varint()?;
-                Value::Bytes(self.take(usize::try_from(length)?)?)
+                let length = self.read_varint()?;
+                FieldValue::Bytes(self.read_bytes(usize::try_from(length)?)?)
             }
-            FIXED_64 => Value::Number(little_endian(self.take(8)?)),
-            FIXED_32 => Value::Number(little_endian(self.take(4)?)),
+            FIXED_64 => FieldValue::Number(little_endian(self.read_bytes(8)?)),
+            FIXED_32 => FieldValue::Number(little_endian(self.read_bytes(4)?)),
             kind => bail!("unsupported protobuf wire type {kind}"),
         };
         Ok(Some((key >> 3, value)))
     }
 
-    fn varint(&mut self) -> Result<u64> {
+    fn read_varint(&mut self) -> Result<u64> {
         let mut value = 0;
         for (index, byte) in self.0.iter().enumerate().take(10) {
             value |= u64::from(byte & 0x7f) << (7 * index);
@@ -69,7 +69,7 @@ impl<'a> Fields<'a> {
         bail!("response has a truncated varint")
     }
 
-    fn take(&mut self, bytes: usize) -> Result<&'a [u8]> {
+    fn read_bytes(&mut self, bytes: usize) -> Result<&'a [u8]> {
         let (taken, rest) = self
             .0
             .split_at_checked(bytes)
@@ -87,11 +87,11 @@ fn little_endian(bytes: &[u8]) -> u64 {
 }
 
 /// Returns the revision in an encoded `ResponseHeader`.
-pub(crate) fn header_revision(header: Value<'_>) -> Result<u64> {
-    let mut fields = Fields(header.bytes());
+pub(crate) fn header_revision(header: FieldValue<'_>) -> Result<u64> {
+    let mut fields = ProtobufFields(header.as_bytes());
     while let Some((number, value)) = fields.next()? {
         if number == 3 {
-            return Ok(value.number());
+            return Ok(value.as_number());
         }
     }
     Ok(0)
@@ -103,10 +103,10 @@ mod tests {
     use kvorum_proto::mvccpb::KeyValue;
     use prost::Message;
 
-    use super::{Fields, header_revision};
+    use super::{ProtobufFields, header_revision};
 
     #[test]
-    fn fields_of_a_message_are_found() {
+    fn iterates_over_all_fields_in_order() {
         let response = RangeResponse {
             header: Some(ResponseHeader {
                 revision: 300,
@@ -117,18 +117,18 @@ mod tests {
             count: 7,
         };
         let bytes = response.encode_to_vec();
-        let mut fields = Fields(&bytes);
+        let mut fields = ProtobufFields(&bytes);
         let (number, header) = fields.next().unwrap().unwrap();
         assert_eq!((number, header_revision(header).unwrap()), (1, 300));
         let mut numbers = Vec::new();
         while let Some((number, value)) = fields.next().unwrap() {
-            numbers.push((number, value.number()));
+            numbers.push((number, value.as_number()));
         }
         assert_eq!(numbers, [(2, 0), (2, 0), (3, 1), (4, 7)]);
     }
 
     #[test]
-    fn torn_messages_are_errors() {
+    fn truncated_messages_are_errors() {
         for bytes in [
             &[0x08][..],
             &[0x08, 0x80],
@@ -136,7 +136,7 @@ mod tests {
             &[0x0d, 0],
             &[0x0b],
         ] {
-            assert!(Fields(bytes).next().is_err(), "{bytes:?}");
+            assert!(ProtobufFields(bytes).next().is_err(), "{bytes:?}");
         }
     }
 }

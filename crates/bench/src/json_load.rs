@@ -9,45 +9,45 @@ use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use crate::keys::{self, Dice, KeySpace};
+use crate::keys::{self, KeySpace, XorshiftRng};
 use crate::poller::Poller;
-use crate::tally::{Tally, Window};
-use crate::target::Target;
+use crate::tally::{MeasurementWindow, RunStats};
+use crate::target::TargetServers;
 
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connects, and returns the job that runs the workload.
-pub(crate) fn open(
+pub(crate) fn connect_job(
     workload: JsonWorkload,
     connection_count: usize,
-    target: &Target,
-) -> Result<impl FnOnce(Window, &AtomicU64) -> Result<Tally> + use<>> {
+    target: &TargetServers,
+) -> Result<impl FnOnce(MeasurementWindow, &AtomicU64) -> Result<RunStats> + use<>> {
     let poller = Poller::new()?;
     let mut connections = Vec::new();
     for index in 0..connection_count {
-        let connection = Connection::open(target, index)?;
-        poller.add(connection.reader.get_ref(), index)?;
+        let connection = Http1Connection::open(target, index)?;
+        poller.register(connection.reader.get_ref(), index)?;
         connections.push(connection);
     }
-    Ok(move |window: Window, progress: &AtomicU64| {
-        let (mut tally, mut rng) = (Tally::default(), Dice::new(1));
+    Ok(move |window: MeasurementWindow, progress: &AtomicU64| {
+        let (mut tally, mut rng) = (RunStats::default(), XorshiftRng::new(1));
         let (mut ready, mut body) = (Vec::new(), String::new());
         for connection in &mut connections {
-            connection.send(workload.pick(&mut rng))?;
+            connection.send(workload.random_request(&mut rng))?;
         }
         while let Some(left) = window.until.checked_duration_since(Instant::now()) {
             poller.wait(left, &mut ready)?;
             for &index in &ready {
                 let connection = &mut connections[index];
-                connection.receive(&mut body)?;
+                connection.read_response(&mut body)?;
                 let now = Instant::now();
-                workload.check(&body)?;
-                if window.holds(now) {
-                    tally.latencies.add(now - connection.sent);
+                workload.check_response(&body)?;
+                if window.contains(now) {
+                    tally.latencies.record(now - connection.sent);
                 }
                 progress.fetch_add(1, Ordering::Relaxed);
-                connection.send(workload.pick(&mut rng))?;
+                connection.send(workload.random_request(&mut rng))?;
             }
         }
         Ok(tally)
@@ -55,9 +55,9 @@ pub(crate) fn open(
 }
 
 /// Creates the nodes of the v2 workloads, unless an earlier round did.
-pub(crate) fn fill_v2(keys: KeySpace, target: &Target) -> Result<()> {
+pub(crate) fn preload_v2_nodes(keys: KeySpace, target: &TargetServers) -> Result<()> {
     const CONNECTIONS: usize = 128;
-    let connections = (0..CONNECTIONS).map(|index| Connection::open(target, index));
+    let connections = (0..CONNECTIONS).map(|index| Http1Connection::open(target, index));
     let mut connections = connections.collect::<Result<Vec<_>>>()?;
     let mut body = String::new();
     for requests in JsonWorkload::v2_put(keys).requests.chunks(CONNECTIONS) {
@@ -65,7 +65,7 @@ pub(crate) fn fill_v2(keys: KeySpace, target: &Target) -> Result<()> {
             connection.send(request)?;
         }
         for connection in &mut connections[..requests.len()] {
-            connection.receive(&mut body)?;
+            connection.read_response(&mut body)?;
         }
         if body.contains("prevNode") {
             break;
@@ -146,12 +146,12 @@ impl JsonWorkload {
         }
     }
 
-    fn pick(&self, rng: &mut Dice) -> &str {
+    fn random_request(&self, rng: &mut XorshiftRng) -> &str {
         &self.requests[rng.below(self.requests.len() as u64) as usize]
     }
 
     /// Counts objects instead of parsing, which would cost more than the server spends.
-    fn check(&self, body: &str) -> Result<()> {
+    fn check_response(&self, body: &str) -> Result<()> {
         // The response itself, its header, and one for each pair.
         let is_complete = body.matches('}').count() == 2 + self.pairs;
         ensure!(
@@ -163,15 +163,15 @@ impl JsonWorkload {
     }
 }
 
-struct Connection {
+struct Http1Connection {
     reader: BufReader<TcpStream>,
     line: String,
     sent: Instant,
 }
 
-impl Connection {
-    fn open(target: &Target, index: usize) -> Result<Self> {
-        let socket = TcpStream::connect(target.of(index)?.address)?;
+impl Http1Connection {
+    fn open(target: &TargetServers, index: usize) -> Result<Self> {
+        let socket = TcpStream::connect(target.endpoint_for_connection(index)?.address)?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(READ_TIMEOUT))?;
         Ok(Self {
@@ -187,7 +187,7 @@ impl Connection {
     }
 
     /// Reads a response that has begun to arrive.
-    fn receive(&mut self, body: &mut String) -> Result<()> {
+    fn read_response(&mut self, body: &mut String) -> Result<()> {
         let status = self.read_line()?;
         ensure!(
             matches!(status, "HTTP/1.1 200 OK" | "HTTP/1.1 201 Created"),

@@ -23,7 +23,7 @@ pub(crate) struct KeySpace {
 }
 
 impl KeySpace {
-    pub(crate) const fn short(count: u64, value_bytes: usize) -> Self {
+    pub(crate) const fn with_short_keys(count: u64, value_bytes: usize) -> Self {
         Self {
             count,
             key_bytes: KEY_BYTES_MIN,
@@ -39,10 +39,10 @@ impl KeySpace {
 
     /// The value shared by all keys.
     pub(crate) fn value(self) -> Vec<u8> {
-        value(self.value_bytes)
+        random_value(self.value_bytes)
     }
 
-    pub(crate) fn in_words(self) -> String {
+    pub(crate) fn describe(self) -> String {
         format!(
             "{} keys of {} B with {} B values",
             self.count, self.key_bytes, self.value_bytes
@@ -60,18 +60,18 @@ pub(crate) fn range_end() -> Vec<u8> {
 }
 
 /// Printable and random, so that it compresses poorly.
-fn value(bytes: usize) -> Vec<u8> {
-    let mut rng = Dice::new(1);
+fn random_value(bytes: usize) -> Vec<u8> {
+    let mut rng = XorshiftRng::new(1);
     (0..bytes).map(|_| b' ' + rng.below(94) as u8).collect()
 }
 
 /// An encoded message whose key number can be patched in place.
-pub(crate) struct Template {
+pub(crate) struct MessageTemplate {
     bytes: Vec<u8>,
     digits_at: Vec<usize>,
 }
 
-impl Template {
+impl MessageTemplate {
     /// `bytes` must contain key 0 wherever the key is to be patched.
     pub(crate) fn new(bytes: Vec<u8>, keys: KeySpace) -> Self {
         let key = keys.key(0);
@@ -87,7 +87,7 @@ impl Template {
         self.bytes.len()
     }
 
-    pub(crate) fn with(&mut self, number: u64) -> &[u8] {
+    pub(crate) fn with_key_number(&mut self, number: u64) -> &[u8] {
         for start in &self.digits_at {
             let mut rest = number;
             for digit in self.bytes[*start..*start + DIGITS].iter_mut().rev() {
@@ -99,9 +99,9 @@ impl Template {
     }
 }
 
-pub(crate) struct Dice(u64);
+pub(crate) struct XorshiftRng(u64);
 
-impl Dice {
+impl XorshiftRng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -117,32 +117,32 @@ impl Dice {
 
 #[cfg(test)]
 mod tests {
-    use super::{Dice, KeySpace, Template};
+    use super::{KeySpace, MessageTemplate, XorshiftRng};
 
-    fn check(key_bytes: usize, number: u64, expected: &str) {
+    fn assert_patched_key(key_bytes: usize, number: u64, expected: &str) {
         let keys = KeySpace {
             key_bytes,
-            ..KeySpace::short(1, 1)
+            ..KeySpace::with_short_keys(1, 1)
         };
         let mut message = keys.key(0);
         message.push(b'|');
         message.extend_from_slice(&keys.key(0));
-        let mut template = Template::new(message, keys);
-        let text = String::from_utf8(template.with(number).to_vec()).unwrap();
+        let mut template = MessageTemplate::new(message, keys);
+        let text = String::from_utf8(template.with_key_number(number).to_vec()).unwrap();
         assert_eq!(text, format!("{expected}|{expected}"));
         assert_eq!(keys.key(number), expected.as_bytes());
     }
 
     #[test]
-    fn template_sets_every_key() {
-        check(0, 47, "/bench/000000000047");
-        check(19, 5, "/bench/000000000005");
-        check(24, 123_456, "/bench/kkkkk000000123456");
+    fn template_patches_every_occurrence_of_the_key() {
+        assert_patched_key(0, 47, "/bench/000000000047");
+        assert_patched_key(19, 5, "/bench/000000000005");
+        assert_patched_key(24, 123_456, "/bench/kkkkk000000123456");
     }
 
     #[test]
-    fn dice_reach_every_number() {
-        let mut rng = Dice::new(7);
+    fn rng_covers_its_whole_range() {
+        let mut rng = XorshiftRng::new(7);
         let mut seen = [0; 10];
         for _ in 0..1000 {
             seen[rng.below(10) as usize] += 1;

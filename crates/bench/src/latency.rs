@@ -12,7 +12,7 @@ const BUCKET_BITS: u32 = 7;
 const BUCKETS: usize = 1 << BUCKET_BITS;
 
 #[derive(Clone)]
-pub(crate) struct Latencies {
+pub(crate) struct LatencyHistogram {
     counts: Vec<u64>,
     total: u64,
     max: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Percentiles {
     pub(crate) max: f64,
 }
 
-impl Default for Latencies {
+impl Default for LatencyHistogram {
     fn default() -> Self {
         let doublings = (u64::BITS - BUCKET_BITS + 1) as usize;
         Self {
@@ -39,10 +39,10 @@ impl Default for Latencies {
     }
 }
 
-impl Latencies {
-    pub(crate) fn add(&mut self, time: Duration) {
+impl LatencyHistogram {
+    pub(crate) fn record(&mut self, time: Duration) {
         let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        self.counts[bucket(nanoseconds)] += 1;
+        self.counts[bucket_index(nanoseconds)] += 1;
         self.total += 1;
         self.max = self.max.max(nanoseconds);
     }
@@ -55,14 +55,14 @@ impl Latencies {
         self.max = self.max.max(other.max);
     }
 
-    pub(crate) fn total(&self) -> u64 {
+    pub(crate) fn sample_count(&self) -> u64 {
         self.total
     }
 
     /// All zero if the histogram is empty.
     pub(crate) fn percentiles(&self) -> Percentiles {
         let microseconds = |nanoseconds: u64| nanoseconds as f64 / 1000.0;
-        let at = |per_mille: u64| microseconds(self.at(per_mille));
+        let at = |per_mille: u64| microseconds(self.quantile_nanos(per_mille));
         Percentiles {
             p50: at(500),
             p90: at(900),
@@ -72,26 +72,26 @@ impl Latencies {
         }
     }
 
-    fn at(&self, per_mille: u64) -> u64 {
+    fn quantile_nanos(&self, per_mille: u64) -> u64 {
         let rank = (self.total * per_mille).div_ceil(1000);
         let mut below = 0;
         for (bucket, count) in self.counts.iter().enumerate() {
             below += count;
             if below >= rank && *count > 0 {
-                return last_of(bucket).min(self.max);
+                return bucket_upper_bound(bucket).min(self.max);
             }
         }
         self.max
     }
 }
 
-fn bucket(nanoseconds: u64) -> usize {
+fn bucket_index(nanoseconds: u64) -> usize {
     let doubling = (u64::BITS - nanoseconds.leading_zeros()).saturating_sub(BUCKET_BITS + 1);
     doubling as usize * BUCKETS + (nanoseconds >> doubling) as usize
 }
 
 /// Inclusive, in nanoseconds.
-fn last_of(bucket: usize) -> u64 {
+fn bucket_upper_bound(bucket: usize) -> u64 {
     if bucket < 2 * BUCKETS {
         return bucket as u64;
     }
@@ -104,34 +104,34 @@ fn last_of(bucket: usize) -> u64 {
 mod tests {
     use std::time::Duration;
 
-    use super::{Latencies, bucket, last_of};
+    use super::{LatencyHistogram, bucket_index, bucket_upper_bound};
 
     #[test]
-    fn buckets_are_in_order_and_narrow() {
+    fn buckets_are_ordered_and_within_one_percent() {
         let mut last = 0;
         let below: Vec<u64> = (0..128).collect();
         let above =
             (7..64).flat_map(|exponent| (0..8).map(move |part| (8 + part) << (exponent - 3)));
         for time in below.into_iter().chain(above) {
-            let index = bucket(time);
+            let index = bucket_index(time);
             assert!(index >= last, "{time}");
             last = index;
-            let end = last_of(index);
+            let end = bucket_upper_bound(index);
             assert!(
                 end >= time && end - time <= time / 100,
                 "{time} in bucket to {end}"
             );
         }
-        assert!(bucket(u64::MAX) < Latencies::default().counts.len());
+        assert!(bucket_index(u64::MAX) < LatencyHistogram::default().counts.len());
     }
 
     #[test]
-    fn percentiles_of_a_thousand_times() {
-        let mut latencies = Latencies::default();
-        let mut others = Latencies::default();
+    fn merged_histogram_has_accurate_percentiles() {
+        let mut latencies = LatencyHistogram::default();
+        let mut others = LatencyHistogram::default();
         for microseconds in 1..=500 {
-            latencies.add(Duration::from_micros(microseconds));
-            others.add(Duration::from_micros(500 + microseconds));
+            latencies.record(Duration::from_micros(microseconds));
+            others.record(Duration::from_micros(500 + microseconds));
         }
         latencies.merge(&others);
         let found = latencies.percentiles();
@@ -147,12 +147,12 @@ mod tests {
             );
         }
         assert_eq!(found.max, 1000.0);
-        assert_eq!(latencies.total(), 1000);
+        assert_eq!(latencies.sample_count(), 1000);
     }
 
     #[test]
-    fn nothing_counted_is_zero() {
-        assert_eq!(Latencies::default().percentiles().max, 0.0);
-        assert_eq!(Latencies::default().percentiles().p50, 0.0);
+    fn empty_histogram_reports_zero() {
+        assert_eq!(LatencyHistogram::default().percentiles().max, 0.0);
+        assert_eq!(LatencyHistogram::default().percentiles().p50, 0.0);
     }
 }

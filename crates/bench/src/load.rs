@@ -9,15 +9,16 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::connect;
-use crate::drive::{Driver, Extent, Pace};
-use crate::endpoint::Endpoint;
-use crate::fan_out::{Audience, FanOut};
+use crate::drive::{LoadDriver, RequestPacing, StopCondition};
+use crate::endpoint::ServerEndpoint;
+use crate::fan_out::{BackgroundWatchers, WatchFanOut};
 use crate::json_load::{self, JsonWorkload};
 use crate::keys::KeySpace;
-use crate::tally::{Tally, Window};
-use crate::target::Target;
+use crate::tally::{MeasurementWindow, RunStats};
+use crate::target::TargetServers;
 use crate::workload::{
-    CompareAndPut, Grant, KeepAlive, List, Mixed, Page, Put, Range, Stm, Workload,
+    BenchWorkload, CompareAndPutWorkload, KeepAliveWorkload, LeaseGrantWorkload, ListWorkload,
+    MixedWorkload, PaginatedListWorkload, PointReadWorkload, PutWorkload, StmWorkload,
 };
 
 /// Connections used for preloading keys.
@@ -28,7 +29,7 @@ const FILL_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Kind {
+pub(crate) enum LoadKind {
     /// Put random keys
     Put,
     /// Put keys: 90% overwrites, 10% new keys
@@ -58,8 +59,8 @@ pub(crate) enum Kind {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Load {
-    pub(crate) kind: Kind,
+pub(crate) struct LoadConfig {
+    pub(crate) kind: LoadKind,
     /// Connections; for watch: streams, each on its own connection.
     pub(crate) connections: usize,
     /// Requests in flight per connection.
@@ -93,15 +94,15 @@ pub(crate) struct Load {
 }
 
 /// One thread's share of a load.
-pub(crate) type Job = Box<dyn FnOnce(Window, &AtomicU64) -> Result<Tally> + Send>;
+pub(crate) type LoadJob = Box<dyn FnOnce(MeasurementWindow, &AtomicU64) -> Result<RunStats> + Send>;
 
-impl Load {
+impl LoadConfig {
     /// Returns the defaults for `kind`.
-    pub(crate) fn new(kind: Kind) -> Self {
+    pub(crate) fn new(kind: LoadKind) -> Self {
         let (connections, in_flight) = match kind {
-            Kind::List | Kind::Page | Kind::Watch => (1, 1),
-            Kind::PutWatched => (1, 10),
-            Kind::Connect => (8, 1),
+            LoadKind::List | LoadKind::Page | LoadKind::Watch => (1, 1),
+            LoadKind::PutWatched => (1, 10),
+            LoadKind::Connect => (8, 1),
             _ => (100, 10),
         };
         Self {
@@ -109,8 +110,8 @@ impl Load {
             connections,
             in_flight,
             threads: 1,
-            keys: KeySpace::short(10_000, 256),
-            limit: if kind == Kind::Page { 500 } else { 0 },
+            keys: KeySpace::with_short_keys(10_000, 256),
+            limit: if kind == LoadKind::Page { 500 } else { 0 },
             read_percent: 50,
             serializable: false,
             watchers: 1000,
@@ -124,7 +125,7 @@ impl Load {
     }
 
     /// One connection with one request in flight.
-    pub(crate) fn sequential(kind: Kind) -> Self {
+    pub(crate) fn sequential(kind: LoadKind) -> Self {
         Self {
             connections: 1,
             in_flight: 1,
@@ -132,94 +133,104 @@ impl Load {
         }
     }
 
-    pub(crate) fn needs_keys(&self) -> bool {
+    pub(crate) fn needs_preloaded_keys(&self) -> bool {
         matches!(
             self.kind,
-            Kind::Range | Kind::Txn | Kind::Mixed | Kind::List | Kind::Page | Kind::Stm
+            LoadKind::Range
+                | LoadKind::Txn
+                | LoadKind::Mixed
+                | LoadKind::List
+                | LoadKind::Page
+                | LoadKind::Stm
         )
     }
 
-    pub(crate) fn written_before(&self) -> String {
+    pub(crate) fn describe_preload(&self) -> String {
         match self.kind {
-            _ if self.needs_keys() => format!("{}, once", self.keys.in_words()),
-            Kind::KeepAlive => format!("{} leases", self.leases * self.connections as u64),
+            _ if self.needs_preloaded_keys() => format!("{}, once", self.keys.describe()),
+            LoadKind::KeepAlive => format!("{} leases", self.leases * self.connections as u64),
             _ => "nothing".to_owned(),
         }
     }
 
     /// Opens the connections and returns one job per thread.
-    pub(crate) fn open(&self, target: &Target) -> Result<Vec<Job>> {
+    pub(crate) fn connect_jobs(&self, target: &TargetServers) -> Result<Vec<LoadJob>> {
         ensure!(
             self.keys.count > 0 && self.in_flight > 0,
             "--keys and --in-flight must be at least 1"
         );
-        if self.kind == Kind::Connect {
-            let job = |connection| -> Result<Job> {
-                let endpoint = target.of(connection)?.clone();
+        if self.kind == LoadKind::Connect {
+            let job = |connection| -> Result<LoadJob> {
+                let endpoint = target.endpoint_for_connection(connection)?.clone();
                 Ok(Box::new(move |window, progress| {
-                    connect::repeat(&endpoint, window, progress)
+                    connect::connect_repeatedly(&endpoint, window, progress)
                 }))
             };
             return (0..self.connections).map(job).collect();
         }
         if self.is_json {
             let workload = match self.kind {
-                Kind::Put if self.is_v2 => JsonWorkload::v2_put(self.keys),
-                Kind::List if self.is_v2 => JsonWorkload::v2_list(self.keys),
-                Kind::Put => JsonWorkload::put(self.keys),
-                Kind::Range => JsonWorkload::range(self.keys),
-                Kind::List => JsonWorkload::list(self.keys),
+                LoadKind::Put if self.is_v2 => JsonWorkload::v2_put(self.keys),
+                LoadKind::List if self.is_v2 => JsonWorkload::v2_list(self.keys),
+                LoadKind::Put => JsonWorkload::put(self.keys),
+                LoadKind::Range => JsonWorkload::range(self.keys),
+                LoadKind::List => JsonWorkload::list(self.keys),
                 other => bail!("{other:?} has no JSON form"),
             };
-            return Ok(vec![Box::new(json_load::open(
+            return Ok(vec![Box::new(json_load::connect_job(
                 workload,
                 self.connections,
                 target,
             )?)]);
         }
-        let put = |seed| Put::random(self.keys, seed);
-        if self.kind == Kind::Watch {
-            let fan_out = FanOut::open(target, self.connections, self.watchers, put(1))?;
+        let put = |seed| PutWorkload::random_keys(self.keys, seed);
+        if self.kind == LoadKind::Watch {
+            let fan_out = WatchFanOut::open(target, self.connections, self.watchers, put(1))?;
             return Ok(vec![Box::new(move |window, progress| {
                 fan_out.run(window, progress)
             })]);
         }
-        let mut jobs: Vec<Job> = Vec::new();
-        if self.kind == Kind::PutWatched {
-            let audience = Audience::open(target, self.watch_streams, self.watchers)?;
-            jobs.push(Box::new(move |window, _| audience.listen(window)));
+        let mut jobs: Vec<LoadJob> = Vec::new();
+        if self.kind == LoadKind::PutWatched {
+            let audience = BackgroundWatchers::open(target, self.watch_streams, self.watchers)?;
+            jobs.push(Box::new(move |window, _| audience.count_events(window)));
         }
         let threads = self.threads.clamp(1, self.connections.max(1));
         for thread in 0..threads {
             let workloads: Result<Vec<_>> = (thread..self.connections)
                 .step_by(threads)
                 .map(|connection| {
-                    let endpoint = target.of(connection)?;
-                    Ok((endpoint, self.workload(endpoint, connection as u64)?))
+                    let endpoint = target.endpoint_for_connection(connection)?;
+                    Ok((endpoint, self.new_workload(endpoint, connection as u64)?))
                 })
                 .collect();
-            let mut driver = Driver::open(workloads?, self.in_flight, self.pace(threads)?)?;
+            let mut driver =
+                LoadDriver::open(workloads?, self.in_flight, self.pacing_per_thread(threads)?)?;
             if let Some(seconds) = self.slice_seconds {
-                driver.slice(Duration::try_from_secs_f64(seconds)?)?;
+                driver.set_slice_length(Duration::try_from_secs_f64(seconds)?)?;
             }
             jobs.push(Box::new(move |window, progress| {
-                driver.run(Extent::Time(window), progress)
+                driver.run(StopCondition::Time(window), progress)
             }));
         }
         Ok(jobs)
     }
 
-    fn pace(&self, threads: usize) -> Result<Pace> {
+    fn pacing_per_thread(&self, threads: usize) -> Result<RequestPacing> {
         let Some(rate) = self.rate else {
-            return Ok(Pace::Closed);
+            return Ok(RequestPacing::Closed);
         };
         ensure!(rate > 0.0, "--rate must be positive, got {rate}");
-        Ok(Pace::Open(Duration::try_from_secs_f64(
+        Ok(RequestPacing::Open(Duration::try_from_secs_f64(
             threads as f64 / rate,
         )?))
     }
 
-    fn workload(&self, endpoint: &Endpoint, connection: u64) -> Result<Box<dyn Workload>> {
+    fn new_workload(
+        &self,
+        endpoint: &ServerEndpoint,
+        connection: u64,
+    ) -> Result<Box<dyn BenchWorkload>> {
         let seed = connection + 1;
         let Self {
             keys,
@@ -228,37 +239,56 @@ impl Load {
             ..
         } = *self;
         Ok(match self.kind {
-            Kind::Put | Kind::Watch | Kind::PutWatched => Box::new(Put::random(keys, seed)),
-            Kind::Churn => {
-                let connections = self.connections as u64;
-                Box::new(Put::churn(keys, seed, keys.count + connection, connections))
+            LoadKind::Put | LoadKind::Watch | LoadKind::PutWatched => {
+                Box::new(PutWorkload::random_keys(keys, seed))
             }
-            Kind::Range => Box::new(Range::new(keys, serializable, seed)),
-            Kind::Txn => Box::new(CompareAndPut::new(keys, seed)),
-            Kind::Mixed => Box::new(Mixed::new(keys, self.read_percent, serializable, seed)),
-            Kind::List => Box::new(List::new(keys, limit, serializable)),
-            Kind::Page => Box::new(Page::new(keys, limit, serializable, connection)),
-            Kind::LeaseGrant => Box::new(Grant::new()),
-            Kind::KeepAlive => Box::new(KeepAlive::grant(endpoint, self.leases)?),
-            Kind::Stm => Box::new(Stm::new(keys, seed)),
-            Kind::Connect => bail!("this load sends no requests"),
+            LoadKind::Churn => {
+                let connections = self.connections as u64;
+                Box::new(PutWorkload::churn(
+                    keys,
+                    seed,
+                    keys.count + connection,
+                    connections,
+                ))
+            }
+            LoadKind::Range => Box::new(PointReadWorkload::new(keys, serializable, seed)),
+            LoadKind::Txn => Box::new(CompareAndPutWorkload::new(keys, seed)),
+            LoadKind::Mixed => Box::new(MixedWorkload::new(
+                keys,
+                self.read_percent,
+                serializable,
+                seed,
+            )),
+            LoadKind::List => Box::new(ListWorkload::new(keys, limit, serializable)),
+            LoadKind::Page => Box::new(PaginatedListWorkload::new(
+                keys,
+                limit,
+                serializable,
+                connection,
+            )),
+            LoadKind::LeaseGrant => Box::new(LeaseGrantWorkload::new()),
+            LoadKind::KeepAlive => {
+                Box::new(KeepAliveWorkload::with_new_leases(endpoint, self.leases)?)
+            }
+            LoadKind::Stm => Box::new(StmWorkload::new(keys, seed)),
+            LoadKind::Connect => bail!("this load sends no requests"),
         })
     }
 }
 
 /// Makes `puts` puts, cycling through the keys in order.
-pub(crate) fn fill(keys: KeySpace, puts: u64, target: &Target) -> Result<()> {
+pub(crate) fn preload_keys(keys: KeySpace, puts: u64, target: &TargetServers) -> Result<()> {
     let connections = FILL_CONNECTIONS.min(puts);
     let request_bytes = keys.key_bytes + keys.value_bytes;
     let in_flight = (FILL_BYTES_MAX / request_bytes).clamp(1, FILL_IN_FLIGHT_MAX);
     let put_count = Arc::new(AtomicU64::new(0));
-    let mut workloads: Vec<(&Endpoint, Box<dyn Workload>)> = Vec::new();
+    let mut workloads: Vec<(&ServerEndpoint, Box<dyn BenchWorkload>)> = Vec::new();
     for _ in 0..connections {
         // Use one member, so that the write order is nearly the same in every run.
-        let put = Put::in_order(keys, Arc::clone(&put_count));
-        workloads.push((target.first()?, Box::new(put)));
+        let put = PutWorkload::sequential_keys(keys, Arc::clone(&put_count));
+        workloads.push((target.first_endpoint()?, Box::new(put)));
     }
-    let driver = Driver::open(workloads, in_flight, Pace::Closed)?;
-    driver.run(Extent::Count(puts), &AtomicU64::new(0))?;
+    let driver = LoadDriver::open(workloads, in_flight, RequestPacing::Closed)?;
+    driver.run(StopCondition::Count(puts), &AtomicU64::new(0))?;
     Ok(())
 }

@@ -50,14 +50,16 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
 
-use crate::arguments::{Arguments, Command, ExpireArguments, LoadArguments, SideArguments};
-use crate::load::Kind;
-use crate::results::Results;
-use crate::suite::{Group, Size, Suite};
+use crate::arguments::{
+    BenchArguments, BenchCommand, ComparisonOptions, ExpireArguments, LoadArguments,
+};
+use crate::load::LoadKind;
+use crate::results::BenchmarkResults;
+use crate::suite::{ScenarioGroup, Suite, SuiteSize};
 
 fn main() -> ExitCode {
-    allow_many_files();
-    match run(Arguments::parse().command) {
+    raise_open_file_limit();
+    match run_command(BenchArguments::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // A failed write to stderr cannot be reported.
@@ -67,58 +69,59 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> Result<()> {
-    if let Some((kind, load)) = command.load() {
-        return one(kind, load);
+fn run_command(command: BenchCommand) -> Result<()> {
+    if let Some((kind, load)) = command.as_load() {
+        return run_single_load(kind, load);
     }
     match command {
-        Command::Suite(args) => {
+        BenchCommand::Suite(args) => {
             // Run the remaining suites even if one fails.
             let outcomes: Vec<Result<()>> = args
                 .suites
                 .iter()
-                .map(|suite| play_suite(*suite, &args.sides))
+                .map(|suite| run_suite(*suite, &args.sides))
                 .collect();
             outcomes.into_iter().collect()
         }
-        Command::Compare(args) => {
-            let groups = suite::chosen(&args.scenarios, args.sides.size())?;
+        BenchCommand::Compare(args) => {
+            let groups = suite::select_scenarios(&args.scenarios, args.sides.suite_size())?;
             let name = args.name.clone();
             let name = name.unwrap_or_else(|| format!("{}-compare", results::today()));
-            play(&args.sides, &name, &groups)
+            compare_and_report(&args.sides, &name, &groups)
         }
-        Command::Expire(args) => expire(&args),
-        Command::Scenarios => scenarios(),
-        Command::Join(args) => {
-            let parts = args.results.iter().map(|path| read(path));
-            let joined = Results::join(parts.collect::<Result<_>>()?)?;
+        BenchCommand::Expire(args) => run_expire_command(&args),
+        BenchCommand::Scenarios => list_scenarios(),
+        BenchCommand::Join(args) => {
+            let parts = args.results.iter().map(|path| read_results(path));
+            let joined = BenchmarkResults::merge(parts.collect::<Result<_>>()?)?;
             let title = args.title.clone().unwrap_or(joined.title.clone());
-            let joined = Results {
+            let joined = BenchmarkResults {
                 name: args.name.clone(),
                 title,
                 ..joined
             };
-            write(&joined, &args.out)
+            write_results_and_report(&joined, &args.out)
         }
-        Command::Table { results } => {
-            write_page(&read(&results)?, results.parent().unwrap_or(Path::new("")))
-        }
+        BenchCommand::Table { results } => write_report(
+            &read_results(&results)?,
+            results.parent().unwrap_or(Path::new("")),
+        ),
         _ => Ok(()),
     }
 }
 
-fn one(kind: Kind, args: &LoadArguments) -> Result<()> {
-    let load = args.load(kind)?;
-    let target = args.target()?;
-    if load.needs_keys() && !args.no_fill {
-        load::fill(load.keys, load.keys.count, &target).context("preload keys")?;
+fn run_single_load(kind: LoadKind, args: &LoadArguments) -> Result<()> {
+    let load = args.to_load_config(kind)?;
+    let target = args.resolve_target()?;
+    if load.needs_preloaded_keys() && !args.no_fill {
+        load::preload_keys(load.keys, load.keys.count, &target).context("preload keys")?;
     }
-    let run = measure::run(&load, &target, args.times()?)?;
+    let run = measure::measure_load(&load, &target, args.durations()?)?;
     if args.json {
         let both = serde_json::json!({ "load": load, "run": run });
         print(&format!("{both:#}\n"))?;
     } else {
-        print(&page::run(&run))?;
+        print(&page::format_run_summary(&run))?;
     }
     ensure!(
         run.operations > 0 || run.refused.is_empty(),
@@ -128,15 +131,25 @@ fn one(kind: Kind, args: &LoadArguments) -> Result<()> {
     Ok(())
 }
 
-fn expire(args: &ExpireArguments) -> Result<()> {
+fn run_expire_command(args: &ExpireArguments) -> Result<()> {
     let (leases, rate) = (args.leases, args.rate);
-    let times = args.times()?;
-    let outcome = suite::lease::expire(&args.target()?, leases, args.lead()?, rate, times)?;
+    let times = args.durations()?;
+    let outcome = suite::lease::measure_mass_expiry(
+        &args.resolve_target()?,
+        leases,
+        args.time_until_expiry()?,
+        rate,
+        times,
+    )?;
     if args.json {
         return print(&format!("{:#}\n", serde_json::json!(outcome)));
     }
     for phase in &outcome.phases {
-        print(&format!("{}\n{}", phase.name, page::run(&phase.run)))?;
+        print(&format!(
+            "{}\n{}",
+            phase.name,
+            page::format_run_summary(&phase.run)
+        ))?;
     }
     for seconds in outcome.figures.values() {
         print(&format!(
@@ -146,44 +159,51 @@ fn expire(args: &ExpireArguments) -> Result<()> {
     Ok(())
 }
 
-fn play_suite(suite: Suite, sides: &SideArguments) -> Result<()> {
-    let size = sides.size();
+fn run_suite(suite: Suite, sides: &ComparisonOptions) -> Result<()> {
+    let size = sides.suite_size();
     let name = match size {
-        Size::Full => suite.name(),
+        SuiteSize::Full => suite.name(),
         other => format!("{}-{}", suite.name(), other.name()),
     };
-    let groups = suite::groups(suite, size);
-    play(sides, &format!("{}-{name}", results::today()), &groups)
+    let groups = suite::scenario_groups(suite, size);
+    compare_and_report(sides, &format!("{}-{name}", results::today()), &groups)
 }
 
-fn play(args: &SideArguments, name: &str, groups: &[Group]) -> Result<()> {
-    let plan = args.plan(name)?;
-    let results = compare::run(&plan, groups)?;
+fn compare_and_report(
+    args: &ComparisonOptions,
+    name: &str,
+    groups: &[ScenarioGroup],
+) -> Result<()> {
+    let plan = args.to_plan(name)?;
+    let results = compare::run_comparison(&plan, groups)?;
     if let Some(folder) = &args.out {
-        write(&results, folder)?;
+        write_results_and_report(&results, folder)?;
     }
     print(&page::markdown(&results))?;
-    let failed = |turn: &&results::Turn| turn.outcome.failure.is_some();
+    let failed = |turn: &&results::RoundRecord| turn.outcome.failure.is_some();
     let failed = results.turns.iter().filter(failed).count();
-    ensure!(failed == 0, "{failed} rounds failed; see the report for details");
+    ensure!(
+        failed == 0,
+        "{failed} rounds failed; see the report for details"
+    );
     Ok(())
 }
 
-fn read(path: &Path) -> Result<Results> {
+fn read_results(path: &Path) -> Result<BenchmarkResults> {
     let raw = fs::read(path).with_context(|| path.display().to_string())?;
     serde_json::from_slice(&raw).with_context(|| path.display().to_string())
 }
 
-fn write(results: &Results, folder: &Path) -> Result<()> {
+fn write_results_and_report(results: &BenchmarkResults, folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
     let raw = folder.join(format!("{}.json", results.name));
     let text = serde_json::to_string_pretty(results)? + "\n";
     fs::write(&raw, text).with_context(|| raw.display().to_string())?;
-    write_page(results, folder)
+    write_report(results, folder)
 }
 
 /// Writes the Markdown page and its charts.
-fn write_page(results: &Results, folder: &Path) -> Result<()> {
+fn write_report(results: &BenchmarkResults, folder: &Path) -> Result<()> {
     let page = folder.join(format!("{}.md", results.name));
     fs::write(&page, page::markdown(results)).with_context(|| page.display().to_string())?;
     for chart in page::charts(results) {
@@ -193,22 +213,22 @@ fn write_page(results: &Results, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn scenarios() -> Result<()> {
+fn list_scenarios() -> Result<()> {
     let mut text = String::new();
     for suite in Suite::value_variants() {
         text += &format!("{}\n", suite.name());
-        for spec in suite::groups(*suite, Size::Full)
+        for spec in suite::scenario_groups(*suite, SuiteSize::Full)
             .iter()
             .flat_map(|group| &group.scenarios)
         {
-            text += &format!("  {:<26} {}\n", spec.name, spec.what);
+            text += &format!("  {:<26} {}\n", spec.name, spec.description);
         }
     }
     print(&text)
 }
 
 /// Thousands of connections need as many open files. The servers inherit the limit.
-fn allow_many_files() {
+fn raise_open_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;

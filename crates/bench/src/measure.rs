@@ -9,21 +9,21 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use crate::latency::{Latencies, Percentiles};
-use crate::load::Load;
-use crate::tally::{Tally, Window};
-use crate::target::Target;
-use crate::usage::{Cpu, Memory, load_average, stolen_ms};
+use crate::latency::{LatencyHistogram, Percentiles};
+use crate::load::LoadConfig;
+use crate::tally::{MeasurementWindow, RunStats};
+use crate::target::TargetServers;
+use crate::usage::{CpuTime, MemoryUsage, cpu_steal_ms, load_average};
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Times {
+pub(crate) struct RunDurations {
     pub(crate) warm_up: Duration,
     /// The measured period.
     pub(crate) window: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Run {
+pub(crate) struct RunResult {
     pub(crate) seconds: f64,
     pub(crate) operations: u64,
     pub(crate) per_second: f64,
@@ -40,21 +40,21 @@ pub(crate) struct Run {
     pub(crate) events_per_second: f64,
     /// Per-slice results, if enabled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) timeline: Vec<Slice>,
+    pub(crate) timeline: Vec<TimeSlice>,
     /// None if the server's process is not known.
-    pub(crate) server: Option<ServerUse>,
+    pub(crate) server: Option<ServerUsage>,
     /// CPU of this tool per operation, in microseconds.
     pub(crate) generator_cpu_us: f64,
     /// The one-minute load average, which reveals other activity on the machine.
     pub(crate) load_average: f64,
     /// CPU steal time, if there was any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) stolen: Option<Stolen>,
+    pub(crate) stolen: Option<CpuSteal>,
 }
 
 /// CPU time that the hypervisor withheld during a run, summed over all cores. It inflates latencies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Stolen {
+pub(crate) struct CpuSteal {
     pub(crate) total_ms: u64,
     /// Largest increase between two samples, which are normally 50 ms apart.
     pub(crate) burst_ms: u64,
@@ -63,7 +63,7 @@ pub(crate) struct Stolen {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Slice {
+pub(crate) struct TimeSlice {
     /// Its end, in seconds after the start of the window.
     pub(crate) until: f64,
     pub(crate) operations: u64,
@@ -72,7 +72,7 @@ pub(crate) struct Slice {
 
 /// Resource usage summed over all server processes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ServerUse {
+pub(crate) struct ServerUsage {
     /// Per operation, in microseconds.
     pub(crate) cpu_us: f64,
     /// The part of `cpu_us` spent in the kernel.
@@ -80,43 +80,47 @@ pub(crate) struct ServerUse {
     /// Cores kept busy.
     pub(crate) cores: f64,
     /// Sampled at the end of the run.
-    pub(crate) memory: Memory,
+    pub(crate) memory: MemoryUsage,
 }
 
 /// CPU times of the servers and the generator at one instant.
-struct Look {
+struct CpuSample {
     at: Instant,
-    server: Cpu,
-    own: Cpu,
+    server: CpuTime,
+    own: CpuTime,
 }
 
-impl Look {
+impl CpuSample {
     fn now(server: &[u32]) -> Result<Self> {
         Ok(Self {
             at: Instant::now(),
-            server: Cpu::of(server)?,
-            own: Cpu::own()?,
+            server: CpuTime::for_processes(server)?,
+            own: CpuTime::for_current_process()?,
         })
     }
 }
 
 /// Any keys the load needs must be preloaded.
-pub(crate) fn run(load: &Load, target: &Target, times: Times) -> Result<Run> {
-    let (run, ()) = run_during(load, target, times, |_| Ok(()))?;
+pub(crate) fn measure_load(
+    load: &LoadConfig,
+    target: &TargetServers,
+    times: RunDurations,
+) -> Result<RunResult> {
+    let (run, ()) = measure_load_during(load, target, times, |_| Ok(()))?;
     Ok(run)
 }
 
 /// Runs `background` concurrently. It starts during the warm-up and is given the measurement window.
-pub(crate) fn run_during<T: Send>(
-    load: &Load,
-    target: &Target,
-    times: Times,
-    background: impl FnOnce(Window) -> Result<T> + Send,
-) -> Result<(Run, T)> {
-    let jobs = load.open(target)?;
+pub(crate) fn measure_load_during<T: Send>(
+    load: &LoadConfig,
+    target: &TargetServers,
+    times: RunDurations,
+    background: impl FnOnce(MeasurementWindow) -> Result<T> + Send,
+) -> Result<(RunResult, T)> {
+    let jobs = load.connect_jobs(target)?;
     let progress = AtomicU64::new(0);
     let from = Instant::now() + times.warm_up;
-    let window = Window {
+    let window = MeasurementWindow {
         from,
         until: from + times.window,
     };
@@ -124,35 +128,35 @@ pub(crate) fn run_during<T: Send>(
     let (tally, samples, other) = std::thread::scope(|scope| {
         let progress = &progress;
         let other = scope.spawn(move || background(window));
-        let spawn = |job: crate::load::Job| scope.spawn(move || job(window, progress));
+        let spawn = |job: crate::load::LoadJob| scope.spawn(move || job(window, progress));
         let threads: Vec<_> = jobs.into_iter().map(spawn).collect();
         let failed = || threads.iter().any(ScopedJoinHandle::is_finished);
-        let samples = watch(window, &target.pids, progress, failed);
-        let mut tally = Tally::default();
+        let samples = monitor_run(window, &target.pids, progress, failed);
+        let mut tally = RunStats::default();
         for thread in threads {
             tally.merge(thread.join().map_err(panicked)??);
         }
         let other = other.join().map_err(panicked)??;
         anyhow::Ok((tally, samples?, other))
     })?;
-    let run = summarise(tally, &samples, &target.pids, load.slice_seconds)?;
+    let run = summarize_run(tally, &samples, &target.pids, load.slice_seconds)?;
     Ok((run, other))
 }
 
-struct Thief {
+struct CpuStealTracker {
     seen_ms: u64,
-    stolen: Stolen,
+    stolen: CpuSteal,
 }
 
-impl Thief {
+impl CpuStealTracker {
     fn new() -> Self {
         Self {
-            seen_ms: stolen_ms(),
-            stolen: Stolen::default(),
+            seen_ms: cpu_steal_ms(),
+            stolen: CpuSteal::default(),
         }
     }
 
-    fn look(&mut self, seen_ms: u64, since_start: Duration) {
+    fn record_sample(&mut self, seen_ms: u64, since_start: Duration) {
         let more = seen_ms.saturating_sub(self.seen_ms);
         self.seen_ms = seen_ms;
         self.stolen.total_ms += more;
@@ -162,34 +166,34 @@ impl Thief {
         }
     }
 
-    fn found(&self) -> Option<Stolen> {
+    fn summary(&self) -> Option<CpuSteal> {
         (self.stolen.total_ms > 0).then_some(self.stolen)
     }
 }
 
 /// Waits out the run while showing progress. Samples CPU time at both ends of the window, and steal time
 /// throughout.
-fn watch(
-    window: Window,
+fn monitor_run(
+    window: MeasurementWindow,
     server: &[u32],
     progress: &AtomicU64,
     failed: impl Fn() -> bool,
-) -> Result<(Look, Look, Option<Stolen>)> {
+) -> Result<(CpuSample, CpuSample, Option<CpuSteal>)> {
     // Failures of the load are noticed, and stolen CPU time is sampled, this often.
     const STEP: Duration = Duration::from_millis(50);
     const LINES_EVERY: Duration = Duration::from_secs(1);
     let mut output = std::io::stderr();
     let shows_progress = output.is_terminal();
     let mut first = None;
-    let mut steal = Thief::new();
+    let mut steal = CpuStealTracker::new();
     let mut shown = (Instant::now(), 0);
     loop {
         let now = Instant::now();
         if first.is_none() && now >= window.from {
-            first = Some(Look::now(server)?);
-            steal = Thief::new();
+            first = Some(CpuSample::now(server)?);
+            steal = CpuStealTracker::new();
         }
-        steal.look(stolen_ms(), now.saturating_duration_since(window.from));
+        steal.record_sample(cpu_steal_ms(), now.saturating_duration_since(window.from));
         if now >= window.until || failed() {
             break;
         }
@@ -214,38 +218,38 @@ fn watch(
     if shows_progress {
         write!(output, "\r{:60}\r", "")?;
     }
-    let last = Look::now(server)?;
+    let last = CpuSample::now(server)?;
     let first = match first {
         Some(first) => first,
-        None => Look::now(server)?,
+        None => CpuSample::now(server)?,
     };
-    Ok((first, last, steal.found()))
+    Ok((first, last, steal.summary()))
 }
 
-fn summarise(
-    tally: Tally,
-    samples: &(Look, Look, Option<Stolen>),
+fn summarize_run(
+    tally: RunStats,
+    samples: &(CpuSample, CpuSample, Option<CpuSteal>),
     server: &[u32],
     slice_seconds: Option<f64>,
-) -> Result<Run> {
+) -> Result<RunResult> {
     let (first, last, stolen) = samples;
     let seconds = (last.at - first.at).as_secs_f64();
-    let operations = tally.latencies.total();
+    let operations = tally.latencies.sample_count();
     let per_operation = |microseconds: u64| microseconds as f64 / operations.max(1) as f64;
     let used = last.server.since(first.server);
-    let server_use = ServerUse {
+    let server_use = ServerUsage {
         cpu_us: per_operation(used.total_us()),
         cpu_system_us: per_operation(used.system_us),
         cores: used.total_us() as f64 / 1e6 / seconds,
-        memory: Memory::of(server)?,
+        memory: MemoryUsage::for_processes(server)?,
     };
     let slices = tally.slices.iter().enumerate();
-    let slice = |(index, latencies): (usize, &Latencies)| Slice {
+    let slice = |(index, latencies): (usize, &LatencyHistogram)| TimeSlice {
         until: (index + 1) as f64 * slice_seconds.unwrap_or_default(),
-        operations: latencies.total(),
+        operations: latencies.sample_count(),
         latency_us: latencies.percentiles(),
     };
-    Ok(Run {
+    Ok(RunResult {
         seconds,
         operations,
         per_second: operations as f64 / seconds,
@@ -267,23 +271,23 @@ fn summarise(
 mod tests {
     use std::time::Duration;
 
-    use super::{Stolen, Thief};
+    use super::{CpuSteal, CpuStealTracker};
 
     #[test]
-    fn the_largest_burst_is_kept_with_its_time() {
-        let mut tracker = Thief {
+    fn tracks_largest_cpu_steal_burst_and_its_time() {
+        let mut tracker = CpuStealTracker {
             seen_ms: 100,
-            stolen: Stolen::default(),
+            stolen: CpuSteal::default(),
         };
-        assert_eq!(tracker.found(), None);
+        assert_eq!(tracker.summary(), None);
         for (seen_ms, at) in [(100, 1), (110, 2), (150, 3), (160, 4)] {
-            tracker.look(seen_ms, Duration::from_secs(at));
+            tracker.record_sample(seen_ms, Duration::from_secs(at));
         }
-        let expected = Stolen {
+        let expected = CpuSteal {
             total_ms: 60,
             burst_ms: 40,
             burst_at: 3.0,
         };
-        assert_eq!(tracker.found(), Some(expected));
+        assert_eq!(tracker.summary(), Some(expected));
     }
 }

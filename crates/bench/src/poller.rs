@@ -28,7 +28,7 @@ impl Poller {
     }
 
     /// [`Poller::wait`] reports `index` when the socket is readable.
-    pub(crate) fn add(&self, socket: &TcpStream, index: usize) -> Result<()> {
+    pub(crate) fn register(&self, socket: &TcpStream, index: usize) -> Result<()> {
         let data = epoll::EventData::new_u64(index as u64);
         Ok(epoll::add(
             &self.epoll,
@@ -38,7 +38,12 @@ impl Poller {
         )?)
     }
 
-    pub(crate) fn want_write(&self, socket: &TcpStream, index: usize, wanted: bool) -> Result<()> {
+    pub(crate) fn set_write_interest(
+        &self,
+        socket: &TcpStream,
+        index: usize,
+        wanted: bool,
+    ) -> Result<()> {
         let data = epoll::EventData::new_u64(index as u64);
         let mut flags = epoll::EventFlags::IN;
         flags.set(epoll::EventFlags::OUT, wanted);
@@ -75,16 +80,16 @@ impl Poller {
 
 /// Minimizes the thread's timer slack until dropped. The default of 50 µs would delay open-loop requests and
 /// count as server latency.
-pub(crate) struct OnTime(());
+pub(crate) struct PreciseTimerGuard(());
 
-impl OnTime {
-    pub(crate) fn begin() -> Result<Self> {
+impl PreciseTimerGuard {
+    pub(crate) fn new() -> Result<Self> {
         rustix::thread::set_current_timer_slack(Some(NonZeroU64::MIN))?;
         Ok(Self(()))
     }
 }
 
-impl Drop for OnTime {
+impl Drop for PreciseTimerGuard {
     fn drop(&mut self) {
         // Restore the default, because child processes inherit the slack.
         let _ = rustix::thread::set_current_timer_slack(None);
@@ -93,13 +98,13 @@ impl Drop for OnTime {
 
 #[cfg(test)]
 mod tests {
-    use super::OnTime;
+    use super::PreciseTimerGuard;
 
     #[test]
-    fn waits_are_exact_until_it_is_dropped() {
+    fn guard_minimizes_timer_slack_until_dropped() {
         let slack = || rustix::thread::current_timer_slack().unwrap();
         let usual = slack();
-        let on_time = OnTime::begin().unwrap();
+        let on_time = PreciseTimerGuard::new().unwrap();
         assert_eq!(slack(), 1);
         drop(on_time);
         assert_eq!(slack(), usual);

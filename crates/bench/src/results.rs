@@ -7,13 +7,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::load::Load;
-use crate::measure::Run;
-use crate::usage::Machine;
+use crate::load::LoadConfig;
+use crate::measure::RunResult;
+use crate::usage::MachineInfo;
 
 /// The results of one command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Results {
+pub(crate) struct BenchmarkResults {
     /// Base name of the output files.
     pub(crate) name: String,
     pub(crate) title: String,
@@ -22,20 +22,20 @@ pub(crate) struct Results {
     pub(crate) command: String,
     /// The Git commit of the working directory.
     pub(crate) commit: String,
-    pub(crate) machine: Machine,
+    pub(crate) machine: MachineInfo,
     /// One or two; the first is A.
-    pub(crate) sides: Vec<Side>,
+    pub(crate) sides: Vec<ComparedServer>,
     /// Extra flags passed to all servers.
     pub(crate) flags: Vec<String>,
     pub(crate) rounds: usize,
     pub(crate) warm_up_seconds: f64,
     pub(crate) seconds: f64,
-    pub(crate) scenarios: Vec<Scenario>,
-    pub(crate) turns: Vec<Turn>,
+    pub(crate) scenarios: Vec<ScenarioInfo>,
+    pub(crate) turns: Vec<RoundRecord>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Side {
+pub(crate) struct ComparedServer {
     /// The label used in reports.
     pub(crate) name: String,
     /// Output of `--version`.
@@ -43,7 +43,7 @@ pub(crate) struct Side {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Scenario {
+pub(crate) struct ScenarioInfo {
     pub(crate) name: String,
     pub(crate) what: String,
     pub(crate) members: usize,
@@ -52,13 +52,13 @@ pub(crate) struct Scenario {
     /// Description of the preloaded data.
     pub(crate) written_before: String,
     /// Set if the scenario consists of a single load.
-    pub(crate) load: Option<Load>,
-    pub(crate) figures: Vec<Figure>,
+    pub(crate) load: Option<LoadConfig>,
+    pub(crate) figures: Vec<FigureInfo>,
 }
 
 /// Describes a scenario-specific metric, such as restart time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Figure {
+pub(crate) struct FigureInfo {
     pub(crate) name: String,
     pub(crate) what: String,
     pub(crate) unit: String,
@@ -66,70 +66,70 @@ pub(crate) struct Figure {
 
 /// One round of a scenario on one server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Turn {
+pub(crate) struct RoundRecord {
     pub(crate) scenario: String,
     /// `a` or `b`.
     pub(crate) side: char,
     /// Starts at 1.
     pub(crate) round: usize,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: RoundOutcome,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Outcome {
+pub(crate) struct RoundOutcome {
     /// The error, if the round failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failure: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) phases: Vec<Phase>,
+    pub(crate) phases: Vec<PhaseResult>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) figures: BTreeMap<String, f64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) series: Vec<Series>,
+    pub(crate) series: Vec<TimeSeries>,
 }
 
 /// A run under one condition, such as "quiet" or "compaction".
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Phase {
+pub(crate) struct PhaseResult {
     /// Empty if the scenario has only one phase.
     pub(crate) name: String,
-    pub(crate) run: Run,
+    pub(crate) run: RunResult,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Series {
+pub(crate) struct TimeSeries {
     pub(crate) name: String,
     pub(crate) unit: String,
     /// Time in seconds, and value.
     pub(crate) points: Vec<(f64, f64)>,
 }
 
-impl Outcome {
-    pub(crate) fn of(run: Run) -> Self {
-        Self::default().phase("", run)
+impl RoundOutcome {
+    pub(crate) fn from_run(run: RunResult) -> Self {
+        Self::default().with_phase("", run)
     }
 
-    pub(crate) fn phase(mut self, name: &str, run: Run) -> Self {
-        self.phases.push(Phase {
+    pub(crate) fn with_phase(mut self, name: &str, run: RunResult) -> Self {
+        self.phases.push(PhaseResult {
             name: name.to_owned(),
             run,
         });
         self
     }
 
-    pub(crate) fn figure(mut self, name: &str, number: f64) -> Self {
+    pub(crate) fn with_figure(mut self, name: &str, number: f64) -> Self {
         self.figures.insert(name.to_owned(), number);
         self
     }
 }
 
-impl Results {
+impl BenchmarkResults {
     /// Combines separately measured results. A repeated scenario adds rounds.
     ///
     /// # Errors
     ///
     /// If `parts` is empty, or they differ in servers, flags, commit or machine.
-    pub(crate) fn join(parts: Vec<Self>) -> Result<Self> {
+    pub(crate) fn merge(parts: Vec<Self>) -> Result<Self> {
         let mut parts = parts.into_iter();
         let mut all = parts.next().context("nothing to join")?;
         for part in parts {
@@ -160,12 +160,12 @@ impl Results {
     }
 
     /// `a`, and `b` if there are two.
-    pub(crate) fn letters(&self) -> &'static [char] {
+    pub(crate) fn side_letters(&self) -> &'static [char] {
         &['a', 'b'][..self.sides.len().min(2)]
     }
 
     /// In order of first appearance.
-    pub(crate) fn phases(&self, scenario: &str) -> Vec<&str> {
+    pub(crate) fn phase_names(&self, scenario: &str) -> Vec<&str> {
         let mut names = Vec::new();
         let turns = self.turns.iter().filter(|turn| turn.scenario == scenario);
         for phase in turns.flat_map(|turn| &turn.outcome.phases) {
@@ -176,7 +176,11 @@ impl Results {
         names
     }
 
-    pub(crate) fn turns(&self, scenario: &str, side: char) -> impl Iterator<Item = &Outcome> {
+    pub(crate) fn round_outcomes(
+        &self,
+        scenario: &str,
+        side: char,
+    ) -> impl Iterator<Item = &RoundOutcome> {
         let turns = self.turns.iter();
         turns
             .filter(move |turn| turn.scenario == scenario && turn.side == side)
@@ -184,22 +188,24 @@ impl Results {
     }
 
     /// Returns `None` if the phase was never measured on this side.
-    pub(crate) fn median(
+    pub(crate) fn median_over_rounds(
         &self,
         scenario: &str,
         phase: &str,
         side: char,
-        metric: impl Fn(&Run) -> f64,
+        metric: impl Fn(&RunResult) -> f64,
     ) -> Option<f64> {
-        let phases = self.turns(scenario, side).flat_map(|turn| &turn.phases);
+        let phases = self
+            .round_outcomes(scenario, side)
+            .flat_map(|turn| &turn.phases);
         let numbers = phases
             .filter(|one| one.name == phase)
             .map(|one| metric(&one.run));
         median(numbers.collect())
     }
 
-    pub(crate) fn figure(&self, scenario: &str, name: &str, side: char) -> Option<f64> {
-        let turns = self.turns(scenario, side);
+    pub(crate) fn median_figure(&self, scenario: &str, name: &str, side: char) -> Option<f64> {
+        let turns = self.round_outcomes(scenario, side);
         median(
             turns
                 .filter_map(|turn| turn.figures.get(name).copied())
@@ -220,7 +226,7 @@ pub(crate) fn median(mut numbers: Vec<f64>) -> Option<f64> {
 }
 
 /// Returns this process's command line without machine-specific directories.
-pub(crate) fn command() -> String {
+pub(crate) fn command_line() -> String {
     let plain = |word: String| {
         let word = match word.rsplit_once('/') {
             Some((folder, name)) if word.starts_with('/') || folder.contains("target") => {
@@ -239,7 +245,7 @@ pub(crate) fn command() -> String {
 }
 
 /// Returns the output of `git describe --dirty`, or an empty string outside a repository.
-pub(crate) fn commit() -> String {
+pub(crate) fn git_commit() -> String {
     let mut git = Command::new("git");
     git.args(["describe", "--always", "--dirty", "--abbrev=10"]);
     let output = git.output().map(|output| output.stdout);
@@ -251,11 +257,11 @@ pub(crate) fn commit() -> String {
 /// Today in UTC, such as `2026-11-21`.
 pub(crate) fn today() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    date(since.unwrap_or_default().as_secs() / 86_400)
+    format_epoch_day(since.unwrap_or_default().as_secs() / 86_400)
 }
 
 /// Formats days since 1970 as a date. Years start in March internally, so that the leap day comes last.
-fn date(day: u64) -> String {
+fn format_epoch_day(day: u64) -> String {
     const DAYS_PER_ERA: u64 = 146_097;
     const MARCH_OF_YEAR_0: u64 = 719_468;
     let day = day + MARCH_OF_YEAR_0;
@@ -275,10 +281,10 @@ fn date(day: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{date, median};
+    use super::{format_epoch_day, median};
 
     #[test]
-    fn dates_of_days() {
+    fn formats_epoch_days_as_dates() {
         for (day, expected) in [
             (0, "1970-01-01"),
             (58, "1970-02-28"),
@@ -288,12 +294,12 @@ mod tests {
             (47_540, "2100-02-28"),
             (47_541, "2100-03-01"),
         ] {
-            assert_eq!(date(day), expected, "day {day}");
+            assert_eq!(format_epoch_day(day), expected, "day {day}");
         }
     }
 
     #[test]
-    fn median_of_numbers() {
+    fn median_handles_empty_odd_and_even_input() {
         assert_eq!(median(vec![]), None);
         assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), Some(2.5));

@@ -3,27 +3,27 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use crate::http2::CallEnd;
-use crate::latency::Latencies;
+use crate::http2::CallStatus;
+use crate::latency::LatencyHistogram;
 
 /// The measured part of a run, after the warm-up.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Window {
+pub(crate) struct MeasurementWindow {
     pub(crate) from: Instant,
     pub(crate) until: Instant,
 }
 
-impl Window {
-    pub(crate) fn holds(&self, moment: Instant) -> bool {
+impl MeasurementWindow {
+    pub(crate) fn contains(&self, moment: Instant) -> bool {
         self.from <= moment && moment < self.until
     }
 }
 
 /// Statistics of one thread, or of all after merging.
 #[derive(Clone, Default)]
-pub(crate) struct Tally {
+pub(crate) struct RunStats {
     /// Successful operations only.
-    pub(crate) latencies: Latencies,
+    pub(crate) latencies: LatencyHistogram,
     /// How many calls failed, by gRPC code.
     pub(crate) refused: BTreeMap<u32, u64>,
     /// One of the server's error messages.
@@ -35,11 +35,11 @@ pub(crate) struct Tally {
     /// Events received by background watchers.
     pub(crate) events: u64,
     /// Latencies per time slice, if enabled.
-    pub(crate) slices: Vec<Latencies>,
+    pub(crate) slices: Vec<LatencyHistogram>,
 }
 
-impl Tally {
-    pub(crate) fn refuse(&mut self, end: CallEnd) {
+impl RunStats {
+    pub(crate) fn record_failure(&mut self, end: CallStatus) {
         *self.refused.entry(end.code).or_default() += 1;
         self.refusal.get_or_insert(end.text);
     }
@@ -54,7 +54,7 @@ impl Tally {
         self.conflicts += other.conflicts;
         self.events += other.events;
         let slices = self.slices.len().max(other.slices.len());
-        self.slices.resize_with(slices, Latencies::default);
+        self.slices.resize_with(slices, LatencyHistogram::default);
         for (slice, more) in self.slices.iter_mut().zip(&other.slices) {
             slice.merge(more);
         }

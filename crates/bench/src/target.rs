@@ -2,23 +2,23 @@
 
 use anyhow::{Result, ensure};
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::ServerEndpoint;
 
 /// Endpoints, and the processes behind them if they run on this machine.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Target {
+pub(crate) struct TargetServers {
     /// Connections are assigned round-robin.
-    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) endpoints: Vec<ServerEndpoint>,
     /// Server processes whose CPU time and memory are measured; empty if unknown.
     pub(crate) pids: Vec<u32>,
 }
 
-impl Target {
-    pub(crate) fn first(&self) -> Result<&Endpoint> {
-        self.of(0)
+impl TargetServers {
+    pub(crate) fn first_endpoint(&self) -> Result<&ServerEndpoint> {
+        self.endpoint_for_connection(0)
     }
 
-    pub(crate) fn of(&self, connection: usize) -> Result<&Endpoint> {
+    pub(crate) fn endpoint_for_connection(&self, connection: usize) -> Result<&ServerEndpoint> {
         ensure!(!self.endpoints.is_empty(), "no endpoints given");
         Ok(&self.endpoints[connection % self.endpoints.len()])
     }

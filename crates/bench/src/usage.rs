@@ -10,28 +10,28 @@ use serde::{Deserialize, Serialize};
 
 /// Cumulative CPU time in microseconds, with a resolution of 10 ms.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Cpu {
+pub(crate) struct CpuTime {
     pub(crate) user_us: u64,
     pub(crate) system_us: u64,
 }
 
-impl Cpu {
+impl CpuTime {
     /// Returns the sum over `pids`.
-    pub(crate) fn of(pids: &[u32]) -> Result<Self> {
+    pub(crate) fn for_processes(pids: &[u32]) -> Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
-            let one = Self::read(&pid.to_string())?;
+            let one = Self::read_proc_stat(&pid.to_string())?;
             sum.user_us += one.user_us;
             sum.system_us += one.system_us;
         }
         Ok(sum)
     }
 
-    pub(crate) fn own() -> Result<Self> {
-        Self::read("self")
+    pub(crate) fn for_current_process() -> Result<Self> {
+        Self::read_proc_stat("self")
     }
 
-    fn read(process: &str) -> Result<Self> {
+    fn read_proc_stat(process: &str) -> Result<Self> {
         let path = format!("/proc/{process}/stat");
         let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
         Self::parse(&text, rustix::param::clock_ticks_per_second()).with_context(|| path)
@@ -66,10 +66,10 @@ impl Cpu {
 
 /// CPU time per thread in nanoseconds, precise enough to measure an idle process.
 #[derive(Debug, Default)]
-pub(crate) struct ThreadTimes(BTreeMap<u32, u64>);
+pub(crate) struct ThreadCpuTimes(BTreeMap<u32, u64>);
 
-impl ThreadTimes {
-    pub(crate) fn of(pids: &[u32]) -> Result<Self> {
+impl ThreadCpuTimes {
+    pub(crate) fn for_processes(pids: &[u32]) -> Result<Self> {
         let mut times = Self::default();
         for pid in pids {
             let folder = format!("/proc/{pid}/task");
@@ -78,14 +78,14 @@ impl ThreadTimes {
                 let number = thread.file_name().to_str()?.parse().ok()?;
                 // The thread may have just exited.
                 let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
-                Some((number, on_cpu_ns(&text)?))
+                Some((number, parse_schedstat_cpu_ns(&text)?))
             }));
         }
         Ok(times)
     }
 
     /// Ignores threads that have exited since `earlier`.
-    pub(crate) fn since(&self, earlier: &Self) -> u64 {
+    pub(crate) fn nanos_since(&self, earlier: &Self) -> u64 {
         let used = |(thread, now): (&u32, &u64)| {
             now.saturating_sub(earlier.0.get(thread).copied().unwrap_or(0))
         };
@@ -93,12 +93,12 @@ impl ThreadTimes {
     }
 }
 
-fn on_cpu_ns(text: &str) -> Option<u64> {
+fn parse_schedstat_cpu_ns(text: &str) -> Option<u64> {
     text.split_ascii_whitespace().next()?.parse().ok()
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryUsage {
     pub(crate) resident_bytes: u64,
     /// Resident memory that is not backed by a file.
     pub(crate) anonymous_bytes: u64,
@@ -108,9 +108,9 @@ pub(crate) struct Memory {
     pub(crate) peak_bytes: u64,
 }
 
-impl Memory {
+impl MemoryUsage {
     /// Returns the sum over `pids`.
-    pub(crate) fn of(pids: &[u32]) -> Result<Self> {
+    pub(crate) fn for_processes(pids: &[u32]) -> Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
             let read = |name: &str| {
@@ -128,17 +128,20 @@ impl Memory {
 
     /// Prefers `smaps_rollup`, which is exact but readable only by the same user. `status` is approximate.
     fn parse(status: &str, rollup: &str) -> Self {
-        let exact = line_bytes(rollup, "Rss:");
+        let exact = parse_memory_field(rollup, "Rss:");
         let (resident_bytes, anonymous_bytes) = if exact > 0 {
-            (exact, line_bytes(rollup, "Anonymous:"))
+            (exact, parse_memory_field(rollup, "Anonymous:"))
         } else {
-            (line_bytes(status, "VmRSS:"), line_bytes(status, "RssAnon:"))
+            (
+                parse_memory_field(status, "VmRSS:"),
+                parse_memory_field(status, "RssAnon:"),
+            )
         };
         Self {
             resident_bytes,
             anonymous_bytes,
             mapped_bytes: resident_bytes.saturating_sub(anonymous_bytes),
-            peak_bytes: line_bytes(status, "VmHWM:"),
+            peak_bytes: parse_memory_field(status, "VmHWM:"),
         }
     }
 }
@@ -147,10 +150,10 @@ impl Memory {
 const BLOCK: u64 = 512;
 
 /// Returns the allocated size, recursively. Ignores files deleted during the scan.
-pub(crate) fn disk_bytes(folder: &Path) -> u64 {
+pub(crate) fn directory_disk_bytes(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let of_entry = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(data) if data.is_dir() => disk_bytes(&entry.path()),
+        Ok(data) if data.is_dir() => directory_disk_bytes(&entry.path()),
         Ok(data) => data.blocks() * BLOCK,
         Err(_) => 0,
     };
@@ -163,7 +166,7 @@ pub(crate) fn file_disk_bytes(file: &Path) -> u64 {
 }
 
 /// Converts a line like `VmRSS: 1234 kB` to bytes. Returns 0 if it is missing.
-fn line_bytes(text: &str, name: &str) -> u64 {
+fn parse_memory_field(text: &str, name: &str) -> u64 {
     const KIB: u64 = 1024;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|rest| rest.split_ascii_whitespace().next());
@@ -181,13 +184,13 @@ pub(crate) fn load_average() -> f64 {
 }
 
 /// Returns the steal time since boot, summed over all cores, or 0 if unavailable.
-pub(crate) fn stolen_ms() -> u64 {
+pub(crate) fn cpu_steal_ms() -> u64 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
-    parse_stolen(&text).unwrap_or(0) * 1_000 / rustix::param::clock_ticks_per_second()
+    parse_steal_ticks(&text).unwrap_or(0) * 1_000 / rustix::param::clock_ticks_per_second()
 }
 
 /// The first line of `/proc/stat` lists user, nice, system, idle, iowait, irq, softirq and steal.
-fn parse_stolen(text: &str) -> Option<u64> {
+fn parse_steal_ticks(text: &str) -> Option<u64> {
     const STEAL: usize = 7;
     let numbers = text.lines().next()?.strip_prefix("cpu ")?;
     let ticks = numbers.split_ascii_whitespace().nth(STEAL)?;
@@ -195,15 +198,15 @@ fn parse_stolen(text: &str) -> Option<u64> {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Machine {
+pub(crate) struct MachineInfo {
     pub(crate) processor: String,
     pub(crate) cores: usize,
     pub(crate) memory_bytes: u64,
     pub(crate) kernel: String,
 }
 
-impl Machine {
-    pub(crate) fn here() -> Self {
+impl MachineInfo {
+    pub(crate) fn detect() -> Self {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         let processors = read("/proc/cpuinfo");
         let name = processors
@@ -213,7 +216,7 @@ impl Machine {
         Self {
             processor: name.map_or("unknown", |(_, name)| name.trim()).to_owned(),
             cores: std::thread::available_parallelism().map_or(0, Into::into),
-            memory_bytes: line_bytes(&read("/proc/meminfo"), "MemTotal:"),
+            memory_bytes: parse_memory_field(&read("/proc/meminfo"), "MemTotal:"),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
         }
     }
@@ -224,54 +227,58 @@ mod tests {
     use std::collections::BTreeMap;
     use std::time::{Duration, Instant};
 
-    use super::{Cpu, Memory, ThreadTimes, on_cpu_ns, parse_stolen};
+    use super::{CpuTime, MemoryUsage, ThreadCpuTimes, parse_schedstat_cpu_ns, parse_steal_ticks};
 
     #[test]
-    fn threads_count_from_when_they_were_seen_or_began() {
-        let times = |list: &[(u32, u64)]| ThreadTimes(BTreeMap::from_iter(list.iter().copied()));
+    fn cpu_delta_counts_new_threads_but_not_exited_ones() {
+        let times = |list: &[(u32, u64)]| ThreadCpuTimes(BTreeMap::from_iter(list.iter().copied()));
         let (before, after) = (times(&[(1, 50), (2, 70)]), times(&[(1, 53), (9, 4)]));
-        assert_eq!(after.since(&before), 7);
-        assert_eq!(on_cpu_ns("1054 33 2\n"), Some(1054));
-        assert_eq!(on_cpu_ns(""), None);
+        assert_eq!(after.nanos_since(&before), 7);
+        assert_eq!(parse_schedstat_cpu_ns("1054 33 2\n"), Some(1054));
+        assert_eq!(parse_schedstat_cpu_ns(""), None);
     }
 
     #[test]
-    fn a_thread_that_works_is_seen_working() {
+    fn busy_thread_accumulates_cpu_time() {
         let own = [std::process::id()];
-        let before = ThreadTimes::of(&own).unwrap();
+        let before = ThreadCpuTimes::for_processes(&own).unwrap();
         let since = Instant::now();
-        while ThreadTimes::of(&own).unwrap().since(&before) == 0 {
+        while ThreadCpuTimes::for_processes(&own)
+            .unwrap()
+            .nanos_since(&before)
+            == 0
+        {
             assert!(since.elapsed() < Duration::from_secs(60));
         }
     }
 
     #[test]
-    fn stolen_time_is_the_eighth_number_of_all_cores() {
+    fn parses_steal_time_from_proc_stat() {
         let text = "cpu  10 20 30 40 50 60 70 80 90 100\ncpu0 1 2 3 4 5 6 7 8 9 10\n";
-        assert_eq!(parse_stolen(text), Some(80));
-        assert_eq!(parse_stolen("cpu  1 2 3 4\n"), None, "an old kernel");
-        assert_eq!(parse_stolen("intr 1 2 3 4 5 6 7 8 9\n"), None);
+        assert_eq!(parse_steal_ticks(text), Some(80));
+        assert_eq!(parse_steal_ticks("cpu  1 2 3 4\n"), None, "an old kernel");
+        assert_eq!(parse_steal_ticks("intr 1 2 3 4 5 6 7 8 9\n"), None);
     }
 
     #[test]
-    fn cpu_is_read_past_a_strange_name() {
+    fn parses_cpu_time_despite_parenthesis_in_process_name() {
         let text = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 150 25 0 0 20 0 1 0 9 10 11";
-        let cpu = Cpu::parse(text, 100).unwrap();
+        let cpu = CpuTime::parse(text, 100).unwrap();
         assert_eq!((cpu.user_us, cpu.system_us), (1_500_000, 250_000));
-        assert!(Cpu::parse("7 (a) S 1", 100).is_none());
+        assert!(CpuTime::parse("7 (a) S 1", 100).is_none());
     }
 
     #[test]
-    fn memory_is_split_in_own_and_mapped() {
+    fn resident_memory_is_split_into_anonymous_and_mapped() {
         let status = "Name: x\nVmHWM:\t 9 kB\nVmRSS:\t  8 kB\nRssAnon:\t 3 kB\n";
         let rollup = "00-ff ---p [rollup]\nRss:   7 kB\nPss: 6 kB\nAnonymous:   5 kB\n";
-        let kibibytes = |resident: u64, own: u64, mapped: u64| Memory {
+        let kibibytes = |resident: u64, own: u64, mapped: u64| MemoryUsage {
             resident_bytes: resident * 1024,
             anonymous_bytes: own * 1024,
             mapped_bytes: mapped * 1024,
             peak_bytes: 9 * 1024,
         };
-        assert_eq!(Memory::parse(status, rollup), kibibytes(7, 5, 2));
-        assert_eq!(Memory::parse(status, ""), kibibytes(8, 3, 5));
+        assert_eq!(MemoryUsage::parse(status, rollup), kibibytes(7, 5, 2));
+        assert_eq!(MemoryUsage::parse(status, ""), kibibytes(8, 3, 5));
     }
 }

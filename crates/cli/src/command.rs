@@ -1,23 +1,23 @@
 //! Declarative definitions of commands and flags.
 
 /// A command line tool: its command tree and help style. The style differs between etcd's tools.
-pub struct Tool<A: 'static> {
+pub struct ToolSpec<A: 'static> {
     /// The root command, which holds the global flags.
-    pub root: Command<A>,
+    pub root: CommandSpec<A>,
     /// Command group headings in the root's help, in order. Empty for a flat list.
     pub groups: &'static [&'static str],
     /// Appended to every help text.
-    pub hint: &'static str,
+    pub help_footer: &'static str,
     /// Whether help begins with the description of the command.
-    pub describes: bool,
+    pub shows_description: bool,
     /// Whether a subcommand's help lists the global flags.
-    pub lists_global: bool,
+    pub lists_global_flags: bool,
     /// Whether usage errors are printed both before and after the usage text.
     pub repeats_errors: bool,
 }
 
 /// A command with its flags and subcommands. Keep subcommands sorted by name: help prints them in order.
-pub struct Command<A: 'static> {
+pub struct CommandSpec<A: 'static> {
     /// The name on the command line.
     pub name: &'static str,
     /// Synopsis: the name and arguments.
@@ -29,22 +29,22 @@ pub struct Command<A: 'static> {
     /// Examples for the help text, if any.
     pub example: &'static str,
     /// Allowed values of the single argument. If empty, arguments are not checked.
-    pub values: &'static [&'static str],
+    pub valid_args: &'static [&'static str],
     /// Group heading in the root's help, if any.
     pub group: &'static str,
     /// Flags that subcommands do not inherit.
-    pub flags: &'static [Flag],
+    pub flags: &'static [FlagSpec],
     /// Flags that subcommands inherit.
-    pub persistent: &'static [Flag],
+    pub persistent: &'static [FlagSpec],
     /// Subcommands.
-    pub children: &'static [Command<A>],
+    pub children: &'static [CommandSpec<A>],
     /// Whether to omit `[flags]` from the synopsis.
     pub hides_flags: bool,
     /// The action to run. Without one, the command prints its help.
     pub action: Option<A>,
 }
 
-impl<A> Command<A> {
+impl<A> CommandSpec<A> {
     /// Defaults for struct update syntax.
     pub const NONE: Self = Self {
         name: "",
@@ -52,7 +52,7 @@ impl<A> Command<A> {
         short: "",
         long: "",
         example: "",
-        values: &[],
+        valid_args: &[],
         group: "",
         flags: &[],
         persistent: &[],
@@ -64,7 +64,7 @@ impl<A> Command<A> {
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FlagType {
     /// No value, or `=true` or `=false`.
     Bool,
     /// A UTF-8 string.
@@ -82,17 +82,17 @@ pub enum Kind {
 }
 
 /// `--help`, which every command has.
-pub const HELP: Flag = Flag::new("help", Kind::Bool, "false", "").short('h');
+pub const HELP: FlagSpec = FlagSpec::new("help", FlagType::Bool, "false", "").short('h');
 
 /// The definition of a flag.
 #[derive(Debug)]
-pub struct Flag {
+pub struct FlagSpec {
     /// Name without dashes.
     pub name: &'static str,
     /// One-letter shorthand.
     pub short: Option<char>,
     /// The value's type.
-    pub kind: Kind,
+    pub kind: FlagType,
     /// The default value, unparsed.
     pub default: &'static str,
     /// Help text.
@@ -105,11 +105,11 @@ pub struct Flag {
     pub is_secret: bool,
 }
 
-impl Flag {
+impl FlagSpec {
     /// Creates a flag without a shorthand.
     pub const fn new(
         name: &'static str,
-        kind: Kind,
+        kind: FlagType,
         default: &'static str,
         usage: &'static str,
     ) -> Self {
@@ -127,25 +127,25 @@ impl Flag {
 
     /// A boolean flag that defaults to false.
     pub const fn switch(name: &'static str, usage: &'static str) -> Self {
-        Self::new(name, Kind::Bool, "false", usage)
+        Self::new(name, FlagType::Bool, "false", usage)
     }
 
     /// A string flag.
     pub const fn text(name: &'static str, default: &'static str, usage: &'static str) -> Self {
-        Self::new(name, Kind::Text, default, usage)
+        Self::new(name, FlagType::Text, default, usage)
     }
 
     /// A flag that takes a key or a path.
     pub const fn bytes(name: &'static str, default: &'static str, usage: &'static str) -> Self {
-        Self::new(name, Kind::Bytes, default, usage)
+        Self::new(name, FlagType::Bytes, default, usage)
     }
 
     /// An integer flag.
     pub const fn int(name: &'static str, default: &'static str, usage: &'static str) -> Self {
-        Self::new(name, Kind::Int, default, usage)
+        Self::new(name, FlagType::Int, default, usage)
     }
 
-    pub(crate) fn has_letter(&self, letter: u8) -> bool {
+    pub(crate) fn has_shorthand(&self, letter: u8) -> bool {
         self.short == Some(char::from(letter))
     }
 

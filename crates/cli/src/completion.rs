@@ -7,20 +7,23 @@
 //!
 //! Source: cobra v1.10.2 `completions.go`.
 
-use crate::command::{Command, Flag, Kind, Tool};
+use crate::command::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 use crate::line;
 
 /// The hidden commands, and whether each prints descriptions.
-const REQUESTS: [(&str, bool); 2] = [("__complete", true), ("__completeNoDesc", false)];
+const COMPLETE_COMMANDS: [(&str, bool); 2] = [("__complete", true), ("__completeNoDesc", false)];
 /// Tells the shell to offer files.
 const FILES: &str = ":0\n";
 /// Tells the shell to offer nothing else.
 const NO_FILES: &str = ":4\n";
 
 /// Returns the completion output, or `None` if `words` is not a completion request.
-pub fn answer<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Option<String> {
+pub fn handle_completion_request<A>(
+    tool: &'static ToolSpec<A>,
+    words: &[Vec<u8>],
+) -> Option<String> {
     let (request, rest) = words.split_first()?;
-    let (_, describes) = REQUESTS
+    let (_, describes) = COMPLETE_COMMANDS
         .iter()
         .find(|(name, _)| name.as_bytes() == request)?;
     let (last, before) = rest.split_last()?;
@@ -30,7 +33,7 @@ pub fn answer<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Option<String> {
     } else {
         last.as_slice()
     };
-    let (candidates, end) = candidates(tool, before, last);
+    let (candidates, end) = find_candidates(tool, before, last);
     let mut text = String::new();
     for (name, description) in candidates {
         text += name.as_str();
@@ -44,14 +47,14 @@ pub fn answer<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Option<String> {
 
 type Candidates = Vec<(String, &'static str)>;
 
-fn candidates<A>(
-    tool: &'static Tool<A>,
+fn find_candidates<A>(
+    tool: &'static ToolSpec<A>,
     before: &[Vec<u8>],
     last: &[u8],
 ) -> (Candidates, &'static str) {
-    let path = line::reach(tool, before);
-    let flags = line::flags_of(&path);
-    let choices = |flag: &Flag, start: &[u8]| -> Candidates {
+    let path = line::resolve_partial_command(tool, before);
+    let flags = line::accepted_flags(&path);
+    let choices = |flag: &FlagSpec, start: &[u8]| -> Candidates {
         let matching = flag
             .choices
             .iter()
@@ -68,8 +71,8 @@ fn candidates<A>(
             FILES,
         );
     }
-    let named = before.last().and_then(|word| flag_of(&flags, word));
-    if let Some(flag) = named.filter(|flag| flag.kind != Kind::Bool) {
+    let named = before.last().and_then(|word| find_flag(&flags, word));
+    if let Some(flag) = named.filter(|flag| flag.kind != FlagType::Bool) {
         let end = if flag.choices.is_empty() {
             FILES
         } else {
@@ -87,33 +90,33 @@ fn candidates<A>(
         matching.sort_unstable();
         return (matching, NO_FILES);
     }
-    let command: &Command<A> = path[path.len() - 1];
+    let command: &CommandSpec<A> = path[path.len() - 1];
     let children = command
         .children
         .iter()
         .map(|child| (child.name, child.short));
-    let values = command.values.iter().map(|value| (*value, ""));
+    let values = command.valid_args.iter().map(|value| (*value, ""));
     let matching = children
         .chain(values)
         .filter(|(name, _)| name.as_bytes().starts_with(last));
     let matching: Candidates = matching
         .map(|(name, text)| (name.to_owned(), text))
         .collect();
-    let takes_words = command.children.is_empty() && command.values.is_empty();
+    let takes_words = command.children.is_empty() && command.valid_args.is_empty();
     (matching, if takes_words { FILES } else { NO_FILES })
 }
 
-fn flag_of(flags: &[&'static Flag], word: &[u8]) -> Option<&'static Flag> {
-    let is_match = |flag: &&&'static Flag| match word {
+fn find_flag(flags: &[&'static FlagSpec], word: &[u8]) -> Option<&'static FlagSpec> {
+    let is_match = |flag: &&&'static FlagSpec| match word {
         [b'-', b'-', name @ ..] => flag.name.as_bytes() == name,
-        [b'-', letter] => flag.has_letter(*letter),
+        [b'-', letter] => flag.has_shorthand(*letter),
         _ => false,
     };
     flags.iter().find(is_match).copied()
 }
 
 /// Returns the completion script for `tool`, or `None` if the shell is not supported.
-pub fn script(shell: &str, tool: &str) -> Option<String> {
+pub fn script_for_shell(shell: &str, tool: &str) -> Option<String> {
     let script = match shell {
         "bash" => BASH,
         "zsh" => ZSH,
@@ -207,66 +210,70 @@ Register-ArgumentCompleter -Native -CommandName 'TOOL' -ScriptBlock {
 mod tests {
     use super::*;
 
-    static TOOL: Tool<()> = Tool {
-        root: Command {
+    static TOOL: ToolSpec<()> = ToolSpec {
+        root: CommandSpec {
             name: "tool",
-            persistent: &[Flag::text("form", "a", "how to write")
+            persistent: &[FlagSpec::text("form", "a", "how to write")
                 .short('f')
                 .choices(&["json", "text"])],
             children: &[
-                Command {
+                CommandSpec {
                     name: "list",
                     short: "Lists",
-                    flags: &[Flag::switch("long", "more")],
+                    flags: &[FlagSpec::switch("long", "more")],
                     action: Some(()),
-                    ..Command::NONE
+                    ..CommandSpec::NONE
                 },
-                Command {
+                CommandSpec {
                     name: "shell",
                     short: "Shells",
-                    values: &["bash", "zsh"],
+                    valid_args: &["bash", "zsh"],
                     action: Some(()),
-                    ..Command::NONE
+                    ..CommandSpec::NONE
                 },
             ],
-            ..Command::NONE
+            ..CommandSpec::NONE
         },
         groups: &[],
-        hint: "",
-        describes: true,
-        lists_global: false,
+        help_footer: "",
+        shows_description: true,
+        lists_global_flags: false,
         repeats_errors: false,
     };
 
-    fn check(line: &str, expected: &str) {
+    fn assert_completions(line: &str, expected: &str) {
         let words: Vec<Vec<u8>> = line.split(' ').map(Vec::from).collect();
-        assert_eq!(answer(&TOOL, &words).as_deref(), Some(expected), "{line}");
+        assert_eq!(
+            handle_completion_request(&TOOL, &words).as_deref(),
+            Some(expected),
+            "{line}"
+        );
     }
 
     #[test]
-    fn what_fits_is_offered_with_its_description() {
-        check("__complete ", "list\tLists\nshell\tShells\n:4\n");
-        check("__complete l", "list\tLists\n:4\n");
-        check("__completeNoDesc s", "shell\n:4\n");
-        check("__complete \"\"", "list\tLists\nshell\tShells\n:4\n");
-        check("__complete shell z", "zsh\n:4\n");
-        check("__complete list ", ":0\n");
-        check("__complete list --l", "--long\tmore\n:4\n");
-        check("__complete list --form j", "json\n:4\n");
-        check("__complete -f t", "text\n:4\n");
-        check("__complete list --form=t", "text\n:0\n");
-        check("__complete list -- --l", ":0\n");
-        check("__complete nonsense ", "list\tLists\nshell\tShells\n:4\n");
-        assert_eq!(answer(&TOOL, &[b"list".to_vec()]), None);
+    fn matching_commands_flags_and_values_are_completed() {
+        assert_completions("__complete ", "list\tLists\nshell\tShells\n:4\n");
+        assert_completions("__complete l", "list\tLists\n:4\n");
+        assert_completions("__completeNoDesc s", "shell\n:4\n");
+        assert_completions("__complete \"\"", "list\tLists\nshell\tShells\n:4\n");
+        assert_completions("__complete shell z", "zsh\n:4\n");
+        assert_completions("__complete list ", ":0\n");
+        assert_completions("__complete list --l", "--long\tmore\n:4\n");
+        assert_completions("__complete list --form j", "json\n:4\n");
+        assert_completions("__complete -f t", "text\n:4\n");
+        assert_completions("__complete list --form=t", "text\n:0\n");
+        assert_completions("__complete list -- --l", ":0\n");
+        assert_completions("__complete nonsense ", "list\tLists\nshell\tShells\n:4\n");
+        assert_eq!(handle_completion_request(&TOOL, &[b"list".to_vec()]), None);
     }
 
     #[test]
-    fn scripts_bear_the_name_of_the_tool() {
+    fn completion_scripts_substitute_the_tool_name() {
         for shell in ["bash", "zsh", "fish", "powershell"] {
-            let script = script(shell, "etcdctl").expect(shell);
+            let script = script_for_shell(shell, "etcdctl").expect(shell);
             assert!(script.contains("etcdctl __complete") || script.contains("__complete"));
             assert!(!script.contains("TOOL"), "{shell}");
         }
-        assert_eq!(script("tcsh", "etcdctl"), None);
+        assert_eq!(script_for_shell("tcsh", "etcdctl"), None);
     }
 }

@@ -24,14 +24,14 @@ pub const BAD_ARGS: u8 = 128;
 
 /// The exit code and message of a failed command.
 #[derive(Debug)]
-pub struct Failure {
+pub struct CommandError {
     /// Exit code.
     pub code: u8,
     /// Text for stderr, without a trailing newline. May be empty.
     pub text: String,
 }
 
-impl Failure {
+impl CommandError {
     /// Prints `Error: MESSAGE` and exits with `code`.
     pub fn new(code: u8, message: impl Into<String>) -> Self {
         Self {
@@ -46,7 +46,7 @@ impl Failure {
     }
 
     /// Prints `Error: MESSAGE` and exits with [`BAD_ARGS`].
-    pub fn arguments(message: impl Into<String>) -> Self {
+    pub fn bad_arguments(message: impl Into<String>) -> Self {
         Self::new(BAD_ARGS, message)
     }
 
@@ -69,27 +69,27 @@ impl Failure {
     }
 
     /// Prints the text, if any, to stderr.
-    pub fn report(&self) {
+    pub fn print_to_stderr(&self) {
         if !self.text.is_empty() {
-            complain(&self.text);
+            print_stderr(&self.text);
         }
     }
 }
 
 /// Writes a line to stderr in a single write, so that stdout cannot interleave with it. Errors are ignored: a
 /// closed stderr must not stop the command.
-pub fn complain(text: &str) {
+pub fn print_stderr(text: &str) {
     let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
 /// Writes a line in etcd's JSON log format to stderr.
-pub fn log(level: &str, message: &str, fields: &[(&str, &str)]) {
+pub fn log_json(level: &str, message: &str, fields: &[(&str, &str)]) {
     let mut line = format!(
         "{{\"level\":\"{level}\",\"ts\":\"{}\"",
-        go::timestamp(SystemTime::now())
+        go::format_timestamp(SystemTime::now())
     );
     for (name, value) in [("msg", message)].iter().chain(fields) {
         line += &format!(",\"{name}\":{}", go::json_string(value));
     }
-    complain(&(line + "}"));
+    print_stderr(&(line + "}"));
 }

@@ -1,7 +1,7 @@
 //! Tables with box-drawing borders.
 
 /// Centers the headers and right-aligns the cells. Short rows omit their trailing cells.
-pub fn frame(header: &[&str], rows: &[Vec<String>]) -> String {
+pub fn render_table(header: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         let longest = cells
@@ -32,13 +32,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_are_as_wide_as_the_widest() {
+    fn columns_fit_their_widest_cell() {
         let rows = [vec!["1".to_owned(), "long cell".to_owned()]];
         let text = "┌──────┬───────────┐\n\
                     │ HEAD │     B     │\n\
                     ├──────┼───────────┤\n\
                     │    1 │ long cell │\n\
                     └──────┴───────────┘\n";
-        assert_eq!(frame(&["HEAD", "B"], &rows), text);
+        assert_eq!(render_table(&["HEAD", "B"], &rows), text);
     }
 }

@@ -3,7 +3,7 @@
 use crate::go::json_string;
 
 /// Formats an array, or `null` if it is empty, like a nil slice in Go.
-pub fn listed(items: impl ExactSizeIterator<Item = String>) -> String {
+pub fn array_or_null(items: impl ExactSizeIterator<Item = String>) -> String {
     if items.len() == 0 {
         "null".to_owned()
     } else {
@@ -18,17 +18,17 @@ pub fn array(items: impl Iterator<Item = String>) -> String {
 
 /// Builds a JSON object.
 #[derive(Debug)]
-pub struct Object {
+pub struct ObjectBuilder {
     text: String,
 }
 
-impl Default for Object {
+impl Default for ObjectBuilder {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Object {
+impl ObjectBuilder {
     /// An object without fields.
     pub fn new() -> Self {
         Self {
@@ -38,7 +38,7 @@ impl Object {
 
     /// Adds a field. The value must be encoded JSON.
     #[must_use]
-    pub fn always(mut self, name: &str, json: impl std::fmt::Display) -> Self {
+    pub fn raw_field(mut self, name: &str, json: impl std::fmt::Display) -> Self {
         if self.text.len() > 1 {
             self.text.push(',');
         }
@@ -48,48 +48,56 @@ impl Object {
 
     /// Adds a field with encoded JSON, unless `empty` is true.
     #[must_use]
-    pub fn unless(self, empty: bool, name: &str, json: impl std::fmt::Display) -> Self {
-        if empty { self } else { self.always(name, json) }
+    pub fn raw_field_unless(self, empty: bool, name: &str, json: impl std::fmt::Display) -> Self {
+        if empty {
+            self
+        } else {
+            self.raw_field(name, json)
+        }
     }
 
     /// Adds a number unless it is zero.
     #[must_use]
-    pub fn number<N: Default + PartialEq + std::fmt::Display>(self, name: &str, number: N) -> Self {
-        self.unless(number == N::default(), name, number)
+    pub fn number_field<N: Default + PartialEq + std::fmt::Display>(
+        self,
+        name: &str,
+        number: N,
+    ) -> Self {
+        self.raw_field_unless(number == N::default(), name, number)
     }
 
     /// Adds a boolean unless it is false.
     #[must_use]
-    pub fn flag(self, name: &str, flag: bool) -> Self {
-        self.unless(!flag, name, flag)
+    pub fn bool_field(self, name: &str, flag: bool) -> Self {
+        self.raw_field_unless(!flag, name, flag)
     }
 
     /// Adds a string unless it is empty.
     #[must_use]
-    pub fn string(self, name: &str, text: &str) -> Self {
-        self.unless(text.is_empty(), name, json_string(text))
+    pub fn string_field(self, name: &str, text: &str) -> Self {
+        self.raw_field_unless(text.is_empty(), name, json_string(text))
     }
 
     /// Adds base64-encoded bytes unless they are empty.
     #[must_use]
-    pub fn bytes(self, name: &str, bytes: &[u8]) -> Self {
-        self.unless(bytes.is_empty(), name, base64(bytes))
+    pub fn bytes_field(self, name: &str, bytes: &[u8]) -> Self {
+        self.raw_field_unless(bytes.is_empty(), name, base64(bytes))
     }
 
     /// Adds an array of encoded JSON values unless it is empty.
     #[must_use]
-    pub fn list(self, name: &str, items: Vec<String>) -> Self {
-        self.unless(items.is_empty(), name, array(items.into_iter()))
+    pub fn array_field(self, name: &str, items: Vec<String>) -> Self {
+        self.raw_field_unless(items.is_empty(), name, array(items.into_iter()))
     }
 
     /// Adds an array of strings unless it is empty.
     #[must_use]
-    pub fn strings(self, name: &str, texts: &[String]) -> Self {
-        self.list(name, texts.iter().map(|text| json_string(text)).collect())
+    pub fn string_array_field(self, name: &str, texts: &[String]) -> Self {
+        self.array_field(name, texts.iter().map(|text| json_string(text)).collect())
     }
 
     /// Returns the encoded object.
-    pub fn end(self) -> String {
+    pub fn finish(self) -> String {
         self.text + "}"
     }
 }

@@ -1,6 +1,6 @@
 //! Code shared by `etcdctl` and `etcdutl`, so that their help, output and errors match etcd's tools.
 //!
-//! A [`Tool`] defines all commands and flags. Help, parsing and completion are derived from it.
+//! A [`ToolSpec`] defines all commands and flags. Help, parsing and completion are derived from it.
 //!
 //! - [`command`]: command and flag definitions.
 //! - [`mod@line`]: command line parsing, compatible with cobra and pflag.
@@ -28,7 +28,7 @@ pub mod process;
 pub mod progress;
 pub mod usage;
 
-pub use command::{Command, Flag, Kind, Tool};
-pub use failure::{Failure, complain};
-pub use line::Line;
+pub use command::{CommandSpec, FlagSpec, FlagType, ToolSpec};
+pub use failure::{CommandError, print_stderr};
+pub use line::ParsedArgs;
 pub use print::{print_bytes, print_text};

@@ -13,26 +13,26 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::command::{Command, Flag, HELP, Kind, Tool};
-use crate::failure::{ERROR, Failure};
+use crate::command::{CommandSpec, FlagSpec, FlagType, HELP, ToolSpec};
+use crate::failure::{CommandError, ERROR};
 use crate::{go, input, usage};
 
 /// Maximum edit distance for "Did you mean this?" suggestions.
 const SUGGESTION_DISTANCE_MAX: usize = 2;
 
 /// The selected command and its unparsed arguments.
-pub struct Found<A: 'static> {
-    tool: &'static Tool<A>,
+pub struct ResolvedCommand<A: 'static> {
+    tool: &'static ToolSpec<A>,
     /// The command.
-    pub command: &'static Command<A>,
+    pub command: &'static CommandSpec<A>,
     /// From the root to the command.
-    pub path: Vec<&'static Command<A>>,
+    pub path: Vec<&'static CommandSpec<A>>,
     rest: Vec<Vec<u8>>,
 }
 
 /// The value of a flag.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub enum FlagValue {
     /// A boolean.
     Bool(bool),
     /// A UTF-8 string.
@@ -51,9 +51,9 @@ pub enum Value {
 
 /// Parsed flags and positional arguments.
 #[derive(Clone, Debug, Default)]
-pub struct Line {
-    given: BTreeMap<&'static str, Value>,
-    known: Vec<&'static Flag>,
+pub struct ParsedArgs {
+    given: BTreeMap<&'static str, FlagValue>,
+    known_flags: Vec<&'static FlagSpec>,
     /// Positional arguments.
     pub arguments: Vec<Vec<u8>>,
 }
@@ -62,15 +62,18 @@ pub struct Line {
 ///
 /// # Errors
 /// Unknown top-level command. The message suggests similar ones.
-pub fn find<A>(tool: &'static Tool<A>, arguments: &[Vec<u8>]) -> Result<Found<A>, Failure> {
+pub fn resolve_command<A>(
+    tool: &'static ToolSpec<A>,
+    arguments: &[Vec<u8>],
+) -> Result<ResolvedCommand<A>, CommandError> {
     let root = &tool.root;
     let mut path = vec![root];
     let mut command = root;
     let mut rest = arguments.to_vec();
-    while let Some(at) = first_word(&rest, &flags_of(&path)) {
-        let Some(next) = child(command, &rest[at]) else {
+    while let Some(at) = first_positional_index(&rest, &accepted_flags(&path)) {
+        let Some(next) = find_subcommand(command, &rest[at]) else {
             if path.len() == 1 {
-                return Err(unknown(tool, &rest[at]));
+                return Err(unknown_command_error(tool, &rest[at]));
             }
             break;
         };
@@ -78,7 +81,7 @@ pub fn find<A>(tool: &'static Tool<A>, arguments: &[Vec<u8>]) -> Result<Found<A>
         path.push(next);
         command = next;
     }
-    Ok(Found {
+    Ok(ResolvedCommand {
         tool,
         command,
         path,
@@ -87,11 +90,14 @@ pub fn find<A>(tool: &'static Tool<A>, arguments: &[Vec<u8>]) -> Result<Found<A>
 }
 
 /// Returns the longest command path that an incomplete command line selects.
-pub(crate) fn reach<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Vec<&'static Command<A>> {
+pub(crate) fn resolve_partial_command<A>(
+    tool: &'static ToolSpec<A>,
+    words: &[Vec<u8>],
+) -> Vec<&'static CommandSpec<A>> {
     let mut path = vec![&tool.root];
     let mut rest = words.to_vec();
-    while let Some(at) = first_word(&rest, &flags_of(&path)) {
-        let Some(next) = child(path[path.len() - 1], &rest[at]) else {
+    while let Some(at) = first_positional_index(&rest, &accepted_flags(&path)) {
+        let Some(next) = find_subcommand(path[path.len() - 1], &rest[at]) else {
             break;
         };
         rest.remove(at);
@@ -101,10 +107,13 @@ pub(crate) fn reach<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Vec<&'stati
 }
 
 /// Resolves the arguments of `help` to a command path, or `None` if the command is unknown.
-pub fn follow<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Option<Vec<&'static Command<A>>> {
+pub fn resolve_help_topic<A>(
+    tool: &'static ToolSpec<A>,
+    words: &[Vec<u8>],
+) -> Option<Vec<&'static CommandSpec<A>>> {
     let mut path = vec![&tool.root];
     for word in words {
-        match child(path[path.len() - 1], word) {
+        match find_subcommand(path[path.len() - 1], word) {
             Some(next) => path.push(next),
             // Below the root, extra words are the command's arguments.
             None if path.len() > 1 => break,
@@ -114,7 +123,10 @@ pub fn follow<A>(tool: &'static Tool<A>, words: &[Vec<u8>]) -> Option<Vec<&'stat
     Some(path)
 }
 
-fn child<A>(command: &'static Command<A>, word: &[u8]) -> Option<&'static Command<A>> {
+fn find_subcommand<A>(
+    command: &'static CommandSpec<A>,
+    word: &[u8],
+) -> Option<&'static CommandSpec<A>> {
     let mut children = command.children.iter();
     if let Some(exact) = children.find(|child| child.name.as_bytes() == word) {
         return Some(exact);
@@ -131,17 +143,17 @@ fn child<A>(command: &'static Command<A>, word: &[u8]) -> Option<&'static Comman
     }
 }
 
-fn first_word(words: &[Vec<u8>], flags: &[&Flag]) -> Option<usize> {
+fn first_positional_index(words: &[Vec<u8>], flags: &[&FlagSpec]) -> Option<usize> {
     let takes_value = |word: &[u8]| {
         if word.contains(&b'=') {
             return false;
         }
         let flag = match word {
             [b'-', b'-', name @ ..] => flags.iter().find(|flag| flag.name.as_bytes() == name),
-            [b'-', letter] => flags.iter().find(|flag| flag.has_letter(*letter)),
+            [b'-', letter] => flags.iter().find(|flag| flag.has_shorthand(*letter)),
             _ => return false,
         };
-        flag.is_none_or(|flag| flag.kind != Kind::Bool)
+        flag.is_none_or(|flag| flag.kind != FlagType::Bool)
     };
     let mut at = 0;
     while let Some(word) = words.get(at) {
@@ -161,19 +173,20 @@ fn first_word(words: &[Vec<u8>], flags: &[&Flag]) -> Option<usize> {
 }
 
 /// Returns the command's own flags, its inherited flags and `--help`.
-pub(crate) fn flags_of<A>(path: &[&'static Command<A>]) -> Vec<&'static Flag> {
+pub(crate) fn accepted_flags<A>(path: &[&'static CommandSpec<A>]) -> Vec<&'static FlagSpec> {
     let own = path.last().into_iter().flat_map(|command| command.flags);
     let inherited = path.iter().flat_map(|command| command.persistent);
     own.chain(inherited).chain([&HELP]).collect()
 }
 
-fn unknown<A>(tool: &'static Tool<A>, word: &[u8]) -> Failure {
+fn unknown_command_error<A>(tool: &'static ToolSpec<A>, word: &[u8]) -> CommandError {
     let root = &tool.root;
     let quoted = go::quote(word);
     let mut error = format!("unknown command {quoted} for \"{}\"", root.name);
-    let lower = input::shown(word).to_lowercase();
-    let near =
-        |name: &str| distance(&lower, name) <= SUGGESTION_DISTANCE_MAX || name.starts_with(&lower);
+    let lower = input::display_bytes(word).to_lowercase();
+    let near = |name: &str| {
+        edit_distance(&lower, name) <= SUGGESTION_DISTANCE_MAX || name.starts_with(&lower)
+    };
     let names: Vec<&str> = root
         .children
         .iter()
@@ -187,11 +200,11 @@ fn unknown<A>(tool: &'static Tool<A>, word: &[u8]) -> Failure {
         }
     }
     let hint = format!("Run '{} --help' for usage.", root.name);
-    refused(tool, &error, &hint)
+    usage_error(tool, &error, &hint)
 }
 
 /// Levenshtein distance.
-fn distance(from: &str, to: &str) -> usize {
+fn edit_distance(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();
     for (number, letter) in from.chars().enumerate() {
@@ -206,34 +219,40 @@ fn distance(from: &str, to: &str) -> usize {
     row[to.len()]
 }
 
-fn refused<A>(tool: &'static Tool<A>, error: &str, after: &str) -> Failure {
+fn usage_error<A>(tool: &'static ToolSpec<A>, error: &str, after: &str) -> CommandError {
     let mut text = format!("Error: {error}\n{after}");
     if tool.repeats_errors {
         text += &format!("\nError: {error}");
     }
-    Failure::verbatim(ERROR, text)
+    CommandError::verbatim(ERROR, text)
 }
 
-impl<A> Found<A> {
+impl<A> ResolvedCommand<A> {
     /// The text that `--help` shows.
-    pub fn help(&self) -> String {
-        usage::help(self.tool, &self.path)
+    pub fn help_text(&self) -> String {
+        usage::render_help(self.tool, &self.path)
     }
 
     /// Parses the command's flags and arguments.
     ///
     /// # Errors
     /// Invalid flags or arguments. The message includes the usage text.
-    pub fn parse(&self) -> Result<Line, Failure> {
-        Line::parse(flags_of(&self.path), &self.rest)
+    pub fn parse_args(&self) -> Result<ParsedArgs, CommandError> {
+        ParsedArgs::parse(accepted_flags(&self.path), &self.rest)
             .and_then(|line| self.check_arguments(line))
-            .map_err(|error| refused(self.tool, &error, &usage::usage(self.tool, &self.path)))
+            .map_err(|error| {
+                usage_error(
+                    self.tool,
+                    &error,
+                    &usage::render_usage(self.tool, &self.path),
+                )
+            })
     }
 
     /// Checks the argument against `valid_args`, if the command has any.
-    fn check_arguments(&self, line: Line) -> Result<Line, String> {
-        let values = self.command.values;
-        if values.is_empty() || line.flag(HELP.name) {
+    fn check_arguments(&self, line: ParsedArgs) -> Result<ParsedArgs, String> {
+        let values = self.command.valid_args;
+        if values.is_empty() || line.bool_flag(HELP.name) {
             return Ok(line);
         }
         let [word] = line.arguments.as_slice() else {
@@ -252,14 +271,14 @@ impl<A> Found<A> {
     }
 }
 
-impl Line {
+impl ParsedArgs {
     /// Parses `words` against the `known` flags.
     ///
     /// # Errors
     /// Invalid flags. The message matches pflag's.
-    pub fn parse(known: Vec<&'static Flag>, words: &[Vec<u8>]) -> Result<Self, String> {
+    pub fn parse(known: Vec<&'static FlagSpec>, words: &[Vec<u8>]) -> Result<Self, String> {
         let mut line = Self {
-            known,
+            known_flags: known,
             ..Self::default()
         };
         let mut words = words.iter();
@@ -269,8 +288,10 @@ impl Line {
                     line.arguments.extend(words.cloned());
                     break;
                 }
-                [b'-', b'-', flag @ ..] => line.long(flag, &mut words)?,
-                [b'-', letters @ ..] if !letters.is_empty() => line.short(letters, &mut words)?,
+                [b'-', b'-', flag @ ..] => line.parse_long_flag(flag, &mut words)?,
+                [b'-', letters @ ..] if !letters.is_empty() => {
+                    line.parse_short_flags(letters, &mut words)?
+                }
                 _ => line.arguments.push(word.clone()),
             }
         }
@@ -281,50 +302,62 @@ impl Line {
     ///
     /// # Errors
     /// Invalid flags. The message matches pflag's.
-    pub fn parse_alone<A>(command: &'static Command<A>, words: &[Vec<u8>]) -> Result<Self, String> {
+    pub fn parse_stdin_command<A>(
+        command: &'static CommandSpec<A>,
+        words: &[Vec<u8>],
+    ) -> Result<Self, String> {
         Self::parse(command.flags.iter().chain([&HELP]).collect(), words)
     }
 
-    fn long<'a>(
+    fn parse_long_flag<'a>(
         &mut self,
         word: &[u8],
         rest: &mut impl Iterator<Item = &'a Vec<u8>>,
     ) -> Result<(), String> {
         if word.starts_with(b"-") || word.starts_with(b"=") {
-            return Err(format!("bad flag syntax: --{}", input::shown(word)));
+            return Err(format!("bad flag syntax: --{}", input::display_bytes(word)));
         }
         let (name, value) = match word.iter().position(|&byte| byte == b'=') {
             Some(at) => (&word[..at], Some(&word[at + 1..])),
             None => (word, None),
         };
-        let mut known = self.known.iter();
+        let mut known = self.known_flags.iter();
         let known = known.find(|flag| flag.name.as_bytes() == name);
-        let name = input::shown(name);
+        let name = input::display_bytes(name);
         let flag = *known.ok_or_else(|| format!("unknown flag: --{name}"))?;
         let value = match value {
             Some(value) => value,
-            None if flag.kind == Kind::Bool => b"true",
+            None if flag.kind == FlagType::Bool => b"true",
             None => rest
                 .next()
                 .ok_or_else(|| format!("flag needs an argument: --{name}"))?,
         };
-        self.give(flag, value)
+        self.set_from_argument(flag, value)
     }
 
-    fn short<'a>(
+    fn parse_short_flags<'a>(
         &mut self,
         letters: &[u8],
         rest: &mut impl Iterator<Item = &'a Vec<u8>>,
     ) -> Result<(), String> {
         let mut left = letters;
         while let Some((&letter, after)) = left.split_first() {
-            let at = || format!("'{}' in -{}", char::from(letter), input::shown(left));
-            let known = self.known.iter().find(|flag| flag.has_letter(letter));
+            let at = || {
+                format!(
+                    "'{}' in -{}",
+                    char::from(letter),
+                    input::display_bytes(left)
+                )
+            };
+            let known = self
+                .known_flags
+                .iter()
+                .find(|flag| flag.has_shorthand(letter));
             let flag = *known.ok_or_else(|| format!("unknown shorthand flag: {}", at()))?;
             let value = match after {
                 [b'=', value @ ..] if !value.is_empty() => value,
-                _ if flag.kind == Kind::Bool => {
-                    self.give(flag, b"true")?;
+                _ if flag.kind == FlagType::Bool => {
+                    self.set_from_argument(flag, b"true")?;
                     left = after;
                     continue;
                 }
@@ -333,13 +366,13 @@ impl Line {
                     .ok_or_else(|| format!("flag needs an argument: {}", at()))?,
                 _ => after,
             };
-            return self.give(flag, value);
+            return self.set_from_argument(flag, value);
         }
         Ok(())
     }
 
-    fn give(&mut self, flag: &'static Flag, bytes: &[u8]) -> Result<(), String> {
-        let value = read(flag, bytes).map_err(|error| {
+    fn set_from_argument(&mut self, flag: &'static FlagSpec, bytes: &[u8]) -> Result<(), String> {
+        let value = parse_flag_value(flag, bytes).map_err(|error| {
             let value = if flag.is_secret {
                 String::new()
             } else {
@@ -352,7 +385,7 @@ impl Line {
             format!("invalid argument {value}for \"{name}\" flag: {error}")
         })?;
         match (self.given.get_mut(flag.name), value) {
-            (Some(Value::List(list)), Value::List(more)) => list.extend(more),
+            (Some(FlagValue::List(list)), FlagValue::List(more)) => list.extend(more),
             (_, value) => {
                 self.given.insert(flag.name, value);
             }
@@ -364,105 +397,104 @@ impl Line {
     ///
     /// # Errors
     /// The value is invalid for this flag.
-    pub fn take(&mut self, flag: &'static Flag, bytes: &[u8]) -> Result<(), String> {
-        self.given.insert(flag.name, read(flag, bytes)?);
+    pub fn set_flag(&mut self, flag: &'static FlagSpec, bytes: &[u8]) -> Result<(), String> {
+        self.given.insert(flag.name, parse_flag_value(flag, bytes)?);
         Ok(())
     }
 
     /// Whether the flag was set explicitly.
-    pub fn is_given(&self, name: &str) -> bool {
+    pub fn is_flag_set(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
     /// The flags that the command accepts.
-    pub fn known(&self) -> &[&'static Flag] {
-        &self.known
+    pub fn known_flags(&self) -> &[&'static FlagSpec] {
+        &self.known_flags
     }
 
     /// Returns a flag's value, or its default.
     ///
     /// # Panics
     /// If the command does not define the flag.
-    pub fn value(&self, name: &str) -> Value {
+    pub fn flag_value(&self, name: &str) -> FlagValue {
         if let Some(value) = self.given.get(name) {
             return value.clone();
         }
-        let flag = self.known.iter().find(|flag| flag.name == name);
+        let flag = self.known_flags.iter().find(|flag| flag.name == name);
         let flag = flag.expect("the command must define every flag that it reads");
-        read(flag, flag.default.as_bytes())
-            .expect("flag defaults must parse")
+        parse_flag_value(flag, flag.default.as_bytes()).expect("flag defaults must parse")
     }
 
     /// The value of a boolean flag.
-    pub fn flag(&self, name: &str) -> bool {
-        self.value(name) == Value::Bool(true)
+    pub fn bool_flag(&self, name: &str) -> bool {
+        self.flag_value(name) == FlagValue::Bool(true)
     }
 
     /// The value of a string flag.
-    pub fn text(&self, name: &str) -> String {
-        match self.value(name) {
-            Value::Text(text) => text,
+    pub fn string_flag(&self, name: &str) -> String {
+        match self.flag_value(name) {
+            FlagValue::Text(text) => text,
             _ => String::new(),
         }
     }
 
     /// The value of a flag that takes a key or a path.
-    pub fn bytes(&self, name: &str) -> Vec<u8> {
-        match self.value(name) {
-            Value::Bytes(bytes) => bytes,
+    pub fn bytes_flag(&self, name: &str) -> Vec<u8> {
+        match self.flag_value(name) {
+            FlagValue::Bytes(bytes) => bytes,
             _ => Vec::new(),
         }
     }
 
     /// The value of a flag that takes a path.
-    pub fn path(&self, name: &str) -> PathBuf {
-        input::path(&self.bytes(name)).to_owned()
+    pub fn path_flag(&self, name: &str) -> PathBuf {
+        input::bytes_to_path(&self.bytes_flag(name)).to_owned()
     }
 
     /// The value of a list flag.
-    pub fn list(&self, name: &str) -> Vec<String> {
-        match self.value(name) {
-            Value::List(list) => list,
+    pub fn list_flag(&self, name: &str) -> Vec<String> {
+        match self.flag_value(name) {
+            FlagValue::List(list) => list,
             _ => Vec::new(),
         }
     }
 
     /// The value of a signed integer flag.
-    pub fn int(&self, name: &str) -> i64 {
-        match self.value(name) {
-            Value::Int(int) => int,
+    pub fn int_flag(&self, name: &str) -> i64 {
+        match self.flag_value(name) {
+            FlagValue::Int(int) => int,
             _ => 0,
         }
     }
 
     /// The value of an unsigned integer flag.
-    pub fn uint(&self, name: &str) -> u64 {
-        match self.value(name) {
-            Value::Uint(uint) => uint,
+    pub fn uint_flag(&self, name: &str) -> u64 {
+        match self.flag_value(name) {
+            FlagValue::Uint(uint) => uint,
             _ => 0,
         }
     }
 
     /// The value of a flag that takes a duration.
-    pub fn duration(&self, name: &str) -> Duration {
-        match self.value(name) {
-            Value::Duration(duration) => duration,
+    pub fn duration_flag(&self, name: &str) -> Duration {
+        match self.flag_value(name) {
+            FlagValue::Duration(duration) => duration,
             _ => Duration::ZERO,
         }
     }
 }
 
-fn read(flag: &Flag, bytes: &[u8]) -> Result<Value, String> {
+fn parse_flag_value(flag: &FlagSpec, bytes: &[u8]) -> Result<FlagValue, String> {
     let text = || str::from_utf8(bytes).map_err(|_| "not valid UTF-8");
     Ok(match flag.kind {
-        Kind::Bool => Value::Bool(go::parse_bool(bytes)?),
-        Kind::Text => Value::Text(text()?.to_owned()),
-        Kind::Bytes => Value::Bytes(bytes.to_owned()),
-        Kind::List if bytes.is_empty() => Value::List(Vec::new()),
-        Kind::List => Value::List(text()?.split(',').map(str::to_owned).collect()),
-        Kind::Int => Value::Int(go::parse_int(bytes, 0)?),
-        Kind::Uint => Value::Uint(go::parse_uint(bytes, 0)?),
-        Kind::Duration => Value::Duration(go::parse_duration(bytes)?),
+        FlagType::Bool => FlagValue::Bool(go::parse_bool(bytes)?),
+        FlagType::Text => FlagValue::Text(text()?.to_owned()),
+        FlagType::Bytes => FlagValue::Bytes(bytes.to_owned()),
+        FlagType::List if bytes.is_empty() => FlagValue::List(Vec::new()),
+        FlagType::List => FlagValue::List(text()?.split(',').map(str::to_owned).collect()),
+        FlagType::Int => FlagValue::Int(go::parse_int(bytes, 0)?),
+        FlagType::Uint => FlagValue::Uint(go::parse_uint(bytes, 0)?),
+        FlagType::Duration => FlagValue::Duration(go::parse_duration(bytes)?),
     })
 }
 
@@ -471,14 +503,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distances_count_single_letters() {
+    fn edit_distance_counts_single_character_edits() {
         for (from, to, letters) in [
             ("", "abc", 3),
             ("get", "gett", 1),
             ("dle", "del", 2),
             ("a", "a", 0),
         ] {
-            assert_eq!(distance(from, to), letters);
+            assert_eq!(edit_distance(from, to), letters);
         }
     }
 }

@@ -3,10 +3,10 @@
 use std::io::{self, ErrorKind, Write as _};
 use std::path::PathBuf;
 
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::{go, input, process};
 
-const OUTPUT_LINK: &str = "/proc/self/fd/1";
+const STDOUT_LINK: &str = "/proc/self/fd/1";
 
 /// Writes to stdout and flushes. Exits on failure: silently with SIGPIPE if the pipe is closed, as in
 /// `etcdctl get k | head`, and otherwise with an error.
@@ -16,12 +16,12 @@ pub fn print_bytes(bytes: &[u8]) {
         return;
     };
     if error.kind() == ErrorKind::BrokenPipe {
-        process::end_by_broken_pipe();
+        process::exit_with_sigpipe();
     }
-    let name = std::fs::read_link(OUTPUT_LINK).unwrap_or_else(|_| PathBuf::from("/dev/stdout"));
-    let (name, error) = (input::shown_path(&name), go::os_error(&error));
-    let failure = Failure::error(format!("write {name}: {error}"));
-    failure.report();
+    let name = std::fs::read_link(STDOUT_LINK).unwrap_or_else(|_| PathBuf::from("/dev/stdout"));
+    let (name, error) = (input::display_path(&name), go::format_os_error(&error));
+    let failure = CommandError::error(format!("write {name}: {error}"));
+    failure.print_to_stderr();
     std::process::exit(failure.code.into());
 }
 

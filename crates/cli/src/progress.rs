@@ -5,71 +5,73 @@ use std::time::{Duration, Instant};
 
 use crate::go;
 
-const REDRAW: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 /// Width of the bar between its brackets, in characters.
 const WIDTH: u64 = 40;
 
 /// What a bar counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub enum ProgressUnit {
     /// Bytes, shown with decimal units.
     Bytes,
     /// Items with this plural name.
-    Things(&'static str),
+    Items(&'static str),
 }
 
 /// A progress bar on stderr, erased on drop.
 #[derive(Debug)]
-pub struct Progress {
+pub struct ProgressBar {
     is_shown: bool,
-    unit: Unit,
+    unit: ProgressUnit,
     done: u64,
     /// 0 if unknown.
     total: u64,
     started: Instant,
-    drawn: Option<Instant>,
+    last_drawn: Option<Instant>,
 }
 
-impl Progress {
+impl ProgressBar {
     /// Creates a bar. `total` is 0 if unknown.
-    pub fn new(unit: Unit, total: u64) -> Self {
+    pub fn new(unit: ProgressUnit, total: u64) -> Self {
         Self {
             is_shown: std::io::stderr().is_terminal(),
             unit,
             done: 0,
             total,
             started: Instant::now(),
-            drawn: None,
+            last_drawn: None,
         }
     }
 
     /// Updates the position and redraws if due.
-    pub fn set(&mut self, done: u64) {
+    pub fn set_position(&mut self, done: u64) {
         self.done = done;
         let now = Instant::now();
-        let is_due = self.drawn.is_none_or(|drawn| now - drawn >= REDRAW);
+        let is_due = self
+            .last_drawn
+            .is_none_or(|drawn| now - drawn >= REDRAW_INTERVAL);
         if self.is_shown && is_due {
-            self.drawn = Some(now);
+            self.last_drawn = Some(now);
             let seconds = (now - self.started).as_secs_f64();
-            let line = picture(self.unit, self.done, self.total, seconds);
+            let line = render_bar(self.unit, self.done, self.total, seconds);
             // A closed terminal must not fail the operation.
             let _ = write!(std::io::stderr(), "\r\x1b[K{line}");
         }
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressBar {
     fn drop(&mut self) {
-        if self.drawn.is_some() {
+        if self.last_drawn.is_some() {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }
     }
 }
 
-fn picture(unit: Unit, done: u64, total: u64, seconds: f64) -> String {
+fn render_bar(unit: ProgressUnit, done: u64, total: u64, seconds: f64) -> String {
     let amount = |amount: u64| match unit {
-        Unit::Bytes => go::bytes_short(amount),
-        Unit::Things(_) => amount.to_string(),
+        ProgressUnit::Bytes => go::humanize_bytes(amount),
+        ProgressUnit::Items(_) => amount.to_string(),
     };
     let rate = if seconds > 0.0 {
         done as f64 / seconds
@@ -77,8 +79,8 @@ fn picture(unit: Unit, done: u64, total: u64, seconds: f64) -> String {
         0.0
     };
     let name = match unit {
-        Unit::Bytes => String::new(),
-        Unit::Things(name) => format!(" {name}"),
+        ProgressUnit::Bytes => String::new(),
+        ProgressUnit::Items(name) => format!(" {name}"),
     };
     let rate = amount(rate as u64);
     if total == 0 {
@@ -101,12 +103,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_tells_share_amount_and_rate() {
-        let half = picture(Unit::Bytes, 50_000, 100_000, 1.0);
+    fn progress_bar_shows_percentage_amount_and_rate() {
+        let half = render_bar(ProgressUnit::Bytes, 50_000, 100_000, 1.0);
         let bar = format!("[{}{}]", "=".repeat(20), " ".repeat(20));
         assert_eq!(half, format!("{bar}  50% 50 kB of 100 kB, 50 kB/s"));
-        assert_eq!(picture(Unit::Things("keys"), 7, 0, 0.0), "7 keys, 0/s");
+        assert_eq!(
+            render_bar(ProgressUnit::Items("keys"), 7, 0, 0.0),
+            "7 keys, 0/s"
+        );
         // Progress is capped at 100%.
-        assert!(picture(Unit::Things("keys"), 9, 3, 1.0).contains("100%"));
+        assert!(render_bar(ProgressUnit::Items("keys"), 9, 3, 1.0).contains("100%"));
     }
 }

@@ -3,16 +3,16 @@
 //! Source: cobra v1.10.2 `command.go`, `defaultUsageFunc`; pflag v1.0.10 `flag.go`,
 //! `FlagUsagesWrapped`.
 
-use crate::command::{Command, Flag, HELP, Kind, Tool};
+use crate::command::{CommandSpec, FlagSpec, FlagType, HELP, ToolSpec};
 
 /// Minimum width of the command name column.
 const NAME_WIDTH_MIN: usize = 11;
 
 /// The text that `--help` shows for the last command of the path.
-pub fn help<A>(tool: &Tool<A>, path: &[&'static Command<A>]) -> String {
-    let usage = usage(tool, path);
-    if !tool.describes {
-        return usage + tool.hint;
+pub fn render_help<A>(tool: &ToolSpec<A>, path: &[&'static CommandSpec<A>]) -> String {
+    let usage = render_usage(tool, path);
+    if !tool.shows_description {
+        return usage + tool.help_footer;
     }
     let command = path[path.len() - 1];
     let long = if command.long.is_empty() {
@@ -20,58 +20,63 @@ pub fn help<A>(tool: &Tool<A>, path: &[&'static Command<A>]) -> String {
     } else {
         command.long
     };
-    format!("{}\n\n{usage}{}", long.trim_end(), tool.hint)
+    format!("{}\n\n{usage}{}", long.trim_end(), tool.help_footer)
 }
 
 /// The usage text, printed after a command line error.
-pub fn usage<A>(tool: &Tool<A>, path: &[&'static Command<A>]) -> String {
+pub fn render_usage<A>(tool: &ToolSpec<A>, path: &[&'static CommandSpec<A>]) -> String {
     let command = path[path.len() - 1];
     let parent_path: String = path[..path.len() - 1]
         .iter()
         .map(|command| format!("{} ", command.name))
         .collect();
     let parents = &path[..path.len() - 1];
-    let listed = if tool.lists_global {
+    let listed = if tool.lists_global_flags {
         parents
     } else {
         parents.get(1..).unwrap_or_default()
     };
     if path.len() == 1 || !command.children.is_empty() {
-        return with_children(tool, command, &format!("{parent_path}{}", command.name), listed);
+        return render_usage_with_subcommands(
+            tool,
+            command,
+            &format!("{parent_path}{}", command.name),
+            listed,
+        );
     }
-    runnable(command, &parent_path, listed)
+    render_leaf_usage(command, &parent_path, listed)
 }
 
 /// The usage text of a command read from stdin. As in etcd, its unnamed parent adds a space.
-pub fn usage_alone<A>(command: &'static Command<A>) -> String {
-    runnable(command, " ", &[])
+pub fn render_stdin_command_usage<A>(command: &'static CommandSpec<A>) -> String {
+    render_leaf_usage(command, " ", &[])
 }
 
-fn runnable<A>(
-    command: &'static Command<A>,
+fn render_leaf_usage<A>(
+    command: &'static CommandSpec<A>,
     parent_path: &str,
-    parents: &[&'static Command<A>],
+    parents: &[&'static CommandSpec<A>],
 ) -> String {
     let flags_word = if command.hides_flags { "" } else { " [flags]" };
     let mut text = format!(
         "Usage:\n  {parent_path}{}{flags_word}\n{}\nFlags:\n",
         command.usage,
-        examples(command)
+        render_examples(command)
     );
-    text += &flags(
+    text += &render_flags(
         command.flags.iter().chain(command.persistent),
         Some(command.name),
     );
-    text + &inherited(parents)
+    text + &render_inherited_flags(parents)
 }
 
-fn with_children<A>(
-    tool: &Tool<A>,
-    command: &'static Command<A>,
+fn render_usage_with_subcommands<A>(
+    tool: &ToolSpec<A>,
+    command: &'static CommandSpec<A>,
     path: &str,
-    parents: &[&'static Command<A>],
+    parents: &[&'static CommandSpec<A>],
 ) -> String {
-    let mut text = format!("Usage:\n  {path} [command]\n{}", examples(command));
+    let mut text = format!("Usage:\n  {path} [command]\n{}", render_examples(command));
     text.truncate(text.trim_end_matches('\n').len());
     let longest = command.children.iter().map(|child| child.name.len()).max();
     let width = longest.unwrap_or_default().max(NAME_WIDTH_MIN);
@@ -84,11 +89,11 @@ fn with_children<A>(
     if command.children.iter().all(|child| child.group.is_empty()) {
         list("Available Commands:", "");
         text += "\n\nFlags:\n";
-        text += &flags(
+        text += &render_flags(
             command.flags.iter().chain(command.persistent),
             Some(command.name),
         );
-        text += &inherited(parents);
+        text += &render_inherited_flags(parents);
     } else {
         for heading in tool.groups {
             list(heading, heading);
@@ -98,14 +103,14 @@ fn with_children<A>(
     text + &format!("\nUse \"{path} [command] --help\" for more information about a command.\n")
 }
 
-fn examples<A>(command: &Command<A>) -> String {
+fn render_examples<A>(command: &CommandSpec<A>) -> String {
     match command.example {
         "" => String::new(),
         lines => format!("\nExamples:\n{lines}\n"),
     }
 }
 
-fn inherited<A>(parents: &[&'static Command<A>]) -> String {
+fn render_inherited_flags<A>(parents: &[&'static CommandSpec<A>]) -> String {
     let mut above = parents
         .iter()
         .flat_map(|parent| parent.persistent)
@@ -113,31 +118,31 @@ fn inherited<A>(parents: &[&'static Command<A>]) -> String {
     if above.peek().is_none() {
         return String::new();
     }
-    format!("\nGlobal Flags:\n{}", flags(above, None))
+    format!("\nGlobal Flags:\n{}", render_flags(above, None))
 }
 
 /// The output of the `options` command.
-pub fn global_flags<A>(tool: &Tool<A>) -> String {
+pub fn render_global_flags<A>(tool: &ToolSpec<A>) -> String {
     format!(
         "The following options can be passed to any command:\n\n{}",
-        flags(tool.root.persistent.iter(), None)
+        render_flags(tool.root.persistent.iter(), None)
     )
 }
 
 /// Renders one line per flag, sorted by name. `help_for` adds `--help` for that command.
-fn flags<'a>(flags: impl Iterator<Item = &'a Flag>, help_for: Option<&str>) -> String {
-    let line = |flag: &Flag, usage: String| {
+fn render_flags<'a>(flags: impl Iterator<Item = &'a FlagSpec>, help_for: Option<&str>) -> String {
+    let line = |flag: &FlagSpec, usage: String| {
         let short = flag
             .short
             .map_or("    ".to_owned(), |short| format!("-{short}, "));
         let kind = match flag.kind {
             _ if !flag.placeholder.is_empty() => flag.placeholder,
-            Kind::Bool => "",
-            Kind::Text | Kind::Bytes => " string",
-            Kind::List => " strings",
-            Kind::Int => " int",
-            Kind::Uint => " uint",
-            Kind::Duration => " duration",
+            FlagType::Bool => "",
+            FlagType::Text | FlagType::Bytes => " string",
+            FlagType::List => " strings",
+            FlagType::Int => " int",
+            FlagType::Uint => " uint",
+            FlagType::Duration => " duration",
         };
         (
             flag.name.to_owned(),
@@ -146,7 +151,7 @@ fn flags<'a>(flags: impl Iterator<Item = &'a Flag>, help_for: Option<&str>) -> S
         )
     };
     let mut lines: Vec<_> = flags
-        .map(|flag| line(flag, flag.usage.to_owned() + &default(flag)))
+        .map(|flag| line(flag, flag.usage.to_owned() + &default_value_suffix(flag)))
         .collect();
     lines.extend(help_for.map(|name| line(&HELP, format!("help for {name}"))));
     lines.sort();
@@ -161,11 +166,13 @@ fn flags<'a>(flags: impl Iterator<Item = &'a Flag>, help_for: Option<&str>) -> S
         .collect()
 }
 
-fn default(flag: &Flag) -> String {
+fn default_value_suffix(flag: &FlagSpec) -> String {
     match (flag.kind, flag.default) {
-        (Kind::Bool, "false") | (Kind::Int | Kind::Uint, "0") | (_, "") => String::new(),
-        (Kind::Text | Kind::Bytes, text) => format!(" (default \"{text}\")"),
-        (Kind::List, list) => format!(" (default [{list}])"),
+        (FlagType::Bool, "false") | (FlagType::Int | FlagType::Uint, "0") | (_, "") => {
+            String::new()
+        }
+        (FlagType::Text | FlagType::Bytes, text) => format!(" (default \"{text}\")"),
+        (FlagType::List, list) => format!(" (default [{list}])"),
         (_, text) => format!(" (default {text})"),
     }
 }

@@ -2,7 +2,7 @@ use kvorum_client::{Client, Config, Error, KeyRange};
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 
 /// Starts a watch, writes a key, reads it back and receives the event.
-pub async fn first_steps(endpoints: &[&str]) -> Result<Vec<String>, Error> {
+pub async fn put_get_and_watch(endpoints: &[&str]) -> Result<Vec<String>, Error> {
     let client = Client::new(&Config::new(endpoints.iter().copied()))?;
     let range = KeyRange::prefix("config/");
     let watch = WatchCreateRequest {

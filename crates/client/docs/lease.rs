@@ -3,7 +3,7 @@ use kvorum_proto::etcdserverpb::PutRequest;
 use kvorum_proto::ids::LeaseId;
 
 /// Writes a key attached to a lease, then renews the lease `renewals` times.
-pub async fn register(client: &Client, renewals: usize) -> Result<i64, Error> {
+pub async fn register_worker(client: &Client, renewals: usize) -> Result<i64, Error> {
     let lease = client.lease_grant(3).await?.id;
     let put = PutRequest {
         key: "workers/host-1".into(),

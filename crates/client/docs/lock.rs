@@ -1,7 +1,7 @@
 use kvorum_client::{Client, Error, Mutex, Session};
 
 /// Runs `work` while holding a distributed lock.
-pub async fn alone<T>(client: &Client, work: impl Future<Output = T>) -> Result<T, Error> {
+pub async fn run_with_lock<T>(client: &Client, work: impl Future<Output = T>) -> Result<T, Error> {
     let session = Session::open(client, 10).await?;
     let lock = Mutex::lock(&session, "jobs/backup").await?;
     let output = work.await;

@@ -4,7 +4,10 @@ use kvorum_client::{Client, Error, Mirror};
 use kvorum_proto::mvccpb::event::EventType;
 
 /// Mirrors a prefix into a map and applies updates until the key `until` exists.
-pub async fn follow(client: &Client, until: &str) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
+pub async fn mirror_until_key_exists(
+    client: &Client,
+    until: &str,
+) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
     let mut copy = BTreeMap::new();
     let mut mirror = Mirror::new(client, "config/");
     while let Some(page) = mirror.next_page().await? {

@@ -15,46 +15,57 @@ use kvorum_proto::etcdserverpb::{
     AuthUserRevokeRoleResponse,
 };
 
-use crate::client::{Client, Method, Retry};
+use crate::client::{Client, RetryPolicy, RpcMethod};
 use crate::error::Error;
 use crate::kv::KeyRange;
 
-const AUTH_ENABLE: Method<AuthEnableRequest, AuthEnableResponse> =
-    Method::new("/etcdserverpb.Auth/AuthEnable", Retry::Once);
-const AUTH_DISABLE: Method<AuthDisableRequest, AuthDisableResponse> =
-    Method::new("/etcdserverpb.Auth/AuthDisable", Retry::Once);
-const AUTH_STATUS: Method<AuthStatusRequest, AuthStatusResponse> =
-    Method::new("/etcdserverpb.Auth/AuthStatus", Retry::Repeatable);
-const USER_DELETE: Method<AuthUserDeleteRequest, AuthUserDeleteResponse> =
-    Method::new("/etcdserverpb.Auth/UserDelete", Retry::Once);
-const USER_GET: Method<AuthUserGetRequest, AuthUserGetResponse> =
-    Method::new("/etcdserverpb.Auth/UserGet", Retry::Repeatable);
-const USER_LIST: Method<AuthUserListRequest, AuthUserListResponse> =
-    Method::new("/etcdserverpb.Auth/UserList", Retry::Repeatable);
-const USER_CHANGE_PASSWORD: Method<AuthUserChangePasswordRequest, AuthUserChangePasswordResponse> =
-    Method::new("/etcdserverpb.Auth/UserChangePassword", Retry::Once);
-const USER_GRANT_ROLE: Method<AuthUserGrantRoleRequest, AuthUserGrantRoleResponse> =
-    Method::new("/etcdserverpb.Auth/UserGrantRole", Retry::Once);
-const USER_REVOKE_ROLE: Method<AuthUserRevokeRoleRequest, AuthUserRevokeRoleResponse> =
-    Method::new("/etcdserverpb.Auth/UserRevokeRole", Retry::Once);
-const ROLE_ADD: Method<AuthRoleAddRequest, AuthRoleAddResponse> =
-    Method::new("/etcdserverpb.Auth/RoleAdd", Retry::Once);
-const ROLE_GET: Method<AuthRoleGetRequest, AuthRoleGetResponse> =
-    Method::new("/etcdserverpb.Auth/RoleGet", Retry::Repeatable);
-const ROLE_LIST: Method<AuthRoleListRequest, AuthRoleListResponse> =
-    Method::new("/etcdserverpb.Auth/RoleList", Retry::Repeatable);
-const ROLE_DELETE: Method<AuthRoleDeleteRequest, AuthRoleDeleteResponse> =
-    Method::new("/etcdserverpb.Auth/RoleDelete", Retry::Once);
-const USER_ADD: Method<AuthUserAddRequest, AuthUserAddResponse> =
-    Method::new("/etcdserverpb.Auth/UserAdd", Retry::Once);
-const ROLE_GRANT_PERMISSION: Method<
+const AUTH_ENABLE: RpcMethod<AuthEnableRequest, AuthEnableResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/AuthEnable", RetryPolicy::AtMostOnce);
+const AUTH_DISABLE: RpcMethod<AuthDisableRequest, AuthDisableResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/AuthDisable", RetryPolicy::AtMostOnce);
+const AUTH_STATUS: RpcMethod<AuthStatusRequest, AuthStatusResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/AuthStatus", RetryPolicy::Repeatable);
+const USER_DELETE: RpcMethod<AuthUserDeleteRequest, AuthUserDeleteResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/UserDelete", RetryPolicy::AtMostOnce);
+const USER_GET: RpcMethod<AuthUserGetRequest, AuthUserGetResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/UserGet", RetryPolicy::Repeatable);
+const USER_LIST: RpcMethod<AuthUserListRequest, AuthUserListResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/UserList", RetryPolicy::Repeatable);
+const USER_CHANGE_PASSWORD: RpcMethod<
+    AuthUserChangePasswordRequest,
+    AuthUserChangePasswordResponse,
+> = RpcMethod::new(
+    "/etcdserverpb.Auth/UserChangePassword",
+    RetryPolicy::AtMostOnce,
+);
+const USER_GRANT_ROLE: RpcMethod<AuthUserGrantRoleRequest, AuthUserGrantRoleResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/UserGrantRole", RetryPolicy::AtMostOnce);
+const USER_REVOKE_ROLE: RpcMethod<AuthUserRevokeRoleRequest, AuthUserRevokeRoleResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/UserRevokeRole", RetryPolicy::AtMostOnce);
+const ROLE_ADD: RpcMethod<AuthRoleAddRequest, AuthRoleAddResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/RoleAdd", RetryPolicy::AtMostOnce);
+const ROLE_GET: RpcMethod<AuthRoleGetRequest, AuthRoleGetResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/RoleGet", RetryPolicy::Repeatable);
+const ROLE_LIST: RpcMethod<AuthRoleListRequest, AuthRoleListResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/RoleList", RetryPolicy::Repeatable);
+const ROLE_DELETE: RpcMethod<AuthRoleDeleteRequest, AuthRoleDeleteResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/RoleDelete", RetryPolicy::AtMostOnce);
+const USER_ADD: RpcMethod<AuthUserAddRequest, AuthUserAddResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/UserAdd", RetryPolicy::AtMostOnce);
+const ROLE_GRANT_PERMISSION: RpcMethod<
     AuthRoleGrantPermissionRequest,
     AuthRoleGrantPermissionResponse,
-> = Method::new("/etcdserverpb.Auth/RoleGrantPermission", Retry::Once);
-const ROLE_REVOKE_PERMISSION: Method<
+> = RpcMethod::new(
+    "/etcdserverpb.Auth/RoleGrantPermission",
+    RetryPolicy::AtMostOnce,
+);
+const ROLE_REVOKE_PERMISSION: RpcMethod<
     AuthRoleRevokePermissionRequest,
     AuthRoleRevokePermissionResponse,
-> = Method::new("/etcdserverpb.Auth/RoleRevokePermission", Retry::Once);
+> = RpcMethod::new(
+    "/etcdserverpb.Auth/RoleRevokePermission",
+    RetryPolicy::AtMostOnce,
+);
 
 impl Client {
     /// Enables authentication. Requires a user `root` with the role `root`.
@@ -63,7 +74,7 @@ impl Client {
     /// The server rejects the request.
     pub async fn auth_enable(&self) -> Result<AuthEnableResponse, Error> {
         let request = AuthEnableRequest {};
-        self.call(&AUTH_ENABLE, &request).await
+        self.call_unary(&AUTH_ENABLE, &request).await
     }
 
     /// Disables authentication.
@@ -72,7 +83,7 @@ impl Client {
     /// The server rejects the request.
     pub async fn auth_disable(&self) -> Result<AuthDisableResponse, Error> {
         let request = AuthDisableRequest {};
-        self.call(&AUTH_DISABLE, &request).await
+        self.call_unary(&AUTH_DISABLE, &request).await
     }
 
     /// Returns whether authentication is enabled, and the auth revision.
@@ -81,7 +92,7 @@ impl Client {
     /// The server rejects the request.
     pub async fn auth_status(&self) -> Result<AuthStatusResponse, Error> {
         let request = AuthStatusRequest {};
-        self.call(&AUTH_STATUS, &request).await
+        self.call_unary(&AUTH_STATUS, &request).await
     }
 
     /// Deletes a user.
@@ -92,7 +103,7 @@ impl Client {
         let request = AuthUserDeleteRequest {
             name: name.to_owned(),
         };
-        self.call(&USER_DELETE, &request).await
+        self.call_unary(&USER_DELETE, &request).await
     }
 
     /// Returns a user's roles.
@@ -103,7 +114,7 @@ impl Client {
         let request = AuthUserGetRequest {
             name: name.to_owned(),
         };
-        self.call(&USER_GET, &request).await
+        self.call_unary(&USER_GET, &request).await
     }
 
     /// Lists all user names.
@@ -112,7 +123,7 @@ impl Client {
     /// The server rejects the request.
     pub async fn user_list(&self) -> Result<AuthUserListResponse, Error> {
         let request = AuthUserListRequest {};
-        self.call(&USER_LIST, &request).await
+        self.call_unary(&USER_LIST, &request).await
     }
 
     /// Changes a user's password. The password is sent unhashed, so use TLS.
@@ -129,7 +140,7 @@ impl Client {
             password: password.to_owned(),
             ..Default::default()
         };
-        self.call(&USER_CHANGE_PASSWORD, &request).await
+        self.call_unary(&USER_CHANGE_PASSWORD, &request).await
     }
 
     /// Grants a role to a user.
@@ -145,7 +156,7 @@ impl Client {
             user: user.to_owned(),
             role: role.to_owned(),
         };
-        self.call(&USER_GRANT_ROLE, &request).await
+        self.call_unary(&USER_GRANT_ROLE, &request).await
     }
 
     /// Revokes a role from a user.
@@ -161,7 +172,7 @@ impl Client {
             name: user.to_owned(),
             role: role.to_owned(),
         };
-        self.call(&USER_REVOKE_ROLE, &request).await
+        self.call_unary(&USER_REVOKE_ROLE, &request).await
     }
 
     /// Creates a role with no permissions.
@@ -172,7 +183,7 @@ impl Client {
         let request = AuthRoleAddRequest {
             name: name.to_owned(),
         };
-        self.call(&ROLE_ADD, &request).await
+        self.call_unary(&ROLE_ADD, &request).await
     }
 
     /// Returns a role's permissions.
@@ -183,7 +194,7 @@ impl Client {
         let request = AuthRoleGetRequest {
             role: role.to_owned(),
         };
-        self.call(&ROLE_GET, &request).await
+        self.call_unary(&ROLE_GET, &request).await
     }
 
     /// Lists all role names.
@@ -192,7 +203,7 @@ impl Client {
     /// The server rejects the request.
     pub async fn role_list(&self) -> Result<AuthRoleListResponse, Error> {
         let request = AuthRoleListRequest {};
-        self.call(&ROLE_LIST, &request).await
+        self.call_unary(&ROLE_LIST, &request).await
     }
 
     /// Deletes a role and revokes it from all users.
@@ -203,7 +214,7 @@ impl Client {
         let request = AuthRoleDeleteRequest {
             role: role.to_owned(),
         };
-        self.call(&ROLE_DELETE, &request).await
+        self.call_unary(&ROLE_DELETE, &request).await
     }
 
     /// Creates a user. A user without a password can only authenticate with a client certificate.
@@ -223,7 +234,7 @@ impl Client {
             }),
             ..Default::default()
         };
-        self.call(&USER_ADD, &request).await
+        self.call_unary(&USER_ADD, &request).await
     }
 
     /// Grants a role read, write or read-write access to a key range.
@@ -245,7 +256,7 @@ impl Client {
             name: role.to_owned(),
             perm: Some(permission),
         };
-        self.call(&ROLE_GRANT_PERMISSION, &request).await
+        self.call_unary(&ROLE_GRANT_PERMISSION, &request).await
     }
 
     /// Revokes a permission from a role. The range must match a granted range exactly.
@@ -262,6 +273,6 @@ impl Client {
             key: range.key,
             range_end: range.range_end,
         };
-        self.call(&ROLE_REVOKE_PERMISSION, &request).await
+        self.call_unary(&ROLE_REVOKE_PERMISSION, &request).await
     }
 }

@@ -51,7 +51,7 @@ impl Authorities {
     pub fn new(roots: Vec<CertificateDer<'static>>, algorithms: WebPkiSupportedAlgorithms) -> Self {
         let pinned_subjects = roots
             .iter()
-            .filter_map(|root| parse(root).ok())
+            .filter_map(|root| parse_certificate(root).ok())
             .filter(|root| !root.is_ca() && !is_v1(root))
             .map(|root| root.subject().as_raw().to_vec())
             .collect();
@@ -110,7 +110,7 @@ impl Authorities {
         self.pinned_subjects.iter().any(|subject| {
             let mut presented = chain.intermediates.iter().chain([chain.leaf]);
             presented.any(|der| {
-                parse(der)
+                parse_certificate(der)
                     .ok()
                     .is_none_or(|it| it.issuer().as_raw() == subject)
             })
@@ -118,15 +118,15 @@ impl Authorities {
     }
 
     fn verify(&self, chain: &PresentedChain<'_>, purpose: Purpose) -> Finding {
-        let mut search = Search {
+        let mut search = ChainSearch {
             authorities: self,
             purpose,
             intermediates: chain.intermediates,
-            now: at(chain.now)?,
-            signatures: 0,
+            now: to_asn1_time(chain.now)?,
+            signatures_checked: 0,
         };
-        let leaf = parse(chain.leaf)?;
-        if !is_understood(&leaf, chain.leaf) {
+        let leaf = parse_certificate(chain.leaf)?;
+        if !is_supported_certificate(&leaf, chain.leaf) {
             return Err(CertificateError::BadEncoding.into());
         }
         if !leaf.validity().is_valid_at(search.now) {
@@ -136,7 +136,7 @@ impl Authorities {
                 CertificateError::Expired.into()
             });
         }
-        if !allows(&leaf, purpose) {
+        if !allows_purpose(&leaf, purpose) {
             return Err(CertificateError::InvalidPurpose.into());
         }
         if !self.is_root(chain.leaf) && !search.leads_to_root(&leaf, 0) {
@@ -157,7 +157,9 @@ pub(crate) fn is_ca_leaf_error(result: &Finding) -> bool {
     )
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
+fn parse_certificate<'a>(
+    certificate: &'a CertificateDer<'_>,
+) -> Result<X509Certificate<'a>, Error> {
     match X509Certificate::from_der(certificate) {
         Ok((_, parsed)) => Ok(parsed),
         Err(_) => Err(CertificateError::BadEncoding.into()),
@@ -165,18 +167,18 @@ fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>,
 }
 
 /// Whether a certificate is well-formed and has no unknown critical extension.
-fn is_understood(parsed: &X509Certificate<'_>, der: &CertificateDer<'_>) -> bool {
+fn is_supported_certificate(parsed: &X509Certificate<'_>, der: &CertificateDer<'_>) -> bool {
     is_v1(parsed) || EndEntityCert::try_from(der).is_ok()
 }
 
-fn at(now: UnixTime) -> Result<ASN1Time, Error> {
+fn to_asn1_time(now: UnixTime) -> Result<ASN1Time, Error> {
     let seconds = i64::try_from(now.as_secs()).ok();
     let time = seconds.and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());
     time.ok_or(Error::FailedToGetCurrentTime)
 }
 
 /// Whether the extended key usage of a certificate allows a purpose. Without that extension it allows all.
-fn allows(certificate: &X509Certificate<'_>, purpose: Purpose) -> bool {
+fn allows_purpose(certificate: &X509Certificate<'_>, purpose: Purpose) -> bool {
     match certificate.extended_key_usage() {
         Ok(None) => true,
         Ok(Some(usage)) => {
@@ -191,50 +193,50 @@ fn allows(certificate: &X509Certificate<'_>, purpose: Purpose) -> bool {
 }
 
 /// A search for a chain from a certificate to a trusted root.
-struct Search<'a> {
+struct ChainSearch<'a> {
     authorities: &'a Authorities,
     purpose: Purpose,
     intermediates: &'a [CertificateDer<'a>],
     now: ASN1Time,
-    signatures: usize,
+    signatures_checked: usize,
 }
 
-impl Search<'_> {
+impl ChainSearch<'_> {
     /// `below`: the number of intermediates between this certificate and the leaf.
     fn leads_to_root(&mut self, certificate: &X509Certificate<'_>, below: usize) -> bool {
         let (roots, intermediates) = (&self.authorities.roots, self.intermediates);
         if roots
             .iter()
-            .any(|issuer| self.is_signed_by(certificate, issuer, below).is_some())
+            .any(|issuer| self.verify_issuer(certificate, issuer, below).is_some())
         {
             return true;
         }
         below < INTERMEDIATES_MAX
             && intermediates.iter().any(|issuer| {
-                let issuer = self.is_signed_by(certificate, issuer, below);
+                let issuer = self.verify_issuer(certificate, issuer, below);
                 issuer.is_some_and(|issuer| self.leads_to_root(&issuer, below + 1))
             })
     }
 
     /// Returns the parsed issuer if it signed this certificate and was allowed to.
-    fn is_signed_by<'a>(
+    fn verify_issuer<'a>(
         &mut self,
         certificate: &X509Certificate<'_>,
         issuer: &'a CertificateDer<'_>,
         below: usize,
     ) -> Option<X509Certificate<'a>> {
-        let parsed = parse(issuer).ok()?;
+        let parsed = parse_certificate(issuer).ok()?;
         let is_issuer = parsed.subject().as_raw() == certificate.issuer().as_raw()
             && parsed.validity().is_valid_at(self.now)
             // A CA that is restricted to servers must not sign client certificates.
-            && allows(&parsed, self.purpose)
-            && is_understood(&parsed, issuer)
+            && allows_purpose(&parsed, self.purpose)
+            && is_supported_certificate(&parsed, issuer)
             // Version 1 cannot say whether it is a CA, so it signs only if it is trusted directly.
             && (may_sign(&parsed, below) || is_v1(&parsed) && self.authorities.is_root(issuer));
-        if !is_issuer || self.signatures == SIGNATURES_MAX {
+        if !is_issuer || self.signatures_checked == SIGNATURES_MAX {
             return None;
         }
-        self.signatures += 1;
+        self.signatures_checked += 1;
         let key = SubjectPublicKeyInfoDer::from(parsed.public_key().raw);
         let key = RawPublicKeyEntity::try_from(&key).ok()?;
         let (message, signature) = (
@@ -286,7 +288,7 @@ mod tests {
     type Issuer = CertifiedIssuer<'static, KeyPair>;
 
     /// Creates a CA certificate, signed by `issuer` or self-signed. `change` adjusts its parameters.
-    fn made(
+    fn new_ca_certificate(
         name: &str,
         issuer: Option<&Issuer>,
         change: impl FnOnce(&mut CertificateParams),
@@ -306,7 +308,7 @@ mod tests {
     }
 
     /// Verifies a chain that `webpki` has rejected, as of September 2026.
-    fn verify(root: &Issuer, chain: &[&Issuer], purpose: Purpose) -> Finding {
+    fn verify_ca_leaf_chain(root: &Issuer, chain: &[&Issuer], purpose: Purpose) -> Finding {
         let algorithms = default_provider().signature_verification_algorithms;
         let authorities = Authorities::new(vec![root.der().clone()], algorithms);
         let chain: Vec<CertificateDer<'_>> = chain.iter().map(|it| it.der().clone()).collect();
@@ -322,34 +324,47 @@ mod tests {
 
     #[test]
     fn ca_leaf_with_a_trusted_chain_is_accepted() {
-        let ca = made("ca", None, |_| {});
-        let leaf = made("leaf", Some(&ca), |_| {});
-        assert_eq!(verify(&ca, &[&leaf], Purpose::Client), Ok(()));
-        let intermediate = made("between", Some(&ca), |_| {});
-        let leaf = made("leaf", Some(&intermediate), |_| {});
-        assert_eq!(verify(&ca, &[&leaf, &intermediate], Purpose::Server), Ok(()));
+        let ca = new_ca_certificate("ca", None, |_| {});
+        let leaf = new_ca_certificate("leaf", Some(&ca), |_| {});
+        assert_eq!(verify_ca_leaf_chain(&ca, &[&leaf], Purpose::Client), Ok(()));
+        let intermediate = new_ca_certificate("between", Some(&ca), |_| {});
+        let leaf = new_ca_certificate("leaf", Some(&intermediate), |_| {});
+        assert_eq!(
+            verify_ca_leaf_chain(&ca, &[&leaf, &intermediate], Purpose::Server),
+            Ok(())
+        );
         let refused = |error: CertificateError| Err(Error::InvalidCertificate(error));
         let unknown = refused(CertificateError::UnknownIssuer);
-        assert_eq!(verify(&ca, &[&leaf], Purpose::Server), unknown);
+        assert_eq!(
+            verify_ca_leaf_chain(&ca, &[&leaf], Purpose::Server),
+            unknown
+        );
         // A different CA with the same name is not trusted.
-        let other = made("ca", None, |_| {});
-        assert_eq!(verify(&other, &[&leaf, &intermediate], Purpose::Server), unknown);
+        let other = new_ca_certificate("ca", None, |_| {});
+        assert_eq!(
+            verify_ca_leaf_chain(&other, &[&leaf, &intermediate], Purpose::Server),
+            unknown
+        );
     }
 
     #[test]
-    fn ca_leaf_is_rejected_for_any_other_fault() {
-        let ca = made("ca", None, |_| {});
-        let verify_leaf = |root: &Issuer, leaf: &Issuer| verify(root, &[leaf], Purpose::Client);
+    fn otherwise_invalid_ca_leaf_is_rejected() {
+        let ca = new_ca_certificate("ca", None, |_| {});
+        let verify_leaf =
+            |root: &Issuer, leaf: &Issuer| verify_ca_leaf_chain(root, &[leaf], Purpose::Client);
         let refused = |error: CertificateError| Err(Error::InvalidCertificate(error));
-        let old = made("old", Some(&ca), |params| {
+        let old = new_ca_certificate("old", Some(&ca), |params| {
             params.not_after = date_time_ymd(2021, 1, 1);
         });
         assert_eq!(verify_leaf(&ca, &old), refused(CertificateError::Expired));
-        let early = made("early", Some(&ca), |params| {
+        let early = new_ca_certificate("early", Some(&ca), |params| {
             params.not_before = date_time_ymd(2039, 1, 1);
         });
-        assert_eq!(verify_leaf(&ca, &early), refused(CertificateError::NotValidYet));
-        let server = made("server", Some(&ca), |params| {
+        assert_eq!(
+            verify_leaf(&ca, &early),
+            refused(CertificateError::NotValidYet)
+        );
+        let server = new_ca_certificate("server", Some(&ca), |params| {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         });
         assert_eq!(
@@ -357,30 +372,40 @@ mod tests {
             refused(CertificateError::InvalidPurpose)
         );
         let unknown = refused(CertificateError::UnknownIssuer);
-        let for_servers = made("for servers", Some(&ca), |params| {
+        let for_servers = new_ca_certificate("for servers", Some(&ca), |params| {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         });
-        let forged = made("forged", Some(&for_servers), |_| {});
+        let forged = new_ca_certificate("forged", Some(&for_servers), |_| {});
         let chain = [&forged, &for_servers];
-        assert_eq!(verify(&ca, &chain, Purpose::Client), unknown);
-        assert_eq!(verify(&ca, &chain, Purpose::Server), Ok(()));
-        let no_signer = made("ca", None, |params| {
+        assert_eq!(verify_ca_leaf_chain(&ca, &chain, Purpose::Client), unknown);
+        assert_eq!(verify_ca_leaf_chain(&ca, &chain, Purpose::Server), Ok(()));
+        let no_signer = new_ca_certificate("ca", None, |params| {
             params.key_usages = vec![KeyUsagePurpose::CrlSign];
         });
         assert_eq!(
-            verify_leaf(&no_signer, &made("leaf", Some(&no_signer), |_| {})),
+            verify_leaf(
+                &no_signer,
+                &new_ca_certificate("leaf", Some(&no_signer), |_| {})
+            ),
             unknown
         );
-        let no_authority = made("ca", None, |params| params.is_ca = IsCa::ExplicitNoCa);
-        let leaf = made("leaf", Some(&no_authority), |_| {});
+        let no_authority =
+            new_ca_certificate("ca", None, |params| params.is_ca = IsCa::ExplicitNoCa);
+        let leaf = new_ca_certificate("leaf", Some(&no_authority), |_| {});
         assert_eq!(verify_leaf(&no_authority, &leaf), unknown);
         // A CA with path length 0 cannot have intermediates.
-        let last = made("ca", None, |params| {
+        let last = new_ca_certificate("ca", None, |params| {
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         });
-        let intermediate = made("between", Some(&last), |_| {});
-        let leaf = made("leaf", Some(&intermediate), |_| {});
-        assert_eq!(verify(&last, &[&leaf, &intermediate], Purpose::Client), unknown);
-        assert_eq!(verify_leaf(&last, &made("leaf", Some(&last), |_| {})), Ok(()));
+        let intermediate = new_ca_certificate("between", Some(&last), |_| {});
+        let leaf = new_ca_certificate("leaf", Some(&intermediate), |_| {});
+        assert_eq!(
+            verify_ca_leaf_chain(&last, &[&leaf, &intermediate], Purpose::Client),
+            unknown
+        );
+        assert_eq!(
+            verify_leaf(&last, &new_ca_certificate("leaf", Some(&last), |_| {})),
+            Ok(())
+        );
     }
 }

@@ -15,21 +15,21 @@ use kvorum_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
-use crate::connection::{Call, Failure, Limits};
+use crate::connection::{CallError, ConnectionOptions, GrpcCall};
 use crate::endpoint::Endpoint;
 use crate::error::{Code, Error, NO_CONNECTION, NOT_FOR_LEARNER, Status};
-use crate::identity::{Credentials, Identity};
-use crate::pool::Pool;
+use crate::identity::{Credentials, TokenCache};
+use crate::pool::ConnectionPool;
 use crate::tls::Tls;
 
 /// Value of the `client-api-version` header.
 const API_VERSION: &str = "3.7";
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum number of token refreshes per call.
-pub(crate) const NEW_TOKENS_MAX: u32 = 10;
+pub(crate) const TOKEN_REFRESHES_MAX: u32 = 10;
 
-const AUTHENTICATE: Method<AuthenticateRequest, AuthenticateResponse> =
-    Method::new("/etcdserverpb.Auth/Authenticate", Retry::Repeatable);
+const AUTHENTICATE: RpcMethod<AuthenticateRequest, AuthenticateResponse> =
+    RpcMethod::new("/etcdserverpb.Auth/Authenticate", RetryPolicy::Repeatable);
 
 /// Client configuration.
 #[derive(Clone, Debug)]
@@ -70,22 +70,22 @@ impl Config {
 
 /// Whether a call is retried when the server is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Retry {
+pub(crate) enum RetryPolicy {
     /// Always retried, because it is idempotent.
     Repeatable,
     /// Retried only if no server has processed it.
-    Once,
+    AtMostOnce,
 }
 
 /// A gRPC method with request type `Q` and response type `A`.
-pub(crate) struct Method<Q, A> {
+pub(crate) struct RpcMethod<Q, A> {
     path: &'static str,
-    retry: Retry,
+    retry: RetryPolicy,
     messages: PhantomData<fn(Q) -> A>,
 }
 
-impl<Q, A> Method<Q, A> {
-    pub(crate) const fn new(path: &'static str, retry: Retry) -> Self {
+impl<Q, A> RpcMethod<Q, A> {
+    pub(crate) const fn new(path: &'static str, retry: RetryPolicy) -> Self {
         Self {
             path,
             retry,
@@ -99,11 +99,11 @@ impl<Q, A> Method<Q, A> {
 /// Dropping a method's future cancels the call on the server and leaves the client usable.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) pool: Arc<Pool>,
-    identity: Arc<Identity>,
+    pub(crate) pool: Arc<ConnectionPool>,
+    identity: Arc<TokenCache>,
     timeout: Option<Duration>,
     require_leader: bool,
-    repeats_all: bool,
+    retries_writes: bool,
 }
 
 impl Client {
@@ -121,7 +121,7 @@ impl Client {
         if endpoints.is_empty() {
             return Err(Error::NoEndpoints);
         }
-        let limits = Limits {
+        let limits = ConnectionOptions {
             dial_timeout: config.dial_timeout,
             keep_alive_time: config.keep_alive_time,
             keep_alive_timeout: config.keep_alive_timeout,
@@ -130,11 +130,11 @@ impl Client {
             tls: config.tls.clone(),
         };
         Ok(Self {
-            pool: Arc::new(Pool::new(endpoints, limits)),
-            identity: Arc::new(Identity::new(config.credentials.clone())),
+            pool: Arc::new(ConnectionPool::new(endpoints, limits)),
+            identity: Arc::new(TokenCache::new(config.credentials.clone())),
             timeout: None,
             require_leader: false,
-            repeats_all: false,
+            retries_writes: false,
         })
     }
 
@@ -162,7 +162,7 @@ impl Client {
     #[must_use]
     pub fn with_repeated_writes(&self) -> Self {
         Self {
-            repeats_all: true,
+            retries_writes: true,
             ..self.clone()
         }
     }
@@ -173,10 +173,10 @@ impl Client {
     /// The server rejects the request, for example because the password is wrong.
     pub async fn authenticate(&self) -> Result<(), Error> {
         match self.timeout {
-            None => self.token().await.map(drop).map_err(Error::from),
-            Some(limit) => match timeout(limit, self.token()).await {
+            None => self.auth_token().await.map(drop).map_err(Error::from),
+            Some(limit) => match timeout(limit, self.auth_token()).await {
                 Ok(token) => token.map(drop).map_err(Error::from),
-                Err(_) => Err(self.late(AUTHENTICATE.path, None)),
+                Err(_) => Err(self.deadline_error(AUTHENTICATE.path, None)),
             },
         }
     }
@@ -191,109 +191,122 @@ impl Client {
         path: &'static str,
         request: &impl Message,
     ) -> Result<A, Error> {
-        self.call(&Method::new(path, Retry::Once), request).await
+        self.call_unary(&RpcMethod::new(path, RetryPolicy::AtMostOnce), request)
+            .await
     }
 
     pub(crate) fn requires_leader(&self) -> bool {
         self.require_leader
     }
 
-    /// Makes a unary call and retries it according to its [`Retry`].
-    pub(crate) async fn call<Q: Message, A: Message + Default>(
+    /// Makes a unary call and retries it according to its [`RetryPolicy`].
+    pub(crate) async fn call_unary<Q: Message, A: Message + Default>(
         &self,
-        method: &Method<Q, A>,
+        method: &RpcMethod<Q, A>,
         request: &Q,
     ) -> Result<A, Error> {
         let mut reason = None;
-        let attempts = self.attempts(method, request, &mut reason);
+        let attempts = self.call_with_token_refresh(method, request, &mut reason);
         let Some(limit) = self.timeout else {
             return Ok(attempts.await?);
         };
         match timeout(limit, attempts).await {
             Ok(Err(status)) if status.code == Code::DEADLINE_EXCEEDED && !status.is_known() => {
-                Err(self.late(method.path, reason))
+                Err(self.deadline_error(method.path, reason))
             }
             Ok(response) => Ok(response?),
-            Err(_) => Err(self.late(method.path, reason)),
+            Err(_) => Err(self.deadline_error(method.path, reason)),
         }
     }
 
-    fn late(&self, method: &'static str, reason: Option<String>) -> Error {
+    fn deadline_error(&self, method: &'static str, reason: Option<String>) -> Error {
         Error::DeadlineExceeded {
             method,
-            endpoints: self.pool.names(),
+            endpoints: self.pool.comma_separated_endpoints(),
             reason,
         }
     }
 
-    async fn attempts<Q: Message, A: Message + Default>(
+    async fn call_with_token_refresh<Q: Message, A: Message + Default>(
         &self,
-        method: &Method<Q, A>,
+        method: &RpcMethod<Q, A>,
         request: &Q,
         last_error: &mut Option<String>,
     ) -> Result<A, Status> {
         let mut refreshes = 0;
         loop {
-            let token = self.token_saying(last_error).await?;
-            let headers = self.headers(token.as_ref());
-            let status = match self.attempts_as(&headers, method, request, last_error).await {
+            let token = self.get_or_fetch_token(last_error).await?;
+            let headers = self.request_headers(token.as_ref());
+            let status = match self
+                .call_with_retries(&headers, method, request, last_error)
+                .await
+            {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };
             refreshes += 1;
-            if refreshes > NEW_TOKENS_MAX || !self.is_worth_another(token.as_ref(), &status).await
+            if refreshes > TOKEN_REFRESHES_MAX
+                || !self
+                    .should_retry_with_new_token(token.as_ref(), &status)
+                    .await
             {
                 return Err(status);
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn attempts_as<Q: Message, A: Message + Default>(
+    async fn call_with_retries<Q: Message, A: Message + Default>(
         &self,
         headers: &HeaderMap,
-        method: &Method<Q, A>,
+        method: &RpcMethod<Q, A>,
         request: &Q,
         last_error: &mut Option<String>,
     ) -> Result<A, Status> {
         loop {
-            let pooled = self.pool.lend(last_error).await;
-            let failure = match pooled.connection.unary(method.path, headers, request).await {
+            let pooled = self.pool.get_connection(last_error).await;
+            let failure = match pooled
+                .connection
+                .call_unary(method.path, headers, request)
+                .await
+            {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
             let (should_retry, status) = match failure {
-                Failure::NotSent(status) => (true, status),
-                Failure::Answered(status) => (self.is_retried(method.retry, &status), status),
+                CallError::NotSent(status) => (true, status),
+                CallError::MaybeExecuted(status) => {
+                    (self.is_retryable(method.retry, &status), status)
+                }
             };
             if status.code == Code::UNAVAILABLE {
                 // Even if the connection still works, the server may be shutting down.
-                self.pool.discard(&pooled).await;
+                self.pool.discard_connection(&pooled).await;
             }
             if !should_retry {
                 return Err(status);
             }
             *last_error = Some(status.to_string());
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    fn is_retried(&self, retry: Retry, status: &Status) -> bool {
+    fn is_retryable(&self, retry: RetryPolicy, status: &Status) -> bool {
         // Another endpoint may belong to a voter.
         if status.message == NOT_FOR_LEARNER && self.pool.len() > 1 {
             return true;
         }
         let is_unprocessed = status.message == NO_CONNECTION;
-        let repeatable = retry == Retry::Repeatable || self.repeats_all || is_unprocessed;
+        let repeatable = retry == RetryPolicy::Repeatable || self.retries_writes || is_unprocessed;
         repeatable && status.code == Code::UNAVAILABLE
     }
 
     /// Returns the auth token for the next call, or `None` if none is needed.
-    pub(crate) async fn token(&self) -> Result<Option<HeaderValue>, Status> {
-        self.token_saying(&mut None).await
+    pub(crate) async fn auth_token(&self) -> Result<Option<HeaderValue>, Status> {
+        self.get_or_fetch_token(&mut None).await
     }
 
-    async fn token_saying(
+    async fn get_or_fetch_token(
         &self,
         last_error: &mut Option<String>,
     ) -> Result<Option<HeaderValue>, Status> {
@@ -302,52 +315,54 @@ impl Client {
                 name: user.to_owned(),
                 password: password.to_owned(),
             };
-            let headers = self.headers(None);
-            let response = self.attempts_as(&headers, &AUTHENTICATE, &request, last_error);
+            let headers = self.request_headers(None);
+            let response = self.call_with_retries(&headers, &AUTHENTICATE, &request, last_error);
             response.await.map(|response| response.token)
         };
-        self.identity.token(fetch_token).await
+        self.identity.get_or_fetch(fetch_token).await
     }
 
-    pub(crate) async fn is_worth_another(
+    pub(crate) async fn should_retry_with_new_token(
         &self,
         used: Option<&HeaderValue>,
         status: &Status,
     ) -> bool {
-        self.identity.is_worth_another(used, &status.message).await
+        self.identity
+            .should_retry_with_new_token(used, &status.message)
+            .await
     }
 
     /// Opens a stream and sends the first request, trying endpoints until one accepts it.
-    pub(crate) async fn open<Q: Message, A>(
+    pub(crate) async fn open_bidi_stream<Q: Message, A>(
         &self,
-        method: &Method<Q, A>,
+        method: &RpcMethod<Q, A>,
         first: &Q,
-    ) -> Result<Call, Error> {
-        self.start(method, first, false).await
+    ) -> Result<GrpcCall, Error> {
+        self.open_stream(method, first, false).await
     }
 
     /// With `last`, half-closes the stream after the first request.
-    async fn start<Q: Message, A>(
+    async fn open_stream<Q: Message, A>(
         &self,
-        method: &Method<Q, A>,
+        method: &RpcMethod<Q, A>,
         first: &Q,
         last: bool,
-    ) -> Result<Call, Error> {
-        let token = self.token().await?;
-        let headers = self.headers(token.as_ref());
+    ) -> Result<GrpcCall, Error> {
+        let token = self.auth_token().await?;
+        let headers = self.request_headers(token.as_ref());
         let mut reason = None;
         loop {
-            let pooled = self.pool.lend(&mut reason).await;
-            let mut call = match pooled.connection.start(method.path, &headers).await {
+            let pooled = self.pool.get_connection(&mut reason).await;
+            let mut call = match pooled.connection.start_call(method.path, &headers).await {
                 Ok(call) => call,
-                Err(Failure::NotSent(_)) => {
-                    self.pool.discard(&pooled).await;
-                    sleep(RETRY_PAUSE).await;
+                Err(CallError::NotSent(_)) => {
+                    self.pool.discard_connection(&pooled).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
                 Err(failure) => return Err(failure.into()),
             };
-            call.begin(first, last)?;
+            call.send_first_message(first, last)?;
             call.token = token;
             return Ok(call);
         }
@@ -355,30 +370,32 @@ impl Client {
 
     /// Opens a server stream and waits for its first response, if any. Retrying is safe until then, because
     /// the caller has received nothing.
-    pub(crate) async fn open_answered<Q: Message, A: Message + Default>(
+    pub(crate) async fn open_server_stream<Q: Message, A: Message + Default>(
         &self,
-        method: &Method<Q, A>,
+        method: &RpcMethod<Q, A>,
         request: &Q,
-    ) -> Result<(Call, Option<A>), Error> {
+    ) -> Result<(GrpcCall, Option<A>), Error> {
         let mut refreshes = 0;
         loop {
-            let mut call = self.start(method, request, true).await?;
+            let mut call = self.open_stream(method, request, true).await?;
             let status = match call.receive::<A>().await {
                 Ok(first) => return Ok((call, first)),
                 Err(failure) => failure.into_status(),
             };
-            if status.code != Code::UNAVAILABLE || method.retry == Retry::Once {
+            if status.code != Code::UNAVAILABLE || method.retry == RetryPolicy::AtMostOnce {
                 refreshes += 1;
                 let used = call.token.as_ref();
-                if refreshes > NEW_TOKENS_MAX || !self.is_worth_another(used, &status).await {
+                if refreshes > TOKEN_REFRESHES_MAX
+                    || !self.should_retry_with_new_token(used, &status).await
+                {
                     return Err(status.into());
                 }
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    fn headers(&self, token: Option<&HeaderValue>) -> HeaderMap {
+    fn request_headers(&self, token: Option<&HeaderValue>) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert("client-api-version", HeaderValue::from_static(API_VERSION));
         if let Some(token) = token {

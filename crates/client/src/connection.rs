@@ -22,12 +22,12 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-use crate::endpoint::{Address, Endpoint};
+use crate::endpoint::{DialAddress, Endpoint};
 use crate::error::{Code, Error, Status};
 use crate::tls::{Tls, TlsOptions};
 
 /// Compression flag and message length.
-const FRAME_HEAD_BYTES: usize = 5;
+const FRAME_HEADER_BYTES: usize = 5;
 /// Flow control window of each stream and of the connection.
 const WINDOW_BYTES: u32 = 4 << 20;
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
@@ -42,7 +42,7 @@ const TCP_KEEPALIVE_PROBES: u32 = 9;
 
 /// The per-connection part of the client configuration.
 #[derive(Clone, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct ConnectionOptions {
     pub(crate) dial_timeout: Duration,
     pub(crate) keep_alive_time: Duration,
     pub(crate) keep_alive_timeout: Duration,
@@ -51,7 +51,7 @@ pub(crate) struct Limits {
     pub(crate) tls: Option<Tls>,
 }
 
-fn keep_alive(socket: &TcpStream) -> io::Result<()> {
+fn enable_tcp_keepalive(socket: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(socket, TCP_KEEPALIVE)?;
     sockopt::set_tcp_keepintvl(socket, TCP_KEEPALIVE)?;
     sockopt::set_tcp_keepcnt(socket, TCP_KEEPALIVE_PROBES)?;
@@ -59,75 +59,80 @@ fn keep_alive(socket: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) enum Failure {
+pub(crate) enum CallError {
     /// The request was never sent, or the server guarantees that it did not process it.
     NotSent(Status),
-    Answered(Status),
+    MaybeExecuted(Status),
 }
 
 /// Clones share the connection, which closes when the last one is dropped.
 #[derive(Clone)]
-pub(crate) struct Connection {
+pub(crate) struct EndpointConnection {
     sender: SendRequest<Bytes>,
     endpoint: Arc<Endpoint>,
-    limits: Arc<Limits>,
+    limits: Arc<ConnectionOptions>,
     open_calls: Arc<AtomicUsize>,
 }
 
-impl Connection {
+impl EndpointConnection {
     /// Connects within the dial timeout.
     pub(crate) async fn open(
         endpoint: &Arc<Endpoint>,
-        limits: &Arc<Limits>,
+        limits: &Arc<ConnectionOptions>,
     ) -> Result<Self, String> {
         let opened = async {
             match endpoint.address() {
-                Address::Tcp(host, port) => {
+                DialAddress::Tcp(host, port) => {
                     let socket = TcpStream::connect((host.as_str(), *port)).await?;
                     socket.set_nodelay(true)?;
-                    keep_alive(&socket)?;
-                    Self::secure(socket, endpoint, limits).await
+                    enable_tcp_keepalive(&socket)?;
+                    Self::handshake_with_optional_tls(socket, endpoint, limits).await
                 }
-                Address::Unix(path) => {
+                DialAddress::Unix(path) => {
                     let socket = UnixStream::connect(path).await?;
-                    Self::secure(socket, endpoint, limits).await
+                    Self::handshake_with_optional_tls(socket, endpoint, limits).await
                 }
             }
         };
         match timeout(limits.dial_timeout, opened).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("connection timed out after {:?}", limits.dial_timeout)),
+            Err(_) => Err(format!(
+                "connection timed out after {:?}",
+                limits.dial_timeout
+            )),
         }
     }
 
-    async fn secure<S>(
+    async fn handshake_with_optional_tls<S>(
         socket: S,
         endpoint: &Arc<Endpoint>,
-        limits: &Arc<Limits>,
+        limits: &Arc<ConnectionOptions>,
     ) -> io::Result<Self>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        if !endpoint.is_secure(limits.tls.is_some()) {
-            return Self::on_socket(socket, endpoint, limits).await;
+        if !endpoint.uses_tls(limits.tls.is_some()) {
+            return Self::http2_handshake(socket, endpoint, limits).await;
         }
         let tls = match &limits.tls {
             Some(tls) => tls.clone(),
             None => Tls::new(&TlsOptions::default()).map_err(io::Error::other)?,
         };
-        let name = tls.server_name(endpoint.host()).map_err(io::Error::other)?;
+        let name = tls
+            .server_name(endpoint.tls_server_name())
+            .map_err(io::Error::other)?;
         let handshake = TlsConnector::from(tls.config()).connect(name, socket);
         let failed = |error| io::Error::other(format!("authentication handshake failed: {error}"));
         let secured = handshake.await.map_err(failed)?;
         // Some servers select no ALPN protocol but still speak HTTP/2.
-        Self::on_socket(secured, endpoint, limits).await
+        Self::http2_handshake(secured, endpoint, limits).await
     }
 
-    async fn on_socket<S>(
+    async fn http2_handshake<S>(
         socket: S,
         endpoint: &Arc<Endpoint>,
-        limits: &Arc<Limits>,
+        limits: &Arc<ConnectionOptions>,
     ) -> io::Result<Self>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -141,7 +146,7 @@ impl Connection {
             .await
             .map_err(io::Error::other)?;
         let open_calls = Arc::new(AtomicUsize::new(0));
-        tokio::spawn(drive(
+        tokio::spawn(drive_connection(
             connection,
             Arc::clone(limits),
             Arc::clone(&open_calls),
@@ -155,13 +160,13 @@ impl Connection {
     }
 
     /// Starts a call, adding `headers` to the standard gRPC headers.
-    pub(crate) async fn start(
+    pub(crate) async fn start_call(
         &self,
         path: &'static str,
         headers: &HeaderMap,
-    ) -> Result<Call, Failure> {
-        let not_sent = |text: String| Failure::NotSent(self.unavailable(&text));
-        let secure = self.endpoint.is_secure(self.limits.tls.is_some());
+    ) -> Result<GrpcCall, CallError> {
+        let not_sent = |text: String| CallError::NotSent(self.unavailable_status(&text));
+        let secure = self.endpoint.uses_tls(self.limits.tls.is_some());
         let scheme = if secure { "https" } else { "http" };
         let mut request = Request::post(format!("{scheme}://{}{path}", self.endpoint.authority()))
             .header("content-type", "application/grpc")
@@ -178,61 +183,64 @@ impl Connection {
         let sent = sender.send_request(request, false);
         let (response, send) = sent.map_err(|error| not_sent(error.to_string()))?;
         self.open_calls.fetch_add(1, Ordering::Relaxed);
-        Ok(Call {
+        Ok(GrpcCall {
             send,
-            answer: Answer::Awaited(response),
+            response_state: ResponseState::AwaitingHeaders(response),
             buffer: BytesMut::new(),
             connection: self.clone(),
             token: None,
         })
     }
 
-    pub(crate) async fn unary<A: Message + Default>(
+    pub(crate) async fn call_unary<A: Message + Default>(
         &self,
         path: &'static str,
         headers: &HeaderMap,
         request: &impl Message,
-    ) -> Result<A, Failure> {
-        let mut call = self.start(path, headers).await?;
-        call.begin(request, true)?;
+    ) -> Result<A, CallError> {
+        let mut call = self.start_call(path, headers).await?;
+        call.send_first_message(request, true)?;
         let response = call.receive().await?;
-        let missing = || Failure::Answered(Status::new(Code::INTERNAL, "unary response has no message"));
+        let missing = || {
+            CallError::MaybeExecuted(Status::new(Code::INTERNAL, "unary response has no message"))
+        };
         let response = response.ok_or_else(missing)?;
         // An error in the trailers overrides the message.
         match call.receive::<A>().await? {
             None => Ok(response),
             Some(_) => {
-                let status = Status::new(Code::INTERNAL, "unary response has more than one message");
-                Err(Failure::Answered(status))
+                let status =
+                    Status::new(Code::INTERNAL, "unary response has more than one message");
+                Err(CallError::MaybeExecuted(status))
             }
         }
     }
 
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_connection(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.open_calls, &other.open_calls)
     }
 
-    fn unavailable(&self, text: &str) -> Status {
+    fn unavailable_status(&self, text: &str) -> Status {
         Status::new(
             Code::UNAVAILABLE,
             format!("connection to {}: {text}", self.endpoint),
         )
     }
 
-    fn broken(&self, error: &h2::Error) -> Failure {
-        let status = self.unavailable(&error.to_string());
+    fn classify_h2_error(&self, error: &h2::Error) -> CallError {
+        let status = self.unavailable_status(&error.to_string());
         // `REFUSED_STREAM` guarantees that the server did not process the request.
         if error.reason() == Some(h2::Reason::REFUSED_STREAM) {
-            return Failure::NotSent(status);
+            return CallError::NotSent(status);
         }
-        Failure::Answered(status)
+        CallError::MaybeExecuted(status)
     }
 }
 
 /// Drives the connection's I/O until it closes or a ping times out.
-async fn drive<S>(
+async fn drive_connection<S>(
     mut connection: H2Connection<S, Bytes>,
-    limits: Arc<Limits>,
+    limits: Arc<ConnectionOptions>,
     open_calls: Arc<AtomicUsize>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -260,166 +268,180 @@ async fn drive<S>(
     }
 }
 
-enum Answer {
-    Awaited(ResponseFuture),
+enum ResponseState {
+    AwaitingHeaders(ResponseFuture),
     Body(RecvStream),
     /// Trailers have arrived. `None` means success.
-    Over(Option<Status>),
+    Finished(Option<Status>),
 }
 
 /// A call in flight. Dropping it cancels the call.
-pub(crate) struct Call {
+pub(crate) struct GrpcCall {
     send: SendStream<Bytes>,
-    answer: Answer,
+    response_state: ResponseState,
     /// Received bytes that do not form a complete message yet.
     buffer: BytesMut,
-    connection: Connection,
+    connection: EndpointConnection,
     /// The auth token that the call was sent with, so that it can be invalidated if rejected.
     pub(crate) token: Option<HeaderValue>,
 }
 
-impl Drop for Call {
+impl Drop for GrpcCall {
     fn drop(&mut self) {
         self.connection.open_calls.fetch_sub(1, Ordering::Relaxed);
-        if !matches!(self.answer, Answer::Over(_)) {
+        if !matches!(self.response_state, ResponseState::Finished(_)) {
             self.send.send_reset(h2::Reason::CANCEL);
         }
     }
 }
 
-impl Call {
+impl GrpcCall {
     /// A server that does not know the method may close the stream before reading anything. The send error is
     /// ignored in that case, because the response has the real status.
-    pub(crate) fn begin(&mut self, message: &impl Message, last: bool) -> Result<(), Failure> {
+    pub(crate) fn send_first_message(
+        &mut self,
+        message: &impl Message,
+        last: bool,
+    ) -> Result<(), CallError> {
         match self.send_frame(message, last) {
-            Err(Failure::Answered(status)) if status.code == Code::UNAVAILABLE => Ok(()),
+            Err(CallError::MaybeExecuted(status)) if status.code == Code::UNAVAILABLE => Ok(()),
             sent => sent,
         }
     }
 
     /// Sends one message; the stream stays open for more.
-    pub(crate) fn send(&mut self, message: &impl Message) -> Result<(), Failure> {
+    pub(crate) fn send(&mut self, message: &impl Message) -> Result<(), CallError> {
         self.send_frame(message, false)
     }
 
     /// With `last`, half-closes the stream after the message.
-    fn send_frame(&mut self, message: &impl Message, last: bool) -> Result<(), Failure> {
+    fn send_frame(&mut self, message: &impl Message, last: bool) -> Result<(), CallError> {
         self.send_encoded(&message.encode_to_vec(), last)
     }
 
     /// Tells the server that no more requests follow. Errors surface in the response.
-    pub(crate) fn finish(&mut self) {
+    pub(crate) fn close_send(&mut self) {
         let _ = self.send.send_data(Bytes::new(), true);
     }
 
-    pub(crate) fn send_encoded(&mut self, message: &[u8], last: bool) -> Result<(), Failure> {
+    pub(crate) fn send_encoded(&mut self, message: &[u8], last: bool) -> Result<(), CallError> {
         let length = message.len();
         let limit = self.connection.limits.request_bytes_max;
         if length > limit {
             let text = format!("trying to send message larger than max ({length} vs. {limit})");
-            return Err(Failure::Answered(Status::new(
+            return Err(CallError::MaybeExecuted(Status::new(
                 Code::RESOURCE_EXHAUSTED,
                 text,
             )));
         }
-        let mut frame = BytesMut::with_capacity(FRAME_HEAD_BYTES + length);
+        let mut frame = BytesMut::with_capacity(FRAME_HEADER_BYTES + length);
         frame.put_u8(0);
         frame.put_u32(length as u32);
         frame.extend_from_slice(message);
         let sent = self.send.send_data(frame.freeze(), last);
-        sent.map_err(|error| self.connection.broken(&error))
+        sent.map_err(|error| self.connection.classify_h2_error(&error))
     }
 
     /// Returns the next response, or `None` if the stream ended successfully. Cancel safe.
-    pub(crate) async fn receive<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
+    pub(crate) async fn receive<A: Message + Default>(&mut self) -> Result<Option<A>, CallError> {
         let decoded = self.receive_encoded().await?.map(A::decode).transpose();
-        decoded.map_err(|error| Failure::Answered(Status::new(Code::INTERNAL, error.to_string())))
+        decoded.map_err(|error| {
+            CallError::MaybeExecuted(Status::new(Code::INTERNAL, error.to_string()))
+        })
     }
 
-    pub(crate) async fn receive_encoded(&mut self) -> Result<Option<Bytes>, Failure> {
+    pub(crate) async fn receive_encoded(&mut self) -> Result<Option<Bytes>, CallError> {
         loop {
-            if let Some(message) = self.take_message()? {
+            if let Some(message) = self.take_buffered_message()? {
                 return Ok(Some(message));
             }
-            match &mut self.answer {
-                Answer::Over(None) => return Ok(None),
-                Answer::Over(Some(status)) => return Err(Failure::Answered(status.clone())),
-                Answer::Awaited(response) => {
+            match &mut self.response_state {
+                ResponseState::Finished(None) => return Ok(None),
+                ResponseState::Finished(Some(status)) => {
+                    return Err(CallError::MaybeExecuted(status.clone()));
+                }
+                ResponseState::AwaitingHeaders(response) => {
                     let result = response.await;
                     let (head, body) = result
-                        .map_err(|error| self.connection.broken(&error))?
+                        .map_err(|error| self.connection.classify_h2_error(&error))?
                         .into_parts();
-                    self.answer = match trailing_status(&head.headers) {
-                        Some(end) => Answer::Over(end),
-                        None if head.status == http::StatusCode::OK => Answer::Body(body),
+                    self.response_state = match parse_grpc_status(&head.headers) {
+                        Some(end) => ResponseState::Finished(end),
+                        None if head.status == http::StatusCode::OK => ResponseState::Body(body),
                         None => {
                             let text = format!("unexpected HTTP status code {}", head.status);
-                            Answer::Over(Some(self.connection.unavailable(&text)))
+                            ResponseState::Finished(Some(self.connection.unavailable_status(&text)))
                         }
                     };
                 }
-                Answer::Body(body) => match body.data().await {
+                ResponseState::Body(body) => match body.data().await {
                     Some(chunk) => {
-                        let chunk = chunk.map_err(|error| self.connection.broken(&error))?;
+                        let chunk =
+                            chunk.map_err(|error| self.connection.classify_h2_error(&error))?;
                         // Fails only if the stream has ended, which the next iteration detects.
                         let _ = body.flow_control().release_capacity(chunk.len());
                         self.buffer.extend_from_slice(&chunk);
                     }
                     None => {
                         let trailers = body.trailers().await;
-                        let trailers = trailers.map_err(|error| self.connection.broken(&error))?;
-                        let end = trailers.as_ref().and_then(trailing_status);
-                        let missing =
-                            || Some(self.connection.unavailable("response has no grpc-status"));
-                        self.answer = Answer::Over(end.unwrap_or_else(missing));
+                        let trailers =
+                            trailers.map_err(|error| self.connection.classify_h2_error(&error))?;
+                        let end = trailers.as_ref().and_then(parse_grpc_status);
+                        let missing = || {
+                            Some(
+                                self.connection
+                                    .unavailable_status("response has no grpc-status"),
+                            )
+                        };
+                        self.response_state = ResponseState::Finished(end.unwrap_or_else(missing));
                     }
                 },
             }
         }
     }
 
-    fn take_message(&mut self) -> Result<Option<Bytes>, Failure> {
-        let Some((head, _)) = self.buffer.split_first_chunk::<FRAME_HEAD_BYTES>() else {
+    fn take_buffered_message(&mut self) -> Result<Option<Bytes>, CallError> {
+        let Some((head, _)) = self.buffer.split_first_chunk::<FRAME_HEADER_BYTES>() else {
             return Ok(None);
         };
         let [compressed, length @ ..] = *head;
         let length = u32::from_be_bytes(length) as usize;
         if compressed != 0 {
             let status = Status::new(Code::INTERNAL, "compressed responses are not supported");
-            return Err(Failure::Answered(status));
+            return Err(CallError::MaybeExecuted(status));
         }
         let limit = self.connection.limits.response_bytes_max;
         if length > limit {
             let text = format!("grpc: received message larger than max ({length} vs. {limit})");
-            return Err(Failure::Answered(Status::new(
+            return Err(CallError::MaybeExecuted(Status::new(
                 Code::RESOURCE_EXHAUSTED,
                 text,
             )));
         }
-        if self.buffer.len() < FRAME_HEAD_BYTES + length {
+        if self.buffer.len() < FRAME_HEADER_BYTES + length {
             return Ok(None);
         }
-        self.buffer.advance(FRAME_HEAD_BYTES);
+        self.buffer.advance(FRAME_HEADER_BYTES);
         Ok(Some(self.buffer.split_to(length).freeze()))
     }
 }
 
-impl Failure {
+impl CallError {
     pub(crate) fn into_status(self) -> Status {
         match self {
-            Failure::NotSent(status) | Failure::Answered(status) => status,
+            CallError::NotSent(status) | CallError::MaybeExecuted(status) => status,
         }
     }
 }
 
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Self {
+impl From<CallError> for Error {
+    fn from(failure: CallError) -> Self {
         Error::Status(failure.into_status())
     }
 }
 
 /// Returns `None` if there is no `grpc-status`, and `Some(None)` for success.
-fn trailing_status(headers: &HeaderMap) -> Option<Option<Status>> {
+fn parse_grpc_status(headers: &HeaderMap) -> Option<Option<Status>> {
     let code = headers.get("grpc-status")?.to_str().ok()?.parse().ok()?;
     if code == Code::OK.0 {
         return Some(None);
@@ -454,7 +476,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percent_signs_are_decoded_and_rubbish_is_kept() {
+    fn percent_decoding_keeps_invalid_escapes() {
         for (text, decoded) in [
             ("a%20b", "a b"),
             ("%E2%82%AC", "€"),

@@ -17,11 +17,11 @@ mod message;
 use std::net::IpAddr;
 
 use crate::error::Error;
-use configuration::Configuration;
-use lookup::look_up;
-use message::{PTR, SRV, Service, name};
+use configuration::ResolverConfig;
+use lookup::look_up_records;
+use message::{PTR, SRV, SrvRecord, parse_name};
 
-const HOSTS: &str = "/etc/hosts";
+const HOSTS_FILE: &str = "/etc/hosts";
 
 /// Returns the client endpoints that a domain advertises: TLS endpoints first, each group sorted by priority.
 /// `suffix` selects one of several clusters in the domain and may be empty.
@@ -29,7 +29,7 @@ const HOSTS: &str = "/etc/hosts";
 /// # Errors
 /// [`Error::Discovery`] if both the TLS and the plaintext lookup fail.
 pub async fn discover(domain: &str, suffix: &str) -> Result<Vec<String>, Error> {
-    discover_with(&Configuration::of_system(), domain, suffix).await
+    discover_endpoints_with_config(&ResolverConfig::from_system(), domain, suffix).await
 }
 
 /// Returns the hosts and ports in the SRV records of `_service._tcp.domain`, sorted by priority. The system's
@@ -38,7 +38,7 @@ pub async fn discover(domain: &str, suffix: &str) -> Result<Vec<String>, Error> 
 /// # Errors
 /// [`Error::Discovery`] if there are no records or no name server responds.
 pub async fn look_up_service(name: &str) -> Result<Vec<(String, u16)>, Error> {
-    let services = look_up_services(&Configuration::of_system(), name).await;
+    let services = look_up_srv_records(&ResolverConfig::from_system(), name).await;
     let services = services.map_err(Error::Discovery)?.into_iter();
     Ok(services.map(|it| (it.target, it.port)).collect())
 }
@@ -50,13 +50,19 @@ pub async fn look_up_service(name: &str) -> Result<Vec<(String, u16)>, Error> {
 ///
 /// Source: Go `net`, `Resolver.LookupAddr`.
 pub async fn look_up_address(address: IpAddr) -> Result<Vec<String>, Error> {
-    let hosts = std::fs::read_to_string(HOSTS).unwrap_or_default();
-    let local = names_in(&hosts, address);
+    let hosts = std::fs::read_to_string(HOSTS_FILE).unwrap_or_default();
+    let local = names_in_hosts_file(&hosts, address);
     if !local.is_empty() {
         return Ok(local);
     }
-    let read = |response: &[u8], data| Some(name(response, data)?.0);
-    let names = look_up(&Configuration::of_system(), &reverse(address), PTR, read).await;
+    let read = |response: &[u8], data| Some(parse_name(response, data)?.0);
+    let names = look_up_records(
+        &ResolverConfig::from_system(),
+        &reverse_dns_name(address),
+        PTR,
+        read,
+    )
+    .await;
     let names = names.map_err(Error::Discovery)?;
     let bare = names
         .iter()
@@ -64,7 +70,7 @@ pub async fn look_up_address(address: IpAddr) -> Result<Vec<String>, Error> {
     Ok(bare.collect())
 }
 
-fn names_in(hosts: &str, address: IpAddr) -> Vec<String> {
+fn names_in_hosts_file(hosts: &str, address: IpAddr) -> Vec<String> {
     let lines = hosts.lines().filter_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
         let own = words.next()?.parse::<IpAddr>().ok()?;
@@ -73,7 +79,7 @@ fn names_in(hosts: &str, address: IpAddr) -> Vec<String> {
     lines.flatten().map(str::to_owned).collect()
 }
 
-fn reverse(address: IpAddr) -> String {
+fn reverse_dns_name(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => {
             let [a, b, c, d] = address.octets();
@@ -87,8 +93,8 @@ fn reverse(address: IpAddr) -> String {
     }
 }
 
-async fn discover_with(
-    configuration: &Configuration,
+async fn discover_endpoints_with_config(
+    configuration: &ResolverConfig,
     domain: &str,
     suffix: &str,
 ) -> Result<Vec<String>, Error> {
@@ -97,9 +103,9 @@ async fn discover_with(
     for (service, scheme) in [("etcd-client-ssl", "https"), ("etcd-client", "http")] {
         let dash = if suffix.is_empty() { "" } else { "-" };
         let name = format!("_{service}{dash}{suffix}._tcp.{domain}");
-        match look_up_services(configuration, &name).await {
+        match look_up_srv_records(configuration, &name).await {
             Ok(services) => endpoints.extend(services.into_iter().map(|service| {
-                let Service { target, port, .. } = service;
+                let SrvRecord { target, port, .. } = service;
                 format!("{scheme}://{target}:{port}")
             })),
             Err(failure) => failures.push(failure),
@@ -113,11 +119,11 @@ async fn discover_with(
 }
 
 /// Returns the records sorted by priority.
-async fn look_up_services(
-    configuration: &Configuration,
+async fn look_up_srv_records(
+    configuration: &ResolverConfig,
     name: &str,
-) -> Result<Vec<Service>, String> {
-    let mut services = look_up(configuration, name, SRV, Service::read).await?;
+) -> Result<Vec<SrvRecord>, String> {
+    let mut services = look_up_records(configuration, name, SRV, SrvRecord::parse_at).await?;
     // The root as a target says that the domain does not offer the service (RFC 2782).
     services.retain(|service| !service.target.is_empty());
     if services.is_empty() {
@@ -131,21 +137,26 @@ async fn look_up_services(
 mod tests {
     use tokio::net::UdpSocket;
 
-    use super::message::tests::answer;
+    use super::message::tests::srv_response;
     use super::*;
 
     #[test]
-    fn a_domain_tells_its_endpoints() {
+    fn srv_endpoints_are_sorted_by_priority_and_weight() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
         runtime.expect("failed to build runtime").block_on(async {
-            let socket = UdpSocket::bind("127.0.0.1:0").await.expect("failed to set up socket");
+            let socket = UdpSocket::bind("127.0.0.1:0")
+                .await
+                .expect("failed to set up socket");
             let server = socket.local_addr().expect("socket is bound");
             let serve = async {
                 let mut query = [0; 512];
                 loop {
-                    let (length, from) = socket.recv_from(&mut query).await.expect("failed to read query");
+                    let (length, from) = socket
+                        .recv_from(&mut query)
+                        .await
+                        .expect("failed to read query");
                     let query = &query[..length];
                     let secure = query.windows(3).any(|bytes| bytes == b"ssl");
                     let records = match secure {
@@ -153,15 +164,16 @@ mod tests {
                         false => &[(2, 0, 2379, "late"), (1, 1, 1, "b"), (1, 9, 2, "a")],
                     };
                     socket
-                        .send_to(&answer(query, records), from)
+                        .send_to(&srv_response(query, records), from)
                         .await
                         .expect("failed to respond");
                 }
             };
             let ask = async {
-                let mut configuration = Configuration::parse("", "");
+                let mut configuration = ResolverConfig::parse("", "");
                 configuration.servers = vec![server];
-                let found = discover_with(&configuration, "example.com", "prod").await;
+                let found =
+                    discover_endpoints_with_config(&configuration, "example.com", "prod").await;
                 assert_eq!(
                     found,
                     Ok(vec![
@@ -179,14 +191,14 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_names() {
+    fn reverse_lookup_uses_hosts_file_and_arpa_names() {
         let v4 = "10.0.0.1".parse().expect("valid address");
         let v6 = "2001:db8::1".parse().expect("valid address");
         let hosts = "127.0.0.1 localhost\n10.0.0.1 a a.example # b\n#10.0.0.1 c\n2001:DB8::1 d";
-        assert_eq!(names_in(hosts, v4), ["a", "a.example"]);
-        assert_eq!(names_in(hosts, v6), ["d"]);
-        assert_eq!(reverse(v4), "1.0.0.10.in-addr.arpa.");
+        assert_eq!(names_in_hosts_file(hosts, v4), ["a", "a.example"]);
+        assert_eq!(names_in_hosts_file(hosts, v6), ["d"]);
+        assert_eq!(reverse_dns_name(v4), "1.0.0.10.in-addr.arpa.");
         let end = "0.0.0.8.b.d.0.1.0.0.2.ip6.arpa.";
-        assert_eq!(reverse(v6), format!("1.{}{end}", "0.".repeat(20)));
+        assert_eq!(reverse_dns_name(v6), format!("1.{}{end}", "0.".repeat(20)));
     }
 }

@@ -15,17 +15,17 @@ const DEFAULT_PORT: u16 = 2379;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     text: String,
-    address: Address,
+    address: DialAddress,
     /// Value of the `:authority` pseudo header.
     authority: String,
-    security: Security,
+    security: TlsRequirement,
 }
 
 /// Whether an endpoint uses TLS.
 ///
 /// Source: v3.7.1 `client/v3/internal/endpoint/endpoint.go`, `schemeToCredsRequirement`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Security {
+pub(crate) enum TlsRequirement {
     Required,
     Plain,
     /// Uses TLS if the client has a TLS configuration.
@@ -33,7 +33,7 @@ pub(crate) enum Security {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Address {
+pub(crate) enum DialAddress {
     /// Host, in the form that the system resolver accepts, and port.
     Tcp(String, u16),
     /// Path of a unix socket.
@@ -44,29 +44,29 @@ impl Endpoint {
     /// Returns host and port, or `None` for a unix socket.
     pub fn host_and_port(&self) -> Option<(&str, u16)> {
         match &self.address {
-            Address::Tcp(host, port) => Some((host, *port)),
-            Address::Unix(_) => None,
+            DialAddress::Tcp(host, port) => Some((host, *port)),
+            DialAddress::Unix(_) => None,
         }
     }
 
-    pub(crate) fn address(&self) -> &Address {
+    pub(crate) fn address(&self) -> &DialAddress {
         &self.address
     }
 
-    pub(crate) fn is_secure(&self, has_tls_config: bool) -> bool {
+    pub(crate) fn uses_tls(&self, has_tls_config: bool) -> bool {
         match self.security {
-            Security::Required => true,
-            Security::Plain => false,
-            Security::Optional => has_tls_config,
+            TlsRequirement::Required => true,
+            TlsRequirement::Plain => false,
+            TlsRequirement::Optional => has_tls_config,
         }
     }
 
     /// The name to verify in the server's certificate: the host, or the socket's file name.
-    pub(crate) fn host(&self) -> &str {
+    pub(crate) fn tls_server_name(&self) -> &str {
         match &self.address {
             // An IPv6 zone only has meaning on this machine.
-            Address::Tcp(host, _) => host.split('%').next().unwrap_or(host),
-            Address::Unix(path) => path.rsplit('/').next().unwrap_or(path),
+            DialAddress::Tcp(host, _) => host.split('%').next().unwrap_or(host),
+            DialAddress::Unix(path) => path.rsplit('/').next().unwrap_or(path),
         }
     }
 
@@ -94,15 +94,15 @@ impl FromStr for Endpoint {
         let (scheme, rest) = split_scheme(text);
         let scheme = scheme.to_ascii_lowercase();
         let security = match &*scheme {
-            "https" | "unixs" => Security::Required,
-            "http" => Security::Plain,
-            "unix" | "" => Security::Optional,
+            "https" | "unixs" => TlsRequirement::Required,
+            "http" => TlsRequirement::Plain,
+            "unix" | "" => TlsRequirement::Optional,
             _ => return Err(refuse("unknown scheme, use http://, https:// or unix:")),
         };
         if scheme.starts_with("unix") {
             return Ok(Self {
                 text: text.to_owned(),
-                address: Address::Unix(rest.to_owned()),
+                address: DialAddress::Unix(rest.to_owned()),
                 authority: "localhost".to_owned(),
                 security,
             });
@@ -124,8 +124,8 @@ impl FromStr for Endpoint {
         };
         Ok(Self {
             text: text.to_owned(),
-            authority: header(host, port),
-            address: Address::Tcp(host.to_owned(), port),
+            authority: format_authority(host, port),
+            address: DialAddress::Tcp(host.to_owned(), port),
             security,
         })
     }
@@ -148,7 +148,7 @@ fn split_scheme(text: &str) -> (&str, &str) {
 }
 
 /// Formats `host:port` without the IPv6 zone.
-fn header(host: &str, port: u16) -> String {
+fn format_authority(host: &str, port: u16) -> String {
     let host = host.split('%').next().unwrap_or(host);
     if host.contains(':') {
         format!("[{host}]:{port}")
@@ -162,9 +162,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_names_an_address() {
-        let tcp = |host: &str, port| Address::Tcp(host.to_owned(), port);
-        let unix = |text: &str| Address::Unix(text.to_owned());
+    fn all_endpoint_forms_parse() {
+        let tcp = |host: &str, port| DialAddress::Tcp(host.to_owned(), port);
+        let unix = |text: &str| DialAddress::Unix(text.to_owned());
         for (text, address) in [
             ("127.0.0.1:2379", tcp("127.0.0.1", 2379)),
             ("node", tcp("node", 2379)),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scheme_decides_about_tls_and_without_one_the_configuration() {
+    fn scheme_takes_precedence_over_tls_config() {
         for (text, without, with) in [
             ("a:1", false, true),
             ("http://a:1", false, false),
@@ -200,13 +200,13 @@ mod tests {
             ("unixs:a", true, true),
         ] {
             let endpoint: Endpoint = text.parse().expect(text);
-            let secure = (endpoint.is_secure(false), endpoint.is_secure(true));
+            let secure = (endpoint.uses_tls(false), endpoint.uses_tls(true));
             assert_eq!(secure, (without, with), "{text}");
         }
     }
 
     #[test]
-    fn quotes_and_blanks_around_an_endpoint_do_not_count() {
+    fn surrounding_quotes_and_whitespace_are_ignored() {
         for text in ["\"http://node:1\"", " http://node:1\n", "'http://node:1'"] {
             let endpoint: Endpoint = text.parse().expect(text);
             assert_eq!(endpoint.to_string(), "http://node:1");
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_and_missing_ports_do_not_show_in_requests() {
+    fn authority_omits_zone_and_adds_default_port() {
         for (text, authority, host) in [
             ("node", "node:2379", "node"),
             ("[::1]", "[::1]:2379", "::1"),
@@ -222,12 +222,15 @@ mod tests {
             ("unix:///a/b.sock", "localhost", "b.sock"),
         ] {
             let endpoint: Endpoint = text.parse().expect(text);
-            assert_eq!((endpoint.authority(), endpoint.host()), (authority, host));
+            assert_eq!(
+                (endpoint.authority(), endpoint.tls_server_name()),
+                (authority, host)
+            );
         }
     }
 
     #[test]
-    fn what_cannot_be_reached_is_refused_with_the_reason() {
+    fn invalid_endpoints_are_rejected_with_a_reason() {
         for (text, reason) in [
             ("", "no host"),
             ("http://", "no host"),

@@ -7,7 +7,7 @@ use kvorum_proto::etcdserverpb::WatchResponse;
 /// Messages that etcd clients recognize and print without the gRPC code.
 ///
 /// Source: v3.7.1 `api/v3rpc/rpctypes/error.go`, `errStringToError`.
-const KNOWN_TEXTS: [&str; 63] = [
+const ETCD_ERROR_MESSAGES: [&str; 63] = [
     "etcdserver: key is not provided",
     "etcdserver: key not found",
     "etcdserver: value is provided",
@@ -104,7 +104,7 @@ impl Status {
 
     /// Whether this is one of etcd's well-known errors, which are printed without the code.
     pub fn is_known(&self) -> bool {
-        KNOWN_TEXTS.contains(&self.message.as_str())
+        ETCD_ERROR_MESSAGES.contains(&self.message.as_str())
     }
 }
 
@@ -220,7 +220,7 @@ pub enum Error {
     #[error("{0}")]
     Discovery(String),
     /// The server canceled a watch. The response has the reason and the compact revision.
-    #[error("{}", watch_canceled(.0))]
+    #[error("{}", watch_canceled_message(.0))]
     WatchCanceled(Box<WatchResponse>),
     /// The session's lease expired while waiting for a lock or an election.
     #[error("mutex: session is expired")]
@@ -257,7 +257,7 @@ impl From<Status> for Error {
 /// Formats the error of a canceled watch. If creation failed, this is the server's reason verbatim.
 ///
 /// Source: v3.7.1 `client/v3/watch.go`, `WatchResponse.Err` and `addSubstream`.
-fn watch_canceled(response: &WatchResponse) -> String {
+fn watch_canceled_message(response: &WatchResponse) -> String {
     if response.compact_revision != 0 {
         return "etcdserver: mvcc: required revision has been compacted".to_owned();
     }
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_etcd_stand_alone_and_others_bear_the_code() {
+    fn only_unknown_errors_print_their_grpc_code() {
         for (code, message, text) in [
             (Code::UNAVAILABLE, NO_LEADER, "etcdserver: no leader"),
             (Code::UNKNOWN, "x", "rpc error: code = Unknown desc = x"),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_watch_says_what_was_wrong() {
+    fn canceled_watch_error_includes_the_reason() {
         let response = |compact_revision, cancel_reason: &str| {
             let response = WatchResponse {
                 compact_revision,

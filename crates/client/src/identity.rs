@@ -39,9 +39,9 @@ impl fmt::Debug for Credentials {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-enum Held {
+enum CachedToken {
     #[default]
-    Nothing,
+    Missing,
     /// Authentication is disabled on the cluster.
     NotNeeded,
     Token(HeaderValue),
@@ -49,46 +49,50 @@ enum Held {
 
 /// Shared by a client and its clones.
 #[derive(Default)]
-pub(crate) struct Identity {
+pub(crate) struct TokenCache {
     credentials: Option<Credentials>,
     /// Locked while a token is being fetched.
-    held: Mutex<Held>,
+    cached: Mutex<CachedToken>,
 }
 
-impl Identity {
+impl TokenCache {
     pub(crate) fn new(credentials: Option<Credentials>) -> Self {
         Self {
             credentials,
-            held: Mutex::default(),
+            cached: Mutex::default(),
         }
     }
 
     /// Returns `None` if no token is needed. `fetch` exchanges the user name and password for a token.
-    pub(crate) async fn token(
+    pub(crate) async fn get_or_fetch(
         &self,
         fetch: impl AsyncFnOnce(&str, &str) -> Result<String, Status>,
     ) -> Result<Option<HeaderValue>, Status> {
         let (user, password) = match &self.credentials {
             None => return Ok(None),
-            Some(Credentials::Token(token)) => return value(token).map(Some),
+            Some(Credentials::Token(token)) => return token_header_value(token).map(Some),
             Some(Credentials::Password { user, password }) => (user, password),
         };
-        let mut cached = self.held.lock().await;
-        if *cached == Held::Nothing {
+        let mut cached = self.cached.lock().await;
+        if *cached == CachedToken::Missing {
             *cached = match fetch(user, password).await {
-                Ok(token) => Held::Token(value(&token)?),
-                Err(status) if status.message == AUTH_NOT_ENABLED => Held::NotNeeded,
+                Ok(token) => CachedToken::Token(token_header_value(&token)?),
+                Err(status) if status.message == AUTH_NOT_ENABLED => CachedToken::NotNeeded,
                 Err(status) => return Err(status),
             };
         }
         Ok(match &*cached {
-            Held::Token(token) => Some(token.clone()),
-            Held::Nothing | Held::NotNeeded => None,
+            CachedToken::Token(token) => Some(token.clone()),
+            CachedToken::Missing | CachedToken::NotNeeded => None,
         })
     }
 
     /// Returns whether a rejected call should be retried, and invalidates the token that it used if so.
-    pub(crate) async fn is_worth_another(&self, used: Option<&HeaderValue>, message: &str) -> bool {
+    pub(crate) async fn should_retry_with_new_token(
+        &self,
+        used: Option<&HeaderValue>,
+        message: &str,
+    ) -> bool {
         match &self.credentials {
             // Users changed while a certificate-authenticated call was in flight.
             None => message == OLD_AUTH_REVISION,
@@ -97,15 +101,15 @@ impl Identity {
                 if ![INVALID_TOKEN, OLD_AUTH_REVISION, NO_USER].contains(&message) {
                     return false;
                 }
-                let mut cached = self.held.lock().await;
+                let mut cached = self.cached.lock().await;
                 // Another task may have refreshed it already.
                 let is_current = match &*cached {
-                    Held::Token(token) => Some(token) == used,
-                    Held::NotNeeded => used.is_none(),
-                    Held::Nothing => false,
+                    CachedToken::Token(token) => Some(token) == used,
+                    CachedToken::NotNeeded => used.is_none(),
+                    CachedToken::Missing => false,
                 };
                 if is_current {
-                    *cached = Held::Nothing;
+                    *cached = CachedToken::Missing;
                 }
                 true
             }
@@ -113,7 +117,7 @@ impl Identity {
     }
 }
 
-fn value(token: &str) -> Result<HeaderValue, Status> {
+fn token_header_value(token: &str) -> Result<HeaderValue, Status> {
     let mut value = HeaderValue::from_str(token).map_err(|_| {
         Status::new(
             Code::UNAUTHENTICATED,
@@ -128,78 +132,98 @@ fn value(token: &str) -> Result<HeaderValue, Status> {
 mod tests {
     use super::*;
 
-    fn run<T>(future: impl Future<Output = T>) -> T {
+    fn block_on<T>(future: impl Future<Output = T>) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         runtime.expect("failed to build runtime").block_on(future)
     }
 
-    fn user() -> Identity {
-        Identity::new(Some(Credentials::Password {
+    fn root_token_cache() -> TokenCache {
+        TokenCache::new(Some(Credentials::Password {
             user: "root".to_owned(),
             password: "secret".to_owned(),
         }))
     }
 
     #[test]
-    fn a_token_is_bought_once_and_again_when_it_is_refused() {
-        run(async {
-            let identity = user();
-            let first = identity.token(async |_, _| Ok("one".to_owned())).await;
-            let again = identity.token(async |_, _| Ok("two".to_owned())).await;
+    fn token_is_cached_until_rejected() {
+        block_on(async {
+            let identity = root_token_cache();
+            let first = identity
+                .get_or_fetch(async |_, _| Ok("one".to_owned()))
+                .await;
+            let again = identity
+                .get_or_fetch(async |_, _| Ok("two".to_owned()))
+                .await;
             assert_eq!(first, again);
             let used = first.expect("token fetch should succeed");
             assert!(
                 !identity
-                    .is_worth_another(used.as_ref(), "etcdserver: no leader")
+                    .should_retry_with_new_token(used.as_ref(), "etcdserver: no leader")
                     .await
             );
             assert!(
                 identity
-                    .is_worth_another(used.as_ref(), INVALID_TOKEN)
+                    .should_retry_with_new_token(used.as_ref(), INVALID_TOKEN)
                     .await
             );
-            let next = identity.token(async |_, _| Ok("three".to_owned())).await;
+            let next = identity
+                .get_or_fetch(async |_, _| Ok("three".to_owned()))
+                .await;
             assert_eq!(next, Ok(Some(HeaderValue::from_static("three"))));
             // A late rejection of the old token must not invalidate the new one.
             assert!(
                 identity
-                    .is_worth_another(used.as_ref(), INVALID_TOKEN)
+                    .should_retry_with_new_token(used.as_ref(), INVALID_TOKEN)
                     .await
             );
-            let kept = identity.token(async |_, _| Ok("four".to_owned())).await;
+            let kept = identity
+                .get_or_fetch(async |_, _| Ok("four".to_owned()))
+                .await;
             assert_eq!(kept, next);
         });
     }
 
     #[test]
-    fn members_without_users_want_no_token_until_they_do() {
-        run(async {
-            let identity = user();
+    fn token_is_fetched_once_auth_is_enabled() {
+        block_on(async {
+            let identity = root_token_cache();
             let refuse = async |_: &str, _: &str| {
                 Err(Status::new(Code::FAILED_PRECONDITION, AUTH_NOT_ENABLED))
             };
-            assert_eq!(identity.token(refuse).await, Ok(None));
-            assert!(identity.is_worth_another(None, NO_USER).await);
-            let token = identity.token(async |_, _| Ok("one".to_owned())).await;
+            assert_eq!(identity.get_or_fetch(refuse).await, Ok(None));
+            assert!(identity.should_retry_with_new_token(None, NO_USER).await);
+            let token = identity
+                .get_or_fetch(async |_, _| Ok("one".to_owned()))
+                .await;
             assert_eq!(token, Ok(Some(HeaderValue::from_static("one"))));
         });
     }
 
     #[test]
-    fn a_given_token_is_sent_as_it_is() {
-        run(async {
-            let identity = Identity::new(Some(Credentials::Token("jwt".to_owned())));
-            let token = identity.token(async |_, _| Ok("fetched".to_owned())).await;
+    fn external_token_is_sent_unchanged() {
+        block_on(async {
+            let identity = TokenCache::new(Some(Credentials::Token("jwt".to_owned())));
+            let token = identity
+                .get_or_fetch(async |_, _| Ok("fetched".to_owned()))
+                .await;
             assert_eq!(token, Ok(Some(HeaderValue::from_static("jwt"))));
-            assert!(!identity.is_worth_another(None, INVALID_TOKEN).await);
-            let bad = Identity::new(Some(Credentials::Token("a\nb".to_owned())));
-            assert!(bad.token(async |_, _| Ok(String::new())).await.is_err());
+            assert!(
+                !identity
+                    .should_retry_with_new_token(None, INVALID_TOKEN)
+                    .await
+            );
+            let bad = TokenCache::new(Some(Credentials::Token("a\nb".to_owned())));
+            assert!(
+                bad.get_or_fetch(async |_, _| Ok(String::new()))
+                    .await
+                    .is_err()
+            );
         });
     }
 
     #[test]
-    fn secrets_are_not_shown() {
-        let credentials = user().credentials;
+    fn debug_output_omits_password() {
+        let credentials = root_token_cache().credentials;
         assert_eq!(format!("{credentials:?}"), "Some(Password of \"root\")");
     }
 }

@@ -50,7 +50,7 @@ pub fn server_chain(
     verifier: Arc<dyn ServerCertVerifier>,
     judge: impl Fn(&PresentedChain<'_>, &ServerName<'_>, Finding) -> Finding + Send + Sync + 'static,
 ) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(Judged { verifier, judge })
+    Arc::new(OverridingVerifier { verifier, judge })
 }
 
 /// Like [`caller`], with the whole chain for `judge`.
@@ -58,15 +58,15 @@ pub fn caller_chain(
     verifier: Arc<dyn ClientCertVerifier>,
     judge: impl Fn(&PresentedChain<'_>, Finding) -> Finding + Send + Sync + 'static,
 ) -> Arc<dyn ClientCertVerifier> {
-    Arc::new(Judged { verifier, judge })
+    Arc::new(OverridingVerifier { verifier, judge })
 }
 
-struct Judged<V: ?Sized, J> {
+struct OverridingVerifier<V: ?Sized, J> {
     verifier: Arc<V>,
     judge: J,
 }
 
-impl<V: fmt::Debug + ?Sized, J> fmt::Debug for Judged<V, J> {
+impl<V: fmt::Debug + ?Sized, J> fmt::Debug for OverridingVerifier<V, J> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = formatter.debug_struct("OverridingVerifier");
         debug.field("verifier", &self.verifier);
@@ -74,7 +74,7 @@ impl<V: fmt::Debug + ?Sized, J> fmt::Debug for Judged<V, J> {
     }
 }
 
-impl<J> ServerCertVerifier for Judged<dyn ServerCertVerifier, J>
+impl<J> ServerCertVerifier for OverridingVerifier<dyn ServerCertVerifier, J>
 where
     J: Fn(&PresentedChain<'_>, &ServerName<'_>, Finding) -> Finding + Send + Sync,
 {
@@ -125,7 +125,7 @@ where
     }
 }
 
-impl<J> ClientCertVerifier for Judged<dyn ClientCertVerifier, J>
+impl<J> ClientCertVerifier for OverridingVerifier<dyn ClientCertVerifier, J>
 where
     J: Fn(&PresentedChain<'_>, Finding) -> Finding + Send + Sync,
 {
@@ -159,7 +159,7 @@ where
     ) -> Result<HandshakeSignatureValid, Error> {
         self.verifier
             .verify_tls12_signature(message, cert, dss)
-            .or_else(|error| x509_v1::retry_tls12(error, message, cert, dss))
+            .or_else(|error| x509_v1::reverify_tls12_signature(error, message, cert, dss))
     }
 
     fn verify_tls13_signature(
@@ -170,7 +170,7 @@ where
     ) -> Result<HandshakeSignatureValid, Error> {
         self.verifier
             .verify_tls13_signature(message, cert, dss)
-            .or_else(|error| x509_v1::retry_tls13(error, message, cert, dss))
+            .or_else(|error| x509_v1::reverify_tls13_signature(error, message, cert, dss))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -9,19 +9,21 @@ use kvorum_proto::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
 
-use crate::client::{Client, Method, Retry};
+use crate::client::{Client, RetryPolicy, RpcMethod};
 use crate::error::Error;
 
-const RANGE: Method<RangeRequest, RangeResponse> =
-    Method::new("/etcdserverpb.KV/Range", Retry::Repeatable);
-const RANGE_STREAM: Method<RangeRequest, RangeStreamResponse> =
-    Method::new("/etcdserverpb.KV/RangeStream", Retry::Once);
-const PUT: Method<PutRequest, PutResponse> = Method::new("/etcdserverpb.KV/Put", Retry::Once);
-const DELETE: Method<DeleteRangeRequest, DeleteRangeResponse> =
-    Method::new("/etcdserverpb.KV/DeleteRange", Retry::Once);
-const TXN: Method<TxnRequest, TxnResponse> = Method::new("/etcdserverpb.KV/Txn", Retry::Once);
-const COMPACT: Method<CompactionRequest, CompactionResponse> =
-    Method::new("/etcdserverpb.KV/Compact", Retry::Once);
+const RANGE: RpcMethod<RangeRequest, RangeResponse> =
+    RpcMethod::new("/etcdserverpb.KV/Range", RetryPolicy::Repeatable);
+const RANGE_STREAM: RpcMethod<RangeRequest, RangeStreamResponse> =
+    RpcMethod::new("/etcdserverpb.KV/RangeStream", RetryPolicy::AtMostOnce);
+const PUT: RpcMethod<PutRequest, PutResponse> =
+    RpcMethod::new("/etcdserverpb.KV/Put", RetryPolicy::AtMostOnce);
+const DELETE: RpcMethod<DeleteRangeRequest, DeleteRangeResponse> =
+    RpcMethod::new("/etcdserverpb.KV/DeleteRange", RetryPolicy::AtMostOnce);
+const TXN: RpcMethod<TxnRequest, TxnResponse> =
+    RpcMethod::new("/etcdserverpb.KV/Txn", RetryPolicy::AtMostOnce);
+const COMPACT: RpcMethod<CompactionRequest, CompactionResponse> =
+    RpcMethod::new("/etcdserverpb.KV/Compact", RetryPolicy::AtMostOnce);
 
 /// The `key` and `range_end` fields of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +95,7 @@ impl Client {
     /// # Errors
     /// The server rejects the request, or [`Error::DeadlineExceeded`].
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        self.call(&RANGE, request).await
+        self.call_unary(&RANGE, request).await
     }
 
     /// Streams a range that is too large for one message and merges the chunks.
@@ -101,7 +103,7 @@ impl Client {
     /// # Errors
     /// The server rejects the request. The call is not retried.
     pub async fn range_stream(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let (mut stream, mut next) = self.open_answered(&RANGE_STREAM, request).await?;
+        let (mut stream, mut next) = self.open_server_stream(&RANGE_STREAM, request).await?;
         let mut merged = RangeResponse::default();
         while let Some(chunk) = next {
             if let Some(chunk) = chunk.range_response {
@@ -121,7 +123,7 @@ impl Client {
     /// # Errors
     /// The server rejects the request. If the connection broke, the key may or may not have been written.
     pub async fn put(&self, request: &PutRequest) -> Result<PutResponse, Error> {
-        self.call(&PUT, request).await
+        self.call_unary(&PUT, request).await
     }
 
     /// Deletes keys.
@@ -129,7 +131,7 @@ impl Client {
     /// # Errors
     /// See [`Client::put`].
     pub async fn delete(&self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
-        self.call(&DELETE, request).await
+        self.call_unary(&DELETE, request).await
     }
 
     /// Executes a transaction; [`crate::Txn`] builds one.
@@ -137,7 +139,7 @@ impl Client {
     /// # Errors
     /// See [`Client::put`].
     pub async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        self.call(&TXN, request).await
+        self.call_unary(&TXN, request).await
     }
 
     /// Discards history below `revision`. With `physical`, waits until the space has been freed.
@@ -149,7 +151,7 @@ impl Client {
         revision: i64,
         physical: bool,
     ) -> Result<CompactionResponse, Error> {
-        self.call(&COMPACT, &CompactionRequest { revision, physical })
+        self.call_unary(&COMPACT, &CompactionRequest { revision, physical })
             .await
     }
 }
@@ -159,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_key_that_lacks_it() {
+    fn prefix_end_is_first_key_after_the_prefix() {
         for (prefix, end) in [
             (&b"a"[..], &b"b"[..]),
             (b"a\xff", b"b"),

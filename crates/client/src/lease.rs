@@ -10,26 +10,30 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::LeaseId;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::client::{Client, Method, Retry};
-use crate::connection::Call;
+use crate::client::{Client, RetryPolicy, RpcMethod};
+use crate::connection::GrpcCall;
 use crate::error::{Code, Error, Status};
 
-const GRANT: Method<LeaseGrantRequest, LeaseGrantResponse> =
-    Method::new("/etcdserverpb.Lease/LeaseGrant", Retry::Repeatable);
-const REVOKE: Method<LeaseRevokeRequest, LeaseRevokeResponse> =
-    Method::new("/etcdserverpb.Lease/LeaseRevoke", Retry::Repeatable);
-const TIME_TO_LIVE: Method<LeaseTimeToLiveRequest, LeaseTimeToLiveResponse> =
-    Method::new("/etcdserverpb.Lease/LeaseTimeToLive", Retry::Repeatable);
-const LEASES: Method<LeaseLeasesRequest, LeaseLeasesResponse> =
-    Method::new("/etcdserverpb.Lease/LeaseLeases", Retry::Repeatable);
-const KEEP_ALIVE: Method<LeaseKeepAliveRequest, LeaseKeepAliveResponse> =
-    Method::new("/etcdserverpb.Lease/LeaseKeepAlive", Retry::Repeatable);
+const GRANT: RpcMethod<LeaseGrantRequest, LeaseGrantResponse> =
+    RpcMethod::new("/etcdserverpb.Lease/LeaseGrant", RetryPolicy::Repeatable);
+const REVOKE: RpcMethod<LeaseRevokeRequest, LeaseRevokeResponse> =
+    RpcMethod::new("/etcdserverpb.Lease/LeaseRevoke", RetryPolicy::Repeatable);
+const TIME_TO_LIVE: RpcMethod<LeaseTimeToLiveRequest, LeaseTimeToLiveResponse> = RpcMethod::new(
+    "/etcdserverpb.Lease/LeaseTimeToLive",
+    RetryPolicy::Repeatable,
+);
+const LEASES: RpcMethod<LeaseLeasesRequest, LeaseLeasesResponse> =
+    RpcMethod::new("/etcdserverpb.Lease/LeaseLeases", RetryPolicy::Repeatable);
+const KEEP_ALIVE: RpcMethod<LeaseKeepAliveRequest, LeaseKeepAliveResponse> = RpcMethod::new(
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    RetryPolicy::Repeatable,
+);
 
 /// Used until the server has reported the real TTL.
 const TTL_ASSUMED: Duration = Duration::from_secs(5);
 /// Delay before reopening a broken keep-alive stream.
-const RESUME_PAUSE: Duration = Duration::from_millis(500);
-const RENEW_AFTER: u32 = 3;
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+const RENEWALS_PER_TTL: u32 = 3;
 
 impl Client {
     /// Grants a lease for `ttl_seconds`; the server chooses the ID.
@@ -42,7 +46,7 @@ impl Client {
             ttl: ttl_seconds,
             id: 0,
         };
-        self.call(&GRANT, &request).await
+        self.call_unary(&GRANT, &request).await
     }
 
     /// Revokes a lease and deletes its keys.
@@ -50,7 +54,7 @@ impl Client {
     /// # Errors
     /// The server rejects the request.
     pub async fn lease_revoke(&self, lease: LeaseId) -> Result<LeaseRevokeResponse, Error> {
-        self.call(&REVOKE, &LeaseRevokeRequest { id: lease.0 })
+        self.call_unary(&REVOKE, &LeaseRevokeRequest { id: lease.0 })
             .await
     }
 
@@ -64,7 +68,7 @@ impl Client {
         lease: LeaseId,
         keys: bool,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
-        self.call(&TIME_TO_LIVE, &LeaseTimeToLiveRequest { id: lease.0, keys })
+        self.call_unary(&TIME_TO_LIVE, &LeaseTimeToLiveRequest { id: lease.0, keys })
             .await
     }
 
@@ -73,7 +77,7 @@ impl Client {
     /// # Errors
     /// The server rejects the request.
     pub async fn leases(&self) -> Result<LeaseLeasesResponse, Error> {
-        self.call(&LEASES, &LeaseLeasesRequest {}).await
+        self.call_unary(&LEASES, &LeaseLeasesRequest {}).await
     }
 
     /// Renews a lease once.
@@ -86,7 +90,7 @@ impl Client {
     ) -> Result<LeaseKeepAliveResponse, Error> {
         loop {
             let mut stream = self
-                .open(&KEEP_ALIVE, &LeaseKeepAliveRequest { id: lease.0 })
+                .open_bidi_stream(&KEEP_ALIVE, &LeaseKeepAliveRequest { id: lease.0 })
                 .await?;
             match stream.receive::<LeaseKeepAliveResponse>().await {
                 Ok(Some(response)) if response.ttl > 0 => return Ok(response),
@@ -94,16 +98,20 @@ impl Client {
                     let text = "etcdserver: requested lease not found";
                     return Err(Status::new(Code::NOT_FOUND, text).into());
                 }
-                Ok(None) => return Err(Error::Protocol("keep-alive stream closed without a response")),
+                Ok(None) => {
+                    return Err(Error::Protocol(
+                        "keep-alive stream closed without a response",
+                    ));
+                }
                 Err(failure) => {
                     let status = failure.into_status();
                     let used = stream.token.as_ref();
                     if status.code != Code::UNAVAILABLE
-                        && !self.is_worth_another(used, &status).await
+                        && !self.should_retry_with_new_token(used, &status).await
                     {
                         return Err(status.into());
                     }
-                    tokio::time::sleep(RESUME_PAUSE).await;
+                    tokio::time::sleep(RECONNECT_DELAY).await;
                 }
             }
         }
@@ -118,7 +126,7 @@ impl Client {
             stream: None,
             next_renewal: now,
             deadline: now + TTL_ASSUMED,
-            awaits_answer: false,
+            renewal_in_flight: false,
         }
     }
 }
@@ -133,11 +141,11 @@ impl Client {
 pub struct LeaseKeeper {
     client: Client,
     lease: LeaseId,
-    stream: Option<Call>,
+    stream: Option<GrpcCall>,
     next_renewal: Instant,
     /// The lease is considered lost if no response arrives by this time.
     deadline: Instant,
-    awaits_answer: bool,
+    renewal_in_flight: bool,
 }
 
 impl LeaseKeeper {
@@ -159,22 +167,22 @@ impl LeaseKeeper {
 
     async fn renew(&mut self) -> Result<LeaseKeepAliveResponse, Error> {
         loop {
-            if !self.awaits_answer {
+            if !self.renewal_in_flight {
                 sleep_until(self.next_renewal).await;
-                self.ask().await?;
+                self.send_keep_alive().await?;
                 continue;
             }
             let Some(stream) = &mut self.stream else {
-                self.awaits_answer = false;
+                self.renewal_in_flight = false;
                 continue;
             };
             let received = stream.receive::<LeaseKeepAliveResponse>().await;
-            self.awaits_answer = false;
+            self.renewal_in_flight = false;
             match received {
                 Ok(Some(response)) => {
                     let ttl = Duration::from_secs(response.ttl.max(0).unsigned_abs());
                     let now = Instant::now();
-                    self.next_renewal = now + ttl / RENEW_AFTER;
+                    self.next_renewal = now + ttl / RENEWALS_PER_TTL;
                     self.deadline = now + ttl;
                     return Ok(response);
                 }
@@ -183,27 +191,32 @@ impl LeaseKeeper {
                     let status = failure.into_status();
                     let temporary = [Code::UNAVAILABLE, Code::INTERNAL].contains(&status.code);
                     let used = stream.token.clone();
-                    if !temporary && !self.client.is_worth_another(used.as_ref(), &status).await {
+                    if !temporary
+                        && !self
+                            .client
+                            .should_retry_with_new_token(used.as_ref(), &status)
+                            .await
+                    {
                         return Err(status.into());
                     }
                 }
             }
             self.stream = None;
-            self.next_renewal = Instant::now() + RESUME_PAUSE;
+            self.next_renewal = Instant::now() + RECONNECT_DELAY;
         }
     }
 
-    async fn ask(&mut self) -> Result<(), Error> {
+    async fn send_keep_alive(&mut self) -> Result<(), Error> {
         let request = LeaseKeepAliveRequest { id: self.lease.0 };
         let sent = match &mut self.stream {
             Some(stream) => stream.send(&request).is_ok(),
             None => {
-                self.stream = Some(self.client.open(&KEEP_ALIVE, &request).await?);
+                self.stream = Some(self.client.open_bidi_stream(&KEEP_ALIVE, &request).await?);
                 true
             }
         };
         if sent {
-            self.awaits_answer = true;
+            self.renewal_in_flight = true;
         } else {
             self.stream = None;
         }

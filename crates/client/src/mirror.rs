@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::kv::KeyRange;
 use crate::watch::Watcher;
 
-const PAGE_KEYS: i64 = 1000;
+const KEYS_PER_PAGE: i64 = 1000;
 
 /// Reads all keys under a prefix, then watches them.
 ///
@@ -64,7 +64,7 @@ impl Mirror {
         let request = RangeRequest {
             key,
             range_end: self.range.range_end.clone(),
-            limit: PAGE_KEYS,
+            limit: KEYS_PER_PAGE,
             revision: self.revision,
             ..RangeRequest::default()
         };

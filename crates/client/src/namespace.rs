@@ -46,9 +46,9 @@ impl Namespace {
     /// See [`Client::range`].
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let mut request = request.clone();
-        self.enter(&mut request.key, &mut request.range_end);
+        self.add_prefix(&mut request.key, &mut request.range_end);
         let mut response = self.client.range(&request).await?;
-        self.leave_range(&mut response);
+        self.strip_prefix_from_range(&mut response);
         Ok(response)
     }
 
@@ -58,9 +58,9 @@ impl Namespace {
     /// See [`Client::put`].
     pub async fn put(&self, request: &PutRequest) -> Result<PutResponse, Error> {
         let mut request = request.clone();
-        self.enter(&mut request.key, &mut Bytes::new());
+        self.add_prefix(&mut request.key, &mut Bytes::new());
         let mut response = self.client.put(&request).await?;
-        self.leave_all(response.prev_kv.as_mut());
+        self.strip_prefix_from_keys(response.prev_kv.as_mut());
         Ok(response)
     }
 
@@ -70,9 +70,9 @@ impl Namespace {
     /// See [`Client::delete`].
     pub async fn delete(&self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
         let mut request = request.clone();
-        self.enter(&mut request.key, &mut request.range_end);
+        self.add_prefix(&mut request.key, &mut request.range_end);
         let mut response = self.client.delete(&request).await?;
-        self.leave_all(&mut response.prev_kvs);
+        self.strip_prefix_from_keys(&mut response.prev_kvs);
         Ok(response)
     }
 
@@ -82,9 +82,9 @@ impl Namespace {
     /// See [`Client::txn`].
     pub async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let mut request = request.clone();
-        self.enter_txn(&mut request);
+        self.add_prefix_to_txn(&mut request);
         let mut response = self.client.txn(&request).await?;
-        self.leave_txn(&mut response);
+        self.strip_prefix_from_txn(&mut response);
         Ok(response)
     }
 
@@ -94,7 +94,7 @@ impl Namespace {
     /// See [`Client::watch`].
     pub async fn watch(&self, request: WatchCreateRequest) -> Result<NamespaceWatcher, Error> {
         let mut request = request;
-        self.enter(&mut request.key, &mut request.range_end);
+        self.add_prefix(&mut request.key, &mut request.range_end);
         Ok(NamespaceWatcher {
             watcher: self.client.watch(request).await?,
             namespace: self.clone(),
@@ -118,7 +118,7 @@ impl Namespace {
         Ok(response)
     }
 
-    fn enter(&self, key: &mut Bytes, range_end: &mut Bytes) {
+    fn add_prefix(&self, key: &mut Bytes, range_end: &mut Bytes) {
         let prefixed = |key: &[u8]| Bytes::from([&self.prefix, key].concat());
         // An unbounded range (`\0`) stops at the end of the prefix.
         *key = prefixed(key);
@@ -129,26 +129,26 @@ impl Namespace {
         };
     }
 
-    fn enter_txn(&self, txn: &mut TxnRequest) {
+    fn add_prefix_to_txn(&self, txn: &mut TxnRequest) {
         for compare in &mut txn.compare {
-            self.enter(&mut compare.key, &mut compare.range_end);
+            self.add_prefix(&mut compare.key, &mut compare.range_end);
         }
         for operation in txn.success.iter_mut().chain(&mut txn.failure) {
             match &mut operation.request {
                 Some(Request::RequestRange(range)) => {
-                    self.enter(&mut range.key, &mut range.range_end);
+                    self.add_prefix(&mut range.key, &mut range.range_end);
                 }
-                Some(Request::RequestPut(put)) => self.enter(&mut put.key, &mut Bytes::new()),
+                Some(Request::RequestPut(put)) => self.add_prefix(&mut put.key, &mut Bytes::new()),
                 Some(Request::RequestDeleteRange(delete)) => {
-                    self.enter(&mut delete.key, &mut delete.range_end);
+                    self.add_prefix(&mut delete.key, &mut delete.range_end);
                 }
-                Some(Request::RequestTxn(txn)) => self.enter_txn(txn),
+                Some(Request::RequestTxn(txn)) => self.add_prefix_to_txn(txn),
                 None => {}
             }
         }
     }
 
-    fn leave_all<'a>(&self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
+    fn strip_prefix_from_keys<'a>(&self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
         for kv in kvs {
             // Don't panic if the server returns keys outside the namespace.
             if kv.key.starts_with(&self.prefix) {
@@ -157,17 +157,21 @@ impl Namespace {
         }
     }
 
-    fn leave_range(&self, response: &mut RangeResponse) {
-        self.leave_all(&mut response.kvs);
+    fn strip_prefix_from_range(&self, response: &mut RangeResponse) {
+        self.strip_prefix_from_keys(&mut response.kvs);
     }
 
-    fn leave_txn(&self, response: &mut TxnResponse) {
+    fn strip_prefix_from_txn(&self, response: &mut TxnResponse) {
         for operation in &mut response.responses {
             match &mut operation.response {
-                Some(Response::ResponseRange(range)) => self.leave_range(range),
-                Some(Response::ResponsePut(put)) => self.leave_all(put.prev_kv.as_mut()),
-                Some(Response::ResponseDeleteRange(delete)) => self.leave_all(&mut delete.prev_kvs),
-                Some(Response::ResponseTxn(txn)) => self.leave_txn(txn),
+                Some(Response::ResponseRange(range)) => self.strip_prefix_from_range(range),
+                Some(Response::ResponsePut(put)) => {
+                    self.strip_prefix_from_keys(put.prev_kv.as_mut())
+                }
+                Some(Response::ResponseDeleteRange(delete)) => {
+                    self.strip_prefix_from_keys(&mut delete.prev_kvs)
+                }
+                Some(Response::ResponseTxn(txn)) => self.strip_prefix_from_txn(txn),
                 None => {}
             }
         }
@@ -188,8 +192,9 @@ impl NamespaceWatcher {
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Error> {
         let mut next = self.watcher.next().await?;
         for event in next.iter_mut().flat_map(|response| &mut response.events) {
-            self.namespace.leave_all(event.kv.as_mut());
-            self.namespace.leave_all(event.prev_kv.as_mut());
+            self.namespace.strip_prefix_from_keys(event.kv.as_mut());
+            self.namespace
+                .strip_prefix_from_keys(event.prev_kv.as_mut());
         }
         Ok(next)
     }
@@ -202,32 +207,36 @@ mod tests {
     use crate::txn::{Txn, compare_version};
     use kvorum_proto::etcdserverpb::compare::CompareResult;
 
-    fn namespace(prefix: &'static [u8]) -> Namespace {
+    fn test_namespace(prefix: &'static [u8]) -> Namespace {
         let client = Client::new(&Config::new(["127.0.0.1:1"])).expect("valid client config");
         Namespace::new(&client, prefix)
     }
 
-    fn check(prefix: &'static [u8], range: (&[u8], &[u8]), expected: (&[u8], &[u8])) {
+    fn assert_prefixed_range(
+        prefix: &'static [u8],
+        range: (&[u8], &[u8]),
+        expected: (&[u8], &[u8]),
+    ) {
         let (mut key, mut end) = (
             Bytes::copy_from_slice(range.0),
             Bytes::copy_from_slice(range.1),
         );
-        namespace(prefix).enter(&mut key, &mut end);
+        test_namespace(prefix).add_prefix(&mut key, &mut end);
         assert_eq!((&key[..], &end[..]), expected);
     }
 
     #[test]
-    fn all_keys_are_those_with_the_prefix() {
-        check(b"app/", (b"k", b""), (b"app/k", b""));
-        check(b"app/", (b"a", b"c"), (b"app/a", b"app/c"));
-        check(b"app/", (b"a", b"\0"), (b"app/a", b"app0"));
-        check(b"app/", (b"\0", b"\0"), (b"app/\0", b"app0"));
-        check(b"\xff", (b"a", b"\0"), (b"\xffa", b"\0"));
+    fn ranges_are_confined_to_the_prefix() {
+        assert_prefixed_range(b"app/", (b"k", b""), (b"app/k", b""));
+        assert_prefixed_range(b"app/", (b"a", b"c"), (b"app/a", b"app/c"));
+        assert_prefixed_range(b"app/", (b"a", b"\0"), (b"app/a", b"app0"));
+        assert_prefixed_range(b"app/", (b"\0", b"\0"), (b"app/\0", b"app0"));
+        assert_prefixed_range(b"\xff", (b"a", b"\0"), (b"\xffa", b"\0"));
     }
 
     #[test]
-    fn a_transaction_goes_in_and_comes_out_whole() {
-        let space = namespace(b"app/");
+    fn nested_txn_keys_are_prefixed_and_results_stripped() {
+        let space = test_namespace(b"app/");
         let inner = Txn::new().and_then(RangeRequest {
             key: "deep".into(),
             ..RangeRequest::default()
@@ -241,7 +250,7 @@ mod tests {
             .and_then(put)
             .or_else(inner.build())
             .build();
-        space.enter_txn(&mut txn);
+        space.add_prefix_to_txn(&mut txn);
         assert_eq!(txn.compare[0].key, "app/c");
         let shown = format!("{txn:?}");
         assert!(
@@ -252,7 +261,7 @@ mod tests {
             key: "app/k".into(),
             ..KeyValue::default()
         };
-        space.leave_all([&mut kv]);
+        space.strip_prefix_from_keys([&mut kv]);
         assert_eq!(kv.key, "k");
     }
 }

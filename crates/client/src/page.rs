@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::client::Config;
-use crate::endpoint::{Address, Endpoint};
+use crate::endpoint::{DialAddress, Endpoint};
 use crate::error::Error;
 use crate::tls::{Tls, TlsOptions};
 
@@ -26,7 +26,12 @@ pub async fn fetch_page(config: &Config, path: &str) -> Result<String, Error> {
         url: format!("{endpoint}{path}"),
         reason,
     };
-    match timeout(config.dial_timeout, fetch(config, &endpoint, path)).await {
+    match timeout(
+        config.dial_timeout,
+        connect_and_get(config, &endpoint, path),
+    )
+    .await
+    {
         Ok(Ok(page)) => Ok(page),
         Ok(Err(error)) => Err(failed(error.to_string())),
         Err(_) => Err(failed(format!(
@@ -36,20 +41,20 @@ pub async fn fetch_page(config: &Config, path: &str) -> Result<String, Error> {
     }
 }
 
-async fn fetch(config: &Config, endpoint: &Endpoint, path: &str) -> io::Result<String> {
+async fn connect_and_get(config: &Config, endpoint: &Endpoint, path: &str) -> io::Result<String> {
     match endpoint.address() {
-        Address::Tcp(host, port) => {
+        DialAddress::Tcp(host, port) => {
             let socket = TcpStream::connect((host.as_str(), *port)).await?;
-            secured(config, endpoint, path, socket).await
+            get_with_optional_tls(config, endpoint, path, socket).await
         }
-        Address::Unix(socket) => {
+        DialAddress::Unix(socket) => {
             let socket = UnixStream::connect(socket).await?;
-            secured(config, endpoint, path, socket).await
+            get_with_optional_tls(config, endpoint, path, socket).await
         }
     }
 }
 
-async fn secured<S>(
+async fn get_with_optional_tls<S>(
     config: &Config,
     endpoint: &Endpoint,
     path: &str,
@@ -58,21 +63,23 @@ async fn secured<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    if !endpoint.is_secure(config.tls.is_some()) {
-        return ask(endpoint, path, socket).await;
+    if !endpoint.uses_tls(config.tls.is_some()) {
+        return http_get(endpoint, path, socket).await;
     }
     let tls = match &config.tls {
         Some(tls) => tls.clone(),
         None => Tls::new(&TlsOptions::default()).map_err(io::Error::other)?,
     };
-    let name = tls.server_name(endpoint.host()).map_err(io::Error::other)?;
+    let name = tls
+        .server_name(endpoint.tls_server_name())
+        .map_err(io::Error::other)?;
     let mut without_http2 = tls.config().as_ref().clone();
     without_http2.alpn_protocols = vec![b"http/1.1".to_vec()];
     let connector = TlsConnector::from(Arc::new(without_http2));
-    ask(endpoint, path, connector.connect(name, socket).await?).await
+    http_get(endpoint, path, connector.connect(name, socket).await?).await
 }
 
-async fn ask<S>(endpoint: &Endpoint, path: &str, mut socket: S) -> io::Result<String>
+async fn http_get<S>(endpoint: &Endpoint, path: &str, mut socket: S) -> io::Result<String>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -92,7 +99,9 @@ where
     };
     let status = head.lines().next().unwrap_or_default();
     if status.split(' ').nth(1) != Some("200") {
-        return Err(io::Error::other(format!("unexpected HTTP status {status:?}")));
+        return Err(io::Error::other(format!(
+            "unexpected HTTP status {status:?}"
+        )));
     }
     Ok(body.to_owned())
 }

@@ -10,61 +10,61 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use crate::connection::{Connection, Limits};
+use crate::connection::{ConnectionOptions, EndpointConnection};
 use crate::endpoint::Endpoint;
 
-const REST_MIN: Duration = Duration::from_millis(50);
-const REST_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Has at least one endpoint.
-pub(crate) struct Pool {
-    slots: Vec<Slot>,
-    limits: Arc<Limits>,
+pub(crate) struct ConnectionPool {
+    slots: Vec<EndpointSlot>,
+    limits: Arc<ConnectionOptions>,
     /// Round-robin counter, taken modulo the number of slots.
-    turn: AtomicUsize,
+    next_slot: AtomicUsize,
 }
 
-struct Slot {
+struct EndpointSlot {
     endpoint: Arc<Endpoint>,
     /// Held while connecting, so that concurrent calls share one connection.
-    state: Mutex<State>,
+    state: Mutex<EndpointState>,
 }
 
 #[derive(Default)]
-struct State {
-    connection: Option<Connection>,
-    failures: u32,
-    rests_until: Option<Instant>,
+struct EndpointState {
+    connection: Option<EndpointConnection>,
+    consecutive_failures: u32,
+    backoff_until: Option<Instant>,
     /// Why the last attempt failed.
     reason: String,
 }
 
 /// A connection with its slot, so that it can be discarded if it fails.
-pub(crate) struct Lent {
-    pub(crate) connection: Connection,
+pub(crate) struct PooledConnection {
+    pub(crate) connection: EndpointConnection,
     slot: usize,
 }
 
 /// The endpoint is unreachable and is not retried before `until`.
-struct Resting {
+struct Backoff {
     until: Instant,
     reason: String,
 }
 
-impl Pool {
-    pub(crate) fn new(endpoints: Vec<Endpoint>, limits: Limits) -> Self {
-        let slot = |endpoint| Slot {
+impl ConnectionPool {
+    pub(crate) fn new(endpoints: Vec<Endpoint>, limits: ConnectionOptions) -> Self {
+        let slot = |endpoint| EndpointSlot {
             endpoint: Arc::new(endpoint),
             state: Mutex::default(),
         };
         Self {
             slots: endpoints.into_iter().map(slot).collect(),
             limits: Arc::new(limits),
-            turn: AtomicUsize::new(0),
+            next_slot: AtomicUsize::new(0),
         }
     }
 
-    pub(crate) fn names(&self) -> String {
+    pub(crate) fn comma_separated_endpoints(&self) -> String {
         let names: Vec<String> = self
             .slots
             .iter()
@@ -79,16 +79,16 @@ impl Pool {
 
     /// Waits indefinitely for a connection. `last_error` is kept up to date, so that the caller can report it
     /// after dropping this future.
-    pub(crate) async fn lend(&self, last_error: &mut Option<String>) -> Lent {
+    pub(crate) async fn get_connection(&self, last_error: &mut Option<String>) -> PooledConnection {
         loop {
-            let first = self.turn.fetch_add(1, Ordering::Relaxed);
+            let first = self.next_slot.fetch_add(1, Ordering::Relaxed);
             let mut wake = None;
             for step in 0..self.slots.len() {
                 let slot = first.wrapping_add(step) % self.slots.len();
-                match self.connect(slot).await {
+                match self.connect_slot(slot).await {
                     Ok(connection) => {
                         *last_error = None;
-                        return Lent { connection, slot };
+                        return PooledConnection { connection, slot };
                     }
                     Err(backoff) => {
                         let earliest = wake.unwrap_or(backoff.until);
@@ -101,45 +101,45 @@ impl Pool {
         }
     }
 
-    async fn connect(&self, index: usize) -> Result<Connection, Resting> {
+    async fn connect_slot(&self, index: usize) -> Result<EndpointConnection, Backoff> {
         let slot = &self.slots[index];
         let mut state = slot.state.lock().await;
         if let Some(connection) = &state.connection {
             return Ok(connection.clone());
         }
-        if let Some(until) = state.rests_until.filter(|&until| until > Instant::now()) {
+        if let Some(until) = state.backoff_until.filter(|&until| until > Instant::now()) {
             let reason = state.reason.clone();
-            return Err(Resting { until, reason });
+            return Err(Backoff { until, reason });
         }
-        match Connection::open(&slot.endpoint, &self.limits).await {
+        match EndpointConnection::open(&slot.endpoint, &self.limits).await {
             Ok(connection) => {
-                *state = State {
+                *state = EndpointState {
                     connection: Some(connection.clone()),
-                    ..State::default()
+                    ..EndpointState::default()
                 };
                 Ok(connection)
             }
             Err(reason) => {
-                let backoff = REST_MIN
-                    .saturating_mul(1 << state.failures.min(16))
-                    .min(REST_MAX);
+                let backoff = BACKOFF_MIN
+                    .saturating_mul(1 << state.consecutive_failures.min(16))
+                    .min(BACKOFF_MAX);
                 let until = Instant::now() + backoff;
-                state.failures = state.failures.saturating_add(1);
-                state.rests_until = Some(until);
+                state.consecutive_failures = state.consecutive_failures.saturating_add(1);
+                state.backoff_until = Some(until);
                 state.reason = format!("connection error: {}: {reason}", slot.endpoint);
                 let reason = state.reason.clone();
-                Err(Resting { until, reason })
+                Err(Backoff { until, reason })
             }
         }
     }
 
     /// Removes a failed connection, so that the next call reconnects. Calls in flight continue if they can.
-    pub(crate) async fn discard(&self, pooled: &Lent) {
+    pub(crate) async fn discard_connection(&self, pooled: &PooledConnection) {
         let mut state = self.slots[pooled.slot].state.lock().await;
         if state
             .connection
             .as_ref()
-            .is_some_and(|current| current.is_same(&pooled.connection))
+            .is_some_and(|current| current.is_same_connection(&pooled.connection))
         {
             state.connection = None;
         }

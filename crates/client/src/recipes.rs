@@ -31,7 +31,7 @@ use crate::txn::{Txn, compare_create_revision};
 pub struct Session {
     client: Client,
     lease: LeaseId,
-    keeper: JoinHandle<()>,
+    keep_alive_task: JoinHandle<()>,
 }
 
 impl Session {
@@ -49,7 +49,7 @@ impl Session {
         Ok(Self {
             client: client.clone(),
             lease,
-            keeper,
+            keep_alive_task: keeper,
         })
     }
 
@@ -61,7 +61,7 @@ impl Session {
     /// Waits until the lease is lost. Cancel safe.
     pub async fn expired(&mut self) {
         // An aborted task no longer renews the lease either.
-        let _ = (&mut self.keeper).await;
+        let _ = (&mut self.keep_alive_task).await;
     }
 
     /// Revokes the session's lease, which deletes its keys.
@@ -69,11 +69,11 @@ impl Session {
     /// # Errors
     /// The server rejects the request. The lease then expires after its TTL.
     pub async fn close(self) -> Result<(), Error> {
-        self.keeper.abort();
+        self.keep_alive_task.abort();
         self.client.lease_revoke(self.lease).await.map(drop)
     }
 
-    fn key(&self, name: &[u8]) -> Bytes {
+    fn queue_key(&self, name: &[u8]) -> Bytes {
         [name, format!("/{:x}", self.lease.0).as_bytes()]
             .concat()
             .into()
@@ -82,7 +82,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.keeper.abort();
+        self.keep_alive_task.abort();
     }
 }
 
@@ -132,12 +132,12 @@ impl Mutex {
         stop: impl Future<Output = S>,
     ) -> Result<Result<Self, S>, Error> {
         let client = &session.client;
-        let key = session.key(name);
+        let key = session.queue_key(name);
         let queued = tokio::select! {
-            queued = Self::queue(session, name, &key) => queued,
+            queued = Self::enqueue_and_wait(session, name, &key) => queued,
             stopped = stop => {
                 // The key may have been written. If the delete fails, the key expires with the lease.
-                let _ = client.delete(&delete(&key)).await;
+                let _ = client.delete(&delete_request(&key)).await;
                 return Ok(Err(stopped));
             }
         };
@@ -148,17 +148,26 @@ impl Mutex {
                 header,
             })),
             Err(error) => {
-                let _ = client.delete(&delete(&key)).await;
+                let _ = client.delete(&delete_request(&key)).await;
                 Err(error)
             }
         }
     }
 
-    async fn queue(session: &Session, name: &[u8], key: &Bytes) -> Result<ResponseHeader, Error> {
+    async fn enqueue_and_wait(
+        session: &Session,
+        name: &[u8],
+        key: &Bytes,
+    ) -> Result<ResponseHeader, Error> {
         let client = &session.client;
-        let prefix = below(name);
-        let (response, own_revision) =
-            enter(session, key, Bytes::new(), Some(oldest(&prefix))).await?;
+        let prefix = queue_prefix(name);
+        let (response, own_revision) = create_queue_key(
+            session,
+            key,
+            Bytes::new(),
+            Some(oldest_key_request(&prefix)),
+        )
+        .await?;
         let owner = response
             .responses
             .get(1)
@@ -170,8 +179,8 @@ impl Mutex {
         if owner.is_none_or(|owner| owner.create_revision == own_revision) {
             return Ok(header);
         }
-        wait_for_older(client, &prefix, own_revision).await?;
-        let own = client.range(&single(key)).await?;
+        wait_for_predecessors(client, &prefix, own_revision).await?;
+        let own = client.range(&get_request(key)).await?;
         if own.kvs.is_empty() {
             return Err(Error::SessionExpired);
         }
@@ -198,7 +207,10 @@ impl Mutex {
     /// # Errors
     /// The server rejects the request. The lock is then released when the session ends.
     pub async fn unlock(self) -> Result<(), Error> {
-        self.client.delete(&delete(&self.key)).await.map(drop)
+        self.client
+            .delete(&delete_request(&self.key))
+            .await
+            .map(drop)
     }
 }
 
@@ -212,7 +224,7 @@ pub struct Election {
     lease: LeaseId,
     key: Bytes,
     /// Create revision of the key. Together they prove leadership.
-    revision: i64,
+    create_revision: i64,
 }
 
 impl Election {
@@ -239,18 +251,18 @@ impl Election {
         value: impl Into<Bytes>,
     ) -> Result<Self, Error> {
         let value = value.into();
-        let key = session.key(name);
-        let (response, revision) = enter(session, &key, value.clone(), None).await?;
+        let key = session.queue_key(name);
+        let (response, revision) = create_queue_key(session, &key, value.clone(), None).await?;
         let election = Self {
             client: session.client.clone(),
             lease: session.lease,
             key,
-            revision,
+            create_revision: revision,
         };
         if !response.succeeded && first_kv(&response).is_some_and(|own| own.value != value) {
             election.proclaim(value).await?;
         }
-        wait_for_older(&session.client, &below(name), revision).await?;
+        wait_for_predecessors(&session.client, &queue_prefix(name), revision).await?;
         Ok(election)
     }
 
@@ -267,7 +279,7 @@ impl Election {
         };
         let response = self
             .client
-            .txn(&self.while_leading().and_then(put).build())
+            .txn(&self.txn_if_still_leader().and_then(put).build())
             .await?;
         if response.succeeded {
             Ok(())
@@ -291,16 +303,19 @@ impl Election {
     /// # Errors
     /// The server rejects the request. Leadership then ends with the session.
     pub async fn resign(self) -> Result<(), Error> {
-        let resign = self.while_leading().and_then(delete(&self.key)).build();
+        let resign = self
+            .txn_if_still_leader()
+            .and_then(delete_request(&self.key))
+            .build();
         self.client.txn(&resign).await.map(drop)
     }
 
-    fn while_leading(&self) -> Txn {
+    fn txn_if_still_leader(&self) -> Txn {
         let key = self.key.clone();
         Txn::new().when(compare_create_revision(
             key,
             CompareResult::Equal,
-            self.revision,
+            self.create_revision,
         ))
     }
 }
@@ -324,7 +339,7 @@ impl Observer {
     pub fn of_bytes(client: &Client, name: &[u8]) -> Self {
         Self {
             client: client.clone(),
-            prefix: below(name),
+            prefix: queue_prefix(name),
             leader: None,
             pending: Vec::new(),
         }
@@ -341,9 +356,13 @@ impl Observer {
                 return Ok(self.pending.remove(0));
             }
             let Some(leader) = &mut self.leader else {
-                let (response, key, revision) = self.find().await?;
+                let (response, key, revision) = self.wait_for_leader().await?;
                 let range = KeyRange::single(key);
-                self.leader = Some(self.client.watch(watch_from(range, revision + 1)).await?);
+                self.leader = Some(
+                    self.client
+                        .watch(watch_request(range, revision + 1))
+                        .await?,
+                );
                 return Ok(response);
             };
             let Some(response) = leader.next().await? else {
@@ -365,32 +384,30 @@ impl Observer {
     }
 
     /// Returns the response for the caller, the leader's key, and the revision at which it was read.
-    async fn find(&self) -> Result<(RangeResponse, Bytes, i64), Error> {
-        let answer = self.client.range(&oldest(&self.prefix)).await?;
+    async fn wait_for_leader(&self) -> Result<(RangeResponse, Bytes, i64), Error> {
+        let answer = self.client.range(&oldest_key_request(&self.prefix)).await?;
         let header = answer.header.unwrap_or_default();
         if let Some(leader) = answer.kvs.into_iter().next() {
-            return Ok(observed(header, leader));
+            return Ok(leader_observation(header, leader));
         }
         let range = KeyRange::prefix(self.prefix.clone());
         let mut watcher = self
             .client
-            .watch(watch_from(range, header.revision))
+            .watch(watch_request(range, header.revision))
             .await?;
         while let Some(response) = watcher.next().await? {
             let put = response.events.into_iter().find(|event| !is_delete(event));
             if let Some(leader) = put.and_then(|event| event.kv) {
                 let mut header = response.header.unwrap_or_default();
                 header.revision = leader.mod_revision;
-                return Ok(observed(header, leader));
+                return Ok(leader_observation(header, leader));
             }
         }
-        Err(Error::Protocol(
-            "watch ended without a cancel reason",
-        ))
+        Err(Error::Protocol("watch ended without a cancel reason"))
     }
 }
 
-fn observed(header: ResponseHeader, leader: KeyValue) -> (RangeResponse, Bytes, i64) {
+fn leader_observation(header: ResponseHeader, leader: KeyValue) -> (RangeResponse, Bytes, i64) {
     let key = leader.key.clone();
     let response = RangeResponse {
         header: Some(header),
@@ -402,7 +419,7 @@ fn observed(header: ResponseHeader, leader: KeyValue) -> (RangeResponse, Bytes, 
 
 /// Creates the session's key if it is absent, and runs `extra_read` in the same transaction. Also returns the
 /// key's create revision.
-async fn enter(
+async fn create_queue_key(
     session: &Session,
     key: &Bytes,
     value: Bytes,
@@ -415,7 +432,10 @@ async fn enter(
         ..PutRequest::default()
     };
     let absent = compare_create_revision(key.clone(), CompareResult::Equal, 0);
-    let mut txn = Txn::new().when(absent).and_then(put).or_else(single(key));
+    let mut txn = Txn::new()
+        .when(absent)
+        .and_then(put)
+        .or_else(get_request(key));
     if let Some(extra_read) = extra_read {
         txn = txn.and_then(extra_read.clone()).or_else(extra_read);
     }
@@ -423,7 +443,8 @@ async fn enter(
     let revision = if response.succeeded {
         response.header.as_ref().map_or(0, |header| header.revision)
     } else {
-        let own = first_kv(&response).ok_or(Error::Protocol("txn response lacks the session's key"))?;
+        let own =
+            first_kv(&response).ok_or(Error::Protocol("txn response lacks the session's key"))?;
         own.create_revision
     };
     Ok((response, revision))
@@ -438,7 +459,11 @@ fn first_kv(response: &TxnResponse) -> Option<&KeyValue> {
 
 /// Waits until all keys under `prefix` created before `revision` are deleted, always watching the newest of
 /// them.
-async fn wait_for_older(client: &Client, prefix: &Bytes, revision: i64) -> Result<(), Error> {
+async fn wait_for_predecessors(
+    client: &Client,
+    prefix: &Bytes,
+    revision: i64,
+) -> Result<(), Error> {
     let range = KeyRange::prefix(prefix.clone());
     let request = RangeRequest {
         key: range.key,
@@ -456,7 +481,7 @@ async fn wait_for_older(client: &Client, prefix: &Bytes, revision: i64) -> Resul
         };
         let seen_at = answer.header.unwrap_or_default().revision;
         let mut watcher = client
-            .watch(watch_from(KeyRange::single(older.key), seen_at))
+            .watch(watch_request(KeyRange::single(older.key), seen_at))
             .await?;
         while let Some(response) = watcher.next().await? {
             if response.events.iter().any(is_delete) {
@@ -470,7 +495,7 @@ fn is_delete(event: &Event) -> bool {
     event.r#type() == EventType::Delete
 }
 
-fn watch_from(range: KeyRange, start_revision: i64) -> WatchCreateRequest {
+fn watch_request(range: KeyRange, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest {
         key: range.key,
         range_end: range.range_end,
@@ -479,25 +504,25 @@ fn watch_from(range: KeyRange, start_revision: i64) -> WatchCreateRequest {
     }
 }
 
-fn below(name: &[u8]) -> Bytes {
+fn queue_prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-fn single(key: &Bytes) -> RangeRequest {
+fn get_request(key: &Bytes) -> RangeRequest {
     RangeRequest {
         key: key.clone(),
         ..RangeRequest::default()
     }
 }
 
-fn delete(key: &Bytes) -> DeleteRangeRequest {
+fn delete_request(key: &Bytes) -> DeleteRangeRequest {
     DeleteRangeRequest {
         key: key.clone(),
         ..DeleteRangeRequest::default()
     }
 }
 
-fn oldest(prefix: &Bytes) -> RangeRequest {
+fn oldest_key_request(prefix: &Bytes) -> RangeRequest {
     let range = KeyRange::prefix(prefix.clone());
     RangeRequest {
         key: range.key,

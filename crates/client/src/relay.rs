@@ -4,11 +4,11 @@ use bytes::Bytes;
 use http::HeaderMap;
 
 use crate::client::Client;
-use crate::connection::{Call, Failure};
+use crate::connection::{CallError, GrpcCall};
 use crate::error::{Code, Status};
 
 /// A call whose messages are not interpreted. Dropping it cancels the call.
-pub struct RelayedCall(Call);
+pub struct RelayedCall(GrpcCall);
 
 impl Client {
     /// Opens a call with `metadata` instead of this client's credentials. Waits until an endpoint can be reached.
@@ -22,12 +22,12 @@ impl Client {
     ) -> Result<RelayedCall, Status> {
         let mut retries = self.pool.len();
         loop {
-            let pooled = self.pool.lend(&mut None).await;
-            let failure = match pooled.connection.start(path, metadata).await {
+            let pooled = self.pool.get_connection(&mut None).await;
+            let failure = match pooled.connection.start_call(path, metadata).await {
                 Ok(call) => return Ok(RelayedCall(call)),
                 Err(failure) => failure,
             };
-            self.pool.discard(&pooled).await;
+            self.pool.discard_connection(&pooled).await;
             retries = retries.checked_sub(1).ok_or(failure.into_status())?;
         }
     }
@@ -42,7 +42,7 @@ impl RelayedCall {
         match self
             .0
             .send_encoded(message, is_last)
-            .map_err(Failure::into_status)
+            .map_err(CallError::into_status)
         {
             Err(status) if status.code == Code::UNAVAILABLE => Ok(()),
             sent => sent,
@@ -51,7 +51,7 @@ impl RelayedCall {
 
     /// Tells the server that no more requests follow.
     pub fn finish(&mut self) {
-        self.0.finish();
+        self.0.close_send();
     }
 
     /// Returns the next response, or `None` at the end. Cancel safe.
@@ -59,6 +59,9 @@ impl RelayedCall {
     /// # Errors
     /// The server's status, or a broken connection.
     pub async fn receive(&mut self) -> Result<Option<Bytes>, Status> {
-        self.0.receive_encoded().await.map_err(Failure::into_status)
+        self.0
+            .receive_encoded()
+            .await
+            .map_err(CallError::into_status)
     }
 }

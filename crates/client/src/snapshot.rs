@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
-use crate::client::{Client, Method, Retry};
-use crate::connection::Call;
+use crate::client::{Client, RetryPolicy, RpcMethod};
+use crate::connection::GrpcCall;
 use crate::error::Error;
 
-const SNAPSHOT: Method<SnapshotRequest, SnapshotResponse> =
-    Method::new("/etcdserverpb.Maintenance/Snapshot", Retry::Repeatable);
+const SNAPSHOT: RpcMethod<SnapshotRequest, SnapshotResponse> = RpcMethod::new(
+    "/etcdserverpb.Maintenance/Snapshot",
+    RetryPolicy::Repeatable,
+);
 
 /// A snapshot download. A snapshot comes from one member, so use a client with only that member's endpoint.
 /// The last 32 bytes are the SHA-256 of the preceding data.
@@ -17,7 +19,7 @@ const SNAPSHOT: Method<SnapshotRequest, SnapshotResponse> =
 #[doc = include_str!("../docs/snapshot.rs")]
 /// ```
 pub struct Snapshot {
-    stream: Call,
+    stream: GrpcCall,
     first: Option<SnapshotResponse>,
     version: String,
     remaining_bytes: u64,
@@ -29,7 +31,9 @@ impl Client {
     /// # Errors
     /// The server rejects the request. The call is retried while the server is unavailable.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        let (stream, first) = self.open_answered(&SNAPSHOT, &SnapshotRequest {}).await?;
+        let (stream, first) = self
+            .open_server_stream(&SNAPSHOT, &SnapshotRequest {})
+            .await?;
         let head = first.as_ref();
         Ok(Snapshot {
             version: head.map(|first| first.version.clone()).unwrap_or_default(),

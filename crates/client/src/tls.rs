@@ -15,7 +15,7 @@ use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 
 use crate::error::Error;
-use crate::trust::{self, bad_file, certificates};
+use crate::trust::{self, certificates, tls_file_error};
 
 /// TLS options. The default trusts the system's root certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl Tls {
             (None, None) => builder.with_no_client_auth(),
             (Some(cert), Some(key)) => {
                 let chain = certificates(cert)?;
-                let bad = |error: &dyn std::fmt::Display| bad_file(key, error);
+                let bad = |error: &dyn std::fmt::Display| tls_file_error(key, error);
                 let key_bytes = PrivateKeyDer::from_pem_file(key).map_err(|error| bad(&error))?;
                 let pair = trust::certified_key(chain, key_bytes, builder.crypto_provider());
                 let pair = SingleCertAndKey::from(pair.map_err(|error| bad(&error))?);
@@ -109,13 +109,13 @@ impl Tls {
 mod tests {
     use super::*;
 
-    fn check(options: &TlsOptions, expected: &str) {
+    fn assert_tls_error(options: &TlsOptions, expected: &str) {
         let error = Tls::new(options).expect_err(expected).to_string();
         assert!(error.contains(expected), "{error}");
     }
 
     #[test]
-    fn files_that_are_not_there_or_do_not_fit_are_named() {
+    fn missing_or_unpaired_tls_files_are_reported() {
         let missing = Some(PathBuf::from("/no/such/file.pem"));
         let this = Some(PathBuf::from(file!()));
         let with =
@@ -125,17 +125,17 @@ mod tests {
                 key_file: key.clone(),
                 ..TlsOptions::default()
             };
-        check(&with(&missing, &None, &None), "/no/such/file.pem");
-        check(
+        assert_tls_error(&with(&missing, &None, &None), "/no/such/file.pem");
+        assert_tls_error(
             &with(&None, &missing, &None),
             "[key: , cert: /no/such/file.pem]",
         );
-        check(&with(&None, &None, &this), "must both be present");
-        check(&with(&None, &missing, &missing), "/no/such/file.pem");
+        assert_tls_error(&with(&None, &None, &this), "must both be present");
+        assert_tls_error(&with(&None, &missing, &missing), "/no/such/file.pem");
     }
 
     #[test]
-    fn a_certificate_is_for_the_host_or_for_the_name_that_was_given() {
+    fn server_name_defaults_to_host_unless_overridden() {
         let tls = Tls::new(&TlsOptions::default()).expect("options without files are valid");
         for host in ["node.example", "127.0.0.1", "[::1]"] {
             assert!(tls.server_name(host).is_ok(), "{host}");

@@ -35,7 +35,7 @@ const SYSTEM_BUNDLES: [&str; 6] = [
 /// Overrides the system CA bundle.
 const BUNDLE_VARIABLE: &str = "SSL_CERT_FILE";
 
-pub(crate) fn bad_file(file: &Path, error: &dyn std::fmt::Display) -> Error {
+pub(crate) fn tls_file_error(file: &Path, error: &dyn std::fmt::Display) -> Error {
     Error::Tls(format!("{}: {error}", file.display()))
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn bad_file(file: &Path, error: &dyn std::fmt::Display) -> Error {
 /// # Errors
 /// [`Error::Tls`] if the file is unreadable or contains no certificate.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let bad = |error: &dyn std::fmt::Display| bad_file(file, error);
+    let bad = |error: &dyn std::fmt::Display| tls_file_error(file, error);
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file)
         .map_err(|error| bad(&error))?
         .collect();
@@ -66,7 +66,11 @@ pub fn certified_key(
 ) -> Result<CertifiedKey, rustls::Error> {
     let pair = CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?);
     if let Err(error) = pair.keys_match()
-        && pair.key.public_key() != Some(x509_v1::public_key(error, pair.end_entity_cert()?)?)
+        && pair.key.public_key()
+            != Some(x509_v1::public_key_if_version_error(
+                error,
+                pair.end_entity_cert()?,
+            )?)
     {
         return Err(InconsistentKeys::KeyMismatch.into());
     }
@@ -142,14 +146,14 @@ pub fn is_named(
 /// Returns a verifier that accepts any certificate. The connection is encrypted but not authenticated.
 #[must_use]
 pub fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(TrustAll(provider))
+    Arc::new(AcceptAnyServerCert(provider))
 }
 
 /// Accepts any certificate, but still verifies that the server holds its private key.
 #[derive(Debug)]
-struct TrustAll(Arc<CryptoProvider>);
+struct AcceptAnyServerCert(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for TrustAll {
+impl ServerCertVerifier for AcceptAnyServerCert {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -169,7 +173,7 @@ impl ServerCertVerifier for TrustAll {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let algorithms = &self.0.signature_verification_algorithms;
         verify_tls12_signature(message, cert, dss, algorithms)
-            .or_else(|error| x509_v1::retry_tls12(error, message, cert, dss))
+            .or_else(|error| x509_v1::reverify_tls12_signature(error, message, cert, dss))
     }
 
     fn verify_tls13_signature(
@@ -180,7 +184,7 @@ impl ServerCertVerifier for TrustAll {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let algorithms = &self.0.signature_verification_algorithms;
         verify_tls13_signature(message, cert, dss, algorithms)
-            .or_else(|error| x509_v1::retry_tls13(error, message, cert, dss))
+            .or_else(|error| x509_v1::reverify_tls13_signature(error, message, cert, dss))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

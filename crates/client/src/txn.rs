@@ -78,7 +78,7 @@ operation!(PutRequest, RequestPut);
 operation!(DeleteRangeRequest, RequestDeleteRange);
 operation!(TxnRequest, RequestTxn);
 
-fn compare(
+fn new_compare(
     key: Bytes,
     result: CompareResult,
     target: CompareTarget,
@@ -95,7 +95,7 @@ fn compare(
 
 /// Compares the version of `key`: the number of writes since its creation, or 0 if it does not exist.
 pub fn compare_version(key: impl Into<Bytes>, result: CompareResult, version: i64) -> Compare {
-    compare(
+    new_compare(
         key.into(),
         result,
         CompareTarget::Version,
@@ -110,7 +110,7 @@ pub fn compare_create_revision(
     revision: i64,
 ) -> Compare {
     let union = TargetUnion::CreateRevision(revision);
-    compare(key.into(), result, CompareTarget::Create, union)
+    new_compare(key.into(), result, CompareTarget::Create, union)
 }
 
 /// Compares the revision that last modified `key`, 0 if it does not exist.
@@ -120,7 +120,7 @@ pub fn compare_mod_revision(
     revision: i64,
 ) -> Compare {
     let union = TargetUnion::ModRevision(revision);
-    compare(key.into(), result, CompareTarget::Mod, union)
+    new_compare(key.into(), result, CompareTarget::Mod, union)
 }
 
 /// Compares the value of `key`. Always fails if the key does not exist.
@@ -129,7 +129,7 @@ pub fn compare_value(
     result: CompareResult,
     value: impl Into<Bytes>,
 ) -> Compare {
-    compare(
+    new_compare(
         key.into(),
         result,
         CompareTarget::Value,
@@ -139,7 +139,7 @@ pub fn compare_value(
 
 /// Compares the lease of `key`, 0 if there is none.
 pub fn compare_lease(key: impl Into<Bytes>, result: CompareResult, lease: i64) -> Compare {
-    compare(
+    new_compare(
         key.into(),
         result,
         CompareTarget::Lease,

@@ -17,30 +17,30 @@ use kvorum_proto::etcdserverpb::{
 };
 use tokio::time::sleep;
 
-use crate::client::{Client, Method, NEW_TOKENS_MAX, Retry};
-use crate::connection::Call;
+use crate::client::{Client, RetryPolicy, RpcMethod, TOKEN_REFRESHES_MAX};
+use crate::connection::GrpcCall;
 use crate::error::{Code, Error, NO_LEADER, Status};
 
-const WATCH: Method<WatchRequest, WatchResponse> =
-    Method::new("/etcdserverpb.Watch/Watch", Retry::Repeatable);
-const RESUME_PAUSE: Duration = Duration::from_millis(100);
+const WATCH: RpcMethod<WatchRequest, WatchResponse> =
+    RpcMethod::new("/etcdserverpb.Watch/Watch", RetryPolicy::Repeatable);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// A stream of events for a key or range, in revision order.
 pub struct Watcher {
     client: Client,
     /// The original request, with `start_revision` advanced to the resume point.
     request: WatchCreateRequest,
-    stream: Option<Stream>,
+    stream: Option<OpenWatchCall>,
     /// Merged fragments of an incomplete response.
-    parts: Option<WatchResponse>,
+    fragments: Option<WatchResponse>,
     /// The server ended the watch.
     ended: bool,
     /// Consecutive rejections of the auth token.
-    refusals: u32,
+    token_rejections: u32,
 }
 
-struct Stream {
-    call: Call,
+struct OpenWatchCall {
+    call: GrpcCall,
     created: bool,
 }
 
@@ -60,11 +60,11 @@ impl Client {
                 ..request
             },
             stream: None,
-            parts: None,
+            fragments: None,
             ended: false,
-            refusals: 0,
+            token_rejections: 0,
         };
-        watcher.ready().await?;
+        watcher.ensure_watch_created().await?;
         Ok(watcher)
     }
 }
@@ -79,15 +79,15 @@ impl Watcher {
     /// leader" when a leader is required.
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Error> {
         while !self.ended {
-            self.ready().await?;
-            let Some(response) = self.receive().await? else {
+            self.ensure_watch_created().await?;
+            let Some(response) = self.receive_response().await? else {
                 continue;
             };
             if response.canceled {
                 self.ended = true;
                 return Err(Error::WatchCanceled(Box::new(response)));
             }
-            if let Some(response) = self.complete(response) {
+            if let Some(response) = self.reassemble_and_deduplicate(response) {
                 return Ok(Some(response));
             }
         }
@@ -103,7 +103,7 @@ impl Watcher {
             request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
         };
         while !self.ended {
-            self.ready().await?;
+            self.ensure_watch_created().await?;
             match self
                 .stream
                 .as_mut()
@@ -117,39 +117,41 @@ impl Watcher {
         Ok(())
     }
 
-    async fn ready(&mut self) -> Result<(), Error> {
+    async fn ensure_watch_created(&mut self) -> Result<(), Error> {
         while !self.ended && !self.stream.as_ref().is_some_and(|stream| stream.created) {
             if self.stream.is_none() {
                 let request = WatchRequest {
                     request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
                 };
-                let call = self.client.open(&WATCH, &request).await?;
+                let call = self.client.open_bidi_stream(&WATCH, &request).await?;
                 let created = false;
-                self.stream = Some(Stream { call, created });
-                self.parts = None;
+                self.stream = Some(OpenWatchCall { call, created });
+                self.fragments = None;
             }
-            let Some(response) = self.receive().await? else {
+            let Some(response) = self.receive_response().await? else {
                 continue;
             };
             if response.canceled {
                 // The reason may be a formatted gRPC status.
                 let reason = response.cancel_reason.rsplit("desc = ").next();
                 let refusal = Status::new(Code::UNAUTHENTICATED, reason.unwrap_or_default());
-                if self.is_worth_another(&refusal).await {
+                if self.should_retry_with_new_token(&refusal).await {
                     self.stream = None;
-                    sleep(RESUME_PAUSE).await;
+                    sleep(RECONNECT_DELAY).await;
                     continue;
                 }
                 self.ended = true;
                 return Err(Error::WatchCanceled(Box::new(response)));
             }
             if !response.created {
-                return Err(Error::Protocol("event arrived before the watch was created"));
+                return Err(Error::Protocol(
+                    "event arrived before the watch was created",
+                ));
             }
             if self.request.start_revision == 0 {
-                self.request.start_revision = revision(&response) + 1;
+                self.request.start_revision = header_revision(&response) + 1;
             }
-            self.refusals = 0;
+            self.token_rejections = 0;
             if let Some(stream) = &mut self.stream {
                 stream.created = true;
             }
@@ -158,7 +160,7 @@ impl Watcher {
     }
 
     /// Returns `None` if the stream broke and must be reopened.
-    async fn receive(&mut self) -> Result<Option<WatchResponse>, Error> {
+    async fn receive_response(&mut self) -> Result<Option<WatchResponse>, Error> {
         let Some(stream) = &mut self.stream else {
             return Ok(None);
         };
@@ -169,7 +171,7 @@ impl Watcher {
         };
         if let Some(status) = status {
             let temporary = [Code::UNAVAILABLE, Code::INTERNAL].contains(&status.code)
-                || self.is_worth_another(&status).await;
+                || self.should_retry_with_new_token(&status).await;
             let leaderless = status.message == NO_LEADER && self.client.requires_leader();
             if !temporary || leaderless {
                 self.stream = None;
@@ -178,22 +180,26 @@ impl Watcher {
             }
         }
         self.stream = None;
-        sleep(RESUME_PAUSE).await;
+        sleep(RECONNECT_DELAY).await;
         Ok(None)
     }
 
-    async fn is_worth_another(&mut self, status: &Status) -> bool {
+    async fn should_retry_with_new_token(&mut self, status: &Status) -> bool {
         let used = self
             .stream
             .as_ref()
             .and_then(|stream| stream.call.token.clone());
-        self.refusals += 1;
-        self.refusals <= NEW_TOKENS_MAX && self.client.is_worth_another(used.as_ref(), status).await
+        self.token_rejections += 1;
+        self.token_rejections <= TOKEN_REFRESHES_MAX
+            && self
+                .client
+                .should_retry_with_new_token(used.as_ref(), status)
+                .await
     }
 
     /// Merges fragments, drops duplicate events and advances the resume revision.
-    fn complete(&mut self, response: WatchResponse) -> Option<WatchResponse> {
-        let mut response = match self.parts.take() {
+    fn reassemble_and_deduplicate(&mut self, response: WatchResponse) -> Option<WatchResponse> {
+        let mut response = match self.fragments.take() {
             None => response,
             Some(mut merged) => {
                 merged.events.extend(response.events);
@@ -202,7 +208,7 @@ impl Watcher {
             }
         };
         if response.fragment {
-            self.parts = Some(response);
+            self.fragments = Some(response);
             return None;
         }
         let events_before = response.events.len();
@@ -214,14 +220,14 @@ impl Watcher {
             Some(event) => mod_revision(event),
             // All events were duplicates.
             None if events_before > 0 => return None,
-            None => revision(&response),
+            None => header_revision(&response),
         };
         self.request.start_revision = first.max(last_revision + 1);
         Some(response)
     }
 }
 
-fn revision(response: &WatchResponse) -> i64 {
+fn header_revision(response: &WatchResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
@@ -234,7 +240,7 @@ mod tests {
     use super::*;
     use crate::client::Config;
 
-    fn watcher(start_revision: i64) -> Watcher {
+    fn test_watcher(start_revision: i64) -> Watcher {
         let client = Client::new(&Config::new(["127.0.0.1:1"])).expect("valid client config");
         let request = WatchCreateRequest {
             key: Bytes::from_static(b"k"),
@@ -245,13 +251,13 @@ mod tests {
             client,
             request,
             stream: None,
-            parts: None,
+            fragments: None,
             ended: false,
-            refusals: 0,
+            token_rejections: 0,
         }
     }
 
-    fn response(revision: i64, events: &[i64], fragment: bool) -> WatchResponse {
+    fn watch_response(revision: i64, events: &[i64], fragment: bool) -> WatchResponse {
         let event = |&mod_revision: &i64| Event {
             kv: Some(KeyValue {
                 mod_revision,
@@ -271,8 +277,13 @@ mod tests {
     }
 
     /// Checks the revisions of the delivered events and the resume revision.
-    fn check(watcher: &mut Watcher, response: WatchResponse, delivered: Option<&[i64]>, resume_revision: i64) {
-        let complete = watcher.complete(response);
+    fn assert_delivers(
+        watcher: &mut Watcher,
+        response: WatchResponse,
+        delivered: Option<&[i64]>,
+        resume_revision: i64,
+    ) {
+        let complete = watcher.reassemble_and_deduplicate(response);
         let revisions = complete.map(|response| {
             let kvs = response.events.into_iter().filter_map(|event| event.kv);
             kvs.map(|kv| kv.mod_revision).collect::<Vec<_>>()
@@ -282,35 +293,40 @@ mod tests {
     }
 
     #[test]
-    fn resumes_after_the_last_event_and_never_repeats_one() {
-        let mut watcher = watcher(5);
+    fn watcher_resumes_after_last_event_without_duplicates() {
+        let mut watcher = test_watcher(5);
         // The header revision is ahead of the events, so more may follow.
-        check(&mut watcher, response(20, &[5, 6], false), Some(&[5, 6]), 7);
-        check(&mut watcher, response(20, &[5, 6], false), None, 7);
-        check(
+        assert_delivers(
             &mut watcher,
-            response(20, &[6, 7, 9], false),
+            watch_response(20, &[5, 6], false),
+            Some(&[5, 6]),
+            7,
+        );
+        assert_delivers(&mut watcher, watch_response(20, &[5, 6], false), None, 7);
+        assert_delivers(
+            &mut watcher,
+            watch_response(20, &[6, 7, 9], false),
             Some(&[7, 9]),
             10,
         );
     }
 
     #[test]
-    fn progress_moves_the_point_of_resumption() {
-        let mut watcher = watcher(5);
-        check(&mut watcher, response(30, &[], false), Some(&[]), 31);
+    fn progress_notification_advances_resume_revision() {
+        let mut watcher = test_watcher(5);
+        assert_delivers(&mut watcher, watch_response(30, &[], false), Some(&[]), 31);
         // A stale notification does not move it back.
-        check(&mut watcher, response(8, &[], false), Some(&[]), 31);
+        assert_delivers(&mut watcher, watch_response(8, &[], false), Some(&[]), 31);
     }
 
     #[test]
-    fn parts_are_handed_out_together_or_not_at_all() {
-        let mut watcher = watcher(5);
-        check(&mut watcher, response(9, &[8], true), None, 5);
-        check(&mut watcher, response(9, &[8, 8], true), None, 5);
-        check(
+    fn fragments_are_buffered_until_complete() {
+        let mut watcher = test_watcher(5);
+        assert_delivers(&mut watcher, watch_response(9, &[8], true), None, 5);
+        assert_delivers(&mut watcher, watch_response(9, &[8, 8], true), None, 5);
+        assert_delivers(
             &mut watcher,
-            response(9, &[8], false),
+            watch_response(9, &[8], false),
             Some(&[8, 8, 8, 8]),
             9,
         );

@@ -25,7 +25,7 @@ pub(crate) fn is_version_error(error: &Error) -> bool {
 }
 
 /// Returns the certificate's public key if version 1 is the cause of `error`, and `error` otherwise.
-pub(crate) fn public_key<'a>(
+pub(crate) fn public_key_if_version_error<'a>(
     error: Error,
     certificate: &'a CertificateDer<'_>,
 ) -> Result<SubjectPublicKeyInfoDer<'a>, Error> {
@@ -38,13 +38,13 @@ pub(crate) fn public_key<'a>(
 }
 
 /// Verifies a TLS 1.2 signature again if `error` is about the certificate's version.
-pub(crate) fn retry_tls12(
+pub(crate) fn reverify_tls12_signature(
     error: Error,
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let key = public_key(error, certificate)?;
+    let key = public_key_if_version_error(error, certificate)?;
     let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
     let schemes = aws_lc_rs::default_provider()
         .signature_verification_algorithms
@@ -63,13 +63,13 @@ pub(crate) fn retry_tls12(
 }
 
 /// Verifies a TLS 1.3 signature again if `error` is about the certificate's version.
-pub(crate) fn retry_tls13(
+pub(crate) fn reverify_tls13_signature(
     error: Error,
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let key = public_key(error, certificate)?;
+    let key = public_key_if_version_error(error, certificate)?;
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
     verify_tls13_signature_with_raw_key(message, &key, signed, &algorithms)
 }

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
-use super::flags::{self, Flag};
+use super::flags::{self, ServerFlag};
 use super::settings::Config;
 
 #[derive(Debug)]
-pub(super) struct Arguments {
+pub(super) struct ParsedCommandLine {
     /// Names of the flags that were set.
     pub(super) set: BTreeSet<&'static str>,
     /// The first argument after the flags.
@@ -22,19 +22,22 @@ pub(super) struct Arguments {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fault {
-    Help,
+pub(super) enum CommandLineError {
+    HelpRequested,
     /// The error to print before the usage text.
     Usage(String),
 }
 
 /// `arguments` excludes the program name.
-pub(super) fn read(arguments: &[&OsStr], config: &mut Config) -> Result<Arguments, Fault> {
+pub(super) fn parse_command_line(
+    arguments: &[&OsStr],
+    config: &mut Config,
+) -> Result<ParsedCommandLine, CommandLineError> {
     let mut set = BTreeSet::new();
     let mut rest = arguments.iter().copied();
     let mut positional = None;
     while let Some(argument) = rest.next() {
-        let Some(body) = flag_body(argument) else {
+        let Some(body) = strip_flag_dashes(argument) else {
             positional = Some(argument.to_owned());
             break;
         };
@@ -45,7 +48,9 @@ pub(super) fn read(arguments: &[&OsStr], config: &mut Config) -> Result<Argument
         }
         if body.starts_with(b"-") || body.starts_with(b"=") {
             let argument = argument.display();
-            return Err(Fault::Usage(format!("bad flag syntax: {argument}")));
+            return Err(CommandLineError::Usage(format!(
+                "bad flag syntax: {argument}"
+            )));
         }
         let (name, value) = match body.iter().position(|byte| *byte == b'=') {
             Some(at) => (&body[..at], Some(OsStr::from_bytes(&body[at + 1..]))),
@@ -54,27 +59,29 @@ pub(super) fn read(arguments: &[&OsStr], config: &mut Config) -> Result<Argument
         let name = String::from_utf8_lossy(name);
         let flag = match (flags::find(&name), &*name) {
             (Some(flag), _) => flag,
-            (None, "help" | "h") => return Err(Fault::Help),
+            (None, "help" | "h") => return Err(CommandLineError::HelpRequested),
             (None, _) => {
-                return Err(Fault::Usage(format!(
+                return Err(CommandLineError::Usage(format!(
                     "flag provided but not defined: -{name}"
                 )));
             }
         };
         let value = value.or_else(|| next_value(flag, &mut rest));
         let Some(value) = value else {
-            return Err(Fault::Usage(format!("flag needs an argument: -{name}")));
+            return Err(CommandLineError::Usage(format!(
+                "flag needs an argument: -{name}"
+            )));
         };
         flag.kind
-            .set(config, value)
-            .map_err(|error| Fault::Usage(bad_value(flag, value, &error)))?;
+            .parse_into(config, value)
+            .map_err(|error| CommandLineError::Usage(invalid_value_message(flag, value, &error)))?;
         set.insert(flag.name);
     }
-    Ok(Arguments { set, positional })
+    Ok(ParsedCommandLine { set, positional })
 }
 
 /// Returns `None` if `argument` is not a flag, and an empty slice for a bare `--`.
-fn flag_body(argument: &OsStr) -> Option<&[u8]> {
+fn strip_flag_dashes(argument: &OsStr) -> Option<&[u8]> {
     let body = argument.as_bytes().strip_prefix(b"-")?;
     if body.is_empty() {
         return None;
@@ -83,17 +90,20 @@ fn flag_body(argument: &OsStr) -> Option<&[u8]> {
 }
 
 /// The value of a flag without `=`: `true` for a boolean flag, otherwise the next argument.
-fn next_value<'a>(flag: &Flag, rest: &mut impl Iterator<Item = &'a OsStr>) -> Option<&'a OsStr> {
-    if flag.kind.is_switch() {
+fn next_value<'a>(
+    flag: &ServerFlag,
+    rest: &mut impl Iterator<Item = &'a OsStr>,
+) -> Option<&'a OsStr> {
+    if flag.kind.is_boolean() {
         Some(OsStr::new("true"))
     } else {
         rest.next()
     }
 }
 
-fn bad_value(flag: &Flag, value: &OsStr, error: &str) -> String {
+fn invalid_value_message(flag: &ServerFlag, value: &OsStr, error: &str) -> String {
     let name = flag.name;
-    if flag.kind.is_switch() {
+    if flag.kind.is_boolean() {
         format!("invalid boolean value {value:?} for -{name}: {error}")
     } else {
         format!("invalid value {value:?} for flag -{name}: {error}")

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::flags;
 use super::settings::Config;
-use super::value::Kind;
+use super::value::FlagValueType;
 
 impl Config {
     /// The flags that differ from their defaults, by name. Tokens and passwords are masked.
@@ -12,8 +12,8 @@ impl Config {
     pub fn changed_flags(&self) -> BTreeMap<String, String> {
         let (mut config, mut defaults) = (self.clone(), Self::defaults());
         let changed = flags::all().filter_map(|flag| {
-            let value = print(&flag.kind, &mut config);
-            if value == print(&flag.kind, &mut defaults) {
+            let value = format_flag_value(&flag.kind, &mut config);
+            if value == format_flag_value(&flag.kind, &mut defaults) {
                 return None;
             }
             // The URL of `--discovery` ends in a token.
@@ -33,25 +33,29 @@ impl Config {
     }
 }
 
-fn print(kind: &Kind, config: &mut Config) -> String {
+fn format_flag_value(kind: &FlagValueType, config: &mut Config) -> String {
     match kind {
-        Kind::Bool(field) => field(config).to_string(),
-        Kind::Count(field) => field(config).to_string(),
-        Kind::Count32(field) => field(config).to_string(),
-        Kind::Number(field) => field(config).to_string(),
-        Kind::Span(field) => field(config).to_string(),
-        Kind::Text(field) | Kind::Choice(_, field) => field(config).clone(),
-        Kind::Path(field) => field(config).display().to_string(),
-        Kind::Paths(field) => join(field(config).iter().map(|path| path.display())),
-        Kind::Urls(field) => join(field(config).iter()),
-        Kind::Origins(field) | Kind::Hosts(field) | Kind::Set(field) => join(field(config).iter()),
-        Kind::List(field) => field(config).join(","),
-        Kind::Gates => config.feature_gates.to_string(),
-        Kind::EnforcedChoice(_) | Kind::Ignored => String::new(),
+        FlagValueType::Bool(field) => field(config).to_string(),
+        FlagValueType::Uint(field) => field(config).to_string(),
+        FlagValueType::Uint32(field) => field(config).to_string(),
+        FlagValueType::Int(field) => field(config).to_string(),
+        FlagValueType::Duration(field) => field(config).to_string(),
+        FlagValueType::Text(field) | FlagValueType::Choice(_, field) => field(config).clone(),
+        FlagValueType::Path(field) => field(config).display().to_string(),
+        FlagValueType::Paths(field) => {
+            join_with_commas(field(config).iter().map(|path| path.display()))
+        }
+        FlagValueType::Urls(field) => join_with_commas(field(config).iter()),
+        FlagValueType::Origins(field) | FlagValueType::Hosts(field) | FlagValueType::Set(field) => {
+            join_with_commas(field(config).iter())
+        }
+        FlagValueType::List(field) => field(config).join(","),
+        FlagValueType::Gates => config.feature_gates.to_string(),
+        FlagValueType::EnforcedChoice(_) | FlagValueType::Ignored => String::new(),
     }
 }
 
-fn join(items: impl Iterator<Item: ToString>) -> String {
+fn join_with_commas(items: impl Iterator<Item: ToString>) -> String {
     items
         .map(|item| item.to_string())
         .collect::<Vec<_>>()

@@ -69,7 +69,7 @@ pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, UrlError> {
 
 /// Formats the list as sorted `name=url` entries, for logs and errors.
 #[must_use]
-pub fn print_initial_cluster(cluster: &InitialCluster) -> String {
+pub fn format_initial_cluster(cluster: &InitialCluster) -> String {
     let mut parts: Vec<String> = cluster
         .iter()
         .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))
@@ -92,7 +92,7 @@ impl Config {
             .ok_or_else(|| BootstrapError::NotListed(self.name.clone()))?;
         // A joining member gets its URLs from the running cluster.
         if self.initial_cluster_state != "existing" {
-            self.check_advertised(listed)?;
+            self.check_advertised_urls_match(listed)?;
         }
         let mut seen = BTreeSet::new();
         if !cluster
@@ -100,17 +100,17 @@ impl Config {
             .flatten()
             .all(|url| seen.insert(url.to_string()))
         {
-            return Err(BootstrapError::Duplicate(print_initial_cluster(&cluster)));
+            return Err(BootstrapError::Duplicate(format_initial_cluster(&cluster)));
         }
         Ok(cluster)
     }
 
-    fn check_advertised(&self, listed: &[Url]) -> Result<(), BootstrapError> {
+    fn check_advertised_urls_match(&self, listed: &[Url]) -> Result<(), BootstrapError> {
         let own = &self.initial_advertise_peer_urls;
         let texts =
             |urls: &[Url]| -> BTreeSet<String> { urls.iter().map(Url::to_string).collect() };
         let (listed_texts, own_texts) = (texts(listed), texts(own));
-        if listed_texts == own_texts || resolve(listed) == resolve(own) {
+        if listed_texts == own_texts || resolve_url_hosts(listed) == resolve_url_hosts(own) {
             return Ok(());
         }
         let join = |texts: Vec<String>| texts.join(",");
@@ -132,7 +132,7 @@ impl Config {
 }
 
 /// Replaces host names with IP addresses, preferring IPv4. URLs that do not resolve are unchanged.
-pub fn resolve(urls: &[Url]) -> BTreeSet<String> {
+pub fn resolve_url_hosts(urls: &[Url]) -> BTreeSet<String> {
     let look_up = |url: &Url| {
         // Unix sockets have no port.
         let port = url.port().parse::<u16>().ok().filter(|_| !url.is_unix())?;
@@ -149,10 +149,10 @@ pub fn resolve(urls: &[Url]) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Url, parse_initial_cluster, print_initial_cluster};
+    use super::{Url, format_initial_cluster, parse_initial_cluster};
     use crate::Config;
 
-    fn config(name: &str, cluster: &str, advertised: &str) -> Config {
+    fn bootstrap_config(name: &str, cluster: &str, advertised: &str) -> Config {
         let mut config = Config::defaults();
         config.name = name.to_owned();
         config.initial_cluster = cluster.to_owned();
@@ -160,15 +160,15 @@ mod tests {
         config
     }
 
-    fn check_refused(name: &str, cluster: &str, advertised: &str, text: &str) {
-        let error = config(name, cluster, advertised)
+    fn assert_bootstrap_error(name: &str, cluster: &str, advertised: &str, text: &str) {
+        let error = bootstrap_config(name, cluster, advertised)
             .founding_members()
             .unwrap_err();
         assert_eq!(error.to_string(), text);
     }
 
     #[test]
-    fn a_list_is_read_and_printed_sorted() {
+    fn initial_cluster_is_normalized_and_sorted() {
         for list in [
             "b=http://h:2,,a=http://h:3,a=http://h:1",
             "\"b=http://h:2\", \"a=http://h:3\", 'a=http://h:1',",
@@ -177,13 +177,13 @@ mod tests {
         ] {
             let cluster =
                 parse_initial_cluster(list).unwrap_or_else(|error| panic!("{list}: {error}"));
-            let text = print_initial_cluster(&cluster);
+            let text = format_initial_cluster(&cluster);
             assert_eq!(text, "a=http://h:1,a=http://h:3,b=http://h:2", "{list}");
         }
     }
 
     #[test]
-    fn a_member_that_nobody_can_dial_founds_no_cluster() {
+    fn invalid_peer_urls_in_initial_cluster_are_rejected() {
         for (list, text) in [
             (
                 "a=http://127.0.0.1:1,b=http://10.0.0. 2:1",
@@ -200,46 +200,47 @@ mod tests {
                  invalid port \":1;b=http:\" after host",
             ),
         ] {
-            check_refused("a", list, "http://127.0.0.1:1", text);
+            assert_bootstrap_error("a", list, "http://127.0.0.1:1", text);
         }
     }
 
     #[test]
-    fn a_lone_member_is_founded_from_its_own_entry() {
-        let members = config("a", "a=http://127.0.0.1:1", "http://127.0.0.1:1").founding_members();
+    fn single_member_initial_cluster_is_accepted() {
+        let members =
+            bootstrap_config("a", "a=http://127.0.0.1:1", "http://127.0.0.1:1").founding_members();
         assert_eq!(members.expect("one member").len(), 1);
     }
 
     #[test]
-    fn contradictions_are_refused_with_the_texts_of_etcd() {
+    fn inconsistent_bootstrap_flags_get_etcd_errors() {
         let url = "http://127.0.0.1:1";
-        check_refused(
+        assert_bootstrap_error(
             "b",
             "a=http://127.0.0.1:1",
             url,
             "couldn't find local name \"b\" in the initial cluster configuration",
         );
-        check_refused(
+        assert_bootstrap_error(
             "a",
             "a=http://127.0.0.1:2",
             url,
             "--initial-cluster has a=http://127.0.0.1:2 but missing from \
              --initial-advertise-peer-urls=http://127.0.0.1:1",
         );
-        check_refused(
+        assert_bootstrap_error(
             "a",
             "a=http://127.0.0.1:1",
             "http://127.0.0.1:1,http://127.0.0.1:2",
             "--initial-advertise-peer-urls has http://127.0.0.1:2 but missing from \
              --initial-cluster=a=http://127.0.0.1:1",
         );
-        check_refused(
+        assert_bootstrap_error(
             "a",
             "a=http://127.0.0.1:1,b=http://127.0.0.1:1",
             url,
             "initial cluster a=http://127.0.0.1:1,b=http://127.0.0.1:1 has duplicate url",
         );
-        check_refused(
+        assert_bootstrap_error(
             "a",
             "a=127.0.0.1:1",
             url,
@@ -249,16 +250,16 @@ mod tests {
     }
 
     #[test]
-    fn several_members_found_a_cluster() {
+    fn multi_member_initial_cluster_is_accepted() {
         let list = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,b=http://127.0.0.1:3";
-        let members = config("a", list, "http://127.0.0.1:1").founding_members();
+        let members = bootstrap_config("a", list, "http://127.0.0.1:1").founding_members();
         let members = members.expect("two members");
         assert_eq!(members.values().map(Vec::len).collect::<Vec<_>>(), [1, 2]);
     }
 
     #[test]
-    fn who_joins_need_not_advertise_what_is_listed() {
-        let mut config = config("a", "a=http://127.0.0.1:1", "http://127.0.0.1:9");
+    fn joining_member_skips_the_advertised_url_check() {
+        let mut config = bootstrap_config("a", "a=http://127.0.0.1:1", "http://127.0.0.1:9");
         config.initial_cluster_state = "existing".to_owned();
         assert!(config.founding_members().is_ok());
     }

@@ -1,7 +1,7 @@
 //! Durations in Go's syntax.
 //!
 //! Flags use Go duration strings (`1h30m`, `100ms`), configuration files use integer nanoseconds, and the log
-//! uses Go's output format (`1m0s`). [`Span`] handles all three.
+//! uses Go's output format (`1m0s`). [`GoDuration`] handles all three.
 //!
 //! Source: go1.24 `time/time.go` (`ParseDuration`, `Duration.String`).
 
@@ -27,9 +27,9 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Most flags accept zero and negative values; the fields of [`Config`](super::Config) document their
 /// meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Span(i64);
+pub struct GoDuration(i64);
 
-impl Span {
+impl GoDuration {
     /// Creates a duration from nanoseconds.
     #[must_use]
     pub const fn from_nanos(nanos: i64) -> Self {
@@ -72,7 +72,7 @@ impl Span {
         let mut remaining = rest;
         let mut total: u64 = 0;
         while !remaining.is_empty() {
-            let (nanos, tail) = parse_term(remaining)?;
+            let (nanos, tail) = parse_number_and_unit(remaining)?;
             total = total.checked_add(nanos)?;
             remaining = tail;
         }
@@ -86,7 +86,7 @@ impl Span {
 }
 
 /// Returns the leading term in nanoseconds, and the remaining input.
-fn parse_term(text: &str) -> Option<(u64, &str)> {
+fn parse_number_and_unit(text: &str) -> Option<(u64, &str)> {
     let number_end = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());
@@ -125,14 +125,14 @@ fn fraction_nanos(digits: &str, scale: u64) -> u64 {
     nanos
 }
 
-impl From<Duration> for Span {
+impl From<Duration> for GoDuration {
     /// Saturates at about 292 years.
     fn from(duration: Duration) -> Self {
         Self(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
     }
 }
 
-impl fmt::Display for Span {
+impl fmt::Display for GoDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nanos = self.0.unsigned_abs();
         if nanos == 0 {
@@ -147,7 +147,7 @@ impl fmt::Display for Span {
                 1_000..1_000_000 => ("\u{b5}s", 1_000),
                 _ => ("ms", 1_000_000),
             };
-            return write!(f, "{}{unit}", decimal(nanos, scale));
+            return write!(f, "{}{unit}", format_decimal(nanos, scale));
         }
         let seconds = nanos / NANOS_PER_SECOND;
         let (hours, minutes) = (seconds / 3_600, seconds / 60 % 60);
@@ -160,13 +160,13 @@ impl fmt::Display for Span {
         write!(
             f,
             "{}s",
-            decimal(nanos % (60 * NANOS_PER_SECOND), NANOS_PER_SECOND)
+            format_decimal(nanos % (60 * NANOS_PER_SECOND), NANOS_PER_SECOND)
         )
     }
 }
 
 /// `value / scale` in decimal without trailing zeros; `scale` is a power of ten.
-fn decimal(value: u64, scale: u64) -> String {
+fn format_decimal(value: u64, scale: u64) -> String {
     let width = scale.ilog10() as usize;
     let fraction = format!("{:0width$}", value % scale);
     let fraction = fraction.trim_end_matches('0');
@@ -179,33 +179,33 @@ fn decimal(value: u64, scale: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::Span;
+    use super::GoDuration;
 
-    fn check(text: &str, nanos: i64, printed: &str) {
-        let span = Span::parse(text).unwrap_or_else(|| panic!("invalid duration {text:?}"));
+    fn assert_parses_and_formats(text: &str, nanos: i64, printed: &str) {
+        let span = GoDuration::parse(text).unwrap_or_else(|| panic!("invalid duration {text:?}"));
         assert_eq!(span.nanos(), nanos, "{text:?}");
         assert_eq!(span.to_string(), printed, "{text:?}");
     }
 
     #[test]
-    fn reads_and_prints_like_go() {
-        check("0", 0, "0s");
-        check("100ms", 100_000_000, "100ms");
-        check("1m", 60_000_000_000, "1m0s");
-        check("2h", 7_200_000_000_000, "2h0m0s");
-        check("1h30m", 5_400_000_000_000, "1h30m0s");
-        check("1.5s", 1_500_000_000, "1.5s");
-        check("-1.5s", -1_500_000_000, "-1.5s");
-        check("1.5h", 5_400_000_000_000, "1h30m0s");
-        check(".5ms", 500_000, "500\u{b5}s");
-        check("1us1ns", 1_001, "1.001\u{b5}s");
-        check("61.25s", 61_250_000_000, "1m1.25s");
-        check(
+    fn durations_parse_and_format_like_go() {
+        assert_parses_and_formats("0", 0, "0s");
+        assert_parses_and_formats("100ms", 100_000_000, "100ms");
+        assert_parses_and_formats("1m", 60_000_000_000, "1m0s");
+        assert_parses_and_formats("2h", 7_200_000_000_000, "2h0m0s");
+        assert_parses_and_formats("1h30m", 5_400_000_000_000, "1h30m0s");
+        assert_parses_and_formats("1.5s", 1_500_000_000, "1.5s");
+        assert_parses_and_formats("-1.5s", -1_500_000_000, "-1.5s");
+        assert_parses_and_formats("1.5h", 5_400_000_000_000, "1h30m0s");
+        assert_parses_and_formats(".5ms", 500_000, "500\u{b5}s");
+        assert_parses_and_formats("1us1ns", 1_001, "1.001\u{b5}s");
+        assert_parses_and_formats("61.25s", 61_250_000_000, "1m1.25s");
+        assert_parses_and_formats(
             "2562047h47m16.854775807s",
             i64::MAX,
             "2562047h47m16.854775807s",
         );
-        check(
+        assert_parses_and_formats(
             "-9223372036854775808ns",
             i64::MIN,
             "-2562047h47m16.854775808s",
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_go_refuses() {
+    fn invalid_go_durations_are_rejected() {
         for text in [
             "",
             "-",
@@ -226,7 +226,7 @@ mod tests {
             "1..5s",
             "9223372036854775808ns",
         ] {
-            assert_eq!(Span::parse(text), None, "{text:?}");
+            assert_eq!(GoDuration::parse(text), None, "{text:?}");
         }
     }
 }

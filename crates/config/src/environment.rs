@@ -15,31 +15,34 @@
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 
-use super::flags::{self, Flag};
+use super::flags::{self, ServerFlag};
 use super::settings::Config;
-use super::value::Kind;
+use super::value::FlagValueType;
 use super::{retired, secrets, spelling};
-use kvorum_logging::Line;
+use kvorum_logging::LogLine;
 
 const PREFIX: &str = "ETCD_";
 /// The variable of `--version`, which other tools set to a version number.
 const VERSION: &str = "ETCD_VERSION";
 /// Variables that are not flags. etcd reads them but still warns that they are unrecognized; we do not warn.
-const READ_ELSEWHERE: [&str; 1] = ["ETCD_UNSUPPORTED_ARCH"];
+const NON_FLAG_VARIABLES: [&str; 1] = ["ETCD_UNSUPPORTED_ARCH"];
 
 #[derive(Debug, Default)]
-pub(super) struct Environment {
+pub(super) struct ParsedEnvironment {
     /// Names of the flags that were set by their variable.
     pub(super) set: BTreeSet<&'static str>,
     /// Lines to log.
-    pub(super) lines: Vec<Line>,
+    pub(super) lines: Vec<LogLine>,
     /// The last error about a misspelled variable or an invalid value.
-    pub(super) fault: Option<String>,
+    pub(super) error: Option<String>,
     /// Both a flag and its variable are set.
     pub(super) conflict: bool,
 }
 
-pub(super) fn lookup<'a>(variables: &'a [(OsString, OsString)], name: &str) -> Option<&'a OsStr> {
+pub(super) fn non_empty_variable<'a>(
+    variables: &'a [(OsString, OsString)],
+    name: &str,
+) -> Option<&'a OsStr> {
     variables
         .iter()
         .find(|(variable, value)| variable == name && !value.is_empty())
@@ -47,31 +50,33 @@ pub(super) fn lookup<'a>(variables: &'a [(OsString, OsString)], name: &str) -> O
 }
 
 /// Reads the variables of all flags that are not in `already_set` into `config`.
-pub(super) fn read(
+pub(super) fn apply_variables(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
     config: &mut Config,
-) -> Environment {
-    let mut out = Environment::default();
-    if let Some(value) = lookup(variables, VERSION) {
-        let line = Line::warn("cannot set special environment variable");
-        out.lines
-            .push(line.field("key", VERSION).text("value", value.display()));
+) -> ParsedEnvironment {
+    let mut out = ParsedEnvironment::default();
+    if let Some(value) = non_empty_variable(variables, VERSION) {
+        let line = LogLine::warn("cannot set special environment variable");
+        out.lines.push(
+            line.field("key", VERSION)
+                .display_field("value", value.display()),
+        );
     }
     let mut flags: Vec<_> = flags::all().filter(|flag| flag.name != "version").collect();
     flags.sort_by_key(|flag| flag.name);
     for flag in flags.iter().filter(|flag| !already_set.contains(flag.name)) {
-        let variable = flag.variable();
-        let Some(value) = lookup(variables, &variable) else {
+        let variable = flag.env_var_name();
+        let Some(value) = non_empty_variable(variables, &variable) else {
             continue;
         };
         out.set.insert(flag.name);
-        match flag.kind.set(config, value) {
+        match flag.kind.parse_into(config, value) {
             Ok(()) => {
-                let line = Line::info("recognized and used environment variable");
+                let line = LogLine::info("recognized and used environment variable");
                 let line = line
                     .field("variable-name", variable)
-                    .text("variable-value", secrets::redact(flag.name, value));
+                    .display_field("variable-value", secrets::redact(flag.name, value));
                 out.lines.push(line);
             }
             Err(error) => {
@@ -82,31 +87,32 @@ pub(super) fn read(
                 } else {
                     value
                 };
-                out.fault = Some(format!("invalid value {value:?} for {variable}: {error}"));
+                out.error = Some(format!("invalid value {value:?} for {variable}: {error}"));
             }
         }
     }
     let flags_win = already_set.contains("initial-cluster")
-        && lookup(variables, "ETCD_INITIAL_CLUSTER") == Some(config.initial_cluster.as_ref());
-    find_strays(variables, already_set, flags_win, &mut out);
+        && non_empty_variable(variables, "ETCD_INITIAL_CLUSTER")
+            == Some(config.initial_cluster.as_ref());
+    report_unused_variables(variables, already_set, flags_win, &mut out);
     out
 }
 
 /// Reports variables that are shadowed by their flag, misspelled or unknown.
-fn find_strays(
+fn report_unused_variables(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
     flags_win: bool,
-    out: &mut Environment,
+    out: &mut ParsedEnvironment,
 ) {
     let names = |set: &BTreeSet<&'static str>| -> BTreeSet<String> {
         set.iter()
             .filter_map(|name| flags::find(name))
-            .map(Flag::variable)
+            .map(ServerFlag::env_var_name)
             .collect()
     };
     let (used, shadowed) = (names(&out.set), names(already_set));
-    let is_set = |flag: &Flag| out.set.contains(flag.name) || already_set.contains(flag.name);
+    let is_set = |flag: &ServerFlag| out.set.contains(flag.name) || already_set.contains(flag.name);
     for (variable, value) in variables {
         let variable = variable.to_string_lossy();
         if used.contains(&*variable) || variable == VERSION {
@@ -115,27 +121,30 @@ fn find_strays(
         if shadowed.contains(&*variable) {
             if flags_win {
                 let line =
-                    Line::warn("environment variable is overridden by its command-line flag");
-                out.lines.push(line.text("environment-variable", variable));
+                    LogLine::warn("environment variable is overridden by its command-line flag");
+                out.lines
+                    .push(line.display_field("environment-variable", variable));
                 continue;
             }
             // The unbalanced parenthesis is etcd's, and tests match the whole message.
-            let line = Line::fatal(
+            let line = LogLine::fatal(
                 "conflicting environment variable is shadowed by corresponding command-line flag \
                  (either unset environment variable or disable flag))",
             );
-            out.lines.push(line.text("environment-variable", variable));
+            out.lines
+                .push(line.display_field("environment-variable", variable));
             out.conflict = true;
             return;
         }
-        let intended = meant_for(&variable).filter(|flag| !value.is_empty() && !is_set(flag));
+        let intended = flag_for_misspelled_variable(&variable)
+            .filter(|flag| !value.is_empty() && !is_set(flag));
         if let Some(flag) = intended {
-            let right = flag.variable();
-            out.fault = Some(format!(
+            let right = flag.env_var_name();
+            out.error = Some(format!(
                 "environment variable {variable:?} is not recognized; did you mean {right}?"
             ));
-        } else if variable.starts_with(PREFIX) && !READ_ELSEWHERE.contains(&&*variable) {
-            let line = Line::warn("unrecognized environment variable");
+        } else if variable.starts_with(PREFIX) && !NON_FLAG_VARIABLES.contains(&&*variable) {
+            let line = LogLine::warn("unrecognized environment variable");
             let setting = format!("{variable}={}", secrets::redact(&variable, value));
             out.lines.push(line.field("environment-variable", setting));
         }
@@ -144,15 +153,16 @@ fn find_strays(
 
 /// Case and separators are ignored. A one-letter typo also matches for paths, where a mistake is most costly;
 /// other near matches may belong to other software.
-fn meant_for(variable: &str) -> Option<&'static Flag> {
-    let is_retired = retired::FLAGS
-        .iter()
-        .any(|name| spelling::is_same(variable, &format!("{PREFIX}{name}")));
-    let is_match = |flag: &&Flag| {
-        let expected = flag.variable();
+fn flag_for_misspelled_variable(variable: &str) -> Option<&'static ServerFlag> {
+    let is_retired = retired::FLAGS.iter().any(|name| {
+        spelling::eq_ignoring_case_and_separators(variable, &format!("{PREFIX}{name}"))
+    });
+    let is_match = |flag: &&ServerFlag| {
+        let expected = flag.env_var_name();
         expected != variable
-            && (spelling::is_same(variable, &expected)
-                || matches!(flag.kind, Kind::Path(_)) && spelling::is_slip(variable, &expected))
+            && (spelling::eq_ignoring_case_and_separators(variable, &expected)
+                || matches!(flag.kind, FlagValueType::Path(_))
+                    && spelling::is_within_one_typo(variable, &expected))
     };
     let current = || flags::all().filter(|flag| !flag.help.is_empty() && flag.name != "version");
     (!is_retired).then(|| current().find(is_match)).flatten()

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use kvorum_logging::Line;
+use kvorum_logging::LogLine;
 
 /// Exit status after `--help`, `--version` or a clean shutdown.
 pub const STATUS_OK: u8 = 0;
@@ -13,7 +13,7 @@ pub const STATUS_USAGE: u8 = 2;
 
 /// Why the process ends before the member is started.
 #[derive(Debug)]
-pub struct Exit {
+pub struct EarlyExit {
     /// The exit status.
     pub status: u8,
     /// Text for standard output.
@@ -21,13 +21,13 @@ pub struct Exit {
     /// Text for standard error.
     pub stderr: String,
     /// Lines of the log.
-    pub lines: Vec<Line>,
+    pub lines: Vec<LogLine>,
 }
 
-impl Exit {
+impl EarlyExit {
     /// Succeeds with text on standard output, as for `--help` and `--version`.
     #[must_use]
-    pub fn print(stdout: String) -> Self {
+    pub fn success(stdout: String) -> Self {
         Self {
             status: STATUS_OK,
             stdout,
@@ -38,7 +38,7 @@ impl Exit {
 
     /// Fails with a command-line error followed by the usage text.
     #[must_use]
-    pub fn usage(error: &str, usage: &str) -> Self {
+    pub fn usage_error(error: &str, usage: &str) -> Self {
         Self {
             status: STATUS_USAGE,
             stdout: String::new(),
@@ -49,7 +49,7 @@ impl Exit {
 
     /// Fails with text on standard error.
     #[must_use]
-    pub fn fail(stderr: String) -> Self {
+    pub fn fail_with_stderr(stderr: String) -> Self {
         Self {
             status: STATUS_FAILED,
             stdout: String::new(),
@@ -60,7 +60,7 @@ impl Exit {
 
     /// Fails with log lines.
     #[must_use]
-    pub fn logged(lines: Vec<Line>) -> Self {
+    pub fn fail_with_log(lines: Vec<LogLine>) -> Self {
         Self {
             status: STATUS_FAILED,
             stdout: String::new(),
@@ -70,7 +70,7 @@ impl Exit {
     }
 
     /// Prints and logs the output, and returns the exit status.
-    pub fn report(&self) -> u8 {
+    pub fn write_output(&self) -> u8 {
         // There is nowhere to report a failure of these writes.
         let _ = std::io::stdout().lock().write_all(self.stdout.as_bytes());
         let _ = std::io::stdout().lock().flush();

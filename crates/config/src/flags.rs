@@ -5,22 +5,22 @@
 //!
 //! Each flag has a support level:
 //!
-//! - [`Class::Works`]: it behaves as in etcd.
-//! - [`Class::NoEffect`]: it is accepted but ignored. A non-default value logs a warning with the reason.
+//! - [`FlagSupport::Works`]: it behaves as in etcd.
+//! - [`FlagSupport::NoEffect`]: it is accepted but ignored. A non-default value logs a warning with the reason.
 //!
 //! Source: v3.7.1 `server/embed/config.go` (`NewConfig`, `AddFlags`), `server/etcdmain/config.go`.
 
 use super::settings::Config;
-use super::value::Kind::{
-    self, Bool, Choice, Count, Count32, EnforcedChoice, Gates, Hosts, Ignored, List, Number,
-    Origins, Path, Paths, Set, Span, Text, Urls,
+use super::value::FlagValueType::{
+    self, Bool, Choice, Duration, EnforcedChoice, Gates, Hosts, Ignored, Int, List, Origins, Path,
+    Paths, Set, Text, Uint, Uint32, Urls,
 };
 
-use Class::{NoEffect, Works};
+use FlagSupport::{NoEffect, Works};
 
 /// Whether a flag has an effect in Kvorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub enum FlagSupport {
     /// Behaves as in etcd.
     Works,
     /// Accepted but ignored, for the given reason.
@@ -28,25 +28,25 @@ pub enum Class {
 }
 
 /// The definition of a server flag.
-pub struct Flag {
+pub struct ServerFlag {
     /// Name without leading dashes.
     pub name: &'static str,
     /// Default as text; empty means that nothing is set.
     pub default: &'static str,
     /// Whether the flag has an effect.
-    pub class: Class,
+    pub support: FlagSupport,
     /// One line of help; empty hides the flag.
     pub help: &'static str,
     /// Dotted key path in the configuration file; empty if the flag cannot be set there.
     pub(super) file_key: &'static str,
     /// The value's type and its field in `Config`.
-    pub(super) kind: Kind,
+    pub(super) kind: FlagValueType,
 }
 
-impl Flag {
+impl ServerFlag {
     /// The name of the flag's environment variable.
     #[must_use]
-    pub fn variable(&self) -> String {
+    pub fn env_var_name(&self) -> String {
         format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
@@ -64,33 +64,33 @@ impl Flag {
 
 const fn flag(
     name: &'static str,
-    kind: Kind,
+    kind: FlagValueType,
     default: &'static str,
-    class: Class,
+    class: FlagSupport,
     help: &'static str,
-) -> Flag {
-    Flag {
+) -> ServerFlag {
+    ServerFlag {
         name,
         default,
-        class,
+        support: class,
         help,
         file_key: name,
         kind,
     }
 }
 
-const fn ignored(name: &'static str) -> Flag {
+const fn ignored_legacy_flag(name: &'static str) -> ServerFlag {
     flag(name, Ignored, "", NoEffect(OLD), "").not_in_file()
 }
 
 /// All flags, in the order of the help text.
-pub fn all() -> impl Iterator<Item = &'static Flag> {
+pub fn all() -> impl Iterator<Item = &'static ServerFlag> {
     SECTIONS.iter().flat_map(|(_, flags)| flags.iter())
 }
 
 /// Looks up a flag by its name without dashes.
 #[must_use]
-pub fn find(name: &str) -> Option<&'static Flag> {
+pub fn find(name: &str) -> Option<&'static ServerFlag> {
     all().find(|flag| flag.name == name)
 }
 
@@ -108,13 +108,12 @@ impl Config {
 
 const NO_WRITES: &str = "writes to peers never block; messages for a slow peer are dropped";
 const NO_SNAPSHOTS: &str = "this server keeps one checkpoint instead of snapshot files";
-const NO_BACKEND: &str =
-    "Kvorum does not use etcd's bbolt backend";
+const NO_BACKEND: &str = "Kvorum does not use etcd's bbolt backend";
 const OLD: &str = "it is a legacy flag";
 
 /// The flags by section: name, kind and field, default, class; then the help.
 #[rustfmt::skip]
-pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
+pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
     ("Member", &[
         flag("name", Text(|c| &mut c.name), "default", Works,
             "Human-readable name of this member."),
@@ -122,15 +121,15 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "Path to the data directory. Defaults to '<name>.etcd'."),
         flag("wal-dir", Path(|c| &mut c.wal_dir), "", Works,
             "Path to a dedicated WAL directory. Defaults to a subdirectory of --data-dir."),
-        flag("snapshot-count", Count(|c| &mut c.snapshot_count), "10000", Works,
+        flag("snapshot-count", Uint(|c| &mut c.snapshot_count), "10000", Works,
             "Minimum number of applied entries between checkpoints; also controls in-memory raft log trimming."),
         flag("snapshot-catchup-entries",
-            Count(|c| &mut c.snapshot_catchup_entries),
+            Uint(|c| &mut c.snapshot_catchup_entries),
             "5000", Works,
             "Number of applied entries kept in memory so that slow followers can catch up."),
-        flag("heartbeat-interval", Count(|c| &mut c.heartbeat_interval_ms), "100", Works,
+        flag("heartbeat-interval", Uint(|c| &mut c.heartbeat_interval_ms), "100", Works,
             "Interval between leader heartbeats, in milliseconds."),
-        flag("election-timeout", Count(|c| &mut c.election_timeout_ms), "1000", Works,
+        flag("election-timeout", Uint(|c| &mut c.election_timeout_ms), "1000", Works,
             "Election timeout in milliseconds; at least 5 times --heartbeat-interval."),
         flag("initial-election-tick-advance",
             Bool(|c| &mut c.initial_election_tick_advance),
@@ -144,39 +143,39 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "URLs to listen on for client gRPC traffic, and for HTTP unless --listen-client-http-urls is set."),
         flag("listen-client-http-urls", Urls(|c| &mut c.listen_client_http_urls), "", Works,
             "URLs to listen on for client HTTP traffic. If set, --listen-client-urls serves only gRPC."),
-        flag("max-snapshots", Count(|c| &mut c.max_snapshots), "5", NoEffect(NO_SNAPSHOTS),
+        flag("max-snapshots", Uint(|c| &mut c.max_snapshots), "5", NoEffect(NO_SNAPSHOTS),
             "Maximum number of raft snapshot files to retain (0 for unlimited). Deprecated."),
-        flag("max-wals", Count(|c| &mut c.max_wals), "5", Works,
+        flag("max-wals", Uint(|c| &mut c.max_wals), "5", Works,
             "Maximum number of WAL files to retain (0 for unlimited)."),
         flag("memory-mlock", Bool(|c| &mut c.memory_mlock), "false", NoEffect(NO_BACKEND),
             "Lock the backend's pages in memory."),
-        flag("quota-backend-bytes", Number(|c| &mut c.quota_backend_bytes), "0", Works,
+        flag("quota-backend-bytes", Int(|c| &mut c.quota_backend_bytes), "0", Works,
             "Database size in bytes above which puts are rejected (0 for 2 GiB, negative for unlimited)."),
         flag("backend-bbolt-freelist-type",
             Text(|c| &mut c.backend_bbolt_freelist_type),
             "map", NoEffect(NO_BACKEND),
             "Freelist type of the bbolt backend: 'array' or 'map'."),
         flag("backend-batch-interval",
-            Span(|c| &mut c.backend_batch_interval),
+            Duration(|c| &mut c.backend_batch_interval),
             "0s", NoEffect(NO_BACKEND),
             "Maximum time between backend commits."),
         flag("backend-batch-limit",
-            Number(|c| &mut c.backend_batch_limit),
+            Int(|c| &mut c.backend_batch_limit),
             "0", NoEffect(NO_BACKEND),
             "Maximum number of operations per backend commit."),
-        flag("max-txn-ops", Count(|c| &mut c.max_txn_ops), "128", Works,
+        flag("max-txn-ops", Uint(|c| &mut c.max_txn_ops), "128", Works,
             "Maximum number of operations in a transaction's compare, success or failure list."),
-        flag("max-request-bytes", Count(|c| &mut c.max_request_bytes), "1572864", Works,
+        flag("max-request-bytes", Uint(|c| &mut c.max_request_bytes), "1572864", Works,
             "Maximum client request size in bytes."),
         flag("max-concurrent-streams",
-            Count32(|c| &mut c.max_concurrent_streams),
+            Uint32(|c| &mut c.max_concurrent_streams),
             "4294967295", Works,
             "Maximum number of concurrent streams per client connection."),
-        flag("grpc-keepalive-min-time", Span(|c| &mut c.grpc_keepalive_min_time), "5s", Works,
+        flag("grpc-keepalive-min-time", Duration(|c| &mut c.grpc_keepalive_min_time), "5s", Works,
             "Minimum interval between client pings."),
-        flag("grpc-keepalive-interval", Span(|c| &mut c.grpc_keepalive_interval), "2h", Works,
+        flag("grpc-keepalive-interval", Duration(|c| &mut c.grpc_keepalive_interval), "2h", Works,
             "Idle time after which the server pings a client (0 to disable)."),
-        flag("grpc-keepalive-timeout", Span(|c| &mut c.grpc_keepalive_timeout), "20s", Works,
+        flag("grpc-keepalive-timeout", Duration(|c| &mut c.grpc_keepalive_timeout), "20s", Works,
             "Time to wait for a ping response before closing the connection (0 to disable)."),
         flag("enable-grpc-gateway",
             Bool(|c| &mut c.enable_grpc_gateway),
@@ -186,9 +185,9 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "Set SO_REUSEPORT on listeners.").file_key("socket-options.reuse-port"),
         flag("socket-reuse-address", Bool(|c| &mut c.socket_reuse_address), "false", Works,
             "Set SO_REUSEADDR on listeners.").file_key("socket-options.reuse-address"),
-        flag("raft-read-timeout", Span(|c| &mut c.raft_read_timeout), "5s", Works,
+        flag("raft-read-timeout", Duration(|c| &mut c.raft_read_timeout), "5s", Works,
             "Read timeout for peer connections (minimum 5s)."),
-        flag("raft-write-timeout", Span(|c| &mut c.raft_write_timeout), "5s", NoEffect(NO_WRITES),
+        flag("raft-write-timeout", Duration(|c| &mut c.raft_write_timeout), "5s", NoEffect(NO_WRITES),
             "Write timeout for peer connections (minimum 5s)."),
     ]),
     ("Clustering", &[
@@ -219,22 +218,22 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
         flag("discovery-endpoints", Set(|c| &mut c.discovery.endpoints), "", Works,
             "Endpoints of the discovery service.").file_key("discovery-config.client.endpoints"),
         flag("discovery-dial-timeout",
-            Span(|c| &mut c.discovery.dial_timeout),
+            Duration(|c| &mut c.discovery.dial_timeout),
             "2s", Works,
             "Timeout for connecting to the discovery service.")
             .file_key("discovery-config.client.dial-timeout"),
         flag("discovery-request-timeout",
-            Span(|c| &mut c.discovery.request_timeout),
+            Duration(|c| &mut c.discovery.request_timeout),
             "5s", Works,
             "Timeout for requests to the discovery service.")
             .file_key("discovery-config.client.request-timeout"),
         flag("discovery-keepalive-time",
-            Span(|c| &mut c.discovery.keepalive_time),
+            Duration(|c| &mut c.discovery.keepalive_time),
             "2s", Works,
             "Interval between pings to the discovery service.")
             .file_key("discovery-config.client.keepalive-time"),
         flag("discovery-keepalive-timeout",
-            Span(|c| &mut c.discovery.keepalive_timeout),
+            Duration(|c| &mut c.discovery.keepalive_timeout),
             "6s", Works,
             "Time to wait for a ping response from the discovery service.")
             .file_key("discovery-config.client.keepalive-timeout"),
@@ -354,7 +353,7 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "Do not check a peer's address against the subject alternative names in its certificate.")
             .file_key("peer-transport-security.skip-client-san-verification"),
         flag("self-signed-cert-validity",
-            Count(|c| &mut c.self_signed_cert_validity),
+            Uint(|c| &mut c.self_signed_cert_validity),
             "1", Works,
             "Validity of generated certificates, in years."),
         flag("cipher-suites", List(|c| &mut c.cipher_suites), "", Works,
@@ -373,9 +372,9 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             Path(|c| &mut c.auth_token),
             "simple", Works,
             "Token type: 'simple', or 'jwt,sign-method=M,priv-key=FILE,pub-key=FILE,ttl=5m'."),
-        flag("bcrypt-cost", Count(|c| &mut c.bcrypt_cost), "10", Works,
+        flag("bcrypt-cost", Uint(|c| &mut c.bcrypt_cost), "10", Works,
             "bcrypt cost for password hashes, from 4 to 31."),
-        flag("auth-token-ttl", Count(|c| &mut c.auth_token_ttl_seconds), "300", Works,
+        flag("auth-token-ttl", Uint(|c| &mut c.auth_token_ttl_seconds), "300", Works,
             "Seconds after which an unused simple token expires."),
     ]),
     ("Profiling and monitoring", &[
@@ -404,7 +403,7 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "", Works,
             "Instance ID of this member in traces."),
         flag("distributed-tracing-sampling-rate",
-            Number(|c| &mut c.tracing.sampling_rate),
+            Int(|c| &mut c.tracing.sampling_rate),
             "0", Works,
             "Number of calls to trace per million calls without a 'traceparent' header."),
     ]),
@@ -429,37 +428,37 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
     ("Features and maintenance", &[
         flag("feature-gates", Gates, "", Works,
             "Features to enable or disable, as 'Name=true,Other=false':"),
-        flag("corrupt-check-time", Span(|c| &mut c.corrupt_check_time), "0s", Works,
+        flag("corrupt-check-time", Duration(|c| &mut c.corrupt_check_time), "0s", Works,
             "Interval between corruption checks, which compare hashes with peers (0 to disable)."),
         flag("compact-hash-check-time",
-            Span(|c| &mut c.compact_hash_check_time),
+            Duration(|c| &mut c.compact_hash_check_time),
             "1m", Works,
             "Interval between comparisons of compaction hashes with peers."),
         flag("compaction-batch-limit",
-            Number(|c| &mut c.compaction_batch_limit),
+            Int(|c| &mut c.compaction_batch_limit),
             "1000", Works,
             "Maximum revisions visited per compaction batch (0 for 1000, negative for unlimited)."),
         flag("compaction-sleep-interval",
-            Span(|c| &mut c.compaction_sleep_interval),
+            Duration(|c| &mut c.compaction_sleep_interval),
             "10ms", Works,
             "Pause between compaction batches (0 for 10ms)."),
         flag("watch-progress-notify-interval",
-            Span(|c| &mut c.watch_progress_notify_interval),
+            Duration(|c| &mut c.watch_progress_notify_interval),
             "10m", Works,
             "Interval between watch progress notifications (0 for 10m)."),
-        flag("downgrade-check-time", Span(|c| &mut c.downgrade_check_time), "5s", Works,
+        flag("downgrade-check-time", Duration(|c| &mut c.downgrade_check_time), "5s", Works,
             "Interval at which the leader logs which members a downgrade is waiting for (0 to disable)."),
-        flag("warning-apply-duration", Span(|c| &mut c.warning_apply_duration), "100ms", Works,
+        flag("warning-apply-duration", Duration(|c| &mut c.warning_apply_duration), "100ms", Works,
             "Log a warning if applying a request takes longer than this."),
         flag("warning-unary-request-duration",
-            Span(|c| &mut c.warning_unary_request_duration),
+            Duration(|c| &mut c.warning_unary_request_duration),
             "300ms", Works,
             "Log a warning if a unary request takes longer than this."),
         flag("bootstrap-defrag-threshold-megabytes",
-            Count(|c| &mut c.bootstrap_defrag_threshold_megabytes),
+            Uint(|c| &mut c.bootstrap_defrag_threshold_megabytes),
             "0", Works,
             "Defragment at startup if that frees at least this many megabytes (0 to disable)."),
-        flag("max-learners", Number(|c| &mut c.max_learners), "1", Works,
+        flag("max-learners", Int(|c| &mut c.max_learners), "1", Works,
             "Maximum number of learners in the cluster."),
     ]),
     ("Unsafe", &[
@@ -472,7 +471,7 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
     ]),
     ("Kvorum extensions", &[
         flag("experimental-kvorum-checkpoint-pause",
-            Span(|c| &mut c.kvorum_checkpoint_pause),
+            Duration(|c| &mut c.kvorum_checkpoint_pause),
             "5s", Works,
             "Minimum interval between checkpoints, unless the WAL has grown by 32 MiB."),
         flag("experimental-kvorum-digest", Bool(|c| &mut c.kvorum_digest), "true", Works,
@@ -486,7 +485,7 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "false", Works,
             "When this member is the leader, automatically promote learners that have caught up."),
         flag("experimental-kvorum-scrub-pause",
-            Span(|c| &mut c.kvorum_scrub_pause),
+            Duration(|c| &mut c.kvorum_scrub_pause),
             "1h0m0s", Works,
             "Pause between scrubs, which check all checkpoint files for corruption (0 to disable)."),
     ]),
@@ -497,20 +496,20 @@ pub(super) static SECTIONS: &[(&str, &[Flag])] = &[
             "Print the version and exit.").not_in_file(),
     ]),
     ("Ignored legacy flags", &[
-        ignored("cluster-active-size"),
-        ignored("cluster-remove-delay"),
-        ignored("cluster-sync-interval"),
-        ignored("config"),
-        ignored("force"),
-        ignored("max-result-buffer"),
-        ignored("max-retry-attempts"),
-        ignored("peer-heartbeat-interval"),
-        ignored("peer-election-timeout"),
-        ignored("retry-interval"),
-        ignored("snapshot"),
-        ignored("v"),
-        ignored("vv"),
-        ignored("test.coverprofile"),
-        ignored("test.outputdir"),
+        ignored_legacy_flag("cluster-active-size"),
+        ignored_legacy_flag("cluster-remove-delay"),
+        ignored_legacy_flag("cluster-sync-interval"),
+        ignored_legacy_flag("config"),
+        ignored_legacy_flag("force"),
+        ignored_legacy_flag("max-result-buffer"),
+        ignored_legacy_flag("max-retry-attempts"),
+        ignored_legacy_flag("peer-heartbeat-interval"),
+        ignored_legacy_flag("peer-election-timeout"),
+        ignored_legacy_flag("retry-interval"),
+        ignored_legacy_flag("snapshot"),
+        ignored_legacy_flag("v"),
+        ignored_legacy_flag("vv"),
+        ignored_legacy_flag("test.coverprofile"),
+        ignored_legacy_flag("test.outputdir"),
     ]),
 ];

@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::literal::go_bool;
+use super::literal::parse_go_bool;
 
 /// A feature that has a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Gate {
+pub enum FeatureGate {
     /// The leader compares compaction hashes with its peers.
     CompactHashCheck,
     /// A keep-alive does not wait for the applied index.
@@ -35,14 +35,14 @@ pub enum Gate {
 
 /// The maturity of a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum FeatureStage {
     /// Off by default; may change or be removed.
     Alpha,
     /// On by default; expected to stay.
     Beta,
 }
 
-impl Stage {
+impl FeatureStage {
     /// The name used in help and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -52,7 +52,7 @@ impl Stage {
         }
     }
 
-    fn group(self) -> &'static str {
+    fn group_gate_name(self) -> &'static str {
         match self {
             Self::Alpha => "AllAlpha",
             Self::Beta => "AllBeta",
@@ -60,82 +60,86 @@ impl Stage {
     }
 }
 
-const GATES: [(Gate, &str, Stage, Effect); 9] = [
+const GATES: [(FeatureGate, &str, FeatureStage, GateEffect); 9] = [
     (
-        Gate::CompactHashCheck,
+        FeatureGate::CompactHashCheck,
         "CompactHashCheck",
-        Stage::Alpha,
-        Effect::Works,
+        FeatureStage::Alpha,
+        GateEffect::Works,
     ),
     (
-        Gate::FastLeaseKeepAlive,
+        FeatureGate::FastLeaseKeepAlive,
         "FastLeaseKeepAlive",
-        Stage::Beta,
-        Effect::Confirmed,
+        FeatureStage::Beta,
+        GateEffect::KeepAliveAlwaysConfirmed,
     ),
     (
-        Gate::InitialCorruptCheck,
+        FeatureGate::InitialCorruptCheck,
         "InitialCorruptCheck",
-        Stage::Alpha,
-        Effect::Works,
+        FeatureStage::Alpha,
+        GateEffect::Works,
     ),
     (
-        Gate::LeaseCheckpoint,
+        FeatureGate::LeaseCheckpoint,
         "LeaseCheckpoint",
-        Stage::Alpha,
-        Effect::Works,
+        FeatureStage::Alpha,
+        GateEffect::Works,
     ),
     (
-        Gate::LeaseCheckpointPersist,
+        FeatureGate::LeaseCheckpointPersist,
         "LeaseCheckpointPersist",
-        Stage::Alpha,
-        Effect::Always,
+        FeatureStage::Alpha,
+        GateEffect::AlwaysOn,
     ),
     (
-        Gate::PriorityRequest,
+        FeatureGate::PriorityRequest,
         "PriorityRequest",
-        Stage::Alpha,
-        Effect::Repeated,
+        FeatureStage::Alpha,
+        GateEffect::RevokesAreRetried,
     ),
     (
-        Gate::SetMemberLocalAddr,
+        FeatureGate::SetMemberLocalAddr,
         "SetMemberLocalAddr",
-        Stage::Alpha,
-        Effect::Works,
+        FeatureStage::Alpha,
+        GateEffect::Works,
     ),
     (
-        Gate::StopGRPCServiceOnDefrag,
+        FeatureGate::StopGRPCServiceOnDefrag,
         "StopGRPCServiceOnDefrag",
-        Stage::Alpha,
-        Effect::Works,
+        FeatureStage::Alpha,
+        GateEffect::Works,
     ),
     (
-        Gate::TxnModeWriteWithSharedBuffer,
+        FeatureGate::TxnModeWriteWithSharedBuffer,
         "TxnModeWriteWithSharedBuffer",
-        Stage::Beta,
-        Effect::Elsewhere,
+        FeatureStage::Beta,
+        GateEffect::EtcdBackendOnly,
     ),
 ];
 
 /// The effect of changing a gate, or the reason why it has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Effect {
+enum GateEffect {
     Works,
-    Always,
+    AlwaysOn,
     /// A keep-alive always waits for a read index.
-    Confirmed,
-    Repeated,
-    Elsewhere,
+    KeepAliveAlwaysConfirmed,
+    RevokesAreRetried,
+    EtcdBackendOnly,
 }
 
-impl Effect {
+impl GateEffect {
     fn reason(self) -> &'static str {
         match self {
-            Self::Confirmed => "a keep-alive always waits until a quorum has confirmed the leader",
+            Self::KeepAliveAlwaysConfirmed => {
+                "a keep-alive always waits until a quorum has confirmed the leader"
+            }
             Self::Works => "it enables or disables its feature",
-            Self::Always => "lease checkpoints are always persisted since etcd 3.6",
-            Self::Repeated => "lease revocations rejected under overload are always retried",
-            Self::Elsewhere => "it tunes a buffer that this server does not have",
+            Self::AlwaysOn => "lease checkpoints are always persisted since etcd 3.6",
+            Self::RevokesAreRetried => {
+                "lease revocations rejected under overload are always retried"
+            }
+            Self::EtcdBackendOnly => "it tunes a buffer that this server does not have",
         }
     }
 }
@@ -144,7 +148,7 @@ impl Effect {
 #[derive(Clone, Debug, Default)]
 pub struct FeatureGates {
     /// Gates and groups that were set explicitly.
-    named: BTreeMap<&'static str, bool>,
+    explicit: BTreeMap<&'static str, bool>,
 }
 
 /// An invalid `--feature-gates` value. The messages are etcd's.
@@ -180,34 +184,38 @@ impl FeatureGates {
                 return Err(GateError::NoValue(part.trim().to_owned()));
             };
             let (name, value) = (name.trim(), value.trim());
-            let enabled = go_bool(value).ok_or_else(|| GateError::NotBool {
+            let enabled = parse_go_bool(value).ok_or_else(|| GateError::NotBool {
                 name: name.to_owned(),
                 value: value.to_owned(),
             })?;
-            let known = known_name(name).ok_or_else(|| GateError::Unknown(name.to_owned()))?;
+            let known = find_gate_name(name).ok_or_else(|| GateError::Unknown(name.to_owned()))?;
             requested.insert(known, enabled);
         }
         // Groups are not expanded: `enabled` falls back to them.
-        self.named.extend(requested);
+        self.explicit.extend(requested);
         Ok(())
     }
 
     /// Whether a feature is on.
     #[must_use]
-    pub fn enabled(&self, gate: Gate) -> bool {
-        let (_, name, stage, _) = row(gate);
-        self.named
+    pub fn enabled(&self, gate: FeatureGate) -> bool {
+        let (_, name, stage, _) = gate_definition(gate);
+        self.explicit
             .get(name)
-            .or_else(|| self.named.get(stage.group()))
+            .or_else(|| self.explicit.get(stage.group_gate_name()))
             .copied()
-            .unwrap_or(*stage == Stage::Beta)
+            .unwrap_or(*stage == FeatureStage::Beta)
     }
 
     /// All groups and gates with their stage and state, sorted by name, for `etcd_server_feature_enabled`.
-    pub fn all(&self) -> impl Iterator<Item = (&'static str, Stage, bool)> {
-        let groups = [Stage::Alpha, Stage::Beta].map(|stage| {
-            let name = stage.group();
-            (name, stage, self.named.get(name).copied().unwrap_or(false))
+    pub fn all(&self) -> impl Iterator<Item = (&'static str, FeatureStage, bool)> {
+        let groups = [FeatureStage::Alpha, FeatureStage::Beta].map(|stage| {
+            let name = stage.group_gate_name();
+            (
+                name,
+                stage,
+                self.explicit.get(name).copied().unwrap_or(false),
+            )
         });
         let gates: Vec<_> = GATES
             .iter()
@@ -218,29 +226,29 @@ impl FeatureGates {
 
     /// Non-default gates that have no effect, each with the reason.
     pub fn without_effect(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
-        self.changed()
-            .filter(|(_, effect)| *effect != Effect::Works)
+        self.non_default_gates()
+            .filter(|(_, effect)| *effect != GateEffect::Works)
             .map(|(name, effect)| (name, effect.reason()))
     }
 
     /// Includes gates changed through their group.
-    fn changed(&self) -> impl Iterator<Item = (&'static str, Effect)> {
+    fn non_default_gates(&self) -> impl Iterator<Item = (&'static str, GateEffect)> {
         GATES
             .iter()
-            .filter(|(gate, _, stage, _)| self.enabled(*gate) != (*stage == Stage::Beta))
+            .filter(|(gate, _, stage, _)| self.enabled(*gate) != (*stage == FeatureStage::Beta))
             .map(|(_, name, _, effect)| (*name, *effect))
     }
 
     /// The lines of help: each gate with its stage and default.
     #[must_use]
-    pub fn help() -> Vec<String> {
+    pub fn help_lines() -> Vec<String> {
         GATES
             .iter()
             .map(|(_, name, stage, _)| {
                 format!(
                     "{name}=true|false ({} - default={})",
                     stage.name(),
-                    *stage == Stage::Beta
+                    *stage == FeatureStage::Beta
                 )
             })
             .collect()
@@ -250,7 +258,7 @@ impl FeatureGates {
 impl fmt::Display for FeatureGates {
     /// Formats the explicitly set gates for the startup log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (name, switch)) in self.named.iter().enumerate() {
+        for (at, (name, switch)) in self.explicit.iter().enumerate() {
             let comma = if at == 0 { "" } else { "," };
             write!(f, "{comma}{name}={switch}")?;
         }
@@ -258,26 +266,31 @@ impl fmt::Display for FeatureGates {
     }
 }
 
-fn row(gate: Gate) -> &'static (Gate, &'static str, Stage, Effect) {
+fn gate_definition(
+    gate: FeatureGate,
+) -> &'static (FeatureGate, &'static str, FeatureStage, GateEffect) {
     GATES
         .iter()
         .find(|(known, ..)| *known == gate)
         .expect("every gate has a row in the table")
 }
 
-fn known_name(name: &str) -> Option<&'static str> {
+fn find_gate_name(name: &str) -> Option<&'static str> {
     GATES
         .iter()
         .map(|(_, known, ..)| *known)
-        .chain([Stage::Alpha.group(), Stage::Beta.group()])
+        .chain([
+            FeatureStage::Alpha.group_gate_name(),
+            FeatureStage::Beta.group_gate_name(),
+        ])
         .find(|known| *known == name)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{FeatureGates, Gate, Stage};
+    use super::{FeatureGate, FeatureGates, FeatureStage};
 
-    fn gates(text: &str) -> FeatureGates {
+    fn parse_gates(text: &str) -> FeatureGates {
         let mut gates = FeatureGates::default();
         gates
             .set(text)
@@ -288,7 +301,7 @@ mod tests {
     #[test]
     fn lists_may_have_quotes_and_extra_commas() {
         let list = |text| {
-            gates(text)
+            parse_gates(text)
                 .all()
                 .map(|(name, _, is_on)| (name, is_on))
                 .collect::<Vec<_>>()
@@ -297,19 +310,19 @@ mod tests {
     }
 
     #[test]
-    fn defaults_follow_the_stage() {
-        for (name, stage, enabled) in gates("").all().skip(2) {
-            assert_eq!(enabled, stage == Stage::Beta, "{name}");
+    fn only_beta_gates_are_enabled_by_default() {
+        for (name, stage, enabled) in parse_gates("").all().skip(2) {
+            assert_eq!(enabled, stage == FeatureStage::Beta, "{name}");
         }
-        assert_eq!(gates("").all().count(), 11);
+        assert_eq!(parse_gates("").all().count(), 11);
     }
 
     #[test]
-    fn a_group_sets_what_is_not_named() {
-        let gates = gates("AllAlpha=true,LeaseCheckpoint=false,AllBeta=0");
-        assert!(gates.enabled(Gate::CompactHashCheck));
-        assert!(!gates.enabled(Gate::LeaseCheckpoint));
-        assert!(!gates.enabled(Gate::FastLeaseKeepAlive));
+    fn explicit_gate_overrides_its_group() {
+        let gates = parse_gates("AllAlpha=true,LeaseCheckpoint=false,AllBeta=0");
+        assert!(gates.enabled(FeatureGate::CompactHashCheck));
+        assert!(!gates.enabled(FeatureGate::LeaseCheckpoint));
+        assert!(!gates.enabled(FeatureGate::FastLeaseKeepAlive));
         assert_eq!(
             gates.to_string(),
             "AllAlpha=true,AllBeta=false,LeaseCheckpoint=false"
@@ -317,9 +330,9 @@ mod tests {
     }
 
     #[test]
-    fn every_gate_off_its_default_is_named() {
+    fn changed_gates_without_effect_are_reported() {
         let check = |text: &str, without_effect: &[&str]| {
-            let gates = gates(text);
+            let gates = parse_gates(text);
             let names: Vec<_> = gates.without_effect().map(|(name, _)| name).collect();
             assert_eq!(names, without_effect, "{text:?}");
         };
@@ -337,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_with_the_texts_of_etcd() {
+    fn invalid_feature_gates_get_etcd_errors() {
         let check = |text: &str, error: &str| {
             assert_eq!(
                 FeatureGates::default().set(text).unwrap_err().to_string(),

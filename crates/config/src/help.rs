@@ -2,7 +2,7 @@
 
 use super::flags;
 use super::gates::FeatureGates;
-use super::value::Kind;
+use super::value::FlagValueType;
 
 /// Printed after a command-line error and before the help.
 pub(super) const USAGE: &str = "Usage:
@@ -43,14 +43,14 @@ pub fn text() -> String {
                 "  --{} '{}'\n    {}\n",
                 flag.name, flag.default, flag.help
             ));
-            if matches!(flag.kind, Kind::Gates) {
-                for gate in FeatureGates::help() {
+            if matches!(flag.kind, FlagValueType::Gates) {
+                for gate in FeatureGates::help_lines() {
                     out.push_str(&format!("      {gate}\n"));
                 }
             }
-            match flag.class {
-                flags::Class::Works => {}
-                flags::Class::NoEffect(reason) => {
+            match flag.support {
+                flags::FlagSupport::Works => {}
+                flags::FlagSupport::NoEffect(reason) => {
                     out.push_str(&format!("    Has no effect: {reason}.\n"));
                 }
             }

@@ -48,28 +48,28 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::net::IpAddr;
 
-pub use cluster::resolve;
-pub use cluster::{BootstrapError, InitialCluster, parse_initial_cluster, print_initial_cluster};
-pub use duration::Span;
-pub use exit::{Exit, STATUS_FAILED, STATUS_OK, STATUS_USAGE};
-pub use gates::{FeatureGates, Gate, GateError, Stage};
+pub use cluster::resolve_url_hosts;
+pub use cluster::{BootstrapError, InitialCluster, format_initial_cluster, parse_initial_cluster};
+pub use duration::GoDuration;
+pub use exit::{EarlyExit, STATUS_FAILED, STATUS_OK, STATUS_USAGE};
+pub use gates::{FeatureGate, FeatureGates, FeatureStage, GateError};
 pub use help::text as help_text;
-pub use settings::{Config, Discovery, QUOTA_BYTES_DEFAULT, Tls, Tracing};
-pub use suites::{cipher_suites, weak_cipher_suites};
+pub use settings::{Config, DiscoveryConfig, QUOTA_BYTES_DEFAULT, ServerTlsFlags, TracingConfig};
+pub use suites::{supported_cipher_suite_ids, weak_cipher_suites};
 pub use url::{Scheme, Url, UrlError};
-pub use validate::{Invalid, auto_compaction_retention};
+pub use validate::{InvalidConfig, auto_compaction_retention};
 
-use kvorum_logging::Line;
+use kvorum_logging::LogLine;
 
 /// A valid configuration and the lines to log about it.
 #[derive(Debug)]
-pub struct Parsed {
+pub struct ParsedConfig {
     /// The configuration.
     pub config: Config,
     /// Lines about the environment. As in etcd, they go to standard error before logging is set up.
-    pub early: Vec<Line>,
+    pub early_lines: Vec<LogLine>,
     /// Lines to log once logging is set up.
-    pub notices: Vec<Line>,
+    pub notices: Vec<LogLine>,
 }
 
 /// Parses the arguments (without the program name) and the environment. Neither needs to be UTF-8.
@@ -79,22 +79,22 @@ pub struct Parsed {
 pub fn parse(
     arguments: &[impl AsRef<OsStr>],
     variables: &[(OsString, OsString)],
-) -> Result<Parsed, Exit> {
+) -> Result<ParsedConfig, EarlyExit> {
     let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
-    parse_on(&arguments, variables, startup::default_host())
+    parse_with_default_host(&arguments, variables, startup::default_host())
 }
 
 /// Like [`parse`], on a machine with the given address.
-fn parse_on(
+fn parse_with_default_host(
     arguments: &[&OsStr],
     variables: &[(OsString, OsString)],
     host: Option<IpAddr>,
-) -> Result<Parsed, Exit> {
+) -> Result<ParsedConfig, EarlyExit> {
     check_architecture(variables)?;
     let mut config = Config::defaults();
     let set = read_arguments(arguments, &mut config)?;
     if config.config_file.is_empty()
-        && let Some(path) = environment::lookup(variables, "ETCD_CONFIG_FILE")
+        && let Some(path) = environment::non_empty_variable(variables, "ETCD_CONFIG_FILE")
     {
         config.config_file = path.to_owned();
     }
@@ -103,41 +103,41 @@ fn parse_on(
     } else {
         read_file(&mut config)
     }?;
-    finish(config, sources, arguments, host)
+    validate_and_derive(config, sources, arguments, host)
 }
 
 /// The outcome of reading the flags and environment, or the configuration file.
 #[derive(Default)]
-struct Sources {
+struct SourceDiagnostics {
     /// Names of the flags that were set.
     set: BTreeSet<&'static str>,
-    early: Vec<Line>,
-    notices: Vec<Line>,
+    early_lines: Vec<LogLine>,
+    notices: Vec<LogLine>,
     /// If set, validation is skipped.
-    fault: Option<String>,
+    error: Option<String>,
 }
 
 fn read_arguments(
     arguments: &[&OsStr],
     config: &mut Config,
-) -> Result<BTreeSet<&'static str>, Exit> {
-    let read = arguments::read(arguments, config).map_err(|error| match error {
+) -> Result<BTreeSet<&'static str>, EarlyExit> {
+    let read = arguments::parse_command_line(arguments, config).map_err(|error| match error {
         // Go prints the usage on standard error before the help on standard output.
-        arguments::Fault::Help => Exit {
+        arguments::CommandLineError::HelpRequested => EarlyExit {
             stderr: format!("{}\n", help::USAGE),
-            ..Exit::print(format!("{}\n", help::text()))
+            ..EarlyExit::success(format!("{}\n", help::text()))
         },
-        arguments::Fault::Usage(text) => Exit::usage(&text, help::USAGE),
+        arguments::CommandLineError::Usage(text) => EarlyExit::usage_error(&text, help::USAGE),
     })?;
     if let Some(word) = read.positional {
-        return Err(Exit::logged(failed_lines(
+        return Err(EarlyExit::fail_with_log(invalid_config_log_lines(
             Vec::new(),
             arguments,
             &format!("{word:?} is not a valid flag"),
         )));
     }
     if config.version {
-        return Err(Exit::print(version::text()));
+        return Err(EarlyExit::success(version::version_text()));
     }
     Ok(read.set)
 }
@@ -146,20 +146,20 @@ fn read_environment(
     variables: &[(OsString, OsString)],
     mut set: BTreeSet<&'static str>,
     config: &mut Config,
-) -> Result<Sources, Exit> {
-    let mut read = environment::read(variables, &set, config);
+) -> Result<SourceDiagnostics, EarlyExit> {
+    let mut read = environment::apply_variables(variables, &set, config);
     if read.conflict {
-        return Err(Exit::logged(read.lines));
+        return Err(EarlyExit::fail_with_log(read.lines));
     }
     set.append(&mut read.set);
-    let mut sources = Sources {
+    let mut sources = SourceDiagnostics {
         set,
-        early: read.lines,
+        early_lines: read.lines,
         notices: Vec::new(),
-        fault: read.fault,
+        error: read.error,
     };
-    if sources.fault.is_none() {
-        startup::raise_raft_timeouts(config, &mut sources.early);
+    if sources.error.is_none() {
+        startup::raise_raft_timeouts_to_minimum(config, &mut sources.early_lines);
         let is_set = |name| sources.set.contains(name);
         if is_set("listen-client-urls") && !is_set("advertise-client-urls") {
             config.advertise_client_urls.clear();
@@ -176,29 +176,33 @@ fn read_environment(
     Ok(sources)
 }
 
-fn read_file(config: &mut Config) -> Result<Sources, Exit> {
+fn read_file(config: &mut Config) -> Result<SourceDiagnostics, EarlyExit> {
     let path = std::mem::take(&mut config.config_file);
     // Discard all command-line flags.
     *config = Config::defaults();
     config.config_file.clone_from(&path);
-    let mut sources = Sources::default();
-    match file::read(&path, config) {
+    let mut sources = SourceDiagnostics::default();
+    match file::apply_config_file(&path, config) {
         Ok(read) => {
             sources.set = read.set;
             sources.notices = read.lines;
         }
-        Err(error @ file::FileError::Url { .. }) => return Err(Exit::fail(format!("{error}\n"))),
+        Err(error @ file::ConfigFileError::Url { .. }) => {
+            return Err(EarlyExit::fail_with_stderr(format!("{error}\n")));
+        }
         Err(error) => {
-            sources.fault = Some(error.to_string());
+            sources.error = Some(error.to_string());
             return Ok(sources);
         }
     }
-    let line = Line::info(
+    let line = LogLine::info(
         "loaded server configuration, other configuration command line flags and environment \
          variables will be ignored if provided",
     );
-    sources.notices.insert(0, line.text("path", path.display()));
-    startup::raise_raft_timeouts(config, &mut sources.notices);
+    sources
+        .notices
+        .insert(0, line.display_field("path", path.display()));
+    startup::raise_raft_timeouts_to_minimum(config, &mut sources.notices);
     let defaults = Config::defaults();
     let discovers = !config.discovery.srv.is_empty()
         || !config.discovery.endpoints.is_empty()
@@ -212,49 +216,55 @@ fn read_file(config: &mut Config) -> Result<Sources, Exit> {
     Ok(sources)
 }
 
-fn finish(
+fn validate_and_derive(
     mut config: Config,
-    sources: Sources,
+    sources: SourceDiagnostics,
     arguments: &[&OsStr],
     host: Option<IpAddr>,
-) -> Result<Parsed, Exit> {
-    let Sources {
+) -> Result<ParsedConfig, EarlyExit> {
+    let SourceDiagnostics {
         set,
-        early,
+        early_lines: early,
         mut notices,
-        fault: error,
+        error,
     } = sources;
     let checked = match error {
-        Some(text) => Err(Invalid(text)),
+        Some(text) => Err(InvalidConfig(text)),
         None => {
-            startup::fill_zeros(&mut config);
-            validate::check(&config, &mut notices)
+            startup::replace_zeros_with_defaults(&mut config);
+            validate::validate_config(&config, &mut notices)
         }
     };
-    notices.extend(startup::notices(&config, &set));
-    if let Err(Invalid(text)) = checked {
+    notices.extend(startup::deprecated_and_ignored_flag_warnings(&config, &set));
+    if let Err(InvalidConfig(text)) = checked {
         let lines = early.into_iter().chain(notices).collect();
-        return Err(Exit::logged(failed_lines(lines, arguments, &text)));
+        return Err(EarlyExit::fail_with_log(invalid_config_log_lines(
+            lines, arguments, &text,
+        )));
     }
-    notices.push(running_line(arguments));
-    startup::derive(&mut config, &mut notices, host);
-    Ok(Parsed {
+    notices.push(arguments_log_line(arguments));
+    startup::derive_unset_values(&mut config, &mut notices, host);
+    Ok(ParsedConfig {
         config,
-        early,
+        early_lines: early,
         notices,
     })
 }
 
-fn running_line(arguments: &[&OsStr]) -> Line {
+fn arguments_log_line(arguments: &[&OsStr]) -> LogLine {
     let words = std::iter::once(OsStr::new("etcd")).chain(arguments.iter().copied());
-    Line::info("Running: ").texts("args", secrets::redact_arguments(words))
+    LogLine::info("Running: ").list_field("args", secrets::redact_arguments(words))
 }
 
-fn failed_lines(mut lines: Vec<Line>, arguments: &[&OsStr], text: &str) -> Vec<Line> {
-    lines.push(running_line(arguments));
-    lines.push(Line::warn("failed to verify flags").field("error", text));
-    if text == Invalid::ADVERTISE_MISSING {
-        lines.push(Line::warn("advertise client URLs are not set").field("error", text));
+fn invalid_config_log_lines(
+    mut lines: Vec<LogLine>,
+    arguments: &[&OsStr],
+    text: &str,
+) -> Vec<LogLine> {
+    lines.push(arguments_log_line(arguments));
+    lines.push(LogLine::warn("failed to verify flags").field("error", text));
+    if text == InvalidConfig::ADVERTISE_MISSING {
+        lines.push(LogLine::warn("advertise client URLs are not set").field("error", text));
     }
     lines
 }
@@ -262,17 +272,18 @@ fn failed_lines(mut lines: Vec<Line>, arguments: &[&OsStr], text: &str) -> Vec<L
 /// Like etcd, supports four architectures; others require `ETCD_UNSUPPORTED_ARCH`.
 ///
 /// Source: v3.7.1 `server/etcdmain/etcd.go` (`checkSupportArch`).
-fn check_architecture(variables: &[(OsString, OsString)]) -> Result<(), Exit> {
+fn check_architecture(variables: &[(OsString, OsString)]) -> Result<(), EarlyExit> {
     let here = version::go_arch();
     let supported = ["amd64", "arm64", "ppc64le", "s390x"].contains(&here);
     if supported
-        || environment::lookup(variables, "ETCD_UNSUPPORTED_ARCH") == Some(OsStr::new(here))
+        || environment::non_empty_variable(variables, "ETCD_UNSUPPORTED_ARCH")
+            == Some(OsStr::new(here))
     {
         return Ok(());
     }
-    let line = Line::new(
-        kvorum_logging::Level::Error,
+    let line = LogLine::new(
+        kvorum_logging::LogLevel::Error,
         "Refusing to run etcd on unsupported architecture since ETCD_UNSUPPORTED_ARCH is not set",
     );
-    Err(Exit::logged(vec![line.field("arch", here)]))
+    Err(EarlyExit::fail_with_log(vec![line.field("arch", here)]))
 }

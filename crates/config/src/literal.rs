@@ -15,7 +15,7 @@ pub(super) enum IntegerError {
 
 impl IntegerError {
     /// The error as Go's flag package words it.
-    pub(super) fn text(self) -> String {
+    pub(super) fn flag_error_text(self) -> String {
         match self {
             Self::Syntax => SYNTAX.to_owned(),
             Self::Range => RANGE.to_owned(),
@@ -23,7 +23,7 @@ impl IntegerError {
     }
 
     /// The error as `strconv` words it. etcd's own flag types show this text.
-    pub(super) fn long_text(self, function: &str, text: &str) -> String {
+    pub(super) fn strconv_error_text(self, function: &str, text: &str) -> String {
         let reason = match self {
             Self::Syntax => "invalid syntax",
             Self::Range => RANGE,
@@ -33,7 +33,7 @@ impl IntegerError {
 }
 
 /// Parses a boolean, in any of the spellings that Go accepts.
-pub(super) fn go_bool(text: &str) -> Option<bool> {
+pub(super) fn parse_go_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -42,7 +42,7 @@ pub(super) fn go_bool(text: &str) -> Option<bool> {
 }
 
 /// Parses an unsigned integer with an optional base prefix (`0x`, `0o`, `0b`, a leading zero).
-pub(super) fn go_count(text: &str) -> Result<u64, IntegerError> {
+pub(super) fn parse_go_uint(text: &str) -> Result<u64, IntegerError> {
     let lower = text.to_ascii_lowercase();
     let (base, digits) = match lower.as_bytes() {
         [b'0', b'x', ..] => (16, &lower[2..]),
@@ -61,24 +61,24 @@ pub(super) fn go_count(text: &str) -> Result<u64, IntegerError> {
     u64::from_str_radix(&plain, base).map_err(|_| IntegerError::Range)
 }
 
-/// Parses a signed integer: an optional sign, then the same syntax as [`go_count`].
-pub(super) fn go_number(text: &str) -> Result<i64, IntegerError> {
+/// Parses a signed integer: an optional sign, then the same syntax as [`parse_go_uint`].
+pub(super) fn parse_go_int(text: &str) -> Result<i64, IntegerError> {
     if let Some(magnitude) = text.strip_prefix('-') {
-        let magnitude = go_count(magnitude)?;
+        let magnitude = parse_go_uint(magnitude)?;
         return 0_i64
             .checked_sub_unsigned(magnitude)
             .ok_or(IntegerError::Range);
     }
-    let magnitude = go_count(text.strip_prefix('+').unwrap_or(text))?;
+    let magnitude = parse_go_uint(text.strip_prefix('+').unwrap_or(text))?;
     i64::try_from(magnitude).map_err(|_| IntegerError::Range)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{IntegerError, go_bool, go_count, go_number};
+    use super::{IntegerError, parse_go_bool, parse_go_int, parse_go_uint};
 
     #[test]
-    fn numbers_are_read_like_go_base_zero() {
+    fn integers_parse_like_go_with_base_prefixes() {
         for (text, number) in [
             ("0", 0),
             ("10", 10),
@@ -86,27 +86,33 @@ mod tests {
             ("0b101", 5),
             ("0o17", 15),
         ] {
-            assert_eq!(go_count(text), Ok(number), "{text:?}");
+            assert_eq!(parse_go_uint(text), Ok(number), "{text:?}");
         }
-        assert_eq!(go_count("017"), Ok(15));
-        assert_eq!(go_count("0x_1f"), Ok(31));
-        assert_eq!(go_number("-9223372036854775808"), Ok(i64::MIN));
-        assert_eq!(go_number("+5"), Ok(5));
+        assert_eq!(parse_go_uint("017"), Ok(15));
+        assert_eq!(parse_go_uint("0x_1f"), Ok(31));
+        assert_eq!(parse_go_int("-9223372036854775808"), Ok(i64::MIN));
+        assert_eq!(parse_go_int("+5"), Ok(5));
         for text in ["", "-1", "1_000", "08", "1.5", "ten", "0x", "1e3", " 1"] {
-            assert_eq!(go_count(text), Err(IntegerError::Syntax), "{text:?}");
+            assert_eq!(parse_go_uint(text), Err(IntegerError::Syntax), "{text:?}");
         }
-        assert_eq!(go_count("18446744073709551616"), Err(IntegerError::Range));
-        assert_eq!(go_number("9223372036854775808"), Err(IntegerError::Range));
+        assert_eq!(
+            parse_go_uint("18446744073709551616"),
+            Err(IntegerError::Range)
+        );
+        assert_eq!(
+            parse_go_int("9223372036854775808"),
+            Err(IntegerError::Range)
+        );
     }
 
     #[test]
-    fn booleans_are_the_words_of_go() {
+    fn booleans_accept_the_same_spellings_as_go() {
         for word in ["1", "t", "T", "TRUE", "true", "True"] {
-            assert_eq!(go_bool(word), Some(true), "{word:?}");
+            assert_eq!(parse_go_bool(word), Some(true), "{word:?}");
         }
         for word in ["0", "f", "F", "FALSE", "false", "False"] {
-            assert_eq!(go_bool(word), Some(false), "{word:?}");
+            assert_eq!(parse_go_bool(word), Some(false), "{word:?}");
         }
-        assert_eq!(go_bool("yes"), None);
+        assert_eq!(parse_go_bool("yes"), None);
     }
 }

@@ -66,7 +66,7 @@ pub(super) const WITHOUT_EFFECT: [&str; 4] = [
 ];
 
 /// Returns why a removed setting is an error, or `None` if it is safe to ignore.
-pub(super) fn refusal(key: &str, value: &str) -> Option<&'static str> {
+pub(super) fn rejection_reason(key: &str, value: &str) -> Option<&'static str> {
     let name = key.rsplit_once('.').map_or(key, |(_, name)| name);
     match (name, value) {
         // Templates often list every key with an empty value.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_logging::LogSettings;
 
-use super::duration::Span;
+use super::duration::GoDuration;
 use super::gates::FeatureGates;
 use super::url::Url;
 
@@ -60,7 +60,7 @@ pub struct Config {
     /// Accepted but ignored.
     pub backend_bbolt_freelist_type: String,
     /// Accepted but ignored.
-    pub backend_batch_interval: Span,
+    pub backend_batch_interval: GoDuration,
     /// Accepted but ignored.
     pub backend_batch_limit: i64,
     /// Maximum operations in each list of a transaction.
@@ -70,11 +70,11 @@ pub struct Config {
     /// Maximum concurrent streams per client connection.
     pub max_concurrent_streams: u32,
     /// Minimum interval between client pings.
-    pub grpc_keepalive_min_time: Span,
+    pub grpc_keepalive_min_time: GoDuration,
     /// Interval between server pings; zero disables them.
-    pub grpc_keepalive_interval: Span,
+    pub grpc_keepalive_interval: GoDuration,
     /// Timeout for a ping's acknowledgment; zero disables pings.
-    pub grpc_keepalive_timeout: Span,
+    pub grpc_keepalive_timeout: GoDuration,
     /// Whether the JSON gateway is served.
     pub enable_grpc_gateway: bool,
     /// Whether listeners set `SO_REUSEPORT`.
@@ -82,9 +82,9 @@ pub struct Config {
     /// Whether listeners set `SO_REUSEADDR`.
     pub socket_reuse_address: bool,
     /// Read timeout of peer connections, at least five seconds.
-    pub raft_read_timeout: Span,
+    pub raft_read_timeout: GoDuration,
     /// Write timeout of peer connections, at least five seconds.
-    pub raft_write_timeout: Span,
+    pub raft_write_timeout: GoDuration,
     /// Enabled and disabled features.
     pub feature_gates: FeatureGates,
 
@@ -99,7 +99,7 @@ pub struct Config {
     /// Client URLs announced to the cluster.
     pub advertise_client_urls: Vec<Url>,
     /// How the founding members are found when they are not listed.
-    pub discovery: Discovery,
+    pub discovery: DiscoveryConfig,
     /// Whether member changes that endanger the quorum are refused.
     pub strict_reconfig_check: bool,
     /// Whether elections are preceded by a pre-vote.
@@ -114,9 +114,9 @@ pub struct Config {
     pub enable_v2: bool,
 
     /// TLS of the client listeners.
-    pub client_tls: Tls,
+    pub client_tls: ServerTlsFlags,
     /// TLS of the peer listeners.
-    pub peer_tls: Tls,
+    pub peer_tls: ServerTlsFlags,
     /// Validity of generated certificates in years.
     pub self_signed_cert_validity: u64,
     /// Cipher suites by their Go names; empty means the default list.
@@ -142,17 +142,17 @@ pub struct Config {
     /// `basic` or `extensive`.
     pub metrics: String,
     /// Distributed tracing settings.
-    pub tracing: Tracing,
+    pub tracing: TracingConfig,
 
     /// Logging settings.
     pub log: LogSettings,
 
     /// Interval between hash comparisons with the peers; zero disables them.
-    pub corrupt_check_time: Span,
+    pub corrupt_check_time: GoDuration,
     /// Interval between compaction hash comparisons, never zero.
-    pub compact_hash_check_time: Span,
+    pub compact_hash_check_time: GoDuration,
     /// Minimum interval between checkpoints; may be zero.
-    pub kvorum_checkpoint_pause: Span,
+    pub kvorum_checkpoint_pause: GoDuration,
     /// Compare the digests of applied entries with the peers.
     pub kvorum_digest: bool,
     /// Who may open the dashboard: `local`, `on` or `off`.
@@ -160,19 +160,19 @@ pub struct Config {
     /// Promote learners that have caught up, while this member leads.
     pub kvorum_promote_learners: bool,
     /// Pause between scrubs; zero disables scrubbing.
-    pub kvorum_scrub_pause: Span,
+    pub kvorum_scrub_pause: GoDuration,
     /// Revisions visited per compaction batch; zero means the default.
     pub compaction_batch_limit: i64,
     /// Pause between compaction batches; zero means the default.
-    pub compaction_sleep_interval: Span,
+    pub compaction_sleep_interval: GoDuration,
     /// Interval between watch progress notifications; zero means the default.
-    pub watch_progress_notify_interval: Span,
+    pub watch_progress_notify_interval: GoDuration,
     /// Interval between downgrade status checks.
-    pub downgrade_check_time: Span,
+    pub downgrade_check_time: GoDuration,
     /// An apply that takes longer is logged.
-    pub warning_apply_duration: Span,
+    pub warning_apply_duration: GoDuration,
     /// A unary call that takes longer is logged.
-    pub warning_unary_request_duration: Span,
+    pub warning_unary_request_duration: GoDuration,
     /// Defragment at startup if that frees at least this many megabytes; zero disables it.
     pub bootstrap_defrag_threshold_megabytes: u64,
     /// Learners allowed in the cluster.
@@ -192,7 +192,7 @@ pub struct Config {
 
 /// TLS flags for either client or peer connections.
 #[derive(Clone, Debug, Default)]
-pub struct Tls {
+pub struct ServerTlsFlags {
     /// Certificate of the listener, a PEM file.
     pub cert_file: OsString,
     /// Private key for `cert_file`.
@@ -217,7 +217,7 @@ pub struct Tls {
     pub skip_client_san_verification: bool,
 }
 
-impl Tls {
+impl ServerTlsFlags {
     /// Whether no certificate is configured.
     ///
     /// Source: v3.7.1 `client/pkg/transport/listener.go` (`TLSInfo.Empty`).
@@ -229,7 +229,7 @@ impl Tls {
 
 /// How founding members find each other.
 #[derive(Clone, Debug, Default)]
-pub struct Discovery {
+pub struct DiscoveryConfig {
     /// URL of the directory at a v2 discovery service.
     pub url: String,
     /// HTTP proxy for that service.
@@ -243,13 +243,13 @@ pub struct Discovery {
     /// Endpoints of the discovery service.
     pub endpoints: BTreeSet<String>,
     /// Connect timeout.
-    pub dial_timeout: Span,
+    pub dial_timeout: GoDuration,
     /// Request timeout.
-    pub request_timeout: Span,
+    pub request_timeout: GoDuration,
     /// Interval between pings.
-    pub keepalive_time: Span,
+    pub keepalive_time: GoDuration,
     /// Timeout for a ping's acknowledgment.
-    pub keepalive_timeout: Span,
+    pub keepalive_timeout: GoDuration,
     /// Whether the service is called without TLS.
     pub insecure_transport: bool,
     /// Skips verification of the service's certificate.
@@ -268,7 +268,7 @@ pub struct Discovery {
 
 /// Distributed tracing settings.
 #[derive(Clone, Debug, Default)]
-pub struct Tracing {
+pub struct TracingConfig {
     /// Whether traces are sent at all.
     pub enabled: bool,
     /// Address of the collector.

@@ -4,18 +4,21 @@
 const WORD_LETTERS_MIN: usize = 6;
 
 /// Returns the most similar known name, if any is close enough. Ties go to the first.
-pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let written = letters(name);
+pub(super) fn closest_name<'a>(
+    name: &str,
+    known: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let written = lowercase_alphanumerics(name);
     // A third of a name may be wrong.
     let allowed = (written.chars().count() / 3).max(1);
     let distance = |known: &str| {
-        let known = letters(known);
+        let known = lowercase_alphanumerics(known);
         // `data-directory` for `data-dir`.
         let is_longer = known.len() >= WORD_LETTERS_MIN && written.starts_with(&known);
         if is_longer {
             1
         } else {
-            distance(&written, &known)
+            edit_distance(&written, &known)
         }
     };
     known
@@ -25,16 +28,19 @@ pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
         .map(|(_, known)| known)
 }
 
-pub(super) fn is_same(one: &str, other: &str) -> bool {
-    letters(one) == letters(other)
+pub(super) fn eq_ignoring_case_and_separators(one: &str, other: &str) -> bool {
+    lowercase_alphanumerics(one) == lowercase_alphanumerics(other)
 }
 
 /// A typo is one missing, extra, wrong or transposed letter. Case and separators are ignored.
-pub(super) fn is_slip(one: &str, other: &str) -> bool {
-    distance(&letters(one), &letters(other)) <= 1
+pub(super) fn is_within_one_typo(one: &str, other: &str) -> bool {
+    edit_distance(
+        &lowercase_alphanumerics(one),
+        &lowercase_alphanumerics(other),
+    ) <= 1
 }
 
-fn letters(name: &str) -> String {
+fn lowercase_alphanumerics(name: &str) -> String {
     name.chars()
         .filter(|letter| letter.is_alphanumeric())
         .flat_map(char::to_lowercase)
@@ -42,7 +48,7 @@ fn letters(name: &str) -> String {
 }
 
 /// Counts insertions, deletions, substitutions and transpositions.
-fn distance(from: &str, to: &str) -> usize {
+fn edit_distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     // rows[i][j]: the distance between the first i letters of one and the first j of the other.
     let mut rows = vec![(0..=to.len()).collect::<Vec<usize>>()];
@@ -63,10 +69,10 @@ fn distance(from: &str, to: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{is_same, is_slip, nearest};
+    use super::{closest_name, eq_ignoring_case_and_separators, is_within_one_typo};
 
     #[test]
-    fn finds_the_name_that_was_meant() {
+    fn suggests_the_closest_known_name() {
         let known = ["name", "data-dir", "wal-dir", "initial-cluster-token"];
         for (written, expected) in [
             ("data_dir", Some("data-dir")),
@@ -78,15 +84,25 @@ mod tests {
             ("x", None),
             ("storage", None),
         ] {
-            assert_eq!(nearest(written, known.into_iter()), expected, "{written:?}");
+            assert_eq!(
+                closest_name(written, known.into_iter()),
+                expected,
+                "{written:?}"
+            );
         }
     }
 
     #[test]
-    fn slips_are_one_letter_wide() {
-        assert!(is_same("ETCD_data-dir", "ETCD_DATA_DIR"));
-        assert!(!is_same("ETCD_DATA_DRI", "ETCD_DATA_DIR"));
-        assert!(is_slip("ETCD_DATA_DRI", "ETCD_DATA_DIR"));
-        assert!(!is_slip("ETCD_BASE_DIR", "ETCD_DATA_DIR"));
+    fn typo_match_allows_only_one_edit() {
+        assert!(eq_ignoring_case_and_separators(
+            "ETCD_data-dir",
+            "ETCD_DATA_DIR"
+        ));
+        assert!(!eq_ignoring_case_and_separators(
+            "ETCD_DATA_DRI",
+            "ETCD_DATA_DIR"
+        ));
+        assert!(is_within_one_typo("ETCD_DATA_DRI", "ETCD_DATA_DIR"));
+        assert!(!is_within_one_typo("ETCD_BASE_DIR", "ETCD_DATA_DIR"));
     }
 }

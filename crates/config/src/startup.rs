@@ -9,16 +9,16 @@ use std::net::{IpAddr, UdpSocket};
 
 use kvorum_proto::list;
 
-use super::cluster::{parse_initial_cluster, print_initial_cluster};
-use super::duration::Span;
-use super::flags::{self, Class};
-use super::gates::Gate;
+use super::cluster::{format_initial_cluster, parse_initial_cluster};
+use super::duration::GoDuration;
+use super::flags::{self, FlagSupport};
+use super::gates::FeatureGate;
 use super::settings::{Config, QUOTA_BYTES_DEFAULT};
 use super::url::Url;
 use crate::version;
-use kvorum_logging::Line;
+use kvorum_logging::LogLine;
 
-const RAFT_TIMEOUT_MIN: Span = Span::from_millis(5_000);
+const RAFT_TIMEOUT_MIN: GoDuration = GoDuration::from_millis(5_000);
 
 /// Deprecated flags, with etcd's warnings.
 const DEPRECATED: [(&str, &str); 2] = [
@@ -34,9 +34,9 @@ const DEPRECATED: [(&str, &str); 2] = [
 ];
 
 /// A reserved documentation address, used only to look up the default route. No packet is sent.
-const ELSEWHERE: &str = "192.0.2.1:9";
+const ROUTE_PROBE_ADDRESS: &str = "192.0.2.1:9";
 
-pub(super) fn raise_raft_timeouts(config: &mut Config, lines: &mut Vec<Line>) {
+pub(super) fn raise_raft_timeouts_to_minimum(config: &mut Config, lines: &mut Vec<LogLine>) {
     let fields = [
         ("raft-read-timeout", &mut config.raft_read_timeout),
         ("raft-write-timeout", &mut config.raft_write_timeout),
@@ -45,13 +45,13 @@ pub(super) fn raise_raft_timeouts(config: &mut Config, lines: &mut Vec<Line>) {
         if *timeout < RAFT_TIMEOUT_MIN {
             *timeout = RAFT_TIMEOUT_MIN;
             let text = format!("{name} increased to minimum value: {RAFT_TIMEOUT_MIN}");
-            lines.push(Line::info(text));
+            lines.push(LogLine::info(text));
         }
     }
 }
 
 /// Also overwrites `v2_deprecation`, whose value is enforced.
-pub(super) fn fill_zeros(config: &mut Config) {
+pub(super) fn replace_zeros_with_defaults(config: &mut Config) {
     let defaults = Config::defaults();
     let durations = [
         (
@@ -68,7 +68,7 @@ pub(super) fn fill_zeros(config: &mut Config) {
         ),
     ];
     for (duration, default) in durations {
-        if *duration == Span::default() {
+        if *duration == GoDuration::default() {
             *duration = default;
         }
     }
@@ -88,17 +88,21 @@ pub(super) fn fill_zeros(config: &mut Config) {
 ///
 /// A member that listens on all interfaces advertises the machine's address instead of the default
 /// `localhost`. A named member without `--initial-cluster` forms a single-member cluster.
-pub(super) fn derive(config: &mut Config, lines: &mut Vec<Line>, default_host: Option<IpAddr>) {
+pub(super) fn derive_unset_values(
+    config: &mut Config,
+    lines: &mut Vec<LogLine>,
+    default_host: Option<IpAddr>,
+) {
     let defaults = Config::defaults();
     if let Some(host) = default_host {
         let announced = [
-            announce(
+            advertise_default_host(
                 &mut config.initial_advertise_peer_urls,
                 &defaults.initial_advertise_peer_urls,
                 &config.listen_peer_urls,
                 host,
             ),
-            announce(
+            advertise_default_host(
                 &mut config.advertise_client_urls,
                 &defaults.advertise_client_urls,
                 &config.listen_client_urls,
@@ -106,7 +110,9 @@ pub(super) fn derive(config: &mut Config, lines: &mut Vec<Line>, default_host: O
             ),
         ];
         if announced.contains(&true) {
-            lines.push(Line::info("detected default host for advertise").text("host", host));
+            lines.push(
+                LogLine::info("detected default host for advertise").display_field("host", host),
+            );
         }
     }
     if config.name != defaults.name && config.initial_cluster == defaults.initial_cluster {
@@ -124,8 +130,8 @@ pub(super) fn derive(config: &mut Config, lines: &mut Vec<Line>, default_host: O
     }
     if config.data_dir.is_empty() {
         config.data_dir = config.default_data_directory().into();
-        let line = Line::warn("'data-dir' was empty; using default");
-        lines.push(line.text("data-dir", config.data_dir.display()));
+        let line = LogLine::warn("'data-dir' was empty; using default");
+        lines.push(line.display_field("data-dir", config.data_dir.display()));
     }
     // Strip quotes as in `--initial-cluster`. This comes last, because an existing data directory may have
     // them in its name.
@@ -134,7 +140,12 @@ pub(super) fn derive(config: &mut Config, lines: &mut Vec<Line>, default_host: O
 
 /// Applies only if the advertised URL is the default and the listener is on `0.0.0.0`. Returns whether it
 /// did.
-fn announce(advertised: &mut [Url], default: &[Url], listen: &[Url], host: IpAddr) -> bool {
+fn advertise_default_host(
+    advertised: &mut [Url],
+    default: &[Url],
+    listen: &[Url],
+    host: IpAddr,
+) -> bool {
     let (Some(first), Some(listener)) = (advertised.first_mut(), listen.first()) else {
         return false;
     };
@@ -149,7 +160,7 @@ fn announce(advertised: &mut [Url], default: &[Url], listen: &[Url], host: IpAdd
 /// This machine's address on its default route, if it has one.
 pub(super) fn default_host() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    socket.connect(ELSEWHERE).ok()?;
+    socket.connect(ROUTE_PROBE_ADDRESS).ok()?;
     socket
         .local_addr()
         .ok()
@@ -157,31 +168,38 @@ pub(super) fn default_host() -> Option<IpAddr> {
         .filter(|ip| !ip.is_loopback())
 }
 
-pub(super) fn notices(config: &Config, set: &BTreeSet<&'static str>) -> Vec<Line> {
-    let mut lines: Vec<Line> = DEPRECATED
+pub(super) fn deprecated_and_ignored_flag_warnings(
+    config: &Config,
+    set: &BTreeSet<&'static str>,
+) -> Vec<LogLine> {
+    let mut lines: Vec<LogLine> = DEPRECATED
         .into_iter()
         .filter(|(name, _)| set.contains(name))
-        .map(|(_, text)| Line::warn(text))
+        .map(|(_, text)| LogLine::warn(text))
         .collect();
     let mut config = config.clone();
     let mut defaults = Config::defaults();
     for flag in flags::all().filter(|flag| set.contains(flag.name)) {
-        let Class::NoEffect(reason) = flag.class else {
+        let FlagSupport::NoEffect(reason) = flag.support else {
             continue;
         };
-        if flag.help.is_empty() || !flag.kind.is_same(&mut config, &mut defaults) {
-            let line = Line::warn("flag is accepted but has no effect");
+        if flag.help.is_empty() || !flag.kind.has_same_value(&mut config, &mut defaults) {
+            let line = LogLine::warn("flag is accepted but has no effect");
             lines.push(line.field("flag", flag.name).field("reason", reason));
         }
     }
     for (gate, reason) in config.feature_gates.without_effect() {
-        let line = Line::warn("feature gate is accepted but has no effect");
+        let line = LogLine::warn("feature gate is accepted but has no effect");
         lines.push(line.field("gate", gate).field("reason", reason));
     }
-    if config.feature_gates.enabled(Gate::SetMemberLocalAddr) && config.local_address().is_none() {
+    if config
+        .feature_gates
+        .enabled(FeatureGate::SetMemberLocalAddr)
+        && config.peer_source_address().is_none()
+    {
         let text = "unable to set a member local address due to lack of suitable local addresses";
         let urls = &config.initial_advertise_peer_urls;
-        lines.push(Line::warn(text).texts("advertise-peer-urls", urls));
+        lines.push(LogLine::warn(text).list_field("advertise-peer-urls", urls));
     }
     lines
 }
@@ -192,11 +210,11 @@ impl Config {
     ///
     /// Source: v3.7.1 `server/embed/config.go` (`InferLocalAddr`).
     #[must_use]
-    pub fn local_address(&self) -> Option<IpAddr> {
+    pub fn peer_source_address(&self) -> Option<IpAddr> {
         let urls = self.initial_advertise_peer_urls.iter();
         urls.filter_map(|url| url.host().parse::<IpAddr>().ok())
             .find(|address| !address.is_loopback() && !address.is_unspecified())
-            .filter(|_| self.feature_gates.enabled(Gate::SetMemberLocalAddr))
+            .filter(|_| self.feature_gates.enabled(FeatureGate::SetMemberLocalAddr))
     }
 
     /// The line at the start of a member: its versions and its configuration.
@@ -204,9 +222,9 @@ impl Config {
     /// If `member_initialized`, the member restarts from its WAL and the initial cluster flags are left
     /// blank.
     #[must_use]
-    pub fn start_line(&self, member_initialized: bool) -> Line {
+    pub fn startup_log_line(&self, member_initialized: bool) -> LogLine {
         let cpus = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
-        let line = Line::info("starting an etcd server")
+        let line = LogLine::info("starting an etcd server")
             .field("etcd-version", version::ETCD)
             .field("kvorum-version", version::KVORUM)
             .field("git-sha", version::GIT_SHA)
@@ -216,22 +234,22 @@ impl Config {
             .field("max-cpu-set", cpus)
             .field("max-cpu-available", cpus)
             .field("member-initialized", member_initialized);
-        let line = self.start_fields_member(line);
-        let line = self.start_fields_cluster(line, member_initialized);
-        self.start_fields_features(line)
+        let line = self.add_member_log_fields(line);
+        let line = self.add_cluster_log_fields(line, member_initialized);
+        self.add_feature_log_fields(line)
     }
 
-    fn start_fields_member(&self, line: Line) -> Line {
-        let millis = |ms: u64| Span::from_millis(i64::try_from(ms).unwrap_or(i64::MAX));
+    fn add_member_log_fields(&self, line: LogLine) -> LogLine {
+        let millis = |ms: u64| GoDuration::from_millis(i64::try_from(ms).unwrap_or(i64::MAX));
         let election_ms = self.election_ticks() * self.heartbeat_interval_ms;
         line.field("name", self.name.clone())
-            .text("data-dir", self.data_dir.display())
-            .text("wal-dir", self.wal_dir.display())
-            .text("wal-dir-dedicated", self.wal_dir.display())
-            .text("member-dir", self.member_directory().display())
+            .display_field("data-dir", self.data_dir.display())
+            .display_field("wal-dir", self.wal_dir.display())
+            .display_field("wal-dir-dedicated", self.wal_dir.display())
+            .display_field("member-dir", self.member_directory().display())
             .field("force-new-cluster", self.force_new_cluster)
-            .text("heartbeat-interval", millis(self.heartbeat_interval_ms))
-            .text("election-timeout", millis(election_ms))
+            .display_field("heartbeat-interval", millis(self.heartbeat_interval_ms))
+            .display_field("election-timeout", millis(election_ms))
             .field(
                 "initial-election-tick-advance",
                 self.initial_election_tick_advance,
@@ -242,13 +260,13 @@ impl Config {
             .field("snapshot-catchup-entries", self.snapshot_catchup_entries)
     }
 
-    fn start_fields_cluster(&self, line: Line, member_initialized: bool) -> Line {
+    fn add_cluster_log_fields(&self, line: LogLine, member_initialized: bool) -> LogLine {
         let initial_cluster = if member_initialized {
             String::new()
         } else {
             parse_initial_cluster(&self.initial_cluster).map_or_else(
                 |_| self.initial_cluster.clone(),
-                |list| print_initial_cluster(&list),
+                |list| format_initial_cluster(&list),
             )
         };
         let token = if member_initialized {
@@ -256,25 +274,27 @@ impl Config {
         } else {
             self.initial_cluster_token.as_str()
         };
-        let local_address = self.local_address().map(|address| address.to_string());
-        line.texts(
+        let local_address = self
+            .peer_source_address()
+            .map(|address| address.to_string());
+        line.list_field(
             "initial-advertise-peer-urls",
             &self.initial_advertise_peer_urls,
         )
-        .texts("listen-peer-urls", &self.listen_peer_urls)
-        .texts("advertise-client-urls", &self.advertise_client_urls)
-        .texts("listen-client-urls", &self.listen_client_urls)
-        .texts("listen-client-http-urls", &self.listen_client_http_urls)
-        .texts("listen-metrics-urls", &self.listen_metrics_urls)
+        .list_field("listen-peer-urls", &self.listen_peer_urls)
+        .list_field("advertise-client-urls", &self.advertise_client_urls)
+        .list_field("listen-client-urls", &self.listen_client_urls)
+        .list_field("listen-client-http-urls", &self.listen_client_http_urls)
+        .list_field("listen-metrics-urls", &self.listen_metrics_urls)
         .field("local-address", local_address.unwrap_or_default())
-        .texts("cors", &self.cors)
-        .texts("host-whitelist", &self.host_whitelist)
+        .list_field("cors", &self.cors)
+        .list_field("host-whitelist", &self.host_whitelist)
         .field("initial-cluster", initial_cluster)
         .field("initial-cluster-state", self.initial_cluster_state.clone())
         .field("initial-cluster-token", token)
     }
 
-    fn start_fields_features(&self, line: Line) -> Line {
+    fn add_feature_log_fields(&self, line: LogLine) -> LogLine {
         let quota = match self.quota_backend_bytes {
             0 => QUOTA_BYTES_DEFAULT,
             bytes => bytes,
@@ -284,15 +304,15 @@ impl Config {
             .field("max-concurrent-streams", self.max_concurrent_streams)
             .field("max-txn-ops", self.max_txn_ops)
             .field("pre-vote", self.pre_vote)
-            .text("feature-gates", &self.feature_gates)
-            .text("corrupt-check-time-interval", self.corrupt_check_time)
-            .text("compact-check-time-interval", self.compact_hash_check_time)
+            .display_field("feature-gates", &self.feature_gates)
+            .display_field("corrupt-check-time-interval", self.corrupt_check_time)
+            .display_field("compact-check-time-interval", self.compact_hash_check_time)
             .field("auto-compaction-mode", self.auto_compaction_mode.clone())
             .field(
                 "auto-compaction-retention",
                 self.auto_compaction_retention.clone(),
             )
-            .text("downgrade-check-interval", self.downgrade_check_time)
+            .display_field("downgrade-check-interval", self.downgrade_check_time)
             .field("max-learners", self.max_learners)
             .field("unsafe-no-fsync", self.unsafe_no_fsync)
             .field("v2-deprecation", self.v2_deprecation.clone())

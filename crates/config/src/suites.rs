@@ -42,7 +42,7 @@ const SUITES: [(&str, u16, bool); 27] = [
 ///
 /// # Errors
 /// A name is unknown, or all suites are weak.
-pub fn cipher_suites(names: &[String]) -> Result<Vec<u16>, String> {
+pub fn supported_cipher_suite_ids(names: &[String]) -> Result<Vec<u16>, String> {
     let mut numbers = Vec::new();
     for name in names {
         match SUITES.iter().find(|(known, ..)| known == name) {
@@ -77,7 +77,7 @@ mod tests {
     use super::SUITES;
 
     #[test]
-    fn what_is_supported_is_spoken_and_nothing_else() {
+    fn supported_cipher_suites_match_rustls() {
         let available = aws_lc_rs::default_provider().cipher_suites;
         let available: Vec<u16> = available.iter().map(|suite| suite.suite().into()).collect();
         for (name, number, supported) in SUITES {

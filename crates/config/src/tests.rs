@@ -9,8 +9,10 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
 use super::flags;
 use super::settings::Config;
-use super::{Exit, Parsed, STATUS_FAILED, STATUS_OK, STATUS_USAGE, parse_on};
-use kvorum_logging::Line;
+use super::{
+    EarlyExit, ParsedConfig, STATUS_FAILED, STATUS_OK, STATUS_USAGE, parse_with_default_host,
+};
+use kvorum_logging::LogLine;
 use tempfile::TempDir;
 
 /// etcd's flags, variables and defaults, maintained independently of the flag table.
@@ -44,66 +46,69 @@ const OLD_FLAGS: [&str; 15] = [
     "test.outputdir",
 ];
 
-fn parse_with(
+fn parse_with_host(
     arguments: &[&str],
     variables: &[(&str, &str)],
     host: Option<IpAddr>,
-) -> Result<Parsed, Exit> {
+) -> Result<ParsedConfig, EarlyExit> {
     let arguments: Vec<&OsStr> = arguments.iter().map(OsStr::new).collect();
     let variables: Vec<(OsString, OsString)> = variables
         .iter()
         .map(|(name, value)| (name.into(), value.into()))
         .collect();
-    parse_on(&arguments, &variables, host)
+    parse_with_default_host(&arguments, &variables, host)
 }
 
-fn parse(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Parsed, Exit> {
-    parse_with(arguments, variables, None)
+fn parse(arguments: &[&str], variables: &[(&str, &str)]) -> Result<ParsedConfig, EarlyExit> {
+    parse_with_host(arguments, variables, None)
 }
 
-fn config(arguments: &[&str]) -> Config {
+fn parse_valid(arguments: &[&str]) -> Config {
     let parsed = parse(arguments, &[]);
     parsed
         .unwrap_or_else(|exit| panic!("{arguments:?}: {exit:?}"))
         .config
 }
 
-fn texts<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
+fn to_strings<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
     values.into_iter().map(|value| value.to_string()).collect()
 }
 
-fn messages(lines: &[Line]) -> Vec<&str> {
-    lines.iter().map(Line::message).collect()
+fn log_messages(lines: &[LogLine]) -> Vec<&str> {
+    lines.iter().map(LogLine::message).collect()
 }
 
 /// Returns the error in the `failed to verify flags` log line.
-fn refusal(exit: &Exit) -> String {
+fn validation_error(exit: &EarlyExit) -> String {
     assert_eq!(exit.status, STATUS_FAILED, "{exit:?}");
     let line = exit
         .lines
         .iter()
         .find(|line| line.message() == "failed to verify flags");
     let error = line
-        .and_then(|line| line.value("error"))
+        .and_then(|line| line.field_value("error"))
         .and_then(|error| error.as_str());
     error.unwrap_or_else(|| panic!("{exit:?}")).to_owned()
 }
 
-fn check_refused(arguments: &[&str], error: &str) {
+fn assert_validation_error(arguments: &[&str], error: &str) {
     let exit = parse(arguments, &[]).expect_err("the configuration should be rejected");
-    assert_eq!(refusal(&exit), error, "{arguments:?}");
+    assert_eq!(validation_error(&exit), error, "{arguments:?}");
 }
 
-fn check_usage(arguments: &[&str], error: &str) {
+fn assert_usage_error(arguments: &[&str], error: &str) {
     let exit = parse(arguments, &[]).expect_err("the command line should be rejected");
     assert_eq!(exit.status, STATUS_USAGE, "{arguments:?}");
-    let (first, usage) = exit.stderr.split_once('\n').expect("error line followed by usage");
+    let (first, usage) = exit
+        .stderr
+        .split_once('\n')
+        .expect("error line followed by usage");
     assert_eq!(first, error, "{arguments:?}");
     assert!(usage.starts_with("Usage:"), "{usage:?}");
 }
 
 #[test]
-fn the_table_holds_every_flag_of_the_release() {
+fn flag_table_matches_etcd_flags_and_defaults() {
     let rows: BTreeMap<&str, (&str, &str)> = EXPECTED_FLAGS
         .lines()
         .filter(|line| !line.starts_with('#'))
@@ -116,13 +121,19 @@ fn the_table_holds_every_flag_of_the_release() {
     assert_eq!(rows.len(), 113);
     let (own, etcd_flags): (Vec<_>, Vec<_>) =
         flags::all().partition(|flag| flag.name.starts_with("experimental-kvorum-"));
-    assert_eq!(texts(own.iter().map(|flag| flag.name)), texts(OWN_FLAGS));
+    assert_eq!(
+        to_strings(own.iter().map(|flag| flag.name)),
+        to_strings(OWN_FLAGS)
+    );
     let is_v2 = |name| ["enable-v2", "discovery", "discovery-proxy"].contains(&name);
     let (old, current): (Vec<_>, Vec<_>) = etcd_flags
         .into_iter()
         .filter(|flag| !is_v2(flag.name))
         .partition(|flag| flag.help.is_empty());
-    assert_eq!(texts(old.iter().map(|flag| flag.name)), texts(OLD_FLAGS));
+    assert_eq!(
+        to_strings(old.iter().map(|flag| flag.name)),
+        to_strings(OLD_FLAGS)
+    );
     let names =
         |names: Vec<&'static str>| names.into_iter().collect::<std::collections::BTreeSet<_>>();
     assert_eq!(
@@ -131,11 +142,11 @@ fn the_table_holds_every_flag_of_the_release() {
     );
     for flag in current {
         let (variable, default) = rows[flag.name];
-        assert_eq!(flag.variable(), variable);
+        assert_eq!(flag.env_var_name(), variable);
         let (mut ours, mut expected) = (Config::defaults(), Config::defaults());
         flag.kind.set_default(&mut expected, default);
         assert!(
-            flag.kind.is_same(&mut ours, &mut expected),
+            flag.kind.has_same_value(&mut ours, &mut expected),
             "{}: {default:?}",
             flag.name
         );
@@ -144,23 +155,23 @@ fn the_table_holds_every_flag_of_the_release() {
 }
 
 #[test]
-fn old_flags_are_read_and_forgotten() {
+fn legacy_flags_are_ignored_with_a_warning() {
     for name in OLD_FLAGS {
         let parsed = parse(&[&format!("--{name}"), &format!("-{name}=x")], &[]).expect(name);
         let notice = parsed
             .notices
             .iter()
-            .find(|line| line.value("flag").is_some());
+            .find(|line| line.field_value("flag").is_some());
         assert_eq!(
-            notice.and_then(|line| line.value("flag")),
+            notice.and_then(|line| line.field_value("flag")),
             Some(&name.into())
         );
     }
 }
 
 #[test]
-fn flags_are_written_the_way_of_go() {
-    let config = config(&[
+fn go_flag_syntax_is_accepted() {
+    let config = parse_valid(&[
         "-name=a",
         "--data-dir",
         "d=e",
@@ -185,50 +196,50 @@ fn flags_are_written_the_way_of_go() {
 }
 
 #[test]
-fn bad_command_lines_print_the_texts_of_go() {
-    check_usage(
+fn command_line_errors_match_go_messages() {
+    assert_usage_error(
         &["--no-such-flag"],
         "flag provided but not defined: -no-such-flag",
     );
-    check_usage(&["-no-such=1"], "flag provided but not defined: -no-such");
-    check_usage(&["---name"], "bad flag syntax: ---name");
-    check_usage(&["-=x"], "bad flag syntax: -=x");
-    check_usage(&["--name"], "flag needs an argument: -name");
-    check_usage(
+    assert_usage_error(&["-no-such=1"], "flag provided but not defined: -no-such");
+    assert_usage_error(&["---name"], "bad flag syntax: ---name");
+    assert_usage_error(&["-=x"], "bad flag syntax: -=x");
+    assert_usage_error(&["--name"], "flag needs an argument: -name");
+    assert_usage_error(
         &["--pre-vote=yes"],
         "invalid boolean value \"yes\" for -pre-vote: parse error",
     );
-    check_usage(
+    assert_usage_error(
         &["--max-wals=-1"],
         "invalid value \"-1\" for flag -max-wals: parse error",
     );
-    check_usage(
+    assert_usage_error(
         &["--quota-backend-bytes", "9223372036854775808"],
         "invalid value \"9223372036854775808\" for flag -quota-backend-bytes: value out of range",
     );
-    check_usage(
+    assert_usage_error(
         &["--max-concurrent-streams=4294967296"],
         "invalid value \"4294967296\" for flag -max-concurrent-streams: strconv.ParseUint: \
          parsing \"4294967296\": value out of range",
     );
-    check_usage(
+    assert_usage_error(
         &["--grpc-keepalive-timeout=5"],
         "invalid value \"5\" for flag -grpc-keepalive-timeout: parse error",
     );
-    check_usage(
+    assert_usage_error(
         &["--v2-deprecation", "not-yet"],
         "invalid value \"not-yet\" for flag -v2-deprecation: invalid value \"not-yet\"",
     );
-    check_usage(
+    assert_usage_error(
         &["--initial-cluster-state=old"],
         "invalid value \"old\" for flag -initial-cluster-state: invalid value",
     );
-    check_usage(
+    assert_usage_error(
         &["--listen-client-urls=tcp://a:1"],
         "invalid value \"tcp://a:1\" for flag -listen-client-urls: URL scheme must be http, \
          https, unix, or unixs: tcp://a:1",
     );
-    check_usage(
+    assert_usage_error(
         &["--feature-gates=Nonsense=true"],
         "invalid value \"Nonsense=true\" for flag -feature-gates: unrecognized feature gate: \
          Nonsense",
@@ -236,15 +247,15 @@ fn bad_command_lines_print_the_texts_of_go() {
 }
 
 #[test]
-fn stray_words_are_refused() {
-    check_refused(&["start"], "\"start\" is not a valid flag");
-    check_refused(&["--pre-vote", "false"], "\"false\" is not a valid flag");
-    check_refused(&["--name", "a", "--", "-b"], "\"-b\" is not a valid flag");
-    check_refused(&["-"], "\"-\" is not a valid flag");
+fn positional_arguments_are_rejected() {
+    assert_validation_error(&["start"], "\"start\" is not a valid flag");
+    assert_validation_error(&["--pre-vote", "false"], "\"false\" is not a valid flag");
+    assert_validation_error(&["--name", "a", "--", "-b"], "\"-b\" is not a valid flag");
+    assert_validation_error(&["-"], "\"-\" is not a valid flag");
 }
 
 #[test]
-fn help_and_version_end_with_success() {
+fn help_and_version_exit_successfully() {
     for argument in ["-h", "--help", "-help"] {
         let exit = parse(&[argument], &[]).expect_err("help");
         assert_eq!(exit.status, STATUS_OK);
@@ -265,7 +276,7 @@ fn help_and_version_end_with_success() {
 }
 
 #[test]
-fn variables_stand_in_for_flags() {
+fn environment_variables_set_flags() {
     let variables = [
         ("ETCD_NAME", "a"),
         ("ETCD_WAL_DIR", ""),
@@ -278,7 +289,7 @@ fn variables_stand_in_for_flags() {
     assert_eq!(parsed.config.name, "a");
     assert!(!parsed.config.pre_vote);
     assert_eq!(
-        messages(&parsed.early),
+        log_messages(&parsed.early_lines),
         [
             "cannot set special environment variable",
             "recognized and used environment variable",
@@ -287,160 +298,166 @@ fn variables_stand_in_for_flags() {
         ]
     );
     assert_eq!(
-        parsed.early[1].value("variable-name"),
+        parsed.early_lines[1].field_value("variable-name"),
         Some(&"ETCD_NAME".into())
     );
-    assert_eq!(parsed.early[1].value("variable-value"), Some(&"a".into()));
     assert_eq!(
-        parsed.early[3].value("environment-variable"),
+        parsed.early_lines[1].field_value("variable-value"),
+        Some(&"a".into())
+    );
+    assert_eq!(
+        parsed.early_lines[3].field_value("environment-variable"),
         Some(&"ETCD_NO_SUCH=1".into())
     );
 }
 
 #[test]
-fn a_variable_beside_its_flag_is_fatal() {
+fn setting_both_flag_and_variable_is_fatal() {
     let exit = parse(&["--name", "a"], &[("ETCD_NAME", "a")]).expect_err("a conflict");
     assert_eq!(exit.status, STATUS_FAILED);
     let line = exit.lines.last().expect("at least one log line");
-    assert_eq!(line.level(), kvorum_logging::Level::Fatal);
+    assert_eq!(line.level(), kvorum_logging::LogLevel::Fatal);
     assert_eq!(
         line.message(),
         "conflicting environment variable is shadowed by corresponding command-line flag (either \
          unset environment variable or disable flag))"
     );
     assert_eq!(
-        line.value("environment-variable"),
+        line.field_value("environment-variable"),
         Some(&"ETCD_NAME".into())
     );
 }
 
 #[test]
-fn a_bad_variable_is_named() {
+fn invalid_variable_error_names_the_variable() {
     let exit = parse(&[], &[("ETCD_MAX_WALS", "many")]).expect_err("a bad variable");
     assert_eq!(
-        refusal(&exit),
+        validation_error(&exit),
         "invalid value \"many\" for ETCD_MAX_WALS: parse error"
     );
 }
 
 #[test]
 fn lists_of_urls_are_sorted_and_unique() {
-    let config = config(&[
+    let config = parse_valid(&[
         "--listen-client-urls=http://127.0.0.1:2,http://127.0.0.1:1,http://127.0.0.1:2",
         "--advertise-client-urls=http://127.0.0.1:1",
         "--listen-peer-urls=",
         "--log-outputs=stdout,stderr,stdout",
     ]);
     let urls = ["http://127.0.0.1:1", "http://127.0.0.1:2"];
-    assert_eq!(texts(&config.listen_client_urls), urls);
-    assert_eq!(texts(&config.listen_peer_urls), ["http://localhost:2380"]);
+    assert_eq!(to_strings(&config.listen_client_urls), urls);
+    assert_eq!(
+        to_strings(&config.listen_peer_urls),
+        ["http://localhost:2380"]
+    );
     let outputs: Vec<_> = config.log.outputs.iter().collect();
     assert_eq!(outputs, ["stderr", "stdout"]);
 }
 
 #[test]
-fn lists_of_texts_have_no_empty_items() {
-    let config = config(&[
+fn string_lists_drop_empty_items() {
+    let config = parse_valid(&[
         "--host-whitelist=\"a\", b,",
         "--peer-cert-allowed-cn=,c,,d",
         "--log-outputs=stderr, /var/log/etcd.log,",
     ]);
-    assert_eq!(texts(&config.host_whitelist), ["a", "b"]);
+    assert_eq!(to_strings(&config.host_whitelist), ["a", "b"]);
     assert_eq!(config.peer_tls.allowed_cns, ["c", "d"]);
     let outputs = ["/var/log/etcd.log", "stderr"].map(OsString::from);
     assert_eq!(config.log.outputs, outputs.into());
 }
 
 #[test]
-fn wrong_configurations_are_refused_with_the_texts_of_etcd() {
-    check_refused(
+fn invalid_configurations_get_etcd_errors() {
+    assert_validation_error(
         &["--listen-client-urls=http://127.0.0.1:1"],
         "--advertise-client-urls is required when --listen-client-urls is set explicitly",
     );
-    check_refused(
+    assert_validation_error(
         &["--listen-peer-urls=http://example.com:1"],
         "expected IP in URL for binding (http://example.com:1)",
     );
-    check_refused(
+    assert_validation_error(
         &["--initial-advertise-peer-urls=http://:1"],
         "--initial-advertise-peer-urls \"http://:1\" must be \"host:port\" (unexpected empty host \
          (http://:1))",
     );
-    check_refused(
+    assert_validation_error(
         &["--advertise-client-urls=http://:1"],
         "--advertise-client-urls \"http://:1\" must be in the format \"host:port\", \
          \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" (unexpected empty host (http://:1))",
     );
-    check_refused(
+    assert_validation_error(
         &["--discovery-srv=a.b", "--initial-cluster=a=http://h:1"],
         "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
          \"discovery-endpoints\" or \"discovery-srv\"",
     );
-    check_refused(
+    assert_validation_error(
         &["--discovery-token=x"],
         "both --discovery-token and --discovery-endpoints must be set",
     );
-    check_refused(
+    assert_validation_error(
         &["--heartbeat-interval=0"],
         "--heartbeat-interval must be >0 (set to 0ms)",
     );
-    check_refused(
+    assert_validation_error(
         &["--election-timeout=0"],
         "--election-timeout must be >0 (set to 0ms)",
     );
-    check_refused(
+    assert_validation_error(
         &["--election-timeout=100"],
         "--election-timeout[100ms] should be at least as 5 times as --heartbeat-interval[100ms]",
     );
-    check_refused(
+    assert_validation_error(
         &["--election-timeout=50001"],
         "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
     );
-    check_refused(
+    assert_validation_error(
         &["--auto-compaction-mode="],
         "undefined auto-compaction-mode",
     );
-    check_refused(
+    assert_validation_error(
         &["--auto-compaction-mode=x"],
         "unknown auto-compaction-mode \"x\"",
     );
-    check_refused(
+    assert_validation_error(
         &["--auto-compaction-retention=soon"],
         "error parsing CompactionRetention: time: invalid duration \"soon\"",
     );
-    check_refused(
+    assert_validation_error(
         &["--compact-hash-check-time=0s"],
         "--compact-hash-check-time must be >0 (set to 0s)",
     );
-    check_refused(
+    assert_validation_error(
         &["--logger=capnslog"],
         "--logger=capnslog is removed in v3.5",
     );
-    check_refused(&["--logger=x"], "unknown logger option \"x\"");
-    check_refused(&["--log-level=loud"], "unrecognized level: \"loud\"");
-    check_refused(
+    assert_validation_error(&["--logger=x"], "unknown logger option \"x\"");
+    assert_validation_error(&["--log-level=loud"], "unrecognized level: \"loud\"");
+    assert_validation_error(
         &["--log-outputs=default,stdout"],
         "multi logoutput for \"default\" is not supported yet",
     );
-    check_refused(
+    assert_validation_error(
         &["--enable-log-rotation"],
         "--log-outputs requires a single file path when --log-rotate-config-json is defined",
     );
-    check_refused(
+    assert_validation_error(
         &["--discovery-fallback=proxy"],
         "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
     );
-    check_refused(
+    assert_validation_error(
         &["--feature-gates=LeaseCheckpointPersist=true"],
         "enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
          LeaseCheckpoint",
     );
     let tracing = "--enable-distributed-tracing";
-    check_refused(
+    assert_validation_error(
         &[tracing, "--distributed-tracing-sampling-rate=-1"],
         "distributed tracing configurition is not valid: (tracing sampling rate must be positive)",
     );
-    check_refused(
+    assert_validation_error(
         &[tracing, "--distributed-tracing-sampling-rate=1000001"],
         "distributed tracing configurition is not valid: (tracing sampling rate must be less than \
          1000000)",
@@ -448,12 +465,12 @@ fn wrong_configurations_are_refused_with_the_texts_of_etcd() {
 }
 
 #[test]
-fn tls_that_contradicts_itself_is_refused_with_the_texts_of_etcd() {
-    check_refused(
+fn inconsistent_tls_flags_are_rejected() {
+    assert_validation_error(
         &["--listen-metrics-urls=https://127.0.0.1:1"],
         "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
     );
-    check_refused(
+    assert_validation_error(
         &[
             "--listen-client-urls=https://127.0.0.1:1",
             "--advertise-client-urls=https://127.0.0.1:1",
@@ -461,55 +478,55 @@ fn tls_that_contradicts_itself_is_refused_with_the_texts_of_etcd() {
         "TLS key/cert (--cert-file, --key-file) must be provided for client url \
          https://127.0.0.1:1 with HTTPS scheme",
     );
-    check_refused(
+    assert_validation_error(
         &["--listen-peer-urls=https://127.0.0.1:1"],
         "cannot listen on TLS for 127.0.0.1:1: KeyFile and CertFile are not presented",
     );
-    check_refused(
+    assert_validation_error(
         &["--listen-client-http-urls=http://localhost:2379"],
         "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url \
          http://localhost:2379",
     );
-    check_refused(
+    assert_validation_error(
         &["--cert-file=f"],
         "KeyFile and CertFile must both be present[key: , cert: f]",
     );
-    check_refused(
+    assert_validation_error(
         &["--auto-tls", "--client-cert-auth"],
         "--client-cert-auth cannot be used with --auto-tls, which does not verify clients; use --cert-file and --key-file",
     );
-    check_refused(
+    assert_validation_error(
         &["--peer-client-key-file=f"],
         "ClientKeyFile and ClientCertFile must both be present or both absent: key: f, cert: ]",
     );
-    check_refused(
+    assert_validation_error(
         &[
             "--peer-cert-allowed-cn=a",
             "--peer-cert-allowed-hostname=b,c",
         ],
         "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[a], hostnames=[b c])",
     );
-    check_refused(
+    assert_validation_error(
         &["--tls-min-version=TLS1.1"],
         "unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)",
     );
-    check_refused(
+    assert_validation_error(
         &["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
         "min version (TLS1.3) is greater than max version (TLS1.2)",
     );
-    check_refused(
+    assert_validation_error(
         &["--tls-min-version=TLS1.3", "--cipher-suites=a"],
         "cipher suites cannot be configured when only TLS1.3 is enabled",
     );
-    check_refused(
+    assert_validation_error(
         &["--cipher-suites=TLS_AES_128_GCM_SHA256,TLS_NO"],
         "unexpected TLS cipher suite \"TLS_NO\"",
     );
-    check_refused(
+    assert_validation_error(
         &["--peer-auto-tls", "--self-signed-cert-validity=0"],
         "selfSignedCertValidity is invalid,it should be greater than 0",
     );
-    check_refused(
+    assert_validation_error(
         &["--cipher-suites=TLS_RSA_WITH_AES_128_GCM_SHA256"],
         "TLS cipher suite \"TLS_RSA_WITH_AES_128_GCM_SHA256\" is not supported by this release: it has no forward \
          secrecy or its cipher has been broken",
@@ -517,7 +534,7 @@ fn tls_that_contradicts_itself_is_refused_with_the_texts_of_etcd() {
 }
 
 #[test]
-fn flags_without_effect_are_named_when_they_are_changed() {
+fn changing_an_ignored_flag_logs_a_warning() {
     let parsed = parse(
         &[
             "--name=a",
@@ -531,8 +548,8 @@ fn flags_without_effect_are_named_when_they_are_changed() {
     );
     let notices = parsed.expect("valid configuration").notices;
     let named = |what: &str| -> Vec<String> {
-        let values = notices.iter().filter_map(|line| line.value(what));
-        texts(values.filter_map(|value| value.as_str()))
+        let values = notices.iter().filter_map(|line| line.field_value(what));
+        to_strings(values.filter_map(|value| value.as_str()))
     };
     assert_eq!(
         named("flag"),
@@ -545,13 +562,13 @@ fn flags_without_effect_are_named_when_they_are_changed() {
 }
 
 #[test]
-fn local_address_is_the_first_routable_ip_of_the_advertised_peer_urls() {
+fn peer_source_address_is_first_routable_advertised_ip() {
     let check = |gate: bool, urls: &str, expected: &str| {
         let gate = format!("--feature-gates=SetMemberLocalAddr={gate}");
         let urls = format!("--initial-advertise-peer-urls={urls}");
         let parsed = parse(&["--name=a", &gate, &urls], &[]).expect("valid configuration");
         assert_eq!(
-            parsed.config.local_address(),
+            parsed.config.peer_source_address(),
             expected.parse().ok(),
             "{urls}"
         );
@@ -563,7 +580,7 @@ fn local_address_is_the_first_routable_ip_of_the_advertised_peer_urls() {
 }
 
 #[test]
-fn flags_that_work_bring_no_notice() {
+fn supported_flags_log_no_warning() {
     let parsed = parse(
         &[
             "--name=a",
@@ -583,20 +600,20 @@ fn flags_that_work_bring_no_notice() {
         parsed
             .notices
             .iter()
-            .all(|line| line.value("flag").is_none())
+            .all(|line| line.field_value("flag").is_none())
     );
     assert_eq!(parsed.config.compaction_step_records(), 10);
     let steps =
-        |limit: &str| config(&["--compaction-batch-limit", limit]).compaction_step_records();
+        |limit: &str| parse_valid(&["--compaction-batch-limit", limit]).compaction_step_records();
     assert_eq!((steps("0"), steps("-1")), (1000, usize::MAX));
 }
 
 #[test]
-fn deprecated_flags_are_warned_of_and_enforced() {
+fn deprecated_flags_warn_and_v2_deprecation_is_enforced() {
     let parsed = parse(&["--max-snapshots=5", "--v2-deprecation=gone"], &[]);
     let parsed = parsed.expect("valid configuration");
     assert_eq!(parsed.config.v2_deprecation, "write-only");
-    let messages = messages(&parsed.notices);
+    let messages = log_messages(&parsed.notices);
     for text in [
         "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
         "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is \
@@ -607,28 +624,28 @@ fn deprecated_flags_are_warned_of_and_enforced() {
 }
 
 #[test]
-fn a_name_alone_founds_its_own_cluster() {
-    let config = config(&["--name=a"]);
+fn name_without_initial_cluster_forms_single_member_cluster() {
+    let config = parse_valid(&["--name=a"]);
     assert_eq!(config.initial_cluster, "a=http://localhost:2380");
     assert_eq!(config.data_dir, "a.etcd");
     assert_eq!(config.founding_members().expect("one member").len(), 1);
 }
 
 #[test]
-fn a_listener_on_all_addresses_announces_this_machine() {
+fn wildcard_listener_advertises_the_default_host() {
     let host = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7));
     let arguments = [
         "--name=a",
         "--listen-peer-urls=http://0.0.0.0:7",
         "--data-dir=d",
     ];
-    let parsed = parse_with(&arguments, &[], Some(host)).expect("valid configuration");
+    let parsed = parse_with_host(&arguments, &[], Some(host)).expect("valid configuration");
     assert_eq!(
-        texts(&parsed.config.initial_advertise_peer_urls),
+        to_strings(&parsed.config.initial_advertise_peer_urls),
         ["http://10.0.0.7:7"]
     );
     assert_eq!(
-        texts(&parsed.config.advertise_client_urls),
+        to_strings(&parsed.config.advertise_client_urls),
         ["http://localhost:2379"]
     );
     assert_eq!(parsed.config.initial_cluster, "a=http://10.0.0.7:7");
@@ -637,26 +654,26 @@ fn a_listener_on_all_addresses_announces_this_machine() {
 }
 
 #[test]
-fn a_peer_port_of_zero_is_accepted_beside_the_default_peer_url() {
-    let config = config(&["--listen-peer-urls=http://127.0.0.1:0"]);
+fn peer_listen_port_zero_is_accepted() {
+    let config = parse_valid(&["--listen-peer-urls=http://127.0.0.1:0"]);
     assert_eq!(config.listen_peer_urls[0].port(), "0");
     assert_eq!(config.founding_members().expect("one member").len(), 1);
 }
 
 #[test]
-fn timeouts_of_peers_are_raised_to_their_least_value() {
+fn raft_timeouts_are_raised_to_the_minimum() {
     let parsed = parse(&["--raft-read-timeout=1s"], &[]).expect("valid configuration");
     assert_eq!(parsed.config.raft_read_timeout.to_string(), "5s");
     assert_eq!(
-        messages(&parsed.early),
+        log_messages(&parsed.early_lines),
         ["raft-read-timeout increased to minimum value: 5s"]
     );
 }
 
 #[test]
-fn the_start_line_shows_the_configuration() {
-    let config = config(&["--snapshot-catchup-entries=1000"]);
-    let line = config.start_line(false);
+fn startup_log_line_shows_the_configuration() {
+    let config = parse_valid(&["--snapshot-catchup-entries=1000"]);
+    let line = config.startup_log_line(false);
     assert_eq!(line.message(), "starting an etcd server");
     for (field, value) in [
         ("etcd-version", serde_json::json!("3.7.1")),
@@ -673,7 +690,7 @@ fn the_start_line_shows_the_configuration() {
             serde_json::json!("default=http://localhost:2380"),
         ),
     ] {
-        assert_eq!(line.value(field), Some(&value), "{field}");
+        assert_eq!(line.field_value(field), Some(&value), "{field}");
     }
 }
 
@@ -681,7 +698,7 @@ fn the_start_line_shows_the_configuration() {
 const LATIN_1: &[u8] = b"caf\xe9";
 
 #[test]
-fn paths_may_hold_any_bytes() {
+fn paths_need_not_be_utf8() {
     let path = OsStr::from_bytes(LATIN_1);
     let flag = |name: &str| OsString::from_vec([name.as_bytes(), b"=", LATIN_1].concat());
     let arguments = [
@@ -692,20 +709,20 @@ fn paths_may_hold_any_bytes() {
         flag("--log-outputs=stderr,"),
     ];
     let arguments: Vec<&OsStr> = arguments.iter().map(OsString::as_os_str).collect();
-    let config = parse_on(&arguments, &[], None)
+    let config = parse_with_default_host(&arguments, &[], None)
         .expect("valid configuration")
         .config;
     assert_eq!((&*config.data_dir, &*config.wal_dir), (path, path));
     assert_eq!(config.peer_tls.trusted_ca_file, path);
     let variables = [("ETCD_DATA_DIR".into(), path.to_owned())];
-    let config = parse_on(&[], &variables, None)
+    let config = parse_with_default_host(&[], &variables, None)
         .expect("valid configuration")
         .config;
     assert_eq!(config.data_dir, path);
 }
 
 #[test]
-fn what_must_be_text_is_refused_by_name_when_it_is_none() {
+fn non_path_flags_reject_invalid_utf8() {
     let value = OsStr::from_bytes(LATIN_1);
     for flag in [
         "name",
@@ -714,19 +731,20 @@ fn what_must_be_text_is_refused_by_name_when_it_is_none() {
         "snapshot-count",
     ] {
         let name = format!("--{flag}");
-        let exit = parse_on(&[OsStr::new(&name), value], &[], None).expect_err(flag);
+        let exit = parse_with_default_host(&[OsStr::new(&name), value], &[], None).expect_err(flag);
         let error = format!("invalid value \"caf\\xE9\" for flag -{flag}: not valid UTF-8\n");
         assert!(exit.stderr.starts_with(&error), "{}", exit.stderr);
     }
-    let exit = parse_on(&[], &[("ETCD_NAME".into(), value.to_owned())], None).expect_err("the name is not UTF-8");
+    let exit = parse_with_default_host(&[], &[("ETCD_NAME".into(), value.to_owned())], None)
+        .expect_err("the name is not UTF-8");
     assert_eq!(
-        refusal(&exit),
+        validation_error(&exit),
         "invalid value \"caf\\xE9\" for ETCD_NAME: not valid UTF-8"
     );
 }
 
 #[test]
-fn paths_with_quotes_blanks_or_comments_are_refused_unless_they_exist() {
+fn nonexistent_paths_with_stray_characters_are_rejected() {
     for (path, reason) in [
         ("\"/var/lib/etcd\"", "surrounding quotes"),
         ("'d'", "surrounding quotes"),
@@ -736,24 +754,29 @@ fn paths_with_quotes_blanks_or_comments_are_refused_unless_they_exist() {
     ] {
         let exit = parse(&[], &[("ETCD_DATA_DIR", path)]).expect_err(path);
         let error = format!("invalid value {path:?} for ETCD_DATA_DIR: the path has {reason}");
-        assert_eq!(refusal(&exit), error);
+        assert_eq!(validation_error(&exit), error);
     }
-    check_refused(
+    assert_validation_error(
         &["--name=a\r"],
         "--name \"a\\r\" has a trailing carriage return, and the data directory would be named \
          after it",
     );
-    let quoted = config(&["--name='a'", "--data-dir=d"]);
+    let quoted = parse_valid(&["--name='a'", "--data-dir=d"]);
     assert_eq!(quoted.name, "a");
-    quoted.founding_members().expect("unquoted name is in the initial cluster");
+    quoted
+        .founding_members()
+        .expect("unquoted name is in the initial cluster");
     let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("d ").display().to_string();
     std::fs::create_dir(&path).expect("create directory");
-    assert_eq!(config(&["--data-dir", &path]).data_dir, OsStr::new(&path));
+    assert_eq!(
+        parse_valid(&["--data-dir", &path]).data_dir,
+        OsStr::new(&path)
+    );
 }
 
 #[test]
-fn misspelled_variables_are_refused_while_their_flag_is_not_set() {
+fn misspelled_variable_is_rejected_unless_flag_is_set() {
     for (variable, right) in [
         ("ETCD_DATA-DIR", "ETCD_DATA_DIR"),
         ("ETCD_data_dir", "ETCD_DATA_DIR"),
@@ -765,8 +788,9 @@ fn misspelled_variables_are_refused_while_their_flag_is_not_set() {
         ("ETCD_INITIAL-CLUSTER", "ETCD_INITIAL_CLUSTER"),
     ] {
         let exit = parse(&[], &[(variable, "x")]).expect_err(variable);
-        let error = format!("environment variable {variable:?} is not recognized; did you mean {right}?");
-        assert_eq!(refusal(&exit), error);
+        let error =
+            format!("environment variable {variable:?} is not recognized; did you mean {right}?");
+        assert_eq!(validation_error(&exit), error);
     }
     let variables = [("ETCD_DATA_DIR", "right"), ("ETCD_data_dir", "wrong")];
     let parsed = parse(&["--name=a"], &variables).expect("valid configuration");
@@ -774,7 +798,7 @@ fn misspelled_variables_are_refused_while_their_flag_is_not_set() {
 }
 
 #[test]
-fn variables_of_others_stop_no_start() {
+fn unrelated_etcd_variables_only_cause_warnings() {
     let variables = [
         // Kubernetes and Docker define these for a service named "etcd".
         ("ETCD_SERVICE_HOST", "10.0.0.1"),
@@ -794,14 +818,14 @@ fn variables_of_others_stop_no_start() {
     ];
     let parsed = parse(&["--name=a"], &variables).expect("valid configuration");
     let unrecognized = "unrecognized environment variable";
-    let named = messages(&parsed.early)
+    let named = log_messages(&parsed.early_lines)
         .into_iter()
         .filter(|text| *text == unrecognized);
     assert_eq!(named.count(), variables.len());
 }
 
 #[test]
-fn the_help_tells_of_variables_and_precedence() {
+fn help_explains_variables_and_precedence() {
     let exit = parse(&["--help"], &[]).expect_err("help");
     for text in [
         "--data-dir is ETCD_DATA_DIR",

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use kvorum_member::auto_compaction::Retention;
 
-use super::duration::Span;
-use super::gates::Gate;
-use super::settings::{Config, Tls};
-use super::suites::cipher_suites;
+use super::duration::GoDuration;
+use super::gates::FeatureGate;
+use super::settings::{Config, ServerTlsFlags};
+use super::suites::supported_cipher_suite_ids;
 use super::url::{Scheme, Url};
-use super::value::stray_characters;
-use kvorum_logging::{self as log, Line};
+use super::value::describe_stray_characters;
+use kvorum_logging::{self as log, LogLine};
 
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
@@ -30,22 +30,25 @@ const QUOTA_BYTES_SUGGESTED_MAX: i64 = 8 * 1024 * 1024 * 1024;
 /// A validation error. The message matches etcd's where it has one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Invalid(pub(super) String);
+pub struct InvalidConfig(pub(super) String);
 
-impl Invalid {
+impl InvalidConfig {
     /// etcd's text when client listeners are set and advertised client URLs are not.
     pub(super) const ADVERTISE_MISSING: &str =
         "--advertise-client-urls is required when --listen-client-urls is set explicitly";
 }
 
-fn invalid<T>(text: impl Into<String>) -> Result<T, Invalid> {
-    Err(Invalid(text.into()))
+fn invalid_config<T>(text: impl Into<String>) -> Result<T, InvalidConfig> {
+    Err(InvalidConfig(text.into()))
 }
 
 /// Checks a configuration; warnings are added to `lines`.
-pub(super) fn check(config: &Config, lines: &mut Vec<Line>) -> Result<(), Invalid> {
+pub(super) fn validate_config(
+    config: &Config,
+    lines: &mut Vec<LogLine>,
+) -> Result<(), InvalidConfig> {
     if config.discovery_fallback == "proxy" {
-        return invalid(
+        return invalid_config(
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
         );
     }
@@ -53,27 +56,27 @@ pub(super) fn check(config: &Config, lines: &mut Vec<Line>) -> Result<(), Invali
     check_name(config)?;
     check_urls(config)?;
     check_bootstrap(config)?;
-    check_timing(config)?;
+    check_raft_timing(config)?;
     if !config.listen_client_urls.is_empty() && config.advertise_client_urls.is_empty() {
-        return invalid(Invalid::ADVERTISE_MISSING);
+        return invalid_config(InvalidConfig::ADVERTISE_MISSING);
     }
     check_features(config, lines)?;
     check_tls_versions(config)?;
     check_listeners(config)?;
     auto_compaction_retention(config)?;
-    warn_of_sizes(config, lines);
+    warn_about_large_limits(config, lines);
     Ok(())
 }
 
-fn check_logging(config: &Config) -> Result<(), Invalid> {
+fn check_logging(config: &Config) -> Result<(), InvalidConfig> {
     let settings = &config.log;
     match settings.logger.as_str() {
         "zap" => {}
-        "capnslog" => return invalid("--logger=capnslog is removed in v3.5"),
-        other => return invalid(format!("unknown logger option {other:?}")),
+        "capnslog" => return invalid_config("--logger=capnslog is removed in v3.5"),
+        other => return invalid_config(format!("unknown logger option {other:?}")),
     }
     if settings.outputs.len() > 1 && settings.outputs.contains(OsStr::new("default")) {
-        return invalid("multi logoutput for \"default\" is not supported yet");
+        return invalid_config("multi logoutput for \"default\" is not supported yet");
     }
     if settings.rotation {
         let files = settings.outputs.iter();
@@ -85,29 +88,30 @@ fn check_logging(config: &Config) -> Result<(), Invalid> {
             })
             .count();
         if files > 1 || (files == 0 && settings.outputs.len() == 1) {
-            return invalid(
+            return invalid_config(
                 "--log-outputs requires a single file path when --log-rotate-config-json is defined",
             );
         }
-        log::check_rotation(&settings.rotation_json).map_err(|error| Invalid(error.to_string()))?;
+        log::check_rotation(&settings.rotation_json)
+            .map_err(|error| InvalidConfig(error.to_string()))?;
     }
     if settings.outputs.len() > 1 && settings.outputs.contains(OsStr::new("systemd/journal")) {
         let names: Vec<_> = settings.outputs.iter().collect();
-        return invalid(format!(
+        return invalid_config(format!(
             "running with systemd/journal but other '--log-outputs' values ({names:?}) are \
              configured with 'default'; override 'default' value with something else"
         ));
     }
-    log::check_level(&settings.level).map_err(|error| Invalid(error.to_string()))?;
-    log::check_format(&settings.format).map_err(|error| Invalid(error.to_string()))
+    log::check_level(&settings.level).map_err(|error| InvalidConfig(error.to_string()))?;
+    log::check_format(&settings.format).map_err(|error| InvalidConfig(error.to_string()))
 }
 
 /// Stray characters in a name do no harm unless the data directory is named after it.
-fn check_name(config: &Config) -> Result<(), Invalid> {
+fn check_name(config: &Config) -> Result<(), InvalidConfig> {
     let name = &config.name;
-    match stray_characters(name.as_ref()) {
+    match describe_stray_characters(name.as_ref()) {
         Some(what) if config.data_dir.is_empty() && !config.default_data_directory().exists() => {
-            invalid(format!(
+            invalid_config(format!(
                 "--name {name:?} has {what}, and the data directory would be named after it"
             ))
         }
@@ -115,60 +119,60 @@ fn check_name(config: &Config) -> Result<(), Invalid> {
     }
 }
 
-fn check_urls(config: &Config) -> Result<(), Invalid> {
-    check_bind(&config.listen_peer_urls)?;
-    check_bind(&config.listen_client_urls)?;
-    check_bind(&config.listen_client_http_urls)?;
-    check_bind(&config.listen_metrics_urls)?;
+fn check_urls(config: &Config) -> Result<(), InvalidConfig> {
+    check_bind_urls(&config.listen_peer_urls)?;
+    check_bind_urls(&config.listen_client_urls)?;
+    check_bind_urls(&config.listen_client_http_urls)?;
+    check_bind_urls(&config.listen_metrics_urls)?;
     let urls = &config.initial_advertise_peer_urls;
-    if let Err(error) = check_hosts(urls) {
-        return invalid(format!(
+    if let Err(error) = check_hosts_not_empty(urls) {
+        return invalid_config(format!(
             "--initial-advertise-peer-urls {:?} must be \"host:port\" ({error})",
-            join(urls)
+            join_urls(urls)
         ));
     }
     let urls = &config.advertise_client_urls;
-    if let Err(error) = check_hosts(urls) {
-        return invalid(format!(
+    if let Err(error) = check_hosts_not_empty(urls) {
+        return invalid_config(format!(
             "--advertise-client-urls {:?} must be in the format \"host:port\", \
              \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" ({error})",
-            join(urls)
+            join_urls(urls)
         ));
     }
     Ok(())
 }
 
 /// Listeners need an IP address or `localhost`.
-fn check_bind(urls: &[Url]) -> Result<(), Invalid> {
+fn check_bind_urls(urls: &[Url]) -> Result<(), InvalidConfig> {
     for url in urls.iter().filter(|url| !url.is_unix()) {
         if url.host() != "localhost" && url.host().parse::<IpAddr>().is_err() {
-            return invalid(format!("expected IP in URL for binding ({url})"));
+            return invalid_config(format!("expected IP in URL for binding ({url})"));
         }
     }
     Ok(())
 }
 
-fn check_hosts(urls: &[Url]) -> Result<(), Invalid> {
+fn check_hosts_not_empty(urls: &[Url]) -> Result<(), InvalidConfig> {
     match urls
         .iter()
         .find(|url| !url.is_unix() && url.host().is_empty())
     {
-        Some(url) => invalid(format!("unexpected empty host ({url})")),
+        Some(url) => invalid_config(format!("unexpected empty host ({url})")),
         None => Ok(()),
     }
 }
 
-fn join(urls: &[Url]) -> String {
+fn join_urls(urls: &[Url]) -> String {
     urls.iter()
         .map(Url::to_string)
         .collect::<Vec<_>>()
         .join(",")
 }
 
-fn check_bootstrap(config: &Config) -> Result<(), Invalid> {
+fn check_bootstrap(config: &Config) -> Result<(), InvalidConfig> {
     let discovery = &config.discovery;
     if !["new", "existing"].contains(&config.initial_cluster_state.as_str()) {
-        return invalid(format!(
+        return invalid_config(format!(
             "unexpected clusterState {:?}",
             config.initial_cluster_state
         ));
@@ -179,45 +183,45 @@ fn check_bootstrap(config: &Config) -> Result<(), Invalid> {
         !discovery.endpoints.is_empty(),
     ];
     if !discovery.url.is_empty() && ways.contains(&true) {
-        return invalid(
+        return invalid_config(
             "--discovery cannot be combined with --initial-cluster, --discovery-endpoints or --discovery-srv",
         );
     }
     if ways.into_iter().filter(|set| *set).count() > 1 {
-        return invalid(
+        return invalid_config(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
              \"discovery-endpoints\" or \"discovery-srv\"",
         );
     }
     if discovery.token.is_empty() != discovery.endpoints.is_empty() {
-        return invalid("both --discovery-token and --discovery-endpoints must be set");
+        return invalid_config("both --discovery-token and --discovery-endpoints must be set");
     }
     if discovery
         .endpoints
         .iter()
         .any(|endpoint| endpoint.trim().is_empty())
     {
-        return invalid("--discovery-endpoints must not contain empty endpoints");
+        return invalid_config("--discovery-endpoints must not contain empty endpoints");
     }
     Ok(())
 }
 
-fn check_timing(config: &Config) -> Result<(), Invalid> {
+fn check_raft_timing(config: &Config) -> Result<(), InvalidConfig> {
     let (heartbeat, election) = (config.heartbeat_interval_ms, config.election_timeout_ms);
     if heartbeat == 0 {
-        return invalid("--heartbeat-interval must be >0 (set to 0ms)");
+        return invalid_config("--heartbeat-interval must be >0 (set to 0ms)");
     }
     if election == 0 {
-        return invalid("--election-timeout must be >0 (set to 0ms)");
+        return invalid_config("--election-timeout must be >0 (set to 0ms)");
     }
     if heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN) > election {
-        return invalid(format!(
+        return invalid_config(format!(
             "--election-timeout[{election}ms] should be at least as 5 times as \
              --heartbeat-interval[{heartbeat}ms]"
         ));
     }
     if election > ELECTION_TIMEOUT_MS_MAX {
-        return invalid(format!(
+        return invalid_config(format!(
             "--election-timeout[{election}ms] is too long, and should be set less than \
              {ELECTION_TIMEOUT_MS_MAX}ms"
         ));
@@ -225,11 +229,11 @@ fn check_timing(config: &Config) -> Result<(), Invalid> {
     Ok(())
 }
 
-fn check_features(config: &Config, lines: &mut Vec<Line>) -> Result<(), Invalid> {
+fn check_features(config: &Config, lines: &mut Vec<LogLine>) -> Result<(), InvalidConfig> {
     match config.auto_compaction_mode.as_str() {
         "periodic" | "revision" => {}
-        "" => return invalid("undefined auto-compaction-mode"),
-        other => return invalid(format!("unknown auto-compaction-mode {other:?}")),
+        "" => return invalid_config("undefined auto-compaction-mode"),
+        other => return invalid_config(format!("unknown auto-compaction-mode {other:?}")),
     }
     if config.tracing.enabled {
         let reason = match config.tracing.sampling_rate {
@@ -238,37 +242,37 @@ fn check_features(config: &Config, lines: &mut Vec<Line>) -> Result<(), Invalid>
             _ => format!("must be less than {SAMPLING_RATE_MAX}"),
         };
         if !reason.is_empty() {
-            return invalid(format!(
+            return invalid_config(format!(
                 "distributed tracing configurition is not valid: (tracing sampling rate {reason})"
             ));
         }
     }
     let gates = &config.feature_gates;
     let (checkpoint, persist) = (
-        gates.enabled(Gate::LeaseCheckpoint),
-        gates.enabled(Gate::LeaseCheckpointPersist),
+        gates.enabled(FeatureGate::LeaseCheckpoint),
+        gates.enabled(FeatureGate::LeaseCheckpointPersist),
     );
     if checkpoint && !persist {
-        lines.push(Line::warn(
+        lines.push(LogLine::warn(
             "Detected that checkpointing is enabled without persistence. Consider enabling \
              feature gate LeaseCheckpointPersist",
         ));
     }
     if persist && !checkpoint {
-        return invalid(
+        return invalid_config(
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
              LeaseCheckpoint",
         );
     }
-    if config.compact_hash_check_time <= Span::from_nanos(0) {
+    if config.compact_hash_check_time <= GoDuration::from_nanos(0) {
         let time = config.compact_hash_check_time;
-        return invalid(format!(
+        return invalid_config(format!(
             "--compact-hash-check-time must be >0 (set to {time})"
         ));
     }
     if config.name == "default" {
         lines.push(
-            Line::warn(
+            LogLine::warn(
                 "it isn't recommended to use default name, please set a value for --name. Note \
                  that etcd might run into issue when multiple members have the same default name",
             )
@@ -278,12 +282,12 @@ fn check_features(config: &Config, lines: &mut Vec<Line>) -> Result<(), Invalid>
     Ok(())
 }
 
-fn check_tls_versions(config: &Config) -> Result<(), Invalid> {
+fn check_tls_versions(config: &Config) -> Result<(), InvalidConfig> {
     let rank = |version: &str| match version {
         "" => Ok(0),
         "TLS1.2" => Ok(2),
         "TLS1.3" => Ok(3),
-        other => invalid(format!(
+        other => invalid_config(format!(
             "unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)"
         )),
     };
@@ -292,30 +296,30 @@ fn check_tls_versions(config: &Config) -> Result<(), Invalid> {
         rank(&config.tls_max_version)?,
     );
     if highest != 0 && lowest > highest {
-        return invalid(format!(
+        return invalid_config(format!(
             "min version ({}) is greater than max version ({})",
             config.tls_min_version, config.tls_max_version
         ));
     }
     if lowest == 3 && !config.cipher_suites.is_empty() {
-        return invalid("cipher suites cannot be configured when only TLS1.3 is enabled");
+        return invalid_config("cipher suites cannot be configured when only TLS1.3 is enabled");
     }
     Ok(())
 }
 
 /// The checks that etcd makes when it sets up its listeners.
-fn check_listeners(config: &Config) -> Result<(), Invalid> {
+fn check_listeners(config: &Config) -> Result<(), InvalidConfig> {
     let (client, peer) = (&config.client_tls, &config.peer_tls);
-    cipher_suites(&config.cipher_suites).map_err(Invalid)?;
+    supported_cipher_suite_ids(&config.cipher_suites).map_err(InvalidConfig)?;
     if peer.auto && peer.is_empty() && config.self_signed_cert_validity == 0 {
-        return invalid("selfSignedCertValidity is invalid,it should be greater than 0");
+        return invalid_config("selfSignedCertValidity is invalid,it should be greater than 0");
     }
     if let Some(url) = config.listen_peer_urls.iter().find(|url| url.is_tls())
         && peer.is_empty()
         && !peer.auto
     {
         let address = url.address();
-        return invalid(format!(
+        return invalid_config(format!(
             "cannot listen on TLS for {address}: KeyFile and CertFile are not presented"
         ));
     }
@@ -329,7 +333,7 @@ fn check_listeners(config: &Config) -> Result<(), Invalid> {
     if let Some(url) = clients().find(|url| url.is_tls())
         && without_certificate
     {
-        return invalid(format!(
+        return invalid_config(format!(
             "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with \
              HTTPS scheme"
         ));
@@ -340,7 +344,7 @@ fn check_listeners(config: &Config) -> Result<(), Invalid> {
             .iter()
             .any(|other| other.address() == url.address())
         {
-            return invalid(format!(
+            return invalid_config(format!(
                 "cannot bind both --listen-client-urls and --listen-client-http-urls on the same \
                  url {url}"
             ));
@@ -352,17 +356,17 @@ fn check_listeners(config: &Config) -> Result<(), Invalid> {
         .any(|url| url.scheme() == Scheme::Https)
         && without_certificate
     {
-        return invalid(
+        return invalid_config(
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
         );
     }
-    check_own_certificate(client)?;
+    check_auto_tls_conflicts(client)?;
     check_certificates(client)?;
     check_certificates(peer)
 }
 
 /// Refuses `--auto-tls` with flags that restrict clients. etcd ignores those flags then and accepts every client.
-fn check_own_certificate(client: &Tls) -> Result<(), Invalid> {
+fn check_auto_tls_conflicts(client: &ServerTlsFlags) -> Result<(), InvalidConfig> {
     let ignored = [
         ("--client-cert-auth", client.client_cert_auth),
         ("--trusted-ca-file", !client.trusted_ca_file.is_empty()),
@@ -373,7 +377,7 @@ fn check_own_certificate(client: &Tls) -> Result<(), Invalid> {
         ),
     ];
     match ignored.into_iter().find(|(_, is_set)| *is_set) {
-        Some((flag, _)) if client.auto && client.is_empty() => invalid(format!(
+        Some((flag, _)) if client.auto && client.is_empty() => invalid_config(format!(
             "{flag} cannot be used with --auto-tls, which does not verify clients; use --cert-file and --key-file"
         )),
         _ => Ok(()),
@@ -381,16 +385,16 @@ fn check_own_certificate(client: &Tls) -> Result<(), Invalid> {
 }
 
 /// Source: v3.7.1 `client/pkg/transport/listener.go` (`TLSInfo.baseConfig`).
-fn check_certificates(tls: &Tls) -> Result<(), Invalid> {
+fn check_certificates(tls: &ServerTlsFlags) -> Result<(), InvalidConfig> {
     if tls.cert_file.is_empty() != tls.key_file.is_empty() {
-        return invalid(format!(
+        return invalid_config(format!(
             "KeyFile and CertFile must both be present[key: {}, cert: {}]",
             tls.key_file.display(),
             tls.cert_file.display()
         ));
     }
     if tls.client_cert_file.is_empty() != tls.client_key_file.is_empty() {
-        return invalid(format!(
+        return invalid_config(format!(
             "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: \
              {}]",
             tls.client_key_file.display(),
@@ -398,7 +402,7 @@ fn check_certificates(tls: &Tls) -> Result<(), Invalid> {
         ));
     }
     if !tls.allowed_cns.is_empty() && !tls.allowed_hostnames.is_empty() {
-        return invalid(format!(
+        return invalid_config(format!(
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[{}], hostnames=[{}])",
             tls.allowed_cns.join(" "),
             tls.allowed_hostnames.join(" ")
@@ -412,7 +416,7 @@ fn check_certificates(tls: &Tls) -> Result<(), Invalid> {
 ///
 /// # Errors
 /// The text is neither a number nor a duration.
-pub fn auto_compaction_retention(config: &Config) -> Result<Option<Retention>, Invalid> {
+pub fn auto_compaction_retention(config: &Config) -> Result<Option<Retention>, InvalidConfig> {
     const HOUR_SECONDS: u64 = 60 * 60;
     let text = config.auto_compaction_retention.as_str();
     let by_revision = config.auto_compaction_mode == "revision";
@@ -425,8 +429,8 @@ pub fn auto_compaction_retention(config: &Config) -> Result<Option<Retention>, I
             ))),
         });
     }
-    let Some(span) = Span::parse(text) else {
-        return invalid(format!(
+    let Some(span) = GoDuration::parse(text) else {
+        return invalid_config(format!(
             "error parsing CompactionRetention: time: invalid duration {text:?}"
         ));
     };
@@ -441,17 +445,17 @@ pub fn auto_compaction_retention(config: &Config) -> Result<Option<Retention>, I
     })
 }
 
-fn warn_of_sizes(config: &Config, lines: &mut Vec<Line>) {
+fn warn_about_large_limits(config: &Config, lines: &mut Vec<LogLine>) {
     if config.max_request_bytes > REQUEST_BYTES_RECOMMENDED_MAX {
         lines.push(
-            Line::warn("exceeded recommended request limit")
+            LogLine::warn("exceeded recommended request limit")
                 .field("max-request-bytes", config.max_request_bytes)
                 .field("recommended-request-bytes", REQUEST_BYTES_RECOMMENDED_MAX),
         );
     }
     if config.quota_backend_bytes > QUOTA_BYTES_SUGGESTED_MAX {
         lines.push(
-            Line::warn("quota exceeds the maximum value")
+            LogLine::warn("quota exceeds the maximum value")
                 .field("quota-size-bytes", config.quota_backend_bytes)
                 .field("quota-maximum-size-bytes", QUOTA_BYTES_SUGGESTED_MAX),
         );

@@ -9,22 +9,22 @@ use std::path::Path;
 
 use kvorum_proto::list;
 
-use super::duration::Span;
-use super::literal::{IntegerError, SYNTAX, go_bool, go_count, go_number};
+use super::duration::GoDuration;
+use super::literal::{IntegerError, SYNTAX, parse_go_bool, parse_go_int, parse_go_uint};
 use super::settings::Config;
 use super::url::Url;
 
 /// The type of a flag's value, with an accessor for its field in [`Config`].
-pub(super) enum Kind {
+pub(super) enum FlagValueType {
     /// `true` or `false`; on the command line the name alone means true.
     Bool(fn(&mut Config) -> &mut bool),
     /// A Go `uint` or `uint64`.
-    Count(fn(&mut Config) -> &mut u64),
+    Uint(fn(&mut Config) -> &mut u64),
     /// A Go `uint32`, which has longer error messages.
-    Count32(fn(&mut Config) -> &mut u32),
+    Uint32(fn(&mut Config) -> &mut u32),
     /// A Go `int` or `int64`.
-    Number(fn(&mut Config) -> &mut i64),
-    Span(fn(&mut Config) -> &mut Span),
+    Int(fn(&mut Config) -> &mut i64),
+    Duration(fn(&mut Config) -> &mut GoDuration),
     Text(fn(&mut Config) -> &mut String),
     /// The path of a file or directory: any bytes.
     Path(fn(&mut Config) -> &mut OsString),
@@ -50,9 +50,9 @@ pub(super) enum Kind {
     Ignored,
 }
 
-impl Kind {
+impl FlagValueType {
     /// Whether the name alone is enough on the command line.
-    pub(super) fn is_switch(&self) -> bool {
+    pub(super) fn is_boolean(&self) -> bool {
         matches!(self, Self::Bool(_) | Self::Ignored)
     }
 
@@ -60,7 +60,7 @@ impl Kind {
     ///
     /// # Errors
     /// The value is invalid. The message matches Go's where it has one.
-    pub(super) fn set(&self, config: &mut Config, value: &OsStr) -> Result<(), String> {
+    pub(super) fn parse_into(&self, config: &mut Config, value: &OsStr) -> Result<(), String> {
         let text = match value.to_str() {
             Some(text) => text,
             // Paths use the raw bytes.
@@ -71,7 +71,7 @@ impl Kind {
         let word = list::bare(text);
         match self {
             Self::Path(field) => {
-                check_path(value)?;
+                reject_path_with_stray_characters(value)?;
                 *field(config) = value.to_owned();
             }
             Self::Paths(field) => {
@@ -82,17 +82,22 @@ impl Kind {
                 *field(config) = names.map(|name| OsStr::from_bytes(name).into()).collect();
             }
             Self::Bool(field) => {
-                *field(config) = go_bool(word).ok_or_else(|| SYNTAX.to_owned())?;
+                *field(config) = parse_go_bool(word).ok_or_else(|| SYNTAX.to_owned())?;
             }
-            Self::Count(field) => *field(config) = go_count(word).map_err(IntegerError::text)?,
-            Self::Count32(field) => {
-                let number = go_count(word)
+            Self::Uint(field) => {
+                *field(config) = parse_go_uint(word).map_err(IntegerError::flag_error_text)?
+            }
+            Self::Uint32(field) => {
+                let number = parse_go_uint(word)
                     .and_then(|number| u32::try_from(number).map_err(|_| IntegerError::Range));
-                *field(config) = number.map_err(|error| error.long_text("ParseUint", text))?;
+                *field(config) =
+                    number.map_err(|error| error.strconv_error_text("ParseUint", text))?;
             }
-            Self::Number(field) => *field(config) = go_number(word).map_err(IntegerError::text)?,
-            Self::Span(field) => {
-                *field(config) = Span::parse(word).ok_or_else(|| SYNTAX.to_owned())?;
+            Self::Int(field) => {
+                *field(config) = parse_go_int(word).map_err(IntegerError::flag_error_text)?
+            }
+            Self::Duration(field) => {
+                *field(config) = GoDuration::parse(word).ok_or_else(|| SYNTAX.to_owned())?;
             }
             Self::Text(field) => *field(config) = text.to_owned(),
             Self::Choice(valid, field) => {
@@ -108,14 +113,17 @@ impl Kind {
             }
             Self::Urls(field) => {
                 if !text.is_empty() {
-                    *field(config) = unique_urls(text)?;
+                    *field(config) = parse_unique_urls(text)?;
                 }
             }
             Self::Origins(field) => {
                 if text == "*" {
                     field(config).insert(text.to_owned());
                 } else {
-                    *field(config) = unique_urls(text)?.iter().map(Url::to_string).collect();
+                    *field(config) = parse_unique_urls(text)?
+                        .iter()
+                        .map(Url::to_string)
+                        .collect();
                 }
             }
             Self::Hosts(field) | Self::Set(field) => {
@@ -133,13 +141,13 @@ impl Kind {
         Ok(())
     }
 
-    pub(super) fn is_same(&self, one: &mut Config, other: &mut Config) -> bool {
+    pub(super) fn has_same_value(&self, one: &mut Config, other: &mut Config) -> bool {
         match self {
             Self::Bool(field) => field(one) == field(other),
-            Self::Count(field) => field(one) == field(other),
-            Self::Count32(field) => field(one) == field(other),
-            Self::Number(field) => field(one) == field(other),
-            Self::Span(field) => field(one) == field(other),
+            Self::Uint(field) => field(one) == field(other),
+            Self::Uint32(field) => field(one) == field(other),
+            Self::Int(field) => field(one) == field(other),
+            Self::Duration(field) => field(one) == field(other),
             Self::Text(field) | Self::Choice(_, field) => field(one) == field(other),
             Self::Path(field) => field(one) == field(other),
             Self::Paths(field) => field(one) == field(other),
@@ -157,15 +165,15 @@ impl Kind {
         if text.is_empty() {
             return;
         }
-        self.set(config, text.as_ref())
+        self.parse_into(config, text.as_ref())
             .expect("flag defaults are valid");
     }
 }
 
 /// Otherwise the member would silently start with a new, empty directory. An existing path is always
 /// accepted.
-fn check_path(path: &OsStr) -> Result<(), String> {
-    match stray_characters(path) {
+fn reject_path_with_stray_characters(path: &OsStr) -> Result<(), String> {
+    match describe_stray_characters(path) {
         Some(what) if !Path::new(path).exists() => Err(format!("the path has {what}")),
         _ => Ok(()),
     }
@@ -173,7 +181,7 @@ fn check_path(path: &OsStr) -> Result<(), String> {
 
 /// Characters that a shell would have removed from a value. `docker --env-file` keeps them all, and
 /// `EnvironmentFile=` of systemd keeps comments.
-pub(super) fn stray_characters(value: &OsStr) -> Option<&'static str> {
+pub(super) fn describe_stray_characters(value: &OsStr) -> Option<&'static str> {
     match value.as_bytes() {
         [.., b'\r'] => Some("a trailing carriage return"),
         [b'"', .., b'"'] | [b'\'', .., b'\''] => Some("surrounding quotes"),
@@ -184,7 +192,7 @@ pub(super) fn stray_characters(value: &OsStr) -> Option<&'static str> {
 }
 
 /// Parses comma-separated URLs, sorted and deduplicated.
-pub(super) fn unique_urls(text: &str) -> Result<Vec<Url>, String> {
+pub(super) fn parse_unique_urls(text: &str) -> Result<Vec<Url>, String> {
     let mut urls = Url::parse_list(text).map_err(|error| error.to_string())?;
     urls.dedup();
     Ok(urls)

@@ -19,7 +19,7 @@ pub const GO: &str = concat!("none (Rust ", env!("CARGO_PKG_RUST_VERSION"), ")")
 
 /// The text of `--version`.
 #[must_use]
-pub fn text() -> String {
+pub fn version_text() -> String {
     format!(
         "etcd Version: {ETCD}\nGit SHA: {GIT_SHA}\nGo Version: {GO}\nGo OS/Arch: {}/{}\n\
          Kvorum Version: {KVORUM}\n",
@@ -51,11 +51,11 @@ pub fn go_arch() -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::text;
+    use super::version_text;
 
     #[test]
-    fn the_first_line_is_the_release_of_etcd() {
-        let text = text();
+    fn version_output_starts_with_the_etcd_version() {
+        let text = version_text();
         let starts: Vec<_> = text
             .lines()
             .map(|line| line.split_once(": ").map(|p| p.0))

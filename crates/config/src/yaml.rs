@@ -2,7 +2,7 @@
 //!
 //! etcd uses a YAML 1.1 dialect: `yes` and `on` are booleans; `10_000`, `0x10`, `017` and `1e5` are numbers;
 //! `<<` merges maps; and the last duplicate key wins. Scalars keep their source text until a setting
-//! interprets them with [`Node::value`], so a token such as `1.10` is preserved.
+//! interprets them with [`YamlNode::value`], so a token such as `1.10` is preserved.
 //!
 //! Source: sigs.k8s.io/yaml v1.6.0 `yaml.go` (`Unmarshal`), go.yaml.in/yaml/v2 v2.4.2 `resolve.go`
 //! (`resolve`), `decode.go` (`merge`), `readerc.go` (`yaml_parser_determine_encoding`).
@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
 
-use super::literal::{go_count, go_number};
+use super::literal::{parse_go_int, parse_go_uint};
 
 /// Maximum nesting depth; etcd's settings need three levels.
 const DEPTH_MAX: usize = 64;
@@ -22,26 +22,26 @@ pub(super) enum YamlError {
     #[error("yaml: line {line}: {reason}")]
     Syntax { line: usize, reason: String },
     #[error("yaml: line {line} is not valid UTF-8: {text:?}")]
-    NotText { line: usize, text: String },
+    NotUtf8 { line: usize, text: String },
     #[error("yaml: the text is not valid UTF-16")]
     NotUtf16,
     #[error("yaml: line {line}: a second document begins; only one can be used")]
     SecondDocument { line: usize },
 }
 
-fn syntax(line: usize, reason: impl Into<String>) -> YamlError {
+fn syntax_error(line: usize, reason: impl Into<String>) -> YamlError {
     let reason = reason.into();
     YamlError::Syntax { line, reason }
 }
 
 /// A YAML value and its children.
 #[derive(Debug)]
-pub(super) enum Node {
+pub(super) enum YamlNode {
     /// A string, number, boolean or null.
     Scalar(Scalar),
-    List(Vec<Rc<Node>>),
+    List(Vec<Rc<YamlNode>>),
     /// Keys are unique.
-    Map(Vec<Entry>),
+    Map(Vec<YamlMapEntry>),
 }
 
 /// A scalar as it was written.
@@ -53,16 +53,16 @@ pub(super) struct Scalar {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct YamlMapEntry {
     pub(super) key: String,
     /// Counted from 1.
     pub(super) line: usize,
-    pub(super) value: Rc<Node>,
+    pub(super) value: Rc<YamlNode>,
 }
 
 /// A scalar with its inferred type.
 #[derive(Debug, PartialEq)]
-pub(super) enum Value<'a> {
+pub(super) enum ScalarValue<'a> {
     Null,
     Bool(bool),
     /// A whole number, `1e5` and `2.0` included.
@@ -71,25 +71,25 @@ pub(super) enum Value<'a> {
     Text(&'a str),
 }
 
-impl Node {
+impl YamlNode {
     /// Returns `None` for a list or map.
-    pub(super) fn value(&self) -> Option<Value<'_>> {
+    pub(super) fn scalar_value(&self) -> Option<ScalarValue<'_>> {
         match self {
-            Self::Scalar(scalar) => Some(scalar.value()),
+            Self::Scalar(scalar) => Some(scalar.typed_value()),
             Self::List(_) | Self::Map(_) => None,
         }
     }
 
     /// Ignores quotes, for settings that cannot be strings.
-    pub(super) fn unquoted_value(&self) -> Option<Value<'_>> {
+    pub(super) fn unquoted_value(&self) -> Option<ScalarValue<'_>> {
         match self {
-            Self::Scalar(scalar) => Some(Scalar::plain_value(scalar.text.trim())),
+            Self::Scalar(scalar) => Some(Scalar::infer_type(scalar.text.trim())),
             Self::List(_) | Self::Map(_) => None,
         }
     }
 
     /// The source text of a scalar; `None` for a list, a map or null.
-    pub(super) fn text(&self) -> Option<&str> {
+    pub(super) fn scalar_text(&self) -> Option<&str> {
         match self {
             Self::Scalar(scalar) => Some(&*scalar.text),
             Self::List(_) | Self::Map(_) => None,
@@ -98,53 +98,55 @@ impl Node {
     }
 
     pub(super) fn is_null(&self) -> bool {
-        self.value() == Some(Value::Null)
+        self.scalar_value() == Some(ScalarValue::Null)
     }
 
     /// Whether an alias elsewhere uses this node or a part of it.
-    pub(super) fn is_used_elsewhere(self: &Rc<Self>) -> bool {
+    pub(super) fn is_referenced_by_alias(self: &Rc<Self>) -> bool {
         Rc::strong_count(self) > 1
             || match &**self {
                 Self::Scalar(_) => false,
-                Self::List(items) => items.iter().any(Self::is_used_elsewhere),
-                Self::Map(entries) => entries.iter().any(|entry| entry.value.is_used_elsewhere()),
+                Self::List(items) => items.iter().any(Self::is_referenced_by_alias),
+                Self::Map(entries) => entries
+                    .iter()
+                    .any(|entry| entry.value.is_referenced_by_alias()),
             }
     }
 }
 
 impl Scalar {
-    fn value(&self) -> Value<'_> {
+    fn typed_value(&self) -> ScalarValue<'_> {
         if self.is_plain {
-            Self::plain_value(&self.text)
+            Self::infer_type(&self.text)
         } else {
-            Value::Text(&self.text)
+            ScalarValue::Text(&self.text)
         }
     }
 
-    fn plain_value(text: &str) -> Value<'_> {
+    fn infer_type(text: &str) -> ScalarValue<'_> {
         match text {
-            "" | "~" | "null" | "Null" | "NULL" => Value::Null,
+            "" | "~" | "null" | "Null" | "NULL" => ScalarValue::Null,
             "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
-                Value::Bool(true)
+                ScalarValue::Bool(true)
             }
             "n" | "N" | "no" | "No" | "NO" | "false" | "False" | "FALSE" | "off" | "Off"
-            | "OFF" => Value::Bool(false),
-            _ => integer(text).map_or(Value::Text(text), Value::Integer),
+            | "OFF" => ScalarValue::Bool(false),
+            _ => parse_yaml_integer(text).map_or(ScalarValue::Text(text), ScalarValue::Integer),
         }
     }
 }
 
 /// Accepts every integer syntax of etcd's YAML library.
-fn integer(text: &str) -> Option<i128> {
+fn parse_yaml_integer(text: &str) -> Option<i128> {
     let is_number = |first: char| first.is_ascii_digit() || matches!(first, '+' | '-' | '.');
     if !text.starts_with(is_number) {
         return None;
     }
     let plain = text.replace('_', "");
-    if let Ok(number) = go_number(&plain) {
+    if let Ok(number) = parse_go_int(&plain) {
         return Some(number.into());
     }
-    if let Ok(number) = go_count(&plain) {
+    if let Ok(number) = parse_go_uint(&plain) {
         return Some(number.into());
     }
     if plain
@@ -158,22 +160,25 @@ fn integer(text: &str) -> Option<i128> {
 }
 
 /// Returns `None` if the file is empty or null.
-pub(super) fn read(bytes: &[u8]) -> Result<Option<Rc<Node>>, YamlError> {
-    let text = decode(bytes)?;
-    let mut tree = Tree::default();
+pub(super) fn parse_yaml(bytes: &[u8]) -> Result<Option<Rc<YamlNode>>, YamlError> {
+    let text = decode_utf8_or_utf16(bytes)?;
+    let mut tree = YamlTreeBuilder::default();
     for event in Parser::new_from_str(&text) {
         let (event, span) = event.map_err(|error| {
             let line = error.marker().line();
-            syntax(line, format!("{}{}", error.info(), odd_blank(&text, line)))
+            syntax_error(
+                line,
+                format!("{}{}", error.info(), invisible_character_hint(&text, line)),
+            )
         })?;
-        tree.take(event, span.start.line())?;
+        tree.handle_event(event, span.start.line())?;
     }
     Ok(tree.root)
 }
 
 /// Names the last invisible character before an error. YAML does not treat such characters as spaces, and they often come
 /// with copied text.
-fn odd_blank(text: &str, line: usize) -> String {
+fn invisible_character_hint(text: &str, line: usize) -> String {
     let is_odd =
         |c: char| !c.is_ascii() && (c.is_whitespace() || ('\u{200b}'..='\u{200f}').contains(&c));
     let lines = text.lines().zip(1..=line);
@@ -186,15 +191,15 @@ fn odd_blank(text: &str, line: usize) -> String {
 }
 
 /// Some Windows editors save files as UTF-16.
-fn decode(bytes: &[u8]) -> Result<String, YamlError> {
+fn decode_utf8_or_utf16(bytes: &[u8]) -> Result<String, YamlError> {
     let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
         // Without a byte order mark, rely on the first character being ASCII.
-        [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes)?,
+        [1..=0x7f, 0, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
+        [0, 1..=0x7f, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest)
-            .map_err(|error| not_text(rest, error.valid_up_to()))?
+            .map_err(|error| invalid_utf8_error(rest, error.valid_up_to()))?
             .to_owned(),
     };
     // The parser would treat a NUL byte as the end of the file.
@@ -202,13 +207,13 @@ fn decode(bytes: &[u8]) -> Result<String, YamlError> {
     match text.find(is_control) {
         Some(at) => {
             let line = text[..at].matches('\n').count() + 1;
-            Err(syntax(line, "control characters are not allowed"))
+            Err(syntax_error(line, "control characters are not allowed"))
         }
         None => Ok(text),
     }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, YamlError> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, YamlError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
     String::from_utf16(&units)
@@ -217,57 +222,61 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, YamlError> {
         .ok_or(YamlError::NotUtf16)
 }
 
-fn not_text(bytes: &[u8], at: usize) -> YamlError {
+fn invalid_utf8_error(bytes: &[u8], at: usize) -> YamlError {
     let is_end = |byte: &u8| *byte == b'\n';
     let line = bytes[..at].iter().filter(|byte| is_end(byte)).count();
     let text = bytes.split(is_end).nth(line).unwrap_or_default();
-    YamlError::NotText {
+    YamlError::NotUtf8 {
         line: line + 1,
         text: String::from_utf8_lossy(text).into_owned(),
     }
 }
 
 #[derive(Default)]
-struct Tree {
+struct YamlTreeBuilder {
     /// The root of the only non-empty document.
-    root: Option<Rc<Node>>,
+    root: Option<Rc<YamlNode>>,
     /// First line of the current document.
     document_line: usize,
     /// Lists and maps that are not closed yet, from the outside in.
-    open: Vec<Open>,
-    anchors: HashMap<usize, Rc<Node>>,
+    open: Vec<OpenCollection>,
+    anchors: HashMap<usize, Rc<YamlNode>>,
 }
 
 /// A list or map that is not closed yet.
-struct Open {
+struct OpenCollection {
     anchor: usize,
-    node: Node,
+    node: YamlNode,
     /// The key that waits for its value, with its line.
-    key: Option<(Key, usize)>,
+    key: Option<(YamlMapKey, usize)>,
 }
 
-enum Key {
+enum YamlMapKey {
     Name(String),
     Merge,
 }
 
-impl Tree {
-    fn take(&mut self, event: Event<'_>, line: usize) -> Result<(), YamlError> {
+impl YamlTreeBuilder {
+    fn handle_event(&mut self, event: Event<'_>, line: usize) -> Result<(), YamlError> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                let scalar = scalar(text.into_owned(), style, tag.as_deref(), line)?;
+                let scalar = build_scalar(text.into_owned(), style, tag.as_deref(), line)?;
                 let is_merge = scalar.is_plain && scalar.text == "<<";
-                self.add(Node::Scalar(scalar).into(), anchor, line, is_merge)
+                self.add_node(YamlNode::Scalar(scalar).into(), anchor, line, is_merge)
             }
             Event::Alias(anchor) => {
                 let node = self.anchors.get(&anchor).cloned();
-                let node = node.ok_or_else(|| syntax(line, "an anchor contains itself"))?;
-                self.add(node, 0, line, false)
+                let node = node.ok_or_else(|| syntax_error(line, "an anchor contains itself"))?;
+                self.add_node(node, 0, line, false)
             }
-            Event::SequenceStart(anchor, _) => self.begin(anchor, Node::List(Vec::new()), line),
-            Event::MappingStart(anchor, _) => self.begin(anchor, Node::Map(Vec::new()), line),
+            Event::SequenceStart(anchor, _) => {
+                self.open_collection(anchor, YamlNode::List(Vec::new()), line)
+            }
+            Event::MappingStart(anchor, _) => {
+                self.open_collection(anchor, YamlNode::Map(Vec::new()), line)
+            }
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
-                Some(open) => self.add(open.node.into(), open.anchor, line, false),
+                Some(open) => self.add_node(open.node.into(), open.anchor, line, false),
                 None => Ok(()),
             },
             Event::DocumentStart(_) => {
@@ -278,11 +287,19 @@ impl Tree {
         }
     }
 
-    fn begin(&mut self, anchor: usize, node: Node, line: usize) -> Result<(), YamlError> {
+    fn open_collection(
+        &mut self,
+        anchor: usize,
+        node: YamlNode,
+        line: usize,
+    ) -> Result<(), YamlError> {
         if self.open.len() == DEPTH_MAX {
-            return Err(syntax(line, format!("nested deeper than {DEPTH_MAX} levels")));
+            return Err(syntax_error(
+                line,
+                format!("nested deeper than {DEPTH_MAX} levels"),
+            ));
         }
-        self.open.push(Open {
+        self.open.push(OpenCollection {
             anchor,
             node,
             key: None,
@@ -291,9 +308,9 @@ impl Tree {
     }
 
     /// Attaches a complete node to its parent.
-    fn add(
+    fn add_node(
         &mut self,
-        node: Rc<Node>,
+        node: Rc<YamlNode>,
         anchor: usize,
         line: usize,
         is_merge: bool,
@@ -302,31 +319,35 @@ impl Tree {
             self.anchors.insert(anchor, Rc::clone(&node));
         }
         let Some(open) = self.open.last_mut() else {
-            return self.finish(node);
+            return self.finish_document(node);
         };
         match (&mut open.node, open.key.take()) {
-            (Node::List(items), _) => items.push(node),
-            (Node::Map(entries), Some((Key::Name(key), line))) => insert(
+            (YamlNode::List(items), _) => items.push(node),
+            (YamlNode::Map(entries), Some((YamlMapKey::Name(key), line))) => insert_or_replace(
                 entries,
-                Entry {
+                YamlMapEntry {
                     key,
                     line,
                     value: node,
                 },
             ),
-            (Node::Map(entries), Some((Key::Merge, line))) => merge(entries, &node, line)?,
-            (Node::Map(_), None) if is_merge => open.key = Some((Key::Merge, line)),
-            (Node::Map(_), None) => match &*node {
-                Node::Scalar(scalar) => open.key = Some((Key::Name(scalar.text.clone()), line)),
-                _ => return Err(syntax(line, "a list or map cannot be a key")),
+            (YamlNode::Map(entries), Some((YamlMapKey::Merge, line))) => {
+                apply_merge_key(entries, &node, line)?
+            }
+            (YamlNode::Map(_), None) if is_merge => open.key = Some((YamlMapKey::Merge, line)),
+            (YamlNode::Map(_), None) => match &*node {
+                YamlNode::Scalar(scalar) => {
+                    open.key = Some((YamlMapKey::Name(scalar.text.clone()), line))
+                }
+                _ => return Err(syntax_error(line, "a list or map cannot be a key")),
             },
-            (Node::Scalar(_), _) => {}
+            (YamlNode::Scalar(_), _) => {}
         }
         Ok(())
     }
 
     /// Empty documents, which concatenated files often have, are skipped.
-    fn finish(&mut self, node: Rc<Node>) -> Result<(), YamlError> {
+    fn finish_document(&mut self, node: Rc<YamlNode>) -> Result<(), YamlError> {
         if node.is_null() {
             return Ok(());
         }
@@ -339,7 +360,7 @@ impl Tree {
     }
 }
 
-fn scalar(
+fn build_scalar(
     text: String,
     style: ScalarStyle,
     tag: Option<&Tag>,
@@ -352,17 +373,14 @@ fn scalar(
             "str" => false,
             "int" | "float" | "bool" | "null" | "timestamp" => true,
             other => {
-                return Err(syntax(
-                    line,
-                    format!("unsupported tag !!{other}"),
-                ));
+                return Err(syntax_error(line, format!("unsupported tag !!{other}")));
             }
         },
     };
     Ok(Scalar { text, is_plain })
 }
 
-fn insert(entries: &mut Vec<Entry>, entry: Entry) {
+fn insert_or_replace(entries: &mut Vec<YamlMapEntry>, entry: YamlMapEntry) {
     match entries.iter_mut().find(|other| other.key == entry.key) {
         Some(other) => *other = entry,
         None => entries.push(entry),
@@ -370,28 +388,32 @@ fn insert(entries: &mut Vec<Entry>, entry: Entry) {
 }
 
 /// Merges the map or maps after `<<`. Earlier maps take precedence.
-fn merge(entries: &mut Vec<Entry>, node: &Node, line: usize) -> Result<(), YamlError> {
+fn apply_merge_key(
+    entries: &mut Vec<YamlMapEntry>,
+    node: &YamlNode,
+    line: usize,
+) -> Result<(), YamlError> {
     let no_map = || {
-        syntax(
+        syntax_error(
             line,
             "map merge requires map or sequence of maps as the value",
         )
     };
     match node {
-        Node::Map(merged) => merged
+        YamlNode::Map(merged) => merged
             .iter()
-            .for_each(|entry| insert(entries, entry.clone())),
-        Node::List(maps) => {
+            .for_each(|entry| insert_or_replace(entries, entry.clone())),
+        YamlNode::List(maps) => {
             for map in maps.iter().rev() {
-                let Node::Map(merged) = &**map else {
+                let YamlNode::Map(merged) = &**map else {
                     return Err(no_map());
                 };
                 merged
                     .iter()
-                    .for_each(|entry| insert(entries, entry.clone()));
+                    .for_each(|entry| insert_or_replace(entries, entry.clone()));
             }
         }
-        Node::Scalar(_) => return Err(no_map()),
+        YamlNode::Scalar(_) => return Err(no_map()),
     }
     Ok(())
 }

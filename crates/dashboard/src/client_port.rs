@@ -5,16 +5,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_runtime::Member;
-use kvorum_transport::{Caller, Code, Gate, Status, answers, gzip};
-use kvorum_transport::{HttpBody, HttpExchange, HttpHandler, HttpReply, HttpRequest, HttpResponse};
+use kvorum_runtime::MemberHandle;
+use kvorum_transport::{Code, InProcessCaller, ReadinessGate, Status, gzip, http_responses};
+use kvorum_transport::{
+    HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingResponseFuture,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::data::{Workers, keys, leases, users, values};
-use crate::guard::{self, Guard};
-use crate::health::Health;
+use crate::data::{ReadWorkers, keys, leases, users, values};
+use crate::guard::{self, HostAndSourceGuard};
+use crate::health::ClusterHealthMonitor;
 use crate::viewer::Viewer;
 
 /// Enough for two keys of the largest default size in base64.
@@ -47,47 +49,48 @@ const FILES: [(&str, &str, &str); 4] = [
     ),
 ];
 
-pub(crate) struct ClientPort {
-    pub(crate) site: Arc<Site>,
-    pub(crate) others: Arc<dyn HttpHandler>,
+pub(crate) struct DashboardHttpHandler {
+    pub(crate) site: Arc<DashboardRouter>,
+    pub(crate) fallback: Arc<dyn HttpHandler>,
 }
 
-pub(crate) struct Site {
-    pub(crate) member: Member,
-    pub(crate) guard: Guard,
-    pub(crate) health: Arc<Health>,
-    pub(crate) workers: Workers,
-    pub(crate) caller: Caller,
-    pub(crate) gate: Gate,
+pub(crate) struct DashboardRouter {
+    pub(crate) member: MemberHandle,
+    pub(crate) guard: HostAndSourceGuard,
+    pub(crate) health: Arc<ClusterHealthMonitor>,
+    pub(crate) workers: ReadWorkers,
+    pub(crate) caller: InProcessCaller,
+    pub(crate) gate: ReadinessGate,
 }
 
-impl HttpHandler for ClientPort {
-    fn handle(&self, request: HttpRequest) -> HttpReply {
-        self.others.handle(request)
+impl HttpHandler for DashboardHttpHandler {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
+        self.fallback.handle(request)
     }
 
-    fn exchange(&self, request: HttpRequest, body: HttpBody) -> HttpExchange {
+    fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
         if request.path != "/dashboard" && !request.path.starts_with("/dashboard/") {
-            return self.others.exchange(request, body);
+            return self.fallback.handle_with_body(request, body);
         }
         let site = Arc::clone(&self.site);
-        Box::pin(async move { site.answer(&request, body).await.into() })
+        Box::pin(async move { site.handle_request(&request, body).await.into() })
     }
 }
 
-impl Site {
-    async fn answer(&self, request: &HttpRequest, body: HttpBody) -> HttpResponse {
-        if let Err(refusal) = self.guard.admit(request) {
+impl DashboardRouter {
+    async fn handle_request(&self, request: &HttpRequest, body: HttpBody) -> HttpResponse {
+        if let Err(refusal) = self.guard.check_host_and_source(request) {
             return refusal;
         }
         let mut response = match request.path.strip_prefix("/dashboard/api/") {
-            None => file(request),
-            Some(_) if request.method != "POST" => answers::method_not_allowed("POST"),
+            None => serve_static_file(request),
+            Some(_) if request.method != "POST" => http_responses::method_not_allowed("POST"),
             Some(_) if !guard::is_same_origin(request) => {
-                answers::error(403, "only the dashboard's own pages may call this")
+                http_responses::error(403, "only the dashboard's own pages may call this")
             }
             Some(name) => {
-                let result = timeout(CALL_TIMEOUT, self.call(name, request, body)).await;
+                let result =
+                    timeout(CALL_TIMEOUT, self.dispatch_api_call(name, request, body)).await;
                 to_response(result.unwrap_or_else(|_| Err(Status::deadline_exceeded())))
             }
         };
@@ -98,38 +101,70 @@ impl Site {
         response
     }
 
-    async fn call(
+    async fn dispatch_api_call(
         &self,
         name: &str,
         request: &HttpRequest,
         body: HttpBody,
     ) -> Result<Value, Status> {
-        let body = body.whole(QUERY_BYTES_MAX).await.map_err(invalid)?;
-        let viewer = Viewer::identify(&self.member, &self.caller, &self.gate, request)?;
+        let body = body
+            .read_to_end(QUERY_BYTES_MAX)
+            .await
+            .map_err(invalid_argument)?;
+        let viewer = Viewer::from_request(&self.member, &self.caller, &self.gate, request)?;
         match name {
-            "login" => users::log_in(&viewer, parse(&body)?).await,
+            "login" => users::log_in(&viewer, parse_json_body(&body)?).await,
             "overview" => Ok(self.health.overview(&viewer).await),
-            "latency" => Ok(self.health.latency(parse(&body)?).await),
+            "latency" => Ok(self.health.latency_history(parse_json_body(&body)?).await),
             "slow" => self.health.slow_requests(&viewer).await,
-            "configuration" => self.health.configuration(&viewer).await,
-            _ => self.read(name, &body, viewer).await,
+            "configuration" => self.health.changed_flags_by_member(&viewer).await,
+            _ => self.dispatch_data_call(name, &body, viewer).await,
         }
     }
 
     /// Handles a call that reads replicated state.
-    async fn read(&self, name: &str, body: &[u8], mut viewer: Viewer) -> Result<Value, Status> {
-        let is_current = viewer.catch_up().await?;
-        let Workers { lookups, scans } = &self.workers;
+    async fn dispatch_data_call(
+        &self,
+        name: &str,
+        body: &[u8],
+        mut viewer: Viewer,
+    ) -> Result<Value, Status> {
+        let is_current = viewer.refresh_view().await?;
+        let ReadWorkers { lookups, scans } = &self.workers;
         let mut reply = match name {
-            "keys" => lookups.run(keys::list, &viewer, parse(body)?).await,
-            "search" => scans.run(keys::search, &viewer, parse(body)?).await,
-            "largest" => scans.run(keys::largest, &viewer, parse(body)?).await,
-            "value" => lookups.run(values::value, &viewer, parse(body)?).await,
-            "history" => lookups.run(values::history, &viewer, parse(body)?).await,
-            "watch" => scans.run(values::watch, &viewer, parse(body)?).await,
-            "leases" => leases::list(&viewer, parse(body)?).await,
-            "locks" => leases::locks(&viewer, scans, parse(body)?).await,
-            "users" => users::list(&viewer),
+            "keys" => {
+                lookups
+                    .run(keys::list_folder, &viewer, parse_json_body(body)?)
+                    .await
+            }
+            "search" => {
+                scans
+                    .run(keys::search, &viewer, parse_json_body(body)?)
+                    .await
+            }
+            "largest" => {
+                scans
+                    .run(keys::largest_folders, &viewer, parse_json_body(body)?)
+                    .await
+            }
+            "value" => {
+                lookups
+                    .run(values::read_value, &viewer, parse_json_body(body)?)
+                    .await
+            }
+            "history" => {
+                lookups
+                    .run(values::key_history, &viewer, parse_json_body(body)?)
+                    .await
+            }
+            "watch" => {
+                scans
+                    .run(values::poll_events, &viewer, parse_json_body(body)?)
+                    .await
+            }
+            "leases" => leases::list(&viewer, parse_json_body(body)?).await,
+            "locks" => leases::list_locks(&viewer, scans, parse_json_body(body)?).await,
+            "users" => users::list_users_and_roles(&viewer),
             _ => Err(Status::new(Code::NotFound, "no such call")),
         }?;
         reply["revision"] = json!(viewer.view.keys.current_revision());
@@ -138,32 +173,34 @@ impl Site {
     }
 }
 
-fn file(request: &HttpRequest) -> HttpResponse {
+fn serve_static_file(request: &HttpRequest) -> HttpResponse {
     if !matches!(request.method.as_str(), "GET" | "HEAD") {
-        return answers::method_not_allowed("GET, HEAD");
+        return http_responses::method_not_allowed("GET, HEAD");
     }
     match FILES.into_iter().find(|(path, ..)| *path == request.path) {
-        Some((_, kind, content)) => gzip::if_accepted(request, answers::ok(kind, content)),
+        Some((_, kind, content)) => {
+            gzip::compress_if_accepted(request, http_responses::ok(kind, content))
+        }
         None if request.path == "/dashboard" => HttpResponse {
             status: 307,
             headers: vec![("Location", "dashboard/".to_owned())],
             body: "".into(),
         },
-        None => answers::not_found(),
+        None => http_responses::not_found(),
     }
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
-    serde_json::from_slice(body).map_err(invalid)
+fn parse_json_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+    serde_json::from_slice(body).map_err(invalid_argument)
 }
 
-fn invalid(error: impl ToString) -> Status {
+fn invalid_argument(error: impl ToString) -> Status {
     Status::new(Code::InvalidArgument, error.to_string())
 }
 
 fn to_response(result: Result<Value, Status>) -> HttpResponse {
     let error = match result {
-        Ok(reply) => return answers::ok("application/json", reply.to_string()),
+        Ok(reply) => return http_responses::ok("application/json", reply.to_string()),
         Err(error) => error,
     };
     let status = match error.code() {
@@ -173,5 +210,5 @@ fn to_response(result: Result<Value, Status>) -> HttpResponse {
         Code::NotFound => 404,
         _ => 503,
     };
-    answers::error(status, error.message())
+    http_responses::error(status, error.message())
 }

@@ -4,68 +4,70 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kvorum_config::Config;
-use kvorum_runtime::Member;
-use kvorum_transport::{Address, Caller, Gate, HttpHandler, Listener, Service};
+use kvorum_runtime::MemberHandle;
+use kvorum_transport::{
+    HttpHandler, InProcessCaller, Listener, ReadinessGate, Service, SocketAddress,
+};
 use tracing::info;
 
-use crate::client_port::{ClientPort, Site};
-use crate::data::Workers;
-use crate::guard::Guard;
-use crate::health::Health;
-use crate::peer_port::PeerPort;
+use crate::client_port::{DashboardHttpHandler, DashboardRouter};
+use crate::data::ReadWorkers;
+use crate::guard::HostAndSourceGuard;
+use crate::health::ClusterHealthMonitor;
+use crate::peer_port::PeerReportHandler;
 
 /// The dashboard of one member.
 pub struct Dashboard {
-    member: Member,
-    guard: Guard,
-    health: Arc<Health>,
-    workers: Workers,
+    member: MemberHandle,
+    guard: HostAndSourceGuard,
+    health: Arc<ClusterHealthMonitor>,
+    workers: ReadWorkers,
 }
 
 impl Dashboard {
     /// Starts sampling on the current tokio runtime. Returns `None` if the dashboard is off.
     #[must_use]
-    pub fn start(config: &Config, member: &Member) -> Option<Self> {
+    pub fn start(config: &Config, member: &MemberHandle) -> Option<Self> {
         (config.kvorum_dashboard != "off").then(|| Self {
             member: member.clone(),
-            guard: Guard::new(config),
-            health: Health::start(config, member),
-            workers: Workers::default(),
+            guard: HostAndSourceGuard::new(config),
+            health: ClusterHealthMonitor::start(config, member),
+            workers: ReadWorkers::default(),
         })
     }
 
     /// Adds this member's reports to the handler of a peer port.
     #[must_use]
-    pub fn peer_port(&self, fallback: Arc<dyn HttpHandler>) -> Arc<dyn HttpHandler> {
-        Arc::new(PeerPort {
+    pub fn wrap_peer_handler(&self, fallback: Arc<dyn HttpHandler>) -> Arc<dyn HttpHandler> {
+        Arc::new(PeerReportHandler {
             health: Arc::clone(&self.health),
             cluster: self.member.identity().cluster,
-            others: fallback,
+            fallback,
         })
     }
 
     /// Adds `/dashboard/` to the handler of a client port, whose gRPC `services` wait behind `gate`.
     #[must_use]
-    pub fn client_port(
+    pub fn wrap_client_handler(
         &self,
         fallback: Arc<dyn HttpHandler>,
         services: Arc<dyn Service>,
-        gate: &Gate,
+        gate: &ReadinessGate,
     ) -> Arc<dyn HttpHandler> {
-        let site = Arc::new(Site {
+        let site = Arc::new(DashboardRouter {
             member: self.member.clone(),
             guard: self.guard.clone(),
             health: Arc::clone(&self.health),
             workers: self.workers.clone(),
-            caller: Caller::new(gate.guard(services), self.member.metrics()),
+            caller: InProcessCaller::new(gate.wrap_service(services), self.member.metrics()),
             gate: gate.clone(),
         });
-        Arc::new(ClientPort { site, others: fallback })
+        Arc::new(DashboardHttpHandler { site, fallback })
     }
 
     /// Logs how to open the dashboard on a client port.
-    pub fn announce(&self, listener: &Listener) {
-        let Address::Tcp(mut host) = listener.local_address() else {
+    pub fn log_dashboard_url(&self, listener: &Listener) {
+        let SocketAddress::Tcp(mut host) = listener.local_address() else {
             return;
         };
         let Ok(address) = host.parse::<SocketAddr>() else {

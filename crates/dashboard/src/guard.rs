@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use kvorum_config::Config;
-use kvorum_transport::{HttpRequest, HttpResponse, answers};
+use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
@@ -19,12 +19,12 @@ pub(crate) const HEADERS: [(&str, &str); 6] = [
 ];
 
 #[derive(Clone)]
-pub(crate) struct Guard {
+pub(crate) struct HostAndSourceGuard {
     pub(crate) is_local: bool,
     host_names: Vec<String>,
 }
 
-impl Guard {
+impl HostAndSourceGuard {
     pub(crate) fn new(config: &Config) -> Self {
         let urls = config
             .advertise_client_urls
@@ -42,7 +42,7 @@ impl Guard {
     }
 
     /// Checks where a request comes from and which host it names. The latter stops DNS rebinding.
-    pub(crate) fn admit(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
+    pub(crate) fn check_host_and_source(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
         let host = request.host_name();
         let address = host.parse::<IpAddr>();
         let is_localhost = host.eq_ignore_ascii_case("localhost");
@@ -51,7 +51,7 @@ impl Guard {
             return if names_loopback && is_from_this_machine(request) {
                 Ok(())
             } else {
-                Err(answers::not_found())
+                Err(http_responses::not_found())
             };
         }
         if is_localhost
@@ -63,7 +63,7 @@ impl Guard {
         {
             return Ok(());
         }
-        Err(answers::error(
+        Err(http_responses::error(
             421,
             "to open the dashboard under this host name, add it to --host-whitelist",
         ))
@@ -97,13 +97,13 @@ pub(crate) fn is_same_origin(request: &HttpRequest) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_transport::Peer;
+    use kvorum_transport::RemoteClient;
 
     use super::*;
 
     #[test]
     fn local_mode_needs_a_loopback_source() {
-        let guard = Guard::new(&Config::defaults());
+        let guard = HostAndSourceGuard::new(&Config::defaults());
         for (source, is_admitted) in [
             ("127.0.0.1:1", true),
             ("[::1]:1", true),
@@ -117,13 +117,17 @@ mod tests {
                 query: String::new(),
                 headers: vec![("host".to_owned(), "localhost:2379".to_owned())],
                 is_secure: false,
-                peer: Peer {
+                peer: RemoteClient {
                     address: source.to_owned(),
-                    ..Peer::default()
+                    ..RemoteClient::default()
                 }
                 .into(),
             };
-            assert_eq!(guard.admit(&request).is_ok(), is_admitted, "{source}");
+            assert_eq!(
+                guard.check_host_and_source(&request).is_ok(),
+                is_admitted,
+                "{source}"
+            );
         }
     }
 }

@@ -3,35 +3,37 @@
 use std::sync::Arc;
 
 use kvorum_proto::ids::ClusterId;
-use kvorum_transport::{HttpBody, HttpExchange, HttpHandler, HttpReply, HttpRequest, answers};
+use kvorum_transport::{
+    HttpBody, HttpHandler, HttpRequest, HttpResponseFuture, StreamingResponseFuture, http_responses,
+};
 
-use crate::health::Health;
+use crate::health::ClusterHealthMonitor;
 use crate::health::report::LIVE_PATH;
 
-pub(crate) struct PeerPort {
-    pub(crate) health: Arc<Health>,
+pub(crate) struct PeerReportHandler {
+    pub(crate) health: Arc<ClusterHealthMonitor>,
     pub(crate) cluster: ClusterId,
-    pub(crate) others: Arc<dyn HttpHandler>,
+    pub(crate) fallback: Arc<dyn HttpHandler>,
 }
 
-impl HttpHandler for PeerPort {
-    fn handle(&self, request: HttpRequest) -> HttpReply {
-        self.others.handle(request)
+impl HttpHandler for PeerReportHandler {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
+        self.fallback.handle(request)
     }
 
-    fn exchange(&self, request: HttpRequest, body: HttpBody) -> HttpExchange {
+    fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
         if request.method != "GET" || !request.path.starts_with(LIVE_PATH) {
-            return self.others.exchange(request, body);
+            return self.fallback.handle_with_body(request, body);
         }
         let (health, cluster) = (Arc::clone(&self.health), self.cluster.to_string());
         Box::pin(async move {
             if request.header("x-etcd-cluster-id") != Some(cluster.as_str()) {
-                return answers::error(412, "cluster ID mismatch").into();
+                return http_responses::error(412, "cluster ID mismatch").into();
             }
-            let report = health.report(&request.path).await;
+            let report = health.local_report_json(&request.path).await;
             report
-                .map_or_else(answers::not_found, |json| {
-                    answers::ok("application/json", json)
+                .map_or_else(http_responses::not_found, |json| {
+                    http_responses::ok("application/json", json)
                 })
                 .into()
         })

@@ -2,19 +2,19 @@
 
 use bytes::Bytes;
 use kvorum_client::prefix_end;
-use kvorum_mvcc::{End, Interval};
+use kvorum_mvcc::{Interval, IntervalEnd};
 
 /// Keys from here on are reserved for the server's own data and never shown.
 const RESERVED: &[u8] = &[0xff; 16];
 
 /// A half-open range of keys that ends before the reserved ones.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Span {
+pub(crate) struct KeySpan {
     pub(crate) start: Bytes,
     pub(crate) end: Bytes,
 }
 
-impl Span {
+impl KeySpan {
     /// Interprets `key` and `range_end` as in a request or permission.
     pub(crate) fn from_wire(key: &[u8], range_end: &[u8]) -> Self {
         let end: Bytes = match range_end {
@@ -28,7 +28,7 @@ impl Span {
         }
     }
 
-    pub(crate) fn key(key: &[u8]) -> Self {
+    pub(crate) fn single_key(key: &[u8]) -> Self {
         Self::from_wire(key, &[])
     }
 
@@ -52,23 +52,23 @@ impl Span {
     pub(crate) fn interval(&self) -> Interval {
         Interval {
             start: self.start.clone(),
-            end: End::Before(self.end.clone()),
+            end: IntervalEnd::Before(self.end.clone()),
         }
     }
 }
 
 /// A set of keys: ascending, non-empty ranges that neither overlap nor touch.
 #[derive(Clone, Debug)]
-pub(crate) struct Spans(Vec<Span>);
+pub(crate) struct KeySpanSet(Vec<KeySpan>);
 
-impl Spans {
-    pub(crate) fn new(spans: impl IntoIterator<Item = Span>) -> Self {
-        let mut sorted: Vec<Span> = spans
+impl KeySpanSet {
+    pub(crate) fn new(spans: impl IntoIterator<Item = KeySpan>) -> Self {
+        let mut sorted: Vec<KeySpan> = spans
             .into_iter()
             .filter(|span| span.start < span.end)
             .collect();
         sorted.sort();
-        let mut merged: Vec<Span> = Vec::new();
+        let mut merged: Vec<KeySpan> = Vec::new();
         for span in sorted {
             match merged.last_mut() {
                 Some(last) if span.start <= last.end => last.end = span.end.max(last.end.clone()),
@@ -78,7 +78,7 @@ impl Spans {
         Self(merged)
     }
 
-    pub(crate) fn ranges(&self) -> &[Span] {
+    pub(crate) fn ranges(&self) -> &[KeySpan] {
         &self.0
     }
 
@@ -88,8 +88,8 @@ impl Spans {
     }
 
     /// The part of this set inside `bounds`.
-    pub(crate) fn within(&self, bounds: &Span) -> Self {
-        Self::new(self.0.iter().map(|span| Span {
+    pub(crate) fn intersect(&self, bounds: &KeySpan) -> Self {
+        Self::new(self.0.iter().map(|span| KeySpan {
             start: span.start.clone().max(bounds.start.clone()),
             end: span.end.clone().min(bounds.end.clone()),
         }))
@@ -101,12 +101,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserved_keys_are_in_no_span() {
+    fn key_spans_never_include_reserved_keys() {
         let reserved = [0xff; 17];
-        let all = Spans::new([
-            Span::prefix(b""),
-            Span::key(&reserved),
-            Span::prefix(&reserved),
+        let all = KeySpanSet::new([
+            KeySpan::prefix(b""),
+            KeySpan::single_key(&reserved),
+            KeySpan::prefix(&reserved),
         ]);
         assert!(all.contains(&[0xff; 15]));
         assert!(!all.contains(&[0xff; 16]) && !all.contains(&reserved));
@@ -114,16 +114,16 @@ mod tests {
 
     #[test]
     fn spans_are_merged_and_clipped() {
-        let spans = Spans::new([
-            Span::key(b"x"),
-            Span::prefix(b"b"),
-            Span::prefix(b"a"),
-            Span::key(b"aa"),
+        let spans = KeySpanSet::new([
+            KeySpan::single_key(b"x"),
+            KeySpan::prefix(b"b"),
+            KeySpan::prefix(b"a"),
+            KeySpan::single_key(b"aa"),
         ]);
-        let clipped = spans.within(&Span::starting_at(b"ab"));
+        let clipped = spans.intersect(&KeySpan::starting_at(b"ab"));
         assert_eq!(
             clipped.ranges(),
-            [Span::from_wire(b"ab", b"c"), Span::key(b"x")]
+            [KeySpan::from_wire(b"ab", b"c"), KeySpan::single_key(b"x")]
         );
     }
 }

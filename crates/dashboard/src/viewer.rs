@@ -1,40 +1,42 @@
 //! The user behind a call, and what that user may see.
 //!
 //! The dashboard shows nothing that gRPC on the same port would deny: the same authenticator identifies the
-//! caller, and the same [`Access`] checks run against the view being read.
+//! caller, and the same [`PermissionChecker`] checks run against the view being read.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_auth::{CallUser, Credentials};
+use kvorum_auth::{CallCredentials, CallUser};
 use kvorum_member::apply::{ReadView, RequestError};
-use kvorum_member::auth::{Access, AuthStore, Principal};
-use kvorum_runtime::{Member, errors};
-use kvorum_transport::{CallContext, Caller, Code, Gate, HttpRequest, Metadata, Status};
+use kvorum_member::auth::{AuthStore, PermissionChecker, Principal};
+use kvorum_runtime::{MemberHandle, errors};
+use kvorum_transport::{
+    CallContext, Code, HttpRequest, InProcessCaller, Metadata, ReadinessGate, Status,
+};
 use prost::Message;
 use tokio::time::timeout;
 
-use crate::span::{Span, Spans};
+use crate::span::{KeySpan, KeySpanSet};
 
 /// How long a read waits for the leader before falling back to local state.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Viewer {
-    pub(crate) member: Member,
+    pub(crate) member: MemberHandle,
     pub(crate) view: ReadView,
     user: CallUser,
     /// Until gRPC is served, the view may predate the log entry that enabled authentication.
     is_serving: bool,
-    caller: Caller,
+    caller: InProcessCaller,
     context: CallContext,
 }
 
 impl Viewer {
-    pub(crate) fn identify(
-        member: &Member,
-        caller: &Caller,
-        gate: &Gate,
+    pub(crate) fn from_request(
+        member: &MemberHandle,
+        caller: &InProcessCaller,
+        gate: &ReadinessGate,
         request: &HttpRequest,
     ) -> Result<Self, Status> {
         let token = request
@@ -52,20 +54,22 @@ impl Viewer {
                 peer: Arc::clone(&request.peer),
             },
         };
-        viewer.user = viewer.authenticate().map_err(refusal)?;
+        viewer.user = viewer.authenticate().map_err(to_dashboard_status)?;
         Ok(viewer)
     }
 
     /// Switches to the latest view. Returns whether a quorum has confirmed that it is current.
-    pub(crate) async fn catch_up(&mut self) -> Result<bool, Status> {
-        self.access()?.check_identified().map_err(refusal)?;
+    pub(crate) async fn refresh_view(&mut self) -> Result<bool, Status> {
+        self.access()?
+            .check_identified()
+            .map_err(to_dashboard_status)?;
         let is_current = self.member.has_leader()
             && matches!(
-                timeout(LEADER_TIMEOUT, self.member.confirm_read()).await,
+                timeout(LEADER_TIMEOUT, self.member.wait_for_read_index()).await,
                 Ok(Ok(()))
             );
         self.view = self.member.read_view();
-        self.user = self.authenticate().map_err(refusal)?;
+        self.user = self.authenticate().map_err(to_dashboard_status)?;
         Ok(is_current)
     }
 
@@ -77,28 +81,32 @@ impl Viewer {
     /// The check of `MemberList` and `LeaseTimeToLive`.
     pub(crate) fn check_identified(&self) -> Result<(), Status> {
         if self.member.is_learner() {
-            return Err(refusal(RequestError::NotSupportedForLearner));
+            return Err(to_dashboard_status(RequestError::NotSupportedForLearner));
         }
-        self.access()?.check_identified().map_err(refusal)
+        self.access()?
+            .check_identified()
+            .map_err(to_dashboard_status)
     }
 
     pub(crate) fn check_root(&self) -> Result<(), Status> {
         self.check_identified()?;
-        self.access()?.check_root().map_err(refusal)
+        self.access()?.check_root().map_err(to_dashboard_status)
     }
 
     /// The keys in `bounds` that the user may read. Fails if there are none.
-    pub(crate) fn readable(&self, bounds: &Span) -> Result<Spans, Status> {
-        self.access()?.check_identified().map_err(refusal)?;
-        let spans = readable_by(&self.view.cluster.auth, self.user.principal()).within(bounds);
+    pub(crate) fn readable_key_spans(&self, bounds: &KeySpan) -> Result<KeySpanSet, Status> {
+        self.access()?
+            .check_identified()
+            .map_err(to_dashboard_status)?;
+        let spans = readable_by(&self.view.cluster.auth, self.user.principal()).intersect(bounds);
         if spans.ranges().is_empty() {
-            return Err(refusal(RequestError::PermissionDenied));
+            return Err(to_dashboard_status(RequestError::PermissionDenied));
         }
         Ok(spans)
     }
 
     /// Calls a gRPC method with the user's credentials.
-    pub(crate) async fn call<R: Message + Default>(
+    pub(crate) async fn call_grpc<R: Message + Default>(
         &self,
         path: &str,
         request: impl Message,
@@ -112,11 +120,14 @@ impl Viewer {
 
     fn authenticate(&self) -> Result<CallUser, RequestError> {
         let store = &self.view.cluster.auth;
-        let credentials = Credentials {
-            token: self.context.metadata.bytes("token"),
+        let credentials = CallCredentials {
+            token: self.context.metadata.get_bytes("token"),
             certificate_name: self.context.peer.certificate_name.as_deref(),
         };
-        let user = self.member.authenticator().identify(credentials, store)?;
+        let user = self
+            .member
+            .authenticator()
+            .identify_user(credentials, store)?;
         // A JWT from another revision: either it or this view lacks changes to permissions.
         if !user.is_anonymous() && user.principal().revision != store.status().revision {
             return Err(RequestError::AuthOldRevision);
@@ -124,19 +135,23 @@ impl Viewer {
         Ok(user)
     }
 
-    fn access(&self) -> Result<Access<'_>, Status> {
+    fn access(&self) -> Result<PermissionChecker<'_>, Status> {
         if !self.is_serving {
             return Err(Status::new(
                 Code::Unavailable,
                 "this member has not reached a quorum since it started",
             ));
         }
-        Ok(self.view.cluster.auth.access(self.user.principal()))
+        Ok(self
+            .view
+            .cluster
+            .auth
+            .permission_checker(self.user.principal()))
     }
 }
 
-/// All keys that a user may read. The user's roles only suggest ranges; [`Access`] decides on each.
-pub(crate) fn readable_by(store: &AuthStore, principal: Principal<'_>) -> Spans {
+/// All keys that a user may read. The user's roles only suggest ranges; [`PermissionChecker`] decides on each.
+pub(crate) fn readable_by(store: &AuthStore, principal: Principal<'_>) -> KeySpanSet {
     let roles = store
         .user(principal.name)
         .into_iter()
@@ -147,22 +162,22 @@ pub(crate) fn readable_by(store: &AuthStore, principal: Principal<'_>) -> Spans 
                 .permissions(&String::from_utf8_lossy(role))
                 .unwrap_or_default()
         })
-        .map(|permission| Span::from_wire(&permission.key, &permission.range_end));
-    let access = store.access(principal);
-    Spans::new(
+        .map(|permission| KeySpan::from_wire(&permission.key, &permission.range_end));
+    let access = store.permission_checker(principal);
+    KeySpanSet::new(
         granted
-            .chain([Span::prefix(b"")])
+            .chain([KeySpan::prefix(b"")])
             .filter(|span| access.check_read(&span.start, &span.end).is_ok()),
     )
 }
 
 /// Uses the gRPC message. Errors that a login would fix map to `Unauthenticated`, which makes the page offer
 /// one.
-pub(crate) fn refusal(error: impl Into<RequestError>) -> Status {
+pub(crate) fn to_dashboard_status(error: impl Into<RequestError>) -> Status {
     match error.into() {
         error @ (RequestError::UserEmpty | RequestError::AuthOldRevision) => {
-            Status::new(Code::Unauthenticated, errors::text(error))
+            Status::new(Code::Unauthenticated, errors::error_message(error))
         }
-        error => errors::status(error),
+        error => errors::to_grpc_status(error),
     }
 }

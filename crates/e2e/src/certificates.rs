@@ -17,14 +17,14 @@ const USER: &str = "worker";
 const FIRST_SERIAL: u64 = 200;
 
 /// A certificate authority for tests.
-pub struct Authority {
+pub struct TestCa {
     folder: PathBuf,
     issuer: CertifiedIssuer<'static, KeyPair>,
     /// The serial number of the latest certificate for each name.
     issued: RefCell<BTreeMap<String, u64>>,
 }
 
-impl Authority {
+impl TestCa {
     /// Creates a CA and writes its certificate to `NAME.pem` in `folder`.
     ///
     /// # Panics
@@ -36,7 +36,7 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("failed to generate key");
         let issuer = CertifiedIssuer::self_signed(params, key).expect("failed to sign certificate");
-        write(folder, &format!("{name}.pem"), &issuer.pem());
+        write_pem_file(folder, &format!("{name}.pem"), &issuer.pem());
         Self {
             folder: folder.to_owned(),
             issuer,
@@ -49,20 +49,20 @@ impl Authority {
     ///
     /// # Panics
     /// If the files cannot be written.
-    pub fn issue(&self, name: &str, common_name: &str, hosts: &[&str]) {
-        self.issue_as(IsCa::NoCa, name, common_name, hosts);
+    pub fn issue_certificate(&self, name: &str, common_name: &str, hosts: &[&str]) {
+        self.write_signed_certificate(IsCa::NoCa, name, common_name, hosts);
     }
 
-    /// Like [`Self::issue`], but with `CA:TRUE`, which `openssl req -x509 -CA` sets by default.
+    /// Like [`Self::issue_certificate`], but with `CA:TRUE`, which `openssl req -x509 -CA` sets by default.
     ///
     /// # Panics
     /// If the files cannot be written.
-    pub fn issue_marked(&self, name: &str, common_name: &str, hosts: &[&str]) {
+    pub fn issue_leaf_with_ca_flag(&self, name: &str, common_name: &str, hosts: &[&str]) {
         let is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        self.issue_as(is_ca, name, common_name, hosts);
+        self.write_signed_certificate(is_ca, name, common_name, hosts);
     }
 
-    fn issue_as(&self, is_ca: IsCa, name: &str, common_name: &str, hosts: &[&str]) {
+    fn write_signed_certificate(&self, is_ca: IsCa, name: &str, common_name: &str, hosts: &[&str]) {
         let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
         let mut params = CertificateParams::new(hosts).expect("valid host names");
         params.is_ca = is_ca;
@@ -78,18 +78,20 @@ impl Authority {
         issued.insert(name.to_owned(), serial);
         params.serial_number = Some(serial.into());
         let key = KeyPair::generate().expect("failed to generate key");
-        let certificate = params.signed_by(&key, &self.issuer).expect("failed to sign certificate");
-        write(&self.folder, &format!("{name}.pem"), &certificate.pem());
-        write(&self.folder, &format!("{name}.key"), &key.serialize_pem());
+        let certificate = params
+            .signed_by(&key, &self.issuer)
+            .expect("failed to sign certificate");
+        write_pem_file(&self.folder, &format!("{name}.pem"), &certificate.pem());
+        write_pem_file(&self.folder, &format!("{name}.key"), &key.serialize_pem());
     }
 }
 
-impl Authority {
+impl TestCa {
     /// Writes a DER-encoded CRL to the file `list`, revoking the latest certificate for each name.
     ///
     /// # Panics
     /// If no certificate was issued for a name, or the file cannot be written.
-    pub fn revoke(&self, list: &str, names: &[&str]) {
+    pub fn write_revocation_list(&self, list: &str, names: &[&str]) {
         let issued = self.issued.borrow();
         let revoked = |name: &&str| RevokedCertParams {
             serial_number: SerialNumber::from(issued[*name]),
@@ -110,16 +112,16 @@ impl Authority {
     }
 }
 
-fn write(folder: &Path, name: &str, text: &str) {
+fn write_pem_file(folder: &Path, name: &str, text: &str) {
     fs::write(folder.join(name), text).expect("failed to write PEM file");
 }
 
 /// A standard set of test certificates and keys.
-pub struct Certificates {
+pub struct TestCertificates {
     folder: PathBuf,
 }
 
-impl Certificates {
+impl TestCertificates {
     /// Writes these files to `folder`:
     ///
     /// | file | contents |
@@ -138,13 +140,13 @@ impl Certificates {
         let certificates = Self {
             folder: folder.to_owned(),
         };
-        let ca = Authority::new(folder, "ca");
-        let other = Authority::new(folder, "other-ca");
-        ca.issue("server", USER, &["127.0.0.1", "localhost"]);
-        ca.issue("elsewhere", USER, &["node.elsewhere.example"]);
-        ca.issue("client", USER, &[]);
-        other.issue("other", USER, &[]);
-        certificates.alone();
+        let ca = TestCa::new(folder, "ca");
+        let other = TestCa::new(folder, "other-ca");
+        ca.issue_certificate("server", USER, &["127.0.0.1", "localhost"]);
+        ca.issue_certificate("elsewhere", USER, &["node.elsewhere.example"]);
+        ca.issue_certificate("client", USER, &[]);
+        other.issue_certificate("other", USER, &[]);
+        certificates.write_self_signed_certificate();
         certificates
     }
 
@@ -157,13 +159,15 @@ impl Certificates {
         path.to_str().expect("path must be UTF-8").to_owned()
     }
 
-    fn alone(&self) {
+    fn write_self_signed_certificate(&self) {
         let hosts = vec!["127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(hosts).expect("valid host names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("failed to generate key");
-        let certificate = params.self_signed(&key).expect("failed to sign certificate");
-        write(&self.folder, "alone.pem", &certificate.pem());
-        write(&self.folder, "alone.key", &key.serialize_pem());
+        let certificate = params
+            .self_signed(&key)
+            .expect("failed to sign certificate");
+        write_pem_file(&self.folder, "alone.pem", &certificate.pem());
+        write_pem_file(&self.folder, "alone.key", &key.serialize_pem());
     }
 }

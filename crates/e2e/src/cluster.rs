@@ -1,6 +1,6 @@
 //! A local cluster with one process per member. Kvorum and official members can be mixed.
 
-mod questions;
+mod etcdctl_calls;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -13,21 +13,21 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::hosts::Hosts;
-use crate::peers::{Subject, peer};
-use crate::process::Process;
-use crate::server::{START_LIMIT, free_port, new_folder, wait_for};
+use crate::hosts::NamespaceHosts;
+use crate::peers::{ServerUnderTest, third_party_file};
+use crate::process::BackgroundProcess;
+use crate::server::{START_LIMIT, create_temp_dir, free_port, poll_or_panic};
 
-pub use questions::Standing;
+pub use etcdctl_calls::EndpointStatus;
 
 /// How long a process may take to exit after a signal.
 const STOP_LIMIT: Duration = Duration::from_secs(120);
 
 /// Process IDs of the running members, by member index.
-pub type Residents = Arc<Mutex<BTreeMap<usize, u32>>>;
+pub type MemberPids = Arc<Mutex<BTreeMap<usize, u32>>>;
 
-struct Node {
-    subject: Subject,
+struct TestClusterMember {
+    subject: ServerUnderTest,
     binary: PathBuf,
     name: String,
     /// Address of the host that it runs on.
@@ -41,47 +41,47 @@ struct Node {
     flags: Vec<String>,
     /// Command prefix used to launch the binary, if any.
     wrapper: Vec<String>,
-    process: Option<Process>,
-    earlier: Vec<String>,
+    process: Option<BackgroundProcess>,
+    previous_log: Vec<String>,
 }
 
 /// A test cluster. Dropping it kills the members and, unless the test failed, removes their data.
-pub struct Cluster {
+pub struct TestCluster {
     etcdctl: PathBuf,
     folder: PathBuf,
-    nodes: Vec<Node>,
+    nodes: Vec<TestClusterMember>,
     /// Includes removed members, so that names are never reused.
-    named: usize,
+    members_created: usize,
     flags: Vec<String>,
     /// The TLS flags of etcdctl; empty if clients use plaintext.
     client_tls: Vec<String>,
-    residents: Residents,
+    member_pids: MemberPids,
 }
 
-impl Node {
+impl TestClusterMember {
     fn peer_url(&self) -> String {
         let (scheme, port) = (self.peer_scheme, self.advertised_peer_port);
         format!("{scheme}://{}:{port}", self.host)
     }
 }
 
-impl Cluster {
+impl TestCluster {
     /// Allocates ports and directories without starting any member. Records a skip and returns `None` if a
     /// binary is unavailable.
-    pub fn prepare(subjects: &[Subject], flags: &[&str]) -> Option<Self> {
+    pub fn new_unstarted(subjects: &[ServerUnderTest], flags: &[&str]) -> Option<Self> {
         let mut cluster = Self {
-            etcdctl: peer("etcd-3.7.1", "etcdctl")?,
-            folder: new_folder(),
+            etcdctl: third_party_file("etcd-3.7.1", "etcdctl")?,
+            folder: create_temp_dir(),
             nodes: Vec::new(),
-            named: 0,
+            members_created: 0,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
             client_tls: Vec::new(),
-            residents: Residents::default(),
+            member_pids: MemberPids::default(),
         };
         for &subject in subjects {
-            cluster.prepare_node(subject)?;
+            cluster.allocate_member(subject)?;
         }
-        cluster.list_all();
+        cluster.reset_initial_cluster_flags();
         Some(cluster)
     }
 
@@ -89,8 +89,8 @@ impl Cluster {
     ///
     /// # Panics
     /// If a member does not become ready.
-    pub fn start(subjects: &[Subject], flags: &[&str]) -> Option<Self> {
-        let mut cluster = Self::prepare(subjects, flags)?;
+    pub fn start(subjects: &[ServerUnderTest], flags: &[&str]) -> Option<Self> {
+        let mut cluster = Self::new_unstarted(subjects, flags)?;
         cluster.launch_all();
         Some(cluster)
     }
@@ -109,13 +109,13 @@ impl Cluster {
     }
 
     /// Returns the new member's index.
-    fn prepare_node(&mut self, subject: Subject) -> Option<usize> {
-        let binary = subject.etcd()?;
+    fn allocate_member(&mut self, subject: ServerUnderTest) -> Option<usize> {
+        let binary = subject.etcd_binary()?;
         let peer_port = free_port();
-        self.nodes.push(Node {
+        self.nodes.push(TestClusterMember {
             subject,
             binary,
-            name: format!("n{}", self.named),
+            name: format!("n{}", self.members_created),
             host: "127.0.0.1".to_owned(),
             client_port: free_port(),
             peer_port,
@@ -124,14 +124,14 @@ impl Cluster {
             flags: Vec::new(),
             wrapper: Vec::new(),
             process: None,
-            earlier: Vec::new(),
+            previous_log: Vec::new(),
         });
-        self.named += 1;
+        self.members_created += 1;
         Some(self.nodes.len() - 1)
     }
 
     /// Returns the value for `--initial-cluster`.
-    pub fn list(&self) -> String {
+    pub fn initial_cluster_flag(&self) -> String {
         let parts = self
             .nodes
             .iter()
@@ -143,15 +143,15 @@ impl Cluster {
     ///
     /// # Panics
     /// If the change is rejected.
-    pub fn add(&mut self, subject: Subject, learner: bool) -> Option<usize> {
-        let index = self.prepare_node(subject)?;
+    pub fn add_member(&mut self, subject: ServerUnderTest, learner: bool) -> Option<usize> {
+        let index = self.allocate_member(subject)?;
         let (name, url) = (self.nodes[index].name.clone(), self.peer_url(index));
         let mut command = vec!["member", "add", &name, "--peer-urls", &url];
         if learner {
             command.push("--learner");
         }
-        self.change(&command);
-        let list = self.list();
+        self.change_membership(&command);
+        let list = self.initial_cluster_flag();
         self.nodes[index].flags = [
             "--initial-cluster",
             &list,
@@ -167,12 +167,15 @@ impl Cluster {
     ///
     /// # Panics
     /// If the member is still running.
-    pub fn forget(&mut self, index: usize) {
-        assert!(self.nodes[index].process.is_none(), "member is still running");
+    pub fn forget_member(&mut self, index: usize) {
+        assert!(
+            self.nodes[index].process.is_none(),
+            "member is still running"
+        );
         self.nodes.remove(index);
         let running = self.nodes.iter().enumerate();
         let running = running.filter_map(|(index, node)| Some((index, node.process.as_ref()?)));
-        *self.lock_residents() = running.map(|(index, it)| (index, it.pid())).collect();
+        *self.lock_member_pids() = running.map(|(index, it)| (index, it.pid())).collect();
     }
 
     /// Whether the test has started the member and not stopped it.
@@ -182,7 +185,7 @@ impl Cluster {
 
     /// The process ID of a running member.
     pub fn pid(&self, index: usize) -> u32 {
-        self.process(index).pid()
+        self.running_process(index).pid()
     }
 
     /// How many members there are, running or not.
@@ -201,35 +204,35 @@ impl Cluster {
     }
 
     /// Makes a member advertise a proxy's port to its peers. Call it before the first start.
-    pub fn advertise(&mut self, index: usize, port: u16) {
+    pub fn set_advertised_peer_port(&mut self, index: usize, port: u16) {
         self.nodes[index].advertised_peer_port = port;
-        self.list_all();
+        self.reset_initial_cluster_flags();
     }
 
     /// Switches to https peer URLs. Each member also needs certificate flags. Call it before the first start.
-    pub fn secure_peers(&mut self) {
+    pub fn enable_peer_tls(&mut self) {
         for node in &mut self.nodes {
             node.peer_scheme = "https";
         }
-        self.list_all();
+        self.reset_initial_cluster_flags();
     }
 
     /// Gives members https client URLs, and etcdctl these flags. Call it before the first start.
-    pub fn secure_clients(&mut self, etcdctl_flags: Vec<String>) {
+    pub fn enable_client_tls(&mut self, etcdctl_flags: Vec<String>) {
         self.client_tls = etcdctl_flags;
     }
 
     /// Runs each member in its own network namespace. Call it before the first start.
-    pub fn settle(&mut self, hosts: &Hosts) {
+    pub fn assign_hosts(&mut self, hosts: &NamespaceHosts) {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             node.host = hosts.address(index);
-            node.wrapper = hosts.wrapper(index);
+            node.wrapper = hosts.command_prefix(index);
         }
-        self.list_all();
+        self.reset_initial_cluster_flags();
     }
 
-    fn list_all(&mut self) {
-        let list = self.list();
+    fn reset_initial_cluster_flags(&mut self) {
+        let list = self.initial_cluster_flag();
         for node in &mut self.nodes {
             node.flags = vec!["--initial-cluster".to_owned(), list.clone()];
         }
@@ -247,15 +250,15 @@ impl Cluster {
     }
 
     /// Changes the binary for the member's next start. Returns `None` if it is unavailable.
-    pub fn replace_binary(&mut self, index: usize, subject: Subject) -> Option<()> {
+    pub fn replace_binary(&mut self, index: usize, subject: ServerUnderTest) -> Option<()> {
         let node = &mut self.nodes[index];
-        node.binary = subject.etcd()?;
+        node.binary = subject.etcd_binary()?;
         node.subject = subject;
         Some(())
     }
 
     /// Sets a command prefix for launching the member.
-    pub fn wrap(&mut self, index: usize, wrapper: &[&str]) {
+    pub fn set_wrapper_command(&mut self, index: usize, wrapper: &[&str]) {
         self.nodes[index].wrapper = wrapper.iter().map(|&word| word.to_owned()).collect();
     }
 
@@ -299,12 +302,15 @@ impl Cluster {
     ///
     /// # Panics
     /// If the member is running or the files cannot be removed.
-    pub fn wipe(&mut self, index: usize) {
-        assert!(self.nodes[index].process.is_none(), "member is still running");
+    pub fn wipe_data(&mut self, index: usize) {
+        assert!(
+            self.nodes[index].process.is_none(),
+            "member is still running"
+        );
         fs::remove_dir_all(self.data_directory(index)).expect("failed to remove data directory");
     }
 
-    fn command(&self, index: usize) -> Command {
+    fn launch_command(&self, index: usize) -> Command {
         let node = &self.nodes[index];
         let (client, peers) = (self.endpoint(index), self.peer_url(index));
         let listen = format!("{}://{}:{}", node.peer_scheme, node.host, node.peer_port);
@@ -325,7 +331,7 @@ impl Cluster {
             .args(["--initial-advertise-peer-urls", &peers])
             .args(&node.flags)
             .args(&self.flags);
-        if node.subject == Subject::Official3423 {
+        if node.subject == ServerUnderTest::Official3423 {
             command.args(["--logger", "zap"]);
         }
         command
@@ -336,19 +342,22 @@ impl Cluster {
     /// # Panics
     /// If it is already running.
     pub fn launch(&mut self, index: usize) {
-        assert!(self.nodes[index].process.is_none(), "member is already running");
-        let process = Process::spawn(&mut self.command(index));
-        self.lock_residents().insert(index, process.pid());
+        assert!(
+            self.nodes[index].process.is_none(),
+            "member is already running"
+        );
+        let process = BackgroundProcess::spawn(&mut self.launch_command(index));
+        self.lock_member_pids().insert(index, process.pid());
         self.nodes[index].process = Some(process);
     }
 
     /// The process ids of the running members, kept up to date until the cluster is dropped.
-    pub fn residents(&self) -> Residents {
-        Residents::clone(&self.residents)
+    pub fn member_pids(&self) -> MemberPids {
+        MemberPids::clone(&self.member_pids)
     }
 
-    fn lock_residents(&self) -> MutexGuard<'_, BTreeMap<usize, u32>> {
-        self.residents.lock().expect("mutex poisoned")
+    fn lock_member_pids(&self) -> MutexGuard<'_, BTreeMap<usize, u32>> {
+        self.member_pids.lock().expect("mutex poisoned")
     }
 
     /// Waits until the member logs that it is ready.
@@ -356,46 +365,55 @@ impl Cluster {
     /// # Panics
     /// If it exits or times out first.
     pub fn wait_ready(&self, index: usize) {
-        let line = self.nodes[index].subject.ready_line();
-        let ready = self.logs(index, line, START_LIMIT);
+        let line = self.nodes[index].subject.ready_log_message();
+        let ready = self.wait_for_log_line(index, line, START_LIMIT);
         assert!(
             ready,
             "member {index} is not ready:\n{}",
-            self.log(index).join("\n")
+            self.log_lines(index).join("\n")
         );
     }
 
     /// Waits until the member's current process logs a line containing `text`. Returns `false` on timeout or
     /// exit.
-    pub fn logs(&self, index: usize, text: &str, limit: Duration) -> bool {
-        self.process(index).wait_for(text, 0, limit).is_some()
+    pub fn wait_for_log_line(&self, index: usize, text: &str, limit: Duration) -> bool {
+        self.running_process(index)
+            .wait_for_output_line(text, 0, limit)
+            .is_some()
     }
 
     /// The member's log, including previous runs.
-    pub fn log(&self, index: usize) -> Vec<String> {
+    pub fn log_lines(&self, index: usize) -> Vec<String> {
         let node = &self.nodes[index];
-        let mut lines = node.earlier.clone();
-        lines.extend(node.process.iter().flat_map(Process::lines));
+        let mut lines = node.previous_log.clone();
+        lines.extend(
+            node.process
+                .iter()
+                .flat_map(BackgroundProcess::output_lines),
+        );
         lines
     }
 
-    fn process(&self, index: usize) -> &Process {
-        self.nodes[index].process.as_ref().expect("member is not running")
+    fn running_process(&self, index: usize) -> &BackgroundProcess {
+        self.nodes[index]
+            .process
+            .as_ref()
+            .expect("member is not running")
     }
 
     /// Kills a member with SIGKILL.
     pub fn kill(&mut self, index: usize) {
-        self.lock_residents().remove(&index);
+        self.lock_member_pids().remove(&index);
         let node = &mut self.nodes[index];
         if let Some(mut process) = node.process.take() {
             process.kill();
-            node.earlier.extend(process.lines());
+            node.previous_log.extend(process.output_lines());
         }
     }
 
     /// Sends a signal to a member.
     pub fn signal(&self, index: usize, signal: Signal) {
-        self.process(index).signal(signal);
+        self.running_process(index).signal(signal);
     }
 
     /// Stops a member with SIGTERM. Returns its exit status and how long it took to exit.
@@ -403,7 +421,7 @@ impl Cluster {
     /// # Panics
     /// If it does not exit in time.
     pub fn terminate(&mut self, index: usize) -> (ExitStatus, Duration) {
-        self.process(index).terminate();
+        self.running_process(index).terminate();
         self.wait_exit(index)
     }
 
@@ -412,12 +430,12 @@ impl Cluster {
     /// # Panics
     /// If it does not exit in time.
     pub fn wait_exit(&mut self, index: usize) -> (ExitStatus, Duration) {
-        self.lock_residents().remove(&index);
+        self.lock_member_pids().remove(&index);
         let node = &mut self.nodes[index];
         let mut process = node.process.take().expect("member is not running");
         let ended = process.wait_exit(STOP_LIMIT);
-        node.earlier.extend(process.lines());
-        ended.unwrap_or_else(|| panic!("still running:\n{}", node.earlier.join("\n")))
+        node.previous_log.extend(process.output_lines());
+        ended.unwrap_or_else(|| panic!("still running:\n{}", node.previous_log.join("\n")))
     }
 
     /// Kills a member, restarts it with the same data and waits until it is ready.
@@ -431,15 +449,15 @@ impl Cluster {
     ///
     /// # Panics
     /// On timeout.
-    pub fn wait<T>(&self, what: &str, probe: impl Fn() -> Option<T>) -> T {
-        wait_for(what, probe, || self.tails())
+    pub fn poll_until<T>(&self, what: &str, probe: impl Fn() -> Option<T>) -> T {
+        poll_or_panic(what, probe, || self.log_tails())
     }
 
-    fn tails(&self) -> String {
+    fn log_tails(&self) -> String {
         const SHOWN: usize = 25;
         let mut text = String::new();
         for (index, node) in self.nodes.iter().enumerate() {
-            let lines = self.log(index);
+            let lines = self.log_lines(index);
             let tail = &lines[lines.len().saturating_sub(SHOWN)..];
             text.push_str(&format!("--- {}\n{}\n", node.name, tail.join("\n")));
         }
@@ -452,13 +470,13 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         for index in 0..self.nodes.len() {
             self.kill(index);
         }
         if std::thread::panicking() {
-            eprintln!("data: {}\n{}", self.folder.display(), self.tails());
+            eprintln!("data: {}\n{}", self.folder.display(), self.log_tails());
         } else {
             let _ = fs::remove_dir_all(&self.folder);
         }

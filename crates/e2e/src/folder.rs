@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 /// Maps each path to its mode and, for files, length and checksum. Used to show that a directory is
 /// unchanged.
-pub type Print = BTreeMap<PathBuf, (u32, Option<(usize, u32)>)>;
+pub type DirectoryFingerprint = BTreeMap<PathBuf, (u32, Option<(usize, u32)>)>;
 
 /// Fingerprints everything under `folder`.
 ///
 /// # Panics
 /// If an entry cannot be read.
-pub fn print(folder: &Path) -> Print {
-    let mut fingerprint = Print::new();
+pub fn fingerprint_directory(folder: &Path) -> DirectoryFingerprint {
+    let mut fingerprint = DirectoryFingerprint::new();
     walk(folder, &mut |path, is_file| {
         let mode = fs::metadata(path)?.permissions().mode();
         let content = match is_file {
@@ -36,21 +36,21 @@ pub fn print(folder: &Path) -> Print {
 ///
 /// # Panics
 /// On an I/O error.
-pub fn copy(from: &Path, to: &Path) {
+pub fn copy_recursively(from: &Path, to: &Path) {
     let copy_all = || {
-        make_like(from, to)?;
+        create_dir_with_same_mode(from, to)?;
         walk(from, &mut |path, is_file| {
             let target = to.join(path.strip_prefix(from).map_err(io::Error::other)?);
             match is_file {
                 true => fs::copy(path, target).map(|_| ()),
-                false => make_like(path, &target),
+                false => create_dir_with_same_mode(path, &target),
             }
         })
     };
     copy_all().unwrap_or_else(|error: io::Error| panic!("copy {}: {error}", from.display()));
 }
 
-fn make_like(from: &Path, to: &Path) -> io::Result<()> {
+fn create_dir_with_same_mode(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     fs::set_permissions(to, fs::metadata(from)?.permissions())
 }

@@ -17,18 +17,18 @@ use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use crate::machine_time::in_machine_time;
+use crate::machine_time::timeout_ignoring_stalls;
 
 /// Compression flag and message length.
-const FRAME_HEAD: usize = 5;
-/// Timeout for each response, in [`MachineTime`](crate::machine_time::MachineTime).
+const FRAME_HEADER_BYTES: usize = 5;
+/// Timeout for each response, in [`StallTolerantStopwatch`](crate::machine_time::StallTolerantStopwatch).
 pub const LIMIT: Duration = Duration::from_secs(60);
 /// Flow control window of each stream and of the connection, in bytes.
 const WINDOW: u32 = 8 << 20;
 
 /// A failed gRPC call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum RawGrpcError {
     /// The server returned an error status.
     Status {
         /// gRPC code.
@@ -40,20 +40,20 @@ pub enum Failure {
     Transport(String),
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for RawGrpcError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Status { code, message } => write!(f, "code {code}: {message}"),
-            Failure::Transport(text) => write!(f, "transport: {text}"),
+            RawGrpcError::Status { code, message } => write!(f, "code {code}: {message}"),
+            RawGrpcError::Transport(text) => write!(f, "transport: {text}"),
         }
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for RawGrpcError {}
 
-impl From<h2::Error> for Failure {
+impl From<h2::Error> for RawGrpcError {
     fn from(error: h2::Error) -> Self {
-        Failure::Transport(error.to_string())
+        RawGrpcError::Transport(error.to_string())
     }
 }
 
@@ -70,18 +70,18 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// One HTTP/2 connection. Clones share it.
 #[derive(Clone)]
-pub struct Connection {
+pub struct RawGrpcConnection {
     sender: SendRequest<Bytes>,
     /// Scheme, host and port.
     origin: String,
 }
 
-impl Connection {
+impl RawGrpcConnection {
     /// Connects to `port` on localhost.
     ///
     /// # Errors
     /// The connection or the HTTP/2 handshake fails.
-    pub async fn open(port: u16) -> Result<Self, Failure> {
+    pub async fn open(port: u16) -> Result<Self, RawGrpcError> {
         Self::open_with_window(port, WINDOW).await
     }
 
@@ -89,7 +89,7 @@ impl Connection {
     ///
     /// # Errors
     /// The connection or the HTTP/2 handshake fails.
-    pub async fn open_at(address: SocketAddr) -> Result<Self, Failure> {
+    pub async fn open_at(address: SocketAddr) -> Result<Self, RawGrpcError> {
         Self::open_at_with_window(address, WINDOW).await
     }
 
@@ -98,13 +98,13 @@ impl Connection {
     ///
     /// # Errors
     /// The connection or the HTTP/2 handshake fails.
-    pub async fn open_with_window(port: u16, bytes: u32) -> Result<Self, Failure> {
+    pub async fn open_with_window(port: u16, bytes: u32) -> Result<Self, RawGrpcError> {
         let address = (Ipv4Addr::LOCALHOST, port).into();
         Self::open_at_with_window(address, bytes).await
     }
 
-    async fn open_at_with_window(address: SocketAddr, bytes: u32) -> Result<Self, Failure> {
-        let broken = |error: std::io::Error| Failure::Transport(error.to_string());
+    async fn open_at_with_window(address: SocketAddr, bytes: u32) -> Result<Self, RawGrpcError> {
+        let broken = |error: std::io::Error| RawGrpcError::Transport(error.to_string());
         let socket = TcpStream::connect(address).await.map_err(broken)?;
         socket.set_nodelay(true).map_err(broken)?;
         Self::handshake(socket, format!("http://{address}"), bytes).await
@@ -116,7 +116,7 @@ impl Connection {
     /// The HTTP/2 handshake fails.
     pub async fn over_tls(
         socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, RawGrpcError> {
         Self::handshake(socket, "https://127.0.0.1".to_owned(), WINDOW).await
     }
 
@@ -124,13 +124,13 @@ impl Connection {
         socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         origin: String,
         bytes: u32,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, RawGrpcError> {
         let mut builder = h2::client::Builder::new();
         builder
             .initial_window_size(bytes)
             .initial_connection_window_size(bytes);
         builder.max_header_list_size(1 << 20);
-        let (sender, connection) = in_time(builder.handshake(socket)).await??;
+        let (sender, connection) = with_response_timeout(builder.handshake(socket)).await??;
         // The task ends when the last handle is dropped. Calls report its errors.
         tokio::spawn(connection);
         Ok(Self { sender, origin })
@@ -144,16 +144,16 @@ impl Connection {
         &self,
         method: &str,
         request: &impl Message,
-    ) -> Result<A, Failure> {
+    ) -> Result<A, RawGrpcError> {
         let bytes = self.call_bytes(method, &request.encode_to_vec()).await?;
-        A::decode(bytes).map_err(|error| Failure::Transport(error.to_string()))
+        A::decode(bytes).map_err(|error| RawGrpcError::Transport(error.to_string()))
     }
 
     /// Puts a value of `bytes` bytes and returns the revision.
     ///
     /// # Errors
-    /// See [`Failure`].
-    pub async fn put_bytes(&self, key: &str, bytes: usize) -> Result<i64, Failure> {
+    /// See [`RawGrpcError`].
+    pub async fn put_value_of_size(&self, key: &str, bytes: usize) -> Result<i64, RawGrpcError> {
         let request = PutRequest {
             key: Bytes::copy_from_slice(key.as_bytes()),
             value: vec![b'x'; bytes].into(),
@@ -167,14 +167,14 @@ impl Connection {
     ///
     /// # Errors
     /// The call fails or does not return exactly one message.
-    pub async fn call_bytes(&self, method: &str, request: &[u8]) -> Result<Bytes, Failure> {
-        let mut stream = self.start(method, &[]).await?;
+    pub async fn call_bytes(&self, method: &str, request: &[u8]) -> Result<Bytes, RawGrpcError> {
+        let mut stream = self.start_call(method, &[]).await?;
         stream.send_raw(frame(request), true)?;
         let message = stream.next_bytes().await?;
-        let message = message.ok_or_else(|| Failure::Transport("no message".to_owned()))?;
+        let message = message.ok_or_else(|| RawGrpcError::Transport("no message".to_owned()))?;
         match stream.next_bytes().await? {
             None => Ok(message),
-            Some(_) => Err(Failure::Transport("a second message".to_owned())),
+            Some(_) => Err(RawGrpcError::Transport("a second message".to_owned())),
         }
     }
 
@@ -182,41 +182,47 @@ impl Connection {
     ///
     /// # Errors
     /// The connection accepts no more streams.
-    pub async fn start(&self, method: &str, headers: &[(&str, &str)]) -> Result<Stream, Failure> {
+    pub async fn start_call(
+        &self,
+        method: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<RawGrpcStream, RawGrpcError> {
         let headers: Vec<_> = headers
             .iter()
             .map(|(name, value)| (*name, value.as_bytes()))
             .collect();
-        self.start_with(method, &headers).await
+        self.start_call_with_raw_headers(method, &headers).await
     }
 
     /// Starts a call with header values that need not be UTF-8.
     ///
     /// # Errors
     /// The connection accepts no more streams.
-    pub async fn start_with(
+    pub async fn start_call_with_raw_headers(
         &self,
         method: &str,
         headers: &[(&str, &[u8])],
-    ) -> Result<Stream, Failure> {
+    ) -> Result<RawGrpcStream, RawGrpcError> {
         let mut request = Request::post(format!("{}/{method}", self.origin))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())
-            .map_err(|error| Failure::Transport(error.to_string()))?;
+            .map_err(|error| RawGrpcError::Transport(error.to_string()))?;
         for (name, value) in headers {
             let name = HeaderName::from_bytes(name.as_bytes());
             let value = HeaderValue::from_bytes(value);
             let (Ok(name), Ok(value)) = (name, value) else {
-                return Err(Failure::Transport("invalid header name or value".to_owned()));
+                return Err(RawGrpcError::Transport(
+                    "invalid header name or value".to_owned(),
+                ));
             };
             request.headers_mut().insert(name, value);
         }
-        let mut sender = in_time(self.sender.clone().ready()).await??;
+        let mut sender = with_response_timeout(self.sender.clone().ready()).await??;
         let (response, send) = sender.send_request(request, false)?;
-        Ok(Stream {
+        Ok(RawGrpcStream {
             send,
-            answer: Answer::Awaited(response),
+            response_state: RawResponseState::AwaitingHeaders(response),
             buffer: BytesMut::new(),
         })
     }
@@ -225,8 +231,12 @@ impl Connection {
     ///
     /// # Errors
     /// The connection accepts no more streams.
-    pub async fn open_stream(&self, method: &str, first: &impl Message) -> Result<Stream, Failure> {
-        let mut stream = self.start(method, &[]).await?;
+    pub async fn open_stream(
+        &self,
+        method: &str,
+        first: &impl Message,
+    ) -> Result<RawGrpcStream, RawGrpcError> {
+        let mut stream = self.start_call(method, &[]).await?;
         stream.send(first)?;
         Ok(stream)
     }
@@ -234,32 +244,32 @@ impl Connection {
 
 /// Prepends the gRPC frame header to a message.
 pub fn frame(message: &[u8]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(FRAME_HEAD + message.len());
+    let mut bytes = BytesMut::with_capacity(FRAME_HEADER_BYTES + message.len());
     bytes.put_u8(0);
     bytes.put_u32(message.len() as u32);
     bytes.put_slice(message);
     bytes.freeze()
 }
 
-enum Answer {
-    Awaited(ResponseFuture),
+enum RawResponseState {
+    AwaitingHeaders(ResponseFuture),
     Body(RecvStream),
-    Over(Result<(), Failure>),
+    Finished(Result<(), RawGrpcError>),
 }
 
 /// A call in flight.
-pub struct Stream {
+pub struct RawGrpcStream {
     send: SendStream<Bytes>,
-    answer: Answer,
+    response_state: RawResponseState,
     buffer: BytesMut,
 }
 
-impl Stream {
+impl RawGrpcStream {
     /// Sends one message.
     ///
     /// # Errors
     /// The stream is closed.
-    pub fn send(&mut self, message: &impl Message) -> Result<(), Failure> {
+    pub fn send(&mut self, message: &impl Message) -> Result<(), RawGrpcError> {
         self.send_raw(frame(&message.encode_to_vec()), false)
     }
 
@@ -267,7 +277,7 @@ impl Stream {
     ///
     /// # Errors
     /// The stream is closed.
-    pub fn send_raw(&mut self, bytes: Bytes, last: bool) -> Result<(), Failure> {
+    pub fn send_raw(&mut self, bytes: Bytes, last: bool) -> Result<(), RawGrpcError> {
         Ok(self.send.send_data(bytes, last)?)
     }
 
@@ -275,7 +285,7 @@ impl Stream {
     ///
     /// # Errors
     /// The stream is already closed.
-    pub fn finish(&mut self) -> Result<(), Failure> {
+    pub fn close_send(&mut self) -> Result<(), RawGrpcError> {
         self.send_raw(Bytes::new(), true)
     }
 
@@ -288,12 +298,12 @@ impl Stream {
     ///
     /// # Errors
     /// The call fails or times out.
-    pub async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Failure> {
+    pub async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, RawGrpcError> {
         match self.next_bytes().await? {
             None => Ok(None),
             Some(bytes) => match A::decode(bytes) {
                 Ok(message) => Ok(Some(message)),
-                Err(error) => Err(Failure::Transport(error.to_string())),
+                Err(error) => Err(RawGrpcError::Transport(error.to_string())),
             },
         }
     }
@@ -302,29 +312,29 @@ impl Stream {
     ///
     /// # Errors
     /// The call fails or times out.
-    pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, Failure> {
-        in_time(self.next_unlimited()).await?
+    pub async fn next_bytes(&mut self) -> Result<Option<Bytes>, RawGrpcError> {
+        with_response_timeout(self.next_bytes_without_timeout()).await?
     }
 
-    async fn next_unlimited(&mut self) -> Result<Option<Bytes>, Failure> {
+    async fn next_bytes_without_timeout(&mut self) -> Result<Option<Bytes>, RawGrpcError> {
         loop {
-            if let Some(message) = self.take_buffered() {
+            if let Some(message) = self.take_buffered_message() {
                 return Ok(Some(message));
             }
-            match &mut self.answer {
-                Answer::Over(end) => return end.clone().map(|()| None),
-                Answer::Awaited(response) => {
+            match &mut self.response_state {
+                RawResponseState::Finished(end) => return end.clone().map(|()| None),
+                RawResponseState::AwaitingHeaders(response) => {
                     let (head, body) = response.await?.into_parts();
-                    self.answer = match status(&head.headers) {
-                        Some(end) => Answer::Over(end),
+                    self.response_state = match parse_grpc_status(&head.headers) {
+                        Some(end) => RawResponseState::Finished(end),
                         None if head.status != http::StatusCode::OK => {
                             let text = format!("http status {}", head.status.as_u16());
-                            Answer::Over(Err(Failure::Transport(text)))
+                            RawResponseState::Finished(Err(RawGrpcError::Transport(text)))
                         }
-                        None => Answer::Body(body),
+                        None => RawResponseState::Body(body),
                     };
                 }
-                Answer::Body(body) => match body.data().await {
+                RawResponseState::Body(body) => match body.data().await {
                     Some(chunk) => {
                         let chunk = chunk?;
                         body.flow_control().release_capacity(chunk.len())?;
@@ -332,26 +342,28 @@ impl Stream {
                     }
                     None => {
                         let trailers = body.trailers().await?.unwrap_or_default();
-                        let missing = || Err(Failure::Transport("no grpc-status".to_owned()));
-                        self.answer = Answer::Over(status(&trailers).unwrap_or_else(missing));
+                        let missing = || Err(RawGrpcError::Transport("no grpc-status".to_owned()));
+                        self.response_state = RawResponseState::Finished(
+                            parse_grpc_status(&trailers).unwrap_or_else(missing),
+                        );
                     }
                 },
             }
         }
     }
 
-    fn take_buffered(&mut self) -> Option<Bytes> {
-        let length = self.buffer.get(1..FRAME_HEAD)?;
+    fn take_buffered_message(&mut self) -> Option<Bytes> {
+        let length = self.buffer.get(1..FRAME_HEADER_BYTES)?;
         let length = u32::from_be_bytes(length.try_into().ok()?) as usize;
-        if self.buffer.len() < FRAME_HEAD + length {
+        if self.buffer.len() < FRAME_HEADER_BYTES + length {
             return None;
         }
-        self.buffer.advance(FRAME_HEAD);
+        self.buffer.advance(FRAME_HEADER_BYTES);
         Some(self.buffer.split_to(length).freeze())
     }
 }
 
-fn status(headers: &HeaderMap) -> Option<Result<(), Failure>> {
+fn parse_grpc_status(headers: &HeaderMap) -> Option<Result<(), RawGrpcError>> {
     let code = headers.get("grpc-status")?.to_str().ok()?.parse().ok()?;
     if code == 0 {
         return Some(Ok(()));
@@ -359,7 +371,7 @@ fn status(headers: &HeaderMap) -> Option<Result<(), Failure>> {
     let message = headers
         .get("grpc-message")
         .map_or(&[][..], HeaderValue::as_bytes);
-    Some(Err(Failure::Status {
+    Some(Err(RawGrpcError::Status {
         code,
         message: decode_percent(message),
     }))
@@ -384,7 +396,9 @@ fn decode_percent(text: &[u8]) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-async fn in_time<T>(future: impl Future<Output = T>) -> Result<T, Failure> {
-    let late = || Failure::Transport("timed out waiting for a response".to_owned());
-    in_machine_time(LIMIT, future).await.ok_or_else(late)
+async fn with_response_timeout<T>(future: impl Future<Output = T>) -> Result<T, RawGrpcError> {
+    let late = || RawGrpcError::Transport("timed out waiting for a response".to_owned());
+    timeout_ignoring_stalls(LIMIT, future)
+        .await
+        .ok_or_else(late)
 }

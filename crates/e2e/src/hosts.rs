@@ -7,20 +7,20 @@
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-const NOWHERE: &str = "02:00:00:00:00:01";
+const UNUSED_MAC: &str = "02:00:00:00:00:01";
 /// Last octet of the test process's address on the bridge.
 const OWN: usize = 254;
 
 /// Hosts that can reach each other and the test process. Dropping this deletes them.
-pub struct Hosts {
+pub struct NamespaceHosts {
     /// Prefix of all interface and namespace names.
-    mark: String,
+    name_prefix: String,
     /// The first three octets of all addresses.
     net: String,
     size: usize,
 }
 
-impl Hosts {
+impl NamespaceHosts {
     /// Creates up to 99 hosts. Returns `None` if network namespaces are unsupported or not permitted.
     pub fn new(size: usize) -> Option<Self> {
         // The kernel deletes interfaces asynchronously, so never reuse a name.
@@ -29,39 +29,42 @@ impl Hosts {
         let number = pid.wrapping_add(count.wrapping_mul(7919));
         let hosts = Self {
             // Interface names are limited to 15 characters.
-            mark: format!("kv{}n{}", pid % 100_000, count % 1000),
+            name_prefix: format!("kv{}n{}", pid % 100_000, count % 1000),
             net: format!("10.{}.{}", 64 + number / 250 % 64, number % 250),
             size,
         };
-        hosts.build().then_some(hosts)
+        hosts.create_bridge_and_namespaces().then_some(hosts)
     }
 
-    fn build(&self) -> bool {
-        let (bridge, own) = (self.bridge(), format!("{}.{OWN}/24", self.net));
-        let has_bridge = ip(&["link", "add", &bridge, "type", "bridge"])
-            && ip(&["address", "add", &own, "dev", &bridge])
-            && ip(&["link", "set", &bridge, "up"]);
-        has_bridge && (0..self.size).all(|index| self.add(index))
+    fn create_bridge_and_namespaces(&self) -> bool {
+        let (bridge, own) = (self.bridge_name(), format!("{}.{OWN}/24", self.net));
+        let has_bridge = run_ip_command(&["link", "add", &bridge, "type", "bridge"])
+            && run_ip_command(&["address", "add", &own, "dev", &bridge])
+            && run_ip_command(&["link", "set", &bridge, "up"]);
+        has_bridge && (0..self.size).all(|index| self.create_namespace(index))
     }
 
-    fn add(&self, index: usize) -> bool {
-        let (name, address) = (self.name(index), format!("{}/24", self.address(index)));
-        ip(&["netns", "add", &name])
-            && ip(&[
+    fn create_namespace(&self, index: usize) -> bool {
+        let (name, address) = (
+            self.namespace_name(index),
+            format!("{}/24", self.address(index)),
+        );
+        run_ip_command(&["netns", "add", &name])
+            && run_ip_command(&[
                 "link", "add", &name, "type", "veth", "peer", "name", "eth0", "netns", &name,
             ])
-            && ip(&["link", "set", &name, "master", &self.bridge(), "up"])
-            && ip(&["-n", &name, "address", "add", &address, "dev", "eth0"])
-            && ip(&["-n", &name, "link", "set", "eth0", "up"])
-            && ip(&["-n", &name, "link", "set", "lo", "up"])
+            && run_ip_command(&["link", "set", &name, "master", &self.bridge_name(), "up"])
+            && run_ip_command(&["-n", &name, "address", "add", &address, "dev", "eth0"])
+            && run_ip_command(&["-n", &name, "link", "set", "eth0", "up"])
+            && run_ip_command(&["-n", &name, "link", "set", "lo", "up"])
     }
 
-    fn bridge(&self) -> String {
-        format!("{}b", self.mark)
+    fn bridge_name(&self) -> String {
+        format!("{}b", self.name_prefix)
     }
 
-    fn name(&self, index: usize) -> String {
-        format!("{}x{index}", self.mark)
+    fn namespace_name(&self, index: usize) -> String {
+        format!("{}x{index}", self.name_prefix)
     }
 
     /// Address of a host.
@@ -70,7 +73,7 @@ impl Hosts {
     }
 
     /// The address at which the hosts reach the test.
-    pub fn test_address(&self) -> String {
+    pub fn test_process_address(&self) -> String {
         format!("{}.{OWN}", self.net)
     }
 
@@ -80,16 +83,16 @@ impl Hosts {
     /// If `ip` fails.
     pub fn add_address(&self, index: usize) -> String {
         let address = format!("{}.{}", self.net, index + 101);
-        let (name, network) = (self.name(index), format!("{address}/24"));
-        assert!(ip(&[
+        let (name, network) = (self.namespace_name(index), format!("{address}/24"));
+        assert!(run_ip_command(&[
             "-n", &name, "address", "add", &network, "dev", "eth0"
         ]));
         address
     }
 
     /// Returns the command prefix that runs a program on a host.
-    pub fn wrapper(&self, index: usize) -> Vec<String> {
-        let words = ["ip", "netns", "exec", &self.name(index)];
+    pub fn command_prefix(&self, index: usize) -> Vec<String> {
+        let words = ["ip", "netns", "exec", &self.namespace_name(index)];
         words.map(str::to_owned).to_vec()
     }
 
@@ -97,19 +100,21 @@ impl Hosts {
     ///
     /// # Panics
     /// If `ip` fails.
-    pub fn lose(&self, from: usize, to: usize) {
-        let (name, address) = (self.name(from), self.address(to));
+    pub fn drop_packets(&self, from: usize, to: usize) {
+        let (name, address) = (self.namespace_name(from), self.address(to));
         let entry = [
             "replace",
             &address,
             "lladdr",
-            NOWHERE,
+            UNUSED_MAC,
             "dev",
             "eth0",
             "nud",
             "permanent",
         ];
-        assert!(ip(&[&["-n", &name, "neigh"], &entry[..]].concat()));
+        assert!(run_ip_command(
+            &[&["-n", &name, "neigh"], &entry[..]].concat()
+        ));
     }
 
     /// Stops dropping packets.
@@ -118,8 +123,8 @@ impl Hosts {
     /// If `ip` fails.
     pub fn heal(&self) {
         for index in 0..self.size {
-            let name = self.name(index);
-            assert!(ip(&[
+            let name = self.namespace_name(index);
+            assert!(run_ip_command(&[
                 "-n",
                 &name,
                 "neigh",
@@ -133,16 +138,16 @@ impl Hosts {
     }
 }
 
-impl Drop for Hosts {
+impl Drop for NamespaceHosts {
     fn drop(&mut self) {
         for index in 0..self.size {
-            ip(&["netns", "delete", &self.name(index)]);
+            run_ip_command(&["netns", "delete", &self.namespace_name(index)]);
         }
-        ip(&["link", "delete", &self.bridge()]);
+        run_ip_command(&["link", "delete", &self.bridge_name()]);
     }
 }
 
-fn ip(words: &[&str]) -> bool {
+fn run_ip_command(words: &[&str]) -> bool {
     let mut command = Command::new("ip");
     command.args(words).stderr(Stdio::null());
     command.status().is_ok_and(|status| status.success())
@@ -156,8 +161,8 @@ mod tests {
     use super::*;
 
     /// Whether a host can connect to the test process within `seconds`.
-    fn reaches(hosts: &Hosts, from: usize, port: u16, seconds: &str) -> bool {
-        let wrapper = hosts.wrapper(from);
+    fn can_connect(hosts: &NamespaceHosts, from: usize, port: u16, seconds: &str) -> bool {
+        let wrapper = hosts.command_prefix(from);
         let script = format!("exec 3<>/dev/tcp/{}.{OWN}/{port}", hosts.net);
         let mut command = Command::new(&wrapper[0]);
         command.args(&wrapper[1..]);
@@ -167,18 +172,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_arrives_again_when_healed() {
-        let Some(hosts) = Hosts::new(1) else {
+    fn packet_loss_blocks_connections_until_healed() {
+        let Some(hosts) = NamespaceHosts::new(1) else {
             eprintln!("skipped: network namespaces are unavailable");
             return;
         };
-        let listener = TcpListener::bind((format!("{}.{OWN}", hosts.net), 0)).expect("failed to bind on the bridge");
+        let listener = TcpListener::bind((format!("{}.{OWN}", hosts.net), 0))
+            .expect("failed to bind on the bridge");
         let port = listener.local_addr().expect("socket is bound").port();
-        assert!(reaches(&hosts, 0, port, "60"));
+        assert!(can_connect(&hosts, 0, port, "60"));
         // This index maps to the test process's address.
-        hosts.lose(0, OWN - 1);
-        assert!(!reaches(&hosts, 0, port, "1"));
+        hosts.drop_packets(0, OWN - 1);
+        assert!(!can_connect(&hosts, 0, port, "1"));
         hosts.heal();
-        assert!(reaches(&hosts, 0, port, "60"));
+        assert!(can_connect(&hosts, 0, port, "60"));
     }
 }

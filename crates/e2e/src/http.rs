@@ -5,11 +5,11 @@ use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Page {
+pub struct FetchedPage {
     /// HTTP status.
     pub status: u16,
     /// Header fields, names in lower case.
@@ -22,18 +22,18 @@ pub struct Page {
 ///
 /// # Errors
 /// The connection fails or the response is not HTTP.
-pub fn get(port: u16, path: &str) -> io::Result<Page> {
+pub fn get(port: u16, path: &str) -> io::Result<FetchedPage> {
     let text = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n");
-    parse(&exchange(port, text.as_bytes())?)
+    parse_response(&send_raw_http(port, text.as_bytes())?)
 }
 
 /// Sends raw bytes and reads until the server closes the connection or goes silent.
 ///
 /// # Errors
 /// The connection fails or nothing arrives within a minute.
-pub fn exchange(port: u16, bytes: &[u8]) -> io::Result<Vec<u8>> {
+pub fn send_raw_http(port: u16, bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(LIMIT))?;
+    stream.set_read_timeout(Some(READ_TIMEOUT))?;
     stream.write_all(bytes)?;
     let mut response = Vec::new();
     match stream.read_to_end(&mut response) {
@@ -45,8 +45,13 @@ pub fn exchange(port: u16, bytes: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-fn parse(response: &[u8]) -> io::Result<Page> {
-    let bad = || io::Error::new(io::ErrorKind::InvalidData, String::from_utf8_lossy(response));
+fn parse_response(response: &[u8]) -> io::Result<FetchedPage> {
+    let bad = || {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            String::from_utf8_lossy(response),
+        )
+    };
     let end = response
         .windows(4)
         .position(|four| four == b"\r\n\r\n")
@@ -65,19 +70,19 @@ fn parse(response: &[u8]) -> io::Result<Page> {
         .get("transfer-encoding")
         .is_some_and(|value| value == "chunked");
     let body = if chunked {
-        join_chunks(rest).ok_or_else(bad)?
+        decode_chunked_body(rest).ok_or_else(bad)?
     } else {
         rest.to_vec()
     };
     let body = String::from_utf8_lossy(&body).into_owned();
-    Ok(Page {
+    Ok(FetchedPage {
         status: status.ok_or_else(bad)?,
         headers,
         body,
     })
 }
 
-fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {
+fn decode_chunked_body(mut rest: &[u8]) -> Option<Vec<u8>> {
     let mut body = Vec::new();
     loop {
         let end = rest.windows(2).position(|two| two == b"\r\n")?;
@@ -92,7 +97,7 @@ fn join_chunks(mut rest: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Parses a metrics page into a map from name (with labels) to value.
-pub fn samples(page: &str) -> BTreeMap<String, f64> {
+pub fn parse_metric_samples(page: &str) -> BTreeMap<String, f64> {
     page.lines()
         .filter(|line| !line.starts_with('#'))
         .filter_map(|line| line.rsplit_once(' '))

@@ -17,7 +17,6 @@
 
 pub mod certificates;
 pub mod cluster;
-pub mod dice;
 pub mod folder;
 pub mod grpc;
 pub mod history;
@@ -30,6 +29,7 @@ pub mod official;
 pub mod peers;
 pub mod process;
 pub mod recorder;
+pub mod rng;
 pub mod server;
 pub mod small_disk;
 mod socket_inode;

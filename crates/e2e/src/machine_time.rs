@@ -21,12 +21,12 @@ const STEP_MAX: Duration = Duration::from_millis(15);
 const WAIT_STEP: Duration = Duration::from_secs(1);
 
 /// Returns `None` if the future is not ready within `limit`, accurate to a second.
-pub(crate) async fn in_machine_time<T>(
+pub(crate) async fn timeout_ignoring_stalls<T>(
     limit: Duration,
     future: impl Future<Output = T>,
 ) -> Option<T> {
     let mut future = pin!(future);
-    for step in wait_steps(limit) {
+    for step in split_timeout(limit) {
         if let Ok(value) = timeout(step, &mut future).await {
             return Some(value);
         }
@@ -35,7 +35,7 @@ pub(crate) async fn in_machine_time<T>(
 }
 
 /// Splits a timeout into consecutive waits, so that a stall uses up only one of them.
-pub(crate) fn wait_steps(limit: Duration) -> impl Iterator<Item = Duration> {
+pub(crate) fn split_timeout(limit: Duration) -> impl Iterator<Item = Duration> {
     let mut left = limit;
     std::iter::from_fn(move || {
         let step = left.min(WAIT_STEP);
@@ -45,12 +45,12 @@ pub(crate) fn wait_steps(limit: Duration) -> impl Iterator<Item = Duration> {
 }
 
 /// A stopwatch that does not advance while the machine is stalled.
-pub struct MachineTime {
+pub struct StallTolerantStopwatch {
     ran_micros: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
 }
 
-impl MachineTime {
+impl StallTolerantStopwatch {
     /// Starts the clock.
     pub fn start() -> Self {
         let clock = Self {
@@ -62,7 +62,7 @@ impl MachineTime {
             while !is_over.load(Ordering::Relaxed) {
                 let began = Instant::now();
                 thread::sleep(STEP);
-                let micros = counted(began.elapsed()).as_micros() as u64;
+                let micros = cap_step_duration(began.elapsed()).as_micros() as u64;
                 ran.fetch_add(micros, Ordering::Relaxed);
             }
         });
@@ -75,13 +75,13 @@ impl MachineTime {
     }
 }
 
-impl Drop for MachineTime {
+impl Drop for StallTolerantStopwatch {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
     }
 }
 
-fn counted(took: Duration) -> Duration {
+fn cap_step_duration(took: Duration) -> Duration {
     took.min(STEP_MAX)
 }
 
@@ -91,15 +91,15 @@ mod tests {
     use crate::grpc::block_on;
 
     #[test]
-    fn a_standstill_counts_as_one_step() {
-        assert_eq!(counted(STEP), STEP);
-        assert_eq!(counted(Duration::from_secs(3)), STEP_MAX);
+    fn long_stall_counts_as_one_clock_step() {
+        assert_eq!(cap_step_duration(STEP), STEP);
+        assert_eq!(cap_step_duration(Duration::from_secs(3)), STEP_MAX);
     }
 
     #[test]
-    fn a_wait_takes_steps_that_add_up_to_its_limit() {
+    fn timeout_steps_sum_to_the_limit() {
         let millis = |limit| {
-            let steps = wait_steps(Duration::from_millis(limit));
+            let steps = split_timeout(Duration::from_millis(limit));
             steps.map(|step| step.as_millis()).collect::<Vec<_>>()
         };
         assert_eq!(millis(2_500), [1_000, 1_000, 500]);
@@ -107,20 +107,26 @@ mod tests {
     }
 
     #[test]
-    fn a_standstill_during_a_wait_counts_as_one_step() {
+    fn stall_does_not_exhaust_the_timeout() {
         // The stall lasts the whole timeout but uses only the first step. The future completes in the second.
         let ready = async {
             thread::sleep(2 * WAIT_STEP);
             tokio::time::sleep(WAIT_STEP / 2).await;
         };
-        assert_eq!(block_on(in_machine_time(2 * WAIT_STEP, ready)), Some(()));
+        assert_eq!(
+            block_on(timeout_ignoring_stalls(2 * WAIT_STEP, ready)),
+            Some(())
+        );
         let never = std::future::pending::<()>();
-        assert_eq!(block_on(in_machine_time(WAIT_STEP / 10, never)), None);
+        assert_eq!(
+            block_on(timeout_ignoring_stalls(WAIT_STEP / 10, never)),
+            None
+        );
     }
 
     #[test]
-    fn the_clock_goes_on_and_not_faster_than_that_on_the_wall() {
-        let (wall, clock) = (Instant::now(), MachineTime::start());
+    fn stopwatch_advances_but_never_outruns_wall_clock() {
+        let (wall, clock) = (Instant::now(), StallTolerantStopwatch::start());
         let mut before = Duration::ZERO;
         for _ in 0..10 {
             while clock.elapsed() == before {

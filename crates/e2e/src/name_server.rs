@@ -11,13 +11,13 @@ use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 
-use crate::peers::skip;
+use crate::peers::record_skip;
 
 /// DNS record types.
 const A: u8 = 1;
 const CNAME: u8 = 5;
 const SRV: u8 = 33;
-const HEAD_BYTES: usize = 12;
+const HEADER_BYTES: usize = 12;
 
 /// The records to serve and the resolver configuration for programs under test.
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub struct NameServer {
     /// CNAME records: alias and SRV name.
     pub aliases: Vec<(String, String)>,
     /// Whether SRV responses over UDP are truncated, forcing a retry over TCP.
-    pub is_long: bool,
+    pub truncates_udp: bool,
     /// Lines to put before the `nameserver` line in `resolv.conf`.
     pub configuration: &'static str,
 }
@@ -36,7 +36,7 @@ pub struct NameServer {
 ///
 /// # Panics
 /// If the folder cannot be written.
-pub fn start(
+pub fn start_with_srv_records(
     test: &str,
     address: &str,
     folder: &Path,
@@ -61,8 +61,8 @@ impl NameServer {
     pub fn start(self, test: &str, address: &str, folder: &Path) -> Option<Vec<String>> {
         let allowed = Command::new("unshare").args(["--mount", "true"]).status();
         let is_allowed = allowed.is_ok_and(|it| it.success());
-        let Some((address, udp, tcp)) = bind(address).filter(|_| is_allowed) else {
-            skip(test, "needs a mount namespace and port 53");
+        let Some((address, udp, tcp)) = bind_dns_port(address).filter(|_| is_allowed) else {
+            record_skip(test, "needs a mount namespace and port 53");
             return None;
         };
         let file = folder.join("resolv.conf");
@@ -70,31 +70,31 @@ impl NameServer {
         fs::write(&file, text).expect("failed to write resolv.conf");
         let this = Arc::new(self);
         let by_tcp = Arc::clone(&this);
-        thread::spawn(move || this.serve(&udp));
-        thread::spawn(move || by_tcp.serve_by_tcp(&tcp));
+        thread::spawn(move || this.serve_udp(&udp));
+        thread::spawn(move || by_tcp.serve_tcp(&tcp));
         let file = file.display();
         let script = format!("mount --bind {file} /etc/resolv.conf && exec \"$0\" \"$@\"");
         let words = ["unshare", "--mount", "sh", "-c", &script];
         Some(words.map(str::to_owned).to_vec())
     }
 
-    fn serve(&self, socket: &UdpSocket) {
+    fn serve_udp(&self, socket: &UdpSocket) {
         let mut query = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut query) {
-            if let Some(response) = self.answer(&query[..length], self.is_long) {
+            if let Some(response) = self.build_response(&query[..length], self.truncates_udp) {
                 let _ = socket.send_to(&response, from);
             }
         }
     }
 
-    fn serve_by_tcp(&self, listener: &TcpListener) {
+    fn serve_tcp(&self, listener: &TcpListener) {
         for mut stream in listener.incoming().flatten() {
             let mut length = [0; 2];
             let mut query = [0; 512];
             let response = stream.read_exact(&mut length).ok().and_then(|()| {
                 let query = query.get_mut(..u16::from_be_bytes(length).into())?;
                 stream.read_exact(query).ok()?;
-                self.answer(query, false)
+                self.build_response(query, false)
             });
             if let Some(response) = response {
                 let length = (response.len() as u16).to_be_bytes();
@@ -104,17 +104,17 @@ impl NameServer {
     }
 
     /// Handles SRV queries and A queries for `localhost`. A truncated response has no records.
-    fn answer(&self, query: &[u8], truncate: bool) -> Option<Vec<u8>> {
-        let (name, kind, end) = asked(query)?;
+    fn build_response(&self, query: &[u8], truncate: bool) -> Option<Vec<u8>> {
+        let (name, kind, end) = parse_query(query)?;
         let alias = self.aliases.iter().find(|(alias, _)| *alias == name);
         let service = alias.map_or(&name, |(_, service)| service);
         let mut services = self.services.iter();
         let ports = services.find(|(known, _)| kind == SRV && known == service);
         let mut entries = Vec::new();
         // Offset of the records' owner name.
-        let mut owner = HEAD_BYTES;
+        let mut owner = HEADER_BYTES;
         if let (Some(_), Some(_)) = (alias, ports) {
-            let target = encoded(service);
+            let target = encode_dns_name(service);
             let mut entry = vec![0xc0, 12, 0, CNAME, 0, 1, 0, 0, 0, 60, 0, target.len() as u8];
             owner = end + entry.len();
             entry.extend(target);
@@ -124,7 +124,7 @@ impl NameServer {
             let mut entry = (0xc000 | owner as u16).to_be_bytes().to_vec();
             entry.extend([0, SRV, 0, 1, 0, 0, 0, 60, 0, 17, 0, 0, 0, 0]);
             entry.extend(port.to_be_bytes());
-            entry.extend(encoded("localhost"));
+            entry.extend(encode_dns_name("localhost"));
             entries.push(entry);
         }
         let is_local = name == "localhost";
@@ -140,14 +140,14 @@ impl NameServer {
         let mut answer = query[..end].to_vec();
         answer[2] = if truncate { 0x83 } else { 0x81 };
         answer[3] = if is_known { 0x80 } else { 0x83 };
-        answer[6..HEAD_BYTES].copy_from_slice(&[0, entries.len() as u8, 0, 0, 0, 0]);
+        answer[6..HEADER_BYTES].copy_from_slice(&[0, entries.len() as u8, 0, 0, 0, 0]);
         answer.extend(entries.concat());
         Some(answer)
     }
 }
 
 /// Falls back to another loopback address if this one is in use.
-fn bind(address: &str) -> Option<(String, UdpSocket, TcpListener)> {
+fn bind_dns_port(address: &str) -> Option<(String, UdpSocket, TcpListener)> {
     let group = std::process::id() % 256;
     let others = (1..255).map(|host| format!("127.53.{group}.{host}"));
     let mut addresses = std::iter::once(address.to_owned()).chain(others);
@@ -158,7 +158,7 @@ fn bind(address: &str) -> Option<(String, UdpSocket, TcpListener)> {
     })
 }
 
-fn encoded(name: &str) -> Vec<u8> {
+fn encode_dns_name(name: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for label in name.split('.') {
         bytes.push(label.len() as u8);
@@ -169,9 +169,9 @@ fn encoded(name: &str) -> Vec<u8> {
 }
 
 /// Returns the lowercase name, the record type and the end offset of the question section.
-fn asked(query: &[u8]) -> Option<(String, u8, usize)> {
+fn parse_query(query: &[u8]) -> Option<(String, u8, usize)> {
     let mut labels = Vec::new();
-    let mut at = HEAD_BYTES;
+    let mut at = HEADER_BYTES;
     loop {
         let length = usize::from(*query.get(at)?);
         if length == 0 {

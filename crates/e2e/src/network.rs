@@ -2,7 +2,7 @@
 //!
 //! Each member advertises a proxy port instead of its own. The dialing member is identified by asking the
 //! kernel which process owns the socket, so the proxy need not understand the peer protocol. Each direction
-//! has its own [`Path`], so partitions can be one-way.
+//! has its own [`LinkFaults`], so partitions can be one-way.
 //!
 //! TCP never loses or reorders bytes within a connection. Loss is therefore modeled as a stall or a reset,
 //! and reordering as different delays on the connections between two members. Like a handshake, a new
@@ -26,8 +26,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
-use crate::cluster::{Cluster, Residents};
-use crate::dice::Dice;
+use crate::cluster::{MemberPids, TestCluster};
+use crate::rng::TestRng;
 use crate::socket_inode;
 
 /// Read buffer size.
@@ -35,15 +35,15 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks in flight per direction before the sender gets backpressure.
 const CHUNKS_MAX: usize = 64;
 /// A member may dial before its PID is registered, so lookups are retried.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
-const LOOKS_MAX: u32 = 100;
+const LOOKUP_RETRY_DELAY: Duration = Duration::from_millis(2);
+const LOOKUP_ATTEMPTS: u32 = 100;
 /// Connections whose dialer is looked up at the same time. Without a bound, a busy machine collapses: slow lookups make
 /// members give up and dial again.
 const LOOKUPS_AT_ONCE: usize = 8;
 
 /// Faults injected in one direction between two members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Path {
+pub struct LinkFaults {
     /// Data is held back until the link is healed.
     pub is_cut: bool,
     /// Minimum delay per chunk.
@@ -51,33 +51,33 @@ pub struct Path {
     /// Maximum random extra delay per chunk.
     pub jitter: Duration,
     /// Each chunk resets the connection with probability 1/N. 0 disables resets.
-    pub broken_one_in: u64,
+    pub reset_one_in: u64,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Paths {
+struct LinkFaultTable {
     /// Links without an entry are healthy.
-    special: BTreeMap<(usize, usize), Path>,
+    by_link: BTreeMap<(usize, usize), LinkFaults>,
     /// Incremented to reset all connections.
-    breaks: u64,
+    reset_generation: u64,
 }
 
-impl Paths {
-    fn of(&self, direction: Way) -> Path {
-        let path = self.special.get(&(direction.from, direction.to));
+impl LinkFaultTable {
+    fn faults_for(&self, direction: LinkDirection) -> LinkFaults {
+        let path = self.by_link.get(&(direction.from, direction.to));
         path.copied().unwrap_or_default()
     }
 }
 
 /// One direction between two members.
 #[derive(Clone, Copy, Debug)]
-struct Way {
+struct LinkDirection {
     from: usize,
     to: usize,
 }
 
-impl Way {
-    fn back(self) -> Self {
+impl LinkDirection {
+    fn reversed(self) -> Self {
         Self {
             from: self.to,
             to: self.from,
@@ -86,26 +86,27 @@ impl Way {
 }
 
 /// Proxies all peer traffic of one cluster.
-pub struct Network {
-    paths: watch::Sender<Paths>,
+pub struct FaultInjectingProxy {
+    paths: watch::Sender<LinkFaultTable>,
     size: usize,
     broken: Arc<AtomicU64>,
     runtime: Runtime,
 }
 
-impl Network {
+impl FaultInjectingProxy {
     /// Routes the cluster's peer traffic through the proxy. Call it before starting any member.
     ///
     /// # Panics
     /// If ports or threads cannot be allocated.
-    pub fn between(cluster: &mut Cluster, seed: u64) -> Self {
+    pub fn between_members(cluster: &mut TestCluster, seed: u64) -> Self {
         let network = Self::new(cluster.size());
         for index in 0..cluster.size() {
             let target = cluster.peer_port(index);
-            let pids = cluster.residents();
-            let identify_dialer = move |dialer, proxy_address| resident(dialer, proxy_address, &pids);
-            let port = network.listen(index, target, seed, identify_dialer);
-            cluster.advertise(index, port);
+            let pids = cluster.member_pids();
+            let identify_dialer =
+                move |dialer, proxy_address| find_dialing_member(dialer, proxy_address, &pids);
+            let port = network.listen_for_member(index, target, seed, identify_dialer);
+            cluster.set_advertised_peer_port(index, port);
         }
         network
     }
@@ -118,7 +119,7 @@ impl Network {
             .enable_all()
             .build();
         Self {
-            paths: watch::Sender::new(Paths::default()),
+            paths: watch::Sender::new(LinkFaultTable::default()),
             size,
             broken: Arc::default(),
             runtime: runtime.expect("failed to build runtime"),
@@ -126,7 +127,7 @@ impl Network {
     }
 
     /// Proxies connections to a member's `target` port. Returns the proxy's port.
-    fn listen(
+    fn listen_for_member(
         &self,
         index: usize,
         target: u16,
@@ -140,16 +141,17 @@ impl Network {
         let broken = Arc::clone(&self.broken);
         let identify_dialer = Arc::new(identify_dialer);
         self.runtime.spawn(async move {
-            let mut rng = Dice::new(seed.wrapping_add(index as u64));
+            let mut rng = TestRng::new(seed.wrapping_add(index as u64));
             while let Ok((socket, dialer)) = listener.accept().await {
-                let (identify_dialer, rng) = (Arc::clone(&identify_dialer), Dice::new(rng.throw()));
+                let (identify_dialer, rng) =
+                    (Arc::clone(&identify_dialer), TestRng::new(rng.next_u64()));
                 let (paths, broken) = (paths.clone(), Arc::clone(&broken));
                 tokio::spawn(async move {
                     // The lookup reads `/proc` and must not block the runtime.
                     let from = spawn_blocking(move || identify_dialer(dialer, proxy_address)).await;
                     if let Ok(Some(from)) = from {
-                        let direction = Way { from, to: index };
-                        carry(socket, target, direction, paths, rng, broken).await;
+                        let direction = LinkDirection { from, to: index };
+                        proxy_connection(socket, target, direction, paths, rng, broken).await;
                     }
                 });
             }
@@ -158,17 +160,21 @@ impl Network {
     }
 
     /// Sets the faults for one direction between two members.
-    pub fn set(&self, from: usize, to: usize, faults: Path) {
+    pub fn set_link_faults(&self, from: usize, to: usize, faults: LinkFaults) {
         self.paths.send_modify(|paths| {
-            paths.special.insert((from, to), faults);
+            paths.by_link.insert((from, to), faults);
         });
     }
 
-    fn set_where(&self, faults: Path, is_affected: impl Fn(Way) -> bool) {
+    fn set_matching_link_faults(
+        &self,
+        faults: LinkFaults,
+        is_affected: impl Fn(LinkDirection) -> bool,
+    ) {
         for from in 0..self.size {
             for to in (0..self.size).filter(|&to| to != from) {
-                if is_affected(Way { from, to }) {
-                    self.set(from, to, faults);
+                if is_affected(LinkDirection { from, to }) {
+                    self.set_link_faults(from, to, faults);
                 }
             }
         }
@@ -176,90 +182,99 @@ impl Network {
 
     /// Cuts these members off from all others, not from each other.
     pub fn isolate(&self, indexes: &[usize]) {
-        self.set_where(CUT, |direction| {
+        self.set_matching_link_faults(CUT, |direction| {
             indexes.contains(&direction.from) != indexes.contains(&direction.to)
         });
     }
 
     /// Cuts both directions between two members. Their other links stay up.
-    pub fn sever(&self, one: usize, other: usize) {
-        self.set_where(CUT, |direction| {
+    pub fn partition_pair(&self, one: usize, other: usize) {
+        self.set_matching_link_faults(CUT, |direction| {
             [(one, other), (other, one)].contains(&(direction.from, direction.to))
         });
     }
 
     /// Blocks everything that the member sends. It still receives.
-    pub fn silence(&self, index: usize) {
-        self.set_where(CUT, |direction| direction.from == index);
+    pub fn block_outbound(&self, index: usize) {
+        self.set_matching_link_faults(CUT, |direction| direction.from == index);
     }
 
     /// Blocks everything sent to the member. It can still send.
-    pub fn deafen(&self, index: usize) {
-        self.set_where(CUT, |direction| direction.to == index);
+    pub fn block_inbound(&self, index: usize) {
+        self.set_matching_link_faults(CUT, |direction| direction.to == index);
     }
 
     /// Sets the same faults on all links.
-    pub fn set_all(&self, faults: Path) {
-        self.set_where(faults, |_| true);
+    pub fn set_all_link_faults(&self, faults: LinkFaults) {
+        self.set_matching_link_faults(faults, |_| true);
     }
 
     /// Removes all faults. Connections stay open and stalled data is delivered.
     pub fn heal(&self) {
-        self.paths.send_modify(|paths| paths.special.clear());
+        self.paths.send_modify(|paths| paths.by_link.clear());
     }
 
     /// Resets all connections, dropping data in flight.
-    pub fn break_all(&self) {
-        self.paths.send_modify(|paths| paths.breaks += 1);
+    pub fn reset_all_connections(&self) {
+        self.paths.send_modify(|paths| paths.reset_generation += 1);
     }
 
     /// The number of connections reset so far.
-    pub fn broken(&self) -> u64 {
+    pub fn connection_reset_count(&self) -> u64 {
         self.broken.load(Ordering::Relaxed)
     }
 }
 
-const CUT: Path = Path {
+const CUT: LinkFaults = LinkFaults {
     is_cut: true,
     delay: Duration::ZERO,
     jitter: Duration::ZERO,
-    broken_one_in: 0,
+    reset_one_in: 0,
 };
 
-fn find(lookup: impl Fn() -> Option<usize>) -> Option<usize> {
-    (0..LOOKS_MAX).find_map(|_| {
+fn retry_lookup(lookup: impl Fn() -> Option<usize>) -> Option<usize> {
+    (0..LOOKUP_ATTEMPTS).find_map(|_| {
         lookup().or_else(|| {
-            thread::sleep(LOOK_AGAIN);
+            thread::sleep(LOOKUP_RETRY_DELAY);
             None
         })
     })
 }
 
 /// Returns the index of the member whose process owns the dialing socket.
-fn resident(dialer: SocketAddr, proxy_address: SocketAddr, pids: &Residents) -> Option<usize> {
-    let link = format!("socket:[{}]", socket_inode::find(dialer, proxy_address)?);
+fn find_dialing_member(
+    dialer: SocketAddr,
+    proxy_address: SocketAddr,
+    pids: &MemberPids,
+) -> Option<usize> {
+    let link = format!(
+        "socket:[{}]",
+        socket_inode::find_inode(dialer, proxy_address)?
+    );
     let owns = |pid: u32| {
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         let mut links = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
         links.find(|found| found.as_os_str() == link.as_str())
     };
-    find(|| {
+    retry_lookup(|| {
         let pids = pids.lock().expect("mutex poisoned").clone();
         let found = pids.iter().find(|(_, pid)| owns(**pid).is_some());
         found.map(|(index, _)| *index)
     })
 }
 
-async fn carry(
+async fn proxy_connection(
     mut inbound: TcpStream,
     target: u16,
-    direction: Way,
-    mut paths: watch::Receiver<Paths>,
-    mut rng: Dice,
+    direction: LinkDirection,
+    mut paths: watch::Receiver<LinkFaultTable>,
+    mut rng: TestRng,
     broken: Arc<AtomicU64>,
 ) {
-    let breaks = paths.borrow().breaks;
-    let both_open = |paths: &Paths| !paths.of(direction).is_cut && !paths.of(direction.back()).is_cut;
+    let breaks = paths.borrow().reset_generation;
+    let both_open = |paths: &LinkFaultTable| {
+        !paths.faults_for(direction).is_cut && !paths.faults_for(direction.reversed()).is_cut
+    };
     let Ok(_) = paths.wait_for(both_open).await else {
         return;
     };
@@ -268,18 +283,18 @@ async fn carry(
     };
     let _ = (inbound.set_nodelay(true), outbound.set_nodelay(true));
     let (forward_paths, back) = (paths.clone(), paths.clone());
-    let reverse_rng = Dice::new(rng.throw());
+    let reverse_rng = TestRng::new(rng.next_u64());
     let ended = {
         let (near_reader, near_writer) = inbound.split();
         let (far_reader, far_writer) = outbound.split();
         tokio::select! {
             ended = async {
                 tokio::try_join!(
-                    pump(near_reader, far_writer, direction, forward_paths, rng),
-                    pump(far_reader, near_writer, direction.back(), back, reverse_rng),
+                    forward_with_faults(near_reader, far_writer, direction, forward_paths, rng),
+                    forward_with_faults(far_reader, near_writer, direction.reversed(), back, reverse_rng),
                 )
             } => ended.map(|_| ()),
-            _ = paths.wait_for(|paths| paths.breaks != breaks) => Err(io::ErrorKind::ConnectionReset.into()),
+            _ = paths.wait_for(|paths| paths.reset_generation != breaks) => Err(io::ErrorKind::ConnectionReset.into()),
         }
     };
     if ended.is_err() {
@@ -288,12 +303,12 @@ async fn carry(
     }
 }
 
-async fn pump(
+async fn forward_with_faults(
     mut source: impl AsyncRead + Unpin,
     mut sink: impl AsyncWrite + Unpin,
-    direction: Way,
-    mut paths: watch::Receiver<Paths>,
-    mut rng: Dice,
+    direction: LinkDirection,
+    mut paths: watch::Receiver<LinkFaultTable>,
+    mut rng: TestRng,
 ) -> io::Result<()> {
     let (sender, mut in_flight) = mpsc::channel::<(Instant, Bytes)>(CHUNKS_MAX);
     let current = paths.clone();
@@ -302,11 +317,11 @@ async fn pump(
         let mut due = Instant::now();
         loop {
             let length = source.read(&mut buffer).await?;
-            let path = current.borrow().of(direction);
-            if path.broken_one_in != 0 && rng.once_in(path.broken_one_in) {
+            let path = current.borrow().faults_for(direction);
+            if path.reset_one_in != 0 && rng.once_in(path.reset_one_in) {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
-            let jitter = path.jitter.mul_f64(rng.below(1000) as f64 / 1000.0);
+            let jitter = path.jitter.mul_f64(rng.random_below(1000) as f64 / 1000.0);
             due = due.max(Instant::now() + path.delay + jitter);
             let chunk = Bytes::copy_from_slice(&buffer[..length]);
             // EOF is queued as an empty chunk, so that it is delayed like data.
@@ -318,7 +333,9 @@ async fn pump(
     let writing = async move {
         while let Some((due, chunk)) = in_flight.recv().await {
             sleep_until(due).await;
-            let open = paths.wait_for(|paths| !paths.of(direction).is_cut).await;
+            let open = paths
+                .wait_for(|paths| !paths.faults_for(direction).is_cut)
+                .await;
             open.map_err(|_| io::ErrorKind::ConnectionAborted)?;
             match chunk.is_empty() {
                 true => sink.shutdown().await?,
@@ -343,98 +360,104 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(60);
 
     /// Connects member 0 to member 1 and returns both ends.
-    fn connection(network: &Network) -> (TcpStream, TcpStream) {
+    fn connect_through_proxy(network: &FaultInjectingProxy) -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
         let target = listener.local_addr().expect("socket is bound").port();
-        let port = network.listen(1, target, 7, |_, _| Some(0));
+        let port = network.listen_for_member(1, target, 7, |_, _| Some(0));
         let near = TcpStream::connect(("127.0.0.1", port)).expect("failed to connect to the proxy");
-        let (far, _) = listener.accept().expect("proxy should forward the connection");
+        let (far, _) = listener
+            .accept()
+            .expect("proxy should forward the connection");
         for end in [&near, &far] {
-            end.set_read_timeout(Some(LIMIT)).expect("failed to set timeout");
+            end.set_read_timeout(Some(LIMIT))
+                .expect("failed to set timeout");
         }
         (near, far)
     }
 
-    fn passes(from: &mut TcpStream, to: &mut TcpStream) {
+    fn assert_delivers(from: &mut TcpStream, to: &mut TcpStream) {
         from.write_all(b"x").expect("connection should be open");
         let mut byte = [0];
         to.read_exact(&mut byte).expect("byte should arrive");
         assert_eq!(&byte, b"x");
     }
 
-    fn is_silent(end: &mut TcpStream) {
-        end.set_read_timeout(Some(SILENCE)).expect("failed to set timeout");
+    fn assert_nothing_arrives(end: &mut TcpStream) {
+        end.set_read_timeout(Some(SILENCE))
+            .expect("failed to set timeout");
         let error = end.read(&mut [0]).expect_err("read should time out");
         assert!(matches!(
             error.kind(),
             ErrorKind::WouldBlock | ErrorKind::TimedOut
         ));
-        end.set_read_timeout(Some(LIMIT)).expect("failed to set timeout");
+        end.set_read_timeout(Some(LIMIT))
+            .expect("failed to set timeout");
     }
 
     #[test]
-    fn a_cut_holds_one_direction_until_it_is_healed() {
-        let network = Network::new(2);
-        let (mut near, mut far) = connection(&network);
-        passes(&mut near, &mut far);
-        network.silence(0);
+    fn one_way_partition_stalls_data_until_healed() {
+        let network = FaultInjectingProxy::new(2);
+        let (mut near, mut far) = connect_through_proxy(&network);
+        assert_delivers(&mut near, &mut far);
+        network.block_outbound(0);
         near.write_all(b"late").expect("write should be buffered");
-        is_silent(&mut far);
-        passes(&mut far, &mut near);
+        assert_nothing_arrives(&mut far);
+        assert_delivers(&mut far, &mut near);
         network.heal();
         let mut late = [0; 4];
-        far.read_exact(&mut late).expect("data should arrive after healing");
+        far.read_exact(&mut late)
+            .expect("data should arrive after healing");
         assert_eq!(&late, b"late");
     }
 
     #[test]
-    fn a_broken_connection_is_reset_at_both_ends() {
-        let network = Network::new(2);
-        let (mut near, mut far) = connection(&network);
-        passes(&mut near, &mut far);
-        network.break_all();
+    fn injected_reset_reaches_both_ends() {
+        let network = FaultInjectingProxy::new(2);
+        let (mut near, mut far) = connect_through_proxy(&network);
+        assert_delivers(&mut near, &mut far);
+        network.reset_all_connections();
         for end in [&mut near, &mut far] {
             let error = end.read(&mut [0]).expect_err("connection should be reset");
             assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         }
-        assert_eq!(network.broken(), 1);
+        assert_eq!(network.connection_reset_count(), 1);
     }
 
     #[test]
-    fn one_chunk_in_one_breaks() {
-        let network = Network::new(2);
-        let (mut near, mut far) = connection(&network);
-        let path = Path {
-            broken_one_in: 1,
-            ..Path::default()
+    fn reset_probability_of_one_resets_on_first_chunk() {
+        let network = FaultInjectingProxy::new(2);
+        let (mut near, mut far) = connect_through_proxy(&network);
+        let path = LinkFaults {
+            reset_one_in: 1,
+            ..LinkFaults::default()
         };
-        network.set(1, 0, path);
-        passes(&mut near, &mut far);
+        network.set_link_faults(1, 0, path);
+        assert_delivers(&mut near, &mut far);
         far.write_all(b"lost").expect("write should be buffered");
         let error = near.read(&mut [0]).expect_err("connection should be reset");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     }
 
     #[test]
-    fn the_end_of_a_stream_is_passed_on() {
-        let network = Network::new(2);
-        let (near, mut far) = connection(&network);
+    fn proxy_forwards_eof() {
+        let network = FaultInjectingProxy::new(2);
+        let (near, mut far) = connect_through_proxy(&network);
         drop(near);
         assert_eq!(far.read(&mut [0]).expect("read should return EOF"), 0);
     }
 
     #[test]
-    fn the_owner_of_a_connection_is_found() {
+    fn dialing_member_is_identified_by_socket_owner() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
         let proxy_address = listener.local_addr().expect("socket is bound");
         let near = TcpStream::connect(proxy_address).expect("failed to connect");
         let near = near.local_addr().expect("connected");
-        let own = Residents::new(Mutex::new([(4, std::process::id())].into()));
-        assert_eq!(resident(near, proxy_address, &own), Some(4));
+        let own = MemberPids::new(Mutex::new([(4, std::process::id())].into()));
+        assert_eq!(find_dialing_member(near, proxy_address, &own), Some(4));
         // The same source port with another destination is a different socket.
         let elsewhere = SocketAddr::new(proxy_address.ip(), 1);
-        assert_eq!(resident(near, elsewhere, &own), None);
-        let nobody = Residents::default();
-        assert_eq!(resident(near, proxy_address, &nobody), None);
+        assert_eq!(find_dialing_member(near, elsewhere, &own), None);
+        let nobody = MemberPids::default();
+        assert_eq!(find_dialing_member(near, proxy_address, &nobody), None);
     }
 }

@@ -14,7 +14,7 @@ use kvorum_proto::etcdserverpb::{
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 
-use crate::grpc::{Connection, Failure};
+use crate::grpc::{RawGrpcConnection, RawGrpcError};
 
 /// A lease with attached keys.
 pub const LEASE: i64 = 0x1234_5678_9abc;
@@ -27,13 +27,13 @@ pub const USER: &str = "reader";
 ///
 /// # Errors
 /// The server rejects the request.
-pub async fn fill(port: u16) -> Result<(), Failure> {
-    let server = Connection::open(port).await?;
+pub async fn populate_with_sample_data(port: u16) -> Result<(), RawGrpcError> {
+    let server = RawGrpcConnection::open(port).await?;
     for id in [LEASE, BARE_LEASE] {
         let grant = LeaseGrantRequest { ttl: 100_000, id };
         let _: LeaseGrantResponse = server.call("etcdserverpb.Lease/LeaseGrant", &grant).await?;
     }
-    add_user(&server).await?;
+    add_user_with_role(&server).await?;
     for round in 0..12_usize {
         let put = |number: usize| PutRequest {
             key: format!("key/{:03}", round * 7 + number).into(),
@@ -69,7 +69,7 @@ pub async fn fill(port: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn add_user(server: &Connection) -> Result<(), Failure> {
+async fn add_user_with_role(server: &RawGrpcConnection) -> Result<(), RawGrpcError> {
     let role = AuthRoleAddRequest {
         name: "role".to_owned(),
     };
@@ -88,7 +88,7 @@ async fn add_user(server: &Connection) -> Result<(), Failure> {
 ///
 /// # Errors
 /// The server rejects the request.
-pub async fn add_user_named(server: &Connection, name: &str) -> Result<(), Failure> {
+pub async fn add_user_named(server: &RawGrpcConnection, name: &str) -> Result<(), RawGrpcError> {
     let user = AuthUserAddRequest {
         name: name.to_owned(),
         password: "secret".to_owned(),
@@ -103,10 +103,10 @@ pub async fn add_user_named(server: &Connection, name: &str) -> Result<(), Failu
 /// # Errors
 /// The server rejects the request.
 pub async fn put_one(
-    server: &Connection,
+    server: &RawGrpcConnection,
     key: &'static str,
     value: Vec<u8>,
-) -> Result<i64, Failure> {
+) -> Result<i64, RawGrpcError> {
     let put = PutRequest {
         key: key.into(),
         value: value.into(),
@@ -120,8 +120,8 @@ pub async fn put_one(
 ///
 /// # Errors
 /// The server rejects the request.
-pub async fn raise_alarm(port: u16) -> Result<(), Failure> {
-    let server = Connection::open(port).await?;
+pub async fn raise_alarm(port: u16) -> Result<(), RawGrpcError> {
+    let server = RawGrpcConnection::open(port).await?;
     let status: StatusResponse = server
         .call("etcdserverpb.Maintenance/Status", &StatusRequest {})
         .await?;
@@ -140,8 +140,8 @@ pub async fn raise_alarm(port: u16) -> Result<(), Failure> {
 ///
 /// # Errors
 /// The server rejects the request.
-pub async fn hash_kv(port: u16) -> Result<(u32, i64, i64), Failure> {
-    let server = Connection::open(port).await?;
+pub async fn hash_kv(port: u16) -> Result<(u32, i64, i64), RawGrpcError> {
+    let server = RawGrpcConnection::open(port).await?;
     let request = HashKvRequest { revision: 0 };
     let hash: HashKvResponse = server
         .call("etcdserverpb.Maintenance/HashKV", &request)
@@ -154,7 +154,7 @@ pub async fn hash_kv(port: u16) -> Result<(u32, i64, i64), Failure> {
 ///
 /// # Panics
 /// If the file cannot be changed.
-pub fn tear(log: &Path) {
+pub fn append_torn_wal_record(log: &Path) {
     const RECORD_BYTES: u64 = 3_000;
     const WRITTEN_BYTES: usize = 100;
     /// Record type, CRC, and the header of a 2,989-byte data field.
@@ -182,12 +182,12 @@ pub fn tear(log: &Path) {
 ///
 /// # Errors
 /// The server rejects the request.
-pub async fn snapshot(port: u16) -> Result<Vec<u8>, Failure> {
-    let server = Connection::open(port).await?;
+pub async fn download_snapshot_bytes(port: u16) -> Result<Vec<u8>, RawGrpcError> {
+    let server = RawGrpcConnection::open(port).await?;
     let method = "etcdserverpb.Maintenance/Snapshot";
     let request = SnapshotRequest::default();
     let mut stream = server.open_stream(method, &request).await?;
-    stream.finish()?;
+    stream.close_send()?;
     let mut file = Vec::new();
     while let Some(chunk) = stream.next::<SnapshotResponse>().await? {
         file.extend_from_slice(&chunk.blob);

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 
 /// The server implementation and release to test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subject {
+pub enum ServerUnderTest {
     /// Official etcd 3.7.1, the reference for Kvorum's behavior.
     Official371,
     /// Official etcd 3.6.14.
@@ -21,36 +21,36 @@ pub enum Subject {
     Kvorum,
 }
 
-impl Subject {
+impl ServerUnderTest {
     /// Returns the server's binary. Records a skip and returns `None` if it is unavailable.
-    pub fn etcd(self) -> Option<PathBuf> {
-        match self.folder() {
-            Some(folder) => peer(folder, "etcd"),
-            None => Some(kvorum()),
+    pub fn etcd_binary(self) -> Option<PathBuf> {
+        match self.install_dir_name() {
+            Some(folder) => third_party_file(folder, "etcd"),
+            None => Some(kvorum_server_binary()),
         }
     }
 
     /// The directory under `target/peers`, or `None` for Kvorum.
-    pub fn folder(self) -> Option<&'static str> {
+    pub fn install_dir_name(self) -> Option<&'static str> {
         match self {
-            Subject::Official371 => Some("etcd-3.7.1"),
-            Subject::Official3614 => Some("etcd-3.6.14"),
-            Subject::Official351 => Some("etcd-3.5.1"),
-            Subject::Official3423 => Some("etcd-3.4.23"),
-            Subject::Kvorum => None,
+            ServerUnderTest::Official371 => Some("etcd-3.7.1"),
+            ServerUnderTest::Official3614 => Some("etcd-3.6.14"),
+            ServerUnderTest::Official351 => Some("etcd-3.5.1"),
+            ServerUnderTest::Official3423 => Some("etcd-3.4.23"),
+            ServerUnderTest::Kvorum => None,
         }
     }
 
     /// The log message that signals readiness.
-    pub fn ready_line(self) -> &'static str {
+    pub fn ready_log_message(self) -> &'static str {
         match self {
-            Subject::Official3423 => "serving client traffic",
+            ServerUnderTest::Official3423 => "serving client traffic",
             _ => "ready to serve client requests",
         }
     }
 }
 
-/// Generates two tests from each function that takes a [`Subject`]: one against official etcd, which
+/// Generates two tests from each function that takes a [`ServerUnderTest`]: one against official etcd, which
 /// validates the check itself, and one against Kvorum.
 #[macro_export]
 macro_rules! on_each_server {
@@ -58,29 +58,30 @@ macro_rules! on_each_server {
         $(mod $check {
             #[test]
             fn official() {
-                super::$check($crate::peers::Subject::Official371);
+                super::$check($crate::peers::ServerUnderTest::Official371);
             }
 
             #[test]
             fn kvorum() {
-                super::$check($crate::peers::Subject::Kvorum);
+                super::$check($crate::peers::ServerUnderTest::Kvorum);
             }
         })*
     };
 }
 
 /// Returns a file of a third-party program. Records a skip and returns `None` if it is not installed.
-pub fn peer(name: &str, file: &str) -> Option<PathBuf> {
-    let path = root().join("target/peers").join(name).join(file);
+pub fn third_party_file(name: &str, file: &str) -> Option<PathBuf> {
+    let path = workspace_root().join("target/peers").join(name).join(file);
     if path.exists() {
         return Some(path);
     }
-    let known = fs::read_to_string(root().join("target/peers/skipped.tsv")).unwrap_or_default();
+    let known =
+        fs::read_to_string(workspace_root().join("target/peers/skipped.tsv")).unwrap_or_default();
     let reason = known
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'))
         .unwrap_or("not installed; run `cargo xtask peers`");
-    skip(name, reason);
+    record_skip(name, reason);
     None
 }
 
@@ -88,11 +89,11 @@ pub fn peer(name: &str, file: &str) -> Option<PathBuf> {
 ///
 /// # Panics
 /// If the log cannot be written, because an unrecorded skip would look like a pass.
-pub fn skip(name: &str, reason: &str) {
+pub fn record_skip(name: &str, reason: &str) {
     let mut log = OpenOptions::new()
         .create(true)
         .append(true)
-        .open(root().join("target/skips.log"))
+        .open(workspace_root().join("target/skips.log"))
         .expect("failed to open target/skips.log");
     // A single write keeps lines from parallel tests from interleaving.
     let line = format!("{name}: {reason}\n");
@@ -104,25 +105,27 @@ pub fn skip(name: &str, reason: &str) {
 ///
 /// # Panics
 /// If it does not build.
-fn kvorum() -> PathBuf {
+fn kvorum_server_binary() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     if let Some(path) = std::env::var_os("KVORUM_ETCD") {
         return path.into();
     }
-    BUILT.get_or_init(|| build("kvorum-server", "etcd")).clone()
+    BUILT
+        .get_or_init(|| cargo_build_binary("kvorum-server", "etcd"))
+        .clone()
 }
 
 /// Returns `KVORUM_ETCDCTL`, or builds our etcdctl.
 ///
 /// # Panics
 /// If it does not build.
-pub fn etcdctl() -> PathBuf {
+pub fn kvorum_etcdctl_binary() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     if let Some(path) = std::env::var_os("KVORUM_ETCDCTL") {
         return path.into();
     }
     BUILT
-        .get_or_init(|| build("kvorum-etcdctl", "etcdctl"))
+        .get_or_init(|| cargo_build_binary("kvorum-etcdctl", "etcdctl"))
         .clone()
 }
 
@@ -130,13 +133,13 @@ pub fn etcdctl() -> PathBuf {
 ///
 /// # Panics
 /// If it does not build.
-pub fn etcdutl() -> PathBuf {
+pub fn kvorum_etcdutl_binary() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     if let Some(path) = std::env::var_os("KVORUM_ETCDUTL") {
         return path.into();
     }
     BUILT
-        .get_or_init(|| build("kvorum-etcdutl", "etcdutl"))
+        .get_or_init(|| cargo_build_binary("kvorum-etcdutl", "etcdutl"))
         .clone()
 }
 
@@ -144,19 +147,21 @@ pub fn etcdutl() -> PathBuf {
 ///
 /// # Panics
 /// If it does not build.
-pub fn bench() -> PathBuf {
+pub fn kvorum_bench_binary() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     if let Some(path) = std::env::var_os("KVORUM_BENCH") {
         return path.into();
     }
-    BUILT.get_or_init(|| build("kvorum-bench", "bench")).clone()
+    BUILT
+        .get_or_init(|| cargo_build_binary("kvorum-bench", "bench"))
+        .clone()
 }
 
-fn build(package: &str, binary: &str) -> PathBuf {
+fn cargo_build_binary(package: &str, binary: &str) -> PathBuf {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
     build
-        .current_dir(root())
+        .current_dir(workspace_root())
         .args(["build", "--quiet", "-p", package, "--bin", binary]);
     if !cfg!(debug_assertions) {
         build.arg("--release");
@@ -170,15 +175,15 @@ fn build(package: &str, binary: &str) -> PathBuf {
         build.status().expect("failed to run cargo").success(),
         "{package} does not build"
     );
-    root().join("target").join(profile).join(binary)
+    workspace_root().join("target").join(profile).join(binary)
 }
 
 /// The source directory of the test client programs.
-pub fn clients() -> PathBuf {
+pub fn client_sources_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
 }
 
-fn root() -> PathBuf {
+fn workspace_root() -> PathBuf {
     let mut root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     root.pop();
     root.pop();

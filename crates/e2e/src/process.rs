@@ -8,50 +8,53 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::machine_time::{MachineTime, wait_steps};
+use crate::machine_time::{StallTolerantStopwatch, split_timeout};
 
 #[derive(Default)]
-struct Written {
+struct CapturedOutput {
     lines: Vec<String>,
     ended: bool,
 }
 
-type Shared = Arc<(Mutex<Written>, Condvar)>;
+type SharedOutput = Arc<(Mutex<CapturedOutput>, Condvar)>;
 
 /// A background process, killed on drop.
-pub struct Process {
+pub struct BackgroundProcess {
     child: Child,
-    written: Shared,
+    output: SharedOutput,
 }
 
-impl Process {
+impl BackgroundProcess {
     /// Starts `command` with empty stdin, capturing stdout and stderr together.
     ///
     /// # Panics
     /// If it does not start.
     pub fn spawn(command: &mut Command) -> Self {
-        Self::start(command, Stdio::null())
+        Self::spawn_with_stdin(command, Stdio::null())
     }
 
-    /// Starts `command` with a stdin pipe that stays open until [`Process::close_input`].
+    /// Starts `command` with a stdin pipe that stays open until [`BackgroundProcess::close_input`].
     ///
     /// # Panics
     /// If it does not start.
     pub fn spawn_with_input(command: &mut Command) -> Self {
-        Self::start(command, Stdio::piped())
+        Self::spawn_with_stdin(command, Stdio::piped())
     }
 
-    fn start(command: &mut Command, input: Stdio) -> Self {
+    fn spawn_with_stdin(command: &mut Command, input: Stdio) -> Self {
         let (reader, writer) = pipe().expect("failed to create pipe");
         let second = writer.try_clone().expect("failed to clone pipe");
         let child = command.stdin(input).stdout(writer).stderr(second).spawn();
         let child = child.unwrap_or_else(|error| panic!("start {command:?}: {error}"));
         // Drop the command's copies of the write end, or the reader would never see EOF.
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        let written = Shared::default();
+        let written = SharedOutput::default();
         let shared = Arc::clone(&written);
-        thread::spawn(move || collect(reader, &shared));
-        Self { child, written }
+        thread::spawn(move || collect_output_lines(reader, &shared));
+        Self {
+            child,
+            output: written,
+        }
     }
 
     /// Process id.
@@ -63,9 +66,11 @@ impl Process {
     ///
     /// # Panics
     /// If stdin is not open or the write fails.
-    pub fn write(&mut self, text: &str) {
+    pub fn write_stdin(&mut self, text: &str) {
         let input = self.child.stdin.as_mut().expect("stdin is not open");
-        input.write_all(text.as_bytes()).expect("failed to write to stdin");
+        input
+            .write_all(text.as_bytes())
+            .expect("failed to write to stdin");
     }
 
     /// Closes stdin.
@@ -74,14 +79,14 @@ impl Process {
     }
 
     /// The output so far.
-    pub fn lines(&self) -> Vec<String> {
-        self.lock().lines.clone()
+    pub fn output_lines(&self) -> Vec<String> {
+        self.lock_output().lines.clone()
     }
 
     /// Waits for an output line at index `from` or later that contains `text`, and returns its index. Returns
-    /// `None` if the process exits or `limit` (in [`MachineTime`]) passes first.
-    pub fn wait_for(&self, text: &str, from: usize, limit: Duration) -> Option<usize> {
-        let find = |output: &Written| {
+    /// `None` if the process exits or `limit` (in [`StallTolerantStopwatch`]) passes first.
+    pub fn wait_for_output_line(&self, text: &str, from: usize, limit: Duration) -> Option<usize> {
+        let find = |output: &CapturedOutput| {
             let later = output.lines.iter().enumerate().skip(from);
             later
                 .filter(|(_, line)| line.contains(text))
@@ -92,16 +97,16 @@ impl Process {
         find(&output)
     }
 
-    /// Blocks while `waiting` holds, for at most `limit` in [`MachineTime`].
+    /// Blocks while `waiting` holds, for at most `limit` in [`StallTolerantStopwatch`].
     fn wait_while(
         &self,
         limit: Duration,
-        waiting: impl Fn(&Written) -> bool,
-    ) -> MutexGuard<'_, Written> {
-        let mut written = self.lock();
-        for step in wait_steps(limit) {
+        waiting: impl Fn(&CapturedOutput) -> bool,
+    ) -> MutexGuard<'_, CapturedOutput> {
+        let mut written = self.lock_output();
+        for step in split_timeout(limit) {
             (written, _) = self
-                .written
+                .output
                 .1
                 .wait_timeout_while(written, step, |written| waiting(written))
                 .expect("mutex poisoned");
@@ -127,9 +132,9 @@ impl Process {
         let _ = kill_process(Pid::from_child(&self.child), signal);
     }
 
-    /// Returns the exit status and the time waited, in [`MachineTime`], or `None` on timeout.
+    /// Returns the exit status and the time waited, in [`StallTolerantStopwatch`], or `None` on timeout.
     pub fn wait_exit(&mut self, limit: Duration) -> Option<(ExitStatus, Duration)> {
-        let took = MachineTime::start();
+        let took = StallTolerantStopwatch::start();
         if !self.wait_while(limit, |written| !written.ended).ended {
             return None;
         }
@@ -142,28 +147,23 @@ impl Process {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Written> {
-        self.written.0.lock().expect("mutex poisoned")
+    fn lock_output(&self) -> MutexGuard<'_, CapturedOutput> {
+        self.output.0.lock().expect("mutex poisoned")
     }
 }
 
-impl Drop for Process {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
-fn collect(reader: PipeReader, shared: &Shared) {
+fn collect_output_lines(reader: PipeReader, shared: &SharedOutput) {
     let mut reader = BufReader::new(reader);
     let mut line = Vec::new();
     while matches!(reader.read_until(b'\n', &mut line), Ok(length) if length > 0) {
         let text = String::from_utf8_lossy(&line).trim_end().to_owned();
-        shared
-            .0
-            .lock()
-            .expect("mutex poisoned")
-            .lines
-            .push(text);
+        shared.0.lock().expect("mutex poisoned").lines.push(text);
         shared.1.notify_all();
         line.clear();
     }
@@ -173,7 +173,7 @@ fn collect(reader: PipeReader, shared: &Shared) {
 
 /// The exit code and output of a finished process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ProcessOutput {
     /// `None` if the process was killed by a signal, which includes timeouts.
     pub code: Option<i32>,
     /// Standard output.
@@ -186,7 +186,7 @@ pub struct Outcome {
 ///
 /// # Panics
 /// If it does not start.
-pub fn run(command: &mut Command, input: &str, limit: Duration) -> Outcome {
+pub fn run_to_completion(command: &mut Command, input: &str, limit: Duration) -> ProcessOutput {
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -198,10 +198,10 @@ pub fn run(command: &mut Command, input: &str, limit: Duration) -> Outcome {
         // The program may close stdin without reading it.
         let _ = stdin.write_all(input.as_bytes());
     }
-    let stdout = read_all(child.stdout.take().expect("stdout is piped"));
-    let stderr = read_all(child.stderr.take().expect("stderr is piped"));
+    let stdout = read_to_end_in_background(child.stdout.take().expect("stdout is piped"));
+    let stderr = read_to_end_in_background(child.stderr.take().expect("stderr is piped"));
     let texts = [stdout, stderr].map(|text| {
-        let in_time = wait_steps(limit).find_map(|step| text.recv_timeout(step).ok());
+        let in_time = split_timeout(limit).find_map(|step| text.recv_timeout(step).ok());
         in_time.unwrap_or_else(|| {
             let _ = child.kill();
             text.recv().unwrap_or_default()
@@ -209,14 +209,16 @@ pub fn run(command: &mut Command, input: &str, limit: Duration) -> Outcome {
     });
     let status = child.wait().expect("failed to wait for child");
     let [stdout, stderr] = texts;
-    Outcome {
+    ProcessOutput {
         code: status.code(),
         stdout,
         stderr,
     }
 }
 
-fn read_all(mut reader: impl Read + Send + 'static) -> std::sync::mpsc::Receiver<String> {
+fn read_to_end_in_background(
+    mut reader: impl Read + Send + 'static,
+) -> std::sync::mpsc::Receiver<String> {
     let (sender, receiver) = std::sync::mpsc::channel();
     thread::spawn(move || {
         let mut bytes = Vec::new();

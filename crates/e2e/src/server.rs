@@ -8,38 +8,38 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::machine_time::MachineTime;
-use crate::peers::Subject;
-use crate::process::Process;
+use crate::machine_time::StallTolerantStopwatch;
+use crate::peers::ServerUnderTest;
+use crate::process::BackgroundProcess;
 
 /// Generous, to allow for a busy machine.
 pub(crate) const START_LIMIT: Duration = Duration::from_secs(120);
 /// How long a process may take to exit after a signal.
 const STOP_LIMIT: Duration = Duration::from_secs(120);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Below the kernel's ephemeral port range.
 const PORTS: std::ops::Range<u32> = 18_000..32_000;
 
 /// A single-member cluster. Dropping it kills the process and, unless the test failed, removes its data.
-pub struct Server {
-    subject: Subject,
+pub struct SingleMemberServer {
+    subject: ServerUnderTest,
     binary: PathBuf,
     folder: PathBuf,
     flags: Vec<String>,
     scheme: &'static str,
     port: u16,
-    process: Option<Process>,
-    earlier: Vec<String>,
+    process: Option<BackgroundProcess>,
+    previous_log: Vec<String>,
 }
 
-impl Server {
+impl SingleMemberServer {
     /// Starts a server with an empty data directory and waits until it is ready. Records a skip and returns
     /// `None` if the binary is unavailable.
     ///
     /// # Panics
     /// If it does not become ready.
-    pub fn start(subject: Subject, flags: &[&str]) -> Option<Self> {
-        let mut server = Self::prepare(subject, flags)?;
+    pub fn start(subject: ServerUnderTest, flags: &[&str]) -> Option<Self> {
+        let mut server = Self::new_unstarted(subject, flags)?;
         server.launch();
         server.wait_ready();
         Some(server)
@@ -49,8 +49,8 @@ impl Server {
     ///
     /// # Panics
     /// If it does not become ready.
-    pub fn start_secure(subject: Subject, flags: &[&str]) -> Option<Self> {
-        let mut server = Self::prepare(subject, flags)?;
+    pub fn start_with_tls(subject: ServerUnderTest, flags: &[&str]) -> Option<Self> {
+        let mut server = Self::new_unstarted(subject, flags)?;
         server.scheme = "https";
         server.launch();
         server.wait_ready();
@@ -58,9 +58,9 @@ impl Server {
     }
 
     /// Allocates a directory and a port without starting the server.
-    pub fn prepare(subject: Subject, flags: &[&str]) -> Option<Self> {
-        let binary = subject.etcd()?;
-        let folder = new_folder();
+    pub fn new_unstarted(subject: ServerUnderTest, flags: &[&str]) -> Option<Self> {
+        let binary = subject.etcd_binary()?;
+        let folder = create_temp_dir();
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         let port = free_port();
         Some(Self {
@@ -71,7 +71,7 @@ impl Server {
             scheme: "http",
             port,
             process: None,
-            earlier: Vec::new(),
+            previous_log: Vec::new(),
         })
     }
 
@@ -81,20 +81,22 @@ impl Server {
     /// If it is already running.
     pub fn launch(&mut self) {
         assert!(self.process.is_none(), "server is already running");
-        self.process = Some(Process::spawn(&mut self.command(self.port)));
+        self.process = Some(BackgroundProcess::spawn(
+            &mut self.launch_command(self.port),
+        ));
     }
 
     /// Returns the command that starts this server with client port `port`.
-    pub fn command(&self, port: u16) -> Command {
-        self.command_line(port, &self.data_directory())
+    pub fn launch_command(&self, port: u16) -> Command {
+        self.build_launch_command(port, &self.data_directory())
     }
 
     /// Returns the command that starts this server with another data directory.
-    pub fn command_on(&self, data: &Path) -> Command {
-        self.command_line(self.port, data)
+    pub fn launch_command_with_data_dir(&self, data: &Path) -> Command {
+        self.build_launch_command(self.port, data)
     }
 
-    fn command_line(&self, port: u16, data: &Path) -> Command {
+    fn build_launch_command(&self, port: u16, data: &Path) -> Command {
         let endpoint = format!("{}://127.0.0.1:{port}", self.scheme);
         let mut command = Command::new(&self.binary);
         // The developer's environment must not affect the test.
@@ -112,7 +114,7 @@ impl Server {
             &endpoint,
         ]);
         command.args(["--listen-peer-urls", "http://127.0.0.1:0"]);
-        if self.subject == Subject::Official3423 {
+        if self.subject == ServerUnderTest::Official3423 {
             command.args(["--logger", "zap"]);
         }
         command.args(&self.flags);
@@ -124,10 +126,16 @@ impl Server {
     /// # Panics
     /// If it exits or times out first.
     pub fn wait_ready(&self) {
-        let ready = self
-            .process()
-            .wait_for(self.subject.ready_line(), 0, START_LIMIT);
-        assert!(ready.is_some(), "not ready:\n{}", self.log().join("\n"));
+        let ready = self.running_process().wait_for_output_line(
+            self.subject.ready_log_message(),
+            0,
+            START_LIMIT,
+        );
+        assert!(
+            ready.is_some(),
+            "not ready:\n{}",
+            self.log_lines().join("\n")
+        );
     }
 
     /// Waits until the storage version is set. Official 3.7 sets it a few seconds after becoming ready, which
@@ -136,37 +144,45 @@ impl Server {
     /// # Panics
     /// On timeout.
     pub fn wait_storage_version(&self) {
-        let written = self.subject != Subject::Official371
-            || self.logs("updated storage version", START_LIMIT);
-        assert!(written, "no storage version:\n{}", tail(&self.log()));
+        let written = self.subject != ServerUnderTest::Official371
+            || self.wait_for_log_line("updated storage version", START_LIMIT);
+        assert!(
+            written,
+            "no storage version:\n{}",
+            log_tail(&self.log_lines())
+        );
     }
 
     /// Polls `probe` until it returns `Some`.
     ///
     /// # Panics
     /// On timeout.
-    pub fn wait<T>(&self, what: &str, probe: impl Fn() -> Option<T>) -> T {
-        wait_for(what, probe, || tail(&self.log()))
+    pub fn poll_until<T>(&self, what: &str, probe: impl Fn() -> Option<T>) -> T {
+        poll_or_panic(what, probe, || log_tail(&self.log_lines()))
     }
 
     /// Waits until the current process logs a line containing `text`. Returns `false` on timeout or exit.
-    pub fn logs(&self, text: &str, limit: Duration) -> bool {
-        self.process().wait_for(text, 0, limit).is_some()
+    pub fn wait_for_log_line(&self, text: &str, limit: Duration) -> bool {
+        self.running_process()
+            .wait_for_output_line(text, 0, limit)
+            .is_some()
     }
 
     /// Waits for a log line containing `text`, ignoring lines logged before the call.
-    pub fn logs_next(&self, text: &str, limit: Duration) -> bool {
-        let from = self.process().lines().len();
-        self.process().wait_for(text, from, limit).is_some()
+    pub fn wait_for_new_log_line(&self, text: &str, limit: Duration) -> bool {
+        let from = self.running_process().output_lines().len();
+        self.running_process()
+            .wait_for_output_line(text, from, limit)
+            .is_some()
     }
 
     /// The number of lines logged by previous runs.
-    pub fn earlier_lines(&self) -> usize {
-        self.earlier.len()
+    pub fn previous_runs_log_line_count(&self) -> usize {
+        self.previous_log.len()
     }
 
     /// Which server this is.
-    pub fn subject(&self) -> Subject {
+    pub fn server_under_test(&self) -> ServerUnderTest {
         self.subject
     }
 
@@ -200,22 +216,26 @@ impl Server {
     }
 
     /// The server's log, including previous runs.
-    pub fn log(&self) -> Vec<String> {
-        let mut lines = self.earlier.clone();
-        lines.extend(self.process.iter().flat_map(Process::lines));
+    pub fn log_lines(&self) -> Vec<String> {
+        let mut lines = self.previous_log.clone();
+        lines.extend(
+            self.process
+                .iter()
+                .flat_map(BackgroundProcess::output_lines),
+        );
         lines
     }
 
     /// Process id.
     pub fn pid(&self) -> u32 {
-        self.process().pid()
+        self.running_process().pid()
     }
 
     /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill();
-            self.earlier.extend(process.lines());
+            self.previous_log.extend(process.output_lines());
         }
     }
 
@@ -224,7 +244,7 @@ impl Server {
     /// # Panics
     /// If it does not exit in time.
     pub fn terminate(&mut self) -> (ExitStatus, Duration) {
-        self.process().terminate();
+        self.running_process().terminate();
         self.wait_exit()
     }
 
@@ -235,13 +255,15 @@ impl Server {
     pub fn wait_exit(&mut self) -> (ExitStatus, Duration) {
         let mut process = self.process.take().expect("server is not running");
         let ended = process.wait_exit(STOP_LIMIT);
-        self.earlier.extend(process.lines());
-        ended.unwrap_or_else(|| panic!("still running:\n{}", self.earlier.join("\n")))
+        self.previous_log.extend(process.output_lines());
+        ended.unwrap_or_else(|| panic!("still running:\n{}", self.previous_log.join("\n")))
     }
 
     /// Whether the process has been started and has not exited.
     pub fn is_running(&mut self) -> bool {
-        self.process.as_mut().is_some_and(Process::is_running)
+        self.process
+            .as_mut()
+            .is_some_and(BackgroundProcess::is_running)
     }
 
     /// Kills the server, restarts it with the same data and port, and waits until it is ready.
@@ -251,17 +273,21 @@ impl Server {
         self.wait_ready();
     }
 
-    fn process(&self) -> &Process {
+    fn running_process(&self) -> &BackgroundProcess {
         self.process.as_ref().expect("server is not running")
     }
 }
 
-impl Drop for Server {
+impl Drop for SingleMemberServer {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
             // Print the log and keep the data for debugging.
-            eprintln!("data: {}\n{}", self.folder.display(), tail(&self.earlier));
+            eprintln!(
+                "data: {}\n{}",
+                self.folder.display(),
+                log_tail(&self.previous_log)
+            );
         } else {
             let _ = fs::remove_dir_all(&self.folder);
         }
@@ -269,7 +295,7 @@ impl Drop for Server {
 }
 
 /// Polls `probe` until it returns `Some`. On timeout, panics with `diagnostics`.
-pub(crate) fn wait_for<T>(
+pub(crate) fn poll_or_panic<T>(
     what: &str,
     probe: impl Fn() -> Option<T>,
     diagnostics: impl Fn() -> String,
@@ -277,9 +303,9 @@ pub(crate) fn wait_for<T>(
     if let Some(value) = probe() {
         return value;
     }
-    let waited = MachineTime::start();
+    let waited = StallTolerantStopwatch::start();
     while waited.elapsed() < START_LIMIT {
-        sleep(LOOK_AGAIN);
+        sleep(POLL_INTERVAL);
         if let Some(value) = probe() {
             return value;
         }
@@ -287,7 +313,7 @@ pub(crate) fn wait_for<T>(
     panic!("timed out waiting for {what}:\n{}", diagnostics());
 }
 
-fn tail(lines: &[String]) -> String {
+fn log_tail(lines: &[String]) -> String {
     const SHOWN: usize = 40;
     lines[lines.len().saturating_sub(SHOWN)..].join("\n")
 }
@@ -296,7 +322,7 @@ fn tail(lines: &[String]) -> String {
 ///
 /// # Panics
 /// If it cannot be created.
-pub fn new_folder() -> PathBuf {
+pub fn create_temp_dir() -> PathBuf {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let number = COUNT.fetch_add(1, Ordering::Relaxed);
     let name = format!("kvorum-e2e-{}-{number}", std::process::id());

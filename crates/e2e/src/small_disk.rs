@@ -13,11 +13,11 @@ use std::time::Duration;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
-use crate::cluster::Cluster;
-use crate::peers::skip;
-use crate::process::Process;
+use crate::cluster::TestCluster;
+use crate::peers::record_skip;
+use crate::process::BackgroundProcess;
 
-const MOUNT_LIMIT: Duration = Duration::from_secs(60);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Printed by the helper process after mounting.
 const MOUNTED: &str = "mounted";
 /// The file that uses up free space.
@@ -25,12 +25,12 @@ const BALLAST: &str = "ballast";
 /// The ballast grows by this much, halving the step as the disk fills.
 const STEP_BYTES: u64 = 64 << 20;
 const STEP_BYTES_MIN: u64 = 4 << 10;
-const LOOK: Duration = Duration::from_millis(5);
+const REFILL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A small file system that holds one member's data directory.
 pub struct SmallDisk {
     /// Holds the mount namespace, and exits when its stdin is closed.
-    _keeper: Process,
+    _keeper: BackgroundProcess,
     data: PathBuf,
 }
 
@@ -40,7 +40,12 @@ impl SmallDisk {
     ///
     /// # Panics
     /// If the image file cannot be created.
-    pub fn give(cluster: &mut Cluster, index: usize, bytes: u64, test: &str) -> Option<Self> {
+    pub fn mount_for_member(
+        cluster: &mut TestCluster,
+        index: usize,
+        bytes: u64,
+        test: &str,
+    ) -> Option<Self> {
         let image = cluster.folder().join(format!("disk-{index}"));
         let file = File::create(&image).expect("failed to create disk image");
         file.set_len(bytes).expect("failed to size disk image");
@@ -54,14 +59,18 @@ impl SmallDisk {
         let mut unshare = Command::new("unshare");
         unshare.args(["--mount", "sh", "-c", &script]);
         let is_formatted = mkfs_status.is_ok_and(|it| it.success());
-        let keeper = is_formatted.then(|| Process::spawn_with_input(&mut unshare));
-        let is_mounted = |keeper: &Process| keeper.wait_for(MOUNTED, 0, MOUNT_LIMIT).is_some();
+        let keeper = is_formatted.then(|| BackgroundProcess::spawn_with_input(&mut unshare));
+        let is_mounted = |keeper: &BackgroundProcess| {
+            keeper
+                .wait_for_output_line(MOUNTED, 0, MOUNT_TIMEOUT)
+                .is_some()
+        };
         let Some(keeper) = keeper.filter(is_mounted) else {
-            skip(test, "needs a mount namespace and loop devices");
+            record_skip(test, "needs a mount namespace and loop devices");
             return None;
         };
         let pid = keeper.pid();
-        cluster.wrap(index, &["nsenter", &format!("--mount=/proc/{pid}/ns/mnt")]);
+        cluster.set_wrapper_command(index, &["nsenter", &format!("--mount=/proc/{pid}/ns/mnt")]);
         let data = data.strip_prefix("/").expect("an absolute path");
         Some(Self {
             data: PathBuf::from(format!("/proc/{pid}/root")).join(data),
@@ -70,7 +79,7 @@ impl SmallDisk {
     }
 
     /// The data directory's path from outside the mount namespace.
-    pub fn data(&self) -> &Path {
+    pub fn data_directory(&self) -> &Path {
         &self.data
     }
 
@@ -88,7 +97,7 @@ impl SmallDisk {
     /// # Panics
     /// If there is not enough free space.
     pub fn add_ballast(&self, bytes: u64) {
-        let ballast = self.ballast();
+        let ballast = self.open_ballast_file();
         let from = ballast.metadata().expect("failed to stat ballast").len();
         fallocate(&ballast, FallocateFlags::empty(), from, bytes).expect("failed to grow ballast");
     }
@@ -105,20 +114,20 @@ impl SmallDisk {
     pub fn keep_full<T>(&self, meanwhile: impl FnOnce() -> T) -> T {
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
-            let ballast = self.ballast();
-            let _end = Raised(&is_over);
+            let ballast = self.open_ballast_file();
+            let _end = SetFlagOnDrop(&is_over);
             scope.spawn(|| {
                 let ballast = ballast;
                 while !is_over.load(Ordering::Relaxed) {
-                    fill(&ballast);
-                    thread::sleep(LOOK);
+                    grow_until_disk_full(&ballast);
+                    thread::sleep(REFILL_INTERVAL);
                 }
             });
             meanwhile()
         })
     }
 
-    fn ballast(&self) -> File {
+    fn open_ballast_file(&self) -> File {
         let path = self.data.join(BALLAST);
         let opened = OpenOptions::new().create(true).append(true).open(path);
         opened.expect("failed to open ballast")
@@ -126,15 +135,15 @@ impl SmallDisk {
 }
 
 /// Also sets the flag if the test panics.
-struct Raised<'a>(&'a AtomicBool);
+struct SetFlagOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Raised<'_> {
+impl Drop for SetFlagOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-fn fill(file: &File) {
+fn grow_until_disk_full(file: &File) {
     let mut step = STEP_BYTES;
     while step >= STEP_BYTES_MIN {
         let from = file.metadata().expect("failed to stat ballast").len();

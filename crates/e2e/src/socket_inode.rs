@@ -15,7 +15,7 @@ const ANY_TCP_SOCKET: [u8; 8] = [2, 6, 0, 0, 0xff, 0xff, 0xff, 0xff];
 const INODE: std::ops::Range<usize> = 84..88;
 
 /// Returns the inode of the IPv4 socket that connects `local` to `remote`, or `None` if its owner has closed it.
-pub(crate) fn find(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+pub(crate) fn find_inode(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else {
         return None;
     };

@@ -8,18 +8,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::process::{Process, run};
-use crate::server::Server;
+use crate::process::{BackgroundProcess, run_to_completion};
+use crate::server::SingleMemberServer;
 
 /// etcdctl's output formats.
-pub const FORMS: [&str; 5] = ["simple", "fields", "json", "protobuf", "table"];
+pub const OUTPUT_FORMATS: [&str; 5] = ["simple", "fields", "json", "protobuf", "table"];
 
 const LIMIT: Duration = Duration::from_secs(120);
 
 const COMMAND_TIMEOUT: &str = "60s";
 
 /// Prefixes of numbers that may differ between servers, in all output formats.
-const FREE_NUMBERS: [&str; 18] = [
+const MASKED_NUMBER_PREFIXES: [&str; 18] = [
     "\"raft_term\":",
     "\"raftTerm\":",
     "\"raftIndex\":",
@@ -41,25 +41,25 @@ const FREE_NUMBERS: [&str; 18] = [
 ];
 
 /// Runs a script with one etcdctl binary against one server.
-pub struct Session {
+pub struct EtcdctlScriptRunner {
     etcdctl: PathBuf,
     /// etcdctl's major and minor version.
     release: (u32, u32),
-    server: Server,
+    server: SingleMemberServer,
     /// The most recently granted lease ID, in hex.
     lease: String,
 }
 
-struct Line {
+struct EtcdctlScriptLine {
     arguments: Vec<String>,
     input: String,
     /// For background commands: the number of output lines to wait for.
     until: Option<usize>,
 }
 
-impl Session {
+impl EtcdctlScriptRunner {
     /// Creates a runner. `release` is the version of `etcdctl`; `server` should be empty.
-    pub fn new(etcdctl: PathBuf, release: (u32, u32), server: Server) -> Self {
+    pub fn new(etcdctl: PathBuf, release: (u32, u32), server: SingleMemberServer) -> Self {
         Self {
             etcdctl,
             release,
@@ -72,36 +72,41 @@ impl Session {
     ///
     /// # Panics
     /// If the script is malformed or the tool does not start.
-    pub fn transcript(mut self, script: &str) -> Vec<String> {
+    pub fn run_script(mut self, script: &str) -> Vec<String> {
         let script = script
             .lines()
             .filter(|line| !line.is_empty() && !line.starts_with('#'));
         let mut transcript = Vec::new();
-        for text in script.flat_map(in_forms) {
+        for text in script.flat_map(expand_output_formats) {
             let text = text.as_str();
-            let Some(line) = self.parse(text) else {
+            let Some(line) = self.parse_script_line(text) else {
                 continue;
             };
-            let output = self.output(&line);
+            let output = self.run_command(&line);
             if let Some(lease) = output
                 .strip_prefix("lease ")
                 .and_then(|rest| rest.get(..16))
             {
                 lease.clone_into(&mut self.lease);
             }
-            transcript.push(format!("$ etcdctl {text}\n{}", self.mask(&line, &output)));
+            transcript.push(format!(
+                "$ etcdctl {text}\n{}",
+                self.mask_variable_output(&line, &output)
+            ));
         }
         transcript
     }
 
     /// Returns `None` if the line requires a newer release.
-    fn parse(&self, text: &str) -> Option<Line> {
+    fn parse_script_line(&self, text: &str) -> Option<EtcdctlScriptLine> {
         let mut text = text;
         if let Some((release, rest)) = text
             .strip_prefix('[')
             .and_then(|text| text.split_once("] "))
         {
-            let (major, minor) = release.split_once('.').expect("release must be MAJOR.MINOR");
+            let (major, minor) = release
+                .split_once('.')
+                .expect("release must be MAJOR.MINOR");
             let least = (major.parse().expect("major"), minor.parse().expect("minor"));
             if self.release < least {
                 return None;
@@ -117,15 +122,15 @@ impl Session {
             text = rest;
         }
         let (text, input) = text.split_once(" <<< ").unwrap_or((text, ""));
-        let arguments = words(&text.replace("$lease", &self.lease));
-        Some(Line {
+        let arguments = split_quoted_words(&text.replace("$lease", &self.lease));
+        Some(EtcdctlScriptLine {
             arguments,
             input: input.replace("\\n", "\n"),
             until,
         })
     }
 
-    fn output(&self, line: &Line) -> String {
+    fn run_command(&self, line: &EtcdctlScriptLine) -> String {
         let mut command = Command::new(&self.etcdctl);
         command.env("ETCDCTL_ENDPOINTS", self.server.endpoint());
         if self.release < (3, 6) {
@@ -142,7 +147,7 @@ impl Session {
         }
         command.args(&line.arguments);
         let Some(until) = line.until else {
-            let outcome = run(&mut command, &line.input, LIMIT);
+            let outcome = run_to_completion(&mut command, &line.input, LIMIT);
             let mut text = outcome.stdout;
             for message in outcome
                 .stderr
@@ -160,11 +165,11 @@ impl Session {
             }
             return text;
         };
-        let process = Process::spawn(&mut command);
+        let process = BackgroundProcess::spawn(&mut command);
         for number in 0..until {
-            process.wait_for("", number, LIMIT);
+            process.wait_for_output_line("", number, LIMIT);
         }
-        let lines = process.lines();
+        let lines = process.output_lines();
         lines
             .iter()
             .take(until)
@@ -172,7 +177,7 @@ impl Session {
             .fold(String::new(), |text, line| text + line + "\n")
     }
 
-    fn mask(&self, line: &Line, output: &str) -> String {
+    fn mask_variable_output(&self, line: &EtcdctlScriptLine, output: &str) -> String {
         let mut text = output.replace(&format!("127.0.0.1:{}", self.server.port()), "ENDPOINT");
         if let Ok(lease) = i64::from_str_radix(&self.lease, 16) {
             text = text
@@ -180,19 +185,23 @@ impl Session {
                 .replace(&lease.to_string(), "LEASE");
             text = text.replace(&format!("{lease:x}"), "LEASE");
         }
-        for name in FREE_NUMBERS {
-            text = mask_after(&text, name);
+        for name in MASKED_NUMBER_PREFIXES {
+            text = mask_number_after(&text, name);
         }
         let form = line.arguments.first().is_some_and(|word| word == "-w");
         let words = &line.arguments[if form { 2 } else { 0 }..];
         match words.first().map(String::as_str) {
-            Some("endpoint") if words.len() == 2 && words[1] == "status" => mask_columns(&text),
-            Some("endpoint") if text.starts_with('┌') => mask_cells(&text),
+            Some("endpoint") if words.len() == 2 && words[1] == "status" => {
+                mask_status_columns(&text)
+            }
+            Some("endpoint") if text.starts_with('┌') => mask_table_cells(&text),
             // These commands grant their own lease, whose ID is the key's suffix.
-            Some("lock" | "elect") => mask_sessions(&text),
-            Some("lease") if text.starts_with("{\"cluster_id\"") => mask_after(&text, "\"ID\":"),
+            Some("lock" | "elect") => mask_lease_ids_in_keys(&text),
+            Some("lease") if text.starts_with("{\"cluster_id\"") => {
+                mask_number_after(&text, "\"ID\":")
+            }
             Some("lease") if words.get(1).is_some_and(|word| word == "grant") => {
-                mask_after(&text, "\"ID\" : ")
+                mask_number_after(&text, "\"ID\" : ")
             }
             // The official tool appends a dump of its in-memory struct.
             Some("lease") if text.contains("marshal unsupported for type ") => {
@@ -205,7 +214,7 @@ impl Session {
 }
 
 /// Expands a `forms: ` line to one line per output format.
-fn in_forms(line: &str) -> Vec<String> {
+fn expand_output_formats(line: &str) -> Vec<String> {
     let Some(command) = line.strip_prefix("forms: ") else {
         return vec![line.to_owned()];
     };
@@ -214,11 +223,11 @@ fn in_forms(line: &str) -> Vec<String> {
         None => (command, String::new()),
     };
     let of_form = |form| format!("-w {form} {arguments}{input}");
-    FORMS.into_iter().map(of_form).collect()
+    OUTPUT_FORMATS.into_iter().map(of_form).collect()
 }
 
 /// Splits at spaces, but not inside single quotes.
-fn words(text: &str) -> Vec<String> {
+fn split_quoted_words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = None::<String>;
     let mut quoted = false;
@@ -238,7 +247,7 @@ fn words(text: &str) -> Vec<String> {
 
 /// Replaces the number and unit after each `name` with `N`. Negative numbers are kept, because -1 means "not
 /// found".
-fn mask_after(text: &str, name: &str) -> String {
+fn mask_number_after(text: &str, name: &str) -> String {
     let mut masked = String::new();
     let mut rest = text;
     while let Some(at) = rest.find(name) {
@@ -257,20 +266,26 @@ fn mask_after(text: &str, name: &str) -> String {
 }
 
 /// Masks sizes, percentages and Raft counters in a status line.
-fn mask_columns(text: &str) -> String {
+fn mask_status_columns(text: &str) -> String {
     // The last column is empty in a cluster without errors.
     let columns = text.trim_end().trim_end_matches(',').split(", ");
     let masked: Vec<&str> = columns
-        .map(|column| if is_free(column) { "N" } else { column })
+        .map(|column| {
+            if is_size_or_counter(column) {
+                "N"
+            } else {
+                column
+            }
+        })
         .collect();
     masked.join(", ") + "\n"
 }
 
 /// Masks sizes, counters and durations in a table, and removes the padding.
-fn mask_cells(text: &str) -> String {
+fn mask_table_cells(text: &str) -> String {
     let is_time =
         |cell: &str| cell.ends_with('s') && cell.starts_with(|c: char| c.is_ascii_digit());
-    let is_free = |cell: &str| is_free(cell) || is_time(cell);
+    let is_free = |cell: &str| is_size_or_counter(cell) || is_time(cell);
     let mask = |line: &str| {
         if line.contains('─') {
             return "─\n".to_owned();
@@ -284,12 +299,12 @@ fn mask_cells(text: &str) -> String {
     text.lines().map(mask).collect()
 }
 
-fn is_free(column: &str) -> bool {
+fn is_size_or_counter(column: &str) -> bool {
     let sized = column.ends_with('B') || column.ends_with('%');
     sized || column.chars().all(|c| c.is_ascii_digit()) && !column.is_empty()
 }
 
-fn mask_sessions(text: &str) -> String {
+fn mask_lease_ids_in_keys(text: &str) -> String {
     let mask = |line: &str| match line.rsplit_once('/') {
         Some((key, lease)) if i64::from_str_radix(lease, 16).is_ok() => format!("{key}/LEASE\n"),
         _ => format!("{line}\n"),
@@ -302,7 +317,11 @@ fn mask_sessions(text: &str) -> String {
 ///
 /// # Panics
 /// If the transcripts differ in length or cannot be saved.
-pub fn differences(one: (&str, &[String]), other: (&str, &[String]), file: &str) -> Vec<String> {
+pub fn diff_transcripts(
+    one: (&str, &[String]),
+    other: (&str, &[String]),
+    file: &str,
+) -> Vec<String> {
     assert_eq!(one.1.len(), other.1.len());
     if let Some(folder) = std::env::var_os("KVORUM_E2E_TRANSCRIPTS") {
         let path = Path::new(&folder).join(file);

@@ -5,25 +5,25 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{Subject, etcdctl};
-use kvorum_e2e::process::{Outcome, Process, run};
-use kvorum_e2e::server::{Server, free_port, new_folder};
+use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
+use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
 use kvorum_proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberUpdateRequest, MemberUpdateResponse, PutRequest, PutResponse,
 };
 
 on_each_server!(
-    mistyped_peer_urls_of_new_members_are_refused,
-    known_peers_are_all_members_this_one_among_them,
+    member_add_rejects_mistyped_peer_urls,
+    known_peers_metric_lists_all_members_including_self,
 );
 
 /// Timeout for a startup, a log line or a command.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const BAD_URLS: &str = "etcdserver: given member URLs are invalid";
 /// URLs that official etcd also rejects in MemberAdd.
 const REFUSED_BY_ALL: [&str; 9] = [
@@ -49,104 +49,112 @@ const REFUSED_BY_OURS: [&str; 7] = [
 ];
 
 /// Returns the response, or the error message.
-fn call<Q: prost::Message, A: prost::Message + Default>(
-    server: &Server,
+fn call_rpc<Q: prost::Message, A: prost::Message + Default>(
+    server: &SingleMemberServer,
     method: &str,
     request: &Q,
 ) -> Result<A, String> {
     let method = format!("etcdserverpb.{method}");
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let response = connection.call(&method, request).await;
         response.map_err(|failure| match failure {
-            Failure::Status { message, .. } => message,
-            Failure::Transport(text) => text,
+            RawGrpcError::Status { message, .. } => message,
+            RawGrpcError::Transport(text) => text,
         })
     })
 }
 
-fn add(server: &Server, url: &str) -> Result<(), String> {
+fn add_member(server: &SingleMemberServer, url: &str) -> Result<(), String> {
     let request = MemberAddRequest {
         peer_ur_ls: vec![url.to_owned()],
         is_learner: false,
     };
-    call::<_, MemberAddResponse>(server, "Cluster/MemberAdd", &request).map(drop)
+    call_rpc::<_, MemberAddResponse>(server, "Cluster/MemberAdd", &request).map(drop)
 }
 
-fn members(server: &Server) -> MemberListResponse {
+fn list_members(server: &SingleMemberServer) -> MemberListResponse {
     let request = MemberListRequest { linearizable: true };
-    call(server, "Cluster/MemberList", &request).expect("the members")
+    call_rpc(server, "Cluster/MemberList", &request).expect("the members")
 }
 
 /// An unreachable voter would cost a single-member cluster its quorum.
-fn mistyped_peer_urls_of_new_members_are_refused(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+fn member_add_rejects_mistyped_peer_urls(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     let ours = REFUSED_BY_OURS
         .iter()
-        .filter(|_| subject == Subject::Kvorum);
+        .filter(|_| subject == ServerUnderTest::Kvorum);
     for url in REFUSED_BY_ALL.iter().chain(ours) {
-        assert_eq!(add(&server, url), Err(BAD_URLS.to_owned()), "{url}");
+        assert_eq!(add_member(&server, url), Err(BAD_URLS.to_owned()), "{url}");
     }
-    assert_eq!(members(&server).members.len(), 1);
+    assert_eq!(list_members(&server).members.len(), 1);
     let put = PutRequest {
         key: "k".into(),
         ..PutRequest::default()
     };
-    call::<_, PutResponse>(&server, "KV/Put", &put).expect("the cluster still accepts writes");
+    call_rpc::<_, PutResponse>(&server, "KV/Put", &put).expect("the cluster still accepts writes");
 }
 
 /// Official members commit any URL here, then crash when they dial it.
 #[test]
-fn mistyped_peer_urls_of_known_members_are_refused_and_others_tidied() {
-    let server = Server::start(Subject::Kvorum, &["--unsafe-no-fsync"]).expect("Kvorum is built");
-    let id = members(&server).members[0].id;
+fn member_update_validates_and_normalizes_peer_urls() {
+    let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &["--unsafe-no-fsync"])
+        .expect("Kvorum is built");
+    let id = list_members(&server).members[0].id;
     let update = |url: &str| {
         let request = MemberUpdateRequest {
             id,
             peer_ur_ls: vec![url.to_owned()],
         };
-        call::<_, MemberUpdateResponse>(&server, "Cluster/MemberUpdate", &request).map(drop)
+        call_rpc::<_, MemberUpdateResponse>(&server, "Cluster/MemberUpdate", &request).map(drop)
     };
     for url in REFUSED_BY_ALL.iter().chain(&REFUSED_BY_OURS) {
         assert_eq!(update(url), Err(BAD_URLS.to_owned()), "{url}");
     }
     assert_eq!(update(" HTTP://127.0.0.1:2/"), Ok(()));
-    let urls = &members(&server).members[0].peer_ur_ls;
+    let urls = &list_members(&server).members[0].peer_ur_ls;
     assert_eq!(*urls, ["http://127.0.0.1:2"]);
 }
 
 /// Committed entries are applied unchanged, even if we would have rejected the request.
 #[test]
-fn a_mistyped_url_in_an_official_log_is_kept() {
+fn mistyped_url_in_official_wal_is_preserved() {
     const URL: &str = "http://10.255.0. 2:2380";
-    let Some(mut official) = Server::start(Subject::Official371, &[]) else {
+    let Some(mut official) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };
     let request = MemberUpdateRequest {
-        id: members(&official).members[0].id,
+        id: list_members(&official).members[0].id,
         peer_ur_ls: vec![URL.to_owned()],
     };
-    call::<_, MemberUpdateResponse>(&official, "Cluster/MemberUpdate", &request)
+    call_rpc::<_, MemberUpdateResponse>(&official, "Cluster/MemberUpdate", &request)
         .expect("official etcd accepts the URL");
-    let before = members(&official).members;
+    let before = list_members(&official).members;
     official.kill();
-    let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
-    kvorum_e2e::folder::copy(&official.data_directory(), &ours.data_directory());
+    let mut ours =
+        SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    kvorum_e2e::folder::copy_recursively(&official.data_directory(), &ours.data_directory());
     ours.launch();
     ours.wait_ready();
-    let after = members(&ours).members;
+    let after = list_members(&ours).members;
     assert_eq!(after[0].peer_ur_ls, [URL]);
     assert_eq!(after[0].id, before[0].id);
 }
 
-fn refused_start(variables: &[(&str, &str)], arguments: &[&str]) -> Outcome {
-    let folder = new_folder();
-    let mut command = Command::new(Subject::Kvorum.etcd().expect("Kvorum is built"));
+fn run_server_until_exit(variables: &[(&str, &str)], arguments: &[&str]) -> ProcessOutput {
+    let folder = create_temp_dir();
+    let mut command = Command::new(
+        ServerUnderTest::Kvorum
+            .etcd_binary()
+            .expect("Kvorum is built"),
+    );
     command.env_clear().envs(variables.iter().copied());
     command.current_dir(&folder).args(arguments);
-    let outcome = run(&mut command, "", LIMIT);
+    let outcome = run_to_completion(&mut command, "", TIMEOUT);
     let created = fs::read_dir(&folder).expect("the directory exists").count();
     assert_eq!(created, 0, "no files may be created");
     let _ = fs::remove_dir_all(&folder);
@@ -154,7 +162,7 @@ fn refused_start(variables: &[(&str, &str)], arguments: &[&str]) -> Outcome {
 }
 
 #[test]
-fn a_variable_that_nobody_filled_in_ends_the_start_by_name() {
+fn unexpanded_variable_in_url_fails_startup() {
     for host in [
         "${POD_IP}",
         "$POD_IP",
@@ -170,17 +178,21 @@ fn a_variable_that_nobody_filled_in_ends_the_start_by_name() {
             "listen-client-urls",
             "listen-peer-urls",
         ] {
-            let outcome = refused_start(&[], &[&format!("--{flag}={url}")]);
+            let outcome = run_server_until_exit(&[], &[&format!("--{flag}={url}")]);
             assert!(outcome.code.is_some_and(|code| code != 0), "{outcome:?}");
             let names_setting = outcome.stderr.contains(flag) && outcome.stderr.contains(&url);
             assert!(names_setting, "{flag} {url}: {}", outcome.stderr);
         }
-        let outcome = refused_start(&[("ETCD_ADVERTISE_CLIENT_URLS", &url)], &[]);
+        let outcome = run_server_until_exit(&[("ETCD_ADVERTISE_CLIENT_URLS", &url)], &[]);
         assert!(outcome.code.is_some_and(|code| code != 0), "{outcome:?}");
         let names_setting = outcome.stderr.contains("ETCD_ADVERTISE_CLIENT_URLS");
-        assert!(names_setting && outcome.stderr.contains(host), "{}", outcome.stderr);
+        assert!(
+            names_setting && outcome.stderr.contains(host),
+            "{}",
+            outcome.stderr
+        );
         let list = format!("default={url}");
-        let outcome = refused_start(
+        let outcome = run_server_until_exit(
             &[],
             &["--initial-cluster", &list, "--data-dir=/dev/null/no"],
         );
@@ -189,9 +201,9 @@ fn a_variable_that_nobody_filled_in_ends_the_start_by_name() {
 }
 
 /// Starts a member with URL lists that have stray quotes, commas and spaces, and checks the advertised URLs.
-fn check_start(form: &str, set_up: impl Fn(&mut Command, &[(&str, String)])) {
+fn check_urls_are_normalized(form: &str, set_up: impl Fn(&mut Command, &[(&str, String)])) {
     let (client, peer) = (free_port(), free_port());
-    let folder = new_folder();
+    let folder = create_temp_dir();
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let settings = [
         ("listen-client-urls", format!("\"{}\",", url(client))),
@@ -204,14 +216,24 @@ fn check_start(form: &str, set_up: impl Fn(&mut Command, &[(&str, String)])) {
         ("initial-cluster", format!("\"default={}/\",", url(peer))),
         ("cors", "\"http://a:1\",\"http://b:1/\",".to_owned()),
     ];
-    let mut command = Command::new(Subject::Kvorum.etcd().expect("Kvorum is built"));
+    let mut command = Command::new(
+        ServerUnderTest::Kvorum
+            .etcd_binary()
+            .expect("Kvorum is built"),
+    );
     command.env_clear().current_dir(&folder);
     set_up(&mut command, &settings);
-    let process = Process::spawn(&mut command);
-    let ready = process.wait_for("ready to serve client requests", 0, LIMIT);
-    assert!(ready.is_some(), "{form}: {}", process.lines().join("\n"));
+    let process = BackgroundProcess::spawn(&mut command);
+    let ready = process.wait_for_output_line("ready to serve client requests", 0, TIMEOUT);
+    assert!(
+        ready.is_some(),
+        "{form}: {}",
+        process.output_lines().join("\n")
+    );
     let response: MemberListResponse = block_on(async {
-        let connection = Connection::open(client).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(client)
+            .await
+            .expect("the server accepts connections");
         let request = MemberListRequest::default();
         let response = connection.call("etcdserverpb.Cluster/MemberList", &request);
         response.await.expect("the members")
@@ -223,19 +245,19 @@ fn check_start(form: &str, set_up: impl Fn(&mut Command, &[(&str, String)])) {
 }
 
 #[test]
-fn lists_of_scripts_are_taken_from_flags_variables_and_files() {
-    check_start("flags", |command, settings| {
+fn sloppy_url_lists_work_in_flags_environment_and_file() {
+    check_urls_are_normalized("flags", |command, settings| {
         for (flag, value) in settings {
             command.arg(format!("--{flag}={value}"));
         }
     });
-    check_start("variables", |command, settings| {
+    check_urls_are_normalized("variables", |command, settings| {
         for (flag, value) in settings {
             let name = flag.to_uppercase().replace('-', "_");
             command.env(format!("ETCD_{name}"), value);
         }
     });
-    check_start("file", |command, settings| {
+    check_urls_are_normalized("file", |command, settings| {
         let lines = settings.iter().map(|(flag, value)| {
             // A YAML block scalar preserves newlines and quotes.
             format!("{flag}: |\n  {}\n", value.trim_start())
@@ -250,15 +272,16 @@ fn lists_of_scripts_are_taken_from_flags_variables_and_files() {
 }
 
 #[test]
-fn endpoints_of_scripts_are_taken_from_flag_and_variable() {
-    let server = Server::start(Subject::Kvorum, &["--unsafe-no-fsync"]).expect("Kvorum is built");
+fn etcdctl_accepts_sloppy_endpoint_lists() {
+    let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &["--unsafe-no-fsync"])
+        .expect("Kvorum is built");
     let (url, port) = (server.endpoint(), server.port());
     let put = |variable: Option<&str>, arguments: &[&str]| {
-        let mut command = Command::new(etcdctl());
+        let mut command = Command::new(kvorum_etcdctl_binary());
         command.env_clear();
         command.envs(variable.map(|value| ("ETCDCTL_ENDPOINTS", value)));
         command.args(["put", "k", "v"]).args(arguments);
-        run(&mut command, "", LIMIT)
+        run_to_completion(&mut command, "", TIMEOUT)
     };
     for list in [
         format!("{url},"),
@@ -295,15 +318,15 @@ fn endpoints_of_scripts_are_taken_from_flag_and_variable() {
             "--peer-urls='http://127.0.0.1:2/',",
         ],
     ] {
-        let mut command = Command::new(etcdctl());
+        let mut command = Command::new(kvorum_etcdctl_binary());
         command
             .env_clear()
             .args(arguments)
             .args(["--endpoints", &list]);
-        let outcome = run(&mut command, "", LIMIT);
+        let outcome = run_to_completion(&mut command, "", TIMEOUT);
         assert_eq!(outcome.code, Some(0), "{arguments:?}: {outcome:?}");
     }
-    let urls = members(&server).members;
+    let urls = list_members(&server).members;
     let urls: Vec<_> = urls.iter().flat_map(|member| &member.peer_ur_ls).collect();
     assert!(
         urls.iter().any(|url| *url == "http://127.0.0.1:2"),
@@ -326,7 +349,7 @@ fn endpoints_of_scripts_are_taken_from_flag_and_variable() {
 }
 
 /// The labels and values of a metric at the first member.
-fn series(cluster: &Cluster, name: &str) -> Vec<String> {
+fn metric_series(cluster: &TestCluster, name: &str) -> Vec<String> {
     let page = http::get(cluster.client_port(0), "/metrics").expect("an HTTP response");
     let lines = page.body.lines();
     let lines = lines.filter_map(|line| line.strip_prefix(name));
@@ -335,38 +358,41 @@ fn series(cluster: &Cluster, name: &str) -> Vec<String> {
     lines
 }
 
-fn known_peers_are_all_members_this_one_among_them(subject: Subject) {
-    let Some(mut cluster) = Cluster::start(&[subject], &[]) else {
+fn known_peers_metric_lists_all_members_including_self(subject: ServerUnderTest) {
+    let Some(mut cluster) = TestCluster::start(&[subject], &[]) else {
         return;
     };
-    let own = cluster.id(0);
-    let expect = |cluster: &Cluster, others: &[(&str, u8)]| {
+    let own = cluster.member_id_hex(0);
+    let expect = |cluster: &TestCluster, others: &[(&str, u8)]| {
         let all = others.iter().copied().chain([(own.as_str(), 1)]);
         let mut expected: Vec<String> = all
             .map(|(remote, value)| format!("{{Local=\"{own}\",Remote=\"{remote}\"}} {value}"))
             .collect();
         expected.sort();
-        cluster.wait(&format!("known peers {expected:?}"), || {
-            (series(cluster, "etcd_network_known_peers") == expected).then_some(())
+        cluster.poll_until(&format!("known peers {expected:?}"), || {
+            (metric_series(cluster, "etcd_network_known_peers") == expected).then_some(())
         });
     };
     expect(&cluster, &[]);
-    let member = cluster.add(subject, true).expect("the binary is installed");
-    let list = cluster.must(&["member", "list"]);
+    let member = cluster
+        .add_member(subject, true)
+        .expect("the binary is installed");
+    let list = cluster.etcdctl_ok(&["member", "list"]);
     let added = list.lines().find(|line| line.contains("unstarted"));
     let added = added.and_then(|line| line.split(',').next());
     let added = added.expect("the new member").to_owned();
     expect(&cluster, &[(&added, 1)]);
-    let expect_active = |cluster: &Cluster, value: u8| {
+    let expect_active = |cluster: &TestCluster, value: u8| {
         let expected = format!("{{Local=\"{own}\",Remote=\"{added}\"}} {value}");
-        cluster.wait(&format!("active peer {expected}"), || {
-            (series(cluster, "etcd_network_active_peers") == [expected.as_str()]).then_some(())
+        cluster.poll_until(&format!("active peer {expected}"), || {
+            (metric_series(cluster, "etcd_network_active_peers") == [expected.as_str()])
+                .then_some(())
         });
     };
     cluster.launch(member);
     cluster.wait_ready(member);
     expect_active(&cluster, 1);
-    cluster.change(&["member", "remove", &added]);
+    cluster.change_membership(&["member", "remove", &added]);
     expect(&cluster, &[(&added, 0)]);
     expect_active(&cluster, 0);
     cluster.kill(0);

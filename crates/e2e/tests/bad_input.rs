@@ -2,10 +2,10 @@
 //! connection usable.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use kvorum_e2e::grpc::{Connection, Failure, block_on, frame};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on, frame};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::compare::TargetUnion;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{
@@ -27,18 +27,20 @@ const HASH: &str = "etcdserverpb.Maintenance/HashKV";
 const MEBIBYTE: usize = 1 << 20;
 
 on_each_server!(
-    requests_that_mean_nothing_are_refused_by_name,
-    bytes_that_are_no_request_are_refused_and_the_connection_lives,
+    invalid_requests_get_specific_errors,
+    malformed_grpc_is_rejected_and_connection_survives,
 );
 
 /// A server with a short history: 20 puts, compacted at 10.
-fn server(subject: Subject) -> Option<Server> {
-    let server = Server::start(subject, &["--unsafe-no-fsync"])?;
+fn start_server_with_history(subject: ServerUnderTest) -> Option<SingleMemberServer> {
+    let server = SingleMemberServer::start(subject, &["--unsafe-no-fsync"])?;
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         for number in 0..20 {
             let put = PutRequest {
-                key: key("k"),
+                key: static_bytes("k"),
                 value: vec![number].into(),
                 ..PutRequest::default()
             };
@@ -59,34 +61,34 @@ fn server(subject: Subject) -> Option<Server> {
     Some(server)
 }
 
-fn key(text: &'static str) -> Bytes {
+fn static_bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
-fn put(name: &'static str) -> PutRequest {
+fn put_request(name: &'static str) -> PutRequest {
     PutRequest {
-        key: key(name),
-        value: key("v"),
+        key: static_bytes(name),
+        value: static_bytes("v"),
         ..PutRequest::default()
     }
 }
 
-fn range(name: &'static str) -> RangeRequest {
+fn range_request(name: &'static str) -> RangeRequest {
     RangeRequest {
-        key: key(name),
+        key: static_bytes(name),
         ..RangeRequest::default()
     }
 }
 
-fn delete(name: &'static str, end: &'static str) -> DeleteRangeRequest {
+fn delete_request(name: &'static str, end: &'static str) -> DeleteRangeRequest {
     DeleteRangeRequest {
-        key: key(name),
-        range_end: key(end),
+        key: static_bytes(name),
+        range_end: static_bytes(end),
         prev_kv: false,
     }
 }
 
-fn all(requests: Vec<Request>) -> TxnRequest {
+fn unconditional_txn(requests: Vec<Request>) -> TxnRequest {
     let success = requests
         .into_iter()
         .map(|request| RequestOp {
@@ -99,7 +101,7 @@ fn all(requests: Vec<Request>) -> TxnRequest {
     }
 }
 
-fn when(compare: Compare) -> TxnRequest {
+fn txn_with_compare(compare: Compare) -> TxnRequest {
     TxnRequest {
         compare: vec![compare],
         ..TxnRequest::default()
@@ -107,16 +109,16 @@ fn when(compare: Compare) -> TxnRequest {
 }
 
 /// Returns `ok`, or the error code and message.
-fn line<T>(response: Result<T, Failure>) -> String {
+fn format_status<T>(response: Result<T, RawGrpcError>) -> String {
     match response {
         Ok(_) => "ok".to_owned(),
-        Err(Failure::Status { code, message }) => format!("{code} {message}"),
-        Err(Failure::Transport(text)) => text,
+        Err(RawGrpcError::Status { code, message }) => format!("{code} {message}"),
+        Err(RawGrpcError::Transport(text)) => text,
     }
 }
 
 /// A trailing `*` in `expected` matches any suffix.
-fn fits(expected: &str, observed: &str) -> bool {
+fn matches_pattern(expected: &str, observed: &str) -> bool {
     match expected.strip_suffix('*') {
         Some(start) => observed.starts_with(start),
         None => observed == expected,
@@ -124,11 +126,13 @@ fn fits(expected: &str, observed: &str) -> bool {
 }
 
 /// Takes `(name, expected, actual)` triples and reports all mismatches at once.
-fn assert_all(cases: &[(String, &str, String)]) {
+fn assert_all_cases_match(cases: &[(String, &str, String)]) {
     let wrong: Vec<String> = cases
         .iter()
-        .filter(|(_, expected, observed)| !fits(expected, observed))
-        .map(|(name, expected, observed)| format!("{name}\n  expected {expected}\n  actual   {observed}"))
+        .filter(|(_, expected, observed)| !matches_pattern(expected, observed))
+        .map(|(name, expected, observed)| {
+            format!("{name}\n  expected {expected}\n  actual   {observed}")
+        })
         .collect();
     assert!(
         wrong.is_empty(),
@@ -140,157 +144,167 @@ fn assert_all(cases: &[(String, &str, String)]) {
 }
 
 const EMPTY_KEY: &str = "3 etcdserver: key is not provided";
-const NO_KEY: &str = "3 etcdserver: key not found";
+const KEY_NOT_FOUND: &str = "3 etcdserver: key not found";
 const FUTURE: &str = "11 etcdserver: mvcc: required revision is a future revision";
 const COMPACTED: &str = "11 etcdserver: mvcc: required revision has been compacted";
 const BAD_SORT: &str = "3 etcdserver: invalid sort option";
-const TOO_MANY: &str = "3 etcdserver: too many operations in txn request";
-const TWICE: &str = "3 etcdserver: duplicate key given in txn request";
+const TOO_MANY_OPS: &str = "3 etcdserver: too many operations in txn request";
+const DUPLICATE_KEY: &str = "3 etcdserver: duplicate key given in txn request";
 const TOO_LARGE: &str = "3 etcdserver: request is too large";
 const NO_LEASE: &str = "5 etcdserver: requested lease not found";
-const LONG_LEASE: &str = "11 etcdserver: too large lease TTL";
+const TTL_TOO_LARGE: &str = "11 etcdserver: too large lease TTL";
 
 const NO_REQUEST: &str =
     "13 cardinality violation: received no request message from non-client-streaming RPC";
 
-type Case = (&'static str, &'static str, Vec<u8>, &'static str);
+type RequestCase = (&'static str, &'static str, Vec<u8>, &'static str);
 
-fn case(
+fn request_case(
     name: &'static str,
     method: &'static str,
     request: impl Message,
     expected: &'static str,
-) -> Case {
+) -> RequestCase {
     (name, method, request.encode_to_vec(), expected)
 }
 
-fn key_cases() -> Vec<Case> {
+fn key_cases() -> Vec<RequestCase> {
     let none = RangeRequest::default;
     vec![
-        case("range with an empty key", RANGE, none(), EMPTY_KEY),
-        case("stream with an empty key", STREAM, none(), EMPTY_KEY),
-        case("put with an empty key", PUT, put(""), EMPTY_KEY),
-        case("delete with an empty key", DELETE, delete("", "z"), EMPTY_KEY),
-        case("delete with ends reversed", DELETE, delete("z", "a"), "ok"),
-        case(
+        request_case("range with an empty key", RANGE, none(), EMPTY_KEY),
+        request_case("stream with an empty key", STREAM, none(), EMPTY_KEY),
+        request_case("put with an empty key", PUT, put_request(""), EMPTY_KEY),
+        request_case(
+            "delete with an empty key",
+            DELETE,
+            delete_request("", "z"),
+            EMPTY_KEY,
+        ),
+        request_case(
+            "delete with ends reversed",
+            DELETE,
+            delete_request("z", "a"),
+            "ok",
+        ),
+        request_case(
             "range with ends reversed",
             RANGE,
             RangeRequest {
-                range_end: key("a"),
-                ..range("z")
+                range_end: static_bytes("a"),
+                ..range_request("z")
             },
             "ok",
         ),
-        case(
+        request_case(
             "range with equal ends",
             RANGE,
             RangeRequest {
-                range_end: key("k"),
-                ..range("k")
+                range_end: static_bytes("k"),
+                ..range_request("k")
             },
             "ok",
         ),
-        case(
+        request_case(
             "range at a future revision",
             RANGE,
             RangeRequest {
                 revision: 1000,
-                ..range("k")
+                ..range_request("k")
             },
             FUTURE,
         ),
-        case(
+        request_case(
             "range at a compacted revision",
             RANGE,
             RangeRequest {
                 revision: 9,
-                ..range("k")
+                ..range_request("k")
             },
             COMPACTED,
         ),
-        case(
+        request_case(
             "range at a negative revision",
             RANGE,
             RangeRequest {
                 revision: -9,
-                ..range("k")
+                ..range_request("k")
             },
             "ok",
         ),
-        case(
+        request_case(
             "range with a negative limit",
             RANGE,
             RangeRequest {
                 limit: -9,
-                ..range("k")
+                ..range_request("k")
             },
             "ok",
         ),
-        case(
+        request_case(
             "unknown sort order",
             RANGE,
             RangeRequest {
                 sort_order: 9,
-                ..range("k")
+                ..range_request("k")
             },
             BAD_SORT,
         ),
-        case(
+        request_case(
             "unknown sort target",
             RANGE,
             RangeRequest {
                 sort_target: 9,
-                ..range("k")
+                ..range_request("k")
             },
             BAD_SORT,
         ),
-        case(
+        request_case(
             "negative sort target",
             RANGE,
             RangeRequest {
                 sort_target: -1,
-                ..range("k")
+                ..range_request("k")
             },
             BAD_SORT,
         ),
-        case(
+        request_case(
             "put with an unknown lease",
             PUT,
             PutRequest {
                 lease: 404,
-                ..put("k")
+                ..put_request("k")
             },
             NO_LEASE,
         ),
-        case(
+        request_case(
             "ignore_value with a value",
             PUT,
             PutRequest {
                 ignore_value: true,
-                ..put("k")
+                ..put_request("k")
             },
             "3 etcdserver: value is provided",
         ),
-        case(
+        request_case(
             "ignore_lease with a lease",
             PUT,
             PutRequest {
                 ignore_lease: true,
                 lease: 1,
-                ..put("k")
+                ..put_request("k")
             },
             "3 etcdserver: lease is provided",
         ),
-        case(
+        request_case(
             "ignore_lease on a missing key",
             PUT,
             PutRequest {
                 ignore_lease: true,
-                ..put("none")
+                ..put_request("none")
             },
-            NO_KEY,
+            KEY_NOT_FOUND,
         ),
-        case(
+        request_case(
             "compact at a future revision",
             COMPACT,
             CompactionRequest {
@@ -299,7 +313,7 @@ fn key_cases() -> Vec<Case> {
             },
             FUTURE,
         ),
-        case(
+        request_case(
             "compact again",
             COMPACT,
             CompactionRequest {
@@ -308,7 +322,7 @@ fn key_cases() -> Vec<Case> {
             },
             COMPACTED,
         ),
-        case(
+        request_case(
             "compact at a negative revision",
             COMPACT,
             CompactionRequest {
@@ -317,13 +331,13 @@ fn key_cases() -> Vec<Case> {
             },
             COMPACTED,
         ),
-        case(
+        request_case(
             "hash at a future revision",
             HASH,
             HashKvRequest { revision: 1000 },
             FUTURE,
         ),
-        case(
+        request_case(
             "hash at a compacted revision",
             HASH,
             HashKvRequest { revision: 9 },
@@ -332,190 +346,192 @@ fn key_cases() -> Vec<Case> {
     ]
 }
 
-fn transaction_cases() -> Vec<Case> {
+fn transaction_cases() -> Vec<RequestCase> {
     let puts = |count: usize| {
         let one = |number: usize| PutRequest {
             key: number.to_string().into(),
             ..PutRequest::default()
         };
-        all((0..count)
-            .map(|number| Request::RequestPut(one(number)))
-            .collect())
+        unconditional_txn(
+            (0..count)
+                .map(|number| Request::RequestPut(one(number)))
+                .collect(),
+        )
     };
-    let nested = all(vec![Request::RequestTxn(puts(128))]);
+    let nested = unconditional_txn(vec![Request::RequestTxn(puts(128))]);
     let compare = |target, union| Compare {
         target,
-        key: key("k"),
+        key: static_bytes("k"),
         target_union: union,
         ..Compare::default()
     };
     vec![
-        case("128 operations", TXN, puts(128), "ok"),
-        case("129 operations", TXN, puts(129), TOO_MANY),
-        case("129 operations in total, nested", TXN, nested, TOO_MANY),
-        case(
+        request_case("128 operations", TXN, puts(128), "ok"),
+        request_case("129 operations", TXN, puts(129), TOO_MANY_OPS),
+        request_case("129 operations in total, nested", TXN, nested, TOO_MANY_OPS),
+        request_case(
             "129 compares",
             TXN,
             TxnRequest {
                 compare: vec![compare(0, None); 129],
                 ..TxnRequest::default()
             },
-            TOO_MANY,
+            TOO_MANY_OPS,
         ),
-        case(
+        request_case(
             "one key put twice",
             TXN,
-            all(vec![
-                Request::RequestPut(put("a")),
-                Request::RequestPut(put("a")),
+            unconditional_txn(vec![
+                Request::RequestPut(put_request("a")),
+                Request::RequestPut(put_request("a")),
             ]),
-            TWICE,
+            DUPLICATE_KEY,
         ),
-        case(
+        request_case(
             "put within a deleted range",
             TXN,
-            all(vec![
-                Request::RequestPut(put("b")),
-                Request::RequestDeleteRange(delete("a", "c")),
+            unconditional_txn(vec![
+                Request::RequestPut(put_request("b")),
+                Request::RequestDeleteRange(delete_request("a", "c")),
             ]),
-            TWICE,
+            DUPLICATE_KEY,
         ),
-        case(
+        request_case(
             "one key deleted twice",
             TXN,
-            all(vec![
-                Request::RequestDeleteRange(delete("a", "")),
-                Request::RequestDeleteRange(delete("a", "")),
+            unconditional_txn(vec![
+                Request::RequestDeleteRange(delete_request("a", "")),
+                Request::RequestDeleteRange(delete_request("a", "")),
             ]),
             "ok",
         ),
-        case(
+        request_case(
             "empty operation",
             TXN,
             TxnRequest {
                 success: vec![RequestOp::default()],
                 ..TxnRequest::default()
             },
-            NO_KEY,
+            KEY_NOT_FOUND,
         ),
-        case(
+        request_case(
             "txn put with an empty key",
             TXN,
-            all(vec![Request::RequestPut(put(""))]),
+            unconditional_txn(vec![Request::RequestPut(put_request(""))]),
             EMPTY_KEY,
         ),
-        case(
+        request_case(
             "compare with an empty key",
             TXN,
-            when(Compare::default()),
+            txn_with_compare(Compare::default()),
             EMPTY_KEY,
         ),
-        case("compare without a value", TXN, when(compare(0, None)), "ok"),
-        case(
+        request_case(
+            "compare without a value",
+            TXN,
+            txn_with_compare(compare(0, None)),
+            "ok",
+        ),
+        request_case(
             "compare with a value of another kind",
             TXN,
-            when(compare(3, Some(TargetUnion::Version(1)))),
+            txn_with_compare(compare(3, Some(TargetUnion::Version(1)))),
             "ok",
         ),
-        case(
+        request_case(
             "compare of an unknown target",
             TXN,
-            when(compare(9, None)),
+            txn_with_compare(compare(9, None)),
             "ok",
         ),
-        case(
+        request_case(
             "compare by an unknown relation",
             TXN,
-            when(Compare {
+            txn_with_compare(Compare {
                 result: 9,
                 ..compare(0, Some(TargetUnion::Version(20)))
             }),
             "ok",
         ),
-        case(
+        request_case(
             "txn range at a future revision",
             TXN,
-            all(vec![Request::RequestRange(RangeRequest {
+            unconditional_txn(vec![Request::RequestRange(RangeRequest {
                 revision: 1000,
-                ..range("k")
+                ..range_request("k")
             })]),
             FUTURE,
         ),
-        case(
+        request_case(
             "txn range at a compacted revision",
             TXN,
-            all(vec![
-                Request::RequestPut(put("half")),
+            unconditional_txn(vec![
+                Request::RequestPut(put_request("half")),
                 Request::RequestRange(RangeRequest {
                     revision: 9,
-                    ..range("k")
+                    ..range_request("k")
                 }),
             ]),
             COMPACTED,
         ),
-        case(
+        request_case(
             "unknown lease in the second put",
             TXN,
-            all(vec![
-                Request::RequestPut(put("half")),
+            unconditional_txn(vec![
+                Request::RequestPut(put_request("half")),
                 Request::RequestPut(PutRequest {
                     lease: 404,
-                    ..put("other")
+                    ..put_request("other")
                 }),
             ]),
             NO_LEASE,
         ),
-        case(
+        request_case(
             "txn ignore_value on a missing key",
             TXN,
-            all(vec![Request::RequestPut(PutRequest {
+            unconditional_txn(vec![Request::RequestPut(PutRequest {
                 ignore_value: true,
                 value: Bytes::new(),
-                ..put("none")
+                ..put_request("none")
             })]),
-            NO_KEY,
+            KEY_NOT_FOUND,
         ),
     ]
 }
 
-fn lease_and_size_cases() -> Vec<Case> {
+fn lease_and_size_cases() -> Vec<RequestCase> {
     let large = |size: usize| PutRequest {
-        key: key("big"),
+        key: static_bytes("big"),
         value: vec![b'x'; size].into(),
         ..PutRequest::default()
     };
     vec![
-        case(
-            "zero TTL",
-            GRANT,
-            LeaseGrantRequest { ttl: 0, id: 1 },
-            "ok",
-        ),
-        case(
+        request_case("zero TTL", GRANT, LeaseGrantRequest { ttl: 0, id: 1 }, "ok"),
+        request_case(
             "negative TTL",
             GRANT,
             LeaseGrantRequest { ttl: -7, id: 2 },
             "ok",
         ),
-        case(
+        request_case(
             "lease too long",
             GRANT,
             LeaseGrantRequest {
                 ttl: 9_000_000_001,
                 id: 3,
             },
-            LONG_LEASE,
+            TTL_TOO_LARGE,
         ),
-        case(
+        request_case(
             "lease much too long",
             GRANT,
             LeaseGrantRequest {
                 ttl: i64::MAX,
                 id: 3,
             },
-            LONG_LEASE,
+            TTL_TOO_LARGE,
         ),
-        case(
+        request_case(
             "longest lease",
             GRANT,
             LeaseGrantRequest {
@@ -524,37 +540,37 @@ fn lease_and_size_cases() -> Vec<Case> {
             },
             "ok",
         ),
-        case(
+        request_case(
             "lease with an ID in use",
             GRANT,
             LeaseGrantRequest { ttl: 100, id: 4 },
             "9 etcdserver: lease already exists",
         ),
-        case(
+        request_case(
             "revoke of an unknown lease",
             REVOKE,
             LeaseRevokeRequest { id: 404 },
             NO_LEASE,
         ),
-        case(
+        request_case(
             "revoke of lease 0",
             REVOKE,
             LeaseRevokeRequest { id: 0 },
             NO_LEASE,
         ),
-        case(
+        request_case(
             "largest put",
             PUT,
             large(MEBIBYTE + MEBIBYTE / 2 - 1000),
             "ok",
         ),
-        case(
+        request_case(
             "put over 1.5 MiB",
             PUT,
             large(MEBIBYTE + MEBIBYTE / 2 + 1),
             TOO_LARGE,
         ),
-        case(
+        request_case(
             "put over the receive limit",
             PUT,
             large(3 * MEBIBYTE),
@@ -563,24 +579,33 @@ fn lease_and_size_cases() -> Vec<Case> {
     ]
 }
 
-fn requests_that_mean_nothing_are_refused_by_name(subject: Subject) {
-    let Some(server) = server(subject) else {
+fn invalid_requests_get_specific_errors(subject: ServerUnderTest) {
+    let Some(server) = start_server_with_history(subject) else {
         return;
     };
     let cases = [key_cases(), transaction_cases(), lease_and_size_cases()].concat();
     let observed = block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let mut observed = Vec::new();
         for (name, method, request, expected) in cases {
             observed.push((
                 name.to_owned(),
                 expected,
-                line(connection.call_bytes(method, &request).await),
+                format_status(connection.call_bytes(method, &request).await),
             ));
-            let after = line(connection.call::<RangeResponse>(RANGE, &range("k")).await);
+            let after = format_status(
+                connection
+                    .call::<RangeResponse>(RANGE, &range_request("k"))
+                    .await,
+            );
             observed.push((format!("{name}: the next request"), "ok", after));
         }
-        let half: RangeResponse = connection.call(RANGE, &range("half")).await.expect("range");
+        let half: RangeResponse = connection
+            .call(RANGE, &range_request("half"))
+            .await
+            .expect("range");
         observed.push((
             "keys of refused transactions".to_owned(),
             "0",
@@ -588,11 +613,11 @@ fn requests_that_mean_nothing_are_refused_by_name(subject: Subject) {
         ));
         observed
     });
-    assert_all(&observed);
+    assert_all_cases_match(&observed);
 }
 
 /// A call with arbitrary headers and body, and its expected status.
-struct Raw {
+struct RawGrpcCase {
     name: &'static str,
     method: &'static str,
     headers: Vec<(&'static str, String)>,
@@ -600,8 +625,8 @@ struct Raw {
     expected: &'static str,
 }
 
-fn raw(name: &'static str, body: impl Into<Bytes>, expected: &'static str) -> Raw {
-    Raw {
+fn raw_case(name: &'static str, body: impl Into<Bytes>, expected: &'static str) -> RawGrpcCase {
+    RawGrpcCase {
         name,
         method: RANGE,
         headers: Vec::new(),
@@ -611,7 +636,7 @@ fn raw(name: &'static str, body: impl Into<Bytes>, expected: &'static str) -> Ra
 }
 
 /// Builds a gRPC frame whose flag and length need not match its body.
-fn false_frame(flag: u8, length: u32, body: &[u8]) -> Bytes {
+fn malformed_frame(flag: u8, length: u32, body: &[u8]) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_u8(flag);
     bytes.put_u32(length);
@@ -621,101 +646,105 @@ fn false_frame(flag: u8, length: u32, body: &[u8]) -> Bytes {
 
 /// Official etcd skips a field with the wrong wire type as unknown. Kvorum deliberately rejects the request,
 /// because its meaning is unclear.
-fn wrong_wire_type(subject: Subject) -> &'static str {
+fn expected_wrong_wire_type_status(subject: ServerUnderTest) -> &'static str {
     match subject {
-        Subject::Kvorum => "13 grpc: error unmarshalling request: *",
+        ServerUnderTest::Kvorum => "13 grpc: error unmarshalling request: *",
         _ => "ok",
     }
 }
 
-fn raw_cases(subject: Subject) -> Vec<Raw> {
-    let good = || frame(&range("k").encode_to_vec());
-    let with_header = |name, header, value: &str, expected| Raw {
+fn raw_cases(subject: ServerUnderTest) -> Vec<RawGrpcCase> {
+    let good = || frame(&range_request("k").encode_to_vec());
+    let with_header = |name, header, value: &str, expected| RawGrpcCase {
         headers: vec![(header, value.to_owned())],
-        ..raw(name, good(), expected)
+        ..raw_case(name, good(), expected)
     };
-    let with_method = |name, method, expected| Raw {
+    let with_method = |name, method, expected| RawGrpcCase {
         method,
-        ..raw(name, good(), expected)
+        ..raw_case(name, good(), expected)
     };
     vec![
-        raw(
+        raw_case(
             "not protobuf",
             frame(b"\xff\xff\xff\xff"),
             "13 grpc: error unmarshalling request: *",
         ),
-        raw(
+        raw_case(
             "length past the end of the message",
             frame(b"\x0a\x7fk"),
             "13 grpc: error unmarshalling request: *",
         ),
-        raw(
+        raw_case(
             "field of the wrong wire type",
             frame(b"\x0d\x01\x02\x03\x04\x0a\x01k"),
-            wrong_wire_type(subject),
+            expected_wrong_wire_type_status(subject),
         ),
-        raw("unknown fields", frame(b"\x0a\x01k\xf8\x3f\x01"), "ok"),
-        raw("no message at all", Bytes::new(), "2 EOF"),
-        raw("truncated frame header", Bytes::from_static(b"\0\0\0"), "2 EOF"),
-        raw(
+        raw_case("unknown fields", frame(b"\x0a\x01k\xf8\x3f\x01"), "ok"),
+        raw_case("no message at all", Bytes::new(), "2 EOF"),
+        raw_case(
+            "truncated frame header",
+            Bytes::from_static(b"\0\0\0"),
+            "2 EOF",
+        ),
+        raw_case(
             "frame header without a body",
-            false_frame(0, 100, b""),
+            malformed_frame(0, 100, b""),
             "2 unexpected EOF",
         ),
-        Raw {
+        RawGrpcCase {
             method: STREAM,
-            ..raw(
+            ..raw_case(
                 "truncated frame header in a stream",
                 Bytes::from_static(b"\0\0\0"),
                 NO_REQUEST,
             )
         },
-        Raw {
+        RawGrpcCase {
             method: STREAM,
-            ..raw("no message in a stream", Bytes::new(), NO_REQUEST)
+            ..raw_case("no message in a stream", Bytes::new(), NO_REQUEST)
         },
-        Raw {
+        RawGrpcCase {
             method: STREAM,
-            ..raw(
+            ..raw_case(
                 "message of a stream that ends early",
-                false_frame(0, 100, b"\x0a\x01k"),
+                malformed_frame(0, 100, b"\x0a\x01k"),
                 "13 unexpected EOF",
             )
         },
-        Raw {
+        RawGrpcCase {
             method: "etcdserverpb.Lease/LeaseKeepAlive",
-            ..raw(
+            ..raw_case(
                 "truncated keep-alive frame header",
                 Bytes::from_static(b"\0\0\0"),
                 "ok",
             )
         },
-        raw(
+        raw_case(
             "message that ends early",
-            false_frame(0, 100, b"\x0a\x01k"),
+            malformed_frame(0, 100, b"\x0a\x01k"),
             "2 unexpected EOF",
         ),
-        raw(
+        raw_case(
             "message of 4 GiB announced",
-            false_frame(0, u32::MAX, b"\x0a\x01k"),
+            malformed_frame(0, u32::MAX, b"\x0a\x01k"),
             "8 grpc: received message larger than max (4294967295 vs. 2097152)",
         ),
-        raw("two messages", [good(), good()].concat(), "ok"),
-        raw(
+        raw_case("two messages", [good(), good()].concat(), "ok"),
+        raw_case(
             "compressed without an encoding",
-            false_frame(1, 3, b"\x0a\x01k"),
+            malformed_frame(1, 3, b"\x0a\x01k"),
             "13 grpc: compressed flag set with identity or empty encoding",
         ),
-        raw(
+        raw_case(
             "unknown frame flag",
-            false_frame(7, 3, b"\x0a\x01k"),
+            malformed_frame(7, 3, b"\x0a\x01k"),
             "13 grpc: received unexpected payload format 7",
         ),
-        Raw {
+        RawGrpcCase {
             headers: vec![("grpc-encoding", "rot13".to_owned())],
-            ..raw(
+            ..raw_case(
                 "unknown compression",
-                false_frame(1, 3, b"\x0a\x01k"),
+                malformed_frame(1, 3, b"\x0a\x01k"),
                 "12 grpc: Decompressor is not installed for grpc-encoding \"rot13\"",
             )
         },
@@ -770,10 +799,10 @@ fn raw_cases(subject: Subject) -> Vec<Raw> {
             "123456789S",
             "13 malformed grpc-timeout: transport: timeout string is too long: \"123456789S\"",
         ),
-        Raw {
+        RawGrpcCase {
             method: "etcdserverpb.KV/Nothing",
             headers: vec![("grpc-encoding", "rot13".to_owned())],
-            ..raw(
+            ..raw_case(
                 "unknown compression for an unknown method",
                 good(),
                 "12 unknown method Nothing for service etcdserverpb.KV",
@@ -813,43 +842,54 @@ fn raw_cases(subject: Subject) -> Vec<Raw> {
 }
 
 /// Case names and the status that Kvorum returns for them.
-const ON_PURPOSE: [(&str, &str); 1] = [(
+const INTENDED_DIFFERENCES: [(&str, &str); 1] = [(
     "field of the wrong wire type",
     "13 grpc: error unmarshalling request: *",
 )];
 
-fn expected(subject: Subject, case: &Raw) -> &'static str {
-    let ours = ON_PURPOSE.iter().find(|(name, _)| *name == case.name);
+fn expected_status(subject: ServerUnderTest, case: &RawGrpcCase) -> &'static str {
+    let ours = INTENDED_DIFFERENCES
+        .iter()
+        .find(|(name, _)| *name == case.name);
     match ours {
-        Some((_, expected)) if subject == Subject::Kvorum => expected,
+        Some((_, expected)) if subject == ServerUnderTest::Kvorum => expected,
         _ => case.expected,
     }
 }
 
-fn bytes_that_are_no_request_are_refused_and_the_connection_lives(subject: Subject) {
-    let Some(server) = server(subject) else {
+fn malformed_grpc_is_rejected_and_connection_survives(subject: ServerUnderTest) {
+    let Some(server) = start_server_with_history(subject) else {
         return;
     };
     let observed = block_on(async {
         let mut observed = Vec::new();
         for case in raw_cases(subject) {
-            let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+            let connection = RawGrpcConnection::open(server.port())
+                .await
+                .expect("the server accepts connections");
             observed.push((
                 case.name.to_owned(),
-                expected(subject, &case),
-                line(exchange(&connection, &case).await),
+                expected_status(subject, &case),
+                format_status(send_raw_case(&connection, &case).await),
             ));
-            let after = line(connection.call::<RangeResponse>(RANGE, &range("k")).await);
+            let after = format_status(
+                connection
+                    .call::<RangeResponse>(RANGE, &range_request("k"))
+                    .await,
+            );
             observed.push((format!("{}: the next request", case.name), "ok", after));
         }
         observed
     });
-    assert_all(&observed);
+    assert_all_cases_match(&observed);
 }
 
-async fn exchange(connection: &Connection, case: &Raw) -> Result<Option<Bytes>, Failure> {
+async fn send_raw_case(
+    connection: &RawGrpcConnection,
+    case: &RawGrpcCase,
+) -> Result<Option<Bytes>, RawGrpcError> {
     let headers: Vec<(&str, &str)> = case.headers.iter().map(|(n, v)| (*n, v.as_str())).collect();
-    let mut stream = connection.start(case.method, &headers).await?;
+    let mut stream = connection.start_call(case.method, &headers).await?;
     // The server may already have closed the stream; the response shows that.
     let _ = stream.send_raw(case.body.clone(), true);
     let first = stream.next_bytes().await?;

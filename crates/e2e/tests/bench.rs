@@ -5,17 +5,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use kvorum_client::{Client, Config, Tls, TlsOptions};
-use kvorum_e2e::certificates::Certificates;
+use kvorum_e2e::certificates::TestCertificates;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{self, Subject};
-use kvorum_e2e::process::{Outcome, run};
-use kvorum_e2e::server::{Server, new_folder};
+use kvorum_e2e::peers::{self, ServerUnderTest};
+use kvorum_e2e::process::{ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 use serde_json::Value;
 
-on_each_server!(every_load_through_closed_doors);
+on_each_server!(every_workload_runs_with_tls_and_auth);
 
 /// Every workload, with flags that keep it small.
-const LOADS: [(&str, &[&str]); 13] = [
+const WORKLOADS: [(&str, &[&str]); 13] = [
     ("range", &[]),
     ("txn", &[]),
     // These count all keys, so they must run before the workloads that add keys.
@@ -38,12 +38,17 @@ const LOADS: [(&str, &[&str]); 13] = [
 /// Many concurrent operations on one key guarantee conflicts.
 const STM: (&str, &[&str]) = ("stm", &["--keys=1", "--in-flight=20"]);
 
-const LIMIT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Retries with longer durations until `counter` is nonzero, which can take a while on a busy machine.
-fn load(server: &Server, name: &str, arguments: &[&str], counter: &str) -> Value {
+fn run_workload(
+    server: &SingleMemberServer,
+    name: &str,
+    arguments: &[&str],
+    counter: &str,
+) -> Value {
     for seconds in ["0.2", "2", "20"] {
-        let mut command = Command::new(peers::bench());
+        let mut command = Command::new(peers::kvorum_bench_binary());
         command
             .args([name, "--endpoints", &server.endpoint(), "--json"])
             .args(["--warm-up", "0.05", "--seconds", seconds])
@@ -61,7 +66,7 @@ fn load(server: &Server, name: &str, arguments: &[&str], counter: &str) -> Value
         {
             command.arg("--connections=2");
         }
-        let outcome = run(&mut command, "", LIMIT);
+        let outcome = run_to_completion(&mut command, "", TIMEOUT);
         assert_eq!(outcome.code, Some(0), "{name}: {}", outcome.stderr);
         let report: Value = serde_json::from_str(&outcome.stdout).expect("JSON output");
         let run = &report["run"];
@@ -73,9 +78,9 @@ fn load(server: &Server, name: &str, arguments: &[&str], counter: &str) -> Value
     panic!("{name}: no {counter} in any window");
 }
 
-fn every_load(server: &Server, flags: &[&str]) {
-    for (name, arguments) in LOADS {
-        let report = load(server, name, &[arguments, flags].concat(), "operations");
+fn run_every_workload(server: &SingleMemberServer, flags: &[&str]) {
+    for (name, arguments) in WORKLOADS {
+        let report = run_workload(server, name, &[arguments, flags].concat(), "operations");
         assert_eq!(report["load"]["kind"], name);
         assert_eq!(report["run"]["unanswered"], 0, "{name}");
         let memory = &report["run"]["server"]["memory"];
@@ -85,27 +90,27 @@ fn every_load(server: &Server, flags: &[&str]) {
         );
     }
     let (name, arguments) = STM;
-    load(server, name, &[arguments, flags].concat(), "conflicts");
+    run_workload(server, name, &[arguments, flags].concat(), "conflicts");
 }
 
 #[test]
-fn every_load_on_official() {
-    if let Some(server) = Server::start(Subject::Official351, &[]) {
-        every_load(&server, &[]);
+fn every_workload_runs_on_official_etcd() {
+    if let Some(server) = SingleMemberServer::start(ServerUnderTest::Official351, &[]) {
+        run_every_workload(&server, &[]);
     }
 }
 
 #[test]
-fn every_load_on_kvorum() {
-    if let Some(server) = Server::start(Subject::Kvorum, &[]) {
-        every_load(&server, &[]);
+fn every_workload_runs_on_kvorum() {
+    if let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) {
+        run_every_workload(&server, &[]);
     }
 }
 
 /// The server requires both a client certificate and a password.
-fn every_load_through_closed_doors(subject: Subject) {
-    let folder = new_folder();
-    let certificates = Certificates::new(&folder);
+fn every_workload_runs_with_tls_and_auth(subject: ServerUnderTest) {
+    let folder = create_temp_dir();
+    let certificates = TestCertificates::new(&folder);
     let [ca, cert, key] =
         ["ca.pem", "client.pem", "client.key"].map(|name| certificates.path(name));
     let (own_cert, own_key) = (
@@ -118,7 +123,7 @@ fn every_load_through_closed_doors(subject: Subject) {
         ["--trusted-ca-file", &ca],
     ];
     let flags = [&flags.concat()[..], &["--client-cert-auth"]].concat();
-    let Some(server) = Server::start_secure(subject, &flags) else {
+    let Some(server) = SingleMemberServer::start_with_tls(subject, &flags) else {
         return;
     };
     let options = TlsOptions {
@@ -127,14 +132,14 @@ fn every_load_through_closed_doors(subject: Subject) {
         key_file: Some(key.clone().into()),
         ..TlsOptions::default()
     };
-    ask_for_passwords(&server, Tls::new(&options).expect("valid TLS files"));
+    enable_authentication(&server, Tls::new(&options).expect("valid TLS files"));
 
     let paths = [["--cacert", &ca], ["--cert", &cert], ["--key", &key]].concat();
     let user = ["--user", "root:secret"];
-    every_load(&server, &[&paths[..], &user[..]].concat());
+    run_every_workload(&server, &[&paths[..], &user[..]].concat());
     let leases = ["--leases=5", "--lead=5"];
     let all = [&paths[..], &user[..], &leases[..]].concat();
-    assert!(bench(&server, "expire", &all).contains("all 5 keys gone"));
+    assert!(run_bench(&server, "expire", &all).contains("all 5 keys gone"));
 
     for (flags, expected_error) in [
         (&user[..], "invalid peer certificate"),
@@ -142,15 +147,21 @@ fn every_load_through_closed_doors(subject: Subject) {
             &[&user[..], &["--cacert", &ca]].concat(),
             "CertificateRequired",
         ),
-        (&paths[..], "all requests failed: etcdserver: permission denied"),
+        (
+            &paths[..],
+            "all requests failed: etcdserver: permission denied",
+        ),
         (
             &[&paths[..], &["--user", "root:wrong"]].concat(),
             "authentication failed",
         ),
-        (&["--user", "root"], "--user must have the form name:password"),
+        (
+            &["--user", "root"],
+            "--user must have the form name:password",
+        ),
         (&["--cert", &cert], "must both be present"),
     ] {
-        let outcome = try_bench(&server, "put", flags);
+        let outcome = try_run_bench(&server, "put", flags);
         assert_eq!(outcome.code, Some(1), "{flags:?}: {}", outcome.stdout);
         assert!(
             outcome.stderr.contains(expected_error),
@@ -162,10 +173,12 @@ fn every_load_through_closed_doors(subject: Subject) {
 }
 
 /// Creates the user `root` with the password `secret` first.
-fn ask_for_passwords(server: &Server, tls: Tls) {
+fn enable_authentication(server: &SingleMemberServer, tls: Tls) {
     let mut config = Config::new([server.endpoint()]);
     config.tls = Some(tls);
-    let client = Client::new(&config).expect("a client").with_timeout(LIMIT);
+    let client = Client::new(&config)
+        .expect("a client")
+        .with_timeout(TIMEOUT);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         client
@@ -179,21 +192,21 @@ fn ask_for_passwords(server: &Server, tls: Tls) {
     });
 }
 
-fn try_bench(server: &Server, name: &str, flags: &[&str]) -> Outcome {
-    let mut command = Command::new(peers::bench());
+fn try_run_bench(server: &SingleMemberServer, name: &str, flags: &[&str]) -> ProcessOutput {
+    let mut command = Command::new(peers::kvorum_bench_binary());
     command.args([name, "--seconds=1", "--endpoints", &server.endpoint()]);
-    run(command.args(flags), "", LIMIT)
+    run_to_completion(command.args(flags), "", TIMEOUT)
 }
 
-fn bench(server: &Server, name: &str, flags: &[&str]) -> String {
-    let outcome = try_bench(server, name, flags);
+fn run_bench(server: &SingleMemberServer, name: &str, flags: &[&str]) -> String {
+    let outcome = try_run_bench(server, name, flags);
     assert_eq!(outcome.code, Some(0), "{name}: {}", outcome.stderr);
     outcome.stdout
 }
 
 #[test]
-fn wrong_answers_end_a_run() {
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+fn unexpected_responses_fail_the_benchmark() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     for (name, expected_error) in [
@@ -201,7 +214,7 @@ fn wrong_answers_end_a_run() {
         ("list", "list returned 0 of 0 keys, expected 10 of 10"),
         ("txn", "unexpected transaction result: succeeded false"),
     ] {
-        let mut command = Command::new(peers::bench());
+        let mut command = Command::new(peers::kvorum_bench_binary());
         command.args([
             name,
             "--no-fill",
@@ -209,22 +222,26 @@ fn wrong_answers_end_a_run() {
             "--endpoints",
             &server.endpoint(),
         ]);
-        let outcome = run(&mut command, "", LIMIT);
+        let outcome = run_to_completion(&mut command, "", TIMEOUT);
         assert_eq!(outcome.code, Some(1), "{name}: {}", outcome.stdout);
-        assert!(outcome.stderr.contains(expected_error), "{name}: {}", outcome.stderr);
+        assert!(
+            outcome.stderr.contains(expected_error),
+            "{name}: {}",
+            outcome.stderr
+        );
     }
 }
 
 /// Runs the scenarios with minimal data and checks that the report covers each of them.
-fn play(a: Subject, b: Option<Subject>, scenarios: &str) {
-    let Some(a) = a.etcd() else { return };
-    let folder = new_folder();
-    let b = match b.map(Subject::etcd) {
+fn smoke_test_scenarios(a: ServerUnderTest, b: Option<ServerUnderTest>, scenarios: &str) {
+    let Some(a) = a.etcd_binary() else { return };
+    let folder = create_temp_dir();
+    let b = match b.map(ServerUnderTest::etcd_binary) {
         None => "none".into(),
         Some(Some(b)) => b,
         Some(None) => return,
     };
-    let mut command = Command::new(peers::bench());
+    let mut command = Command::new(peers::kvorum_bench_binary());
     command
         .args([
             "compare",
@@ -242,7 +259,7 @@ fn play(a: Subject, b: Option<Subject>, scenarios: &str) {
         .arg(&folder)
         .arg("--directory")
         .arg(&folder);
-    let outcome = run(&mut command, "", LIMIT);
+    let outcome = run_to_completion(&mut command, "", TIMEOUT);
     let output = format!("{}\n{}", outcome.stdout, outcome.stderr);
     assert_eq!(outcome.code, Some(0), "{output}");
     let page = fs::read_to_string(folder.join("smoke.md")).expect("an HTTP response");
@@ -263,45 +280,61 @@ fn play(a: Subject, b: Option<Subject>, scenarios: &str) {
 }
 
 #[test]
-fn two_servers_side_by_side() {
+fn compare_runs_basic_scenarios() {
     let scenarios =
         "put,put-steady,page,watch-streams,put-watched,watchers-memory,mass-expiry,idle";
-    play(Subject::Kvorum, Some(Subject::Official351), scenarios);
+    smoke_test_scenarios(
+        ServerUnderTest::Kvorum,
+        Some(ServerUnderTest::Official351),
+        scenarios,
+    );
 }
 
 #[test]
-fn tls_and_users_side_by_side() {
+fn compare_runs_tls_and_auth_scenarios() {
     let scenarios = "tls-put,tls-range,tls-handshake,put-user";
-    play(Subject::Kvorum, Some(Subject::Official371), scenarios);
+    smoke_test_scenarios(
+        ServerUnderTest::Kvorum,
+        Some(ServerUnderTest::Official371),
+        scenarios,
+    );
 }
 
 #[test]
-fn much_data() {
+fn compare_runs_large_data_scenarios() {
     let scenarios =
         "memory,list-wide,page-wide,snapshot,restart,put-compaction,put-snapshot,put-reclaim,churn";
-    play(Subject::Kvorum, Some(Subject::Official351), scenarios);
+    smoke_test_scenarios(
+        ServerUnderTest::Kvorum,
+        Some(ServerUnderTest::Official351),
+        scenarios,
+    );
 }
 
 #[test]
-fn json_gateway() {
-    play(
-        Subject::Kvorum,
-        Some(Subject::Official371),
+fn compare_runs_json_gateway_scenarios() {
+    smoke_test_scenarios(
+        ServerUnderTest::Kvorum,
+        Some(ServerUnderTest::Official371),
         "json-put,json-range,json-list",
     );
 }
 
 #[test]
-fn v2_api() {
-    play(
-        Subject::Kvorum,
-        Some(Subject::Official3423),
+fn compare_runs_v2_scenarios() {
+    smoke_test_scenarios(
+        ServerUnderTest::Kvorum,
+        Some(ServerUnderTest::Official3423),
         "v2-put,v2-list",
     );
 }
 
 #[test]
-fn three_members() {
+fn compare_runs_cluster_scenarios() {
     let scenarios = "cluster-put,leader-kill,leader-term,member-join,member-join-gb";
-    play(Subject::Kvorum, Some(Subject::Official351), scenarios);
+    smoke_test_scenarios(
+        ServerUnderTest::Kvorum,
+        Some(ServerUnderTest::Official351),
+        scenarios,
+    );
 }

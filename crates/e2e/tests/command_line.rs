@@ -5,33 +5,37 @@ use std::time::Duration;
 
 use kvorum_e2e::http::get;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::{Outcome, Process, run};
-use kvorum_e2e::server::{free_port, new_folder};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{create_temp_dir, free_port};
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 on_each_server!(
-    version_lines_are_the_usual_ones,
-    mistakes_end_with_the_usual_code_and_name_the_culprit,
-    flags_are_taken_in_every_spelling,
+    version_output_matches_etcd,
+    usage_errors_match_etcd_messages_and_exit_codes,
+    all_go_flag_syntaxes_are_accepted,
     settings_come_from_the_environment,
-    a_unix_socket_is_a_file_in_the_working_folder,
+    unix_socket_is_created_in_working_directory,
 );
 
-fn etcd(subject: Subject, arguments: &[&str], environment: &[(&str, &str)]) -> Option<Outcome> {
-    let folder = new_folder();
-    let mut command = Command::new(subject.etcd()?);
+fn run_etcd_until_exit(
+    subject: ServerUnderTest,
+    arguments: &[&str],
+    environment: &[(&str, &str)],
+) -> Option<ProcessOutput> {
+    let folder = create_temp_dir();
+    let mut command = Command::new(subject.etcd_binary()?);
     command.current_dir(&folder).env_clear();
     command.args(arguments).envs(environment.iter().copied());
-    let outcome = run(&mut command, "", LIMIT);
+    let outcome = run_to_completion(&mut command, "", TIMEOUT);
     let _ = std::fs::remove_dir_all(folder);
     Some(outcome)
 }
 
-fn version_lines_are_the_usual_ones(subject: Subject) {
+fn version_output_matches_etcd(subject: ServerUnderTest) {
     for flag in ["--version", "-version", "--version=true"] {
-        let Some(outcome) = etcd(subject, &[flag], &[]) else {
+        let Some(outcome) = run_etcd_until_exit(subject, &[flag], &[]) else {
             return;
         };
         assert_eq!(outcome.code, Some(0), "{flag}: {outcome:?}");
@@ -47,9 +51,9 @@ fn version_lines_are_the_usual_ones(subject: Subject) {
     }
 }
 
-fn mistakes_end_with_the_usual_code_and_name_the_culprit(subject: Subject) {
-    type Case<'a> = (&'a [&'a str], &'a [(&'a str, &'a str)], i32, &'a str);
-    let cases: [Case<'_>; 6] = [
+fn usage_errors_match_etcd_messages_and_exit_codes(subject: ServerUnderTest) {
+    type UsageErrorCase<'a> = (&'a [&'a str], &'a [(&'a str, &'a str)], i32, &'a str);
+    let cases: [UsageErrorCase<'_>; 6] = [
         (
             &["--no-such-flag"],
             &[],
@@ -78,7 +82,7 @@ fn mistakes_end_with_the_usual_code_and_name_the_culprit(subject: Subject) {
         (&["--data-dir"], &[], 2, "flag needs an argument: -data-dir"),
     ];
     for (arguments, environment, code, text) in cases {
-        let Some(outcome) = etcd(subject, arguments, environment) else {
+        let Some(outcome) = run_etcd_until_exit(subject, arguments, environment) else {
             return;
         };
         assert_eq!(outcome.code, Some(code), "{arguments:?}: {outcome:?}");
@@ -92,29 +96,29 @@ fn mistakes_end_with_the_usual_code_and_name_the_culprit(subject: Subject) {
 
 /// Starts a member in a new directory. Returns its log lines, followed by `file: NAME` for each file it
 /// created.
-fn starts(
-    subject: Subject,
+fn start_and_collect_log_and_files(
+    subject: ServerUnderTest,
     port: u16,
     arguments: &[String],
     environment: &[(&str, String)],
 ) -> Option<Vec<String>> {
-    let folder = new_folder();
-    let mut command = Command::new(subject.etcd()?);
+    let folder = create_temp_dir();
+    let mut command = Command::new(subject.etcd_binary()?);
     command.current_dir(&folder).env_clear();
     command
         .args(arguments)
         .envs(environment.iter().map(|(name, value)| (*name, value)));
-    let process = Process::spawn(&mut command);
-    let ready = process.wait_for(subject.ready_line(), 0, LIMIT);
+    let process = BackgroundProcess::spawn(&mut command);
+    let ready = process.wait_for_output_line(subject.ready_log_message(), 0, TIMEOUT);
     assert!(
         ready.is_some(),
         "not ready:\n{}",
-        process.lines().join("\n")
+        process.output_lines().join("\n")
     );
     if port != 0 {
         assert_eq!(get(port, "/version").expect("an HTTP response").status, 200);
     }
-    let mut output = process.lines();
+    let mut output = process.output_lines();
     output.extend(
         std::fs::read_dir(&folder)
             .expect("the directory exists")
@@ -130,7 +134,7 @@ fn starts(
     Some(output)
 }
 
-fn flags_are_taken_in_every_spelling(subject: Subject) {
+fn all_go_flag_syntaxes_are_accepted(subject: ServerUnderTest) {
     let port = free_port();
     let url = format!("http://127.0.0.1:{port}");
     let arguments = [
@@ -146,13 +150,16 @@ fn flags_are_taken_in_every_spelling(subject: Subject) {
         "--unsafe-no-fsync".to_owned(),
         "-pre-vote".to_owned(),
     ];
-    let Some(observed) = starts(subject, port, &arguments, &[]) else {
+    let Some(observed) = start_and_collect_log_and_files(subject, port, &arguments, &[]) else {
         return;
     };
-    assert!(observed.iter().any(|line| line == "file: here"), "{observed:?}");
+    assert!(
+        observed.iter().any(|line| line == "file: here"),
+        "{observed:?}"
+    );
 }
 
-fn settings_come_from_the_environment(subject: Subject) {
+fn settings_come_from_the_environment(subject: ServerUnderTest) {
     let port = free_port();
     let url = format!("http://127.0.0.1:{port}");
     let environment = [
@@ -166,7 +173,7 @@ fn settings_come_from_the_environment(subject: Subject) {
         ("ETCD_UNSUPPORTED_ARCH", "amd64".to_owned()),
         ("ETCD_VERIFY", "all".to_owned()),
     ];
-    let Some(observed) = starts(subject, port, &[], &environment) else {
+    let Some(observed) = start_and_collect_log_and_files(subject, port, &[], &environment) else {
         return;
     };
     assert!(
@@ -188,7 +195,7 @@ fn settings_come_from_the_environment(subject: Subject) {
     }
 }
 
-fn a_unix_socket_is_a_file_in_the_working_folder(subject: Subject) {
+fn unix_socket_is_created_in_working_directory(subject: ServerUnderTest) {
     let url = "unix://localhost:23790".to_owned();
     let arguments = [
         "--listen-client-urls".to_owned(),
@@ -198,7 +205,7 @@ fn a_unix_socket_is_a_file_in_the_working_folder(subject: Subject) {
         "--listen-peer-urls".to_owned(),
         "http://127.0.0.1:0".to_owned(),
     ];
-    let Some(observed) = starts(subject, 0, &arguments, &[]) else {
+    let Some(observed) = start_and_collect_log_and_files(subject, 0, &arguments, &[]) else {
         return;
     };
     for file in ["file: localhost:23790", "file: default.etcd"] {

@@ -4,11 +4,11 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::grpc::{Connection, block_on};
-use kvorum_e2e::http::{get, samples};
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::run;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::http::{get, parse_metric_samples};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, HashRequest,
     HashResponse, LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse,
@@ -18,7 +18,7 @@ use kvorum_proto::etcdserverpb::{
 const MISSING_PAGES: [&str; 4] = ["/v2/keys", "/debug/pprof/", "/debug/requests", "/members"];
 
 /// Metrics for work that Kvorum does not do.
-const STILL_METRICS: [&str; 17] = [
+const ALWAYS_ZERO_METRICS: [&str; 17] = [
     "etcd_debugging_disk_backend_commit_rebalance_duration_seconds_count",
     "etcd_debugging_disk_backend_commit_spill_duration_seconds_count",
     "etcd_debugging_disk_backend_commit_write_duration_seconds_count",
@@ -38,11 +38,11 @@ const STILL_METRICS: [&str; 17] = [
     "etcd_grpc_proxy_watchers_coalescing_total",
 ];
 
-fn ours(flags: &[&str]) -> Server {
-    Server::start(Subject::Kvorum, flags).expect("Kvorum is built")
+fn start_kvorum(flags: &[&str]) -> SingleMemberServer {
+    SingleMemberServer::start(ServerUnderTest::Kvorum, flags).expect("Kvorum is built")
 }
 
-async fn put(connection: &Connection, key: &'static str) {
+async fn put(connection: &RawGrpcConnection, key: &'static str) {
     let request = PutRequest {
         key: key.into(),
         value: "value".into(),
@@ -52,7 +52,7 @@ async fn put(connection: &Connection, key: &'static str) {
     response.map(|_: PutResponse| ()).expect("put");
 }
 
-async fn hash_kv(connection: &Connection) -> HashKvResponse {
+async fn hash_kv(connection: &RawGrpcConnection) -> HashKvResponse {
     connection
         .call(
             "etcdserverpb.Maintenance/HashKV",
@@ -63,8 +63,8 @@ async fn hash_kv(connection: &Connection) -> HashKvResponse {
 }
 
 #[test]
-fn pages_that_are_missing_are_not_found() {
-    let server = ours(&[]);
+fn unavailable_pages_return_404() {
+    let server = start_kvorum(&[]);
     for path in MISSING_PAGES {
         let page = get(server.port(), path).expect("an HTTP response");
         assert_eq!((page.status, page.body.trim()), (404, "404 page not found"));
@@ -72,17 +72,19 @@ fn pages_that_are_missing_are_not_found() {
 }
 
 #[test]
-fn the_log_leaves_out_what_only_official_etcd_writes() {
-    let server = ours(&[]);
-    for line in server.log() {
+fn log_omits_stack_traces_and_etcd_specific_lines() {
+    let server = start_kvorum(&[]);
+    for line in server.log_lines() {
         let value: serde_json::Value = serde_json::from_str(&line).expect("a line is JSON");
         assert!(value["ts"].as_str().is_some_and(|time| time.ends_with('Z')));
         assert!(value.get("stacktrace").is_none(), "{line}");
         assert!(!line.contains("server on single port"), "{line}");
     }
-    let binary = Subject::Kvorum.etcd().expect("Kvorum is built");
+    let binary = ServerUnderTest::Kvorum
+        .etcd_binary()
+        .expect("Kvorum is built");
     let mut command = Command::new(binary);
-    let refused = run(
+    let refused = run_to_completion(
         command.arg("--heartbeat-interval=0"),
         "",
         Duration::from_secs(60),
@@ -93,16 +95,20 @@ fn the_log_leaves_out_what_only_official_etcd_writes() {
 }
 
 #[test]
-fn kvorum_names_its_own_version_beside_that_of_etcd() {
-    let server = ours(&[]);
+fn kvorum_version_is_reported_alongside_etcd_version() {
+    let server = start_kvorum(&[]);
     let page = get(server.port(), "/version").expect("an HTTP response");
     let version: serde_json::Value = serde_json::from_str(&page.body).expect("JSON");
     let own = version["kvorum"].as_str().expect("our own version");
-    let metrics = get(server.port(), "/metrics").expect("an HTTP response").body;
+    let metrics = get(server.port(), "/metrics")
+        .expect("an HTTP response")
+        .body;
     assert!(metrics.contains(&format!("kvorum_build_info{{version=\"{own}\"}} 1\n")));
-    let binary = Subject::Kvorum.etcd().expect("Kvorum is built");
+    let binary = ServerUnderTest::Kvorum
+        .etcd_binary()
+        .expect("Kvorum is built");
     let limit = Duration::from_secs(60);
-    let printed = run(Command::new(binary).arg("--version"), "", limit);
+    let printed = run_to_completion(Command::new(binary).arg("--version"), "", limit);
     assert_eq!(
         printed.stdout.lines().last(),
         Some(format!("Kvorum Version: {own}").as_str())
@@ -110,10 +116,12 @@ fn kvorum_names_its_own_version_beside_that_of_etcd() {
 }
 
 #[test]
-fn the_whole_hash_covers_the_keys_alone() {
-    let server = ours(&[]);
+fn hash_rpc_covers_only_keys() {
+    let server = start_kvorum(&[]);
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         put(&connection, "a").await;
         let grant = LeaseGrantRequest { ttl: 100, id: 7 };
         let granted = connection
@@ -129,10 +137,12 @@ fn the_whole_hash_covers_the_keys_alone() {
 }
 
 #[test]
-fn metrics_of_what_is_not_done_stay_at_zero() {
-    let server = ours(&[]);
+fn inapplicable_metrics_stay_at_zero() {
+    let server = start_kvorum(&[]);
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         put(&connection, "a").await;
         put(&connection, "a").await;
         let compact = CompactionRequest {
@@ -142,15 +152,19 @@ fn metrics_of_what_is_not_done_stay_at_zero() {
         let compacted = connection.call("etcdserverpb.KV/Compact", &compact).await;
         compacted.map(|_: CompactionResponse| ()).expect("compact");
     });
-    let now = samples(&get(server.port(), "/metrics").expect("an HTTP response").body);
-    for name in STILL_METRICS {
+    let now = parse_metric_samples(
+        &get(server.port(), "/metrics")
+            .expect("an HTTP response")
+            .body,
+    );
+    for name in ALWAYS_ZERO_METRICS {
         assert_eq!(now.get(name), Some(&0.0), "{name}");
     }
 }
 
 #[test]
-fn official_etcd_takes_our_data_directory_over_and_gives_it_back() {
-    let mut ours = ours(&[]);
+fn data_directory_round_trips_through_official_etcd() {
+    let mut ours = start_kvorum(&[]);
     let folder = ours.data_directory();
     assert!(folder.join("member/state/format").exists());
     assert!(
@@ -158,21 +172,26 @@ fn official_etcd_takes_our_data_directory_over_and_gives_it_back() {
         "a copy of member/snap/db must fail rather than be empty"
     );
     let before = block_on(async {
-        let connection = Connection::open(ours.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(ours.port())
+            .await
+            .expect("the server accepts connections");
         put(&connection, "a").await;
         put(&connection, "b").await;
         hash_kv(&connection).await
     });
     ours.terminate();
 
-    let Some(mut official) = Server::prepare(Subject::Official371, &[]) else {
+    let Some(mut official) = SingleMemberServer::new_unstarted(ServerUnderTest::Official371, &[])
+    else {
         return;
     };
     fs::rename(&folder, official.data_directory()).expect("the directory is renamed");
     official.launch();
     official.wait_ready();
     let after = block_on(async {
-        let connection = Connection::open(official.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(official.port())
+            .await
+            .expect("the server accepts connections");
         hash_kv(&connection).await
     });
     let shown = |hash: &HashKvResponse| (hash.hash, hash.hash_revision, hash.compact_revision);
@@ -183,9 +202,14 @@ fn official_etcd_takes_our_data_directory_over_and_gives_it_back() {
     ours.launch();
     ours.wait_ready();
     let back = block_on(async {
-        let connection = Connection::open(ours.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(ours.port())
+            .await
+            .expect("the server accepts connections");
         hash_kv(&connection).await
     });
     assert_eq!(shown(&back), shown(&after));
-    assert!(!folder.join("member/snap").exists(), "member/snap must be moved aside");
+    assert!(
+        !folder.join("member/snap").exists(),
+        "member/snap must be moved aside"
+    );
 }

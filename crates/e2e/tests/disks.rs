@@ -6,35 +6,39 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
-use kvorum_e2e::http::{get, samples};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
+use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{Subject, skip};
+use kvorum_e2e::peers::{ServerUnderTest, record_skip};
 use kvorum_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DeleteRangeRequest,
     DeleteRangeResponse, RangeRequest, RangeResponse, alarm_request::AlarmAction,
 };
 
-on_each_server!(log_goes_into_the_directory_that_is_given);
+on_each_server!(wal_dir_may_be_existing_missing_or_symlinked);
 
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-fn refused() -> Failure {
-    Failure::Status {
+fn no_space_error() -> RawGrpcError {
+    RawGrpcError::Status {
         code: 8,
         message: "etcdserver: mvcc: database space exceeded".into(),
     }
 }
 
-async fn connect(cluster: &Cluster, member: usize) -> Connection {
-    let connection = Connection::open(cluster.client_port(member)).await;
+async fn connect(cluster: &TestCluster, member: usize) -> RawGrpcConnection {
+    let connection = RawGrpcConnection::open(cluster.client_port(member)).await;
     connection.expect("the server accepts connections")
 }
 
 /// Starts and kills a member with `--wal-dir` twice. `set_up` gets the path before that, `check` afterwards.
-fn check_log_directory(subject: Subject, set_up: impl FnOnce(&Path), check: impl FnOnce(&Path)) {
-    let Some(mut cluster) = Cluster::prepare(&[subject], &[]) else {
+fn check_wal_directory(
+    subject: ServerUnderTest,
+    set_up: impl FnOnce(&Path),
+    check: impl FnOnce(&Path),
+) {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[subject], &[]) else {
         return;
     };
     let wal_dir = cluster.folder().join("log");
@@ -44,7 +48,7 @@ fn check_log_directory(subject: Subject, set_up: impl FnOnce(&Path), check: impl
         cluster.launch(0);
         cluster.wait_ready(0);
         block_on(async {
-            let put = connect(&cluster, 0).await.put_bytes("k", 1).await;
+            let put = connect(&cluster, 0).await.put_value_of_size("k", 1).await;
             assert_eq!(put, Ok(revision));
         });
         cluster.kill(0);
@@ -52,10 +56,10 @@ fn check_log_directory(subject: Subject, set_up: impl FnOnce(&Path), check: impl
     check(&wal_dir);
 }
 
-fn log_goes_into_the_directory_that_is_given(subject: Subject) {
+fn wal_dir_may_be_existing_missing_or_symlinked(subject: ServerUnderTest) {
     let make = |path: &Path| fs::create_dir_all(path).expect("a directory");
     let link = |path: &Path| symlink("volume", path).expect("a link");
-    let check = |make: &dyn Fn(&Path)| check_log_directory(subject, make, |_| ());
+    let check = |make: &dyn Fn(&Path)| check_wal_directory(subject, make, |_| ());
     check(&make);
     check(&|log| make(&log.join("lost+found")));
     check(&|log| {
@@ -69,21 +73,22 @@ fn log_goes_into_the_directory_that_is_given(subject: Subject) {
 
 /// Official members replace a symlink with a directory and delete existing contents.
 #[test]
-fn log_leaves_links_and_other_files_as_they_are() {
+fn wal_creation_preserves_symlinks_and_other_files() {
     let make = |log: &Path| {
         fs::create_dir_all(log.with_file_name("volume").join("lost+found")).expect("a directory");
         symlink("volume", log).expect("a link");
     };
-    check_log_directory(Subject::Kvorum, make, |log| {
+    check_wal_directory(ServerUnderTest::Kvorum, make, |log| {
         assert!(log.is_symlink());
         assert!(log.join("lost+found").is_dir());
     });
 }
 
 #[test]
-fn member_directories_made_beforehand_are_used() {
+fn precreated_member_directories_are_accepted() {
     for subdirectory in ["member", "member/wal"] {
-        let mut cluster = Cluster::prepare(&[Subject::Kvorum], &[]).expect("Kvorum is built");
+        let mut cluster =
+            TestCluster::new_unstarted(&[ServerUnderTest::Kvorum], &[]).expect("Kvorum is built");
         fs::create_dir_all(cluster.data_directory(0).join(subdirectory)).expect("a directory");
         cluster.launch(0);
         cluster.wait_ready(0);
@@ -92,46 +97,57 @@ fn member_directories_made_beforehand_are_used() {
 
 /// Mounts a tmpfs on `subdirectory` of the data directory. Returns `None` if mount namespaces are
 /// unavailable.
-fn on_tmpfs(test: &str, subdirectory: &str, options: &str, flags: &[&str]) -> Option<Cluster> {
+fn start_on_tmpfs(
+    test: &str,
+    subdirectory: &str,
+    options: &str,
+    flags: &[&str],
+) -> Option<TestCluster> {
     let allowed = Command::new("unshare").args(["--mount", "true"]).status();
     if !allowed.is_ok_and(|it| it.success()) {
-        skip(test, "needs a mount namespace");
+        record_skip(test, "needs a mount namespace");
         return None;
     }
-    let mut cluster = Cluster::prepare(&[Subject::Kvorum], flags)?;
+    let mut cluster = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum], flags)?;
     let folder = cluster.data_directory(0).join(subdirectory);
     let folder = folder.display();
     let script = format!(
         "mkdir -p {folder} && mount -t tmpfs -o {options},mode=700 tmpfs {folder} && exec \"$0\" \"$@\""
     );
-    cluster.wrap(0, &["unshare", "--mount", "sh", "-c", &script]);
+    cluster.set_wrapper_command(0, &["unshare", "--mount", "sh", "-c", &script]);
     cluster.launch(0);
     cluster.wait_ready(0);
     Some(cluster)
 }
 
-fn inside(cluster: &Cluster, subdirectory: &str) -> PathBuf {
+fn path_in_mount_namespace(cluster: &TestCluster, subdirectory: &str) -> PathBuf {
     let folder = cluster.data_directory(0).join(subdirectory);
     let folder = folder.strip_prefix("/").expect("an absolute path");
     PathBuf::from(format!("/proc/{}/root", cluster.pid(0))).join(folder)
 }
 
 #[test]
-fn log_may_be_a_mount_point() {
+fn wal_directory_may_be_a_mount_point() {
     let test = "wal_directory_may_be_a_mount_point";
-    let Some(cluster) = on_tmpfs(test, "member/wal", "size=100M", &[]) else {
+    let Some(cluster) = start_on_tmpfs(test, "member/wal", "size=100M", &[]) else {
         return;
     };
-    let files = fs::read_dir(inside(&cluster, "member/wal")).expect("the WAL directory");
+    let files =
+        fs::read_dir(path_in_mount_namespace(&cluster, "member/wal")).expect("the WAL directory");
     assert!(files.count() > 0);
 }
 
-fn taken_bytes(folder: &Path) -> u64 {
+fn disk_usage_bytes(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).expect("a directory");
     let taken = entries.map(|entry| {
         let path = entry.expect("an entry").path();
         let bytes = path.metadata().map_or(0, |it| it.blocks() * 512);
-        bytes + if path.is_dir() { taken_bytes(&path) } else { 0 }
+        bytes
+            + if path.is_dir() {
+                disk_usage_bytes(&path)
+            } else {
+                0
+            }
     });
     taken.sum()
 }
@@ -141,29 +157,30 @@ const NEW_MEMBER_BYTES_MAX: u64 = 62 << 20;
 
 #[test]
 fn new_member_takes_little_space() {
-    let mut cluster = Cluster::prepare(&[Subject::Kvorum], &[]).expect("Kvorum is built");
+    let mut cluster =
+        TestCluster::new_unstarted(&[ServerUnderTest::Kvorum], &[]).expect("Kvorum is built");
     cluster.launch(0);
     cluster.wait_ready(0);
     block_on(async {
         connect(&cluster, 0)
             .await
-            .put_bytes("k", 1)
+            .put_value_of_size("k", 1)
             .await
             .expect("put");
     });
     // Include the reserve file in the measurement.
-    cluster.wait("reserve", || {
-        (metric(&cluster, RESERVE) > 0.0).then_some(())
+    cluster.poll_until("reserve", || {
+        (read_metric(&cluster, RESERVE) > 0.0).then_some(())
     });
-    let taken = taken_bytes(&cluster.data_directory(0));
+    let taken = disk_usage_bytes(&cluster.data_directory(0));
     assert!(taken <= NEW_MEMBER_BYTES_MAX, "{taken}");
 }
 
 const RESERVE: &str = "kvorum_disk_reserve_bytes";
 
-fn metric(cluster: &Cluster, name: &str) -> f64 {
+fn read_metric(cluster: &TestCluster, name: &str) -> f64 {
     let page = get(cluster.client_port(0), "/metrics").expect("an HTTP response");
-    samples(&page.body)[name]
+    parse_metric_samples(&page.body)[name]
 }
 
 /// Number of puts and value size. All puts overwrite the same key.
@@ -171,9 +188,9 @@ const SMALL_DISK_PUTS: (usize, usize) = (3_000, 32 << 10);
 
 /// 64 MiB is barely enough for official etcd to start.
 #[test]
-fn small_disk_takes_more_writes_than_it_could_hold() {
+fn small_disk_reclaims_space_under_sustained_writes() {
     let test = "small_disk_reclaims_space_under_sustained_writes";
-    let Some(cluster) = on_tmpfs(test, "", "size=64M", &[]) else {
+    let Some(cluster) = start_on_tmpfs(test, "", "size=64M", &[]) else {
         return;
     };
     block_on(async {
@@ -181,19 +198,19 @@ fn small_disk_takes_more_writes_than_it_could_hold() {
         let (puts, bytes) = SMALL_DISK_PUTS;
         for _ in 0..puts {
             let revision = loop {
-                match connection.put_bytes("k", bytes).await {
+                match connection.put_value_of_size("k", bytes).await {
                     Ok(revision) => break revision,
                     // Writes can outpace the removal of old WAL files.
-                    Err(failure) => assert_eq!(failure, refused()),
+                    Err(failure) => assert_eq!(failure, no_space_error()),
                 }
-                wait_alarms(&connection, 0).await;
+                wait_for_alarm_count(&connection, 0).await;
             };
             compact(&connection, revision).await;
         }
     });
 }
 
-async fn compact(connection: &Connection, revision: i64) {
+async fn compact(connection: &RawGrpcConnection, revision: i64) {
     let compact = CompactionRequest {
         revision,
         physical: true,
@@ -204,7 +221,7 @@ async fn compact(connection: &Connection, revision: i64) {
         .expect("compact");
 }
 
-async fn delete_all(connection: &Connection) -> i64 {
+async fn delete_all(connection: &RawGrpcConnection) -> i64 {
     let everything = DeleteRangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
@@ -217,7 +234,7 @@ async fn delete_all(connection: &Connection) -> i64 {
     deleted.header.expect("a header").revision
 }
 
-async fn alarms(connection: &Connection) -> usize {
+async fn alarm_count(connection: &RawGrpcConnection) -> usize {
     let request = AlarmRequest {
         action: AlarmAction::Get as i32,
         ..AlarmRequest::default()
@@ -229,35 +246,38 @@ async fn alarms(connection: &Connection) -> usize {
     response.alarms.len()
 }
 
-async fn wait_alarms(connection: &Connection, count: usize) {
-    while alarms(connection).await != count {
-        tokio::time::sleep(PAUSE).await;
+async fn wait_for_alarm_count(connection: &RawGrpcConnection, count: usize) {
+    while alarm_count(connection).await != count {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 #[test]
-fn disk_without_inodes_refuses_writes_and_comes_back() {
+fn inode_exhaustion_blocks_writes_until_inodes_are_freed() {
     let test = "inode_exhaustion_blocks_writes_until_inodes_are_freed";
     // Frequent checkpoints keep creating files.
     let flags = [
         "--experimental-kvorum-checkpoint-pause=100ms",
         "--snapshot-count=10",
     ];
-    let Some(cluster) = on_tmpfs(test, "", "size=1G,nr_inodes=400", &flags) else {
+    let Some(cluster) = start_on_tmpfs(test, "", "size=1G,nr_inodes=400", &flags) else {
         return;
     };
-    let folder = inside(&cluster, "other");
+    let folder = path_in_mount_namespace(&cluster, "other");
     fs::create_dir(&folder).expect("a directory");
     block_on(async {
         let connection = connect(&cluster, 0).await;
         for _ in 0..100 {
-            connection.put_bytes("k", 1000).await.expect("put");
+            connection.put_value_of_size("k", 1000).await.expect("put");
         }
         let files =
             (0..).take_while(|number| fs::write(folder.join(number.to_string()), "").is_ok());
         assert!(files.count() > 100);
-        wait_alarms(&connection, 1).await;
-        assert_eq!(connection.put_bytes("k", 1).await, Err(refused()));
+        wait_for_alarm_count(&connection, 1).await;
+        assert_eq!(
+            connection.put_value_of_size("k", 1).await,
+            Err(no_space_error())
+        );
         // Reads and deletes still work.
         let range = RangeRequest {
             key: "k".into(),
@@ -268,11 +288,14 @@ fn disk_without_inodes_refuses_writes_and_comes_back() {
         let revision = delete_all(&connection).await;
         compact(&connection, revision).await;
         let message = "out of inodes";
-        assert!(cluster.logs(0, message, Duration::from_secs(60)), "{message}");
+        assert!(
+            cluster.wait_for_log_line(0, message, Duration::from_secs(60)),
+            "{message}"
+        );
 
         fs::remove_dir_all(&folder).expect("the binary is installed");
-        wait_alarms(&connection, 0).await;
-        connection.put_bytes("k", 1).await.expect("put");
+        wait_for_alarm_count(&connection, 0).await;
+        connection.put_value_of_size("k", 1).await.expect("put");
     });
 }
 
@@ -280,8 +303,8 @@ fn disk_without_inodes_refuses_writes_and_comes_back() {
 const QUOTA: &str = "--quota-backend-bytes=53248";
 
 #[test]
-fn full_store_takes_writes_again_after_deletes_and_compaction() {
-    let Some(cluster) = Cluster::start(&[Subject::Kvorum; 3], &[QUOTA]) else {
+fn quota_alarm_clears_after_delete_and_compaction() {
+    let Some(cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 3], &[QUOTA]) else {
         return;
     };
     block_on(async {
@@ -291,22 +314,22 @@ fn full_store_takes_writes_again_after_deletes_and_compaction() {
             connect(&cluster, 2).await,
         ];
         let full = loop {
-            if let Err(failure) = members[0].put_bytes("k", 4096).await {
+            if let Err(failure) = members[0].put_value_of_size("k", 4096).await {
                 break failure;
             }
         };
-        assert_eq!(full, refused());
-        wait_alarms(&members[1], 1).await;
+        assert_eq!(full, no_space_error());
+        wait_for_alarm_count(&members[1], 1).await;
         let revision = delete_all(&members[1]).await;
         compact(&members[1], revision).await;
         // Neither a defragmentation nor a manual disarm is needed.
-        wait_alarms(&members[2], 0).await;
+        wait_for_alarm_count(&members[2], 0).await;
         for member in &members {
             member
-                .put_bytes("k", 4096)
+                .put_value_of_size("k", 4096)
                 .await
                 .expect("puts succeed after space is freed");
         }
-        assert_eq!(alarms(&members[0]).await, 0);
+        assert_eq!(alarm_count(&members[0]).await, 0);
     });
 }

@@ -2,28 +2,30 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum_e2e::grpc::{Connection, block_on};
-use kvorum_e2e::http::{Page, exchange, get};
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::http::{FetchedPage, get, send_raw_http};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::Process;
-use kvorum_e2e::server::{Server, free_port};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::BackgroundProcess;
+use kvorum_e2e::server::{SingleMemberServer, free_port};
 use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
 
 on_each_server!(
-    origins_and_hosts_are_checked_against_their_lists,
-    http_and_metrics_get_ports_of_their_own,
+    cors_and_host_whitelist_are_enforced,
+    http_and_metrics_can_use_separate_ports,
     extensive_metrics_measure_each_method,
     slow_calls_and_applies_are_logged,
-    the_log_lies_where_it_is_told_to,
-    two_processes_share_a_port_when_both_are_told_to,
-    a_physical_compaction_is_waited_for_longer_than_other_requests,
+    wal_dir_flag_relocates_the_wal,
+    socket_reuse_flags_allow_sharing_a_port,
+    physical_compaction_may_exceed_request_timeout,
 );
 
-async fn range(port: u16) -> bool {
-    let connection = Connection::open(port).await.expect("the server accepts connections");
+async fn range_succeeds(port: u16) -> bool {
+    let connection = RawGrpcConnection::open(port)
+        .await
+        .expect("the server accepts connections");
     let request = RangeRequest {
         key: "a".into(),
         ..RangeRequest::default()
@@ -32,16 +34,16 @@ async fn range(port: u16) -> bool {
     response.map(|_: RangeResponse| ()).is_ok()
 }
 
-fn origins_and_hosts_are_checked_against_their_lists(subject: Subject) {
+fn cors_and_host_whitelist_are_enforced(subject: ServerUnderTest) {
     let flags = ["--cors=http://here:80", "--host-whitelist=127.0.0.1"];
-    let Some(server) = Server::start(subject, &flags) else {
+    let Some(server) = SingleMemberServer::start(subject, &flags) else {
         return;
     };
     let get_health = |host: &str, origin: &str| {
         let request = format!(
             "GET /health HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nConnection: close\r\n\r\n"
         );
-        let response = exchange(server.port(), request.as_bytes()).expect("a response");
+        let response = send_raw_http(server.port(), request.as_bytes()).expect("a response");
         String::from_utf8_lossy(&response).to_lowercase()
     };
     let response = get_health("127.0.0.1:1", "http://here:80");
@@ -52,15 +54,18 @@ fn origins_and_hosts_are_checked_against_their_lists(subject: Subject) {
     );
     let response = get_health("127.0.0.1", "http://elsewhere:80");
     assert!(response.starts_with("http/1.1 200"), "{response}");
-    assert!(!response.contains("access-control-allow-origin"), "{response}");
+    assert!(
+        !response.contains("access-control-allow-origin"),
+        "{response}"
+    );
     let response = get_health("elsewhere", "http://here:80");
     assert!(response.starts_with("http/1.1 421"), "{response}");
     assert!(response.contains("cve-2018-5702"), "{response}");
 }
 
-fn http_and_metrics_get_ports_of_their_own(subject: Subject) {
+fn http_and_metrics_can_use_separate_ports(subject: ServerUnderTest) {
     let (http, metrics) = (free_port(), free_port());
-    let Some(server) = Server::start(
+    let Some(server) = SingleMemberServer::start(
         subject,
         &[
             &format!("--listen-client-http-urls=http://127.0.0.1:{http}"),
@@ -69,22 +74,26 @@ fn http_and_metrics_get_ports_of_their_own(subject: Subject) {
     ) else {
         return;
     };
-    let status = |port, path| get(port, path).map(|page: Page| page.status).ok();
-    assert!(block_on(range(server.port())));
-    assert_eq!(status(server.port(), "/version"), None, "the port must serve only gRPC");
+    let status = |port, path| get(port, path).map(|page: FetchedPage| page.status).ok();
+    assert!(block_on(range_succeeds(server.port())));
+    assert_eq!(
+        status(server.port(), "/version"),
+        None,
+        "the port must serve only gRPC"
+    );
     assert_eq!(status(http, "/version"), Some(200));
     assert_eq!(status(metrics, "/metrics"), Some(200));
     assert_eq!(status(metrics, "/health"), Some(200));
     assert_eq!(status(metrics, "/version"), Some(404));
 }
 
-fn extensive_metrics_measure_each_method(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--metrics=extensive"]) else {
+fn extensive_metrics_measure_each_method(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--metrics=extensive"]) else {
         return;
     };
-    assert!(block_on(range(server.port())));
+    assert!(block_on(range_succeeds(server.port())));
     // The metric is updated after the response is sent.
-    server.wait("duration of a range", || {
+    server.poll_until("duration of a range", || {
         let page = get(server.port(), "/metrics").expect("an HTTP response");
         let measured = page.body.lines().any(|line| {
             line.starts_with("grpc_server_handling_seconds_count")
@@ -95,16 +104,18 @@ fn extensive_metrics_measure_each_method(subject: Subject) {
     });
 }
 
-fn slow_calls_and_applies_are_logged(subject: Subject) {
+fn slow_calls_and_applies_are_logged(subject: ServerUnderTest) {
     let flags = [
         "--warning-apply-duration=1ns",
         "--warning-unary-request-duration=1ns",
     ];
-    let Some(server) = Server::start(subject, &flags) else {
+    let Some(server) = SingleMemberServer::start(subject, &flags) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let request = PutRequest {
             key: "a".into(),
             ..PutRequest::default()
@@ -113,12 +124,15 @@ fn slow_calls_and_applies_are_logged(subject: Subject) {
         response.map(|_: PutResponse| ()).expect("put");
     });
     for text in ["apply request took too long", "request stats"] {
-        assert!(server.logs(text, Duration::from_secs(60)), "no {text}");
+        assert!(
+            server.wait_for_log_line(text, Duration::from_secs(60)),
+            "no {text}"
+        );
     }
 }
 
-fn the_log_lies_where_it_is_told_to(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--wal-dir=elsewhere"]) else {
+fn wal_dir_flag_relocates_the_wal(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--wal-dir=elsewhere"]) else {
         return;
     };
     let data = server.data_directory();
@@ -128,21 +142,29 @@ fn the_log_lies_where_it_is_told_to(subject: Subject) {
     assert!(!data.join("member/wal").exists());
 }
 
-fn two_processes_share_a_port_when_both_are_told_to(subject: Subject) {
+fn socket_reuse_flags_allow_sharing_a_port(subject: ServerUnderTest) {
     let flags = ["--socket-reuse-port", "--socket-reuse-address"];
     let (Some(server), Some(second)) = (
-        Server::start(subject, &flags),
-        Server::prepare(subject, &flags),
+        SingleMemberServer::start(subject, &flags),
+        SingleMemberServer::new_unstarted(subject, &flags),
     ) else {
         return;
     };
-    let mut second_process = Process::spawn(&mut second.command(server.port()));
-    let ready = second_process.wait_for(subject.ready_line(), 0, Duration::from_secs(60));
-    assert!(ready.is_some(), "{}", second_process.lines().join("\n"));
+    let mut second_process = BackgroundProcess::spawn(&mut second.launch_command(server.port()));
+    let ready = second_process.wait_for_output_line(
+        subject.ready_log_message(),
+        0,
+        Duration::from_secs(60),
+    );
+    assert!(
+        ready.is_some(),
+        "{}",
+        second_process.output_lines().join("\n")
+    );
     second_process.kill();
 }
 
-fn a_physical_compaction_is_waited_for_longer_than_other_requests(subject: Subject) {
+fn physical_compaction_may_exceed_request_timeout(subject: ServerUnderTest) {
     let flags = [
         "--heartbeat-interval=10",
         "--election-timeout=50",
@@ -151,11 +173,13 @@ fn a_physical_compaction_is_waited_for_longer_than_other_requests(subject: Subje
     ];
     // 5 s and two election timeouts.
     let request_timeout = Duration::from_millis(5100);
-    let Some(server) = Server::start(subject, &flags) else {
+    let Some(server) = SingleMemberServer::start(subject, &flags) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let put = PutRequest {
             key: "k".into(),
             ..PutRequest::default()

@@ -3,30 +3,30 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kvorum_e2e::grpc::{Connection, block_on};
-use kvorum_e2e::machine_time::MachineTime;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{Subject, peer};
-use kvorum_e2e::process::{Process, run};
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Must match the TTL in the registration program.
 const TTL: Duration = Duration::from_secs(5);
 
 /// Runs a Go program against a fresh server.
-fn check(subject: Subject, name: &str, verb: Option<&str>, expected: &str) {
-    let Some(program) = peer("client-go", name) else {
+fn assert_program_output(subject: ServerUnderTest, name: &str, verb: Option<&str>, expected: &str) {
+    let Some(program) = third_party_file("client-go", name) else {
         return;
     };
-    let Some(server) = Server::start(subject, &[]) else {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let mut command = Command::new(program);
-    let outcome = run(command.arg(server.endpoint()).args(verb), "", LIMIT);
+    let outcome = run_to_completion(command.arg(server.endpoint()).args(verb), "", TIMEOUT);
     assert_eq!(outcome.stdout, expected, "{}", outcome.stderr);
     assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
 }
@@ -39,8 +39,8 @@ on_each_server!(
     registration_disappears_after_a_kill,
 );
 
-fn put_and_get_with_deadlines(subject: Subject) {
-    check(
+fn put_and_get_with_deadlines(subject: ServerUnderTest) {
+    assert_program_output(
         subject,
         "kv",
         None,
@@ -50,8 +50,8 @@ fn put_and_get_with_deadlines(subject: Subject) {
     );
 }
 
-fn watch_prints_type_key_and_value(subject: Subject) {
-    check(
+fn watch_prints_type_key_and_value(subject: ServerUnderTest) {
+    assert_program_output(
         subject,
         "watch",
         None,
@@ -63,8 +63,8 @@ fn watch_prints_type_key_and_value(subject: Subject) {
     );
 }
 
-fn service_discovery_by_prefix(subject: Subject) {
-    check(
+fn service_discovery_by_prefix(subject: ServerUnderTest) {
+    assert_program_output(
         subject,
         "discovery",
         None,
@@ -74,8 +74,8 @@ fn service_discovery_by_prefix(subject: Subject) {
     );
 }
 
-fn registration_is_kept_alive_and_revoked(subject: Subject) {
-    check(
+fn registration_is_kept_alive_and_revoked(subject: ServerUnderTest) {
+    assert_program_output(
         subject,
         "registration",
         Some("revoke"),
@@ -87,44 +87,49 @@ fn registration_is_kept_alive_and_revoked(subject: Subject) {
     );
 }
 
-fn registration_disappears_after_a_kill(subject: Subject) {
+fn registration_disappears_after_a_kill(subject: ServerUnderTest) {
     // Expiry is checked every 500 ms, plus slack for a busy machine.
-    const LATE: Duration = Duration::from_secs(3);
+    const EXPIRY_SLACK: Duration = Duration::from_secs(3);
     const ALIVE: &str = "alive 5";
-    let Some(program) = peer("client-go", "registration") else {
+    let Some(program) = third_party_file("client-go", "registration") else {
         return;
     };
-    let Some(server) = Server::start(subject, &[]) else {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let mut command = Command::new(&program);
-    let mut holder = Process::spawn(command.args([server.endpoint().as_str(), "hold"]));
+    let mut holder = BackgroundProcess::spawn(command.args([server.endpoint().as_str(), "hold"]));
     // Five keep-alives take longer than the TTL, which proves that they renew the lease.
     let mut from = 0;
     for _ in 0..5 {
-        let line = holder.wait_for(ALIVE, from, LIMIT);
-        from = 1 + line.unwrap_or_else(|| panic!("not kept alive: {:?}", holder.lines()));
+        let line = holder.wait_for_output_line(ALIVE, from, TIMEOUT);
+        from = 1 + line.unwrap_or_else(|| panic!("not kept alive: {:?}", holder.output_lines()));
     }
     holder.kill();
-    let (killed, late) = (Instant::now(), MachineTime::start());
-    let left = block_on(lifetime_left(server.port()));
+    let (killed, late) = (Instant::now(), StallTolerantStopwatch::start());
+    let left = block_on(remaining_ttl(server.port()));
     let mut command = Command::new(&program);
-    let gone = run(
+    let gone = run_to_completion(
         command.args([server.endpoint().as_str(), "gone"]),
         "",
-        LIMIT,
+        TIMEOUT,
     );
     let took = killed.elapsed();
     let late = late.elapsed();
     assert_eq!(gone.stdout, "present 1\nDELETE\n", "{}", gone.stderr);
     // Expiry is never early and at most slightly late.
-    assert!(took >= left, "expired after {took:?} despite a remaining TTL of {left:?}");
-    assert!(late < TTL + LATE, "expired only after {late:?}");
+    assert!(
+        took >= left,
+        "expired after {took:?} despite a remaining TTL of {left:?}"
+    );
+    assert!(late < TTL + EXPIRY_SLACK, "expired only after {late:?}");
 }
 
 /// Returns the remaining TTL of the server's only lease, in whole seconds.
-async fn lifetime_left(port: u16) -> Duration {
-    let connection = Connection::open(port).await.expect("the server accepts connections");
+async fn remaining_ttl(port: u16) -> Duration {
+    let connection = RawGrpcConnection::open(port)
+        .await
+        .expect("the server accepts connections");
     let request = LeaseLeasesRequest {};
     let response = connection.call("etcdserverpb.Lease/LeaseLeases", &request);
     let leases: LeaseLeasesResponse = response.await.expect("leases");

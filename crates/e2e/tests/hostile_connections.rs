@@ -7,11 +7,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
@@ -35,43 +35,46 @@ const GOAWAY: u8 = 7;
 const CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 
 on_each_server!(
-    rubbish_instead_of_http_is_closed,
+    connection_sending_garbage_is_closed,
     malformed_http_is_answered_with_400,
-    half_open_and_slow_connections_hurt_nobody,
-    many_idle_connections_hurt_nobody,
-    a_flood_of_pings_ends_its_own_connection_only,
-    a_flood_of_resets_hurts_nobody,
-    a_watch_that_is_never_read_hurts_nobody,
+    stalled_connections_do_not_block_other_clients,
+    many_idle_connections_do_not_block_other_clients,
+    ping_flood_closes_only_offending_connection,
+    stream_reset_flood_does_not_block_other_clients,
+    unread_watch_does_not_block_other_clients,
 );
 
 /// One put and one read over a new connection.
-async fn assert_serves(server: &Server) {
-    let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+async fn assert_put_and_get_succeed(server: &SingleMemberServer) {
+    let connection = RawGrpcConnection::open(server.port())
+        .await
+        .expect("the server accepts connections");
     let put = PutRequest {
         key: "serves".into(),
         value: "x".into(),
         ..PutRequest::default()
     };
-    let written: Result<PutResponse, Failure> = connection.call(PUT, &put).await;
+    let written: Result<PutResponse, RawGrpcError> = connection.call(PUT, &put).await;
     written.expect("put");
     let range = RangeRequest {
         key: "serves".into(),
         ..RangeRequest::default()
     };
-    let read: Result<RangeResponse, Failure> = connection.call(RANGE, &range).await;
+    let read: Result<RangeResponse, RawGrpcError> = connection.call(RANGE, &range).await;
     assert_eq!(read.expect("range").count, 1);
 }
 
-fn connect(server: &Server) -> TcpStream {
-    let stream = TcpStream::connect(("127.0.0.1", server.port())).expect("the server accepts connections");
+fn connect(server: &SingleMemberServer) -> TcpStream {
+    let stream =
+        TcpStream::connect(("127.0.0.1", server.port())).expect("the server accepts connections");
     stream
         .set_read_timeout(Some(Duration::from_secs(60)))
         .expect("the timeout is set");
     stream
 }
 
-fn rubbish_instead_of_http_is_closed(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+fn connection_sending_garbage_is_closed(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     for garbage in [
@@ -87,13 +90,16 @@ fn rubbish_instead_of_http_is_closed(subject: Subject) {
             .expect("shutdown succeeds");
         let mut response = Vec::new();
         let _ = stream.read_to_end(&mut response);
-        assert!(response.len() < 1000, "unexpectedly long response to garbage: {response:?}");
+        assert!(
+            response.len() < 1000,
+            "unexpectedly long response to garbage: {response:?}"
+        );
     }
-    block_on(assert_serves(&server));
+    block_on(assert_put_and_get_succeed(&server));
 }
 
-fn malformed_http_is_answered_with_400(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+fn malformed_http_is_answered_with_400(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     let long = format!(
@@ -141,15 +147,15 @@ fn malformed_http_is_answered_with_400(subject: Subject) {
         ("headers over 1 MiB", long.as_bytes(), "HTTP/1.1 431"),
     ];
     for (name, request, expected) in cases {
-        let response = http::exchange(server.port(), request).expect("a response");
+        let response = http::send_raw_http(server.port(), request).expect("a response");
         let response = String::from_utf8_lossy(&response).into_owned();
         assert!(response.starts_with(expected), "{name}: {response}");
     }
-    block_on(assert_serves(&server));
+    block_on(assert_put_and_get_succeed(&server));
 }
 
-fn half_open_and_slow_connections_hurt_nobody(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+fn stalled_connections_do_not_block_other_clients(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     let mut kept = Vec::new();
@@ -164,7 +170,7 @@ fn half_open_and_slow_connections_hurt_nobody(subject: Subject) {
         stream.write_all(start).expect("the data is sent");
         kept.push(stream);
     }
-    block_on(assert_serves(&server));
+    block_on(assert_put_and_get_succeed(&server));
     // The last connection completes its request byte by byte.
     let mut slow = kept.pop().expect("a stalled connection");
     slow.set_nodelay(true).expect("TCP_NODELAY is set");
@@ -176,35 +182,35 @@ fn half_open_and_slow_connections_hurt_nobody(subject: Subject) {
     let mut response = String::new();
     slow.read_to_string(&mut response).expect("a response");
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    block_on(assert_serves(&server));
+    block_on(assert_put_and_get_succeed(&server));
 }
 
 /// Serializes tests that use most of the file descriptor limit.
 static MANY_FILES: Mutex<()> = Mutex::new(());
 
-fn many_idle_connections_hurt_nobody(subject: Subject) {
+fn many_idle_connections_do_not_block_other_clients(subject: ServerUnderTest) {
     const CONNECTIONS_MAX: u64 = 10_000;
     /// File descriptors reserved for other tests and for the server itself.
     const FILES_LEFT: u64 = 1_000;
     /// Every nth connection is reused at the end.
-    const PER_CALL: usize = 20;
+    const REUSE_EVERY: usize = 20;
     let guard = MANY_FILES.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     // The server has this process's limit, and raises it in the same way.
-    let connections = CONNECTIONS_MAX.min(raise_open_files().saturating_sub(FILES_LEFT));
+    let connections = CONNECTIONS_MAX.min(raise_open_file_limit().saturating_sub(FILES_LEFT));
     let before = resident_kilobytes(server.pid());
     block_on(async {
         let mut idle = Vec::new();
         for number in 0..connections {
-            let connection = Connection::open(server.port()).await;
+            let connection = RawGrpcConnection::open(server.port()).await;
             idle.push(connection.unwrap_or_else(|error| panic!("connection {number}: {error}")));
             if number % 1_000 == 0 {
-                assert_serves(&server).await;
+                assert_put_and_get_succeed(&server).await;
             }
         }
-        assert_serves(&server).await;
+        assert_put_and_get_succeed(&server).await;
         let after = resident_kilobytes(server.pid());
         eprintln!(
             "{subject:?}: {before} kB before, {after} kB with {connections} of {CONNECTIONS_MAX} \
@@ -215,8 +221,8 @@ fn many_idle_connections_hurt_nobody(subject: Subject) {
             key: "serves".into(),
             ..RangeRequest::default()
         };
-        for connection in idle.iter().step_by(PER_CALL) {
-            let read: Result<RangeResponse, Failure> = connection.call(RANGE, &range).await;
+        for connection in idle.iter().step_by(REUSE_EVERY) {
+            let read: Result<RangeResponse, RawGrpcError> = connection.call(RANGE, &range).await;
             assert_eq!(read.expect("an idle connection wakes up").count, 1);
         }
     });
@@ -224,7 +230,7 @@ fn many_idle_connections_hurt_nobody(subject: Subject) {
 }
 
 /// Returns the new limit.
-fn raise_open_files() -> u64 {
+fn raise_open_file_limit() -> u64 {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: maximum,
@@ -244,9 +250,9 @@ fn resident_kilobytes(pid: u32) -> u64 {
         .expect("a number of kB")
 }
 
-fn a_flood_of_pings_ends_its_own_connection_only(subject: Subject) {
+fn ping_flood_closes_only_offending_connection(subject: ServerUnderTest) {
     const PINGS: usize = 20_000;
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     let mut stream = connect(&server);
@@ -264,14 +270,14 @@ fn a_flood_of_pings_ends_its_own_connection_only(subject: Subject) {
     let _ = stream.shutdown(std::net::Shutdown::Write);
     let responses = responses.join().expect("the reader ends");
     assert!(
-        frames(&responses).contains(&GOAWAY),
+        http2_frame_types(&responses).contains(&GOAWAY),
         "no GOAWAY among {:?}",
-        frames(&responses).len()
+        http2_frame_types(&responses).len()
     );
-    block_on(assert_serves(&server));
+    block_on(assert_put_and_get_succeed(&server));
 }
 
-fn frames(mut bytes: &[u8]) -> Vec<u8> {
+fn http2_frame_types(mut bytes: &[u8]) -> Vec<u8> {
     let mut types = Vec::new();
     while let [high, middle, low, kind, _, _, _, _, _, rest @ ..] = bytes {
         types.push(*kind);
@@ -281,34 +287,42 @@ fn frames(mut bytes: &[u8]) -> Vec<u8> {
     types
 }
 
-fn a_flood_of_resets_hurts_nobody(subject: Subject) {
+fn stream_reset_flood_does_not_block_other_clients(subject: ServerUnderTest) {
     const STREAMS: usize = 5_000;
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     block_on(async {
-        let flood = Connection::open(server.port()).await.expect("the server accepts connections");
+        let flood = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         for _ in 0..STREAMS {
             // The server is allowed to close the connection.
-            let Ok(mut stream) = flood.start(RANGE, &[]).await else {
+            let Ok(mut stream) = flood.start_call(RANGE, &[]).await else {
                 break;
             };
             stream.reset();
         }
-        assert_serves(&server).await;
+        assert_put_and_get_succeed(&server).await;
     });
 }
 
-fn a_watch_that_is_never_read_hurts_nobody(subject: Subject) {
+fn unread_watch_does_not_block_other_clients(subject: ServerUnderTest) {
     const PUTS: u32 = 400;
     const VALUE_BYTES: usize = 100_000;
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     block_on(async {
-        let stalled = Connection::open(server.port()).await.expect("the server accepts connections");
-        let active = Connection::open(server.port()).await.expect("the server accepts connections");
-        let writer = Connection::open(server.port()).await.expect("the server accepts connections");
+        let stalled = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
+        let active = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
+        let writer = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let create = WatchCreateRequest {
             key: "w".into(),
             ..WatchCreateRequest::default()
@@ -316,9 +330,19 @@ fn a_watch_that_is_never_read_hurts_nobody(subject: Subject) {
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        let mut never_read = stalled.open_stream(WATCH, &request).await.expect("open succeeds");
-        let mut read = active.open_stream(WATCH, &request).await.expect("open succeeds");
-        let created: WatchResponse = read.next().await.expect("a response").expect("the stream is open");
+        let mut never_read = stalled
+            .open_stream(WATCH, &request)
+            .await
+            .expect("open succeeds");
+        let mut read = active
+            .open_stream(WATCH, &request)
+            .await
+            .expect("open succeeds");
+        let created: WatchResponse = read
+            .next()
+            .await
+            .expect("a response")
+            .expect("the stream is open");
         assert!(created.created);
         let value = Bytes::from(vec![b'x'; VALUE_BYTES]);
         let mut observed = 0;
@@ -328,18 +352,26 @@ fn a_watch_that_is_never_read_hurts_nobody(subject: Subject) {
                 value: value.clone(),
                 ..PutRequest::default()
             };
-            let written: Result<PutResponse, Failure> = writer.call(PUT, &put).await;
+            let written: Result<PutResponse, RawGrpcError> = writer.call(PUT, &put).await;
             written.unwrap_or_else(|error| panic!("put {number}: {error}"));
-            let response: WatchResponse = read.next().await.expect("a response").expect("the stream is open");
+            let response: WatchResponse = read
+                .next()
+                .await
+                .expect("a response")
+                .expect("the stream is open");
             observed += response.events.len() as u32;
         }
         assert_eq!(observed, PUTS, "the other watcher misses nothing");
         // The stalled watcher also gets every event once it starts reading.
         let mut late = 0;
         while late < PUTS {
-            let response: WatchResponse = never_read.next().await.expect("a response").expect("the stream is open");
+            let response: WatchResponse = never_read
+                .next()
+                .await
+                .expect("a response")
+                .expect("the stream is open");
             late += response.events.len() as u32;
         }
-        assert_serves(&server).await;
+        assert_put_and_get_succeed(&server).await;
     });
 }

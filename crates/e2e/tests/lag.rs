@@ -6,10 +6,10 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
+use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::small_disk::SmallDisk;
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use tokio::sync::Notify;
@@ -25,22 +25,22 @@ const LARGE_BYTES: usize = 64 << 10;
 const SMALL_PUTS: usize = 6_000;
 /// Limit on the additional puts that are sent until one is rejected.
 const LATE_PUTS_MAX: u32 = 3_000;
-const NEXT_PUT: Duration = Duration::from_millis(20);
-const CATCH_UP: Duration = Duration::from_secs(120);
+const PUT_INTERVAL: Duration = Duration::from_millis(20);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
-on_each_server!(writes_are_refused_while_applying_lags);
+on_each_server!(writes_are_rejected_while_apply_lags);
 
 /// Blocks writes to a file system until dropped.
-struct Frozen(PathBuf);
+struct FrozenFileSystem(PathBuf);
 
-impl Frozen {
+impl FrozenFileSystem {
     fn new(directory: &Path) -> Self {
         assert!(fsfreeze("--freeze", directory), "fsfreeze failed");
         Self(directory.to_owned())
     }
 }
 
-impl Drop for Frozen {
+impl Drop for FrozenFileSystem {
     fn drop(&mut self) {
         // Writers are in uninterruptible sleep until this runs.
         fsfreeze("--unfreeze", &self.0);
@@ -53,10 +53,10 @@ fn fsfreeze(option: &str, directory: &Path) -> bool {
 }
 
 /// The WAL stays on the normal disk. Records a skip and returns `None` if no file system can be mounted.
-fn member(subject: Subject) -> Option<(Cluster, SmallDisk)> {
-    let mut cluster = Cluster::prepare(&[subject], &[])?;
+fn start_with_separate_state_disk(subject: ServerUnderTest) -> Option<(TestCluster, SmallDisk)> {
+    let mut cluster = TestCluster::new_unstarted(&[subject], &[])?;
     let test = "writes_are_rejected_while_apply_lags";
-    let disk = SmallDisk::give(&mut cluster, 0, DISK_BYTES, test)?;
+    let disk = SmallDisk::mount_for_member(&mut cluster, 0, DISK_BYTES, test)?;
     let log = cluster.folder().join("log").display().to_string();
     cluster.add_flags(0, &["--wal-dir", &log]);
     cluster.launch(0);
@@ -64,12 +64,15 @@ fn member(subject: Subject) -> Option<(Cluster, SmallDisk)> {
     Some((cluster, disk))
 }
 
-async fn put(connection: Connection, key: usize, bytes: usize) -> Result<(), Failure> {
+async fn put(connection: RawGrpcConnection, key: usize, bytes: usize) -> Result<(), RawGrpcError> {
     let key = format!("key-{key:05}");
-    connection.put_bytes(&key, bytes).await.map(drop)
+    connection.put_value_of_size(&key, bytes).await.map(drop)
 }
 
-async fn count(connection: &Connection, serializable: bool) -> Result<usize, Failure> {
+async fn count_keys(
+    connection: &RawGrpcConnection,
+    serializable: bool,
+) -> Result<usize, RawGrpcError> {
     let request = RangeRequest {
         key: "key-".into(),
         range_end: "key.".into(),
@@ -81,21 +84,21 @@ async fn count(connection: &Connection, serializable: bool) -> Result<usize, Fai
     Ok(range.await?.count as usize)
 }
 
-fn writes_are_refused_while_applying_lags(subject: Subject) {
-    let Some((cluster, disk)) = member(subject) else {
+fn writes_are_rejected_while_apply_lags(subject: ServerUnderTest) {
+    let Some((cluster, disk)) = start_with_separate_state_disk(subject) else {
         return;
     };
     // Codes 2, Unknown, and 14, Unavailable.
-    let failure = |code, message: &str| Failure::Status {
+    let failure = |code, message: &str| RawGrpcError::Status {
         code,
         message: message.into(),
     };
     let refused = failure(2, "etcdserver: too many requests");
     let timed_out = failure(14, "etcdserver: request timed out");
     block_on(async {
-        let open = Connection::open(cluster.client_port(0)).await;
+        let open = RawGrpcConnection::open(cluster.client_port(0)).await;
         let connection = open.expect("the server accepts connections");
-        let frozen = Frozen::new(disk.data());
+        let frozen = FrozenFileSystem::new(disk.data_directory());
 
         let (mut puts, rejection) = (JoinSet::new(), Arc::new(Notify::new()));
         let mut key = 0;
@@ -115,14 +118,14 @@ fn writes_are_refused_while_applying_lags(subject: Subject) {
         (0..SMALL_PUTS).for_each(|_| start(1));
         // Only puts that arrive after the backlog has been committed are rejected.
         let mut late = 0;
-        while timeout(NEXT_PUT, rejection.notified()).await.is_err() {
+        while timeout(PUT_INTERVAL, rejection.notified()).await.is_err() {
             start(1);
             late += 1;
             assert!(late < LATE_PUTS_MAX, "no put was rejected");
         }
         // Official etcd's reads wait for its database.
-        if subject == Subject::Kvorum {
-            let read = count(&connection, true).await;
+        if subject == ServerUnderTest::Kvorum {
+            let read = count_keys(&connection, true).await;
             assert!(read.is_ok(), "serializable read failed: {read:?}");
         }
         drop(frozen);
@@ -138,10 +141,12 @@ fn writes_are_refused_while_applying_lags(subject: Subject) {
         let started = Instant::now();
         while let Err(failure) = put(connection.clone(), 0, 1).await {
             let behind = [&refused, &timed_out].contains(&&failure);
-            assert!(behind && started.elapsed() < CATCH_UP, "{failure}");
-            sleep(NEXT_PUT).await;
+            assert!(behind && started.elapsed() < CATCH_UP_TIMEOUT, "{failure}");
+            sleep(PUT_INTERVAL).await;
         }
-        let kept = count(&connection, false).await.expect("the read succeeds");
+        let kept = count_keys(&connection, false)
+            .await
+            .expect("the read succeeds");
         assert!(kept >= acknowledged, "{kept} of {acknowledged}");
     });
 }

@@ -5,11 +5,11 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
-use kvorum_e2e::grpc::{Connection, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::Process;
-use kvorum_e2e::server::{Server, free_port};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::BackgroundProcess;
+use kvorum_e2e::server::{SingleMemberServer, free_port};
 use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, LeaseGrantRequest,
     LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -17,7 +17,7 @@ use kvorum_proto::etcdserverpb::{
 
 /// Shutdown deadline for Kvorum. Official etcd drains connections and may take longer.
 const STOP_LIMIT: Duration = Duration::from_millis(1500);
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const SIGTERM: i32 = 15;
 /// Torn writes are detected per disk sector.
 const SECTOR: usize = 512;
@@ -26,14 +26,16 @@ on_each_server!(
     sigterm_ends_the_process_while_clients_are_connected,
     a_restart_keeps_keys_leases_and_hash,
     a_second_process_waits_for_the_data_directory,
-    a_damaged_record_with_valid_ones_behind_it_is_refused,
+    corrupt_record_in_middle_of_wal_fails_startup,
     a_torn_last_record_is_dropped,
-    the_data_directory_is_private_and_its_log_is_named_as_usual,
+    file_permissions_and_wal_name_match_etcd,
     every_log_line_is_a_json_object,
 );
 
 async fn put(port: u16, key: String, value: Vec<u8>) {
-    let connection = Connection::open(port).await.expect("the server accepts connections");
+    let connection = RawGrpcConnection::open(port)
+        .await
+        .expect("the server accepts connections");
     let request = PutRequest {
         key: key.into(),
         value: value.into(),
@@ -45,8 +47,10 @@ async fn put(port: u16, key: String, value: Vec<u8>) {
     response.expect("put");
 }
 
-async fn count(port: u16) -> i64 {
-    let connection = Connection::open(port).await.expect("the server accepts connections");
+async fn count_keys(port: u16) -> i64 {
+    let connection = RawGrpcConnection::open(port)
+        .await
+        .expect("the server accepts connections");
     let zero = bytes::Bytes::from_static(b"\0");
     let all = RangeRequest {
         key: zero.clone(),
@@ -59,7 +63,7 @@ async fn count(port: u16) -> i64 {
     response.expect("range").count
 }
 
-fn fill(server: &Server, keys: u32) {
+fn put_numbered_keys(server: &SingleMemberServer, keys: u32) {
     block_on(async {
         for number in 0..keys {
             put(server.port(), format!("key-{number}"), vec![b'v'; 100]).await;
@@ -67,15 +71,17 @@ fn fill(server: &Server, keys: u32) {
     });
 }
 
-fn sigterm_ends_the_process_while_clients_are_connected(subject: Subject) {
-    let Some(mut server) = Server::start(subject, &[]) else {
+fn sigterm_ends_the_process_while_clients_are_connected(subject: ServerUnderTest) {
+    let Some(mut server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    fill(&server, 10);
-    let (status, took) = if subject == Subject::Kvorum {
+    put_numbered_keys(&server, 10);
+    let (status, took) = if subject == ServerUnderTest::Kvorum {
         block_on(async {
-            let connection = Connection::open(server.port()).await.expect("the server accepts connections");
-            let idle = connection.start("etcdserverpb.Watch/Watch", &[]).await;
+            let connection = RawGrpcConnection::open(server.port())
+                .await
+                .expect("the server accepts connections");
+            let idle = connection.start_call("etcdserverpb.Watch/Watch", &[]).await;
             // This blocks the runtime, so the client is completely unresponsive.
             let ended = server.terminate();
             drop(idle);
@@ -90,21 +96,23 @@ fn sigterm_ends_the_process_while_clients_are_connected(subject: Subject) {
         Some(SIGTERM),
         "{status}: supervisors expect termination by SIGTERM"
     );
-    if subject == Subject::Kvorum {
+    if subject == ServerUnderTest::Kvorum {
         assert!(took < STOP_LIMIT, "took {took:?}");
     }
     server.launch();
     server.wait_ready();
-    assert_eq!(block_on(count(server.port())), 10);
+    assert_eq!(block_on(count_keys(server.port())), 10);
 }
 
-fn a_restart_keeps_keys_leases_and_hash(subject: Subject) {
-    let Some(mut server) = Server::start(subject, &[]) else {
+fn a_restart_keeps_keys_leases_and_hash(subject: ServerUnderTest) {
+    let Some(mut server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    fill(&server, 50);
+    put_numbered_keys(&server, 50);
     let before = block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let grant = LeaseGrantRequest { ttl: 1000, id: 7 };
         let granted = connection
             .call("etcdserverpb.Lease/LeaseGrant", &grant)
@@ -123,16 +131,24 @@ fn a_restart_keeps_keys_leases_and_hash(subject: Subject) {
         };
         let response = connection.call("etcdserverpb.KV/Put", &leased).await;
         response.map(|_: PutResponse| ()).expect("put");
-        state(&connection).await
+        hash_revisions_and_lease_keys(&connection).await
     });
     server.restart();
-    let after =
-        block_on(async { state(&Connection::open(server.port()).await.expect("the server accepts connections")).await });
+    let after = block_on(async {
+        hash_revisions_and_lease_keys(
+            &RawGrpcConnection::open(server.port())
+                .await
+                .expect("the server accepts connections"),
+        )
+        .await
+    });
     assert_eq!(before, after);
 }
 
 /// Hash, compacted revision, current revision, and the keys of the lease.
-async fn state(connection: &Connection) -> (u32, i64, i64, Vec<bytes::Bytes>) {
+async fn hash_revisions_and_lease_keys(
+    connection: &RawGrpcConnection,
+) -> (u32, i64, i64, Vec<bytes::Bytes>) {
     use kvorum_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
     let hash: HashKvResponse = connection
         .call("etcdserverpb.Maintenance/HashKV", &HashKvRequest::default())
@@ -149,54 +165,59 @@ async fn state(connection: &Connection) -> (u32, i64, i64, Vec<bytes::Bytes>) {
     (hash.hash, hash.compact_revision, revision, lease.keys)
 }
 
-fn a_second_process_waits_for_the_data_directory(subject: Subject) {
-    let Some(mut server) = Server::start(subject, &[]) else {
+fn a_second_process_waits_for_the_data_directory(subject: ServerUnderTest) {
+    let Some(mut server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    fill(&server, 1);
+    put_numbered_keys(&server, 1);
     let port = free_port();
-    let mut second = Process::spawn(&mut server.command(port));
-    let waits = second.wait_for("locked by another process", 0, LIMIT);
+    let mut second = BackgroundProcess::spawn(&mut server.launch_command(port));
+    let waits = second.wait_for_output_line("locked by another process", 0, TIMEOUT);
     assert!(
         waits.is_some(),
         "the lock wait was not logged:\n{}",
-        second.lines().join("\n")
+        second.output_lines().join("\n")
     );
     assert!(
         second.is_running(),
         "the second process exited:\n{}",
-        second.lines().join("\n")
+        second.output_lines().join("\n")
     );
-    assert_eq!(block_on(count(server.port())), 1, "the first process must keep serving");
+    assert_eq!(
+        block_on(count_keys(server.port())),
+        1,
+        "the first process must keep serving"
+    );
     server.kill();
-    let ready = second.wait_for(subject.ready_line(), 0, LIMIT);
+    let ready = second.wait_for_output_line(subject.ready_log_message(), 0, TIMEOUT);
     assert!(
         ready.is_some(),
         "the second process did not take over:\n{}",
-        second.lines().join("\n")
+        second.output_lines().join("\n")
     );
-    assert_eq!(block_on(count(port)), 1);
+    assert_eq!(block_on(count_keys(port)), 1);
 }
 
-fn a_damaged_record_with_valid_ones_behind_it_is_refused(subject: Subject) {
-    let Some(mut server) = Server::start(subject, &[]) else {
+fn corrupt_record_in_middle_of_wal_fails_startup(subject: ServerUnderTest) {
+    let Some(mut server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    fill(&server, 20);
+    put_numbered_keys(&server, 20);
     server.kill();
     let path = server.last_wal();
     let bytes = fs::read(&path).expect("the WAL is readable");
-    let at = find(&bytes, b"key-7").expect("the put is in the WAL");
+    let at = find_bytes(&bytes, b"key-7").expect("the put is in the WAL");
     let file = OpenOptions::new()
         .write(true)
         .open(&path)
         .expect("the WAL is writable");
-    file.write_all_at(b"X", at as u64).expect("the WAL is writable");
+    file.write_all_at(b"X", at as u64)
+        .expect("the WAL is writable");
     server.launch();
     let (status, _) = server.wait_exit();
     assert!(!status.success(), "started on a damaged log");
-    if subject == Subject::Kvorum {
-        let log = server.log().join("\n");
+    if subject == ServerUnderTest::Kvorum {
+        let log = server.log_lines().join("\n");
         let name = path
             .file_name()
             .expect("a file")
@@ -211,11 +232,11 @@ fn a_damaged_record_with_valid_ones_behind_it_is_refused(subject: Subject) {
 }
 
 /// Simulates a power loss in which only the first sectors of the last record reached the disk.
-fn a_torn_last_record_is_dropped(subject: Subject) {
-    let Some(mut server) = Server::start(subject, &[]) else {
+fn a_torn_last_record_is_dropped(subject: ServerUnderTest) {
+    let Some(mut server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    fill(&server, 5);
+    put_numbered_keys(&server, 5);
     block_on(put(
         server.port(),
         "torn".to_owned(),
@@ -224,7 +245,7 @@ fn a_torn_last_record_is_dropped(subject: Subject) {
     server.kill();
     let path = server.last_wal();
     let bytes = fs::read(&path).expect("the WAL is readable");
-    let start = find(&bytes, b"torn").expect("the put is in the WAL");
+    let start = find_bytes(&bytes, b"torn").expect("the put is in the WAL");
     // From the middle of the value to the end of everything written.
     let from = (start / SECTOR + 10) * SECTOR;
     let written = bytes
@@ -241,24 +262,36 @@ fn a_torn_last_record_is_dropped(subject: Subject) {
     server.launch();
     server.wait_ready();
     assert_eq!(
-        block_on(count(server.port())),
+        block_on(count_keys(server.port())),
         5,
         "records before the torn tail must survive"
     );
-    fill(&server, 7);
+    put_numbered_keys(&server, 7);
     server.restart();
-    assert_eq!(block_on(count(server.port())), 7, "writes after the repair must survive");
+    assert_eq!(
+        block_on(count_keys(server.port())),
+        7,
+        "writes after the repair must survive"
+    );
 }
 
-fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
-    bytes.windows(needle.len()).position(|window| window == needle)
+fn find_bytes(bytes: &[u8], needle: &[u8]) -> Option<usize> {
+    bytes
+        .windows(needle.len())
+        .position(|window| window == needle)
 }
 
-fn the_data_directory_is_private_and_its_log_is_named_as_usual(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn file_permissions_and_wal_name_match_etcd(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let mode = |path| fs::metadata(path).expect("the path exists").permissions().mode() & 0o777;
+    let mode = |path| {
+        fs::metadata(path)
+            .expect("the path exists")
+            .permissions()
+            .mode()
+            & 0o777
+    };
     assert_eq!(mode(server.data_directory()), 0o700);
     assert_eq!(mode(server.data_directory().join("member")), 0o700);
     let wal = server.last_wal();
@@ -271,12 +304,12 @@ fn the_data_directory_is_private_and_its_log_is_named_as_usual(subject: Subject)
     assert_eq!(name, "0000000000000000-0000000000000000.wal");
 }
 
-fn every_log_line_is_a_json_object(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--log-level", "debug"]) else {
+fn every_log_line_is_a_json_object(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--log-level", "debug"]) else {
         return;
     };
-    fill(&server, 3);
-    let log = server.log();
+    put_numbered_keys(&server, 3);
+    let log = server.log_lines();
     assert!(log.len() > 3, "too few log lines: {log:?}");
     for line in log {
         let value: serde_json::Value = serde_json::from_str(&line).unwrap_or_default();

@@ -9,29 +9,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_e2e::folder;
-use kvorum_e2e::grpc::{Connection, block_on};
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::Process;
-use kvorum_e2e::recorder::{Load, Size, violations};
-use kvorum_e2e::server::Server;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::BackgroundProcess;
+use kvorum_e2e::recorder::{RecordingWorkload, WorkloadValueSize, find_violations};
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
 use kvorum_proto::mvccpb::KeyValue;
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Enough for the WAL to contain compactions, lease expiries and transactions.
 const WRITES: u64 = 400;
 /// Leases with a TTL up to this are excluded from comparisons.
-const ENDS_BY_ITSELF_SECONDS: i64 = 60;
-const OFFICIAL: [Subject; 3] = [
-    Subject::Official3423,
-    Subject::Official351,
-    Subject::Official371,
+const SHORT_TTL_SECONDS: i64 = 60;
+const OFFICIAL: [ServerUnderTest; 3] = [
+    ServerUnderTest::Official3423,
+    ServerUnderTest::Official351,
+    ServerUnderTest::Official371,
 ];
 #[derive(Clone, Copy)]
-enum Verdict {
+enum ExpectedReplayResult {
     /// The official server reaches the same state.
     Replays,
     /// The official server exits and logs this text.
@@ -39,94 +39,108 @@ enum Verdict {
 }
 
 #[test]
-fn official_3_7_1_replays_our_log_to_the_same_state() {
-    check(Subject::Official371, Verdict::Replays);
+fn etcd_3_7_replays_our_wal_to_same_state() {
+    check_official_wal_replay(ServerUnderTest::Official371, ExpectedReplayResult::Replays);
 }
 
 #[test]
-fn official_3_5_1_refuses_our_log_as_that_of_a_newer_cluster() {
+fn etcd_3_5_rejects_our_wal_as_too_new() {
     let text = "invalid downgrade; server version is lower than determined cluster version";
-    check(Subject::Official351, Verdict::Refuses(text));
+    check_official_wal_replay(
+        ServerUnderTest::Official351,
+        ExpectedReplayResult::Refuses(text),
+    );
 }
 
 /// It panics at the first entry type that was introduced in 3.5.
 #[test]
-fn official_3_4_23_refuses_our_log_as_that_of_a_newer_cluster() {
-    check(
-        Subject::Official3423,
-        Verdict::Refuses("panic: not implemented"),
+fn etcd_3_4_rejects_our_wal_as_too_new() {
+    check_official_wal_replay(
+        ServerUnderTest::Official3423,
+        ExpectedReplayResult::Refuses("panic: not implemented"),
     );
 }
 
 /// Kills Kvorum under load, starts an official server on a copy of its directory, then starts Kvorum on the
 /// result.
-fn check(subject: Subject, expected: Verdict) {
-    let Some(mut official) = Server::prepare(subject, &[]) else {
+fn check_official_wal_replay(subject: ServerUnderTest, expected: ExpectedReplayResult) {
+    let Some(mut official) = SingleMemberServer::new_unstarted(subject, &[]) else {
         return;
     };
-    let mut ours = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
-    let load = Load::start(ours.port(), 1, Size::Small);
-    while load.acknowledged() < WRITES {
+    let mut ours =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    let load = RecordingWorkload::start(ours.port(), 1, WorkloadValueSize::Small);
+    while load.acknowledged_writes() < WRITES {
         std::thread::sleep(Duration::from_millis(1));
     }
     ours.kill();
     // Later revisions may be lease expiries, whose order differs between servers.
-    let last = load.known();
-    folder::copy(&ours.data_directory(), &official.data_directory());
-    let mut reference = copy_for_ours(&ours);
+    let last = load.highest_revision();
+    folder::copy_recursively(&ours.data_directory(), &official.data_directory());
+    let mut reference = prepare_kvorum_on_copy(&ours);
     // The original must also recover every write.
     ours.restart();
-    assert_eq!(violations(&load.finish()), Vec::<String>::new());
+    assert_eq!(
+        find_violations(&load.stop_and_collect()),
+        Vec::<String>::new()
+    );
 
     official.launch();
     reference.restart();
     match expected {
-        Verdict::Refuses(text) => {
+        ExpectedReplayResult::Refuses(text) => {
             let (status, _) = official.wait_exit();
             assert!(!status.success(), "the official server exited successfully");
-            let log = official.log().join("\n");
+            let log = official.log_lines().join("\n");
             assert!(log.contains(text), "no {text:?} in:\n{log}");
         }
-        Verdict::Replays => {
+        ExpectedReplayResult::Replays => {
             official.wait_ready();
-            assert_same(&reference, &official, last);
+            assert_same_state(&reference, &official, last);
             put(&official, "by-official");
             official.terminate();
         }
     }
-    let mut back = copy_for_ours(&official);
+    let mut back = prepare_kvorum_on_copy(&official);
     let backend = back.data_directory().join("member/snap/db");
     assert!(backend.exists(), "no {}", backend.display());
     back.restart();
-    assert!(!backend.exists(), "the database must be imported or moved aside");
-    assert_same(&reference, &back, last);
-    if matches!(expected, Verdict::Replays) {
-        assert_eq!(count(&back, "by-official"), 1);
+    assert!(
+        !backend.exists(),
+        "the database must be imported or moved aside"
+    );
+    assert_same_state(&reference, &back, last);
+    if matches!(expected, ExpectedReplayResult::Replays) {
+        assert_eq!(count_keys(&back, "by-official"), 1);
     }
 }
 
 /// Does not start the server.
-fn copy_for_ours(server: &Server) -> Server {
-    let copy = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
-    folder::copy(&server.data_directory(), &copy.data_directory());
+fn prepare_kvorum_on_copy(server: &SingleMemberServer) -> SingleMemberServer {
+    let copy =
+        SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    folder::copy_recursively(&server.data_directory(), &copy.data_directory());
     copy
 }
 
-fn put(server: &Server, key: &'static str) {
+fn put(server: &SingleMemberServer, key: &'static str) {
     let request = PutRequest {
         key: key.into(),
         ..PutRequest::default()
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
-        let response: Result<PutResponse, _> = connection.call("etcdserverpb.KV/Put", &request).await;
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
+        let response: Result<PutResponse, _> =
+            connection.call("etcdserverpb.KV/Put", &request).await;
         response.expect("put");
     });
 }
 
 /// Excludes short leases, because each server expires them at a different time.
 #[derive(Debug, PartialEq)]
-struct State {
+struct StateAtRevision {
     cluster: u64,
     member: u64,
     hash: u32,
@@ -135,36 +149,46 @@ struct State {
     leases: BTreeMap<i64, (i64, BTreeSet<Bytes>)>,
 }
 
-fn assert_same(one: &Server, other: &Server, revision: i64) {
+fn assert_same_state(one: &SingleMemberServer, other: &SingleMemberServer, revision: i64) {
     block_on(async {
-        let one = Connection::open(one.port()).await.expect("the server accepts connections");
-        let other = Connection::open(other.port()).await.expect("the server accepts connections");
+        let one = RawGrpcConnection::open(one.port())
+            .await
+            .expect("the server accepts connections");
+        let other = RawGrpcConnection::open(other.port())
+            .await
+            .expect("the server accepts connections");
         assert!(
             // Not every write that is acknowledged changes a key.
             revision > WRITES as i64 / 2,
             "too few revisions to compare: {revision}"
         );
-        assert_eq!(state(&one, revision).await, state(&other, revision).await);
+        assert_eq!(
+            read_state_at_revision(&one, revision).await,
+            read_state_at_revision(&other, revision).await
+        );
     });
 }
 
-async fn range(connection: &Connection, key: &'static str) -> RangeResponse {
+async fn range(connection: &RawGrpcConnection, key: &'static str) -> RangeResponse {
     let request = RangeRequest {
         key: key.into(),
         ..RangeRequest::default()
     };
-    let response: Result<RangeResponse, _> = connection.call("etcdserverpb.KV/Range", &request).await;
+    let response: Result<RangeResponse, _> =
+        connection.call("etcdserverpb.KV/Range", &request).await;
     response.expect("range")
 }
 
-fn count(server: &Server, key: &'static str) -> i64 {
+fn count_keys(server: &SingleMemberServer, key: &'static str) -> i64 {
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         range(&connection, key).await.count
     })
 }
 
-async fn state(connection: &Connection, revision: i64) -> State {
+async fn read_state_at_revision(connection: &RawGrpcConnection, revision: i64) -> StateAtRevision {
     let request = HashKvRequest { revision };
     let hash: Result<HashKvResponse, _> = connection
         .call("etcdserverpb.Maintenance/HashKV", &request)
@@ -179,17 +203,19 @@ async fn state(connection: &Connection, revision: i64) -> State {
     };
     let range: Result<RangeResponse, _> = connection.call("etcdserverpb.KV/Range", &request).await;
     let header = hash.header.expect("a header");
-    State {
+    StateAtRevision {
         cluster: header.cluster_id,
         member: header.member_id,
         hash: hash.hash,
         compacted: hash.compact_revision,
         keys: range.expect("range").kvs,
-        leases: leases(connection).await,
+        leases: long_lived_leases(connection).await,
     }
 }
 
-async fn leases(connection: &Connection) -> BTreeMap<i64, (i64, BTreeSet<Bytes>)> {
+async fn long_lived_leases(
+    connection: &RawGrpcConnection,
+) -> BTreeMap<i64, (i64, BTreeSet<Bytes>)> {
     let request = LeaseLeasesRequest::default();
     let list: Result<LeaseLeasesResponse, _> = connection
         .call("etcdserverpb.Lease/LeaseLeases", &request)
@@ -204,7 +230,7 @@ async fn leases(connection: &Connection) -> BTreeMap<i64, (i64, BTreeSet<Bytes>)
             .call("etcdserverpb.Lease/LeaseTimeToLive", &request)
             .await;
         let one = one.expect("time to live");
-        if one.granted_ttl > ENDS_BY_ITSELF_SECONDS {
+        if one.granted_ttl > SHORT_TTL_SECONDS {
             leases.insert(lease.id, (one.granted_ttl, one.keys.into_iter().collect()));
         }
     }
@@ -214,56 +240,66 @@ async fn leases(connection: &Connection) -> BTreeMap<i64, (i64, BTreeSet<Bytes>)
 /// An official server creates `member/snap/db` before it finds the WAL locked. That leftover must not keep
 /// Kvorum from restarting.
 #[test]
-fn official_servers_give_way_to_ours_on_the_same_directory() {
+fn official_server_cannot_open_directory_locked_by_kvorum() {
     for subject in OFFICIAL {
-        let Some(official) = Server::prepare(subject, &[]) else {
+        let Some(official) = SingleMemberServer::new_unstarted(subject, &[]) else {
             continue;
         };
-        let mut ours = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
+        let mut ours =
+            SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
         put(&ours, "before");
-        let mut second = Process::spawn(&mut official.command_on(&ours.data_directory()));
-        let (status, _) = second.wait_exit(LIMIT).expect("the official server exits");
-        let log = second.lines().join("\n");
+        let mut second = BackgroundProcess::spawn(
+            &mut official.launch_command_with_data_dir(&ours.data_directory()),
+        );
+        let (status, _) = second
+            .wait_exit(TIMEOUT)
+            .expect("the official server exits");
+        let log = second.output_lines().join("\n");
         assert!(!status.success(), "{subject:?} ignored the lock:\n{log}");
         assert!(log.contains("file already locked"), "{subject:?}:\n{log}");
         put(&ours, "after");
-        let before = revision_of(&ours);
+        let before = current_revision(&ours);
         ours.terminate();
         ours.launch();
         ours.wait_ready();
         assert!(!ours.data_directory().join("member/snap").exists());
-        assert_eq!(revision_of(&ours), before, "{subject:?}");
+        assert_eq!(current_revision(&ours), before, "{subject:?}");
     }
 }
 
-fn revision_of(server: &Server) -> i64 {
+fn current_revision(server: &SingleMemberServer) -> i64 {
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let response = range(&connection, "any").await;
         response.header.expect("a header").revision
     })
 }
 
 #[test]
-fn ours_gives_way_to_an_official_server_on_the_same_directory() {
+fn kvorum_waits_for_directory_locked_by_official_server() {
     for subject in OFFICIAL {
-        let Some(mut official) = Server::start(subject, &[]) else {
+        let Some(mut official) = SingleMemberServer::start(subject, &[]) else {
             continue;
         };
         put(&official, "before");
-        let ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
-        let mut second = Process::spawn(&mut ours.command_on(&official.data_directory()));
-        let waits = second.wait_for("log is locked by another process", 0, LIMIT);
+        let ours = SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[])
+            .expect("Kvorum is built");
+        let mut second = BackgroundProcess::spawn(
+            &mut ours.launch_command_with_data_dir(&official.data_directory()),
+        );
+        let waits = second.wait_for_output_line("log is locked by another process", 0, TIMEOUT);
         assert!(
             waits.is_some(),
             "{subject:?}: {}",
-            second.lines().join("\n")
+            second.output_lines().join("\n")
         );
         second.kill();
         assert!(official.data_directory().join("member/snap/db").exists());
         put(&official, "after");
-        let before = revision_of(&official);
+        let before = current_revision(&official);
         official.restart();
-        assert_eq!(revision_of(&official), before, "{subject:?}");
+        assert_eq!(current_revision(&official), before, "{subject:?}");
     }
 }

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::folder;
-use kvorum_e2e::grpc::{Connection, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::official;
-use kvorum_e2e::peers::{self, Subject, peer};
-use kvorum_e2e::process::{Outcome, run};
-use kvorum_e2e::server::{Server, new_folder};
+use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
+use kvorum_e2e::process::{ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AuthUserListRequest, AuthUserListResponse, LeaseLeasesRequest,
@@ -19,31 +19,31 @@ use kvorum_proto::etcdserverpb::{
     MemberListResponse,
 };
 
-const LIMIT: Duration = Duration::from_secs(120);
-const TAKEN: &str = "took over the data directory of an official etcd server";
+const TIMEOUT: Duration = Duration::from_secs(120);
+const TAKEOVER_LOG_LINE: &str = "took over the data directory of an official etcd server";
 
 #[test]
-fn a_directory_of_3_4_comes_in_and_goes_out() {
-    there_and_back(Subject::Official3423, "3.4");
+fn data_directory_of_3_4_round_trips() {
+    check_migration_round_trip(ServerUnderTest::Official3423, "3.4");
 }
 
 #[test]
-fn a_directory_of_3_5_comes_in_and_goes_out() {
-    there_and_back(Subject::Official351, "3.5.1");
+fn data_directory_of_3_5_round_trips() {
+    check_migration_round_trip(ServerUnderTest::Official351, "3.5.1");
 }
 
 #[test]
-fn directory_of_3_6_comes_in_and_goes_out() {
-    there_and_back(Subject::Official3614, "3.6");
+fn data_directory_of_3_6_round_trips() {
+    check_migration_round_trip(ServerUnderTest::Official3614, "3.6");
 }
 
 #[test]
-fn a_directory_of_3_7_comes_in_and_goes_out() {
-    there_and_back(Subject::Official371, "3.7.1");
+fn data_directory_of_3_7_round_trips() {
+    check_migration_round_trip(ServerUnderTest::Official371, "3.7.1");
 }
 
 #[derive(Debug, PartialEq)]
-struct Seen {
+struct ClientVisibleState {
     hash: (u32, i64, i64),
     /// Lease IDs and their key counts.
     leases: Vec<(i64, usize)>,
@@ -51,10 +51,12 @@ struct Seen {
     member: u64,
 }
 
-fn look(server: &Server) -> Seen {
+fn read_visible_state(server: &SingleMemberServer) -> ClientVisibleState {
     let port = server.port();
     block_on(async {
-        let connection = Connection::open(port).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(port)
+            .await
+            .expect("the server accepts connections");
         let hash = official::hash_kv(port).await.expect("a hash");
         let method = "etcdserverpb.Lease/LeaseLeases";
         let leases = LeaseLeasesRequest {};
@@ -78,7 +80,7 @@ fn look(server: &Server) -> Seen {
         let request = MemberListRequest::default();
         let method = "etcdserverpb.Cluster/MemberList";
         let members: MemberListResponse = connection.call(method, &request).await.expect("members");
-        Seen {
+        ClientVisibleState {
             hash,
             leases: key_counts,
             alarms: alarms.alarms.len(),
@@ -87,9 +89,11 @@ fn look(server: &Server) -> Seen {
     })
 }
 
-fn users(server: &Server) -> Vec<String> {
+fn list_users(server: &SingleMemberServer) -> Vec<String> {
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let method = "etcdserverpb.Auth/UserList";
         let request = AuthUserListRequest {};
         let users: AuthUserListResponse = connection.call(method, &request).await.expect("users");
@@ -97,71 +101,92 @@ fn users(server: &Server) -> Vec<String> {
     })
 }
 
-fn etcdutl(arguments: &[&str]) -> Outcome {
-    run(Command::new(peers::etcdutl()).args(arguments), "", LIMIT)
+fn run_etcdutl(arguments: &[&str]) -> ProcessOutput {
+    run_to_completion(
+        Command::new(peers::kvorum_etcdutl_binary()).args(arguments),
+        "",
+        TIMEOUT,
+    )
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("a UTF-8 path")
 }
 
 /// Takes over the directory of a killed official server with a torn tail, then migrates it back.
-fn there_and_back(subject: Subject, version: &str) {
-    let Some(mut theirs) = Server::start(subject, &["--snapshot-count", "15"]) else {
+fn check_migration_round_trip(subject: ServerUnderTest, version: &str) {
+    let Some(mut theirs) = SingleMemberServer::start(subject, &["--snapshot-count", "15"]) else {
         return;
     };
-    block_on(official::fill(theirs.port())).expect("the test data is written");
+    block_on(official::populate_with_sample_data(theirs.port())).expect("the test data is written");
     block_on(official::raise_alarm(theirs.port())).expect("an alarm");
-    let before = look(&theirs);
+    let before = read_visible_state(&theirs);
     theirs.kill();
-    official::tear(&theirs.last_wal());
+    official::append_torn_wal_record(&theirs.last_wal());
 
-    let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
-    folder::copy(&theirs.data_directory(), &ours.data_directory());
+    let mut ours =
+        SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    folder::copy_recursively(&theirs.data_directory(), &ours.data_directory());
     ours.launch();
     ours.wait_ready();
-    assert!(ours.logs(TAKEN, LIMIT));
+    assert!(ours.wait_for_log_line(TAKEOVER_LOG_LINE, TIMEOUT));
     let member = ours.data_directory().join("member");
     assert!(member.join("official-1/db").exists());
     assert!(!member.join("snap").exists());
-    assert_eq!(look(&ours), before);
+    assert_eq!(read_visible_state(&ours), before);
     // Imported data survives a restart.
     ours.restart();
-    assert_eq!(look(&ours), before);
-    disarm(&ours, before.member);
+    assert_eq!(read_visible_state(&ours), before);
+    disarm_nospace_alarm(&ours, before.member);
     block_on(async {
-        let connection = Connection::open(ours.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(ours.port())
+            .await
+            .expect("the server accepts connections");
         let put = official::put_one(&connection, "by-ours", vec![7; 100]);
         put.await.expect("a put");
     });
-    let before = look(&ours);
+    let before = read_visible_state(&ours);
     let data = ours.data_directory();
-    let line = ["migrate", "--data-dir", text(&data), "--to-etcd", version];
-    let busy = etcdutl(&line);
-    assert_eq!(busy.code, Some(1), "migrate must fail while the server runs: {busy:?}");
+    let line = [
+        "migrate",
+        "--data-dir",
+        path_str(&data),
+        "--to-etcd",
+        version,
+    ];
+    let busy = run_etcdutl(&line);
+    assert_eq!(
+        busy.code,
+        Some(1),
+        "migrate must fail while the server runs: {busy:?}"
+    );
     ours.terminate();
-    let outcome = etcdutl(&line);
+    let outcome = run_etcdutl(&line);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
 
-    let mut back = Server::prepare(subject, &[]).expect("the release is installed");
-    folder::copy(&data, &back.data_directory());
+    let mut back =
+        SingleMemberServer::new_unstarted(subject, &[]).expect("the release is installed");
+    folder::copy_recursively(&data, &back.data_directory());
     back.launch();
     back.wait_ready();
-    assert_eq!(look(&back), before);
-    assert_eq!(users(&back), [official::USER]);
+    assert_eq!(read_visible_state(&back), before);
+    assert_eq!(list_users(&back), [official::USER]);
     back.terminate();
 
     // Take over the same directory a second time.
-    let mut again = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
-    folder::copy(&back.data_directory(), &again.data_directory());
+    let mut again =
+        SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    folder::copy_recursively(&back.data_directory(), &again.data_directory());
     again.launch();
     again.wait_ready();
-    assert_eq!(look(&again), before);
+    assert_eq!(read_visible_state(&again), before);
 }
 
-fn disarm(server: &Server, member_id: u64) {
+fn disarm_nospace_alarm(server: &SingleMemberServer, member_id: u64) {
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let alarm = AlarmRequest {
             action: AlarmAction::Deactivate as i32,
             member_id,
@@ -173,21 +198,22 @@ fn disarm(server: &Server, member_id: u64) {
 }
 
 #[test]
-fn a_snapshot_is_restored_as_by_the_official_tool() {
-    let Some(official_tool) = peer("etcd-3.7.1", "etcdutl") else {
+fn snapshot_restore_matches_official_etcdutl() {
+    let Some(official_tool) = third_party_file("etcd-3.7.1", "etcdutl") else {
         return;
     };
     for subject in [
-        Subject::Official3423,
-        Subject::Official351,
-        Subject::Official371,
+        ServerUnderTest::Official3423,
+        ServerUnderTest::Official351,
+        ServerUnderTest::Official371,
     ] {
-        let Some(mut server) = Server::start(subject, &[]) else {
+        let Some(mut server) = SingleMemberServer::start(subject, &[]) else {
             continue;
         };
-        block_on(official::fill(server.port())).expect("the test data is written");
+        block_on(official::populate_with_sample_data(server.port()))
+            .expect("the test data is written");
         let saved = server.data_directory().with_file_name("saved");
-        let file = block_on(official::snapshot(server.port())).expect("a snapshot");
+        let file = block_on(official::download_snapshot_bytes(server.port())).expect("a snapshot");
         fs::write(&saved, file).expect("the write succeeds");
         server.terminate();
         let database = server.data_directory().join("member/snap/db");
@@ -206,23 +232,30 @@ fn a_snapshot_is_restored_as_by_the_official_tool() {
             ),
         ] {
             let restored = |subject, tool: &Path| {
-                let mut server = Server::prepare(subject, &[]).expect("the binary is installed");
+                let mut server = SingleMemberServer::new_unstarted(subject, &[])
+                    .expect("the binary is installed");
                 let data = server.data_directory();
-                let line = ["snapshot", "restore", text(file), "--data-dir", text(&data)];
+                let line = [
+                    "snapshot",
+                    "restore",
+                    path_str(file),
+                    "--data-dir",
+                    path_str(&data),
+                ];
                 let line = [&line[..], flags].concat();
-                let outcome = run(Command::new(tool).args(line), "", LIMIT);
+                let outcome = run_to_completion(Command::new(tool).args(line), "", TIMEOUT);
                 assert_eq!(outcome.code, Some(0), "{outcome:?}");
                 server.launch();
                 server.wait_ready();
-                let observed = look(&server);
+                let observed = read_visible_state(&server);
                 server.terminate();
                 observed
             };
-            let expected = restored(Subject::Official371, &official_tool);
-            let found = restored(Subject::Kvorum, &peers::etcdutl());
+            let expected = restored(ServerUnderTest::Official371, &official_tool);
+            let found = restored(ServerUnderTest::Kvorum, &peers::kvorum_etcdutl_binary());
             assert_eq!(found, expected, "{subject:?} {flags:?}");
             // Kvorum also takes over a directory restored by the official tool.
-            let theirs = restored(Subject::Kvorum, &official_tool);
+            let theirs = restored(ServerUnderTest::Kvorum, &official_tool);
             assert_eq!(theirs, expected, "{subject:?} {flags:?}");
         }
     }
@@ -231,18 +264,20 @@ fn a_snapshot_is_restored_as_by_the_official_tool() {
 /// `snapshot restore` in 3.4 leaves the old members in the database, which releases before 3.6 ignore. Kvorum
 /// must not wait for their votes.
 #[test]
-fn member_restored_by_the_tool_of_3_4_starts_alone() {
-    let subject = Subject::Official3423;
-    let Some(cluster) = Cluster::start(&[subject; 3], &[]) else {
+fn stale_members_from_3_4_restore_are_ignored() {
+    let subject = ServerUnderTest::Official3423;
+    let Some(cluster) = TestCluster::start(&[subject; 3], &[]) else {
         return;
     };
     cluster.put("key", "value");
-    let file = block_on(official::snapshot(cluster.client_port(0))).expect("a snapshot");
-    let before = cluster.same_hash();
+    let file =
+        block_on(official::download_snapshot_bytes(cluster.client_port(0))).expect("a snapshot");
+    let before = cluster.wait_for_equal_hashes();
     drop(cluster);
 
-    let mut restored = Server::prepare(subject, &[]).expect("the release is installed");
-    let tool = peer("etcd-3.4.23", "etcdctl").expect("the release is installed");
+    let mut restored =
+        SingleMemberServer::new_unstarted(subject, &[]).expect("the release is installed");
+    let tool = third_party_file("etcd-3.4.23", "etcdctl").expect("the release is installed");
     let data = restored.data_directory();
     let saved = data.with_file_name("saved");
     fs::write(&saved, file).expect("the write succeeds");
@@ -250,36 +285,38 @@ fn member_restored_by_the_tool_of_3_4_starts_alone() {
     restore
         .env("ETCDCTL_API", "3")
         .args(["snapshot", "restore"]);
-    let outcome = run(
-        restore.args([text(&saved), "--data-dir", text(&data)]),
+    let outcome = run_to_completion(
+        restore.args([path_str(&saved), "--data-dir", path_str(&data)]),
         "",
-        LIMIT,
+        TIMEOUT,
     );
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     restored.launch();
     restored.wait_ready();
     restored.terminate();
 
-    let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
-    folder::copy(&data, &ours.data_directory());
+    let mut ours =
+        SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    folder::copy_recursively(&data, &ours.data_directory());
     ours.launch();
     ours.wait_ready();
-    let (hash, revision, _) = look(&ours).hash;
+    let (hash, revision, _) = read_visible_state(&ours).hash;
     assert_eq!((u64::from(hash), revision), before);
 }
 
 /// The database still marks the old members as started, and the new ones have the same IDs.
 #[test]
-fn members_restored_by_the_tool_of_3_4_found_a_cluster_of_ours() {
-    let subject = Subject::Official3423;
-    let Some(mut cluster) = Cluster::start(&[subject; 3], &[]) else {
+fn kvorum_cluster_bootstraps_from_3_4_restore() {
+    let subject = ServerUnderTest::Official3423;
+    let Some(mut cluster) = TestCluster::start(&[subject; 3], &[]) else {
         return;
     };
     cluster.put("key", "value");
-    let file = block_on(official::snapshot(cluster.client_port(0))).expect("a snapshot");
-    let before = cluster.same_hash();
-    let tool = peer("etcd-3.4.23", "etcdctl").expect("the release is installed");
-    let list = cluster.list();
+    let file =
+        block_on(official::download_snapshot_bytes(cluster.client_port(0))).expect("a snapshot");
+    let before = cluster.wait_for_equal_hashes();
+    let tool = third_party_file("etcd-3.4.23", "etcdctl").expect("the release is installed");
+    let list = cluster.initial_cluster_flag();
     for member in 0..3 {
         cluster.terminate(member);
         let data = cluster.data_directory(member);
@@ -291,63 +328,69 @@ fn members_restored_by_the_tool_of_3_4_found_a_cluster_of_ours() {
         restore
             .env("ETCDCTL_API", "3")
             .args(["snapshot", "restore"]);
-        restore.args([text(&saved), "--data-dir", text(&data), "--name", &name]);
+        restore.args([
+            path_str(&saved),
+            "--data-dir",
+            path_str(&data),
+            "--name",
+            &name,
+        ]);
         restore.args([
             "--initial-cluster",
             &list,
             "--initial-advertise-peer-urls",
             &url,
         ]);
-        let outcome = run(&mut restore, "", LIMIT);
+        let outcome = run_to_completion(&mut restore, "", TIMEOUT);
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
-        let ours = cluster.replace_binary(member, Subject::Kvorum);
+        let ours = cluster.replace_binary(member, ServerUnderTest::Kvorum);
         ours.expect("Kvorum is built");
     }
     cluster.launch_all();
     for member in 0..3 {
         cluster.wait_ready(member);
     }
-    assert_eq!(cluster.same_hash(), before);
+    assert_eq!(cluster.wait_for_equal_hashes(), before);
 }
 
 /// Each member is restored separately with its own implementation's etcdutl.
 #[test]
-fn members_restored_from_one_snapshot_are_a_cluster() {
-    use Subject::{Kvorum, Official371};
-    let Some(official_tool) = peer("etcd-3.7.1", "etcdutl") else {
+fn members_restored_from_one_snapshot_form_a_cluster() {
+    use ServerUnderTest::{Kvorum, Official371};
+    let Some(official_tool) = third_party_file("etcd-3.7.1", "etcdutl") else {
         return;
     };
-    let Some(mut source) = Server::start(Official371, &[]) else {
+    let Some(mut source) = SingleMemberServer::start(Official371, &[]) else {
         return;
     };
-    block_on(official::fill(source.port())).expect("the test data is written");
+    block_on(official::populate_with_sample_data(source.port())).expect("the test data is written");
     let (hash, revision, _) = block_on(official::hash_kv(source.port())).expect("a hash");
     let saved = source.data_directory().with_file_name("saved");
-    let file = block_on(official::snapshot(source.port())).expect("a snapshot");
+    let file = block_on(official::download_snapshot_bytes(source.port())).expect("a snapshot");
     fs::write(&saved, file).expect("the write succeeds");
     source.terminate();
     for subjects in [[Kvorum; 3], [Kvorum, Official371, Kvorum]] {
-        let Some(mut cluster) = Cluster::prepare(&subjects, &[]) else {
+        let Some(mut cluster) = TestCluster::new_unstarted(&subjects, &[]) else {
             return;
         };
-        let list = cluster.list();
+        let list = cluster.initial_cluster_flag();
         for (member, subject) in subjects.into_iter().enumerate() {
             let data = cluster.data_directory(member);
             let (name, url) = (format!("n{member}"), cluster.peer_url(member));
             let mut command = Command::new(match subject {
-                Kvorum => peers::etcdutl(),
+                Kvorum => peers::kvorum_etcdutl_binary(),
                 _ => official_tool.clone(),
             });
             command.args([
                 "snapshot",
                 "restore",
-                text(&saved),
+                path_str(&saved),
                 "--data-dir",
-                text(&data),
+                path_str(&data),
             ]);
             command.args(["--name", &name, "--initial-cluster", &list]);
             command.args(["--initial-advertise-peer-urls", &url]);
-            let outcome = run(&mut command, "", LIMIT);
+            let outcome = run_to_completion(&mut command, "", TIMEOUT);
             assert_eq!(outcome.code, Some(0), "{outcome:?}");
             cluster.launch(member);
         }
@@ -355,61 +398,65 @@ fn members_restored_from_one_snapshot_are_a_cluster() {
             cluster.wait_ready(member);
         }
         assert_eq!(
-            cluster.same_hash(),
+            cluster.wait_for_equal_hashes(),
             (u64::from(hash), revision),
             "{subjects:?}"
         );
         cluster.put("after", "restore");
         cluster.restart(0);
-        assert_eq!(cluster.same_hash().1, revision + 1, "{subjects:?}");
-        let members = cluster.must(&["member", "list"]);
+        assert_eq!(
+            cluster.wait_for_equal_hashes().1,
+            revision + 1,
+            "{subjects:?}"
+        );
+        let members = cluster.etcdctl_ok(&["member", "list"]);
         assert_eq!(members.matches(", started, ").count(), 3, "{members}");
     }
 }
 
 /// Switches each member to Kvorum, and one back, while the others keep serving.
 #[test]
-fn members_of_a_cluster_come_in_and_go_out_one_by_one() {
-    let Some(mut cluster) = Cluster::start(&[Subject::Official371; 3], &[]) else {
+fn rolling_migration_works_in_both_directions() {
+    let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Official371; 3], &[]) else {
         return;
     };
-    let put = |cluster: &Cluster, key: &str| cluster.put(key, "value");
+    let put = |cluster: &TestCluster, key: &str| cluster.put(key, "value");
     for member in 0..3 {
         put(&cluster, &format!("before/{member}"));
         cluster.terminate(member);
         put(&cluster, &format!("meanwhile/{member}"));
         cluster
-            .replace_binary(member, Subject::Kvorum)
+            .replace_binary(member, ServerUnderTest::Kvorum)
             .expect("Kvorum is built");
         cluster.launch(member);
         cluster.wait_ready(member);
-        assert!(cluster.logs(member, TAKEN, LIMIT));
-        cluster.same_hash();
+        assert!(cluster.wait_for_log_line(member, TAKEOVER_LOG_LINE, TIMEOUT));
+        cluster.wait_for_equal_hashes();
     }
     cluster.terminate(0);
     let data = cluster.data_directory(0);
-    let outcome = etcdutl(&["migrate", "--data-dir", text(&data), "--to-etcd", "3.7"]);
+    let outcome = run_etcdutl(&["migrate", "--data-dir", path_str(&data), "--to-etcd", "3.7"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     put(&cluster, "last");
     cluster
-        .replace_binary(0, Subject::Official371)
+        .replace_binary(0, ServerUnderTest::Official371)
         .expect("the release is installed");
     cluster.launch(0);
     cluster.wait_ready(0);
     // Seven keys, beginning with revision 2.
-    assert_eq!(cluster.same_hash().1, 8);
-    let members = cluster.must(&["member", "list"]);
+    assert_eq!(cluster.wait_for_equal_hashes().1, 8);
+    let members = cluster.etcdctl_ok(&["member", "list"]);
     assert_eq!(members.matches(", started, ").count(), 3, "{members}");
 }
 
 #[test]
-fn a_restore_that_is_refused_leaves_nothing_behind() {
-    let Some(server) = Server::start(Subject::Official371, &[]) else {
+fn failed_restore_leaves_no_files() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };
-    let folder = new_folder();
-    let tool = peer("etcd-3.7.1", "etcdutl").expect("the release is installed");
-    let saved = block_on(official::snapshot(server.port())).expect("a snapshot");
+    let folder = create_temp_dir();
+    let tool = third_party_file("etcd-3.7.1", "etcdutl").expect("the release is installed");
+    let saved = block_on(official::download_snapshot_bytes(server.port())).expect("a snapshot");
     fs::write(folder.join("saved"), &saved).expect("the write succeeds");
     fs::write(folder.join("bare"), &saved[..saved.len() - 32]).expect("the write succeeds");
     let mut flipped = saved.clone();
@@ -443,14 +490,14 @@ fn a_restore_that_is_refused_leaves_nothing_behind() {
         let words: Vec<&str> = words.collect();
         let call = |tool: &Path| {
             let mut command = Command::new(tool);
-            let outcome = run(command.current_dir(&folder).args(&words), "", LIMIT);
+            let outcome = run_to_completion(command.current_dir(&folder).args(&words), "", TIMEOUT);
             let last = outcome.stderr.trim_end().lines().last();
             let left = folder.join("default.etcd").exists();
             let _ = fs::remove_dir_all(folder.join("default.etcd"));
             ((outcome.code, last.unwrap_or_default().to_owned()), left)
         };
         let (official, _) = call(&tool);
-        let (ours, left) = call(&peers::etcdutl());
+        let (ours, left) = call(&peers::kvorum_etcdutl_binary());
         assert_eq!(ours, official, "{line}");
         assert!(!left, "{line}");
     }
@@ -459,70 +506,82 @@ fn a_restore_that_is_refused_leaves_nothing_behind() {
 
 /// Changes that had not reached the database before the kill exist only in the WAL.
 #[test]
-fn changes_to_users_behind_the_database_are_replayed() {
+fn takeover_replays_user_changes_from_wal() {
     // 3.7 also writes its database whenever it has set the storage version.
-    for subject in [Subject::Official3423, Subject::Official351] {
+    for subject in [ServerUnderTest::Official3423, ServerUnderTest::Official351] {
         // Effectively disables periodic database commits.
         let flags = ["--backend-batch-interval", "1h"];
-        let Some(mut theirs) = Server::start(subject, &flags) else {
+        let Some(mut theirs) = SingleMemberServer::start(subject, &flags) else {
             continue;
         };
         block_on(async {
             // A compaction in the middle writes the database.
-            official::fill(theirs.port()).await.expect("the test data is written");
-            let connection = Connection::open(theirs.port()).await.expect("the server accepts connections");
+            official::populate_with_sample_data(theirs.port())
+                .await
+                .expect("the test data is written");
+            let connection = RawGrpcConnection::open(theirs.port())
+                .await
+                .expect("the server accepts connections");
             let added = official::add_user_named(&connection, "late").await;
             added.expect("a user");
         });
-        let before = look(&theirs);
+        let before = read_visible_state(&theirs);
         theirs.kill();
-        let mut ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
-        folder::copy(&theirs.data_directory(), &ours.data_directory());
+        let mut ours = SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[])
+            .expect("Kvorum is built");
+        folder::copy_recursively(&theirs.data_directory(), &ours.data_directory());
         ours.launch();
         ours.wait_ready();
-        assert!(users(&ours).contains(&"late".to_owned()), "{subject:?}");
-        assert_eq!(look(&ours), before, "{subject:?}");
+        assert!(
+            list_users(&ours).contains(&"late".to_owned()),
+            "{subject:?}"
+        );
+        assert_eq!(read_visible_state(&ours), before, "{subject:?}");
     }
 }
 
 #[test]
-fn a_directory_with_its_log_elsewhere_goes_out() {
-    let folder = new_folder();
+fn migration_to_etcd_supports_separate_wal_dir() {
+    let folder = create_temp_dir();
     let log = folder.join("log");
-    let flags = ["--wal-dir", text(&log)];
-    let mut ours = Server::start(Subject::Kvorum, &flags).expect("Kvorum is built");
+    let flags = ["--wal-dir", path_str(&log)];
+    let mut ours =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built");
     block_on(async {
-        let connection = Connection::open(ours.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(ours.port())
+            .await
+            .expect("the server accepts connections");
         let put = official::put_one(&connection, "by-ours", vec![7; 100]);
         put.await.expect("a put");
     });
-    let before = look(&ours);
+    let before = read_visible_state(&ours);
     ours.terminate();
     let data = ours.data_directory();
-    let line = ["migrate", "--data-dir", text(&data), "--to-etcd", "3.7"];
-    let outcome = etcdutl(&line);
+    let line = ["migrate", "--data-dir", path_str(&data), "--to-etcd", "3.7"];
+    let outcome = run_etcdutl(&line);
     assert_eq!(outcome.code, Some(1), "{outcome:?}");
     assert!(
         outcome.stderr.contains("WAL not found; pass --wal-dir"),
         "{outcome:?}"
     );
-    let outcome = etcdutl(&[&line[..], &flags].concat());
+    let outcome = run_etcdutl(&[&line[..], &flags].concat());
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
-    if let Some(mut back) = Server::prepare(Subject::Official371, &flags) {
-        folder::copy(&data, &back.data_directory());
+    if let Some(mut back) = SingleMemberServer::new_unstarted(ServerUnderTest::Official371, &flags)
+    {
+        folder::copy_recursively(&data, &back.data_directory());
         back.launch();
         back.wait_ready();
-        assert_eq!(look(&back), before);
+        assert_eq!(read_visible_state(&back), before);
     }
     let _ = fs::remove_dir_all(folder);
 }
 
 #[test]
 fn a_damaged_database_is_refused_with_file_and_offset() {
-    let Some(mut theirs) = Server::start(Subject::Official371, &[]) else {
+    let Some(mut theirs) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };
-    block_on(official::fill(theirs.port())).expect("the test data is written");
+    block_on(official::populate_with_sample_data(theirs.port())).expect("the test data is written");
     theirs.terminate();
     let database = theirs.data_directory().join("member/snap/db");
     let mut bytes = fs::read(&database).expect("the database");
@@ -530,18 +589,20 @@ fn a_damaged_database_is_refused_with_file_and_offset() {
         bytes[at] ^= 0x55;
     }
     fs::write(&database, bytes).expect("the write succeeds");
-    check_refused(&theirs, "member/snap/db: page ");
+    assert_takeover_fails(&theirs, "member/snap/db: page ");
 }
 
 /// Also checks that the official files are unchanged.
-fn check_refused(theirs: &Server, expected: &str) {
-    let ours = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
-    folder::copy(&theirs.data_directory(), &ours.data_directory());
+fn assert_takeover_fails(theirs: &SingleMemberServer, expected: &str) {
+    let ours =
+        SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    folder::copy_recursively(&theirs.data_directory(), &ours.data_directory());
     let member = ours.data_directory().join("member");
-    let before = folder::print(&member.join("snap"));
-    let Outcome { code, stderr, .. } = run(&mut ours.command(ours.port()), "", LIMIT);
+    let before = folder::fingerprint_directory(&member.join("snap"));
+    let ProcessOutput { code, stderr, .. } =
+        run_to_completion(&mut ours.launch_command(ours.port()), "", TIMEOUT);
     assert_eq!(code, Some(1), "{stderr}");
     assert!(stderr.contains(expected), "{stderr}");
-    assert_eq!(folder::print(&member.join("snap")), before);
+    assert_eq!(folder::fingerprint_directory(&member.join("snap")), before);
     assert!(!member.join("state").join("manifest").exists());
 }

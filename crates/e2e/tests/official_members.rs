@@ -8,44 +8,44 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::folder;
-use kvorum_e2e::grpc::{Connection, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::official;
-use kvorum_e2e::peers::{Subject, peer};
-use kvorum_e2e::process::run;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_e2e::small_disk::SmallDisk;
 use kvorum_proto::raftpb;
 use prost::Message;
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Exceeds the number of entries that the leader retains.
 const PUTS: usize = 40;
 
 #[test]
-fn member_of_3_5_lives_on_with_a_snapshot_of_ours() {
-    check(Subject::Official351, "3.5");
+fn etcd_3_5_member_accepts_kvorum_snapshot() {
+    check_snapshot_exchange(ServerUnderTest::Official351, "3.5");
 }
 
 #[test]
-fn member_of_3_6_lives_on_with_a_snapshot_of_ours() {
-    check(Subject::Official3614, "3.6");
+fn etcd_3_6_member_accepts_kvorum_snapshot() {
+    check_snapshot_exchange(ServerUnderTest::Official3614, "3.6");
 }
 
 #[test]
-fn member_of_3_7_lives_on_with_a_snapshot_of_ours() {
-    check(Subject::Official371, "3.7");
+fn etcd_3_7_member_accepts_kvorum_snapshot() {
+    check_snapshot_exchange(ServerUnderTest::Official371, "3.7");
 }
 
 /// One official member and two Kvorum members. The leader retains few entries, so lagging members need a
 /// snapshot.
-fn start(subject: Subject) -> Option<Cluster> {
-    let members = [subject, Subject::Kvorum, Subject::Kvorum];
+fn start_mixed_cluster(subject: ServerUnderTest) -> Option<TestCluster> {
+    let members = [subject, ServerUnderTest::Kvorum, ServerUnderTest::Kvorum];
     let flags = ["--snapshot-count=20", "--election-timeout=5000"];
-    let mut cluster = Cluster::prepare(&members, &flags)?;
+    let mut cluster = TestCluster::new_unstarted(&members, &flags)?;
     for member in 0..members.len() {
-        if member > 0 || sends_snapshots(subject) {
+        if member > 0 || supports_catchup_entries_flag(subject) {
             cluster.add_flags(member, &["--snapshot-catchup-entries=5"]);
         }
     }
@@ -54,127 +54,132 @@ fn start(subject: Subject) -> Option<Cluster> {
 }
 
 /// etcd 3.5.1 always retains 5,000 entries.
-fn sends_snapshots(subject: Subject) -> bool {
-    subject != Subject::Official351
+fn supports_catchup_entries_flag(subject: ServerUnderTest) -> bool {
+    subject != ServerUnderTest::Official351
 }
 
-fn fill(cluster: &Cluster, leader: usize, prefix: &str) {
+fn write_past_log_retention(cluster: &TestCluster, leader: usize, prefix: &str) {
     for number in 0..PUTS {
-        cluster.must_on(leader, &["put", &format!("{prefix}{number}"), "v"]);
+        cluster.etcdctl_ok_on(leader, &["put", &format!("{prefix}{number}"), "v"]);
     }
 }
 
 /// Keeps `follower` down until it needs a snapshot, then restarts it.
-fn send_snapshot(cluster: &mut Cluster, leader: usize, follower: usize) {
-    cluster.have_lead(leader);
+fn force_snapshot_transfer(cluster: &mut TestCluster, leader: usize, follower: usize) {
+    cluster.move_leader_to(leader);
     cluster.kill(follower);
     // The other follower may lead by now.
-    cluster.have_lead(leader);
-    fill(cluster, leader, &format!("to{follower}-"));
+    cluster.move_leader_to(leader);
+    write_past_log_retention(cluster, leader, &format!("to{follower}-"));
     cluster.launch(follower);
-    assert!(cluster.logs(leader, "sent database snapshot", LIMIT));
+    assert!(cluster.wait_for_log_line(leader, "sent database snapshot", TIMEOUT));
     cluster.wait_ready(follower);
-    cluster.same_hash();
+    cluster.wait_for_equal_hashes();
 }
 
-fn members(cluster: &Cluster, member: usize) -> String {
-    cluster.must_on(member, &["member", "list", "-w", "simple"])
+fn list_members(cluster: &TestCluster, member: usize) -> String {
+    cluster.etcdctl_ok_on(member, &["member", "list", "-w", "simple"])
 }
 
-fn check(subject: Subject, version: &str) {
-    let Some(mut cluster) = start(subject) else {
+fn check_snapshot_exchange(subject: ServerUnderTest, version: &str) {
+    let Some(mut cluster) = start_mixed_cluster(subject) else {
         return;
     };
     // A removed member, and one that has not started yet.
     let add = ["member", "add", "x", "--learner", "--peer-urls"];
-    let added = cluster.change(&[&add[..], &["http://127.0.0.1:1"]].concat());
+    let added = cluster.change_membership(&[&add[..], &["http://127.0.0.1:1"]].concat());
     let id = added.split_whitespace().nth(1).expect("an ID").to_owned();
-    cluster.change(&["member", "remove", &id]);
-    cluster.change(&[&add[..], &["http://127.0.0.1:2"]].concat());
-    let listed = members(&cluster, 1);
+    cluster.change_membership(&["member", "remove", &id]);
+    cluster.change_membership(&[&add[..], &["http://127.0.0.1:2"]].concat());
+    let listed = list_members(&cluster, 1);
 
-    send_snapshot(&mut cluster, 1, 0);
-    assert_eq!(members(&cluster, 0), listed);
+    force_snapshot_transfer(&mut cluster, 1, 0);
+    assert_eq!(list_members(&cluster, 0), listed);
     // After a restart, the snapshot is its only source of state.
     cluster.restart(0);
     cluster.terminate(0);
     cluster.launch(0);
     cluster.wait_ready(0);
-    cluster.same_hash();
-    assert_eq!(members(&cluster, 0), listed);
-    let output = cluster.must_on(0, &["endpoint", "status", "-w", "fields"]);
+    cluster.wait_for_equal_hashes();
+    assert_eq!(list_members(&cluster, 0), listed);
+    let output = cluster.etcdctl_ok_on(0, &["endpoint", "status", "-w", "fields"]);
     assert!(
         output.contains(&format!("\"Version\" : \"{version}.")),
         "{output}"
     );
 
-    restore_elsewhere(&cluster, subject);
+    check_official_restore_of_our_snapshot(&cluster, subject);
 
     // The official member can lead and apply membership changes on top of the snapshot.
-    cluster.have_lead(0);
+    cluster.move_leader_to(0);
     cluster.put("led", "by-official");
     let learner = listed.lines().find(|line| line.contains("unstarted"));
     let learner = learner.and_then(|line| line.split(',').next());
-    cluster.change(&["member", "remove", learner.expect("an ID")]);
-    if sends_snapshots(subject) {
-        send_snapshot(&mut cluster, 0, 2);
+    cluster.change_membership(&["member", "remove", learner.expect("an ID")]);
+    if supports_catchup_entries_flag(subject) {
+        force_snapshot_transfer(&mut cluster, 0, 2);
         cluster.restart(2);
-        cluster.same_hash();
+        cluster.wait_for_equal_hashes();
     }
 
-    send_snapshot(&mut cluster, 1, 0);
-    take_over(&mut cluster, 0);
+    force_snapshot_transfer(&mut cluster, 1, 0);
+    restart_member_as_kvorum(&mut cluster, 0);
 }
 
 /// A snapshot saved from a Kvorum member must work with tools and servers of the cluster's version.
-fn restore_elsewhere(cluster: &Cluster, subject: Subject) {
-    let folder = subject.folder().expect("an official release");
-    let tool = peer(folder, "etcdutl").expect("the release is installed");
+fn check_official_restore_of_our_snapshot(cluster: &TestCluster, subject: ServerUnderTest) {
+    let folder = subject.install_dir_name().expect("an official release");
+    let tool = third_party_file(folder, "etcdutl").expect("the release is installed");
     let file = cluster.folder().join("saved");
-    let saved = block_on(official::snapshot(cluster.client_port(1))).expect("a snapshot");
+    let saved =
+        block_on(official::download_snapshot_bytes(cluster.client_port(1))).expect("a snapshot");
     fs::write(&file, saved).expect("the write succeeds");
-    let mut restored = Server::prepare(subject, &[]).expect("the binary is installed");
+    let mut restored =
+        SingleMemberServer::new_unstarted(subject, &[]).expect("the binary is installed");
     let mut restore = Command::new(tool);
     restore.args(["snapshot", "restore"]).arg(&file);
     restore.arg("--data-dir").arg(restored.data_directory());
-    let outcome = run(&mut restore, "", LIMIT);
+    let outcome = run_to_completion(&mut restore, "", TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     restored.launch();
     restored.wait_ready();
     let (hash, ..) = block_on(official::hash_kv(restored.port())).expect("a hash");
-    assert_eq!(u64::from(hash), cluster.same_hash().0);
+    assert_eq!(u64::from(hash), cluster.wait_for_equal_hashes().0);
 }
 
-fn take_over(cluster: &mut Cluster, member: usize) {
+fn restart_member_as_kvorum(cluster: &mut TestCluster, member: usize) {
     cluster.kill(member);
-    let ours = cluster.replace_binary(member, Subject::Kvorum);
+    let ours = cluster.replace_binary(member, ServerUnderTest::Kvorum);
     ours.expect("Kvorum is built");
     cluster.launch(member);
     cluster.wait_ready(member);
     let text = "took over the data directory of an official etcd server";
-    assert!(cluster.logs(member, text, LIMIT));
+    assert!(cluster.wait_for_log_line(member, text, TIMEOUT));
     cluster.put("after", "take-over");
-    cluster.same_hash();
+    cluster.wait_for_equal_hashes();
 }
 
 /// Kvorum 0.1 sent snapshots without the membership. etcd 3.5 and 3.6 panic on such a snapshot, and on every
 /// later start.
 #[test]
-fn member_damaged_by_a_snapshot_without_membership_is_taken_over() {
-    let Some(mut cluster) = start(Subject::Official351) else {
+fn takeover_recovers_from_snapshot_without_membership() {
+    let Some(mut cluster) = start_mixed_cluster(ServerUnderTest::Official351) else {
         return;
     };
-    send_snapshot(&mut cluster, 1, 0);
+    force_snapshot_transfer(&mut cluster, 1, 0);
     cluster.kill(0);
     let snap = cluster.data_directory(0).join("member/snap");
     remove_membership(&newest_snap_file(&snap));
     cluster.launch(0);
     let (status, _) = cluster.wait_exit(0);
-    assert!(!status.success(), "the official server must fail on this snapshot");
-    take_over(&mut cluster, 0);
+    assert!(
+        !status.success(),
+        "the official server must fail on this snapshot"
+    );
+    restart_member_as_kvorum(&mut cluster, 0);
 }
 
-fn names(folder: &Path) -> BTreeSet<OsString> {
+fn file_names(folder: &Path) -> BTreeSet<OsString> {
     let files = fs::read_dir(folder).expect("a directory");
     files
         .map(|file| file.expect("a file").file_name())
@@ -214,50 +219,55 @@ const DISK_BYTES: u64 = 512 << 20;
 const VALUES: usize = 40;
 const VALUE_BYTES: usize = 1 << 20;
 /// Enough free space for an official server, but not for a takeover, which copies the data.
-const LEFT_BYTES: u64 = 110 << 20;
+const FREE_BYTES: u64 = 110 << 20;
 
 #[test]
-fn take_over_on_a_nearly_full_disk_is_refused_and_changes_nothing() {
-    let Some(mut cluster) = Cluster::prepare(&[Subject::Official371], &[]) else {
+fn takeover_without_disk_space_fails_without_changes() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Official371], &[]) else {
         return;
     };
     let test = "takeover_without_disk_space_fails_without_changes";
-    let Some(disk) = SmallDisk::give(&mut cluster, 0, DISK_BYTES, test) else {
+    let Some(disk) = SmallDisk::mount_for_member(&mut cluster, 0, DISK_BYTES, test) else {
         return;
     };
     cluster.launch_all();
     block_on(async {
-        let connection = Connection::open(cluster.client_port(0)).await;
+        let connection = RawGrpcConnection::open(cluster.client_port(0)).await;
         let connection = connection.expect("the server accepts connections");
         for number in 0..VALUES {
             let key = format!("key{number}");
-            let put = connection.put_bytes(&key, VALUE_BYTES).await;
+            let put = connection.put_value_of_size(&key, VALUE_BYTES).await;
             put.expect("acknowledged");
         }
     });
-    let hash = cluster.same_hash();
+    let hash = cluster.wait_for_equal_hashes();
     cluster.terminate(0);
-    disk.add_ballast(disk.free_bytes() - LEFT_BYTES);
+    disk.add_ballast(disk.free_bytes() - FREE_BYTES);
     // The WAL is not compared: Kvorum appends a record, which official servers accept.
-    let member = disk.data().join("member");
-    let fingerprint = || (names(&member), folder::print(&member.join("snap")));
+    let member = disk.data_directory().join("member");
+    let fingerprint = || {
+        (
+            file_names(&member),
+            folder::fingerprint_directory(&member.join("snap")),
+        )
+    };
     let before = fingerprint();
 
-    let ours = cluster.replace_binary(0, Subject::Kvorum);
+    let ours = cluster.replace_binary(0, ServerUnderTest::Kvorum);
     ours.expect("Kvorum is built");
     cluster.launch(0);
     let (status, _) = cluster.wait_exit(0);
     assert_eq!(status.code(), Some(1));
-    let log = cluster.log(0).join("\n");
+    let log = cluster.log_lines(0).join("\n");
     assert!(log.contains("not enough disk space in"), "{log}");
     assert!(log.contains(" MB and try again"), "{log}");
     assert_eq!(fingerprint(), before);
 
-    let theirs = cluster.replace_binary(0, Subject::Official371);
+    let theirs = cluster.replace_binary(0, ServerUnderTest::Official371);
     theirs.expect("the release is installed");
     cluster.launch(0);
     cluster.wait_ready(0);
-    assert_eq!(cluster.same_hash(), hash);
+    assert_eq!(cluster.wait_for_equal_hashes(), hash);
     disk.remove_ballast();
-    take_over(&mut cluster, 0);
+    restart_member_as_kvorum(&mut cluster, 0);
 }

@@ -5,53 +5,58 @@ use std::process::Command;
 use std::time::Duration;
 
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{Subject, clients, peer};
-use kvorum_e2e::process::run;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{ServerUnderTest, client_sources_dir, third_party_file};
+use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::server::SingleMemberServer;
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a program against a fresh server. `address` formats its last argument: a URL or a port.
-fn check(
-    subject: Subject,
+fn assert_program_output(
+    subject: ServerUnderTest,
     program: PathBuf,
     script: &str,
-    address: fn(&Server) -> String,
+    address: fn(&SingleMemberServer) -> String,
     expected: &str,
 ) {
-    let Some(server) = Server::start(subject, &[]) else {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let mut command = Command::new(program);
     if !script.is_empty() {
-        command.arg(clients().join(script));
+        command.arg(client_sources_dir().join(script));
     }
     // By default, Node looks for packages next to the script, and Python's output encoding follows the
     // locale.
-    if let Some(modules) = peer("client-node", "node_modules") {
+    if let Some(modules) = third_party_file("client-node", "node_modules") {
         command.env("NODE_PATH", modules);
     }
     command.env("PYTHONIOENCODING", "utf-8");
-    let outcome = run(command.arg(address(&server)), "", LIMIT);
+    let outcome = run_to_completion(command.arg(address(&server)), "", TIMEOUT);
     assert_eq!(outcome.stdout, expected, "{}", outcome.stderr);
     assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
 }
 
-on_each_server!(python_aetcd, python_etcd3, node_etcd3, rust_etcd_client);
+on_each_server!(
+    python_aetcd_client_works,
+    python_etcd3_client_works,
+    node_etcd3_client_works,
+    rust_etcd_client_works
+);
 
-fn port(server: &Server) -> String {
+fn port_string(server: &SingleMemberServer) -> String {
     server.port().to_string()
 }
 
-fn python_aetcd(subject: Subject) {
-    let Some(python) = peer("client-python-aetcd", "bin/python") else {
+fn python_aetcd_client_works(subject: ServerUnderTest) {
+    let Some(python) = third_party_file("client-python-aetcd", "bin/python") else {
         return;
     };
-    check(
+    assert_program_output(
         subject,
         python,
         "python/with_aetcd.py",
-        port,
+        port_string,
         "zwei version 2\n\
          python/b = drei\n\
          python/ä = zwei\n\
@@ -65,15 +70,15 @@ fn python_aetcd(subject: Subject) {
     );
 }
 
-fn python_etcd3(subject: Subject) {
-    let Some(python) = peer("client-python-etcd3", "bin/python") else {
+fn python_etcd3_client_works(subject: ServerUnderTest) {
+    let Some(python) = third_party_file("client-python-etcd3", "bin/python") else {
         return;
     };
-    check(
+    assert_program_output(
         subject,
         python,
         "python/with_etcd3.py",
-        port,
+        port_string,
         "python3/ä = zwei version 2\n\
          python3/b = drei version 1\n\
          create only: False\n\
@@ -93,15 +98,15 @@ fn python_etcd3(subject: Subject) {
     );
 }
 
-fn node_etcd3(subject: Subject) {
-    if peer("client-node", "node_modules/etcd3").is_none() {
+fn node_etcd3_client_works(subject: ServerUnderTest) {
+    if third_party_file("client-node", "node_modules/etcd3").is_none() {
         return;
     }
-    check(
+    assert_program_output(
         subject,
         "node".into(),
         "node/main.js",
-        Server::endpoint,
+        SingleMemberServer::endpoint,
         "node/b = drei\n\
          node/ä = zwei\n\
          missing null\n\
@@ -117,15 +122,15 @@ fn node_etcd3(subject: Subject) {
     );
 }
 
-fn rust_etcd_client(subject: Subject) {
-    let Some(program) = peer("client-rust", "client") else {
+fn rust_etcd_client_works(subject: ServerUnderTest) {
+    let Some(program) = third_party_file("client-rust", "client") else {
         return;
     };
-    check(
+    assert_program_output(
         subject,
         program,
         "",
-        Server::endpoint,
+        SingleMemberServer::endpoint,
         "put over eins\n\
          rust/b = drei version 1\n\
          rust/ä = zwei version 2\n\

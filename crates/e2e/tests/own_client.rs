@@ -8,25 +8,25 @@ use kvorum_client::{
 };
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::{Server, free_port};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::{SingleMemberServer, free_port};
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 
 on_each_server!(
-    a_watch_outlives_its_server,
-    a_dead_endpoint_is_passed_over,
+    watch_resumes_after_server_restart,
+    dead_endpoint_is_skipped,
     a_lock_has_one_owner,
     an_election_has_one_leader,
-    a_namespace_sees_its_own_keys_alone,
-    a_mirror_is_a_state_and_its_changes,
-    a_write_is_not_repeated_unless_the_caller_says_so
+    namespace_sees_only_its_own_keys,
+    mirror_yields_existing_keys_then_changes,
+    writes_are_retried_only_on_opt_in
 );
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn client(endpoints: &[String]) -> Client {
+fn new_client(endpoints: &[String]) -> Client {
     let client = Client::new(&Config::new(endpoints)).expect("valid endpoints");
-    client.with_timeout(LIMIT)
+    client.with_timeout(TIMEOUT)
 }
 
 async fn put(client: &Client, key: &str) -> Result<i64, Error> {
@@ -38,18 +38,18 @@ async fn put(client: &Client, key: &str) -> Result<i64, Error> {
     Ok(header.expect("a response header").revision)
 }
 
-fn read(key: &'static str) -> RangeRequest {
+fn range_request(key: &'static str) -> RangeRequest {
     RangeRequest {
         key: key.into(),
         ..RangeRequest::default()
     }
 }
 
-fn a_watch_outlives_its_server(subject: Subject) {
-    let Some(mut server) = Server::start(subject, &[]) else {
+fn watch_resumes_after_server_restart(subject: ServerUnderTest) {
+    let Some(mut server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&[server.endpoint()]);
+    let client = new_client(&[server.endpoint()]);
     block_on(async {
         let range = KeyRange::prefix("k");
         let request = WatchCreateRequest {
@@ -67,13 +67,13 @@ fn a_watch_outlives_its_server(subject: Subject) {
                 server.restart();
                 // Detect the dead connection with a read, which is safe to retry. A put would fail.
                 client
-                    .range(&read("k"))
+                    .range(&range_request("k"))
                     .await
                     .expect("a range after a restart");
                 written.push(put(&client, "k").await.expect("a put after a restart"));
             }
             while observed.len() < written.len() {
-                let next = tokio::time::timeout(LIMIT, watcher.next()).await;
+                let next = tokio::time::timeout(TIMEOUT, watcher.next()).await;
                 let response = next.expect("no timeout").expect("no error");
                 let events = response.expect("the watch is open").events;
                 let revision =
@@ -85,33 +85,35 @@ fn a_watch_outlives_its_server(subject: Subject) {
     });
 }
 
-fn a_dead_endpoint_is_passed_over(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn dead_endpoint_is_skipped(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let dead = format!("127.0.0.1:{}", free_port());
-    let client = client(&[dead, server.endpoint()]);
+    let client = new_client(&[dead, server.endpoint()]);
     block_on(async {
         for _ in 0..4 {
             put(&client, "k").await.expect("a put");
-            let response = client.range(&read("k")).await.expect("a range");
+            let response = client.range(&range_request("k")).await.expect("a range");
             assert_eq!(response.count, 1);
         }
     });
 }
 
-fn a_lock_has_one_owner(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn a_lock_has_one_owner(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&[server.endpoint()]);
+    let client = new_client(&[server.endpoint()]);
     block_on(async {
         let first = Session::open(&client, 60).await.expect("a session");
         let second = Session::open(&client, 60).await.expect("a session");
         let held = Mutex::lock(&first, "m").await.expect("the lock");
         // A canceled waiter leaves no key behind.
         let stop = put(&client, "other");
-        let given_up = Mutex::lock_or(&second, "m", stop).await.expect("a response");
+        let given_up = Mutex::lock_or(&second, "m", stop)
+            .await
+            .expect("a response");
         assert!(given_up.is_err());
         let (unlocked, taken) = tokio::join!(held.unlock(), Mutex::lock(&second, "m"));
         unlocked.expect("unlock succeeds");
@@ -120,11 +122,11 @@ fn a_lock_has_one_owner(subject: Subject) {
     });
 }
 
-fn an_election_has_one_leader(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn an_election_has_one_leader(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&[server.endpoint()]);
+    let client = new_client(&[server.endpoint()]);
     block_on(async {
         let first = Session::open(&client, 60).await.expect("a session");
         let second = Session::open(&client, 60).await.expect("a session");
@@ -145,11 +147,11 @@ fn an_election_has_one_leader(subject: Subject) {
     });
 }
 
-fn a_namespace_sees_its_own_keys_alone(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn namespace_sees_only_its_own_keys(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&[server.endpoint()]);
+    let client = new_client(&[server.endpoint()]);
     let (app, other) = (
         Namespace::new(&client, "app/"),
         Namespace::new(&client, "b/"),
@@ -188,7 +190,7 @@ fn a_namespace_sees_its_own_keys_alone(subject: Subject) {
         let keys: Vec<_> = whole.kvs.iter().map(|kv| kv.key.clone()).collect();
         assert_eq!(keys, ["app/k", "b/hidden"]);
         for _ in 0..2 {
-            let next = tokio::time::timeout(LIMIT, watcher.next()).await;
+            let next = tokio::time::timeout(TIMEOUT, watcher.next()).await;
             let response = next
                 .expect("no timeout")
                 .expect("no error")
@@ -199,11 +201,11 @@ fn a_namespace_sees_its_own_keys_alone(subject: Subject) {
     });
 }
 
-fn a_mirror_is_a_state_and_its_changes(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn mirror_yields_existing_keys_then_changes(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&[server.endpoint()]);
+    let client = new_client(&[server.endpoint()]);
     block_on(async {
         // More than a page.
         for number in 0..1_200 {
@@ -222,7 +224,7 @@ fn a_mirror_is_a_state_and_its_changes(subject: Subject) {
         assert_eq!((pages, mirror.count()), (vec![1000, 200], 1_200));
         let expected = mirror.revision() + 1;
         let mut changes = mirror.changes().await.expect("a watch");
-        let next = tokio::time::timeout(LIMIT, changes.next()).await;
+        let next = tokio::time::timeout(TIMEOUT, changes.next()).await;
         let response = next
             .expect("no timeout")
             .expect("no error")
@@ -236,11 +238,11 @@ fn a_mirror_is_a_state_and_its_changes(subject: Subject) {
 }
 
 /// On a connection that died unnoticed, the client cannot know whether a write was applied.
-fn a_write_is_not_repeated_unless_the_caller_says_so(subject: Subject) {
-    let Some(mut server) = Server::start(subject, &[]) else {
+fn writes_are_retried_only_on_opt_in(subject: ServerUnderTest) {
+    let Some(mut server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&[server.endpoint()]);
+    let client = new_client(&[server.endpoint()]);
     block_on(async {
         put(&client, "k").await.expect("a put");
         server.restart();
@@ -253,7 +255,7 @@ fn a_write_is_not_repeated_unless_the_caller_says_so(subject: Subject) {
                 1
             }
         };
-        let response = client.range(&read("k")).await.expect("a range");
+        let response = client.range(&range_request("k")).await.expect("a range");
         assert_eq!(response.kvs[0].version, written);
         server.restart();
         let repeated = put(&client.with_repeated_writes(), "k").await;

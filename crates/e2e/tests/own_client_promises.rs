@@ -32,8 +32,8 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use kvorum_client::{Client, Config, Error, KeyRange};
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -41,19 +41,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 on_each_server!(
-    examples_of_the_documentation_run,
-    a_watch_whose_futures_are_dropped_loses_and_repeats_nothing,
-    a_lease_lives_while_its_futures_are_dropped,
-    a_snapshot_whose_futures_are_dropped_is_whole,
-    calls_that_are_dropped_leave_the_connection_usable
+    documentation_examples_run,
+    watcher_next_is_cancel_safe,
+    lease_keep_alive_is_cancel_safe,
+    snapshot_download_is_cancel_safe,
+    canceled_calls_leave_connection_usable
 );
 
-const LIMIT: Duration = Duration::from_secs(120);
-const SHORT: Duration = Duration::from_millis(2);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const CANCEL_AFTER: Duration = Duration::from_millis(2);
 
-fn client(endpoint: &str) -> Client {
+fn new_client(endpoint: &str) -> Client {
     let client = Client::new(&Config::new([endpoint])).expect("a valid endpoint");
-    client.with_timeout(LIMIT)
+    client.with_timeout(TIMEOUT)
 }
 
 async fn put(client: &Client, key: String, value: Vec<u8>) -> i64 {
@@ -66,7 +66,7 @@ async fn put(client: &Client, key: String, value: Vec<u8>) -> i64 {
     response.header.expect("a response header").revision
 }
 
-async fn value(client: &Client, key: &'static str) -> Option<Bytes> {
+async fn get_value(client: &Client, key: &'static str) -> Option<Bytes> {
     let request = RangeRequest {
         key: key.into(),
         ..RangeRequest::default()
@@ -75,20 +75,20 @@ async fn value(client: &Client, key: &'static str) -> Option<Bytes> {
     response.kvs.first().map(|kv| kv.value.clone())
 }
 
-fn examples_of_the_documentation_run(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn documentation_examples_run(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let endpoint = server.endpoint();
-    let client = client(&endpoint);
+    let client = new_client(&endpoint);
     block_on(async {
-        let observed = first_steps::first_steps(&[&endpoint]).await;
+        let observed = first_steps::put_get_and_watch(&[&endpoint]).await;
         let expected = [
             "read b\"config/color\" = b\"blue\"",
             "saw b\"config/color\" = b\"blue\"",
         ];
         assert_eq!(observed.expect("the example succeeds"), expected);
-        let held = lock::alone(&client, async {
+        let held = lock::run_with_lock(&client, async {
             let locks = KeyRange::prefix("jobs/backup/");
             let request = RangeRequest {
                 key: locks.key,
@@ -98,25 +98,33 @@ fn examples_of_the_documentation_run(subject: Subject) {
             client.range(&request).await.expect("a range").count
         });
         assert_eq!(held.await, Ok(1));
-        let led = election::lead(&client, async {});
+        let led = election::run_as_leader(&client, async {});
         assert_eq!(led.await, Ok(true));
-        let lease = lease::register(&client, 2).await.expect("a lease");
-        assert!(value(&client, "workers/host-1").await.is_some());
-        client.lease_revoke(LeaseId(lease)).await.expect("revoke succeeds");
+        let lease = lease::register_worker(&client, 2).await.expect("a lease");
+        assert!(get_value(&client, "workers/host-1").await.is_some());
+        client
+            .lease_revoke(LeaseId(lease))
+            .await
+            .expect("revoke succeeds");
         let last = async {
             put(&client, "config/size".to_owned(), b"7".to_vec()).await;
         };
-        let (copy, ()) = tokio::join!(mirror::follow(&client, "config/size"), last);
+        let (copy, ()) = tokio::join!(
+            mirror::mirror_until_key_exists(&client, "config/size"),
+            last
+        );
         let pair = |key: &str, value: &str| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
         let expected = [pair("config/color", "blue"), pair("config/size", "7")];
         assert_eq!(copy, Ok(BTreeMap::from(expected)));
-        namespace::paint(&client).await.expect("the example succeeds");
+        namespace::put_in_namespace(&client)
+            .await
+            .expect("the example succeeds");
         assert_eq!(
-            value(&client, "app/color").await.as_deref(),
+            get_value(&client, "app/color").await.as_deref(),
             Some(&b"blue"[..])
         );
         let mut left = None;
-        let file = snapshot::save(&client, |bytes| left = Some(bytes)).await;
+        let file = snapshot::download_snapshot(&client, |bytes| left = Some(bytes)).await;
         let file = file.expect("the example succeeds");
         assert_eq!(left, Some(0));
         // A sector-aligned database followed by a checksum.
@@ -124,11 +132,11 @@ fn examples_of_the_documentation_run(subject: Subject) {
     });
 }
 
-fn a_watch_whose_futures_are_dropped_loses_and_repeats_nothing(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn watcher_next_is_cancel_safe(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&server.endpoint());
+    let client = new_client(&server.endpoint());
     block_on(async {
         let range = KeyRange::prefix("k");
         let request = WatchCreateRequest {
@@ -147,11 +155,11 @@ fn a_watch_whose_futures_are_dropped_loses_and_repeats_nothing(subject: Subject)
             }
             written
         });
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + TIMEOUT;
         let (mut observed, mut dropped) = (Vec::new(), 0);
         while observed.len() < 60 {
             // The first future is always canceled, because nothing has been written yet.
-            let cancel_after = [Duration::ZERO, SHORT][dropped % 2];
+            let cancel_after = [Duration::ZERO, CANCEL_AFTER][dropped % 2];
             let Ok(result) = timeout(cancel_after, watcher.next()).await else {
                 dropped += 1;
                 assert!(Instant::now() < deadline, "no event in time");
@@ -166,11 +174,11 @@ fn a_watch_whose_futures_are_dropped_loses_and_repeats_nothing(subject: Subject)
     });
 }
 
-fn a_lease_lives_while_its_futures_are_dropped(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn lease_keep_alive_is_cancel_safe(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&server.endpoint());
+    let client = new_client(&server.endpoint());
     block_on(async {
         // Renewals come every third of the TTL; the rest is slack for machine stalls.
         const TTL_SECONDS: i64 = 9;
@@ -180,7 +188,7 @@ fn a_lease_lives_while_its_futures_are_dropped(subject: Subject) {
         let mut renewals = 0;
         // The first renewal is immediate. By the fifth, the lease has outlived its TTL.
         while renewals < 5 {
-            if let Ok(response) = timeout(SHORT, keeper.next()).await {
+            if let Ok(response) = timeout(CANCEL_AFTER, keeper.next()).await {
                 assert!(response.expect("no error").is_some(), "the lease is lost");
                 renewals += 1;
             }
@@ -195,18 +203,18 @@ fn a_lease_lives_while_its_futures_are_dropped(subject: Subject) {
     });
 }
 
-fn a_snapshot_whose_futures_are_dropped_is_whole(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn snapshot_download_is_cancel_safe(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&server.endpoint());
+    let client = new_client(&server.endpoint());
     block_on(async {
         for number in 0..40 {
             put(&client, format!("k/{number}"), vec![b'v'; 200_000]).await;
         }
         let mut snapshot = client.snapshot().await.expect("a snapshot");
         let mut file = Vec::new();
-        let deadline = Instant::now() + LIMIT;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             // Cancels the future whenever no chunk is ready.
             match timeout(Duration::ZERO, snapshot.next()).await {
@@ -227,11 +235,11 @@ fn a_snapshot_whose_futures_are_dropped_is_whole(subject: Subject) {
     });
 }
 
-fn calls_that_are_dropped_leave_the_connection_usable(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn canceled_calls_leave_connection_usable(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = client(&server.endpoint());
+    let client = new_client(&server.endpoint());
     block_on(async {
         put(&client, "k".to_owned(), vec![b'v'; 1_000_000]).await;
         // Enough calls to exceed the stream limit if canceled streams leaked.
@@ -244,13 +252,13 @@ fn calls_that_are_dropped_leave_the_connection_usable(subject: Subject) {
             let _ = timeout(Duration::from_micros(500), client.range(&request)).await;
         }
         assert_eq!(
-            value(&client, "k").await.map(|value| value.len()),
+            get_value(&client, "k").await.map(|value| value.len()),
             Some(1_000_000)
         );
     });
 }
 
-async fn assert_refused(endpoint: &str, case: &str) {
+async fn assert_all_calls_fail(endpoint: &str, case: &str) {
     let config = Config::new([endpoint]);
     let client = Client::new(&config).expect("a valid endpoint");
     let client = client.with_timeout(Duration::from_millis(500));
@@ -277,7 +285,7 @@ async fn assert_refused(endpoint: &str, case: &str) {
 }
 
 #[test]
-fn bytes_that_are_no_http_2_are_an_error() {
+fn invalid_http2_from_server_is_an_error() {
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     let frame = |kind: u8, stream: u8, body: &[u8]| {
         let head = [0, 0, body.len() as u8, kind, 0, 0, 0, 0, stream];
@@ -309,27 +317,30 @@ fn bytes_that_are_no_http_2_are_an_error() {
                     let _ = timeout(Duration::from_millis(50), stream.read(&mut buffer)).await;
                 }
             });
-            assert_refused(&endpoint, &format!("greeting {number}")).await;
+            assert_all_calls_fail(&endpoint, &format!("greeting {number}")).await;
             server.abort();
         }
     });
 }
 
 #[derive(Clone)]
-struct Nonsense {
+struct InvalidGrpcResponse {
     status: StatusCode,
-    kind: Option<&'static str>,
+    content_type: Option<&'static str>,
     body: Bytes,
     trailers: Option<(&'static str, &'static [u8])>,
 }
 
-async fn answer(stream: TcpStream, response: Nonsense) -> Result<(), h2::Error> {
+async fn serve_invalid_response(
+    stream: TcpStream,
+    response: InvalidGrpcResponse,
+) -> Result<(), h2::Error> {
     let mut connection = h2::server::handshake(stream).await?;
     while let Some(request) = connection.accept().await {
         let (_request, mut respond) = request?;
         let mut head = Response::new(());
         *head.status_mut() = response.status;
-        if let Some(kind) = response.kind {
+        if let Some(kind) = response.content_type {
             let kind = HeaderValue::from_static(kind);
             head.headers_mut().insert("content-type", kind);
         }
@@ -346,7 +357,7 @@ async fn answer(stream: TcpStream, response: Nonsense) -> Result<(), h2::Error> 
 }
 
 #[test]
-fn answers_that_are_no_grpc_are_an_error() {
+fn invalid_grpc_from_server_is_an_error() {
     let frame = |flag: u8, length: u32, body: &[u8]| {
         let mut frame = BytesMut::new();
         frame.put_u8(flag);
@@ -354,17 +365,17 @@ fn answers_that_are_no_grpc_are_an_error() {
         frame.put_slice(body);
         frame.freeze()
     };
-    let good = Nonsense {
+    let good = InvalidGrpcResponse {
         status: StatusCode::OK,
-        kind: Some("application/grpc"),
+        content_type: Some("application/grpc"),
         body: Bytes::new(),
         trailers: Some(("grpc-status", b"0")),
     };
-    let body = |body: Bytes| Nonsense {
+    let body = |body: Bytes| InvalidGrpcResponse {
         body,
         ..good.clone()
     };
-    let trailers = |name, value: &'static [u8]| Nonsense {
+    let trailers = |name, value: &'static [u8]| InvalidGrpcResponse {
         trailers: Some((name, value)),
         ..good.clone()
     };
@@ -382,18 +393,18 @@ fn answers_that_are_no_grpc_are_an_error() {
         trailers("grpc-status", b"-1"),
         trailers("grpc-status", b"99999999999999999999"),
         trailers("grpc-status", &[0xff, 0xfe]),
-        Nonsense {
+        InvalidGrpcResponse {
             trailers: None,
             ..good.clone()
         },
-        Nonsense {
+        InvalidGrpcResponse {
             status: StatusCode::NOT_FOUND,
-            kind: Some("text/html"),
+            content_type: Some("text/html"),
             body: Bytes::from_static(b"<html>not here</html>"),
             trailers: None,
         },
-        Nonsense {
-            kind: None,
+        InvalidGrpcResponse {
+            content_type: None,
             body: Bytes::from_static(b"{}"),
             trailers: None,
             ..good
@@ -405,10 +416,10 @@ fn answers_that_are_no_grpc_are_an_error() {
             let endpoint = listener.local_addr().expect("an address").to_string();
             let server = tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
-                    tokio::spawn(answer(stream, response.clone()));
+                    tokio::spawn(serve_invalid_response(stream, response.clone()));
                 }
             });
-            assert_refused(&endpoint, &format!("response {number}")).await;
+            assert_all_calls_fail(&endpoint, &format!("response {number}")).await;
             server.abort();
         }
     });

@@ -6,84 +6,85 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use kvorum_e2e::peers::{self, Subject, peer};
-use kvorum_e2e::process::{Outcome, Process, run};
-use kvorum_e2e::server::{Server, free_port, new_folder};
-use kvorum_e2e::transcript::{FORMS, Session, differences};
+use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
+use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
+use kvorum_e2e::transcript::{EtcdctlScriptRunner, OUTPUT_FORMATS, diff_transcripts};
 use kvorum_e2e::{name_server, on_each_server};
 
 on_each_server!(
-    own_etcdctl_beside_official,
-    own_etcdctl_as_others_beside_official,
-    own_etcdctl_in_all_forms_beside_official,
-    own_etcdctl_authentication_beside_official,
-    members_come_and_go_as_with_the_official_tool,
-    several_watches_are_read_from_lines,
-    a_stream_is_not_sorted_in_chunks
+    command_line_handling_matches_official_etcdctl,
+    api_commands_match_official_etcdctl,
+    output_formats_match_official_etcdctl,
+    auth_commands_match_official_etcdctl,
+    member_commands_match_official_etcdctl,
+    interactive_mode_runs_several_watches,
+    streamed_get_rejects_custom_sorting_and_filters
 );
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The etcdctl release that ours implements.
 const RELEASE: (u32, u32) = (3, 7);
 
-const OWN: &str = include_str!("testdata/own_etcdctl.txt");
-const OTHERS: &str = include_str!("testdata/etcdctl.txt");
-const IN_ALL_FORMS: &str = include_str!("testdata/formats.txt");
-const AUTHENTICATION: &str = include_str!("testdata/authentication.txt");
+const CLI_SCRIPT: &str = include_str!("testdata/own_etcdctl.txt");
+const API_SCRIPT: &str = include_str!("testdata/etcdctl.txt");
+const FORMATS_SCRIPT: &str = include_str!("testdata/formats.txt");
+const AUTH_SCRIPT: &str = include_str!("testdata/authentication.txt");
 
-fn own_etcdctl_beside_official(subject: Subject) {
-    compare(subject, "etcdctl", OWN);
+fn command_line_handling_matches_official_etcdctl(subject: ServerUnderTest) {
+    compare_tools_and_servers(subject, "etcdctl", CLI_SCRIPT);
 }
 
-fn own_etcdctl_as_others_beside_official(subject: Subject) {
-    compare(subject, "others", OTHERS);
+fn api_commands_match_official_etcdctl(subject: ServerUnderTest) {
+    compare_tools_and_servers(subject, "others", API_SCRIPT);
 }
 
-fn own_etcdctl_in_all_forms_beside_official(subject: Subject) {
-    compare(subject, "forms", IN_ALL_FORMS);
+fn output_formats_match_official_etcdctl(subject: ServerUnderTest) {
+    compare_tools_and_servers(subject, "forms", FORMATS_SCRIPT);
 }
 
-fn own_etcdctl_authentication_beside_official(subject: Subject) {
-    compare(subject, "authentication", AUTHENTICATION);
+fn auth_commands_match_official_etcdctl(subject: ServerUnderTest) {
+    compare_tools_and_servers(subject, "authentication", AUTH_SCRIPT);
 }
 
 /// Both tools must report missing server features the same way.
 #[test]
-fn own_etcdctl_beside_official_on_older_servers() {
-    for subject in [Subject::Official351, Subject::Official3423] {
-        compare_tools(subject, "others", OTHERS);
+fn api_commands_match_on_older_servers() {
+    for subject in [ServerUnderTest::Official351, ServerUnderTest::Official3423] {
+        compare_tools(subject, "others", API_SCRIPT);
     }
 }
 
 #[test]
-fn own_etcdctl_in_all_forms_beside_official_on_older_servers() {
-    for subject in [Subject::Official351, Subject::Official3423] {
-        compare_tools(subject, "forms", IN_ALL_FORMS);
-        compare_tools(subject, "authentication", AUTHENTICATION);
+fn formats_and_auth_match_on_older_servers() {
+    for subject in [ServerUnderTest::Official351, ServerUnderTest::Official3423] {
+        compare_tools(subject, "forms", FORMATS_SCRIPT);
+        compare_tools(subject, "authentication", AUTH_SCRIPT);
     }
 }
 
-fn transcript(tool: PathBuf, subject: Subject, script: &str) -> Option<Vec<String>> {
+fn record_transcript(tool: PathBuf, subject: ServerUnderTest, script: &str) -> Option<Vec<String>> {
     // A login has to fit into the tools' dial timeout, also on a busy machine.
-    let server = Server::start(subject, &["--bcrypt-cost=4"])?;
+    let server = SingleMemberServer::start(subject, &["--bcrypt-cost=4"])?;
     server.wait_storage_version();
-    Some(Session::new(tool, RELEASE, server).transcript(script))
+    Some(EtcdctlScriptRunner::new(tool, RELEASE, server).run_script(script))
 }
 
 /// Compares both tools on `subject`, then `subject` with the official server using the official tool.
-fn compare(subject: Subject, name: &str, script: &'static str) {
+fn compare_tools_and_servers(subject: ServerUnderTest, name: &str, script: &'static str) {
     compare_tools(subject, name, script);
-    if subject == Subject::Official371 {
+    if subject == ServerUnderTest::Official371 {
         return;
     }
-    let Some(tool) = peer("etcd-3.7.1", "etcdctl") else {
+    let Some(tool) = third_party_file("etcd-3.7.1", "etcdctl") else {
         return;
     };
     let official = tool.clone();
-    let expected = thread::spawn(move || transcript(official, Subject::Official371, script));
-    let actual = transcript(tool, subject, script);
+    let expected =
+        thread::spawn(move || record_transcript(official, ServerUnderTest::Official371, script));
+    let actual = record_transcript(tool, subject, script);
     let expected = expected.join().expect("the official tool runs");
-    assert_same(
+    assert_same_transcripts(
         ("official server", expected),
         ("our server", actual),
         "servers",
@@ -91,18 +92,18 @@ fn compare(subject: Subject, name: &str, script: &'static str) {
 }
 
 /// Runs both tools through a script on servers of one kind.
-fn compare_tools(subject: Subject, name: &str, script: &'static str) {
-    let Some(official) = peer("etcd-3.7.1", "etcdctl") else {
+fn compare_tools(subject: ServerUnderTest, name: &str, script: &'static str) {
+    let Some(official) = third_party_file("etcd-3.7.1", "etcdctl") else {
         return;
     };
-    let expected = thread::spawn(move || transcript(official, subject, script));
-    let actual = transcript(peers::etcdctl(), subject, script);
+    let expected = thread::spawn(move || record_transcript(official, subject, script));
+    let actual = record_transcript(peers::kvorum_etcdctl_binary(), subject, script);
     let expected = expected.join().expect("the official tool runs");
     let name = format!("{name}-{subject:?}");
-    assert_same(("official tool", expected), ("our tool", actual), &name);
+    assert_same_transcripts(("official tool", expected), ("our tool", actual), &name);
 }
 
-fn assert_same(
+fn assert_same_transcripts(
     (one, expected): (&str, Option<Vec<String>>),
     (other, actual): (&str, Option<Vec<String>>),
     name: &str,
@@ -111,7 +112,7 @@ fn assert_same(
         return;
     };
     let file = format!("own-{name}.txt");
-    let differing = differences((one, &expected), (other, &actual), &file);
+    let differing = diff_transcripts((one, &expected), (other, &actual), &file);
     assert!(
         differing.is_empty(),
         "{name}: {} of {} commands differ:\n{}",
@@ -122,23 +123,27 @@ fn assert_same(
 }
 
 /// Uses shell completion.
-fn offered(words: &[String]) -> Vec<String> {
-    let mut command = Command::new(peers::etcdctl());
+fn list_subcommands(words: &[String]) -> Vec<String> {
+    let mut command = Command::new(peers::kvorum_etcdctl_binary());
     command.arg("__complete").args(words).arg("");
-    let outcome = run(&mut command, "", LIMIT);
+    let outcome = run_to_completion(&mut command, "", TIMEOUT);
     let lines = outcome.stdout.lines().filter(|line| !line.starts_with(':'));
     let words = lines.filter_map(|line| line.split('\t').next());
     words.map(str::to_owned).collect()
 }
 
-fn commands() -> Vec<String> {
+fn all_leaf_commands() -> Vec<String> {
     let mut found = Vec::new();
     let mut pending = vec![Vec::new()];
     while let Some(words) = pending.pop() {
         let name = words.join(" ");
         // Their completions are arguments, not subcommands.
         let is_leaf = name == "help" || name == "completion";
-        let subcommands = if is_leaf { Vec::new() } else { offered(&words) };
+        let subcommands = if is_leaf {
+            Vec::new()
+        } else {
+            list_subcommands(&words)
+        };
         if subcommands.is_empty() {
             found.push(name);
         }
@@ -152,20 +157,26 @@ fn commands() -> Vec<String> {
 }
 
 #[test]
-fn scripts_have_every_command_in_every_form() {
-    let scripts = [OWN, OTHERS, IN_ALL_FORMS, AUTHENTICATION, OF_MEMBERS];
+fn scripts_cover_every_command_in_every_format() {
+    let scripts = [
+        CLI_SCRIPT,
+        API_SCRIPT,
+        FORMATS_SCRIPT,
+        AUTH_SCRIPT,
+        MEMBER_SCRIPT,
+    ];
     let lines: Vec<String> = scripts
         .iter()
         .flat_map(|script| script.lines())
         .filter(|line| !line.starts_with('#') && !line.contains("--help"))
         .map(|line| format!(" {line} "))
         .collect();
-    let commands = commands();
+    let commands = all_leaf_commands();
     assert!(commands.len() > 40, "{commands:?}");
     let mut missing = Vec::new();
     for command in commands {
         let with_command = |line: &&String| line.contains(&format!(" {command} "));
-        for form in FORMS.into_iter().filter(|form| *form != "simple") {
+        for form in OUTPUT_FORMATS.into_iter().filter(|form| *form != "simple") {
             let in_form = |line: &String| {
                 line.starts_with(" forms: ")
                     || line.contains(&format!(" -w {form} "))
@@ -180,7 +191,7 @@ fn scripts_have_every_command_in_every_form() {
 }
 
 /// A member ID is derived from the URLs and the current second, so each addition uses different URLs.
-const OF_MEMBERS: &str = "\
+const MEMBER_SCRIPT: &str = "\
 member add m9 --peer-urls=http://HOST:1 --learner
 member add m8 --peer-urls=http://HOST:2 --learner
 member list
@@ -206,16 +217,17 @@ member add m9 --peer-urls=http://HOST:7 --learner -w fields
 member remove ID -w fields";
 
 /// Members are listed by their unpredictable IDs, so the comparison ignores word order.
-fn members_come_and_go_as_with_the_official_tool(subject: Subject) {
-    let (Some(official), Some(server)) =
-        (peer("etcd-3.7.1", "etcdctl"), Server::start(subject, &[]))
-    else {
+fn member_commands_match_official_etcdctl(subject: ServerUnderTest) {
+    let (Some(official), Some(server)) = (
+        third_party_file("etcd-3.7.1", "etcdctl"),
+        SingleMemberServer::start(subject, &[]),
+    ) else {
         return;
     };
     let run = |tool: &PathBuf, arguments: &[&str]| {
         let mut command = Command::new(tool);
         command.env("ETCDCTL_ENDPOINTS", server.endpoint());
-        run(command.args(arguments), "", LIMIT)
+        run_to_completion(command.args(arguments), "", TIMEOUT)
     };
     // The learner's ID in hex and decimal, or `?` if there is no learner.
     let learner = || {
@@ -228,7 +240,7 @@ fn members_come_and_go_as_with_the_official_tool(subject: Subject) {
             number.map_or("?".to_owned(), |number| number.to_string()),
         )
     };
-    let own = peers::etcdctl();
+    let own = peers::kvorum_etcdctl_binary();
     let transcripts = [(&official, "127.0.0.1"), (&own, "127.0.0.2")].map(|(tool, host)| {
         let step = |step: &str| {
             let before = learner();
@@ -250,88 +262,89 @@ fn members_come_and_go_as_with_the_official_tool(subject: Subject) {
             words.sort();
             (step.to_owned(), outcome.code, words)
         };
-        OF_MEMBERS.lines().map(step).collect::<Vec<_>>()
+        MEMBER_SCRIPT.lines().map(step).collect::<Vec<_>>()
     });
     for (theirs, ours) in transcripts[0].iter().zip(&transcripts[1]) {
         assert_eq!(ours, theirs);
     }
 }
 
-fn several_watches_are_read_from_lines(subject: Subject) {
-    let (Some(official), Some(server)) =
-        (peer("etcd-3.7.1", "etcdctl"), Server::start(subject, &[]))
-    else {
+fn interactive_mode_runs_several_watches(subject: ServerUnderTest) {
+    let (Some(official), Some(server)) = (
+        third_party_file("etcd-3.7.1", "etcdctl"),
+        SingleMemberServer::start(subject, &[]),
+    ) else {
         return;
     };
     let endpoint = server.endpoint();
     let put = |key: &str| {
-        let mut command = Command::new(peers::etcdctl());
+        let mut command = Command::new(peers::kvorum_etcdctl_binary());
         command.env("ETCDCTL_ENDPOINTS", &endpoint);
-        let outcome = run(command.args(["put", key, "value"]), "", LIMIT);
+        let outcome = run_to_completion(command.args(["put", key, "value"]), "", TIMEOUT);
         assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
     };
     put("a");
-    for tool in [official, peers::etcdctl()] {
+    for tool in [official, peers::kvorum_etcdctl_binary()] {
         let mut command = Command::new(&tool);
         command
             .env("ETCDCTL_ENDPOINTS", &endpoint)
             .args(["watch", "-i"]);
-        let mut watches = Process::spawn_with_input(&mut command);
-        watches.write("watch a --rev=1\nbogus\nwatch b --rev=1 -- echo ran\n");
-        watches.write("watch c --prefix --rev=1 --prev-kv\n");
+        let mut watches = BackgroundProcess::spawn_with_input(&mut command);
+        watches.write_stdin("watch a --rev=1\nbogus\nwatch b --rev=1 -- echo ran\n");
+        watches.write_stdin("watch c --prefix --rev=1 --prev-kv\n");
         for text in ["value", "Invalid command bogus (only support watch)"] {
             assert!(
-                watches.wait_for(text, 0, LIMIT).is_some(),
+                watches.wait_for_output_line(text, 0, TIMEOUT).is_some(),
                 "{text}: {:?}",
-                watches.lines()
+                watches.output_lines()
             );
         }
         // The server ignores progress requests until all watchers have caught up.
         let mut attempts = 0;
         while watches
-            .wait_for("progress notify: ", 0, Duration::from_secs(1))
+            .wait_for_output_line("progress notify: ", 0, Duration::from_secs(1))
             .is_none()
         {
             attempts += 1;
-            assert!(attempts < 60, "{:?}", watches.lines());
-            watches.write("progress\n");
+            assert!(attempts < 60, "{:?}", watches.output_lines());
+            watches.write_stdin("progress\n");
         }
         put("b");
         put("c/1");
         for text in ["ran", "c/1"] {
             assert!(
-                watches.wait_for(text, 0, LIMIT).is_some(),
+                watches.wait_for_output_line(text, 0, TIMEOUT).is_some(),
                 "{text}: {:?}",
-                watches.lines()
+                watches.output_lines()
             );
         }
         watches.close_input();
         let end = "error reading watch request line: EOF";
         assert!(
-            watches.wait_for(end, 0, LIMIT).is_some(),
+            watches.wait_for_output_line(end, 0, TIMEOUT).is_some(),
             "{:?}",
-            watches.lines()
+            watches.output_lines()
         );
-        let (status, _) = watches.wait_exit(LIMIT).expect("the process exits");
-        assert_eq!(status.code(), Some(3), "{:?}", watches.lines());
+        let (status, _) = watches.wait_exit(TIMEOUT).expect("the process exits");
+        assert_eq!(status.code(), Some(3), "{:?}", watches.output_lines());
     }
 }
 
 /// Given a sort target without an order, official servers sort each chunk separately and lose keys.
-fn a_stream_is_not_sorted_in_chunks(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn streamed_get_rejects_custom_sorting_and_filters(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let endpoint = server.endpoint();
     let variables = [("ETCDCTL_ENDPOINTS", endpoint.as_str())];
     for number in 10..40 {
         let value = (100 - number).to_string();
-        let put = own(&variables, &["put", &format!("k{number}"), &value]);
+        let put = run_our_etcdctl(&variables, &["put", &format!("k{number}"), &value]);
         assert_eq!(put.code, Some(0), "{}", put.stderr);
     }
     let get = |flags: &str| {
         let flags = flags.split_whitespace();
-        own(
+        run_our_etcdctl(
             &variables,
             &[&["get", "k", "--prefix"], &flags.collect::<Vec<_>>()[..]].concat(),
         )
@@ -372,10 +385,10 @@ fn a_stream_is_not_sorted_in_chunks(subject: Subject) {
 
 /// Both tools use the same name server.
 #[test]
-fn a_domain_leads_to_the_servers() {
+fn srv_discovery_matches_official_etcdctl() {
     let (Some(official), Some(server)) = (
-        peer("etcd-3.7.1", "etcdctl"),
-        Server::start(Subject::Kvorum, &[]),
+        third_party_file("etcd-3.7.1", "etcdctl"),
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &[]),
     ) else {
         return;
     };
@@ -386,16 +399,18 @@ fn a_domain_leads_to_the_servers() {
         ("_etcd-client-ssl._tcp.secure.example.com", vec![dead]),
     ];
     let records = records.map(|(name, ports)| (name.to_owned(), ports));
-    let folder = new_folder();
+    let folder = create_temp_dir();
     let test = "srv_discovery_matches_official_etcdctl";
-    let Some(wrapper) = name_server::start(test, "127.0.53.8", &folder, records.to_vec()) else {
+    let Some(wrapper) =
+        name_server::start_with_srv_records(test, "127.0.53.8", &folder, records.to_vec())
+    else {
         return;
     };
     let run = |tool: &PathBuf, arguments: &str| {
         let mut command = Command::new(&wrapper[0]);
         command.args(&wrapper[1..]).arg(tool);
         command.args(arguments.split(' '));
-        let outcome = run(&mut command, "", LIMIT);
+        let outcome = run_to_completion(&mut command, "", TIMEOUT);
         let is_log = |line: &&str| !line.starts_with("{\"level\"");
         let errors: Vec<&str> = outcome.stderr.lines().filter(is_log).collect();
         (outcome.code, outcome.stdout, errors.join("\n"))
@@ -420,43 +435,47 @@ fn a_domain_leads_to_the_servers() {
         ),
     ] {
         let theirs = run(&official, arguments);
-        assert_eq!(run(&peers::etcdctl(), arguments), theirs, "{arguments}");
+        assert_eq!(
+            run(&peers::kvorum_etcdctl_binary(), arguments),
+            theirs,
+            "{arguments}"
+        );
         assert_eq!(theirs.0 == Some(0), works, "{arguments}: {theirs:?}");
     }
     let _ = std::fs::remove_dir_all(folder);
 }
 
-fn own(variables: &[(&str, &str)], arguments: &[&str]) -> Outcome {
-    let mut command = Command::new(peers::etcdctl());
+fn run_our_etcdctl(variables: &[(&str, &str)], arguments: &[&str]) -> ProcessOutput {
+    let mut command = Command::new(peers::kvorum_etcdctl_binary());
     command.envs(variables.iter().copied()).args(arguments);
-    run(&mut command, "", LIMIT)
+    run_to_completion(&mut command, "", TIMEOUT)
 }
 
 #[test]
-fn a_flag_and_its_variable_together_are_refused() {
-    let outcome = own(&[("ETCDCTL_HEX", "true")], &["get", "a", "--hex"]);
+fn conflicting_flag_and_environment_variable_are_rejected() {
+    let outcome = run_our_etcdctl(&[("ETCDCTL_HEX", "true")], &["get", "a", "--hex"]);
     assert_eq!(outcome.code, Some(1));
     let expected = r#""level":"fatal""#;
     assert!(outcome.stderr.contains(expected), "{}", outcome.stderr);
     let expected = r#""environment-variable":"ETCDCTL_HEX""#;
     assert!(outcome.stderr.contains(expected), "{}", outcome.stderr);
-    let outcome = own(&[("ETCDCTL_WRITE_OUT", "bogus")], &["get", "a"]);
+    let outcome = run_our_etcdctl(&[("ETCDCTL_WRITE_OUT", "bogus")], &["get", "a"]);
     assert_eq!(outcome.stderr, "Error: unsupported output format\n");
     assert_eq!(outcome.code, Some(4));
     let variables = [("ETCDCTL_BOGUS", "1"), ("ETCDCTL_WRITE_OUT", "bogus")];
-    let outcome = own(&variables, &["get", "a"]);
+    let outcome = run_our_etcdctl(&variables, &["get", "a"]);
     let expected =
         r#""msg":"unrecognized environment variable","environment-variable":"ETCDCTL_BOGUS=1""#;
     assert!(outcome.stderr.contains(expected), "{}", outcome.stderr);
 }
 
 #[test]
-fn an_endpoint_that_is_not_there_is_named() {
+fn error_names_the_unreachable_endpoint() {
     let endpoint = format!("127.0.0.1:{}", free_port());
     // Long enough for one connection attempt on a busy machine.
     let flags = ["--endpoints", &endpoint, "--command-timeout=4s"];
     for command in [&["get", "a"][..], &["put", "a", "b"]] {
-        let outcome = own(&[], &[command, &flags].concat());
+        let outcome = run_our_etcdctl(&[], &[command, &flags].concat());
         assert_eq!(outcome.code, Some(1));
         let (log, error) = outcome
             .stderr
@@ -466,7 +485,7 @@ fn an_endpoint_that_is_not_there_is_named() {
         assert_eq!(error, "Error: context deadline exceeded");
         assert!(log.contains(&endpoint) && log.contains("refused"), "{log}");
     }
-    let outcome = own(&[], &["--endpoints=", "get", "a"]);
+    let outcome = run_our_etcdctl(&[], &["--endpoints=", "get", "a"]);
     assert_eq!(
         outcome.stderr,
         "Error: etcdclient: no available endpoints\n"
@@ -475,8 +494,8 @@ fn an_endpoint_that_is_not_there_is_named() {
 }
 
 #[test]
-fn a_bad_consistency_is_named() {
-    let outcome = own(&[], &["member", "list", "--consistency=x"]);
+fn invalid_consistency_flag_is_reported() {
+    let outcome = run_our_etcdctl(&[], &["member", "list", "--consistency=x"]);
     assert_eq!(outcome.stderr, "Error: unknown consistency flag \"x\"\n");
     assert_eq!(outcome.code, Some(4));
 }
@@ -484,7 +503,7 @@ fn a_bad_consistency_is_named() {
 #[test]
 fn debug_shows_every_flag() {
     let flags = "get a --debug -w bogus --user=a:hush --password=hush --auth-jwt-token=hush";
-    let outcome = own(&[], &flags.split(' ').collect::<Vec<_>>());
+    let outcome = run_our_etcdctl(&[], &flags.split(' ').collect::<Vec<_>>());
     assert!(!outcome.stderr.contains("hush"), "{}", outcome.stderr);
     let output: Vec<&str> = outcome.stderr.lines().collect();
     assert!(output.contains(&"ETCDCTL_ENDPOINTS=[127.0.0.1:2379]"));

@@ -9,16 +9,16 @@ use std::time::Duration;
 use kvorum_e2e::folder;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::official;
-use kvorum_e2e::peers::{self, Subject, peer};
-use kvorum_e2e::process::{Outcome, run};
-use kvorum_e2e::server::{Server, new_folder};
-use kvorum_storage::bolt::{Reader, schema};
+use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
+use kvorum_e2e::process::{ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
+use kvorum_storage::bolt::{BoltReader, schema};
 
-const LIMIT: Duration = Duration::from_secs(120);
-const RELEASES: [Subject; 3] = [
-    Subject::Official3423,
-    Subject::Official351,
-    Subject::Official371,
+const TIMEOUT: Duration = Duration::from_secs(120);
+const RELEASES: [ServerUnderTest; 3] = [
+    ServerUnderTest::Official3423,
+    ServerUnderTest::Official351,
+    ServerUnderTest::Official371,
 ];
 const FORMATS: [&str; 6] = ["simple", "fields", "json", "table", "protobuf", "bogus"];
 
@@ -36,53 +36,61 @@ const LINES: &str = "
     completion|completion foo|completion --help|completion bash zsh
 ";
 
-struct Tools {
+struct EtcdutlBinaries {
     official: PathBuf,
     ours: PathBuf,
 }
 
-impl Tools {
+impl EtcdutlBinaries {
     fn new() -> Option<Self> {
-        let official = peer("etcd-3.7.1", "etcdutl")?;
-        let ours = peers::etcdutl();
+        let official = third_party_file("etcd-3.7.1", "etcdutl")?;
+        let ours = peers::kvorum_etcdutl_binary();
         Some(Self { official, ours })
     }
 }
 
-fn call(tool: &Path, folder: &Path, arguments: &[&str]) -> Outcome {
+fn run_tool(tool: &Path, folder: &Path, arguments: &[&str]) -> ProcessOutput {
     let mut command = Command::new(tool);
     command.current_dir(folder).args(arguments);
-    run(&mut command, "", LIMIT)
+    run_to_completion(&mut command, "", TIMEOUT)
 }
 
 /// `directories` holds the working directory of the official tool, then ours.
 #[track_caller]
-fn check_in(tools: &Tools, directories: (&Path, &Path), arguments: &[&str]) {
-    let official = call(&tools.official, directories.0, arguments);
-    let ours = call(&tools.ours, directories.1, arguments);
-    let normalize = |outcome: &Outcome| {
-        let Outcome {
+fn assert_same_output_in_dirs(
+    tools: &EtcdutlBinaries,
+    directories: (&Path, &Path),
+    arguments: &[&str],
+) {
+    let official = run_tool(&tools.official, directories.0, arguments);
+    let ours = run_tool(&tools.ours, directories.1, arguments);
+    let normalize = |outcome: &ProcessOutput| {
+        let ProcessOutput {
             code,
             stdout,
             stderr,
             ..
         } = outcome;
-        format!("exit {code:?}\n{}---\n{}", masked(stdout), masked(stderr))
+        format!(
+            "exit {code:?}\n{}---\n{}",
+            normalize_output(stdout),
+            normalize_output(stderr)
+        )
     };
     assert_eq!(normalize(&ours), normalize(&official), "{arguments:?}");
 }
 
 #[track_caller]
-fn check(tools: &Tools, folder: &Path, arguments: &[&str]) {
-    check_in(tools, (folder, folder), arguments);
+fn assert_same_output(tools: &EtcdutlBinaries, folder: &Path, arguments: &[&str]) {
+    assert_same_output_in_dirs(tools, (folder, folder), arguments);
 }
 
 /// Removes timestamps, source locations and log lines from storage libraries.
-fn masked(stderr: &str) -> String {
-    stderr.lines().filter_map(mask).collect()
+fn normalize_output(stderr: &str) -> String {
+    stderr.lines().filter_map(normalize_line).collect()
 }
 
-fn mask(line: &str) -> Option<String> {
+fn normalize_line(line: &str) -> Option<String> {
     let parts: Vec<&str> = line.splitn(4, '\t').collect();
     match parts[..] {
         [_, level @ ("info" | "warn" | "error"), location, message] => {
@@ -105,27 +113,35 @@ fn mask(line: &str) -> Option<String> {
 }
 
 #[test]
-fn lines_without_a_file_are_answered_as_by_the_official_tool() {
-    let Some(tools) = Tools::new() else { return };
-    let folder = new_folder();
-    let script = call(&tools.ours, &folder, &["completion", "bash"]);
+fn help_and_usage_errors_match_official_etcdutl() {
+    let Some(tools) = EtcdutlBinaries::new() else {
+        return;
+    };
+    let folder = create_temp_dir();
+    let script = run_tool(&tools.ours, &folder, &["completion", "bash"]);
     assert_eq!(script.code, Some(0));
-    let words = call(&tools.ours, &folder, &["__complete", "snapshot", "re"]);
+    let words = run_tool(&tools.ours, &folder, &["__complete", "snapshot", "re"]);
     assert!(words.stdout.contains("restore\t"), "{}", words.stdout);
     for line in LINES.trim().split(['|', '\n']) {
         let words: Vec<&str> = line.split_whitespace().collect();
-        check(&tools, &folder, &words);
+        assert_same_output(&tools, &folder, &words);
     }
     let _ = fs::remove_dir_all(folder);
 }
 
 /// Returns a stopped server and the path of its snapshot.
-fn filled(subject: Subject) -> Option<(Server, PathBuf)> {
-    let mut server = Server::start(subject, &[])?;
+fn populated_server_and_snapshot(
+    subject: ServerUnderTest,
+) -> Option<(SingleMemberServer, PathBuf)> {
+    let mut server = SingleMemberServer::start(subject, &[])?;
     let saved = server.data_directory().with_file_name("saved");
     block_on(async {
-        official::fill(server.port()).await.expect("the test data is written");
-        let bytes = official::snapshot(server.port()).await.expect("a snapshot");
+        official::populate_with_sample_data(server.port())
+            .await
+            .expect("the test data is written");
+        let bytes = official::download_snapshot_bytes(server.port())
+            .await
+            .expect("a snapshot");
         fs::write(&saved, bytes).expect("the write succeeds");
     });
     server.terminate();
@@ -133,13 +149,15 @@ fn filled(subject: Subject) -> Option<(Server, PathBuf)> {
 }
 
 #[test]
-fn files_of_official_servers_are_read_as_by_the_official_tool() {
-    let Some(tools) = Tools::new() else { return };
+fn status_and_hashkv_match_official_etcdutl() {
+    let Some(tools) = EtcdutlBinaries::new() else {
+        return;
+    };
     for subject in RELEASES {
-        let Some((server, saved)) = filled(subject) else {
+        let Some((server, saved)) = populated_server_and_snapshot(subject) else {
             continue;
         };
-        let folder = new_folder();
+        let folder = create_temp_dir();
         let database = server.data_directory().join("member/snap/db");
         for file in [&saved, &database] {
             // Use a copy, because the official `hashkv` opens the file for writing.
@@ -147,11 +165,11 @@ fn files_of_official_servers_are_read_as_by_the_official_tool() {
             let name = name.expect("a UTF-8 file name");
             fs::copy(file, folder.join(name)).expect("a copy");
             for format in FORMATS {
-                check(&tools, &folder, &["-w", format, "snapshot", "status", name]);
-                check(&tools, &folder, &["-w", format, "hashkv", name]);
+                assert_same_output(&tools, &folder, &["-w", format, "snapshot", "status", name]);
+                assert_same_output(&tools, &folder, &["-w", format, "hashkv", name]);
             }
             for revision in ["1", "5", "20", "21", "30", "37", "38", "-3"] {
-                check(&tools, &folder, &["hashkv", name, "--rev", revision]);
+                assert_same_output(&tools, &folder, &["hashkv", name, "--rev", revision]);
             }
         }
         let _ = fs::remove_dir_all(folder);
@@ -160,30 +178,32 @@ fn files_of_official_servers_are_read_as_by_the_official_tool() {
 
 /// Each tool modifies its own copy.
 #[test]
-fn directories_of_official_servers_are_changed_as_by_the_official_tool() {
-    let Some(tools) = Tools::new() else { return };
+fn defrag_and_migrate_match_official_etcdutl() {
+    let Some(tools) = EtcdutlBinaries::new() else {
+        return;
+    };
     for subject in RELEASES {
-        let Some((server, _)) = filled(subject) else {
+        let Some((server, _)) = populated_server_and_snapshot(subject) else {
             continue;
         };
-        let (theirs, ours) = (new_folder(), new_folder());
+        let (theirs, ours) = (create_temp_dir(), create_temp_dir());
         for copy in [&theirs, &ours] {
-            folder::copy(&server.data_directory(), &copy.join("data"));
+            folder::copy_recursively(&server.data_directory(), &copy.join("data"));
         }
         let both = (theirs.as_path(), ours.as_path());
         let database = "data/member/snap/db";
-        check_in(&tools, both, &["defrag", "--data-dir", "data"]);
+        assert_same_output_in_dirs(&tools, both, &["defrag", "--data-dir", "data"]);
         let mut targets = vec!["3.6", "3.7", "3.8", "4.0"];
-        if subject == Subject::Official371 {
+        if subject == ServerUnderTest::Official371 {
             // The official tool cannot downgrade WALs written by older servers.
             targets.extend(["3.6", "3.5", "3.7"]);
         }
         for target in targets {
             let migrate = ["migrate", "--data-dir", "data", "--target-version", target];
-            check_in(&tools, both, &migrate);
+            assert_same_output_in_dirs(&tools, both, &migrate);
             let status = ["-w", "json", "snapshot", "status", database];
             let read = |tool: &Path, folder: &Path| {
-                let mut line = call(tool, folder, &status).stdout;
+                let mut line = run_tool(tool, folder, &status).stdout;
                 // Official tools leave free pages behind.
                 line.truncate(line.find("totalSize").unwrap_or_default());
                 line
@@ -200,10 +220,12 @@ fn directories_of_official_servers_are_changed_as_by_the_official_tool() {
 }
 
 /// This page is certainly in use. Damage to a free page would go unnoticed.
-fn last_page_of_keys(image: &[u8]) -> usize {
-    let reader = Reader::open(image).expect("a database");
+fn last_key_page_offset(image: &[u8]) -> usize {
+    let reader = BoltReader::open(image).expect("a database");
     let bucket = reader.bucket(schema::KEY).expect("a readable database");
-    let mut pairs = reader.pairs(&bucket.expect("a bucket")).expect("a readable database");
+    let mut pairs = reader
+        .pairs(&bucket.expect("a bucket"))
+        .expect("a readable database");
     let mut page = 0;
     while pairs.next().expect("a readable database").is_some() {
         page = pairs.page_offset();
@@ -213,17 +235,17 @@ fn last_page_of_keys(image: &[u8]) -> usize {
 
 #[test]
 fn a_damaged_file_is_refused_with_file_and_offset() {
-    let Some((server, saved)) = filled(Subject::Official371) else {
+    let Some((server, saved)) = populated_server_and_snapshot(ServerUnderTest::Official371) else {
         return;
     };
-    let folder = new_folder();
-    let tool = peers::etcdutl();
+    let folder = create_temp_dir();
+    let tool = peers::kvorum_etcdutl_binary();
     let whole = fs::read(&saved).expect("the snapshot");
     let damaged = folder.join("damaged");
     for command in [&["snapshot", "status"][..], &["hashkv"]] {
         let refused = |bytes: &[u8], expected: &str| {
             fs::write(&damaged, bytes).expect("the write succeeds");
-            let outcome = call(&tool, &folder, &[command, &["damaged"]].concat());
+            let outcome = run_tool(&tool, &folder, &[command, &["damaged"]].concat());
             assert_eq!(outcome.code, Some(1), "{outcome:?}");
             let stderr = outcome.stderr;
             assert!(stderr.starts_with("Error: damaged: "), "{stderr}");
@@ -231,7 +253,7 @@ fn a_damaged_file_is_refused_with_file_and_offset() {
         };
         refused(b"not a database", "invalid database");
         refused(&whole[..whole.len() / 2], "cut off");
-        let page = last_page_of_keys(&whole);
+        let page = last_key_page_offset(&whole);
         let mut flipped = whole.clone();
         // A page starts with its own ID.
         flipped[page] ^= 0x55;
@@ -243,16 +265,18 @@ fn a_damaged_file_is_refused_with_file_and_offset() {
 
 /// Scripts wait for these lines.
 #[test]
-fn a_restore_logs_what_the_official_tool_logs() {
-    let Some(tools) = Tools::new() else { return };
-    let Some((_server, saved)) = filled(Subject::Official371) else {
+fn restore_log_matches_official_etcdutl() {
+    let Some(tools) = EtcdutlBinaries::new() else {
+        return;
+    };
+    let Some((_server, saved)) = populated_server_and_snapshot(ServerUnderTest::Official371) else {
         return;
     };
     let cluster = "b=http://127.0.0.1:2,a=http://127.0.0.1:1,a=http://127.0.0.1:3";
     let own = "http://127.0.0.1:1,http://127.0.0.1:3";
     let cluster_flags = ["--name=a", "--initial-cluster", cluster];
     let cluster_flags = [&cluster_flags[..], &["--initial-advertise-peer-urls", own]].concat();
-    let (theirs, ours) = (new_folder(), new_folder());
+    let (theirs, ours) = (create_temp_dir(), create_temp_dir());
     for folder in [&theirs, &ours] {
         fs::copy(&saved, folder.join("saved")).expect("a copy");
     }
@@ -268,7 +292,7 @@ fn a_restore_logs_what_the_official_tool_logs() {
         let data = format!("data{number}");
         let restore = ["snapshot", "restore", "saved", "--data-dir", &data];
         let line = [&restore[..], flags].concat();
-        check_in(&tools, (&theirs, &ours), &line);
+        assert_same_output_in_dirs(&tools, (&theirs, &ours), &line);
     }
     for folder in [theirs, ours] {
         let _ = fs::remove_dir_all(folder);
@@ -276,15 +300,17 @@ fn a_restore_logs_what_the_official_tool_logs() {
 }
 
 #[test]
-fn a_defragmentation_says_when_it_is_done() {
-    let Some(tools) = Tools::new() else { return };
-    let Some((server, saved)) = filled(Subject::Official371) else {
+fn defrag_logs_its_completion() {
+    let Some(tools) = EtcdutlBinaries::new() else {
         return;
     };
-    let folder = new_folder();
+    let Some((server, saved)) = populated_server_and_snapshot(ServerUnderTest::Official371) else {
+        return;
+    };
+    let folder = create_temp_dir();
     let saved = saved.to_str().expect("UTF-8");
     let restore = ["snapshot", "restore", saved, "--data-dir", "own"];
-    assert_eq!(call(&tools.ours, &folder, &restore).code, Some(0));
+    assert_eq!(run_tool(&tools.ours, &folder, &restore).code, Some(0));
     let official = server.data_directory();
     let official = official.to_str().expect("UTF-8");
     for (tool, data) in [
@@ -292,7 +318,7 @@ fn a_defragmentation_says_when_it_is_done() {
         (&tools.ours, official),
         (&tools.ours, "own"),
     ] {
-        let outcome = call(tool, &folder, &["defrag", "--data-dir", data]);
+        let outcome = run_tool(tool, &folder, &["defrag", "--data-dir", data]);
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
         let last = outcome.stderr.lines().last().unwrap_or_default();
         let message = last.split('\t').nth(3);

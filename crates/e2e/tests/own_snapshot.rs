@@ -10,34 +10,34 @@ use std::thread;
 use std::time::Duration;
 
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{self, Subject, peer};
-use kvorum_e2e::process::{Outcome, Process, run};
-use kvorum_e2e::server::{Server, free_port, new_folder};
+use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
+use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
 
 on_each_server!(
-    the_same_snapshot_as_with_the_official_tool,
-    a_full_disk_leaves_the_older_file,
+    saved_snapshot_matches_official_etcdctl,
+    full_disk_preserves_existing_snapshot_file,
     a_broken_transfer_leaves_no_file,
-    a_signal_or_a_time_limit_leaves_no_file
+    signal_or_timeout_leaves_no_file
 );
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Enough data to exceed what the truncating proxy lets through.
 const VALUES: usize = 40;
 const VALUE_BYTES: usize = 100_000;
 
-struct Folder(PathBuf);
+struct SnapshotDir(PathBuf);
 
-impl Folder {
+impl SnapshotDir {
     fn new() -> Self {
-        Self(new_folder())
+        Self(create_temp_dir())
     }
 
-    fn file(&self, name: &str) -> String {
+    fn file_path(&self, name: &str) -> String {
         self.0.join(name).to_str().expect("UTF-8").to_owned()
     }
 
-    fn names(&self) -> Vec<String> {
+    fn file_names(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.0).expect("a directory");
         let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
         let mut names: Vec<String> = entries
@@ -48,95 +48,105 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for SnapshotDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-fn command(tool: &Path, endpoint: &str, arguments: &[&str]) -> Command {
+fn etcdctl_command(tool: &Path, endpoint: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(tool);
     command.env("ETCDCTL_ENDPOINTS", endpoint).args(arguments);
     command
 }
 
-fn etcdctl(endpoint: &str, arguments: &[&str]) -> Outcome {
-    run(
-        &mut command(&peers::etcdctl(), endpoint, arguments),
+fn run_etcdctl(endpoint: &str, arguments: &[&str]) -> ProcessOutput {
+    run_to_completion(
+        &mut etcdctl_command(&peers::kvorum_etcdctl_binary(), endpoint, arguments),
         "",
-        LIMIT,
+        TIMEOUT,
     )
 }
 
-fn filled(subject: Subject) -> Option<Server> {
-    let server = Server::start(subject, &[])?;
+fn start_populated_server(subject: ServerUnderTest) -> Option<SingleMemberServer> {
+    let server = SingleMemberServer::start(subject, &[])?;
     // The storage version is part of the snapshot, so it must not change between two saves.
     server.wait_storage_version();
     for number in 0..VALUES {
-        let mut put = command(
-            &peers::etcdctl(),
+        let mut put = etcdctl_command(
+            &peers::kvorum_etcdctl_binary(),
             &server.endpoint(),
             &["put", &format!("k{number}")],
         );
-        let outcome = run(&mut put, &"v".repeat(VALUE_BYTES), LIMIT);
+        let outcome = run_to_completion(&mut put, &"v".repeat(VALUE_BYTES), TIMEOUT);
         assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
     }
     Some(server)
 }
 
-fn the_same_snapshot_as_with_the_official_tool(subject: Subject) {
-    let (Some(official), Some(etcdutl)) =
-        (peer("etcd-3.7.1", "etcdctl"), peer("etcd-3.7.1", "etcdutl"))
-    else {
+fn saved_snapshot_matches_official_etcdctl(subject: ServerUnderTest) {
+    let (Some(official), Some(etcdutl)) = (
+        third_party_file("etcd-3.7.1", "etcdctl"),
+        third_party_file("etcd-3.7.1", "etcdutl"),
+    ) else {
         return;
     };
-    let Some(server) = filled(subject) else {
+    let Some(server) = start_populated_server(subject) else {
         return;
     };
-    let folder = Folder::new();
-    let output = [official, peers::etcdctl()].map(|tool| {
-        let file = folder.file("snapshot");
+    let folder = SnapshotDir::new();
+    let output = [official, peers::kvorum_etcdctl_binary()].map(|tool| {
+        let file = folder.file_path("snapshot");
         let save = ["snapshot", "save", &file];
-        let outcome = run(&mut command(&tool, &server.endpoint(), &save), "", LIMIT);
+        let outcome = run_to_completion(
+            &mut etcdctl_command(&tool, &server.endpoint(), &save),
+            "",
+            TIMEOUT,
+        );
         assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
         let mode = fs::metadata(&file).expect("the file").permissions().mode() & 0o777;
         let status = ["snapshot", "status", &file, "-w", "json"];
-        let status = run(Command::new(&etcdutl).args(status), "", LIMIT);
+        let status = run_to_completion(Command::new(&etcdutl).args(status), "", TIMEOUT);
         assert_eq!(status.code, Some(0), "{}", status.stderr);
-        assert_eq!(folder.names(), ["snapshot"]);
+        assert_eq!(folder.file_names(), ["snapshot"]);
         (outcome.stdout, mode, status.stdout)
     });
     assert_eq!(output[0], output[1]);
 }
 
 /// A file size limit simulates a full disk.
-fn a_full_disk_leaves_the_older_file(subject: Subject) {
-    let Some(server) = filled(subject) else {
+fn full_disk_preserves_existing_snapshot_file(subject: ServerUnderTest) {
+    let Some(server) = start_populated_server(subject) else {
         return;
     };
-    let folder = Folder::new();
-    let file = folder.file("snapshot");
+    let folder = SnapshotDir::new();
+    let file = folder.file_path("snapshot");
     fs::write(&file, "older").expect("a file");
     let script = format!(
         "ulimit -f 1000; exec {} snapshot save {file}",
-        peers::etcdctl().display()
+        peers::kvorum_etcdctl_binary().display()
     );
     let mut shell = Command::new("bash");
     shell
         .env("ETCDCTL_ENDPOINTS", server.endpoint())
         .args(["-c", &script]);
-    let outcome = run(&mut shell, "", LIMIT);
+    let outcome = run_to_completion(&mut shell, "", TIMEOUT);
     assert_eq!(outcome.code, Some(5), "{}", outcome.stderr);
-    let expected_error = format!("Error: could not write snapshot: write {file}.part: file too large\n");
-    assert!(outcome.stderr.ends_with(&expected_error), "{}", outcome.stderr);
+    let expected_error =
+        format!("Error: could not write snapshot: write {file}.part: file too large\n");
+    assert!(
+        outcome.stderr.ends_with(&expected_error),
+        "{}",
+        outcome.stderr
+    );
     assert_eq!(outcome.stdout, "");
-    assert_eq!(folder.names(), ["snapshot"]);
+    assert_eq!(folder.file_names(), ["snapshot"]);
     assert_eq!(fs::read(&file).expect("the file"), b"older");
 }
 
 /// Forwards to `port` and closes each connection after `bytes_max` response bytes. Returns the listening
 /// port.
-fn cutting_proxy(port: u16, bytes_max: usize) -> u16 {
+fn start_truncating_proxy(port: u16, bytes_max: usize) -> u16 {
     let listen = free_port();
     let listener = TcpListener::bind(("127.0.0.1", listen)).expect("a port");
     thread::spawn(move || {
@@ -165,42 +175,50 @@ fn cutting_proxy(port: u16, bytes_max: usize) -> u16 {
     listen
 }
 
-fn a_broken_transfer_leaves_no_file(subject: Subject) {
-    let Some(server) = filled(subject) else {
+fn a_broken_transfer_leaves_no_file(subject: ServerUnderTest) {
+    let Some(server) = start_populated_server(subject) else {
         return;
     };
-    let proxy = cutting_proxy(server.port(), 1_000_000);
-    let folder = Folder::new();
-    let file = folder.file("snapshot");
+    let proxy = start_truncating_proxy(server.port(), 1_000_000);
+    let folder = SnapshotDir::new();
+    let file = folder.file_path("snapshot");
     let endpoint = format!("127.0.0.1:{proxy}");
-    let outcome = etcdctl(&endpoint, &["snapshot", "save", &file]);
+    let outcome = run_etcdctl(&endpoint, &["snapshot", "save", &file]);
     assert_eq!(outcome.code, Some(5), "{}", outcome.stderr);
     let expected_error = "Error: could not write snapshot: rpc error: code = Unavailable";
-    assert!(outcome.stderr.contains(expected_error), "{}", outcome.stderr);
-    assert_eq!(folder.names(), [""; 0]);
+    assert!(
+        outcome.stderr.contains(expected_error),
+        "{}",
+        outcome.stderr
+    );
+    assert_eq!(folder.file_names(), [""; 0]);
 }
 
-fn a_signal_or_a_time_limit_leaves_no_file(subject: Subject) {
-    let Some(server) = Server::prepare(subject, &[]) else {
+fn signal_or_timeout_leaves_no_file(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::new_unstarted(subject, &[]) else {
         return;
     };
     // The server is not started, so etcdctl waits indefinitely.
-    let folder = Folder::new();
-    let file = folder.file("snapshot");
+    let folder = SnapshotDir::new();
+    let file = folder.file_path("snapshot");
     let endpoint = format!("127.0.0.1:{}", server.port());
     let save = ["snapshot", "save", &file];
-    let mut saving = Process::spawn(&mut command(&peers::etcdctl(), &endpoint, &save));
+    let mut saving = BackgroundProcess::spawn(&mut etcdctl_command(
+        &peers::kvorum_etcdctl_binary(),
+        &endpoint,
+        &save,
+    ));
     assert!(
         saving
-            .wait_for("created temporary db file", 0, LIMIT)
+            .wait_for_output_line("created temporary db file", 0, TIMEOUT)
             .is_some()
     );
-    assert_eq!(folder.names(), ["snapshot.part"]);
+    assert_eq!(folder.file_names(), ["snapshot.part"]);
     saving.terminate();
-    let (status, _) = saving.wait_exit(LIMIT).expect("the process exits");
-    assert_eq!(status.code(), Some(5), "{:?}", saving.lines());
-    assert_eq!(folder.names(), [""; 0]);
-    let outcome = etcdctl(
+    let (status, _) = saving.wait_exit(TIMEOUT).expect("the process exits");
+    assert_eq!(status.code(), Some(5), "{:?}", saving.output_lines());
+    assert_eq!(folder.file_names(), [""; 0]);
+    let outcome = run_etcdctl(
         &endpoint,
         &[&save[..], &["--command-timeout=300ms"]].concat(),
     );
@@ -210,17 +228,17 @@ fn a_signal_or_a_time_limit_leaves_no_file(subject: Subject) {
         "{}",
         outcome.stderr
     );
-    assert_eq!(folder.names(), [""; 0]);
+    assert_eq!(folder.file_names(), [""; 0]);
 }
 
 #[test]
-fn a_place_that_cannot_be_written_is_named() {
-    let nowhere = etcdctl("127.0.0.1:1", &["snapshot", "save", "/no/such/folder/file"]);
+fn unwritable_path_and_multiple_endpoints_are_reported() {
+    let nowhere = run_etcdctl("127.0.0.1:1", &["snapshot", "save", "/no/such/folder/file"]);
     assert_eq!(nowhere.code, Some(5));
     let expected = "Error: could not open /no/such/folder/file.part (open /no/such/folder/file.part: \
                     no such file or directory)\n";
     assert_eq!(nowhere.stderr, expected);
-    let two = etcdctl("a:1,b:2", &["snapshot", "save", "x"]);
+    let two = run_etcdctl("a:1,b:2", &["snapshot", "save", "x"]);
     assert_eq!(two.code, Some(5));
     let expected =
         "Error: snapshot must be requested to one selected node, not multiple [a:1 b:2]\n";

@@ -10,19 +10,19 @@ use std::thread;
 use std::time::Duration;
 
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{self, Subject};
-use kvorum_e2e::process::{Outcome, run};
-use kvorum_e2e::server::{Server, free_port, new_folder};
+use kvorum_e2e::peers::{self, ServerUnderTest};
+use kvorum_e2e::process::{ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
 use rustix::fs::OFlags;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-on_each_server!(a_password_is_asked_for_twice_and_not_shown);
+on_each_server!(password_is_prompted_twice_without_echo);
 
 /// The slowest command writes 10,000 values.
-const LIMIT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns the master side and the side for the child process.
-fn terminal() -> (OwnedFd, File) {
+fn open_pty() -> (OwnedFd, File) {
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&master).expect("grantpt succeeds");
     unlockpt(&master).expect("unlockpt succeeds");
@@ -35,19 +35,19 @@ fn terminal() -> (OwnedFd, File) {
     (master, program.expect("the pty opens"))
 }
 
-fn etcdctl(endpoint: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(peers::etcdctl());
+fn etcdctl_command(endpoint: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new(peers::kvorum_etcdctl_binary());
     command.env("ETCDCTL_ENDPOINTS", endpoint).args(arguments);
     command
 }
 
-fn piped(endpoint: &str, arguments: &[&str]) -> Outcome {
-    run(&mut etcdctl(endpoint, arguments), "", LIMIT)
+fn run_piped(endpoint: &str, arguments: &[&str]) -> ProcessOutput {
+    run_to_completion(&mut etcdctl_command(endpoint, arguments), "", TIMEOUT)
 }
 
 /// Types one line of `typed` at each prompt. Returns the exit code and the terminal output.
-fn on_terminal(mut command: Command, typed: &str) -> (Option<i32>, String) {
-    let (master, program) = terminal();
+fn run_on_terminal(mut command: Command, typed: &str) -> (Option<i32>, String) {
+    let (master, program) = open_pty();
     let side = || Stdio::from(program.try_clone().expect("a handle"));
     let mut child = command
         .stdin(side())
@@ -86,11 +86,11 @@ fn on_terminal(mut command: Command, typed: &str) -> (Option<i32>, String) {
 }
 
 #[test]
-fn errors_name_the_endpoint_and_the_remedy_on_a_terminal_alone() {
+fn error_hints_appear_only_on_terminal() {
     let endpoint = format!("127.0.0.1:{}", free_port());
     // Long enough for one connection attempt on a busy machine.
     let get = ["get", "a", "--command-timeout=4s"];
-    let (code, output) = on_terminal(etcdctl(&endpoint, &get), "");
+    let (code, output) = run_on_terminal(etcdctl_command(&endpoint, &get), "");
     assert_eq!(code, Some(1));
     let output: Vec<&str> = output.lines().collect();
     assert_eq!(output[0], "Error: context deadline exceeded");
@@ -99,7 +99,7 @@ fn errors_name_the_endpoint_and_the_remedy_on_a_terminal_alone() {
         "{output:?}"
     );
     assert!(output[2].contains("server is running"), "{output:?}");
-    let outcome = piped(&endpoint, &get);
+    let outcome = run_piped(&endpoint, &get);
     assert!(
         !outcome.stderr.contains("server is running"),
         "{}",
@@ -113,11 +113,11 @@ fn errors_name_the_endpoint_and_the_remedy_on_a_terminal_alone() {
 }
 
 #[test]
-fn long_work_shows_a_bar_on_a_terminal_alone() {
-    let Some(server) = Server::start(Subject::Official371, &[]) else {
+fn progress_bar_appears_only_on_terminal() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };
-    let folder = new_folder();
+    let folder = create_temp_dir();
     let file = folder.join("snapshot");
     let file = file.to_str().expect("UTF-8");
     let endpoint = server.endpoint();
@@ -131,13 +131,13 @@ fn long_work_shows_a_bar_on_a_terminal_alone() {
             "--auto-defrag",
         ],
     ] {
-        let (code, output) = on_terminal(etcdctl(&endpoint, arguments), "");
+        let (code, output) = run_on_terminal(etcdctl_command(&endpoint, arguments), "");
         assert_eq!(code, Some(0), "{output}");
         assert!(
             output.contains("\r\x1b[K[") && output.contains("% "),
             "{output}"
         );
-        let outcome = piped(&endpoint, arguments);
+        let outcome = run_piped(&endpoint, arguments);
         assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
         assert!(!(outcome.stdout + &outcome.stderr).contains('\x1b'));
     }
@@ -145,12 +145,12 @@ fn long_work_shows_a_bar_on_a_terminal_alone() {
 }
 
 #[test]
-fn a_check_of_memory_says_what_it_did() {
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+fn check_datascale_reports_steps_and_cleans_up() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     let check = ["check", "datascale", "--auto-compact", "--auto-defrag"];
-    let outcome = piped(&server.endpoint(), &check);
+    let outcome = run_piped(&server.endpoint(), &check);
     assert_eq!(outcome.code, Some(0), "{}", outcome.stdout);
     let lines: Vec<&str> = outcome.stdout.lines().collect();
     let defragmented = format!("Defragmented \"{}\"", server.endpoint());
@@ -165,40 +165,44 @@ fn a_check_of_memory_says_what_it_did() {
         lines[5].starts_with("PASS: Approximate system memory used : "),
         "{lines:?}"
     );
-    let left = piped(&server.endpoint(), &["get", "", "--prefix"]);
+    let left = run_piped(&server.endpoint(), &["get", "", "--prefix"]);
     assert_eq!(left.stdout, "");
 }
 
 /// Types as soon as the prompt appears: turning off echo must not discard pending input.
-fn a_password_is_asked_for_twice_and_not_shown(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn password_is_prompted_twice_without_echo(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let endpoint = server.endpoint();
-    let add = etcdctl(&endpoint, &["user", "add", "root"]);
-    let (code, output) = on_terminal(add, "hidden word\nhidden word\n");
+    let add = etcdctl_command(&endpoint, &["user", "add", "root"]);
+    let (code, output) = run_on_terminal(add, "hidden word\nhidden word\n");
     assert_eq!(code, Some(0), "{output}");
     let expected = "Password of root: \r\nType password of root again for confirmation: \r\n\
                     User root created\r\n";
     assert_eq!(output, expected);
-    let passwd = etcdctl(&endpoint, &["user", "passwd", "root"]);
-    let (code, output) = on_terminal(passwd, "one\nother\n");
+    let passwd = etcdctl_command(&endpoint, &["user", "passwd", "root"]);
+    let (code, output) = run_on_terminal(passwd, "one\nother\n");
     assert_eq!(code, Some(128));
     assert!(
         output.ends_with("Error: given passwords are different\r\n"),
         "{output}"
     );
-    let outcome = piped(&endpoint, &["auth", "enable"]);
+    let outcome = run_piped(&endpoint, &["auth", "enable"]);
     assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
-    let login = etcdctl(&endpoint, &["--user=root", "get", "a"]);
-    let (code, output) = on_terminal(login, "wrong\n");
-    assert_eq!((code, output.contains("wrong")), (Some(2), false), "{output}");
+    let login = etcdctl_command(&endpoint, &["--user=root", "get", "a"]);
+    let (code, output) = run_on_terminal(login, "wrong\n");
+    assert_eq!(
+        (code, output.contains("wrong")),
+        (Some(2), false),
+        "{output}"
+    );
     let advice = "Check the user name and password in --user.";
     assert!(output.contains(advice), "{output}");
 }
 
-fn offered(line: &str) -> Vec<String> {
-    let tool = peers::etcdctl();
+fn bash_completions(line: &str) -> Vec<String> {
+    let tool = peers::kvorum_etcdctl_binary();
     let folder = tool
         .parent()
         .expect("a directory")
@@ -209,7 +213,7 @@ fn offered(line: &str) -> Vec<String> {
         "PATH={folder}:$PATH; source <(etcdctl completion bash); COMP_LINE='{line}'; \
          COMP_POINT=${{#COMP_LINE}}; _etcdctl; printf '%s\\n' \"${{COMPREPLY[@]}}\""
     );
-    let outcome = run(Command::new("bash").args(["-c", &script]), "", LIMIT);
+    let outcome = run_to_completion(Command::new("bash").args(["-c", &script]), "", TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
     outcome.stdout.lines().map(str::to_owned).collect()
 }
@@ -228,10 +232,10 @@ fn bash_completes_commands_flags_and_values() {
         ),
         ("etcdctl auth ", &["disable", "enable", "status"]),
     ] {
-        assert_eq!(offered(line), expected, "{line}");
+        assert_eq!(bash_completions(line), expected, "{line}");
     }
     for shell in ["bash", "zsh", "fish", "powershell"] {
-        let script = piped("", &["completion", shell]);
+        let script = run_piped("", &["completion", shell]);
         assert!(script.stdout.contains("__complete"), "{shell}");
         assert_eq!((script.code, script.stderr.as_str()), (Some(0), ""));
     }
@@ -239,14 +243,14 @@ fn bash_completes_commands_flags_and_values() {
 
 /// Slow: `check perf` runs for a fixed duration.
 #[test]
-fn a_check_of_speed_ends_with_a_verdict() {
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+fn check_perf_ends_with_pass_or_fail() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     let endpoint = server.endpoint();
     let check = thread::spawn(move || {
         let check = ["check", "perf", "--prefix=speed/", "--auto-compact"];
-        run(&mut etcdctl(&endpoint, &check), "", LIMIT)
+        run_to_completion(&mut etcdctl_command(&endpoint, &check), "", TIMEOUT)
     });
     let outcome = check.join().expect("the process exits");
     let lines: Vec<&str> = outcome.stdout.lines().collect();
@@ -262,6 +266,6 @@ fn a_check_of_speed_ends_with_a_verdict() {
         "FAIL"
     };
     assert_eq!((lines.len(), verdict), (6, expected), "{lines:?}");
-    let left = piped(&server.endpoint(), &["get", "", "--prefix", "--limit=1"]);
+    let left = run_piped(&server.endpoint(), &["get", "", "--prefix", "--limit=1"]);
     assert_eq!(left.stdout, "");
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use kvorum_e2e::grpc::{Connection, Failure, LIMIT, block_on};
-use kvorum_e2e::http::{Page, exchange, get, samples};
+use kvorum_e2e::grpc::{LIMIT, RawGrpcConnection, RawGrpcError, block_on};
+use kvorum_e2e::http::{FetchedPage, get, parse_metric_samples, send_raw_http};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
@@ -21,12 +21,12 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::health::{HealthCheckRequest, HealthCheckResponse};
 
 on_each_server!(
-    pages_answer_as_official_ones,
+    health_endpoints_match_etcd,
     version_is_3_7_1,
-    grpc_health_says_serving,
+    grpc_health_reports_serving,
     metrics_have_the_official_types,
-    metrics_move_as_official_ones,
-    broken_streams_of_clients_do_not_count,
+    metric_deltas_match_etcd,
+    broken_client_streams_are_not_counted_as_failures,
     an_alarm_shows_in_the_metrics,
 );
 
@@ -64,8 +64,8 @@ const PAGES: [(&str, u16, &str); 14] = [
     ("/", 404, "404 page not found"),
 ];
 
-fn pages_answer_as_official_ones(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn health_endpoints_match_etcd(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     for (path, status, body) in PAGES {
@@ -78,30 +78,34 @@ fn pages_answer_as_official_ones(subject: Subject) {
             "{path}"
         );
         assert_eq!(
-            header(&page, "content-type"),
+            header_value(&page, "content-type"),
             "text/plain; charset=utf-8",
             "{path}"
         );
-        assert_eq!(header(&page, "access-control-allow-origin"), "*", "{path}");
+        assert_eq!(
+            header_value(&page, "access-control-allow-origin"),
+            "*",
+            "{path}"
+        );
     }
     let post = "POST /health HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
-    let response = exchange(server.port(), post.as_bytes()).expect("a response");
+    let response = send_raw_http(server.port(), post.as_bytes()).expect("a response");
     let response = String::from_utf8_lossy(&response).to_lowercase();
     assert!(response.starts_with("http/1.1 405"), "{response}");
     assert!(response.contains("\r\nallow: get\r\n"), "{response}");
 }
 
-fn header<'a>(page: &'a Page, name: &str) -> &'a str {
+fn header_value<'a>(page: &'a FetchedPage, name: &str) -> &'a str {
     page.headers.get(name).map_or("", String::as_str)
 }
 
-fn version_is_3_7_1(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn version_is_3_7_1(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let versions = || {
         let page = get(server.port(), "/version").expect("an HTTP response");
-        assert_eq!(header(&page, "content-type"), "application/json");
+        assert_eq!(header_value(&page, "content-type"), "application/json");
         let versions: serde_json::Value = serde_json::from_str(&page.body).expect("JSON");
         assert_eq!(versions["etcdserver"], "3.7.1");
         versions
@@ -110,19 +114,21 @@ fn version_is_3_7_1(subject: Subject) {
     let decided = |versions: &serde_json::Value| {
         versions["etcdcluster"] == "3.7.0" && versions["storage"] == "3.7.0"
     };
-    let found = (0..VERSION_LOOKS_MAX).map(|_| versions()).find(decided);
+    let found = (0..VERSION_POLLS_MAX).map(|_| versions()).find(decided);
     assert!(found.is_some(), "not decided: {}", versions());
 }
 
-const VERSION_LOOKS_MAX: usize = 50_000;
+const VERSION_POLLS_MAX: usize = 50_000;
 
-fn grpc_health_says_serving(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn grpc_health_reports_serving(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
-        let check = async |service: &str| -> Result<HealthCheckResponse, Failure> {
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
+        let check = async |service: &str| -> Result<HealthCheckResponse, RawGrpcError> {
             let request = HealthCheckRequest {
                 service: service.to_owned(),
             };
@@ -132,7 +138,7 @@ fn grpc_health_says_serving(subject: Subject) {
         };
         // 1 is SERVING.
         assert_eq!(check("").await.expect("a response").status, 1);
-        let unknown = Failure::Status {
+        let unknown = RawGrpcError::Status {
             code: 5,
             message: "unknown service".to_owned(),
         };
@@ -141,7 +147,7 @@ fn grpc_health_says_serving(subject: Subject) {
 }
 
 /// Metrics that common dashboards and alerts rely on.
-const TYPES: [(&str, &str); 30] = [
+const METRIC_TYPES: [(&str, &str); 30] = [
     ("etcd_cluster_version", "gauge"),
     ("etcd_debugging_lease_granted_total", "counter"),
     ("etcd_debugging_mvcc_compact_revision", "gauge"),
@@ -175,33 +181,33 @@ const TYPES: [(&str, &str); 30] = [
 ];
 
 /// Waits for the cluster version, which is the last step of startup.
-fn settled(server: &Server) -> Page {
-    server.wait("cluster version among the metrics", || {
+fn metrics_after_startup(server: &SingleMemberServer) -> FetchedPage {
+    server.poll_until("cluster version among the metrics", || {
         let page = get(server.port(), "/metrics").expect("an HTTP response");
-        let now = samples(&page.body);
+        let now = parse_metric_samples(&page.body);
         let version = now.contains_key("etcd_cluster_version{cluster_version=\"3.7\"}");
         let is_settled = version && now.get("etcd_server_proposals_pending") == Some(&0.0);
         is_settled.then_some(page)
     })
 }
 
-fn metrics_have_the_official_types(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn metrics_have_the_official_types(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let page = settled(&server);
-    assert!(header(&page, "content-type").starts_with("text/plain; version=0.0.4"));
+    let page = metrics_after_startup(&server);
+    assert!(header_value(&page, "content-type").starts_with("text/plain; version=0.0.4"));
     let types: BTreeMap<&str, &str> = page
         .body
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))
         .collect();
-    let wrong: Vec<_> = TYPES
+    let wrong: Vec<_> = METRIC_TYPES
         .iter()
         .filter(|(name, kind)| types.get(name) != Some(kind))
         .collect();
     assert!(wrong.is_empty(), "missing or of another type: {wrong:?}");
-    let now = samples(&page.body);
+    let now = parse_metric_samples(&page.body);
     for (name, value) in [
         ("etcd_server_has_leader", 1.0),
         ("etcd_server_is_leader", 1.0),
@@ -215,7 +221,7 @@ fn metrics_have_the_official_types(subject: Subject) {
 }
 
 /// Exact changes caused by the workload. The compacted revision starts at -1.
-const MOVES: [(&str, f64); 28] = [
+const EXPECTED_DELTAS: [(&str, f64); 28] = [
     ("etcd_mvcc_put_total", 12.0),
     ("etcd_mvcc_delete_total", 2.0),
     ("etcd_mvcc_txn_total", 1.0),
@@ -258,7 +264,7 @@ const MOVES: [(&str, f64); 28] = [
 
 /// Metrics that grow by an implementation-specific amount. Backend commits are excluded, because Kvorum has
 /// no periodic commit.
-const GROWS: [&str; 10] = [
+const GROWING_METRICS: [&str; 10] = [
     "etcd_disk_wal_fsync_duration_seconds_count",
     "etcd_disk_wal_write_bytes_total",
     "etcd_mvcc_range_total",
@@ -271,21 +277,27 @@ const GROWS: [&str; 10] = [
     "etcd_debugging_mvcc_events_total",
 ];
 
-fn metrics_move_as_official_ones(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn metric_deltas_match_etcd(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let before = short(&settled(&server).body);
+    let before = samples_with_short_labels(&metrics_after_startup(&server).body);
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         // The watch stays open while the page is read.
-        let _watch = workload(&connection).await.expect("the workload runs");
+        let _watch = run_workload(&connection).await.expect("the workload runs");
         get(server.port(), "/health").expect("an HTTP response");
         // Some metrics are updated after the response is sent.
         let started = Instant::now();
         loop {
-            let after = short(&get(server.port(), "/metrics").expect("an HTTP response").body);
-            let wrong = wrong_moves(&before, &after);
+            let after = samples_with_short_labels(
+                &get(server.port(), "/metrics")
+                    .expect("an HTTP response")
+                    .body,
+            );
+            let wrong = unexpected_metric_deltas(&before, &after);
             if wrong.is_empty() {
                 break;
             }
@@ -294,38 +306,43 @@ fn metrics_move_as_official_ones(subject: Subject) {
     });
 }
 
-fn wrong_moves(before: &BTreeMap<String, f64>, after: &BTreeMap<String, f64>) -> Vec<String> {
+fn unexpected_metric_deltas(
+    before: &BTreeMap<String, f64>,
+    after: &BTreeMap<String, f64>,
+) -> Vec<String> {
     let delta = |name: &str| {
         let value = |page: &BTreeMap<String, f64>| page.get(name).copied().unwrap_or_default();
         value(after) - value(before)
     };
-    let mut wrong: Vec<String> = MOVES
+    let mut wrong: Vec<String> = EXPECTED_DELTAS
         .iter()
         .filter(|(name, by)| (delta(name) - by).abs() > f64::EPSILON)
         .map(|(name, by)| format!("{name} changed by {} instead of {by}", delta(name)))
         .collect();
-    let unchanged = GROWS.iter().filter(|name| delta(name) <= 0.0);
+    let unchanged = GROWING_METRICS.iter().filter(|name| delta(name) <= 0.0);
     wrong.extend(unchanged.map(|name| format!("{name} did not grow")));
     wrong
 }
 
 /// Official servers treat a broken stream as canceled by the client.
-fn broken_streams_of_clients_do_not_count(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn broken_client_streams_are_not_counted_as_failures(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         for method in [
             "etcdserverpb.Watch/Watch",
             "etcdserverpb.Lease/LeaseKeepAlive",
         ] {
-            let mut stream = connection.start(method, &[]).await.expect("a stream");
+            let mut stream = connection.start_call(method, &[]).await.expect("a stream");
             let garbage = kvorum_e2e::grpc::frame(b"\xff\xff");
             stream.send_raw(garbage, false).expect("the stream is open");
             let ended = stream.next_bytes().await;
             ended.expect_err("an invalid message fails the stream");
-            let mut stream = connection.start(method, &[]).await.expect("a stream");
+            let mut stream = connection.start_call(method, &[]).await.expect("a stream");
             stream.reset();
         }
     });
@@ -335,12 +352,14 @@ fn broken_streams_of_clients_do_not_count(subject: Subject) {
     assert_eq!(line, None);
 }
 
-fn an_alarm_shows_in_the_metrics(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn an_alarm_shows_in_the_metrics(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let switch = async |action: AlarmAction| {
             let request = AlarmRequest {
                 action: action as i32,
@@ -354,10 +373,12 @@ fn an_alarm_shows_in_the_metrics(subject: Subject) {
         };
         // The metric is updated after the response is sent.
         let shows = |raised: bool| {
-            server.wait("alarm in the metrics", || {
-                let page = get(server.port(), "/metrics").expect("an HTTP response").body;
+            server.poll_until("alarm in the metrics", || {
+                let page = get(server.port(), "/metrics")
+                    .expect("an HTTP response")
+                    .body;
                 let name = "etcd_debugging_server_alarms{alarm_type=\"CORRUPT\",server_id=\"1\"}";
-                (raised == (samples(&page).get(name) == Some(&1.0))).then_some(())
+                (raised == (parse_metric_samples(&page).get(name) == Some(&1.0))).then_some(())
             });
         };
         switch(AlarmAction::Activate).await;
@@ -368,9 +389,9 @@ fn an_alarm_shows_in_the_metrics(subject: Subject) {
 }
 
 /// Reduces gRPC labels to method and code.
-fn short(page: &str) -> BTreeMap<String, f64> {
+fn samples_with_short_labels(page: &str) -> BTreeMap<String, f64> {
     let mut shortened = BTreeMap::new();
-    for (name, value) in samples(page) {
+    for (name, value) in parse_metric_samples(page) {
         let label = |label: &str| {
             let rest = name.split_once(&format!("{label}=\""))?.1;
             Some(rest.split_once('"')?.0.to_owned())
@@ -391,7 +412,9 @@ fn short(page: &str) -> BTreeMap<String, f64> {
 
 /// 12 puts (2 in a transaction), 2 deletes (one by lease revocation), a read, a compaction and two failing
 /// requests. Returns the open watch that observed them.
-async fn workload(connection: &Connection) -> Result<kvorum_e2e::grpc::Stream, Failure> {
+async fn run_workload(
+    connection: &RawGrpcConnection,
+) -> Result<kvorum_e2e::grpc::RawGrpcStream, RawGrpcError> {
     let zero = bytes::Bytes::from_static(b"\0");
     let create = WatchCreateRequest {
         key: zero.clone(),
@@ -440,7 +463,7 @@ async fn workload(connection: &Connection) -> Result<kvorum_e2e::grpc::Stream, F
         .open_stream("etcdserverpb.Lease/LeaseKeepAlive", &alive)
         .await?;
     keeper.next::<LeaseKeepAliveResponse>().await?;
-    keeper.finish()?;
+    keeper.close_send()?;
     let revoke = LeaseRevokeRequest { id: 7 };
     connection
         .call::<LeaseRevokeResponse>("etcdserverpb.Lease/LeaseRevoke", &revoke)

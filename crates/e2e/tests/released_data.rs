@@ -5,38 +5,39 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::peers::{self, Subject};
-use kvorum_e2e::process::run;
-use kvorum_e2e::server::{Server, new_folder};
+use kvorum_e2e::peers::{self, ServerUnderTest};
+use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 use serde_json::Value;
 
-fn stdout(command: &mut Command) -> String {
-    let outcome = run(command, "", Duration::from_secs(120));
+fn run_for_stdout(command: &mut Command) -> String {
+    let outcome = run_to_completion(command, "", Duration::from_secs(120));
     assert_eq!(outcome.code, Some(0), "{command:?}: {outcome:?}");
     outcome.stdout
 }
 
-fn json(command: &mut Command) -> Value {
-    serde_json::from_str(&stdout(command.arg("--write-out=json"))).expect("JSON")
+fn run_for_json(command: &mut Command) -> Value {
+    serde_json::from_str(&run_for_stdout(command.arg("--write-out=json"))).expect("JSON")
 }
 
-fn unpack(archive: &str, member: &str, target: &Path) {
+fn unpack_member_directory(archive: &str, member: &str, target: &Path) {
     let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/testdata/release-0.1.0");
     fs::create_dir_all(target).expect("a directory");
     let mut tar = Command::new("tar");
     tar.current_dir(target)
         .args(["--strip-components=1", "-xf"]);
-    stdout(tar.arg(archives.join(archive)).arg(member));
+    run_for_stdout(tar.arg(archives.join(archive)).arg(member));
 }
 
 #[test]
-fn single_member_of_release_0_1_0_starts_with_its_data() {
-    let mut server = Server::prepare(Subject::Kvorum, &[]).expect("Kvorum is built");
-    unpack("single.tar.xz", "d", &server.data_directory());
+fn server_starts_on_data_from_release_0_1() {
+    let mut server =
+        SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    unpack_member_directory("single.tar.xz", "d", &server.data_directory());
     let endpoint = server.endpoint();
     let etcdctl = |line: &str| {
-        let mut command = Command::new(peers::etcdctl());
-        json(
+        let mut command = Command::new(peers::kvorum_etcdctl_binary());
+        run_for_json(
             command
                 .args(["--command-timeout=60s", "--endpoints", &endpoint])
                 .args(line.split(' ').map(|word| word.trim_matches('\''))),
@@ -64,18 +65,18 @@ fn single_member_of_release_0_1_0_starts_with_its_data() {
 
 /// The members' peer ports are part of their data, so checkpoint and log are read without starting a server.
 #[test]
-fn cluster_members_of_release_0_1_0_keep_their_hash() {
+fn release_0_1_cluster_data_keeps_its_hash() {
     for member in ["a", "b", "c"] {
-        let folder = new_folder();
-        unpack("cluster.tar.xz", member, &folder);
-        let etcdutl = || Command::new(peers::etcdutl());
-        stdout(
+        let folder = create_temp_dir();
+        unpack_member_directory("cluster.tar.xz", member, &folder);
+        let etcdutl = || Command::new(peers::kvorum_etcdutl_binary());
+        run_for_stdout(
             etcdutl()
                 .args(["migrate", "--to-etcd=3.7", "--data-dir"])
                 .arg(&folder),
         );
         // The log has revision 2022 too, but only a quorum knows that it is committed.
-        let hash = json(
+        let hash = run_for_json(
             etcdutl()
                 .args(["hashkv", "--rev=2021"])
                 .arg(folder.join("member/snap/db")),

@@ -5,19 +5,19 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http;
-use kvorum_e2e::machine_time::MachineTime;
+use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::{Server, free_port};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::{SingleMemberServer, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 
 on_each_server!(
     metrics_port_answers_without_a_quorum,
     unreachable_peers_are_named_in_the_log,
-    silent_clients_are_asked_whether_they_live,
+    client_connections_use_tcp_keepalive,
 );
 
 const SIGTERM: i32 = 15;
@@ -38,17 +38,20 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
     (reader, writer)
 }
 
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Killed {
+impl KillOnDrop {
     fn terminate(&mut self) -> (ExitStatus, Duration) {
-        let took = MachineTime::start();
+        let took = StallTolerantStopwatch::start();
         kill_process(Pid::from_child(&self.0), Signal::TERM).expect("the child process exists");
-        (self.0.wait().expect("the child process exists"), took.elapsed())
+        (
+            self.0.wait().expect("the child process exists"),
+            took.elapsed(),
+        )
     }
 }
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // It may already have exited.
         let _ = self.0.kill();
@@ -56,37 +59,39 @@ impl Drop for Killed {
     }
 }
 
-fn dropped_lines(port: u16) -> f64 {
+fn dropped_log_line_count(port: u16) -> f64 {
     let page = http::get(port, "/metrics").expect("metrics");
-    http::samples(&page.body)["kvorum_log_dropped_lines_total"]
+    http::parse_metric_samples(&page.body)["kvorum_log_dropped_lines_total"]
 }
 
 #[test]
-fn hung_log_readers_cost_lines_and_no_requests() {
+fn blocked_log_output_drops_lines_without_blocking_requests() {
     const REQUESTS: usize = 200;
     let flag = "--log-outputs=stderr,stdout";
-    let Some(server) = Server::prepare(Subject::Kvorum, &[flag]) else {
+    let Some(server) = SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[flag]) else {
         return;
     };
     let (_stdout, hung) = full_pipe();
     let (stderr, hung_too) = full_pipe();
-    let mut command = server.command(server.port());
+    let mut command = server.launch_command(server.port());
     let child = command.stdout(hung).stderr(hung_too).spawn();
-    let mut child = Killed(child.expect("the server starts"));
+    let mut child = KillOnDrop(child.expect("the server starts"));
     // Close our copies of the write ends, or the readers never see end of file.
     drop(command);
-    server.wait("server", || http::get(server.port(), "/version").ok());
+    server.poll_until("server", || http::get(server.port(), "/version").ok());
     // Unknown check names are logged, which produces long lines.
     let page = format!("/livez?exclude={}", "x".repeat(50_000));
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         for _ in 0..REQUESTS {
-            connection.put_bytes("k", 1).await.expect("put");
+            connection.put_value_of_size("k", 1).await.expect("put");
             let live = http::get(server.port(), &page).expect("an HTTP response");
             assert_eq!(live.status, 200);
         }
     });
-    assert!(dropped_lines(server.port()) > 0.0);
+    assert!(dropped_log_line_count(server.port()) > 0.0);
     assert_eq!(
         http::get(server.port(), "/health").expect("health").status,
         200
@@ -110,48 +115,57 @@ fn hung_log_readers_cost_lines_and_no_requests() {
 }
 
 /// Starts one member of three.
-fn one_of_three(subject: Subject, flags: &[&str]) -> Option<Cluster> {
-    let mut cluster = Cluster::prepare(&[subject; 3], flags)?;
+fn start_without_quorum(subject: ServerUnderTest, flags: &[&str]) -> Option<TestCluster> {
+    let mut cluster = TestCluster::new_unstarted(&[subject; 3], flags)?;
     cluster.launch(0);
     Some(cluster)
 }
 
-fn page(cluster: &Cluster, port: u16, path: &str) -> (u16, String) {
-    let page = cluster.wait("HTTP response", || http::get(port, path).ok());
+fn get_status_and_body(cluster: &TestCluster, port: u16, path: &str) -> (u16, String) {
+    let page = cluster.poll_until("HTTP response", || http::get(port, path).ok());
     (page.status, page.body)
 }
 
-fn check_probes(cluster: &Cluster, port: u16) {
-    assert_eq!(page(cluster, port, "/livez"), (200, "ok\n".to_owned()));
-    let (status, ready) = page(cluster, port, "/readyz");
+fn check_probes_without_quorum(cluster: &TestCluster, port: u16) {
+    assert_eq!(
+        get_status_and_body(cluster, port, "/livez"),
+        (200, "ok\n".to_owned())
+    );
+    let (status, ready) = get_status_and_body(cluster, port, "/readyz");
     assert_eq!(status, 503);
     assert!(ready.contains("[-]linearizable_read failed: "), "{ready}");
     assert!(ready.contains("[+]serializable_read ok"), "{ready}");
     let health = r#"{"health":"false","reason":"RAFT NO LEADER"}"#;
-    assert_eq!(page(cluster, port, "/health"), (503, format!("{health}\n")));
-    let (status, metrics) = page(cluster, port, "/metrics");
+    assert_eq!(
+        get_status_and_body(cluster, port, "/health"),
+        (503, format!("{health}\n"))
+    );
+    let (status, metrics) = get_status_and_body(cluster, port, "/metrics");
     assert_eq!(status, 200);
-    assert_eq!(http::samples(&metrics)["etcd_server_has_leader"], 0.0);
+    assert_eq!(
+        http::parse_metric_samples(&metrics)["etcd_server_has_leader"],
+        0.0
+    );
 }
 
-fn metrics_port_answers_without_a_quorum(subject: Subject) {
+fn metrics_port_answers_without_a_quorum(subject: ServerUnderTest) {
     let port = free_port();
     let url = format!("--listen-metrics-urls=http://127.0.0.1:{port}");
     let flags = [&url, "--heartbeat-interval=10", "--election-timeout=50"];
-    if let Some(cluster) = one_of_three(subject, &flags) {
-        check_probes(&cluster, port);
+    if let Some(cluster) = start_without_quorum(subject, &flags) {
+        check_probes_without_quorum(&cluster, port);
     }
 }
 
-fn unreachable_peers_are_named_in_the_log(subject: Subject) {
-    let Some(cluster) = one_of_three(subject, &[]) else {
+fn unreachable_peers_are_named_in_the_log(subject: ServerUnderTest) {
+    let Some(cluster) = start_without_quorum(subject, &[]) else {
         return;
     };
     for member in [1, 2] {
         let port = cluster.peer_port(member);
         let error = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
-        let line = cluster.wait("line about the peer", || {
-            let lines = cluster.log(0).into_iter();
+        let line = cluster.poll_until("line about the peer", || {
+            let lines = cluster.log_lines(0).into_iter();
             let mut lines = lines.filter(|line| line.contains("prober detected unhealthy status"));
             lines.find(|line| line.contains(&error))
         });
@@ -162,49 +176,56 @@ fn unreachable_peers_are_named_in_the_log(subject: Subject) {
 }
 
 #[test]
-fn client_port_serves_pages_at_once_and_grpc_with_the_quorum() {
+fn client_port_serves_only_http_until_quorum() {
     let flags = ["--heartbeat-interval=10", "--election-timeout=50"];
-    let Some(mut cluster) = one_of_three(Subject::Kvorum, &flags) else {
+    let Some(mut cluster) = start_without_quorum(ServerUnderTest::Kvorum, &flags) else {
         return;
     };
     let port = cluster.client_port(0);
-    check_probes(&cluster, port);
-    let (status, version) = page(&cluster, port, "/version");
+    check_probes_without_quorum(&cluster, port);
+    let (status, version) = get_status_and_body(&cluster, port, "/version");
     assert_eq!(status, 200);
     assert!(
         version.contains(r#""etcdcluster":"not_decided""#),
         "{version}"
     );
     block_on(async {
-        let connection = Connection::open(port).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(port)
+            .await
+            .expect("the server accepts connections");
         // Official clients retry a write only after an error with this text.
-        let refused = Failure::Status {
+        let refused = RawGrpcError::Status {
             code: UNAVAILABLE,
             message: "there is no connection available".to_owned(),
         };
-        assert_eq!(connection.put_bytes("k", 1).await, Err(refused.clone()));
-        let mut watch = connection.start("etcdserverpb.Watch/Watch", &[]).await;
+        assert_eq!(
+            connection.put_value_of_size("k", 1).await,
+            Err(refused.clone())
+        );
+        let mut watch = connection.start_call("etcdserverpb.Watch/Watch", &[]).await;
         let watch = watch.as_mut().expect("a stream");
         assert_eq!(watch.next_bytes().await, Err(refused));
-        assert!(!cluster.logs(0, "ready to serve client requests", Duration::ZERO));
+        assert!(!cluster.wait_for_log_line(0, "ready to serve client requests", Duration::ZERO));
         // The same connection works once there is a quorum.
         cluster.launch(1);
         cluster.wait_ready(0);
-        connection.put_bytes("k", 1).await.expect("put");
+        connection.put_value_of_size("k", 1).await.expect("put");
     });
 }
 
 #[test]
-fn sigterm_ends_a_member_that_waits_for_a_quorum() {
-    let Some(mut cluster) = one_of_three(Subject::Kvorum, &[]) else {
+fn sigterm_stops_member_waiting_for_quorum() {
+    let Some(mut cluster) = start_without_quorum(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     let port = cluster.client_port(0);
-    page(&cluster, port, "/livez");
+    get_status_and_body(&cluster, port, "/livez");
     let probe = std::thread::spawn(move || http::get(port, "/readyz"));
     let (status, took) = block_on(async {
-        let connection = Connection::open(port).await.expect("the server accepts connections");
-        let call = connection.start("etcdserverpb.Watch/Watch", &[]).await;
+        let connection = RawGrpcConnection::open(port)
+            .await
+            .expect("the server accepts connections");
+        let call = connection.start_call("etcdserverpb.Watch/Watch", &[]).await;
         let ended = cluster.terminate(0);
         drop(call);
         ended
@@ -217,33 +238,33 @@ fn sigterm_ends_a_member_that_waits_for_a_quorum() {
 
 /// The leader's peer URL changes while a member is down, so that member knows only the old URL.
 #[test]
-fn a_member_is_served_by_a_leader_whose_address_has_changed() {
-    let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &[]) else {
+fn member_rejoins_after_leader_changes_peer_url() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &[]) else {
         return;
     };
     let before = free_port();
-    cluster.advertise(0, before);
+    cluster.set_advertised_peer_port(0, before);
     let url = |port| format!("http://127.0.0.1:{port}");
     let after = url(cluster.peer_port(0));
     let both = format!("--listen-peer-urls={after},{}", url(before));
     cluster.add_flags(0, &[&both]);
     cluster.launch_all();
     cluster.kill(2);
-    let id = cluster.id(0);
-    cluster.change(&["member", "update", &id, "--peer-urls", &after]);
+    let id = cluster.member_id_hex(0);
+    cluster.change_membership(&["member", "update", &id, "--peer-urls", &after]);
     cluster.replace_flags(0, &[]);
     cluster.restart(0);
-    cluster.have_lead(0);
+    cluster.move_leader_to(0);
     cluster.launch(2);
     cluster.wait_ready(2);
-    let log = cluster.log(2);
+    let log = cluster.log_lines(2);
     let failed = log.iter().find(|line| line.contains("failed to publish"));
     assert_eq!(failed, None, "its first proposal was lost");
 }
 
 /// Returns the timer kind and remaining time (in 10 ms units) of each established connection whose local and
 /// remote ports match.
-fn timers(ports_match: impl Fn(u16, u16) -> bool) -> Vec<(u8, u64)> {
+fn tcp_timers(ports_match: impl Fn(u16, u16) -> bool) -> Vec<(u8, u64)> {
     const ESTABLISHED: &str = "01";
     let table = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
     let table = table
@@ -252,7 +273,8 @@ fn timers(ports_match: impl Fn(u16, u16) -> bool) -> Vec<(u8, u64)> {
     let connections = table.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let port = |field: &str| u16::from_str_radix(field.rsplit_once(':')?.1, 16).ok();
-        let ours = *fields.get(3)? == ESTABLISHED && ports_match(port(fields[1])?, port(fields[2])?);
+        let ours =
+            *fields.get(3)? == ESTABLISHED && ports_match(port(fields[1])?, port(fields[2])?);
         let (kind, rest) = fields[5].split_once(':')?;
         let hex = |text| u64::from_str_radix(text, 16).ok();
         ours.then_some((hex(kind)? as u8, hex(rest)?))
@@ -263,16 +285,17 @@ fn timers(ports_match: impl Fn(u16, u16) -> bool) -> Vec<(u8, u64)> {
 /// The keepalive timer kind in `/proc/net/tcp`.
 const KEEPALIVE: u8 = 2;
 
-fn silent_clients_are_asked_whether_they_live(subject: Subject) {
+fn client_connections_use_tcp_keepalive(subject: ServerUnderTest) {
     let metrics = free_port();
     let url = format!("--listen-metrics-urls=http://127.0.0.1:{metrics}");
-    let Some(server) = Server::start(subject, &[&url]) else {
+    let Some(server) = SingleMemberServer::start(subject, &[&url]) else {
         return;
     };
     for port in [server.port(), metrics] {
-        let _client = std::net::TcpStream::connect(("127.0.0.1", port)).expect("the server accepts connections");
-        let after = server.wait("keepalive timer", || {
-            let timers = timers(|local, _| local == port);
+        let _client = std::net::TcpStream::connect(("127.0.0.1", port))
+            .expect("the server accepts connections");
+        let after = server.poll_until("keepalive timer", || {
+            let timers = tcp_timers(|local, _| local == port);
             let timer = timers.iter().find(|(kind, _)| *kind == KEEPALIVE);
             timer.map(|(_, after)| *after)
         });
@@ -281,15 +304,15 @@ fn silent_clients_are_asked_whether_they_live(subject: Subject) {
 }
 
 #[test]
-fn peers_notice_that_a_host_is_gone_within_seconds() {
-    let Some(cluster) = Cluster::start(&[Subject::Kvorum; 2], &[]) else {
+fn peer_connections_use_short_tcp_keepalive() {
+    let Some(cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 2], &[]) else {
         return;
     };
     let peers = [0, 1].map(|member| cluster.peer_port(member));
     // Unacknowledged data briefly shows the retransmit timer instead.
-    cluster.wait("keepalive timers on all connections", || {
-        let accepted = timers(|local, _| peers.contains(&local));
-        let dialed = timers(|_, remote| peers.contains(&remote));
+    cluster.poll_until("keepalive timers on all connections", || {
+        let accepted = tcp_timers(|local, _| peers.contains(&local));
+        let dialed = tcp_timers(|_, remote| peers.contains(&remote));
         let alive = |timers: &[(u8, u64)]| {
             let soon = |timer: &(u8, u64)| timer.0 == KEEPALIVE && timer.1 <= 300;
             timers.len() >= 4 && timers.iter().all(soon)

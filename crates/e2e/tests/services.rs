@@ -1,11 +1,11 @@
 //! Lock, election, health and downgrade RPCs, and metrics for infrequent operations.
 
 use bytes::Bytes;
-use kvorum_e2e::grpc::{Connection, Failure, Stream, block_on};
-use kvorum_e2e::http::{get, samples};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, block_on};
+use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
@@ -23,26 +23,29 @@ use kvorum_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRes
 use prost::Message;
 
 on_each_server!(
-    a_lock_is_handed_on_when_it_is_given_back,
+    unlock_passes_lock_to_waiter,
     an_election_has_one_leader_at_a_time,
     health_is_listed_and_watched,
-    a_downgrade_is_checked_switched_on_and_off,
-    rarer_work_is_measured,
+    downgrade_can_be_validated_enabled_and_canceled,
+    infrequent_operations_update_metrics,
 );
 
 const LEASES: [i64; 2] = [7, 8];
 
-async fn connect(server: &Server) -> Connection {
-    let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+async fn connect_and_grant_leases(server: &SingleMemberServer) -> RawGrpcConnection {
+    let connection = RawGrpcConnection::open(server.port())
+        .await
+        .expect("the server accepts connections");
     for id in LEASES {
         let grant = LeaseGrantRequest { ttl: 100, id };
-        call::<LeaseGrantResponse>(&connection, "etcdserverpb.Lease/LeaseGrant", &grant).await;
+        expect_response::<LeaseGrantResponse>(&connection, "etcdserverpb.Lease/LeaseGrant", &grant)
+            .await;
     }
     connection
 }
 
-async fn call<A: Message + Default>(
-    connection: &Connection,
+async fn expect_response<A: Message + Default>(
+    connection: &RawGrpcConnection,
     method: &str,
     request: &impl Message,
 ) -> A {
@@ -50,52 +53,52 @@ async fn call<A: Message + Default>(
     response.unwrap_or_else(|failure| panic!("{method}: {failure:?}"))
 }
 
-async fn next<A: Message + Default>(stream: &mut Stream) -> A {
+async fn next_response<A: Message + Default>(stream: &mut RawGrpcStream) -> A {
     let message = stream.next().await.expect("no stream error");
     message.expect("the stream has not ended")
 }
 
-fn key_of(name: &str, lease: i64) -> Bytes {
+fn waiter_key(name: &str, lease: i64) -> Bytes {
     format!("{name}/{lease:x}").into()
 }
 
-fn a_lock_is_handed_on_when_it_is_given_back(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn unlock_passes_lock_to_waiter(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
-        let connection = connect(&server).await;
+        let connection = connect_and_grant_leases(&server).await;
         let [first, second] = LEASES.map(|lease| LockRequest {
             name: "lock".into(),
             lease,
         });
-        let held: LockResponse = call(&connection, "v3lockpb.Lock/Lock", &first).await;
-        assert_eq!(held.key, key_of("lock", first.lease));
+        let held: LockResponse = expect_response(&connection, "v3lockpb.Lock/Lock", &first).await;
+        assert_eq!(held.key, waiter_key("lock", first.lease));
         let mut waiting = connection
             .open_stream("v3lockpb.Lock/Lock", &second)
             .await
             .expect("a call");
-        waiting.finish().expect("the request is sent");
+        waiting.close_send().expect("the request is sent");
         let unlock = UnlockRequest { key: held.key };
-        call::<UnlockResponse>(&connection, "v3lockpb.Lock/Unlock", &unlock).await;
-        let handed_on: LockResponse = next(&mut waiting).await;
-        assert_eq!(handed_on.key, key_of("lock", second.lease));
+        expect_response::<UnlockResponse>(&connection, "v3lockpb.Lock/Unlock", &unlock).await;
+        let handed_on: LockResponse = next_response(&mut waiting).await;
+        assert_eq!(handed_on.key, waiter_key("lock", second.lease));
     });
 }
 
-fn an_election_has_one_leader_at_a_time(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn an_election_has_one_leader_at_a_time(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
-        let connection = connect(&server).await;
+        let connection = connect_and_grant_leases(&server).await;
         let leader_request = LeaderRequest {
             name: "election".into(),
         };
         let no_leader = connection
             .call::<LeaderResponse>("v3electionpb.Election/Leader", &leader_request)
             .await;
-        let failure = Failure::Status {
+        let failure = RawGrpcError::Status {
             code: 2,
             message: "election: no leader".to_owned(),
         };
@@ -106,52 +109,61 @@ fn an_election_has_one_leader_at_a_time(subject: Subject) {
             value: format!("value of {lease}").into(),
         });
         let won: CampaignResponse =
-            call(&connection, "v3electionpb.Election/Campaign", &first).await;
+            expect_response(&connection, "v3electionpb.Election/Campaign", &first).await;
         let leader = won.leader.expect("the key of the leader");
-        assert_eq!(leader.key, key_of("election", first.lease));
+        assert_eq!(leader.key, waiter_key("election", first.lease));
         let mut observer = connection
             .open_stream("v3electionpb.Election/Observe", &leader_request)
             .await
             .expect("a call");
-        observer.finish().expect("the request is sent");
+        observer.close_send().expect("the request is sent");
         let value = |observed: LeaderResponse| observed.kv.expect("a leader").value;
-        assert_eq!(value(next(&mut observer).await), "value of 7");
+        assert_eq!(value(next_response(&mut observer).await), "value of 7");
         let mut rival = connection
             .open_stream("v3electionpb.Election/Campaign", &second)
             .await
             .expect("a call");
-        rival.finish().expect("the request is sent");
+        rival.close_send().expect("the request is sent");
         let proclaim = ProclaimRequest {
             leader: Some(leader.clone()),
             value: "news".into(),
         };
-        call::<ProclaimResponse>(&connection, "v3electionpb.Election/Proclaim", &proclaim).await;
-        assert_eq!(value(next(&mut observer).await), "news");
+        expect_response::<ProclaimResponse>(
+            &connection,
+            "v3electionpb.Election/Proclaim",
+            &proclaim,
+        )
+        .await;
+        assert_eq!(value(next_response(&mut observer).await), "news");
         let resign = ResignRequest {
             leader: Some(leader),
         };
-        call::<ResignResponse>(&connection, "v3electionpb.Election/Resign", &resign).await;
-        let won: CampaignResponse = next(&mut rival).await;
+        expect_response::<ResignResponse>(&connection, "v3electionpb.Election/Resign", &resign)
+            .await;
+        let won: CampaignResponse = next_response(&mut rival).await;
         assert_eq!(
             won.leader.expect("the key of the leader").key,
-            key_of("election", second.lease)
+            waiter_key("election", second.lease)
         );
-        assert_eq!(value(next(&mut observer).await), "value of 8");
-        let observed: LeaderResponse = call(&connection, "v3electionpb.Election/Leader", &leader_request).await;
+        assert_eq!(value(next_response(&mut observer).await), "value of 8");
+        let observed: LeaderResponse =
+            expect_response(&connection, "v3electionpb.Election/Leader", &leader_request).await;
         assert_eq!(value(observed), "value of 8");
     });
 }
 
-fn health_is_listed_and_watched(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn health_is_listed_and_watched(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     // 1 is SERVING, 3 is SERVICE_UNKNOWN.
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let nothing = HealthCheckRequest::default();
         let list: HealthListResponse =
-            call(&connection, "grpc.health.v1.Health/List", &nothing).await;
+            expect_response(&connection, "grpc.health.v1.Health/List", &nothing).await;
         assert_eq!(list.statuses[""].status, 1);
         for (service, status) in [("", 1), ("nothing", 3)] {
             let request = HealthCheckRequest {
@@ -161,29 +173,31 @@ fn health_is_listed_and_watched(subject: Subject) {
                 .open_stream("grpc.health.v1.Health/Watch", &request)
                 .await
                 .expect("a call");
-            watch.finish().expect("the request is sent");
-            let observed: HealthCheckResponse = next(&mut watch).await;
+            watch.close_send().expect("the request is sent");
+            let observed: HealthCheckResponse = next_response(&mut watch).await;
             assert_eq!(observed.status, status, "{service:?}");
         }
     });
 }
 
-fn a_downgrade_is_checked_switched_on_and_off(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn downgrade_can_be_validated_enabled_and_canceled(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     // Official etcd starts serving before the cluster version is set.
-    server.wait("cluster version", || {
+    server.poll_until("cluster version", || {
         let page = get(server.port(), "/version").expect("an HTTP response");
         let is_settled = page.body.contains("\"etcdcluster\":\"3.7.0\"");
         is_settled.then_some(())
     });
-    let text = |failure: Failure| match failure {
-        Failure::Status { code, message } => format!("{code} {message}"),
+    let text = |failure: RawGrpcError| match failure {
+        RawGrpcError::Status { code, message } => format!("{code} {message}"),
         other => panic!("{other:?}"),
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let downgrade = async |action: DowngradeAction, version: &str| {
             let request = DowngradeRequest {
                 action: action as i32,
@@ -212,7 +226,7 @@ fn a_downgrade_is_checked_switched_on_and_off(subject: Subject) {
 }
 
 /// Metrics that the test must increase, summed over labels.
-const GROWS: [&str; 13] = [
+const GROWING_METRICS: [&str; 13] = [
     "etcd_debugging_lease_ttl_total_count",
     "etcd_debugging_mvcc_db_compaction_keys_total",
     "etcd_debugging_mvcc_db_compaction_last",
@@ -229,7 +243,7 @@ const GROWS: [&str; 13] = [
 ];
 
 /// Metrics that must be exported even though the test does not increase them.
-const THERE: [&str; 7] = [
+const REQUIRED_METRICS: [&str; 7] = [
     "etcd_debugging_mvcc_pending_events_total",
     "etcd_server_health_failures",
     "etcd_server_proposals_failed_total",
@@ -239,12 +253,14 @@ const THERE: [&str; 7] = [
     "etcd_debugging_server_lease_expired_total",
 ];
 
-fn rarer_work_is_measured(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--watch-progress-notify-interval=100ms"]) else {
+fn infrequent_operations_update_metrics(subject: ServerUnderTest) {
+    let Some(server) =
+        SingleMemberServer::start(subject, &["--watch-progress-notify-interval=100ms"])
+    else {
         return;
     };
     block_on(async {
-        let connection = connect(&server).await;
+        let connection = connect_and_grant_leases(&server).await;
         let create = WatchCreateRequest {
             key: "a".into(),
             progress_notify: true,
@@ -258,35 +274,36 @@ fn rarer_work_is_measured(subject: Subject) {
             .await
             .expect("a call");
         // Puts before the watcher exists would produce no events.
-        let created: WatchResponse = next(&mut watch).await;
+        let created: WatchResponse = next_response(&mut watch).await;
         assert!(created.created);
         for _ in 0..2 {
             let put = PutRequest {
                 key: "a".into(),
                 ..PutRequest::default()
             };
-            call::<PutResponse>(&connection, "etcdserverpb.KV/Put", &put).await;
+            expect_response::<PutResponse>(&connection, "etcdserverpb.KV/Put", &put).await;
         }
         let range = RangeRequest {
             key: "a".into(),
             ..RangeRequest::default()
         };
-        call::<RangeResponse>(&connection, "etcdserverpb.KV/Range", &range).await;
+        expect_response::<RangeResponse>(&connection, "etcdserverpb.KV/Range", &range).await;
         let compact = CompactionRequest {
             revision: 3,
             physical: true,
         };
-        call::<CompactionResponse>(&connection, "etcdserverpb.KV/Compact", &compact).await;
+        expect_response::<CompactionResponse>(&connection, "etcdserverpb.KV/Compact", &compact)
+            .await;
         let maintenance = |method: &str| format!("etcdserverpb.Maintenance/{method}");
-        call::<HashResponse>(&connection, &maintenance("Hash"), &HashRequest {}).await;
+        expect_response::<HashResponse>(&connection, &maintenance("Hash"), &HashRequest {}).await;
         let newest = HashKvRequest { revision: 0 };
-        call::<HashKvResponse>(&connection, &maintenance("HashKV"), &newest).await;
+        expect_response::<HashKvResponse>(&connection, &maintenance("HashKV"), &newest).await;
         let all = DefragmentRequest {};
-        call::<DefragmentResponse>(&connection, &maintenance("Defragment"), &all).await;
+        expect_response::<DefragmentResponse>(&connection, &maintenance("Defragment"), &all).await;
         // Two events, in one or two messages, then a progress notification.
         let mut events = 0;
         loop {
-            let observed: WatchResponse = next(&mut watch).await;
+            let observed: WatchResponse = next_response(&mut watch).await;
             events += observed.events.len();
             if events == 2 && observed.events.is_empty() {
                 break;
@@ -294,7 +311,11 @@ fn rarer_work_is_measured(subject: Subject) {
         }
     });
     let sum = |name: &str| -> Option<f64> {
-        let now = samples(&get(server.port(), "/metrics").expect("an HTTP response").body);
+        let now = parse_metric_samples(
+            &get(server.port(), "/metrics")
+                .expect("an HTTP response")
+                .body,
+        );
         let has_name = |sample: &&String| sample.split('{').next() == Some(name);
         now.keys()
             .filter(has_name)
@@ -302,10 +323,10 @@ fn rarer_work_is_measured(subject: Subject) {
             .reduce(|a, b| a + b)
     };
     // Metrics are updated after the response is sent.
-    for name in GROWS {
-        server.wait(name, || (sum(name) > Some(0.0)).then_some(()));
+    for name in GROWING_METRICS {
+        server.poll_until(name, || (sum(name) > Some(0.0)).then_some(()));
     }
-    for name in THERE {
+    for name in REQUIRED_METRICS {
         assert!(sum(name).is_some(), "{name} is missing");
     }
 }

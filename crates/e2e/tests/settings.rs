@@ -6,24 +6,24 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::grpc::{Connection, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::{Outcome, Process, run};
-use kvorum_e2e::server::{Server, new_folder};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::{BackgroundProcess, ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 on_each_server!(
     a_configuration_file_is_read_as_yaml_1_1,
-    a_path_may_hold_any_bytes,
+    data_directory_path_may_be_non_utf8,
 );
 
 /// Each case has the YAML text, a field of the startup log line, and its expected value.
-fn lines_of_files() -> Vec<(&'static str, &'static str, Value)> {
+fn yaml_cases() -> Vec<(&'static str, &'static str, Value)> {
     let snapshot_count = |text, number| (text, "snapshot-count", json!(number));
     let pre_vote = |text, value| (text, "pre-vote", json!(value));
     let heartbeat = |text, value| (text, "heartbeat-interval", json!(value));
@@ -65,9 +65,9 @@ fn lines_of_files() -> Vec<(&'static str, &'static str, Value)> {
 }
 
 /// The member is missing from `initial-cluster`, so it exits right after logging its settings.
-fn start_on_file(subject: Subject, text: &str) -> Option<Outcome> {
-    let binary = subject.etcd()?;
-    let folder = new_folder();
+fn run_with_config_file(subject: ServerUnderTest, text: &str) -> Option<ProcessOutput> {
+    let binary = subject.etcd_binary()?;
+    let folder = create_temp_dir();
     let text = format!(
         "listen-peer-urls: http://127.0.0.1:0\n\
          listen-client-urls: http://127.0.0.1:0\n\
@@ -78,14 +78,14 @@ fn start_on_file(subject: Subject, text: &str) -> Option<Outcome> {
     fs::write(folder.join("etcd.yaml"), text).expect("a configuration file");
     let mut command = Command::new(binary);
     let command = command.env_clear().current_dir(&folder);
-    let outcome = run(command.args(["--config-file", "etcd.yaml"]), "", LIMIT);
+    let outcome = run_to_completion(command.args(["--config-file", "etcd.yaml"]), "", TIMEOUT);
     let _ = fs::remove_dir_all(folder);
     Some(outcome)
 }
 
-fn a_configuration_file_is_read_as_yaml_1_1(subject: Subject) {
-    for (text, field, value) in lines_of_files() {
-        let Some(outcome) = start_on_file(subject, text) else {
+fn a_configuration_file_is_read_as_yaml_1_1(subject: ServerUnderTest) {
+    for (text, field, value) in yaml_cases() {
+        let Some(outcome) = run_with_config_file(subject, text) else {
             return;
         };
         let line = outcome
@@ -98,18 +98,18 @@ fn a_configuration_file_is_read_as_yaml_1_1(subject: Subject) {
     }
 }
 
-fn a_path_may_hold_any_bytes(subject: Subject) {
+fn data_directory_path_may_be_non_utf8(subject: ServerUnderTest) {
     let name = OsStr::from_bytes(b"caf\xe9");
-    let Some(server) = Server::prepare(subject, &[]) else {
+    let Some(server) = SingleMemberServer::new_unstarted(subject, &[]) else {
         return;
     };
     let folder = server.data_directory();
     let folder = folder.parent().expect("a directory");
-    let mut command = server.command(server.port());
+    let mut command = server.launch_command(server.port());
     // The last occurrence of a flag wins.
-    let mut process = Process::spawn(command.arg("--data-dir").arg(name));
-    let ready = process.wait_for(subject.ready_line(), 0, LIMIT);
-    assert!(ready.is_some(), "{}", process.lines().join("\n"));
+    let mut process = BackgroundProcess::spawn(command.arg("--data-dir").arg(name));
+    let ready = process.wait_for_output_line(subject.ready_log_message(), 0, TIMEOUT);
+    assert!(ready.is_some(), "{}", process.output_lines().join("\n"));
     process.kill();
     let names: Vec<OsString> = fs::read_dir(folder)
         .expect("the directory exists")
@@ -118,8 +118,8 @@ fn a_path_may_hold_any_bytes(subject: Subject) {
     assert_eq!(names, [name]);
 }
 
-fn last_words(command: &mut Command) -> String {
-    let outcome = run(command, "", LIMIT);
+fn run_until_fatal_log_line(command: &mut Command) -> String {
+    let outcome = run_to_completion(command, "", TIMEOUT);
     assert_eq!(outcome.code, Some(1), "{outcome:?}");
     let last = outcome.stderr.lines().last().expect("a line").to_owned();
     assert!(last.contains("\"level\":\"fatal\""), "{outcome:?}");
@@ -127,8 +127,8 @@ fn last_words(command: &mut Command) -> String {
 }
 
 #[test]
-fn start_errors_tell_their_cause_once() {
-    let Some(server) = Server::prepare(Subject::Kvorum, &[]) else {
+fn startup_errors_mention_their_cause_once() {
+    let Some(server) = SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     let folder = server.data_directory();
@@ -139,17 +139,17 @@ fn start_errors_tell_their_cause_once() {
         ["--wal-dir", "file"],
         ["--peer-trusted-ca-file", "missing"],
     ] {
-        let line = last_words(server.command(server.port()).args(flags));
+        let line = run_until_fatal_log_line(server.launch_command(server.port()).args(flags));
         assert_eq!(line.matches("(os error ").count(), 1, "{line}");
     }
 }
 
 #[test]
-fn a_limit_on_the_size_of_files_is_named_at_the_start() {
-    let Some(server) = Server::prepare(Subject::Kvorum, &[]) else {
+fn file_size_limit_is_reported_at_startup() {
+    let Some(server) = SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
-    let command = server.command(server.port());
+    let command = server.launch_command(server.port());
     let mut limited = Command::new("sh");
     limited
         .env_clear()
@@ -157,7 +157,7 @@ fn a_limit_on_the_size_of_files_is_named_at_the_start() {
     limited
         .args(["-c", "ulimit -f 8; exec \"$@\"", "sh"])
         .arg(command.get_program());
-    let line = last_words(limited.args(command.get_args()));
+    let line = run_until_fatal_log_line(limited.args(command.get_args()));
     for text in [
         "File too large",
         "data/member/wal/",
@@ -169,8 +169,8 @@ fn a_limit_on_the_size_of_files_is_named_at_the_start() {
 }
 
 #[test]
-fn a_limit_on_the_size_of_files_is_named_by_a_running_member() {
-    let Some(mut server) = Server::start(Subject::Kvorum, &[]) else {
+fn file_size_limit_is_reported_at_runtime() {
+    let Some(mut server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     let pid = Pid::from_raw(server.pid() as i32);
@@ -180,18 +180,22 @@ fn a_limit_on_the_size_of_files_is_named_by_a_running_member() {
     };
     prlimit(pid, Resource::Fsize, limit).expect("a lower limit");
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let put = PutRequest {
             key: "k".into(),
             value: vec![0; 10_000].into(),
             ..PutRequest::default()
         };
         let response = connection.call("etcdserverpb.KV/Put", &put).await;
-        response.map(|_: PutResponse| ()).expect_err("the put exceeds the file size limit");
+        response
+            .map(|_: PutResponse| ())
+            .expect_err("the put exceeds the file size limit");
     });
     let (status, _) = server.wait_exit();
     assert_eq!(status.code(), Some(1), "{status}");
-    let log = server.log();
+    let log = server.log_lines();
     let line = log.last().expect("a line");
     for text in [
         "\"level\":\"fatal\"",

@@ -10,12 +10,12 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_e2e::grpc::{Connection, Failure, Stream, block_on};
-use kvorum_e2e::http::{get, samples};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, block_on};
+use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{Subject, peer};
-use kvorum_e2e::process::run;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DeleteRangeRequest,
@@ -25,11 +25,11 @@ use kvorum_proto::etcdserverpb::{
     SnapshotResponse, TxnRequest, TxnResponse,
 };
 use kvorum_proto::mvccpb::KeyValue;
-use kvorum_storage::bolt::{Reader, schema};
+use kvorum_storage::bolt::{BoltReader, schema};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Lease IDs and TTLs in seconds. etcd 3.5 cannot load the last one, whose ID is negative.
 const LEASES: [(i64, i64); 3] = [(7, 600), (0x1234_5678_9abc, 100_000), (-3, 9_000)];
 /// Size of every chunk except the last.
@@ -38,42 +38,45 @@ const BLOB_BYTES: usize = 32_768;
 const HASH_BYTES: usize = 32;
 
 on_each_server!(
-    a_file_comes_in_blobs_and_then_its_hash,
+    snapshot_streams_chunks_followed_by_hash,
     a_call_without_a_request_is_refused
 );
 
 #[test]
-fn tools_and_server_of_3_5_take_it() {
-    check_release("etcd-3.5.1", Subject::Official351);
+fn etcd_3_5_restores_our_snapshot() {
+    check_restore_on_official_release("etcd-3.5.1", ServerUnderTest::Official351);
 }
 
 #[test]
-fn tools_and_server_of_3_7_take_it() {
-    check_release("etcd-3.7.1", Subject::Official371);
+fn etcd_3_7_restores_our_snapshot() {
+    check_restore_on_official_release("etcd-3.7.1", ServerUnderTest::Official371);
 }
 
 /// Saves a snapshot during writes, restores it on an official server, and compares both servers at that
 /// revision.
-fn check_release(release: &str, official: Subject) {
-    let (Some(etcdctl), Some(etcdutl)) = (peer(release, "etcdctl"), peer(release, "etcdutl")) else {
+fn check_restore_on_official_release(release: &str, official: ServerUnderTest) {
+    let (Some(etcdctl), Some(etcdutl)) = (
+        third_party_file(release, "etcdctl"),
+        third_party_file(release, "etcdutl"),
+    ) else {
         return;
     };
-    let Some(ours) = Server::start(Subject::Kvorum, &[]) else {
+    let Some(ours) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     let leases = match official {
-        Subject::Official351 => &LEASES[..2],
+        ServerUnderTest::Official351 => &LEASES[..2],
         _ => &LEASES,
     };
-    block_on(fill(ours.port(), leases)).expect("the test data is written");
+    block_on(write_mixed_history(ours.port(), leases)).expect("the test data is written");
     let saved = ours.data_directory().with_file_name("saved");
-    let (before, after) = while_writing(ours.port(), || {
+    let (before, after) = run_during_writes(ours.port(), || {
         let mut save = Command::new(&etcdctl);
         save.args(["--endpoints", &ours.endpoint(), "snapshot", "save"]);
-        output(save.arg(&saved));
+        run_for_stdout(save.arg(&saved));
     });
 
-    let status = status_of(&etcdutl, &saved);
+    let status = snapshot_status(&etcdutl, &saved);
     let revision = status["revision"].as_i64().expect("a revision");
     assert!(
         before <= revision && revision < after,
@@ -85,31 +88,36 @@ fn check_release(release: &str, official: Subject) {
     assert_eq!(status["totalSize"], image.len());
     assert_eq!(status["hash"], content_hash(image));
 
-    let expected = block_on(state_at(ours.port(), revision)).expect("our state");
+    let expected = block_on(read_contents_at_revision(ours.port(), revision)).expect("our state");
     // 3.5 counts the pairs in all buckets; 3.7 counts live keys.
     let total_key = match official {
-        Subject::Official351 => content(image).iter().map(|(_, pairs)| pairs.len()).sum(),
+        ServerUnderTest::Official351 => read_buckets(image)
+            .iter()
+            .map(|(_, pairs)| pairs.len())
+            .sum(),
         _ => expected.pairs.len(),
     };
     assert_eq!(status["totalKey"], total_key);
 
-    let mut restored = Server::prepare(official, &[]).expect("the release is installed");
+    let mut restored =
+        SingleMemberServer::new_unstarted(official, &[]).expect("the release is installed");
     let mut restore = Command::new(&etcdutl);
     restore.args(["snapshot", "restore", "--data-dir"]);
-    output(restore.arg(restored.data_directory()).arg(&saved));
+    run_for_stdout(restore.arg(restored.data_directory()).arg(&saved));
     restored.launch();
     restored.wait_ready();
-    let found = block_on(state_at(restored.port(), revision)).expect("the restored state");
+    let found =
+        block_on(read_contents_at_revision(restored.port(), revision)).expect("the restored state");
     assert_eq!(found, expected);
     let next = block_on(async {
-        let connection = Connection::open(restored.port()).await?;
+        let connection = RawGrpcConnection::open(restored.port()).await?;
         put(&connection, "next", 1).await
     });
     assert_eq!(next, Ok(revision + 1));
 }
 
 #[derive(Debug, PartialEq)]
-struct State {
+struct StoreContents {
     hash: u32,
     compacted: i64,
     pairs: Vec<KeyValue>,
@@ -118,8 +126,11 @@ struct State {
     alarms: usize,
 }
 
-async fn state_at(port: u16, revision: i64) -> Result<State, Failure> {
-    let server = Connection::open(port).await?;
+async fn read_contents_at_revision(
+    port: u16,
+    revision: i64,
+) -> Result<StoreContents, RawGrpcError> {
+    let server = RawGrpcConnection::open(port).await?;
     let request = HashKvRequest { revision };
     let hash: HashKvResponse = server
         .call("etcdserverpb.Maintenance/HashKV", &request)
@@ -150,7 +161,7 @@ async fn state_at(port: u16, revision: i64) -> Result<State, Failure> {
     let alarms: AlarmResponse = server
         .call("etcdserverpb.Maintenance/Alarm", &AlarmRequest::default())
         .await?;
-    Ok(State {
+    Ok(StoreContents {
         hash: hash.hash,
         compacted: hash.compact_revision,
         pairs: range.kvs,
@@ -160,8 +171,8 @@ async fn state_at(port: u16, revision: i64) -> Result<State, Failure> {
 }
 
 /// Includes multi-page values, leased keys, deletes and a compaction.
-async fn fill(port: u16, leases: &[(i64, i64)]) -> Result<(), Failure> {
-    let server = Connection::open(port).await?;
+async fn write_mixed_history(port: u16, leases: &[(i64, i64)]) -> Result<(), RawGrpcError> {
+    let server = RawGrpcConnection::open(port).await?;
     for &(id, ttl) in leases {
         let grant = LeaseGrantRequest { ttl, id };
         let _: LeaseGrantResponse = server.call("etcdserverpb.Lease/LeaseGrant", &grant).await?;
@@ -204,7 +215,11 @@ async fn fill(port: u16, leases: &[(i64, i64)]) -> Result<(), Failure> {
 }
 
 /// Writes a value of some length; returns the revision.
-async fn put(connection: &Connection, key: &str, length: usize) -> Result<i64, Failure> {
+async fn put(
+    connection: &RawGrpcConnection,
+    key: &str,
+    length: usize,
+) -> Result<i64, RawGrpcError> {
     let request = PutRequest {
         key: key.to_owned().into(),
         value: vec![b'x'; length].into(),
@@ -215,13 +230,13 @@ async fn put(connection: &Connection, key: &str, length: usize) -> Result<i64, F
 }
 
 /// Returns a revision written before `action` and one written after it.
-fn while_writing(port: u16, action: impl FnOnce()) -> (i64, i64) {
+fn run_during_writes(port: u16, action: impl FnOnce()) -> (i64, i64) {
     let stop = AtomicBool::new(false);
     let (started, first) = mpsc::channel();
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
             block_on(async {
-                let connection = Connection::open(port).await?;
+                let connection = RawGrpcConnection::open(port).await?;
                 started
                     .send(put(&connection, "written", 100).await?)
                     .expect("the receiver is alive");
@@ -230,7 +245,7 @@ fn while_writing(port: u16, action: impl FnOnce()) -> (i64, i64) {
                     let last = stop.load(Ordering::Acquire);
                     let revision = put(&connection, "written", 100).await?;
                     if last {
-                        return Ok::<_, Failure>(revision);
+                        return Ok::<_, RawGrpcError>(revision);
                     }
                 }
             })
@@ -243,26 +258,26 @@ fn while_writing(port: u16, action: impl FnOnce()) -> (i64, i64) {
     })
 }
 
-fn output(command: &mut Command) -> String {
-    let outcome = run(command, "", LIMIT);
+fn run_for_stdout(command: &mut Command) -> String {
+    let outcome = run_to_completion(command, "", TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{command:?}: {outcome:?}");
     outcome.stdout
 }
 
-fn status_of(etcdutl: &Path, file: &Path) -> Value {
+fn snapshot_status(etcdutl: &Path, file: &Path) -> Value {
     let mut command = Command::new(etcdutl);
-    let text = output(command.args(["-w", "json", "snapshot", "status"]).arg(file));
+    let text = run_for_stdout(command.args(["-w", "json", "snapshot", "status"]).arg(file));
     serde_json::from_str(&text).expect("etcdutl writes JSON")
 }
 
-type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+type BucketPairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-fn content(image: &[u8]) -> Vec<(Vec<u8>, Pairs)> {
-    let reader = Reader::open(image).expect("a database");
+fn read_buckets(image: &[u8]) -> Vec<(Vec<u8>, BucketPairs)> {
+    let reader = BoltReader::open(image).expect("a database");
     let mut content = Vec::new();
     let mut buckets = reader.buckets().expect("a readable database");
     while let Some(bucket) = buckets.next().expect("a readable database") {
-        let mut found = Pairs::new();
+        let mut found = BucketPairs::new();
         let mut pairs = reader.pairs(&bucket).expect("a readable database");
         while let Some((key, value)) = pairs.next().expect("a readable database") {
             found.push((key.to_vec(), value.to_vec()));
@@ -275,21 +290,23 @@ fn content(image: &[u8]) -> Vec<(Vec<u8>, Pairs)> {
 /// The hash that `snapshot status` shows: all buckets, with their names.
 fn content_hash(image: &[u8]) -> u32 {
     let append = |hash, bytes: &Vec<u8>| crc32c::crc32c_append(hash, bytes);
-    content(image).iter().fold(0, |hash, (name, pairs)| {
+    read_buckets(image).iter().fold(0, |hash, (name, pairs)| {
         let pairs = pairs.iter().flat_map(|(key, value)| [key, value]);
         pairs.fold(append(hash, name), append)
     })
 }
 
-async fn start_snapshot(connection: &Connection) -> Result<Stream, Failure> {
+async fn start_snapshot(connection: &RawGrpcConnection) -> Result<RawGrpcStream, RawGrpcError> {
     let method = "etcdserverpb.Maintenance/Snapshot";
-    let mut stream = connection.start(method, &[]).await?;
+    let mut stream = connection.start_call(method, &[]).await?;
     stream.send(&SnapshotRequest::default())?;
-    stream.finish()?;
+    stream.close_send()?;
     Ok(stream)
 }
 
-async fn snapshot(connection: &Connection) -> Result<Vec<SnapshotResponse>, Failure> {
+async fn download_snapshot(
+    connection: &RawGrpcConnection,
+) -> Result<Vec<SnapshotResponse>, RawGrpcError> {
     let mut stream = start_snapshot(connection).await?;
     let mut messages = Vec::new();
     while let Some(message) = stream.next().await? {
@@ -299,7 +316,7 @@ async fn snapshot(connection: &Connection) -> Result<Vec<SnapshotResponse>, Fail
 }
 
 /// Concatenates the chunks and checks the trailing SHA-256.
-fn image(messages: &[SnapshotResponse]) -> Vec<u8> {
+fn assemble_and_verify_snapshot(messages: &[SnapshotResponse]) -> Vec<u8> {
     let (last, blobs) = messages.split_last().expect("messages");
     let image: Vec<u8> = blobs
         .iter()
@@ -309,18 +326,18 @@ fn image(messages: &[SnapshotResponse]) -> Vec<u8> {
     image
 }
 
-fn a_file_comes_in_blobs_and_then_its_hash(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn snapshot_streams_chunks_followed_by_hash(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     server.wait_storage_version();
-    block_on(fill(server.port(), &LEASES)).expect("the test data is written");
+    block_on(write_mixed_history(server.port(), &LEASES)).expect("the test data is written");
     let messages = block_on(async {
-        let connection = Connection::open(server.port()).await?;
-        snapshot(&connection).await
+        let connection = RawGrpcConnection::open(server.port()).await?;
+        download_snapshot(&connection).await
     });
     let messages = messages.expect("a snapshot");
-    let mut remaining = image(&messages).len() as u64;
+    let mut remaining = assemble_and_verify_snapshot(&messages).len() as u64;
     let (hash, blobs) = messages.split_last().expect("messages");
     for message in blobs {
         assert_eq!(message.header, None);
@@ -331,11 +348,11 @@ fn a_file_comes_in_blobs_and_then_its_hash(subject: Subject) {
         assert_eq!(message.remaining_bytes, remaining);
     }
     assert_eq!((hash.header, hash.remaining_bytes), (None, 0));
-    if subject == Subject::Kvorum {
+    if subject == ServerUnderTest::Kvorum {
         // Official etcd updates this metric some time after the response.
         let page = get(server.port(), "/metrics").expect("an HTTP response");
         let sent = "etcd_disk_backend_snapshot_duration_seconds_count";
-        assert_eq!(samples(&page.body).get(sent), Some(&1.0));
+        assert_eq!(parse_metric_samples(&page.body).get(sent), Some(&1.0));
     }
     assert_eq!(
         (hash.version.as_str(), hash.blob.len()),
@@ -343,35 +360,35 @@ fn a_file_comes_in_blobs_and_then_its_hash(subject: Subject) {
     );
 }
 
-fn a_call_without_a_request_is_refused(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn a_call_without_a_request_is_refused(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let refused = block_on(async {
-        let connection = Connection::open(server.port()).await?;
+        let connection = RawGrpcConnection::open(server.port()).await?;
         let method = "etcdserverpb.Maintenance/Snapshot";
-        let mut stream = connection.start(method, &[]).await?;
-        stream.finish()?;
+        let mut stream = connection.start_call(method, &[]).await?;
+        stream.close_send()?;
         stream.next::<SnapshotResponse>().await
     });
     assert!(
-        matches!(refused, Err(Failure::Status { code: 13, .. })),
+        matches!(refused, Err(RawGrpcError::Status { code: 13, .. })),
         "{refused:?}"
     );
 }
 
 /// After identical requests, the buckets match except for startup-dependent fields.
 #[test]
-fn the_file_has_what_an_official_one_has() {
-    let Some(official) = Server::start(Subject::Official371, &[]) else {
+fn snapshot_buckets_match_official_etcd() {
+    let Some(official) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };
     official.wait_storage_version();
-    let ours = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
+    let ours = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
     let [expected, found] = [&official, &ours].map(|server| {
         let messages = block_on(async {
-            fill(server.port(), &LEASES).await?;
-            let connection = Connection::open(server.port()).await?;
+            write_mixed_history(server.port(), &LEASES).await?;
+            let connection = RawGrpcConnection::open(server.port()).await?;
             // Official members compact in the background. A physical compaction waits for that.
             let compact = CompactionRequest {
                 revision: 35,
@@ -379,10 +396,10 @@ fn the_file_has_what_an_official_one_has() {
             };
             let _: CompactionResponse =
                 connection.call("etcdserverpb.KV/Compact", &compact).await?;
-            snapshot(&connection).await
+            download_snapshot(&connection).await
         });
-        let image = image(&messages.expect("a snapshot"));
-        comparable(content(&image), server.port())
+        let image = assemble_and_verify_snapshot(&messages.expect("a snapshot"));
+        normalize_buckets(read_buckets(&image), server.port())
     });
     for (expected, found) in expected.iter().zip(&found) {
         assert_eq!(found.0, expected.0);
@@ -392,7 +409,10 @@ fn the_file_has_what_an_official_one_has() {
 }
 
 /// Removes the raft index and term, which depend on startup proposals, and masks the port.
-fn comparable(mut content: Vec<(Vec<u8>, Pairs)>, port: u16) -> Vec<(Vec<u8>, Pairs)> {
+fn normalize_buckets(
+    mut content: Vec<(Vec<u8>, BucketPairs)>,
+    port: u16,
+) -> Vec<(Vec<u8>, BucketPairs)> {
     for (bucket, pairs) in &mut content {
         if bucket == schema::META {
             let positions = [schema::meta::CONSISTENT_INDEX, schema::meta::TERM];
@@ -409,15 +429,15 @@ fn comparable(mut content: Vec<(Vec<u8>, Pairs)>, port: u16) -> Vec<(Vec<u8>, Pa
 }
 
 #[test]
-fn callers_that_go_away_leave_nothing_behind() {
+fn canceled_snapshots_release_their_resources() {
     // More than the limit on concurrent snapshots.
     const CALLS: usize = 40;
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     let messages = block_on(async {
-        fill(server.port(), &LEASES).await?;
-        let connection = Connection::open(server.port()).await?;
+        write_mixed_history(server.port(), &LEASES).await?;
+        let connection = RawGrpcConnection::open(server.port()).await?;
         for call in 0..CALLS {
             let mut stream = start_snapshot(&connection).await?;
             for _ in 0..call % 3 {
@@ -431,55 +451,55 @@ fn callers_that_go_away_leave_nothing_behind() {
             put(&connection, "k", 10).await?;
         }
         // Also cancel by closing the connection.
-        let other = Connection::open(server.port()).await?;
+        let other = RawGrpcConnection::open(server.port()).await?;
         let _: Option<SnapshotResponse> = start_snapshot(&other).await?.next().await?;
         drop(other);
-        snapshot(&connection).await
+        download_snapshot(&connection).await
     });
-    image(&messages.expect("a snapshot after the cancellations"));
+    assemble_and_verify_snapshot(&messages.expect("a snapshot after the cancellations"));
 }
 
 #[test]
 fn clients_that_do_not_read_cost_little_memory() {
     const VALUES: usize = 64;
     const VALUE_BYTES: usize = 1_000_000;
-    const DEAF: usize = 15;
+    const STALLED_STREAMS: usize = 15;
     /// A third of a snapshot per stream. This covers 64 MB of shared mapped values and a few 1 MB values in
     /// flight per stream.
     const GROWTH_BYTES_MAX: u64 = 320_000_000;
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     let messages = block_on(async {
-        let connection = Connection::open(server.port()).await?;
+        let connection = RawGrpcConnection::open(server.port()).await?;
         for number in 0..VALUES {
             put(&connection, &format!("large/{number}"), VALUE_BYTES).await?;
         }
-        let before = peak_bytes(server.pid());
-        let stalled = Connection::open(server.port()).await?;
+        let before = peak_memory_bytes(server.pid());
+        let stalled = RawGrpcConnection::open(server.port()).await?;
         let mut streams = Vec::new();
-        for _ in 0..DEAF {
+        for _ in 0..STALLED_STREAMS {
             streams.push(start_snapshot(&stalled).await?);
         }
         // Other snapshots and writes still succeed.
-        let messages = snapshot(&connection).await?;
+        let messages = download_snapshot(&connection).await?;
         put(&connection, "small", 1).await?;
-        let growth = peak_bytes(server.pid()) - before;
+        let growth = peak_memory_bytes(server.pid()) - before;
         assert!(growth < GROWTH_BYTES_MAX, "{growth} bytes");
-        let refused = Failure::Status {
+        let refused = RawGrpcError::Status {
             code: 2,
             message: "etcdserver: too many requests".to_owned(),
         };
         streams.push(start_snapshot(&connection).await?);
-        let one_too_many = snapshot(&connection).await;
+        let one_too_many = download_snapshot(&connection).await;
         assert_eq!(one_too_many.err(), Some(refused));
-        Ok::<_, Failure>(messages)
+        Ok::<_, RawGrpcError>(messages)
     });
-    let image = image(&messages.expect("a snapshot"));
+    let image = assemble_and_verify_snapshot(&messages.expect("a snapshot"));
     assert!(image.len() > VALUES * VALUE_BYTES);
 }
 
-fn peak_bytes(pid: u32) -> u64 {
+fn peak_memory_bytes(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB"));

@@ -3,12 +3,12 @@
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
-use kvorum_e2e::http::{get, samples};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
+use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{Subject, skip};
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{ServerUnderTest, record_skip};
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DefragmentRequest,
     DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
@@ -23,15 +23,15 @@ const PUTS_MAX: u32 = 14;
 /// Official etcd updates its size only on commit, ten times per second.
 const PUTS_MAX_OFFICIAL: u32 = 10_000;
 
-on_each_server!(a_full_store_refuses_puts_and_comes_back);
+on_each_server!(exceeded_quota_blocks_puts_until_space_is_reclaimed);
 
-async fn put(connection: &Connection, size: usize) -> Result<i64, Failure> {
-    connection.put_bytes("k", size).await
+async fn put(connection: &RawGrpcConnection, size: usize) -> Result<i64, RawGrpcError> {
+    connection.put_value_of_size("k", size).await
 }
 
-async fn alarms(connection: &Connection) -> Vec<u64> {
+async fn members_with_alarms(connection: &RawGrpcConnection) -> Vec<u64> {
     // 0 is NONE, which asks for all kinds, and member 0 for all members.
-    let response = alarm(connection, AlarmAction::Get, 0, 0).await;
+    let response = send_alarm_request(connection, AlarmAction::Get, 0, 0).await;
     response
         .alarms
         .iter()
@@ -39,8 +39,8 @@ async fn alarms(connection: &Connection) -> Vec<u64> {
         .collect()
 }
 
-async fn alarm(
-    connection: &Connection,
+async fn send_alarm_request(
+    connection: &RawGrpcConnection,
     action: AlarmAction,
     member_id: u64,
     alarm: i32,
@@ -56,7 +56,7 @@ async fn alarm(
     response.expect("alarms")
 }
 
-async fn compact_and_defragment(connection: &Connection, revision: i64) {
+async fn compact_and_defragment(connection: &RawGrpcConnection, revision: i64) {
     let compact = CompactionRequest {
         revision,
         physical: true,
@@ -74,22 +74,24 @@ async fn compact_and_defragment(connection: &Connection, revision: i64) {
         .expect("defragment");
 }
 
-fn a_full_store_refuses_puts_and_comes_back(subject: Subject) {
-    let full = Failure::Status {
+fn exceeded_quota_blocks_puts_until_space_is_reclaimed(subject: ServerUnderTest) {
+    let full = RawGrpcError::Status {
         code: 8,
         message: "etcdserver: mvcc: database space exceeded".into(),
     };
-    let Some(server) = Server::start(subject, &[QUOTA]) else {
+    let Some(server) = SingleMemberServer::start(subject, &[QUOTA]) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         put(&connection, 100)
             .await
             .expect("the first put fits the quota");
         let mut revision = 0;
         let mut refused = None;
-        let puts = if subject == Subject::Kvorum {
+        let puts = if subject == ServerUnderTest::Kvorum {
             PUTS_MAX
         } else {
             PUTS_MAX_OFFICIAL
@@ -105,7 +107,7 @@ fn a_full_store_refuses_puts_and_comes_back(subject: Subject) {
         }
         assert_eq!(refused, Some(full.clone()));
         assert!(revision > 3, "refused after {revision} revisions");
-        let raised = alarms(&connection).await;
+        let raised = members_with_alarms(&connection).await;
         assert_eq!(raised.len(), 1);
 
         // Small puts and lease grants fail too; reads and deletes still work.
@@ -151,10 +153,17 @@ fn a_full_store_refuses_puts_and_comes_back(subject: Subject) {
         let revision = deleted.header.expect("header").revision;
         compact_and_defragment(&connection, revision).await;
         // 1 is NOSPACE.
-        alarm(&connection, AlarmAction::Deactivate, raised[0], 1).await;
-        assert_eq!(alarms(&connection).await, Vec::<u64>::new());
-        put(&connection, 4096).await.expect("puts succeed after space is freed");
-        assert_eq!(get(server.port(), "/health").expect("an HTTP response").status, 200);
+        send_alarm_request(&connection, AlarmAction::Deactivate, raised[0], 1).await;
+        assert_eq!(members_with_alarms(&connection).await, Vec::<u64>::new());
+        put(&connection, 4096)
+            .await
+            .expect("puts succeed after space is freed");
+        assert_eq!(
+            get(server.port(), "/health")
+                .expect("an HTTP response")
+                .status,
+            200
+        );
     });
 }
 
@@ -162,10 +171,10 @@ fn a_full_store_refuses_puts_and_comes_back(subject: Subject) {
 const DISK_BYTES: u32 = 640 << 20;
 
 #[test]
-fn a_full_disk_refuses_writes_and_comes_back() {
+fn full_disk_blocks_writes_until_space_is_reclaimed() {
     let allowed = Command::new("unshare").args(["--mount", "true"]).status();
     if !allowed.is_ok_and(|it| it.success()) {
-        return skip(
+        return record_skip(
             "full_disk_blocks_writes_until_space_is_reclaimed",
             "needs a mount namespace",
         );
@@ -174,22 +183,22 @@ fn a_full_disk_refuses_writes_and_comes_back() {
         "--experimental-kvorum-checkpoint-pause=100ms",
         "--snapshot-count=100",
     ];
-    let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum], &flags) else {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum], &flags) else {
         return;
     };
     let data = cluster.data_directory(0).display().to_string();
     let script = format!(
         "mkdir -p {data} && mount -t tmpfs -o size={DISK_BYTES},mode=700 tmpfs {data} && exec \"$0\" \"$@\""
     );
-    cluster.wrap(0, &["unshare", "--mount", "sh", "-c", &script]);
+    cluster.set_wrapper_command(0, &["unshare", "--mount", "sh", "-c", &script]);
     cluster.launch(0);
     cluster.wait_ready(0);
-    let full = Failure::Status {
+    let full = RawGrpcError::Status {
         code: 8,
         message: "etcdserver: mvcc: database space exceeded".into(),
     };
     block_on(async {
-        let connection = Connection::open(cluster.client_port(0))
+        let connection = RawGrpcConnection::open(cluster.client_port(0))
             .await
             .expect("the server accepts connections");
         let mut last = 0;
@@ -204,7 +213,7 @@ fn a_full_disk_refuses_writes_and_comes_back() {
         assert!(last > 20, "refused after {last} revisions");
         let metric = |name: &str| {
             let page = get(cluster.client_port(0), "/metrics").expect("an HTTP response");
-            samples(&page.body)[name]
+            parse_metric_samples(&page.body)[name]
         };
         assert_eq!(metric("kvorum_disk_reserve_bytes"), 0.0);
 
@@ -215,9 +224,11 @@ fn a_full_disk_refuses_writes_and_comes_back() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         // Poll until the member clears its own alarm.
-        while !alarms(&connection).await.is_empty() {
+        while !members_with_alarms(&connection).await.is_empty() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        put(&connection, 4096).await.expect("puts succeed after space is freed");
+        put(&connection, 4096)
+            .await
+            .expect("puts succeed after space is freed");
     });
 }

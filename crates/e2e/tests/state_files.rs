@@ -5,16 +5,16 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
-use kvorum_e2e::http::{get, samples};
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::{Outcome, run};
-use kvorum_e2e::server::Server;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
+use kvorum_e2e::http::{get, parse_metric_samples};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::{ProcessOutput, run_to_completion};
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
-use kvorum_storage::checkpoint::{Listed, Manifest};
+use kvorum_storage::checkpoint::{ListedSegment, Manifest};
 
-const LIMIT: Duration = Duration::from_secs(120);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Very frequent checkpoints and scrub passes.
 const FLAGS: [&str; 3] = [
     "--snapshot-count=20",
@@ -22,12 +22,12 @@ const FLAGS: [&str; 3] = [
     "--experimental-kvorum-scrub-pause=100ms",
 ];
 
-fn fill(server: &Server, keys: u32) {
-    block_on(put(server.port(), keys)).expect("the puts succeed");
+fn put_keys(server: &SingleMemberServer, keys: u32) {
+    block_on(try_put_keys(server.port(), keys)).expect("the puts succeed");
 }
 
-async fn put(port: u16, keys: u32) -> Result<(), Failure> {
-    let connection = Connection::open(port).await?;
+async fn try_put_keys(port: u16, keys: u32) -> Result<(), RawGrpcError> {
+    let connection = RawGrpcConnection::open(port).await?;
     for number in 0..keys {
         let request = PutRequest {
             key: format!("key-{number}.").into(),
@@ -40,33 +40,36 @@ async fn put(port: u16, keys: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-fn metric(server: &Server, name: &str) -> f64 {
+fn read_metric(server: &SingleMemberServer, name: &str) -> f64 {
     let page = get(server.port(), "/metrics").expect("an HTTP response");
-    samples(&page.body)[name]
+    parse_metric_samples(&page.body)[name]
 }
 
-fn wait(what: &str, mut condition: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < LIMIT, "no {what} in {LIMIT:?}");
-        std::thread::sleep(LOOK_AGAIN);
+        assert!(started.elapsed() < TIMEOUT, "no {what} in {TIMEOUT:?}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Waits for a checkpoint and for a full scrub pass over it.
-fn start() -> Server {
-    let server = Server::start(Subject::Kvorum, &FLAGS).expect("Kvorum is built");
-    fill(&server, 100);
-    wait("checkpoint", || metric(&server, "kvorum_segments") > 0.0);
-    let rounds = metric(&server, "kvorum_scrub_rounds_total");
-    wait("scrub pass", || {
-        metric(&server, "kvorum_scrub_rounds_total") > rounds + 1.0
+fn start_with_scrubbed_checkpoint() -> SingleMemberServer {
+    let server =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &FLAGS).expect("Kvorum is built");
+    put_keys(&server, 100);
+    wait_until("checkpoint", || {
+        read_metric(&server, "kvorum_segments") > 0.0
+    });
+    let rounds = read_metric(&server, "kvorum_scrub_rounds_total");
+    wait_until("scrub pass", || {
+        read_metric(&server, "kvorum_scrub_rounds_total") > rounds + 1.0
     });
     server
 }
 
 /// Sorted by name.
-fn files(server: &Server, suffix: &str) -> Vec<PathBuf> {
+fn state_files_with_suffix(server: &SingleMemberServer, suffix: &str) -> Vec<PathBuf> {
     let state = server.data_directory().join("member/state");
     let entries = fs::read_dir(state).expect("the state can be listed");
     let paths = entries.map(|entry| entry.expect("the state can be listed").path());
@@ -78,49 +81,50 @@ fn files(server: &Server, suffix: &str) -> Vec<PathBuf> {
 }
 
 /// Any other segment files are being created or deleted.
-fn segments(server: &Server) -> Vec<PathBuf> {
-    let manifest = files(server, "manifest").remove(0);
+fn segments_in_manifest(server: &SingleMemberServer) -> Vec<PathBuf> {
+    let manifest = state_files_with_suffix(server, "manifest").remove(0);
     let bytes = fs::read(&manifest).expect("a manifest").into();
     let listed = Manifest::decode(&bytes).expect("a valid manifest").segments;
-    let path = |it: &Listed| manifest.with_file_name(it.id.file_name());
+    let path = |it: &ListedSegment| manifest.with_file_name(it.id.file_name());
     listed.iter().map(path).collect()
 }
 
 /// Returns `false` if the file no longer exists.
-fn flip(path: &Path, offset: usize) -> bool {
+fn flip_bit(path: &Path, offset: usize) -> bool {
     let Ok(file) = OpenOptions::new().read(true).write(true).open(path) else {
         return false;
     };
     let mut byte = [0];
-    file.read_exact_at(&mut byte, offset as u64).expect("a byte");
+    file.read_exact_at(&mut byte, offset as u64)
+        .expect("a byte");
     byte[0] ^= 0x10;
     file.write_all_at(&byte, offset as u64).expect("a byte");
     true
 }
 
-fn name(path: &Path) -> String {
+fn file_name(path: &Path) -> String {
     let name = path.file_name().expect("a file");
     name.to_string_lossy().into_owned()
 }
 
 #[test]
-fn metrics_tell_of_the_files_of_the_state() {
-    let server = start();
-    let value = |name| metric(&server, name);
-    wait("durable checkpoint", || {
+fn metrics_report_checkpoints_segments_and_scrubs() {
+    let server = start_with_scrubbed_checkpoint();
+    let value = |name| read_metric(&server, name);
+    wait_until("durable checkpoint", || {
         value("kvorum_checkpoint_index") > 20.0
     });
-    assert!(value("kvorum_checkpoint_age_seconds") < LIMIT.as_secs_f64());
+    assert!(value("kvorum_checkpoint_age_seconds") < TIMEOUT.as_secs_f64());
     assert!(value("etcd_disk_backend_commit_duration_seconds_count") > 0.0);
-    wait("records in files", || {
+    wait_until("records in files", || {
         value("kvorum_segment_bytes") > 10_000.0
     });
     assert!((0.0..=1.0).contains(&value("kvorum_segment_live_ratio")));
     assert!(value("kvorum_scrub_bytes_total") > 0.0);
     assert!(value("kvorum_scrub_last_round_timestamp_seconds") > 1e9);
     // Small segments are merged even without deletions.
-    wait("segment merge", || {
-        fill(&server, 20);
+    wait_until("segment merge", || {
+        put_keys(&server, 20);
         value("kvorum_copier_bytes_total") > 0.0
     });
     assert!(value("kvorum_copier_speed_bytes_per_second") > 0.0);
@@ -135,59 +139,60 @@ fn metrics_tell_of_the_files_of_the_state() {
     }
 }
 
-fn mapped(server: &Server) -> String {
+fn read_memory_maps(server: &SingleMemberServer) -> String {
     fs::read_to_string(format!("/proc/{}/maps", server.pid())).expect("the process is running")
 }
 
 #[test]
-fn segments_are_mapped_when_they_are_sealed_and_when_they_are_opened() {
-    let mut server = Server::start(Subject::Kvorum, &FLAGS).expect("Kvorum is built");
-    let listed_are_mapped = |server: &Server| {
-        if files(server, "manifest").is_empty() {
+fn segments_are_mapped_after_sealing_and_restart() {
+    let mut server =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &FLAGS).expect("Kvorum is built");
+    let listed_are_mapped = |server: &SingleMemberServer| {
+        if state_files_with_suffix(server, "manifest").is_empty() {
             return false;
         }
-        let listed = segments(server);
-        let maps = mapped(server);
-        let is_mapped = |path: &PathBuf| maps.contains(&name(path));
+        let listed = segments_in_manifest(server);
+        let maps = read_memory_maps(server);
+        let is_mapped = |path: &PathBuf| maps.contains(&file_name(path));
         !listed.is_empty() && listed.iter().all(is_mapped)
     };
     // Merged segments are unmapped but stay in the manifest until the next checkpoint. Puts trigger one, but
     // may also trigger another merge.
-    let all_mapped = |server: &Server| {
-        const LOOKS: usize = 50;
-        fill(server, 20);
-        (0..LOOKS).any(|_| {
-            std::thread::sleep(LOOK_AGAIN);
+    let all_mapped = |server: &SingleMemberServer| {
+        const POLLS: usize = 50;
+        put_keys(server, 20);
+        (0..POLLS).any(|_| {
+            std::thread::sleep(POLL_INTERVAL);
             listed_are_mapped(server)
         })
     };
-    wait("map of each segment", || all_mapped(&server));
+    wait_until("map of each segment", || all_mapped(&server));
     server.kill();
     server.restart();
-    wait("map of each segment", || all_mapped(&server));
+    wait_until("map of each segment", || all_mapped(&server));
 }
 
 #[test]
-fn a_scrub_finds_damage_without_being_asked() {
-    let mut server = start();
+fn background_scrub_detects_corrupt_segment() {
+    let mut server = start_with_scrubbed_checkpoint();
     // A merge may replace the segment before the scrub reads it. If so, corrupt another.
     let mut damaged;
     loop {
-        damaged = segments(&server).remove(0);
+        damaged = segments_in_manifest(&server).remove(0);
         // Corrupt a value, which only the scrub reads here.
         let Ok(bytes) = fs::read(&damaged) else {
             continue;
         };
         let value = bytes.windows(9).position(|window| window == b"vvvvvvvvv");
-        if !flip(&damaged, value.expect("a value")) {
+        if !flip_bit(&damaged, value.expect("a value")) {
             continue;
         }
         let port = server.port();
-        wait("server exit", || {
+        wait_until("server exit", || {
             // Puts trigger the checkpoint that drops a merged segment from the manifest. They fail once the
             // server has exited.
-            let _ = block_on(put(port, 1));
-            !server.is_running() || !segments(&server).contains(&damaged)
+            let _ = block_on(try_put_keys(port, 1));
+            !server.is_running() || !segments_in_manifest(&server).contains(&damaged)
         });
         if !server.is_running() {
             break;
@@ -195,27 +200,33 @@ fn a_scrub_finds_damage_without_being_asked() {
     }
     let (status, _) = server.wait_exit();
     assert_eq!(status.code(), Some(1));
-    let log = server.log().join("\n");
-    for word in [&name(&damaged), "a checkpoint file is damaged", "offset"] {
+    let log = server.log_lines().join("\n");
+    for word in [
+        &file_name(&damaged),
+        "a checkpoint file is damaged",
+        "offset",
+    ] {
         assert!(log.contains(word), "no {word:?} in {log}");
     }
 }
 
 #[test]
-fn a_damaged_manifest_is_written_anew() {
-    let mut server = start();
-    let manifest = files(&server, "manifest").remove(0);
+fn corrupt_manifest_is_rewritten() {
+    let mut server = start_with_scrubbed_checkpoint();
+    let manifest = state_files_with_suffix(&server, "manifest").remove(0);
     let text = "the manifest is damaged; rewriting it";
-    let found = || server.logs(text, Duration::ZERO);
+    let found = || server.wait_for_log_line(text, Duration::ZERO);
     // A checkpoint or merge may replace the manifest before the scrub reads it.
     loop {
-        assert!(flip(&manifest, 30), "the manifest is missing");
+        assert!(flip_bit(&manifest, 30), "the manifest is missing");
         let damaged = fs::read(&manifest).expect("a manifest");
         let is_new = || fs::read(&manifest).expect("a manifest") != damaged;
-        wait("detection or replacement of the manifest", || found() || is_new());
+        wait_until("detection or replacement of the manifest", || {
+            found() || is_new()
+        });
         if found() {
-            fill(&server, 1);
-            wait("new manifest", is_new);
+            put_keys(&server, 1);
+            wait_until("new manifest", is_new);
             break;
         }
     }
@@ -224,20 +235,21 @@ fn a_damaged_manifest_is_written_anew() {
 }
 
 #[test]
-fn damage_that_a_start_meets_is_refused_with_file_and_offset() {
-    let mut server = start();
+fn startup_reports_corruption_with_file_and_offset() {
+    let mut server = start_with_scrubbed_checkpoint();
     server.kill();
-    let manifest = files(&server, "manifest").remove(0);
-    let segment = segments(&server).remove(0);
+    let manifest = state_files_with_suffix(&server, "manifest").remove(0);
+    let segment = segments_in_manifest(&server).remove(0);
     let end = fs::metadata(&segment).expect("a segment").len() as usize;
     for (file, at) in [(&manifest, 30), (&segment, 3), (&segment, end - 60)] {
-        assert!(flip(file, at), "the file is missing");
-        let Outcome { code, stderr, .. } = run(&mut server.command(server.port()), "", LIMIT);
+        assert!(flip_bit(file, at), "the file is missing");
+        let ProcessOutput { code, stderr, .. } =
+            run_to_completion(&mut server.launch_command(server.port()), "", TIMEOUT);
         assert_eq!(code, Some(1), "{stderr}");
-        for word in [&name(file), "offset"] {
+        for word in [&file_name(file), "offset"] {
             assert!(stderr.contains(word), "no {word:?} in {stderr}");
         }
-        assert!(flip(file, at), "the file is missing");
+        assert!(flip_bit(file, at), "the file is missing");
     }
     server.restart();
 }

@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use kvorum_e2e::grpc::{Connection, Failure, Stream, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, block_on};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
@@ -17,81 +17,90 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::mvccpb::KeyValue;
 
 on_each_server!(
-    watches_answer_as_official_ones,
-    long_history_comes_whole_and_in_pieces_only_when_asked,
-    keep_alive_of_an_unknown_lease_says_ttl_0,
-    a_thousand_watchers_on_one_stream_all_see_every_event,
+    watch_responses_match_etcd,
+    large_history_is_fragmented_only_on_request,
+    keep_alive_for_unknown_lease_returns_zero_ttl,
+    thousand_watchers_on_one_stream_see_every_event,
 );
 
 /// An action and all the responses it must produce.
-type Turn = (Act, &'static [&'static str]);
+type WatchScriptStep = (WatchScriptAction, &'static [&'static str]);
 
 #[derive(Clone)]
-enum Act {
+enum WatchScriptAction {
     Create(WatchCreateRequest),
     Cancel(i64),
     Progress,
-    Nothing,
+    EmptyRequest,
     Put(&'static str, &'static str),
     Delete(&'static str),
-    Puts(&'static [&'static str]),
+    PutsInOneTxn(&'static [&'static str]),
     Compact(i64),
 }
 
-fn watch(key: &'static str) -> WatchCreateRequest {
+fn watch_key(key: &'static str) -> WatchCreateRequest {
     WatchCreateRequest {
         key: key.into(),
         ..WatchCreateRequest::default()
     }
 }
 
-fn from(key: &'static str, start_revision: i64) -> WatchCreateRequest {
+fn watch_from_revision(key: &'static str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest {
         start_revision,
-        ..watch(key)
+        ..watch_key(key)
     }
 }
 
-fn turns() -> Vec<Turn> {
+fn watch_script() -> Vec<WatchScriptStep> {
     let all = WatchCreateRequest {
         range_end: "\0".into(),
-        ..watch("\0")
+        ..watch_key("\0")
     };
     vec![
         // Revisions 2 to 5.
-        (Act::Put("a", "1"), &[]),
-        (Act::Put("b", "1"), &[]),
-        (Act::Put("a", "2"), &[]),
-        (Act::Delete("b"), &[]),
+        (WatchScriptAction::Put("a", "1"), &[]),
+        (WatchScriptAction::Put("b", "1"), &[]),
+        (WatchScriptAction::Put("a", "2"), &[]),
+        (WatchScriptAction::Delete("b"), &[]),
         // Watch IDs are assigned from 0, or chosen by the client.
-        (Act::Create(watch("a")), &["watch 0 at 5: created"]),
         (
-            Act::Create(WatchCreateRequest {
+            WatchScriptAction::Create(watch_key("a")),
+            &["watch 0 at 5: created"],
+        ),
+        (
+            WatchScriptAction::Create(WatchCreateRequest {
                 watch_id: 7,
-                ..watch("b")
+                ..watch_key("b")
             }),
             &["watch 7 at 5: created"],
         ),
         (
-            Act::Create(WatchCreateRequest {
+            WatchScriptAction::Create(WatchCreateRequest {
                 watch_id: 7,
-                ..watch("c")
+                ..watch_key("c")
             }),
             &[
                 "watch -1 at 5: created cancelled \"mvcc: duplicate watch ID provided on the WatchStream\"",
             ],
         ),
-        (Act::Put("a", "3"), &["watch 0 at 6: PUT a=3@6"]),
-        (Act::Put("b", "3"), &["watch 7 at 7: PUT b=3@7"]),
-        (Act::Cancel(0), &["watch 0 at 7: cancelled"]),
-        (Act::Cancel(0), &[]),
-        (Act::Cancel(99), &[]),
-        (Act::Put("a", "4"), &[]),
+        (
+            WatchScriptAction::Put("a", "3"),
+            &["watch 0 at 6: PUT a=3@6"],
+        ),
+        (
+            WatchScriptAction::Put("b", "3"),
+            &["watch 7 at 7: PUT b=3@7"],
+        ),
+        (WatchScriptAction::Cancel(0), &["watch 0 at 7: cancelled"]),
+        (WatchScriptAction::Cancel(0), &[]),
+        (WatchScriptAction::Cancel(99), &[]),
+        (WatchScriptAction::Put("a", "4"), &[]),
         // History, `prev_kv` and filters.
         (
-            Act::Create(WatchCreateRequest {
+            WatchScriptAction::Create(WatchCreateRequest {
                 prev_kv: true,
-                ..from("a", 1)
+                ..watch_from_revision("a", 1)
             }),
             &[
                 "watch 1 at 8: created",
@@ -99,10 +108,10 @@ fn turns() -> Vec<Turn> {
             ],
         ),
         (
-            Act::Create(WatchCreateRequest {
+            WatchScriptAction::Create(WatchCreateRequest {
                 filters: vec![0],
                 prev_kv: true,
-                ..from("b", 1)
+                ..watch_from_revision("b", 1)
             }),
             &[
                 "watch 2 at 8: created",
@@ -110,9 +119,9 @@ fn turns() -> Vec<Turn> {
             ],
         ),
         (
-            Act::Create(WatchCreateRequest {
+            WatchScriptAction::Create(WatchCreateRequest {
                 filters: vec![1],
-                ..from("b", 1)
+                ..watch_from_revision("b", 1)
             }),
             &[
                 "watch 3 at 8: created",
@@ -120,83 +129,95 @@ fn turns() -> Vec<Turn> {
             ],
         ),
         (
-            Act::Create(WatchCreateRequest {
+            WatchScriptAction::Create(WatchCreateRequest {
                 filters: vec![0, 1],
-                ..from("b", 1)
+                ..watch_from_revision("b", 1)
             }),
             &["watch 4 at 8: created"],
         ),
         (
-            Act::Create(WatchCreateRequest {
+            WatchScriptAction::Create(WatchCreateRequest {
                 filters: vec![9],
-                ..from("b", 8)
+                ..watch_from_revision("b", 8)
             }),
             &["watch 5 at 8: created"],
         ),
         // A future start revision.
-        (Act::Create(from("f", 11)), &["watch 6 at 8: created"]),
-        (Act::Put("f", "9"), &[]),
-        (Act::Put("f", "10"), &[]),
-        (Act::Put("f", "11"), &["watch 6 at 11: PUT f=11@11"]),
+        (
+            WatchScriptAction::Create(watch_from_revision("f", 11)),
+            &["watch 6 at 8: created"],
+        ),
+        (WatchScriptAction::Put("f", "9"), &[]),
+        (WatchScriptAction::Put("f", "10"), &[]),
+        (
+            WatchScriptAction::Put("f", "11"),
+            &["watch 6 at 11: PUT f=11@11"],
+        ),
         // A transaction is one response.
         (
-            Act::Create(WatchCreateRequest {
+            WatchScriptAction::Create(WatchCreateRequest {
                 watch_id: 20,
                 ..all
             }),
             &["watch 20 at 11: created"],
         ),
         (
-            Act::Puts(&["x", "y"]),
+            WatchScriptAction::PutsInOneTxn(&["x", "y"]),
             &["watch 20 at 12: PUT x=x@12, PUT y=y@12"],
         ),
-        (Act::Cancel(20), &["watch 20 at 12: cancelled"]),
+        (
+            WatchScriptAction::Cancel(20),
+            &["watch 20 at 12: cancelled"],
+        ),
         // A reversed range is empty.
         (
-            Act::Create(WatchCreateRequest {
+            WatchScriptAction::Create(WatchCreateRequest {
                 range_end: "a".into(),
-                ..watch("z")
+                ..watch_key("z")
             }),
             &["watch -1 at 12: created cancelled \"mvcc: watcher range is empty\""],
         ),
         (
-            Act::Create(from("a", -5)),
+            WatchScriptAction::Create(watch_from_revision("a", -5)),
             &[
                 "watch -1 at 12: created cancelled \"etcdserver: mvcc: required revision has been compacted\"",
             ],
         ),
         // Official etcd drops progress requests while a watcher is catching up, so wait for that first.
         (
-            Act::Create(from("f", 9)),
+            WatchScriptAction::Create(watch_from_revision("f", 9)),
             &[
                 "watch 8 at 12: created",
                 "watch 8 at 12: PUT f=9@9, PUT f=10@10, PUT f=11@11",
             ],
         ),
-        (Act::Progress, &["watch -1 at 12:"]),
+        (WatchScriptAction::Progress, &["watch -1 at 12:"]),
         // The compaction revision can be watched, but earlier ones cannot.
-        (Act::Compact(6), &[]),
+        (WatchScriptAction::Compact(6), &[]),
         (
-            Act::Create(from("a", 5)),
+            WatchScriptAction::Create(watch_from_revision("a", 5)),
             &[
                 "watch 9 at 12: created",
                 "watch 9 at 0: cancelled compacted 6",
             ],
         ),
         (
-            Act::Create(from("a", 6)),
+            WatchScriptAction::Create(watch_from_revision("a", 6)),
             &[
                 "watch 10 at 12: created",
                 "watch 10 at 12: PUT a=3@6, PUT a=4@8",
             ],
         ),
-        (Act::Nothing, &[]),
+        (WatchScriptAction::EmptyRequest, &[]),
         // An empty key means the key `\0`.
-        (Act::Create(watch("")), &["watch 11 at 12: created"]),
+        (
+            WatchScriptAction::Create(watch_key("")),
+            &["watch 11 at 12: created"],
+        ),
     ]
 }
 
-fn line(response: &WatchResponse) -> String {
+fn format_response(response: &WatchResponse) -> String {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     let mut line = format!("watch {} at {revision}:", response.watch_id);
     for (flag, word) in [
@@ -212,14 +233,14 @@ fn line(response: &WatchResponse) -> String {
     if !response.cancel_reason.is_empty() {
         let _ = write!(line, " {:?}", response.cancel_reason);
     }
-    let events: Vec<String> = response.events.iter().map(event).collect();
+    let events: Vec<String> = response.events.iter().map(format_event).collect();
     if !events.is_empty() {
         let _ = write!(line, " {}", events.join(", "));
     }
     line
 }
 
-fn event(event: &kvorum_proto::mvccpb::Event) -> String {
+fn format_event(event: &kvorum_proto::mvccpb::Event) -> String {
     let text = |pair: &KeyValue| {
         format!(
             "{}@{}",
@@ -237,36 +258,40 @@ fn event(event: &kvorum_proto::mvccpb::Event) -> String {
     format!("{kind} {key}={}{}", text(&pair), over.unwrap_or_default())
 }
 
-fn wrap(union: RequestUnion) -> WatchRequest {
+fn watch_request(union: RequestUnion) -> WatchRequest {
     WatchRequest {
         request_union: Some(union),
     }
 }
 
-async fn act(connection: &Connection, stream: &mut Stream, action: Act) -> Result<(), Failure> {
+async fn perform_action(
+    connection: &RawGrpcConnection,
+    stream: &mut RawGrpcStream,
+    action: WatchScriptAction,
+) -> Result<(), RawGrpcError> {
     let put = |key: &str, value: &str| PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
         ..PutRequest::default()
     };
     match action {
-        Act::Create(request) => stream.send(&wrap(RequestUnion::CreateRequest(request))),
-        Act::Cancel(watch_id) => {
-            stream.send(&wrap(RequestUnion::CancelRequest(WatchCancelRequest {
-                watch_id,
-            })))
+        WatchScriptAction::Create(request) => {
+            stream.send(&watch_request(RequestUnion::CreateRequest(request)))
         }
-        Act::Progress => stream.send(&wrap(RequestUnion::ProgressRequest(
+        WatchScriptAction::Cancel(watch_id) => stream.send(&watch_request(
+            RequestUnion::CancelRequest(WatchCancelRequest { watch_id }),
+        )),
+        WatchScriptAction::Progress => stream.send(&watch_request(RequestUnion::ProgressRequest(
             WatchProgressRequest {},
         ))),
-        Act::Nothing => stream.send(&WatchRequest::default()),
-        Act::Put(key, value) => {
+        WatchScriptAction::EmptyRequest => stream.send(&WatchRequest::default()),
+        WatchScriptAction::Put(key, value) => {
             let response = connection
                 .call("etcdserverpb.KV/Put", &put(key, value))
                 .await;
             response.map(|_: PutResponse| ())
         }
-        Act::Delete(key) => {
+        WatchScriptAction::Delete(key) => {
             let request = DeleteRangeRequest {
                 key: key.into(),
                 ..DeleteRangeRequest::default()
@@ -276,7 +301,7 @@ async fn act(connection: &Connection, stream: &mut Stream, action: Act) -> Resul
                 .await;
             response.map(|_: DeleteRangeResponse| ())
         }
-        Act::Puts(keys) => {
+        WatchScriptAction::PutsInOneTxn(keys) => {
             let one = |key: &&str| RequestOp {
                 request: Some(Request::RequestPut(put(key, key))),
             };
@@ -288,7 +313,7 @@ async fn act(connection: &Connection, stream: &mut Stream, action: Act) -> Resul
             let response = connection.call("etcdserverpb.KV/Txn", &request).await;
             response.map(|_: TxnResponse| ())
         }
-        Act::Compact(revision) => {
+        WatchScriptAction::Compact(revision) => {
             let request = CompactionRequest {
                 revision,
                 physical: true,
@@ -299,24 +324,28 @@ async fn act(connection: &Connection, stream: &mut Stream, action: Act) -> Resul
     }
 }
 
-fn watches_answer_as_official_ones(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+fn watch_responses_match_etcd(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let mut stream = connection
-            .start("etcdserverpb.Watch/Watch", &[])
+            .start_call("etcdserverpb.Watch/Watch", &[])
             .await
             .expect("open succeeds");
         let mut observed = Vec::new();
         let mut expected = Vec::new();
-        for (action, expected_lines) in turns() {
-            act(&connection, &mut stream, action).await.expect("the request is accepted");
+        for (action, expected_lines) in watch_script() {
+            perform_action(&connection, &mut stream, action)
+                .await
+                .expect("the request is accepted");
             for expected_line in expected_lines {
                 expected.push((*expected_line).to_owned());
                 match stream.next::<WatchResponse>().await {
-                    Ok(Some(response)) => observed.push(line(&response)),
+                    Ok(Some(response)) => observed.push(format_response(&response)),
                     other => panic!("after {observed:#?}: {other:?}"),
                 }
             }
@@ -326,14 +355,16 @@ fn watches_answer_as_official_ones(subject: Subject) {
 }
 
 /// History larger than the request limit arrives completely, in any number of responses.
-fn long_history_comes_whole_and_in_pieces_only_when_asked(subject: Subject) {
+fn large_history_is_fragmented_only_on_request(subject: ServerUnderTest) {
     const KEYS: usize = 6;
     const VALUE_BYTES: usize = 600_000;
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         for number in 0..KEYS {
             let put = PutRequest {
                 key: number.to_string().into(),
@@ -347,9 +378,9 @@ fn long_history_comes_whole_and_in_pieces_only_when_asked(subject: Subject) {
             let create = WatchCreateRequest {
                 range_end: "\0".into(),
                 fragment,
-                ..from("\0", 2)
+                ..watch_from_revision("\0", 2)
             };
-            let request = wrap(RequestUnion::CreateRequest(create));
+            let request = watch_request(RequestUnion::CreateRequest(create));
             let stream = connection
                 .open_stream("etcdserverpb.Watch/Watch", &request)
                 .await;
@@ -372,25 +403,33 @@ fn long_history_comes_whole_and_in_pieces_only_when_asked(subject: Subject) {
 }
 
 /// Guards against a stall: watchers must be woken when a full stream drains.
-fn a_thousand_watchers_on_one_stream_all_see_every_event(subject: Subject) {
+fn thousand_watchers_on_one_stream_see_every_event(subject: ServerUnderTest) {
     const WATCHERS: usize = 1000;
     const EVENTS: usize = 300;
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let mut stream = connection
-            .start("etcdserverpb.Watch/Watch", &[])
+            .start_call("etcdserverpb.Watch/Watch", &[])
             .await
             .expect("open succeeds");
         for _ in 0..WATCHERS {
-            let create = wrap(RequestUnion::CreateRequest(watch("k")));
+            let create = watch_request(RequestUnion::CreateRequest(watch_key("k")));
             stream.send(&create).expect("the request is sent");
-            let created: WatchResponse = stream.next().await.expect("a response").expect("the stream is open");
+            let created: WatchResponse = stream
+                .next()
+                .await
+                .expect("a response")
+                .expect("the stream is open");
             assert!(created.created);
         }
-        let writer = Connection::open(server.port()).await.expect("the server accepts connections");
+        let writer = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         for number in 0..EVENTS {
             let put = PutRequest {
                 key: "k".into(),
@@ -403,7 +442,11 @@ fn a_thousand_watchers_on_one_stream_all_see_every_event(subject: Subject) {
                 .expect("the put succeeds");
             let mut observed = 0;
             while observed < WATCHERS {
-                let response: WatchResponse = stream.next().await.expect("a response").expect("the stream is open");
+                let response: WatchResponse = stream
+                    .next()
+                    .await
+                    .expect("a response")
+                    .expect("the stream is open");
                 observed += response.events.len();
             }
             assert_eq!(observed, WATCHERS, "event {number}");
@@ -411,12 +454,14 @@ fn a_thousand_watchers_on_one_stream_all_see_every_event(subject: Subject) {
     });
 }
 
-fn keep_alive_of_an_unknown_lease_says_ttl_0(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--unsafe-no-fsync"]) else {
+fn keep_alive_for_unknown_lease_returns_zero_ttl(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
     block_on(async {
-        let connection = Connection::open(server.port()).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(server.port())
+            .await
+            .expect("the server accepts connections");
         let request = LeaseKeepAliveRequest { id: 404 };
         let stream = connection
             .open_stream("etcdserverpb.Lease/LeaseKeepAlive", &request)
@@ -430,7 +475,7 @@ fn keep_alive_of_an_unknown_lease_says_ttl_0(subject: Subject) {
                 .send(&LeaseKeepAliveRequest { id: id + 1 })
                 .expect("the request is accepted");
         }
-        stream.finish().expect("the stream is closed");
+        stream.close_send().expect("the stream is closed");
         stream
             .next::<LeaseKeepAliveResponse>()
             .await

@@ -4,27 +4,27 @@
 
 use std::io::IsTerminal as _;
 
-use kvorum_cli::Failure;
-use kvorum_cli::failure::{ERROR, log};
+use kvorum_cli::CommandError;
+use kvorum_cli::failure::{ERROR, log_json};
 use kvorum_client::{Code, Error};
 
-pub(crate) fn call(code: u8, error: &Error) -> Failure {
-    warn_of(error);
+pub(crate) fn client_error_with_code(code: u8, error: &Error) -> CommandError {
+    log_timeout_details(error);
     let mut text = error.to_string();
-    if is_watched()
-        && let Some(hint) = hint(error)
+    if stderr_is_terminal()
+        && let Some(hint) = troubleshooting_hint(error)
     {
         text += &format!("\n{hint}");
     }
-    Failure::new(code, text)
+    CommandError::new(code, text)
 }
 
-pub(crate) fn failed(error: Error) -> Failure {
-    call(ERROR, &error)
+pub(crate) fn from_client_error(error: Error) -> CommandError {
+    client_error_with_code(ERROR, &error)
 }
 
 /// Logs the endpoints tried and the last connection error, which a timeout's message omits.
-pub(crate) fn warn_of(error: &Error) {
+pub(crate) fn log_timeout_details(error: &Error) {
     let Error::DeadlineExceeded {
         method,
         endpoints,
@@ -33,13 +33,13 @@ pub(crate) fn warn_of(error: &Error) {
     else {
         return;
     };
-    if is_watched() {
+    if stderr_is_terminal() {
         return;
     }
     let reason = reason
         .as_deref()
         .unwrap_or("the endpoint is not responding; is the cluster healthy?");
-    log(
+    log_json(
         "warn",
         "retrying of unary invoker failed",
         &[
@@ -51,12 +51,12 @@ pub(crate) fn warn_of(error: &Error) {
     );
 }
 
-fn is_watched() -> bool {
+fn stderr_is_terminal() -> bool {
     std::io::stderr().is_terminal()
 }
 
 /// Keyed by a substring of the connection error.
-const OF_CONNECTIONS: [(&str, &str); 9] = [
+const CONNECTION_ERROR_HINTS: [(&str, &str); 9] = [
     (
         "refused",
         "Check that the server is running and that --endpoints is correct.",
@@ -93,7 +93,7 @@ const OF_CONNECTIONS: [(&str, &str); 9] = [
 ];
 
 /// Keyed by the server's exact error message.
-const OF_SERVERS: [(&str, &str); 7] = [
+const SERVER_ERROR_HINTS: [(&str, &str); 7] = [
     (
         "etcdserver: user name is empty",
         "Authenticate with --user NAME[:PASSWORD].",
@@ -124,7 +124,7 @@ const OF_SERVERS: [(&str, &str); 7] = [
     ),
 ];
 
-fn hint(error: &Error) -> Option<String> {
+fn troubleshooting_hint(error: &Error) -> Option<String> {
     match error {
         Error::DeadlineExceeded {
             endpoints,
@@ -138,7 +138,7 @@ fn hint(error: &Error) -> Option<String> {
             reason: Some(reason),
             ..
         } => {
-            let known = OF_CONNECTIONS
+            let known = CONNECTION_ERROR_HINTS
                 .iter()
                 .find(|(part, _)| reason.contains(part));
             let advice = known.map_or("", |(_, advice)| advice);
@@ -149,15 +149,19 @@ fn hint(error: &Error) -> Option<String> {
         }
         Error::Status(status) if status.code == Code::UNAVAILABLE => {
             let broken = "The connection was lost: the request may or may not have been applied.";
-            Some(of_server(&status.message).unwrap_or(broken).to_owned())
+            Some(
+                server_error_hint(&status.message)
+                    .unwrap_or(broken)
+                    .to_owned(),
+            )
         }
-        Error::Status(status) => of_server(&status.message).map(str::to_owned),
+        Error::Status(status) => server_error_hint(&status.message).map(str::to_owned),
         _ => None,
     }
 }
 
-fn of_server(text: &str) -> Option<&'static str> {
-    let known = OF_SERVERS.iter().find(|(known, _)| *known == text);
+fn server_error_hint(text: &str) -> Option<&'static str> {
+    let known = SERVER_ERROR_HINTS.iter().find(|(known, _)| *known == text);
     known.map(|(_, advice)| *advice)
 }
 
@@ -165,27 +169,27 @@ fn of_server(text: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    fn check(reason: Option<&str>, advice: &str) {
+    fn assert_hint_contains(reason: Option<&str>, advice: &str) {
         let error = Error::DeadlineExceeded {
             method: "/m",
             endpoints: "node:1".to_owned(),
             reason: reason.map(str::to_owned),
         };
-        let hint = hint(&error).expect("timeouts have a hint");
+        let hint = troubleshooting_hint(&error).expect("timeouts have a hint");
         assert!(hint.contains("node:1") && hint.contains(advice), "{hint}");
     }
 
     #[test]
-    fn a_person_is_told_the_endpoint_and_what_to_do() {
-        check(None, "--command-timeout");
-        check(
+    fn timeout_hint_includes_endpoint_and_advice() {
+        assert_hint_contains(None, "--command-timeout");
+        assert_hint_contains(
             Some("connection error: node:1: Connection refused"),
             "server is running",
         );
-        check(
+        assert_hint_contains(
             Some("node:1: invalid peer certificate: UnknownIssuer"),
             "--cacert",
         );
-        check(Some("node:1: something new"), "something new");
+        assert_hint_contains(Some("node:1: something new"), "something new");
     }
 }

@@ -19,39 +19,39 @@ mod v2;
 
 use std::process::ExitCode;
 
-use kvorum_cli::{Failure, completion, input, line, print_text, process};
+use kvorum_cli::{CommandError, completion, input, line, print_text, process};
 
 fn main() -> ExitCode {
-    match start(&input::arguments()) {
+    match parse_and_run(&input::process_arguments()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            failure.report();
+            failure.print_to_stderr();
             ExitCode::from(failure.code)
         }
     }
 }
 
-fn start(arguments: &[Vec<u8>]) -> Result<(), Failure> {
-    process::report_file_size_limit().map_err(|error| Failure::error(error.to_string()))?;
-    if let Some(candidates) = completion::answer(&commands::TOOL, arguments) {
+fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
+    process::ignore_sigxfsz().map_err(|error| CommandError::error(error.to_string()))?;
+    if let Some(candidates) = completion::handle_completion_request(&commands::TOOL, arguments) {
         print_text(&candidates);
         return Ok(());
     }
-    if v2::is_selected(arguments) {
-        return v2::run(arguments);
+    if v2::is_v2_mode(arguments) {
+        return v2::run_v2_command(arguments);
     }
-    let resolved = line::find(&commands::TOOL, arguments)?;
-    let line = resolved.parse()?;
-    let Some(action) = resolved.command.action.filter(|_| !line.flag("help")) else {
-        print_text(&resolved.help());
+    let resolved = line::resolve_command(&commands::TOOL, arguments)?;
+    let line = resolved.parse_args()?;
+    let Some(action) = resolved.command.action.filter(|_| !line.bool_flag("help")) else {
+        print_text(&resolved.help_text());
         return Ok(());
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build();
-    let runtime = runtime.map_err(|error| Failure::error(error.to_string()))?;
-    let result = runtime.block_on(run::run(action, line));
+    let runtime = runtime.map_err(|error| CommandError::error(error.to_string()))?;
+    let result = runtime.block_on(run::dispatch_command(action, line));
     // Don't wait for a thread that may be blocked reading stdin.
     runtime.shutdown_background();
     result

@@ -5,16 +5,16 @@ use std::io::{BufRead as _, Write as _};
 use rustix::termios::{LocalModes, OptionalActions, Termios, isatty, tcgetattr, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 
-const GIVEN_UP: i32 = 255;
+const INTERRUPTED_EXIT_CODE: i32 = 255;
 
 /// Prints the prompt and reads a line without echo. EOF yields an empty password.
 ///
 /// # Errors
 /// The input cannot be read.
-pub(crate) async fn ask(prompt: &str) -> Result<String, String> {
+pub(crate) async fn prompt_password(prompt: &str) -> Result<String, String> {
     let mut out = std::io::stdout();
     // Disable echo first: a script starts typing as soon as it sees the prompt.
-    let no_echo = Quiet::start();
+    let no_echo = NoEchoGuard::disable_echo();
     // The password can be read even if the prompt cannot be written.
     let _ = out.write_all(prompt.as_bytes()).and_then(|()| out.flush());
     let read = tokio::task::spawn_blocking(|| {
@@ -23,9 +23,9 @@ pub(crate) async fn ask(prompt: &str) -> Result<String, String> {
     });
     let line = tokio::select! {
         line = read => line,
-        () = stopped() => {
+        () = wait_for_termination_signal() => {
             drop(no_echo);
-            std::process::exit(GIVEN_UP);
+            std::process::exit(INTERRUPTED_EXIT_CODE);
         }
     };
     drop(no_echo);
@@ -37,7 +37,7 @@ pub(crate) async fn ask(prompt: &str) -> Result<String, String> {
     Ok(line.trim().to_owned())
 }
 
-async fn stopped() {
+async fn wait_for_termination_signal() {
     let kinds = [
         SignalKind::interrupt(),
         SignalKind::terminate(),
@@ -54,10 +54,10 @@ async fn stopped() {
 }
 
 /// Disables terminal echo until dropped, without discarding typed-ahead input.
-struct Quiet(Option<Termios>);
+struct NoEchoGuard(Option<Termios>);
 
-impl Quiet {
-    fn start() -> Self {
+impl NoEchoGuard {
+    fn disable_echo() -> Self {
         let stdin = std::io::stdin();
         if !isatty(&stdin) {
             return Self(None);
@@ -72,7 +72,7 @@ impl Quiet {
     }
 }
 
-impl Drop for Quiet {
+impl Drop for NoEchoGuard {
     fn drop(&mut self) {
         if let Some(before) = &self.0 {
             // If the terminal is gone, there is nothing to restore.

@@ -9,67 +9,70 @@ use std::time::Duration;
 
 use kvorum_client::{Client, Config, Credentials, Error, Tls, TlsOptions, discover};
 
-use crate::failure::{self, failed};
-use crate::output::{Format, Printer};
-use crate::password::ask;
-use kvorum_cli::Failure;
-use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, BAD_FEATURE, ERROR, log};
-use kvorum_cli::line::{Line, Value};
+use crate::failure::{self, from_client_error};
+use crate::output::{OutputFormat, Printer};
+use crate::password::prompt_password;
+use kvorum_cli::CommandError;
+use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, BAD_FEATURE, ERROR, log_json};
+use kvorum_cli::line::{FlagValue, ParsedArgs};
 use kvorum_cli::{go, input};
 use kvorum_proto::list;
 
-const PREFIX: &str = "ETCDCTL_";
+const ENV_PREFIX: &str = "ETCDCTL_";
 /// Recognized by `watch`, although they do not correspond to flags.
-const OF_WATCH: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+const WATCH_ENV_VARS: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 /// Passing an empty value to these flags is an error.
-const FILES: [&str; 3] = ["cert", "key", "cacert"];
+const TLS_FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
 
 /// Connection and output settings shared by all commands that contact a server.
 #[derive(Clone)]
-pub(crate) struct Settings {
+pub(crate) struct GlobalSettings {
     config: Config,
     command_timeout: Duration,
     pub(crate) printer: Printer,
 }
 
-impl Settings {
+impl GlobalSettings {
     /// Reads environment and flags.
     ///
     /// # Errors
     /// A conflict, a flag that is not supported, an unknown output format.
-    pub(crate) async fn read(line: &mut Line, is_watch: bool) -> Result<Self, Failure> {
-        environment(line, is_watch)?;
-        if line.flag("debug") {
-            show_flags(line);
+    pub(crate) async fn from_flags_and_env(
+        line: &mut ParsedArgs,
+        is_watch: bool,
+    ) -> Result<Self, CommandError> {
+        apply_env_vars(line, is_watch)?;
+        if line.bool_flag("debug") {
+            print_global_flags(line);
         }
-        let mut config = Config::new(endpoints(line).await?);
-        config.dial_timeout = line.duration("dial-timeout");
-        config.keep_alive_time = line.duration("keepalive-time");
-        config.keep_alive_timeout = line.duration("keepalive-timeout");
-        let limit = |name, default| match usize::try_from(line.int(name)) {
+        let mut config = Config::new(resolve_endpoints(line).await?);
+        config.dial_timeout = line.duration_flag("dial-timeout");
+        config.keep_alive_time = line.duration_flag("keepalive-time");
+        config.keep_alive_timeout = line.duration_flag("keepalive-timeout");
+        let limit = |name, default| match usize::try_from(line.int_flag(name)) {
             Ok(0) | Err(_) => default,
             Ok(limit) => limit,
         };
         config.request_bytes_max = limit("max-request-bytes", config.request_bytes_max);
         config.response_bytes_max = limit("max-recv-bytes", config.response_bytes_max);
-        let secure = Secure::read(line)?;
-        config.credentials = credentials(line).await?;
-        let format = match line.text("write-out").as_str() {
-            "simple" => Format::Simple,
-            "fields" => Format::Fields,
-            "json" => Format::Json,
-            "protobuf" => Format::Protobuf,
-            "table" => Format::Table,
-            _ => return Err(Failure::new(BAD_FEATURE, "unsupported output format")),
+        let secure = ClientTlsFlags::from_flags(line)?;
+        config.credentials = credentials_from_flags(line).await?;
+        let format = match line.string_flag("write-out").as_str() {
+            "simple" => OutputFormat::Simple,
+            "fields" => OutputFormat::Fields,
+            "json" => OutputFormat::Json,
+            "protobuf" => OutputFormat::Protobuf,
+            "table" => OutputFormat::Table,
+            _ => return Err(CommandError::new(BAD_FEATURE, "unsupported output format")),
         };
         // An invalid output format is reported before TLS errors.
-        config.tls = secure.tls()?;
+        config.tls = secure.load_tls_config()?;
         Ok(Self {
             config,
-            command_timeout: line.duration("command-timeout"),
+            command_timeout: line.duration_flag("command-timeout"),
             printer: Printer {
                 format,
-                hex: line.flag("hex"),
+                hex: line.bool_flag("hex"),
                 values_only: false,
             },
         })
@@ -83,36 +86,36 @@ impl Settings {
     ///
     /// # Errors
     /// An endpoint is invalid or authentication fails.
-    pub(crate) async fn patient_client(&self) -> Result<Client, Failure> {
-        connect(&self.config).await
+    pub(crate) async fn connect_without_timeout(&self) -> Result<Client, CommandError> {
+        connect_and_authenticate(&self.config).await
     }
 
     /// Connects for calls limited by `--command-timeout`.
     ///
     /// # Errors
-    /// See [`Settings::patient_client`].
-    pub(crate) async fn client(&self) -> Result<Client, Failure> {
-        let client = self.patient_client().await?;
+    /// See [`GlobalSettings::connect_without_timeout`].
+    pub(crate) async fn connect_with_timeout(&self) -> Result<Client, CommandError> {
+        let client = self.connect_without_timeout().await?;
         Ok(client.with_timeout(self.command_timeout))
     }
 
     /// Connects with the same settings, except for endpoint, TLS and credentials.
     ///
     /// # Errors
-    /// See [`Settings::patient_client`]. Also fails if a TLS file is invalid.
-    pub(crate) async fn client_for(
+    /// See [`GlobalSettings::connect_without_timeout`]. Also fails if a TLS file is invalid.
+    pub(crate) async fn connect_to_other_cluster(
         &self,
         endpoint: &str,
-        secure: &Secure,
+        secure: &ClientTlsFlags,
         credentials: Option<Credentials>,
-    ) -> Result<Client, Failure> {
+    ) -> Result<Client, CommandError> {
         let config = Config {
             endpoints: vec![endpoint.to_owned()],
-            tls: secure.tls()?,
+            tls: secure.load_tls_config()?,
             credentials,
             ..self.config.clone()
         };
-        connect(&config).await
+        connect_and_authenticate(&config).await
     }
 
     pub(crate) fn config(&self) -> &Config {
@@ -131,17 +134,17 @@ impl Settings {
     }
 }
 
-fn variable(flag: &str) -> String {
-    PREFIX.to_owned() + &flag.to_uppercase().replace('-', "_")
+fn env_var_name(flag: &str) -> String {
+    ENV_PREFIX.to_owned() + &flag.to_uppercase().replace('-', "_")
 }
 
-fn environment(line: &mut Line, is_watch: bool) -> Result<(), Failure> {
+fn apply_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), CommandError> {
     let mut known: Vec<String> = Vec::new();
     let mut shadowed = Vec::new();
-    for flag in line.known().to_vec() {
-        let name = variable(flag.name);
-        let value = input::variable(&name);
-        if line.is_given(flag.name) {
+    for flag in line.known_flags().to_vec() {
+        let name = env_var_name(flag.name);
+        let value = input::env_var(&name);
+        if line.is_flag_set(flag.name) {
             shadowed.push(name);
             continue;
         }
@@ -149,16 +152,16 @@ fn environment(line: &mut Line, is_watch: bool) -> Result<(), Failure> {
         if value.is_empty() {
             continue;
         }
-        if let Err(error) = line.take(flag, &value) {
+        if let Err(error) = line.set_flag(flag, &value) {
             // Ignoring it could silently select the wrong endpoint or user.
             if str::from_utf8(&value).is_err() {
-                return Err(Failure::error(format!("{name}: {error}")));
+                return Err(CommandError::error(format!("{name}: {error}")));
             }
             let fields = [
                 ("environment-variable", name.as_str()),
                 ("error", error.as_str()),
             ];
-            log(
+            log_json(
                 "warn",
                 "ignoring environment variable with invalid value",
                 &fields,
@@ -167,18 +170,18 @@ fn environment(line: &mut Line, is_watch: bool) -> Result<(), Failure> {
     }
     for (name, value) in std::env::vars_os() {
         let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
-        if !name.starts_with(PREFIX) || known.iter().any(|known| *known == name) {
+        if !name.starts_with(ENV_PREFIX) || known.iter().any(|known| *known == name) {
             continue;
         }
         if shadowed.iter().any(|shadowed| *shadowed == name) {
             let message = "conflicting environment variable is shadowed by corresponding command-line flag \
                            (either unset environment variable or disable flag))";
-            log("fatal", message, &[("environment-variable", &name)]);
-            return Err(Failure::silent(ERROR));
+            log_json("fatal", message, &[("environment-variable", &name)]);
+            return Err(CommandError::silent(ERROR));
         }
-        if !(is_watch && OF_WATCH.contains(&&*name)) {
+        if !(is_watch && WATCH_ENV_VARS.contains(&&*name)) {
             let variable = redacted_setting(&name, &value);
-            log(
+            log_json(
                 "warn",
                 "unrecognized environment variable",
                 &[("environment-variable", &variable)],
@@ -189,24 +192,24 @@ fn environment(line: &mut Line, is_watch: bool) -> Result<(), Failure> {
 }
 
 /// `--debug` shows every flag with its value.
-fn show_flags(line: &Line) {
-    let mut flags = line.known().to_vec();
+fn print_global_flags(line: &ParsedArgs) {
+    let mut flags = line.known_flags().to_vec();
     flags.sort_by_key(|flag| flag.name);
     for flag in flags.iter().filter(|flag| {
-        crate::commands::GLOBAL
+        crate::commands::GLOBAL_FLAGS
             .iter()
             .any(|global| global.name == flag.name)
     }) {
-        let value = match line.value(flag.name) {
-            Value::Bool(value) => value.to_string(),
-            Value::Text(value) => value,
-            Value::Bytes(value) => input::shown(&value),
-            Value::List(value) => format!("[{}]", value.join(",")),
-            Value::Int(value) => value.to_string(),
-            Value::Uint(value) => value.to_string(),
-            Value::Duration(value) => go::duration(value),
+        let value = match line.flag_value(flag.name) {
+            FlagValue::Bool(value) => value.to_string(),
+            FlagValue::Text(value) => value,
+            FlagValue::Bytes(value) => input::display_bytes(&value),
+            FlagValue::List(value) => format!("[{}]", value.join(",")),
+            FlagValue::Int(value) => value.to_string(),
+            FlagValue::Uint(value) => value.to_string(),
+            FlagValue::Duration(value) => go::format_duration(value),
         };
-        eprintln!("{}", redacted_setting(&variable(flag.name), &value));
+        eprintln!("{}", redacted_setting(&env_var_name(flag.name), &value));
     }
 }
 
@@ -224,14 +227,16 @@ fn redacted_setting(variable: &str, value: &str) -> String {
 }
 
 /// Returns the endpoints found through `--discovery-srv`, or else the configured ones.
-async fn endpoints(line: &Line) -> Result<Vec<String>, Failure> {
-    let domain = line.text("discovery-srv");
+async fn resolve_endpoints(line: &ParsedArgs) -> Result<Vec<String>, CommandError> {
+    let domain = line.string_flag("discovery-srv");
     if !domain.is_empty() {
-        let service = line.text("discovery-srv-name");
-        let found = discover(&domain, &service).await.map_err(failed)?;
-        let (used, ignored): (Vec<String>, Vec<String>) = found
-            .into_iter()
-            .partition(|endpoint| is_accepted(endpoint, line.flag("insecure-discovery")));
+        let service = line.string_flag("discovery-srv-name");
+        let found = discover(&domain, &service)
+            .await
+            .map_err(from_client_error)?;
+        let (used, ignored): (Vec<String>, Vec<String>) = found.into_iter().partition(|endpoint| {
+            is_discovered_endpoint_allowed(endpoint, line.bool_flag("insecure-discovery"))
+        });
         for endpoint in ignored {
             let endpoint = go::quote(endpoint.as_bytes());
             eprintln!("ignoring discovered insecure endpoint {endpoint}");
@@ -240,99 +245,107 @@ async fn endpoints(line: &Line) -> Result<Vec<String>, Failure> {
             return Ok(used);
         }
     }
-    Ok(given_endpoints(line))
+    Ok(configured_endpoints(line))
 }
 
 /// Returns `--endpoints` without stray quotes and whitespace.
-pub(crate) fn given_endpoints(line: &Line) -> Vec<String> {
-    let given = line.list("endpoints").join(",");
+pub(crate) fn configured_endpoints(line: &ParsedArgs) -> Vec<String> {
+    let given = line.list_flag("endpoints").join(",");
     let items = list::items(&given).into_iter();
     items.map(str::to_owned).collect()
 }
 
-fn is_accepted(endpoint: &str, insecure: bool) -> bool {
+fn is_discovered_endpoint_allowed(endpoint: &str, insecure: bool) -> bool {
     insecure || !endpoint.starts_with("http://")
 }
 
-async fn connect(config: &Config) -> Result<Client, Failure> {
+async fn connect_and_authenticate(config: &Config) -> Result<Client, CommandError> {
     let client = Client::new(config).map_err(|error| match error {
-        Error::NoEndpoints => failure::call(BAD_CONNECTION, &error),
-        _ => failure::call(BAD_ARGS, &error),
+        Error::NoEndpoints => failure::client_error_with_code(BAD_CONNECTION, &error),
+        _ => failure::client_error_with_code(BAD_ARGS, &error),
     })?;
     let authenticated = client
         .with_timeout(config.dial_timeout)
         .authenticate()
         .await;
-    authenticated.map_err(|error| failure::call(BAD_CONNECTION, &error))?;
+    authenticated.map_err(|error| failure::client_error_with_code(BAD_CONNECTION, &error))?;
     Ok(client)
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Secure {
+pub(crate) struct ClientTlsFlags {
     pub(crate) options: TlsOptions,
     /// Use plaintext unless a TLS option is set.
     pub(crate) insecure: bool,
 }
 
-impl Secure {
-    fn read(line: &Line) -> Result<Self, Failure> {
-        for name in FILES {
-            if line.is_given(name) && line.bytes(name).is_empty() {
+impl ClientTlsFlags {
+    fn from_flags(line: &ParsedArgs) -> Result<Self, CommandError> {
+        for name in TLS_FILE_FLAGS {
+            if line.is_flag_set(name) && line.bytes_flag(name).is_empty() {
                 let text = format!("empty string is passed to --{name} option");
-                return Err(Failure::arguments(text));
+                return Err(CommandError::bad_arguments(text));
             }
         }
-        let domain = line.text("discovery-srv");
-        let by_domain = !domain.is_empty() && !line.flag("insecure-discovery");
+        let domain = line.string_flag("discovery-srv");
+        let by_domain = !domain.is_empty() && !line.bool_flag("insecure-discovery");
         Ok(Self {
             options: TlsOptions {
-                ca_file: file(line, "cacert"),
-                cert_file: file(line, "cert"),
-                key_file: file(line, "key"),
+                ca_file: optional_path_flag(line, "cacert"),
+                cert_file: optional_path_flag(line, "cert"),
+                key_file: optional_path_flag(line, "key"),
                 server_name: by_domain.then_some(domain),
-                skip_verify: line.flag("insecure-skip-tls-verify"),
+                skip_verify: line.bool_flag("insecure-skip-tls-verify"),
             },
-            insecure: line.flag("insecure-transport"),
+            insecure: line.bool_flag("insecure-transport"),
         })
     }
 
     /// Returns `None` if no flag enables TLS.
-    pub(crate) fn tls(&self) -> Result<Option<Tls>, Failure> {
+    pub(crate) fn load_tls_config(&self) -> Result<Option<Tls>, CommandError> {
         let options = &self.options;
         if self.insecure && *options == TlsOptions::default() {
             return Ok(None);
         }
         let tls = Tls::new(options);
         tls.map(Some)
-            .map_err(|error| failure::call(BAD_ARGS, &error))
+            .map_err(|error| failure::client_error_with_code(BAD_ARGS, &error))
     }
 }
 
-pub(crate) fn file(line: &Line, name: &str) -> Option<PathBuf> {
-    Some(line.path(name)).filter(|file| !file.as_os_str().is_empty())
+pub(crate) fn optional_path_flag(line: &ParsedArgs, name: &str) -> Option<PathBuf> {
+    Some(line.path_flag(name)).filter(|file| !file.as_os_str().is_empty())
 }
 
-async fn credentials(line: &Line) -> Result<Option<Credentials>, Failure> {
-    let token = line.text("auth-jwt-token");
+async fn credentials_from_flags(line: &ParsedArgs) -> Result<Option<Credentials>, CommandError> {
+    let token = line.string_flag("auth-jwt-token");
     if !token.is_empty() {
         return Ok(Some(Credentials::Token(token)));
     }
-    user(&line.text("user"), &line.text("password"), "Password: ").await
+    password_credentials(
+        &line.string_flag("user"),
+        &line.string_flag("password"),
+        "Password: ",
+    )
+    .await
 }
 
 /// Takes the password from `password`, from `user:password`, or from a prompt, in that order.
-pub(crate) async fn user(
+pub(crate) async fn password_credentials(
     user: &str,
     password: &str,
     prompt: &str,
-) -> Result<Option<Credentials>, Failure> {
+) -> Result<Option<Credentials>, CommandError> {
     if user.is_empty() {
         return Ok(None);
     }
     let (user, password) = match user.split_once(':') {
         _ if !password.is_empty() => (user, password.to_owned()),
         Some((user, password)) => (user, password.to_owned()),
-        None => (user, ask(prompt).await.map_err(Failure::error)?),
+        None => (
+            user,
+            prompt_password(prompt).await.map_err(CommandError::error)?,
+        ),
     };
     // An empty password means no authentication.
     Ok((!password.is_empty()).then(|| Credentials::Password {

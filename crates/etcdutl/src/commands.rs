@@ -4,10 +4,10 @@
 //!
 //! Source: v3.7.1 `etcdutl/ctl.go`, `etcdutl/etcdutl`.
 
-use kvorum_cli::{Command, Flag, Kind, Tool};
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum EtcdutlAction {
     Completion,
     Defrag,
     Hashkv,
@@ -18,108 +18,108 @@ pub(crate) enum Action {
     Version,
 }
 
-pub(crate) static TOOL: Tool<Action> = Tool {
-    root: Command {
+pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
+    root: CommandSpec {
         name: "etcdutl",
         usage: "etcdutl",
         short: "An administrative command line tool for etcd3.",
-        persistent: GLOBAL,
+        persistent: GLOBAL_FLAGS,
         children: &[
-            Command {
+            CommandSpec {
                 name: "completion",
                 usage: "completion [bash|zsh|fish|powershell]",
                 short: "Generate completion script",
                 hides_flags: true,
-                action: Some(Action::Completion),
-                ..Command::NONE
+                action: Some(EtcdutlAction::Completion),
+                ..CommandSpec::NONE
             },
-            Command {
+            CommandSpec {
                 name: "defrag",
                 usage: "defrag",
                 short: "Defragments the storage of the etcd",
-                flags: &[Flag::bytes(
+                flags: &[FlagSpec::bytes(
                     "data-dir",
                     "",
                     "Required. Defragments a data directory not in use by etcd.",
                 )],
-                action: Some(Action::Defrag),
-                ..Command::NONE
+                action: Some(EtcdutlAction::Defrag),
+                ..CommandSpec::NONE
             },
-            Command {
+            CommandSpec {
                 name: "hashkv",
                 usage: "hashkv <filename>",
                 short: "Prints the KV history hash of a given file",
-                flags: &[Flag::int(
+                flags: &[FlagSpec::int(
                     "rev",
                     "0",
                     "maximum revision to hash (default: latest revision)",
                 )],
-                action: Some(Action::Hashkv),
-                ..Command::NONE
+                action: Some(EtcdutlAction::Hashkv),
+                ..CommandSpec::NONE
             },
-            Command {
+            CommandSpec {
                 name: "help",
                 usage: "help [command]",
                 short: "Help about any command",
-                action: Some(Action::Help),
-                ..Command::NONE
+                action: Some(EtcdutlAction::Help),
+                ..CommandSpec::NONE
             },
-            Command {
+            CommandSpec {
                 name: "migrate",
                 usage: "migrate",
                 short: "Migrates schema of etcd data dir files to make them compatible with different etcd version",
-                flags: MIGRATE,
-                action: Some(Action::Migrate),
-                ..Command::NONE
+                flags: MIGRATE_FLAGS,
+                action: Some(EtcdutlAction::Migrate),
+                ..CommandSpec::NONE
             },
-            Command {
+            CommandSpec {
                 name: "snapshot",
                 usage: "snapshot <subcommand>",
                 short: "Manages etcd node snapshots",
                 children: &[
-                    Command {
+                    CommandSpec {
                         name: "restore",
                         usage: "restore <filename> --data-dir {output dir} [options]",
                         short: "Restores an etcd member snapshot to an etcd directory",
-                        flags: RESTORE,
-                        action: Some(Action::SnapshotRestore),
-                        ..Command::NONE
+                        flags: RESTORE_FLAGS,
+                        action: Some(EtcdutlAction::SnapshotRestore),
+                        ..CommandSpec::NONE
                     },
-                    Command {
+                    CommandSpec {
                         name: "status",
                         usage: "status <filename>",
                         short: "Gets backend snapshot status of a given file",
-                        action: Some(Action::SnapshotStatus),
-                        ..Command::NONE
+                        action: Some(EtcdutlAction::SnapshotStatus),
+                        ..CommandSpec::NONE
                     },
                 ],
-                ..Command::NONE
+                ..CommandSpec::NONE
             },
-            Command {
+            CommandSpec {
                 name: "version",
                 usage: "version",
                 short: "Prints the version of etcdutl",
-                action: Some(Action::Version),
-                ..Command::NONE
+                action: Some(EtcdutlAction::Version),
+                ..CommandSpec::NONE
             },
         ],
-        ..Command::NONE
+        ..CommandSpec::NONE
     },
     groups: &[],
-    hint: "",
-    describes: false,
-    lists_global: true,
+    help_footer: "",
+    shows_description: false,
+    lists_global_flags: true,
     repeats_errors: true,
 };
 
-const GLOBAL: &[Flag] = &[
-    Flag::new(
+const GLOBAL_FLAGS: &[FlagSpec] = &[
+    FlagSpec::new(
         "timeout",
-        Kind::Duration,
+        FlagType::Duration,
         "10s",
         "time to wait to obtain a file lock on db file, 0 to block indefinitely",
     ),
-    Flag::text(
+    FlagSpec::text(
         "write-out",
         "simple",
         "set the output format (fields, json, protobuf, simple, table)",
@@ -127,68 +127,68 @@ const GLOBAL: &[Flag] = &[
     .short('w'),
 ];
 
-const MIGRATE: &[Flag] = &[
-    Flag::bytes("data-dir", "", "Path to the etcd data dir"),
-    Flag::switch(
+const MIGRATE_FLAGS: &[FlagSpec] = &[
+    FlagSpec::bytes("data-dir", "", "Path to the etcd data dir"),
+    FlagSpec::switch(
         "force",
         "Ignore migration failure and forcefully override storage version. Not recommended.",
     ),
-    Flag::text(
+    FlagSpec::text(
         "target-version",
         "",
         "Target etcd version to migrate contents of data dir. Minimal value 3.5. Format \"X.Y\" for example 3.6.",
     ),
-    Flag::text(
+    FlagSpec::text(
         "to-etcd",
         "",
         "Kvorum only: convert a Kvorum data dir to the format of this official etcd version (3.4 to 3.7).",
     ),
-    Flag::bytes(
+    FlagSpec::bytes(
         "wal-dir",
         "",
         "Kvorum only, with --to-etcd: path to the WAL directory, if it is outside the data dir",
     ),
 ];
 
-const RESTORE: &[Flag] = &[
-    Flag::new(
+const RESTORE_FLAGS: &[FlagSpec] = &[
+    FlagSpec::new(
         "bump-revision",
-        Kind::Uint,
+        FlagType::Uint,
         "0",
         "How much to increase the latest revision after restore",
     ),
-    Flag::bytes("data-dir", "", "Path to the output data directory"),
-    Flag::text(
+    FlagSpec::bytes("data-dir", "", "Path to the output data directory"),
+    FlagSpec::text(
         "initial-advertise-peer-urls",
         "http://localhost:2380",
         "List of this member's peer URLs to advertise to the rest of the cluster",
     ),
-    Flag::text(
+    FlagSpec::text(
         "initial-cluster",
         "default=http://localhost:2380",
         "Initial cluster configuration for restore bootstrap",
     ),
-    Flag::text(
+    FlagSpec::text(
         "initial-cluster-token",
         "etcd-cluster",
         "Initial cluster token for the etcd cluster during restore bootstrap",
     ),
-    Flag::new(
+    FlagSpec::new(
         "initial-memory-map-size",
-        Kind::Uint,
+        FlagType::Uint,
         "10737418240",
         "Initial memory map size of the database in bytes. It uses the default value if not defined or defined to 0",
     ),
-    Flag::switch(
+    FlagSpec::switch(
         "mark-compacted",
         "Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > 0, disallowed otherwise)",
     ),
-    Flag::text("name", "default", "Human-readable name for this member"),
-    Flag::switch(
+    FlagSpec::text("name", "default", "Human-readable name for this member"),
+    FlagSpec::switch(
         "skip-hash-check",
         "Ignore snapshot integrity hash value (required if copied from data directory)",
     ),
-    Flag::bytes(
+    FlagSpec::bytes(
         "wal-dir",
         "",
         "Path to the WAL directory (use --data-dir if none given)",

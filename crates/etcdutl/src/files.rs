@@ -6,94 +6,103 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum_cli::{Failure, Line, go, input};
-use kvorum_storage::bolt::{Patch, ReadError, Reader, rewrite};
-use kvorum_storage::vfs::{FILE_MODE, FileOutput, OpenMode, OsFile, OsVfs, Vfs as _};
+use kvorum_cli::{CommandError, ParsedArgs, go, input};
+use kvorum_storage::bolt::{BoltReadError, BoltReader, Patch, rewrite};
+use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, OsFile, OsVfs, Vfs as _};
 
-const LOCK_RETRY: Duration = Duration::from_millis(50);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) fn database_of(data_directory: &Path) -> PathBuf {
+pub(crate) fn etcd_database_path(data_directory: &Path) -> PathBuf {
     data_directory.join("member").join("snap").join("db")
 }
 
 /// Fails with Go's error message if the file is missing.
-pub(crate) fn stat(path: &Path) -> Result<(), Failure> {
+pub(crate) fn require_exists(path: &Path) -> Result<(), CommandError> {
     match std::fs::metadata(path) {
         Ok(_) => Ok(()),
-        Err(error) => Err(disk("stat", path, &error)),
+        Err(error) => Err(io_error("stat", path, &error)),
     }
 }
 
 /// Formats the error like Go's `PathError`.
-pub(crate) fn disk(step: &str, path: &Path, error: &io::Error) -> Failure {
-    Failure::error(format!(
+pub(crate) fn io_error(step: &str, path: &Path, error: &io::Error) -> CommandError {
+    CommandError::error(format!(
         "{step} {}: {}",
-        input::shown_path(path),
-        go::os_error(error)
+        input::display_path(path),
+        go::format_os_error(error)
     ))
 }
 
-pub(crate) fn open(path: &Path) -> Result<Reader<OsFile>, Failure> {
+pub(crate) fn open_database(path: &Path) -> Result<BoltReader<OsFile>, CommandError> {
     let file = OsVfs::default().open(path, OpenMode::Read);
-    let file = file.map_err(|error| disk("open", path, &error))?;
-    read(path, file)
+    let file = file.map_err(|error| io_error("open", path, &error))?;
+    database_reader(path, file)
 }
 
 /// Takes the same lock as a server, so that none can use the database until the returned `File` is dropped.
-pub(crate) fn open_locked(path: &Path, line: &Line) -> Result<(Reader<OsFile>, File), Failure> {
+pub(crate) fn open_locked_database(
+    path: &Path,
+    line: &ParsedArgs,
+) -> Result<(BoltReader<OsFile>, File), CommandError> {
     let lock = OpenOptions::new().read(true).write(true).open(path);
-    let lock = lock.map_err(|error| disk("open", path, &error))?;
-    let timeout = line.duration("timeout");
+    let lock = lock.map_err(|error| io_error("open", path, &error))?;
+    let timeout = line.duration_flag("timeout");
     let start = Instant::now();
     loop {
         match lock.try_lock() {
-            Ok(()) => return Ok((open(path)?, lock)),
+            Ok(()) => return Ok((open_database(path)?, lock)),
             Err(TryLockError::WouldBlock) if !timeout.is_zero() && start.elapsed() >= timeout => {
-                return Err(in_file(path, &"in use by another process: timeout"));
+                return Err(file_error(path, &"in use by another process: timeout"));
             }
-            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY),
-            Err(TryLockError::Error(error)) => return Err(disk("lock", path, &error)),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_INTERVAL),
+            Err(TryLockError::Error(error)) => return Err(io_error("lock", path, &error)),
         }
     }
 }
 
-fn read(path: &Path, file: OsFile) -> Result<Reader<OsFile>, Failure> {
-    Reader::open(file).map_err(|error| match error {
-        ReadError::NoMeta { .. } => in_file(path, &format_args!("invalid database: {error}")),
-        _ => in_file(path, &error),
+fn database_reader(path: &Path, file: OsFile) -> Result<BoltReader<OsFile>, CommandError> {
+    BoltReader::open(file).map_err(|error| match error {
+        BoltReadError::NoMeta { .. } => {
+            file_error(path, &format_args!("invalid database: {error}"))
+        }
+        _ => file_error(path, &error),
     })
 }
 
-pub(crate) fn in_file(path: &Path, error: &dyn Display) -> Failure {
-    Failure::error(format!("{}: {error}", input::shown_path(path)))
+pub(crate) fn file_error(path: &Path, error: &dyn Display) -> CommandError {
+    CommandError::error(format!("{}: {error}", input::display_path(path)))
 }
 
-pub(crate) fn is_ours(data_directory: &Path) -> bool {
+pub(crate) fn is_kvorum_data_dir(data_directory: &Path) -> bool {
     data_directory.join("member").join("state").exists()
 }
 
-pub(crate) fn length(path: &Path) -> Result<u64, Failure> {
+pub(crate) fn file_size(path: &Path) -> Result<u64, CommandError> {
     match std::fs::metadata(path) {
         Ok(metadata) => Ok(metadata.len()),
-        Err(error) => Err(disk("stat", path, &error)),
+        Err(error) => Err(io_error("stat", path, &error)),
     }
 }
 
 /// Atomically replaces a database with a patched copy. Follows symlinks.
-pub(crate) fn replace(path: &Path, file: &Reader<OsFile>, patch: &Patch) -> Result<(), Failure> {
+pub(crate) fn replace_with_patched_copy(
+    path: &Path,
+    file: &BoltReader<OsFile>,
+    patch: &Patch,
+) -> Result<(), CommandError> {
     let real = path.canonicalize();
-    let path = &real.map_err(|error| disk("open", path, &error))?;
+    let path = &real.map_err(|error| io_error("open", path, &error))?;
     let unfinished = path.with_extension("tmp");
-    let failed = |error: io::Error| disk("write", &unfinished, &error);
+    let failed = |error: io::Error| io_error("write", &unfinished, &error);
     let vfs = OsVfs::default();
     if unfinished.exists() {
         vfs.remove(&unfinished).map_err(failed)?;
     }
-    write_copy(&unfinished, path, file, patch)
+    write_patched_copy(&unfinished, path, file, patch)
         .and_then(|()| {
             vfs.rename(&unfinished, path)
                 .and_then(|()| vfs.sync_directory(path.parent().unwrap_or(Path::new("."))))
-                .map_err(|error| disk("rename", &unfinished, &error))
+                .map_err(|error| io_error("rename", &unfinished, &error))
         })
         .inspect_err(|_| {
             // On a full disk the leftover would keep the server from starting. Report the original error.
@@ -101,26 +110,26 @@ pub(crate) fn replace(path: &Path, file: &Reader<OsFile>, patch: &Patch) -> Resu
         })
 }
 
-fn write_copy(
+fn write_patched_copy(
     copy: &Path,
     path: &Path,
-    file: &Reader<OsFile>,
+    file: &BoltReader<OsFile>,
     patch: &Patch,
-) -> Result<(), Failure> {
-    let failed = |error: io::Error| disk("write", copy, &error);
+) -> Result<(), CommandError> {
+    let failed = |error: io::Error| io_error("write", copy, &error);
     let new = OpenMode::CreateNew { mode: FILE_MODE };
-    let output = FileOutput::new(OsVfs::default().open(copy, new).map_err(failed)?);
-    let output = rewrite(file, patch, output).map_err(|error| in_file(path, &error))?;
+    let output = BufferedFileWriter::new(OsVfs::default().open(copy, new).map_err(failed)?);
+    let output = rewrite(file, patch, output).map_err(|error| file_error(path, &error))?;
     output.finish().map_err(failed)?;
     Ok(())
 }
 
-pub(crate) fn chain(error: &dyn std::error::Error) -> Failure {
+pub(crate) fn error_with_causes(error: &dyn std::error::Error) -> CommandError {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
         text += &format!(": {cause}");
         source = cause.source();
     }
-    Failure::error(text)
+    CommandError::error(text)
 }

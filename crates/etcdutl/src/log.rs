@@ -3,9 +3,9 @@
 
 use std::time::SystemTime;
 
-use kvorum_cli::{complain, go};
+use kvorum_cli::{go, print_stderr};
 
-pub(crate) enum Value<'a> {
+pub(crate) enum LogFieldValue<'a> {
     Text(&'a str),
     Texts(&'a [String]),
     Number(u64),
@@ -13,42 +13,42 @@ pub(crate) enum Value<'a> {
     Flag(bool),
 }
 
-pub(crate) fn info(caller: &str, message: &str, fields: &[(&str, Value<'_>)]) {
-    line("info", caller, message, fields);
+pub(crate) fn info(caller: &str, message: &str, fields: &[(&str, LogFieldValue<'_>)]) {
+    write_log_line("info", caller, message, fields);
 }
 
-pub(crate) fn error(caller: &str, message: &str, fields: &[(&str, Value<'_>)]) {
-    line("error", caller, message, fields);
+pub(crate) fn error(caller: &str, message: &str, fields: &[(&str, LogFieldValue<'_>)]) {
+    write_log_line("error", caller, message, fields);
 }
 
-pub(crate) fn warn(caller: &str, message: &str, fields: &[(&str, Value<'_>)]) {
-    line("warn", caller, message, fields);
+pub(crate) fn warn(caller: &str, message: &str, fields: &[(&str, LogFieldValue<'_>)]) {
+    write_log_line("warn", caller, message, fields);
 }
 
-fn line(level: &str, caller: &str, message: &str, fields: &[(&str, Value<'_>)]) {
-    let time = go::timestamp(SystemTime::now());
+fn write_log_line(level: &str, caller: &str, message: &str, fields: &[(&str, LogFieldValue<'_>)]) {
+    let time = go::format_timestamp(SystemTime::now());
     // Drop the fractional seconds.
     let seconds = time.split('.').next().unwrap_or_default();
     let fields: Vec<String> = fields
         .iter()
-        .map(|(name, value)| format!("\"{name}\": {}", json(value)))
+        .map(|(name, value)| format!("\"{name}\": {}", to_json(value)))
         .collect();
     let mut text = format!("{seconds}Z\t{level}\tetcdutl/{caller}\t{message}");
     if !fields.is_empty() {
         text += &format!("\t{{{}}}", fields.join(", "));
     }
-    complain(&text);
+    print_stderr(&text);
 }
 
-fn json(value: &Value<'_>) -> String {
+fn to_json(value: &LogFieldValue<'_>) -> String {
     match value {
-        Value::Text(text) => go::json_string(text),
-        Value::Texts(texts) => {
+        LogFieldValue::Text(text) => go::json_string(text),
+        LogFieldValue::Texts(texts) => {
             let texts: Vec<String> = texts.iter().map(|text| go::json_string(text)).collect();
             format!("[{}]", texts.join(", "))
         }
-        Value::Number(number) => number.to_string(),
-        Value::Signed(number) => number.to_string(),
-        Value::Flag(flag) => flag.to_string(),
+        LogFieldValue::Number(number) => number.to_string(),
+        LogFieldValue::Signed(number) => number.to_string(),
+        LogFieldValue::Flag(flag) => flag.to_string(),
     }
 }

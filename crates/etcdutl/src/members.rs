@@ -9,38 +9,47 @@ use std::net::ToSocketAddrs as _;
 use kvorum_proto::address::Url;
 use kvorum_proto::list;
 
-pub(crate) type Members = BTreeMap<String, Vec<String>>;
+pub(crate) type PeerUrlsByName = BTreeMap<String, Vec<String>>;
 
 /// Returns the URLs sorted.
-pub(crate) fn urls(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn parse_peer_urls(text: &str) -> Result<Vec<String>, String> {
     let items = list::items(text);
     if items.is_empty() {
         // Produces etcd's error for an empty URL.
-        url(text)?;
+        normalize_peer_url(text)?;
     }
-    let mut urls: Vec<String> = items.into_iter().map(url).collect::<Result<_, _>>()?;
+    let mut urls: Vec<String> = items
+        .into_iter()
+        .map(normalize_peer_url)
+        .collect::<Result<_, _>>()?;
     urls.sort();
     Ok(urls)
 }
 
 /// Reads a list such as `a=http://h1:2380,b=http://h2:2380`; a name may repeat.
-pub(crate) fn parse(text: &str) -> Result<Members, String> {
-    let mut members = Members::new();
+pub(crate) fn parse_initial_cluster(text: &str) -> Result<PeerUrlsByName, String> {
+    let mut members = PeerUrlsByName::new();
     for part in list::items(text) {
         let (name, address) = part.split_once('=').unwrap_or((part, ""));
         let urls = members.entry(list::bare(name).to_owned()).or_default();
-        urls.push(url(list::bare(address))?);
+        urls.push(normalize_peer_url(list::bare(address))?);
     }
     members.values_mut().for_each(|urls| urls.sort());
     Ok(members)
 }
 
 /// Checks that this member is listed with its advertised URLs and that no URL is duplicated.
-pub(crate) fn check(name: &str, members: &Members, own: &[String]) -> Result<(), String> {
-    let listed = members.get(name).ok_or_else(|| not_listed(name))?;
+pub(crate) fn validate_initial_cluster(
+    name: &str,
+    members: &PeerUrlsByName,
+    own: &[String],
+) -> Result<(), String> {
+    let listed = members
+        .get(name)
+        .ok_or_else(|| name_not_listed_message(name))?;
     let same = |a: &[String], b: &[String]| {
         let set = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
-        set(a) == set(b) || resolved(a) == resolved(b)
+        set(a) == set(b) || resolve_url_hosts(a) == resolve_url_hosts(b)
     };
     if !same(listed, own) {
         let named = |urls: &[String]| -> Vec<String> {
@@ -56,7 +65,7 @@ pub(crate) fn check(name: &str, members: &Members, own: &[String]) -> Result<(),
                 "--initial-cluster has {} but missing from --initial-advertise-peer-urls={} ({})",
                 missing.join(","),
                 own.join(","),
-                difference(own, listed)
+                describe_url_mismatch(own, listed)
             ));
         }
         let extra: Vec<String> = own
@@ -86,7 +95,7 @@ pub(crate) fn check(name: &str, members: &Members, own: &[String]) -> Result<(),
 }
 
 /// Source: v3.7.1 `client/pkg/netutil/netutil.go` (`urlsEqual`).
-fn difference(own: &[String], listed: &[String]) -> String {
+fn describe_url_mismatch(own: &[String], listed: &[String]) -> String {
     let quoted = |urls: &[String]| {
         let urls: Vec<String> = urls.iter().map(|url| format!("\"{url}\"")).collect();
         format!("[{}]", urls.join(" "))
@@ -95,24 +104,25 @@ fn difference(own: &[String], listed: &[String]) -> String {
         return format!("len({}) != len({})", quoted(own), quoted(listed));
     }
     let differs = |(own, listed): &(&String, &String)| {
-        resolved(std::slice::from_ref(own)) != resolved(std::slice::from_ref(listed))
+        resolve_url_hosts(std::slice::from_ref(own))
+            != resolve_url_hosts(std::slice::from_ref(listed))
     };
     let pair = own.iter().zip(listed).find(differs);
     let (own, listed) = pair.unwrap_or((&own[0], &listed[0]));
     format!("resolved urls: \"{own}\" != \"{listed}\"")
 }
 
-pub(crate) fn not_listed(name: &str) -> String {
+pub(crate) fn name_not_listed_message(name: &str) -> String {
     format!("couldn't find local name \"{name}\" in the initial cluster configuration")
 }
 
-fn url(text: &str) -> Result<String, String> {
+fn normalize_peer_url(text: &str) -> Result<String, String> {
     let url = Url::parse_member(text).map_err(|error| error.to_string())?;
     Ok(url.to_string())
 }
 
 /// Replaces host names with IP addresses. Unresolvable URLs are kept unchanged.
-fn resolved(urls: &[String]) -> BTreeSet<String> {
+fn resolve_url_hosts(urls: &[String]) -> BTreeSet<String> {
     let look_up = |url: &String| {
         let url = Url::parse(url).ok().filter(|url| !url.is_unix())?;
         let port: u16 = url.port().parse().ok()?;
@@ -131,11 +141,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contradictions_are_refused_with_the_texts_of_etcd() {
+    fn invalid_initial_cluster_fails_with_etcd_messages() {
         let check = |list: &str, own: &str, expected: Result<(), &str>| {
-            let found = parse(list)
-                .and_then(|members| Ok((members, urls(own)?)))
-                .and_then(|(members, own)| check("a", &members, &own));
+            let found = parse_initial_cluster(list)
+                .and_then(|members| Ok((members, parse_peer_urls(own)?)))
+                .and_then(|(members, own)| validate_initial_cluster("a", &members, &own));
             assert_eq!(found, expected.map_err(str::to_owned), "{list} {own}");
         };
         let one = "http://127.0.0.1:1";

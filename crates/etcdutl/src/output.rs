@@ -2,13 +2,13 @@
 //!
 //! Source: v3.7.1 `etcdutl/etcdutl/printer*.go`.
 
-use kvorum_cli::frame::frame;
-use kvorum_cli::json::Object;
-use kvorum_cli::{Failure, Line, failure, go, print_text};
+use kvorum_cli::frame::render_table;
+use kvorum_cli::json::ObjectBuilder;
+use kvorum_cli::{CommandError, ParsedArgs, failure, go, print_text};
 use kvorum_mvcc::HashKv;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum WriteOutFormat {
     Fields,
     Json,
     Protobuf,
@@ -16,9 +16,9 @@ pub(crate) enum Format {
     Table,
 }
 
-impl Format {
-    pub(crate) fn of(line: &Line) -> Result<Self, Failure> {
-        Ok(match line.text("write-out").as_str() {
+impl WriteOutFormat {
+    pub(crate) fn from_flag(line: &ParsedArgs) -> Result<Self, CommandError> {
+        Ok(match line.string_flag("write-out").as_str() {
             "fields" => Self::Fields,
             "json" => Self::Json,
             "protobuf" => Self::Protobuf,
@@ -26,38 +26,38 @@ impl Format {
             "table" => Self::Table,
             _ => {
                 let text = "unsupported output format";
-                return Err(Failure::new(failure::BAD_FEATURE, text));
+                return Err(CommandError::new(failure::BAD_FEATURE, text));
             }
         })
     }
 }
 
-pub(crate) struct Shown<'a> {
+pub(crate) struct OutputRow<'a> {
     /// Per column: table header, name and value for `fields`, and value for `simple` and `table`.
     pub(crate) columns: &'a [(&'a str, &'a str, String, String)],
-    pub(crate) json: Object,
+    pub(crate) json: ObjectBuilder,
 }
 
-pub(crate) fn show(format: Format, output: Shown<'_>) -> Result<(), Failure> {
+pub(crate) fn print_row(format: WriteOutFormat, output: OutputRow<'_>) -> Result<(), CommandError> {
     let row = || -> Vec<String> {
         let columns = output.columns.iter();
         columns.map(|(_, _, _, cell)| cell.clone()).collect()
     };
     let text = match format {
-        Format::Fields => output
+        WriteOutFormat::Fields => output
             .columns
             .iter()
             .map(|(_, name, value, _)| format!("\"{name}\" : {value}\n"))
             .collect(),
-        Format::Json => format!("{}\n", output.json.end()),
-        Format::Simple => format!("{}\n", row().join(", ")),
-        Format::Table => {
+        WriteOutFormat::Json => format!("{}\n", output.json.finish()),
+        WriteOutFormat::Simple => format!("{}\n", row().join(", ")),
+        WriteOutFormat::Table => {
             let head: Vec<&str> = output.columns.iter().map(|(head, ..)| *head).collect();
-            frame(&head, &[row()])
+            render_table(&head, &[row()])
         }
-        Format::Protobuf => {
+        WriteOutFormat::Protobuf => {
             let text = "protobuf not supported as output format";
-            return Err(Failure::new(failure::BAD_FEATURE, text));
+            return Err(CommandError::new(failure::BAD_FEATURE, text));
         }
     };
     print_text(&text);
@@ -66,7 +66,7 @@ pub(crate) fn show(format: Format, output: Shown<'_>) -> Result<(), Failure> {
 
 /// The result of `snapshot status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Status {
+pub(crate) struct SnapshotFileStatus {
     /// CRC-32C of the bucket names, keys and values, in file order.
     pub(crate) hash: u32,
     /// Revision of the last change; 0 if there is none.
@@ -79,7 +79,10 @@ pub(crate) struct Status {
     pub(crate) version: String,
 }
 
-pub(crate) fn status(format: Format, status: &Status) -> Result<(), Failure> {
+pub(crate) fn print_status(
+    format: WriteOutFormat,
+    status: &SnapshotFileStatus,
+) -> Result<(), CommandError> {
     let column = |head, name, value: String| (head, name, value.clone(), value);
     let columns = [
         (
@@ -94,21 +97,21 @@ pub(crate) fn status(format: Format, status: &Status) -> Result<(), Failure> {
             "TOTAL SIZE",
             "Size",
             status.total_size.to_string(),
-            go::bytes_short(status.total_size),
+            go::humanize_bytes(status.total_size),
         ),
         column("VERSION", "Version", status.version.clone()),
     ];
-    let json = Object::new()
-        .always("hash", status.hash)
-        .always("revision", status.revision)
-        .always("totalKey", status.total_keys)
-        .always("totalSize", status.total_size)
-        .always("version", go::json_string(&status.version));
+    let json = ObjectBuilder::new()
+        .raw_field("hash", status.hash)
+        .raw_field("revision", status.revision)
+        .raw_field("totalKey", status.total_keys)
+        .raw_field("totalSize", status.total_size)
+        .raw_field("version", go::json_string(&status.version));
     let columns = &columns;
-    show(format, Shown { columns, json })
+    print_row(format, OutputRow { columns, json })
 }
 
-pub(crate) fn hash(format: Format, hash: &HashKv) -> Result<(), Failure> {
+pub(crate) fn print_hash(format: WriteOutFormat, hash: &HashKv) -> Result<(), CommandError> {
     let column = |head, name, value: String| (head, name, value.clone(), value);
     let columns = [
         column("HASH", "Hash", hash.hash.to_string()),
@@ -119,10 +122,10 @@ pub(crate) fn hash(format: Format, hash: &HashKv) -> Result<(), Failure> {
             hash.compact_revision.to_string(),
         ),
     ];
-    let json = Object::new()
-        .always("hash", hash.hash)
-        .always("hashRevision", hash.revision)
-        .always("compactRevision", hash.compact_revision);
+    let json = ObjectBuilder::new()
+        .raw_field("hash", hash.hash)
+        .raw_field("hashRevision", hash.revision)
+        .raw_field("compactRevision", hash.compact_revision);
     let columns = &columns;
-    show(format, Shown { columns, json })
+    print_row(format, OutputRow { columns, json })
 }

@@ -2,51 +2,51 @@
 //!
 //! The first byte of an input selects the message type, and the rest is the body.
 
-use kvorum_gateway::json::{Splitter, decode, encode};
+use kvorum_gateway::json::{JsonObjectSplitter, decode, encode};
 use kvorum_gateway::schema::Route;
 use kvorum_proto::etcdserverpb::{MemberUpdateRequest, TxnRequest, WatchRequest};
 use prost::Message;
 use serde_json::{Deserializer, Value};
 
-struct Sample {
+struct SampleRequest {
     path: &'static str,
     body: &'static str,
     is_message: fn(&[u8]) -> bool,
 }
 
-const SAMPLES: [Sample; 3] = [
-    Sample {
+const SAMPLES: [SampleRequest; 3] = [
+    SampleRequest {
         path: "/v3/kv/txn",
         body: r#"{"compare":[{"key":"Zm9v","target":"MOD","modRevision":0}],"failure":null,
             "success":[{"request_txn":{"success":[{"requestPut":{"key":"-_8","lease":"-12"}}]}}]}"#,
         is_message: |bytes| TxnRequest::decode(bytes).is_ok(),
     },
-    Sample {
+    SampleRequest {
         path: "/v3/watch",
         body: r#"{"create_request":{"key":"YQ==","filters":["NOPUT",1],"start_revision":1.20e2,
             "prev_kv":true,"other":[{"a":false},"}"]}} {"progress_request":{}}"#,
         is_message: |bytes| WatchRequest::decode(bytes).is_ok(),
     },
-    Sample {
+    SampleRequest {
         path: "/v3/cluster/member/update",
         body: r#"{"ID":18446744073709551615,"peerURLs":["","ä\"\\\n\u00e4\ud83d\ude00<"]}"#,
         is_message: |bytes| MemberUpdateRequest::decode(bytes).is_ok(),
     },
 ];
 
-pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let seed = |(index, sample): (u8, Sample)| [&[index], sample.body.as_bytes()].concat();
+pub(crate) fn seed_inputs() -> Vec<Vec<u8>> {
+    let seed = |(index, sample): (u8, SampleRequest)| [&[index], sample.body.as_bytes()].concat();
     (0..).zip(SAMPLES).map(seed).collect()
 }
 
 /// Returns whether the body was accepted.
-pub(crate) fn request(input: &[u8]) -> bool {
+pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
     let Some((selector, body)) = input.split_first() else {
         return false;
     };
     let sample = &SAMPLES[usize::from(*selector) % SAMPLES.len()];
     let message = Route::find(sample.path).expect("a known path").request;
-    let objects = split(body);
+    let objects = split_json_objects(body);
     let reference = Deserializer::from_slice(body).into_iter::<Value>().next();
     let bytes = match decode(message, body) {
         Ok(bytes) => bytes,
@@ -81,11 +81,11 @@ pub(crate) fn request(input: &[u8]) -> bool {
 }
 
 /// The objects of a body that arrives in small chunks.
-fn split(body: &[u8]) -> Vec<Vec<u8>> {
-    let (mut splitter, mut objects) = (Splitter::default(), Vec::new());
+fn split_json_objects(body: &[u8]) -> Vec<Vec<u8>> {
+    let (mut splitter, mut objects) = (JsonObjectSplitter::default(), Vec::new());
     for chunk in body.chunks(3) {
         splitter.push(chunk);
-        objects.extend(std::iter::from_fn(|| splitter.take()).map(Vec::from));
+        objects.extend(std::iter::from_fn(|| splitter.next_object()).map(Vec::from));
     }
     objects
 }

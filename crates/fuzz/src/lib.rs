@@ -13,52 +13,52 @@ mod random;
 mod seeds;
 mod targets;
 
-pub use random::Random;
-pub use targets::Target;
+pub use random::FuzzRng;
+pub use targets::FuzzTarget;
 
 /// Generates a deterministic sequence of inputs for a target.
 #[derive(Debug)]
 pub struct Fuzzer {
-    target: Target,
-    random: Random,
+    target: FuzzTarget,
+    random: FuzzRng,
     seeds: Vec<Vec<u8>>,
 }
 
 /// Maximum number of mutations per input.
 const EDITS_MAX: u64 = 6;
 /// One input in this many is entirely random instead of mutated.
-const ANY_BYTES: u64 = 16;
-const ANY_BYTES_MAX: u64 = 4096;
+const RANDOM_INPUT_ONE_IN: u64 = 16;
+const RANDOM_INPUT_BYTES_MAX: u64 = 4096;
 
 impl Fuzzer {
     /// The same seed generates the same inputs.
     #[must_use]
-    pub fn new(target: Target, seed: u64) -> Self {
+    pub fn new(target: FuzzTarget, seed: u64) -> Self {
         Self {
             target,
-            random: Random::new(seed),
-            seeds: target.seeds(),
+            random: FuzzRng::new(seed),
+            seeds: target.seed_inputs(),
         }
     }
 
     /// The next input.
-    pub fn input(&mut self) -> Vec<u8> {
-        if self.random.below(ANY_BYTES) == 0 {
-            let length = self.random.below(ANY_BYTES_MAX);
+    pub fn next_input(&mut self) -> Vec<u8> {
+        if self.random.below(RANDOM_INPUT_ONE_IN) == 0 {
+            let length = self.random.below(RANDOM_INPUT_BYTES_MAX);
             return (0..length).map(|_| self.random.byte()).collect();
         }
         let seed = self.random.below(self.seeds.len() as u64) as usize;
         let mut file = self.seeds[seed].clone();
         for _ in 0..=self.random.below(EDITS_MAX) {
-            self.edit(&mut file);
+            self.mutate_input(&mut file);
         }
         if self.random.below(2) == 0 {
-            self.target.seal(&mut file);
+            self.target.repair_checksums(&mut file);
         }
         file
     }
 
-    fn edit(&mut self, file: &mut Vec<u8>) {
+    fn mutate_input(&mut self, file: &mut Vec<u8>) {
         if file.is_empty() {
             return;
         }
@@ -100,34 +100,40 @@ mod tests {
     const INPUTS: usize = 4_000;
 
     #[test]
-    fn no_file_makes_a_reader_panic() {
-        for target in Target::ALL {
+    fn no_input_makes_a_parser_panic() {
+        for target in FuzzTarget::ALL {
             let mut fuzzer = Fuzzer::new(target, 1);
             for _ in 0..INPUTS {
-                target.run(&fuzzer.input());
+                target.run(&fuzzer.next_input());
             }
         }
     }
 
     #[test]
-    fn valid_files_are_valid_and_spoiled_ones_reach_what_is_behind_the_checksums() {
-        for target in Target::ALL {
-            for seed in target.seeds() {
+    fn seed_inputs_and_some_mutated_inputs_are_accepted() {
+        for target in FuzzTarget::ALL {
+            for seed in target.seed_inputs() {
                 assert!(target.run(&seed), "{target:?}");
                 let mut sealed = seed.clone();
-                target.seal(&mut sealed);
-                assert_eq!(sealed, seed, "{target:?}: repairing a valid checksum must not change it");
+                target.repair_checksums(&mut sealed);
+                assert_eq!(
+                    sealed, seed,
+                    "{target:?}: repairing a valid checksum must not change it"
+                );
             }
             let mut fuzzer = Fuzzer::new(target, 2);
-            let inputs = (0..INPUTS).map(|_| fuzzer.input());
+            let inputs = (0..INPUTS).map(|_| fuzzer.next_input());
             let opened = inputs.filter(|input| target.run(input)).count();
-            assert!(opened > INPUTS / 100, "{target:?}: only {opened} inputs were accepted");
+            assert!(
+                opened > INPUTS / 100,
+                "{target:?}: only {opened} inputs were accepted"
+            );
         }
     }
 
     #[test]
-    fn the_same_seed_makes_the_same_inputs() {
-        let first = |seed| Fuzzer::new(Target::Segment, seed).input();
+    fn same_seed_generates_same_inputs() {
+        let first = |seed| Fuzzer::new(FuzzTarget::Segment, seed).next_input();
         assert_eq!(first(5), first(5));
         assert_ne!(first(5), first(6));
     }

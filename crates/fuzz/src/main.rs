@@ -3,15 +3,18 @@
 
 use std::process::ExitCode;
 
-use kvorum_fuzz::{Fuzzer, Target};
+use kvorum_fuzz::{FuzzTarget, Fuzzer};
 
-const INPUTS: u64 = 1_000_000;
-const LINE_INPUTS: u64 = 100_000;
+const DEFAULT_INPUT_COUNT: u64 = 1_000_000;
+const INPUTS_PER_PROGRESS_LINE: u64 = 100_000;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
-    let Some(target) = arguments.next().and_then(|name| Target::of_name(&name)) else {
-        let names = Target::ALL.map(|target| format!("{target:?}").to_lowercase());
+    let Some(target) = arguments
+        .next()
+        .and_then(|name| FuzzTarget::from_name(&name))
+    else {
+        let names = FuzzTarget::ALL.map(|target| format!("{target:?}").to_lowercase());
         eprintln!("usage: fuzz {} [SEED [INPUTS]] | @FILE", names.join("|"));
         return ExitCode::from(2);
     };
@@ -30,18 +33,20 @@ fn main() -> ExitCode {
     }
     let seed = argument.parse().unwrap_or(1);
     let inputs = arguments.next().and_then(|argument| argument.parse().ok());
-    let inputs = inputs.unwrap_or(INPUTS);
+    let inputs = inputs.unwrap_or(DEFAULT_INPUT_COUNT);
     let mut fuzzer = Fuzzer::new(target, seed);
     for number in 0..inputs {
-        let input = fuzzer.input();
+        let input = fuzzer.next_input();
         let result = std::panic::catch_unwind(|| target.run(&input));
         if result.is_err() {
             let path = format!("fuzz-{target:?}-{seed}-{number}.bin").to_lowercase();
             let saved = std::fs::write(&path, &input);
-            eprintln!("{target:?} panicked on seed {seed}, input {number}; saving it to {path}: {saved:?}");
+            eprintln!(
+                "{target:?} panicked on seed {seed}, input {number}; saving it to {path}: {saved:?}"
+            );
             return ExitCode::FAILURE;
         }
-        if number % LINE_INPUTS == 0 {
+        if number % INPUTS_PER_PROGRESS_LINE == 0 {
             eprintln!("{number} of {inputs} inputs done");
         }
     }

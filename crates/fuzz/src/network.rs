@@ -16,8 +16,8 @@ const BIDI: &[u8] = b"\x83\x86\x04\x07/f/Bidi\xbe\x00\x0dgrpc-encoding\x04gzip\x
 const PAGE: &[u8] = b"\x3f\x45\x83\x87\x84\x41\x82\x18\xc7\x0f\x0d\x012";
 
 /// Splits the data of a call into messages and checks each as a transaction, which can hold every key-value request.
-pub(crate) fn grpc(bytes: &[u8]) -> bool {
-    let messages = fuzzing::messages(bytes).into_iter();
+pub(crate) fn fuzz_grpc_call(bytes: &[u8]) -> bool {
+    let messages = fuzzing::fuzz_grpc_messages(bytes).into_iter();
     let requests = messages.filter_map(|message| TxnRequest::decode(message).ok());
     let mut is_accepted = false;
     for request in requests.filter(|request| check::txn(request, 128).is_ok()) {
@@ -28,7 +28,7 @@ pub(crate) fn grpc(bytes: &[u8]) -> bool {
     is_accepted
 }
 
-pub(crate) fn http1_requests() -> Vec<Vec<u8>> {
+pub(crate) fn http1_seeds() -> Vec<Vec<u8>> {
     let requests = [
         "GET /health?serializable=true HTTP/1.1\r\nHost: [::1]:2379\r\n\r\nHEAD /metrics HTTP/1.0\r\n\r\n",
         "POST /raft HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\nhello",
@@ -37,7 +37,7 @@ pub(crate) fn http1_requests() -> Vec<Vec<u8>> {
     requests.map(Vec::from).into()
 }
 
-pub(crate) fn http2_connections() -> Vec<Vec<u8>> {
+pub(crate) fn http2_seeds() -> Vec<Vec<u8>> {
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         let length = (payload.len() as u32).to_be_bytes();
         [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
@@ -54,10 +54,10 @@ pub(crate) fn http2_connections() -> Vec<Vec<u8>> {
     let calls = [
         initial_window(7),
         headers(end_headers, 1, UNARY),
-        data(end_stream, 1, &message(0, b"hello")),
+        data(end_stream, 1, &framed_grpc_message(0, b"hello")),
         headers(0, 3, &BIDI[..9]),
         continuation(3, &BIDI[9..]),
-        data(0, 3, &message(1, &gzip::compress(&[7; 1100]))),
+        data(0, 3, &framed_grpc_message(1, &gzip::compress(&[7; 1100]))),
         window_update(1),
         initial_window(0),
         ping,
@@ -77,12 +77,12 @@ pub(crate) fn http2_connections() -> Vec<Vec<u8>> {
     vec![calls.concat(), pages.concat()]
 }
 
-pub(crate) fn header_blocks() -> Vec<Vec<u8>> {
+pub(crate) fn hpack_seeds() -> Vec<Vec<u8>> {
     let oversized = [UNARY, &[0xbe; 80]].concat();
     vec![[UNARY, BIDI].concat(), [PAGE, UNARY].concat(), oversized]
 }
 
-pub(crate) fn grpc_calls() -> Vec<Vec<u8>> {
+pub(crate) fn grpc_seeds() -> Vec<Vec<u8>> {
     let txn = |requests: Vec<Request>| TxnRequest {
         compare: vec![Compare {
             key: "a".into(),
@@ -112,17 +112,17 @@ pub(crate) fn grpc_calls() -> Vec<Vec<u8>> {
         prev_kv: true,
     });
     let request = txn(vec![put, Request::RequestTxn(txn(vec![range, delete]))]).encode_to_vec();
-    let plain = message(0, &request);
-    let compressed = message(1, &gzip::compress(&request));
-    let oversized = message(1, &gzip::compress(&[0; 10_000]));
+    let plain = framed_grpc_message(0, &request);
+    let compressed = framed_grpc_message(1, &gzip::compress(&request));
+    let oversized = framed_grpc_message(1, &gzip::compress(&[0; 10_000]));
     vec![plain.clone(), [compressed, plain, oversized].concat()]
 }
 
-fn message(flag: u8, bytes: &[u8]) -> Vec<u8> {
+fn framed_grpc_message(flag: u8, bytes: &[u8]) -> Vec<u8> {
     [&[flag][..], &(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
 
-pub(crate) fn peer_streams() -> Vec<Vec<u8>> {
+pub(crate) fn peer_stream_seeds() -> Vec<Vec<u8>> {
     let append = |index| Message {
         r#type: Some(MessageType::MsgApp as i32),
         from: Some(1),

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, Term};
-use kvorum_storage::bolt::{Sizer, Writer};
-use kvorum_storage::checkpoint::{Listed, Manifest};
-use kvorum_storage::segment::{Builder, Entry, Place, Segment, SegmentId};
+use kvorum_storage::bolt::{BoltWriter, LayoutPlanner};
+use kvorum_storage::checkpoint::{ListedSegment, Manifest};
+use kvorum_storage::segment::{ChangeRevision, Segment, SegmentBuilder, SegmentEntry, SegmentId};
 
 /// The ID of every seed segment.
 pub(crate) const SEGMENT: SegmentId = SegmentId(3);
 
 /// Builds a segment with `changes` puts and deletes.
-fn segment(changes: i64) -> Bytes {
-    let mut builder = Builder::new(SEGMENT);
+fn build_segment(changes: i64) -> Bytes {
+    let mut builder = SegmentBuilder::new(SEGMENT);
     for change in 0..changes {
         let key = format!("key/{}", change % 7);
         let is_put = change % 5 != 4;
@@ -21,8 +21,8 @@ fn segment(changes: i64) -> Bytes {
             encoded.extend_from_slice(&[0x2a, 9]);
             encoded.extend_from_slice(b"the value");
         }
-        builder.push(&Entry {
-            place: Place {
+        builder.push(&SegmentEntry {
+            revision: ChangeRevision {
                 main: 2 + change / 2,
                 sub: change % 2,
             },
@@ -38,14 +38,16 @@ fn segment(changes: i64) -> Bytes {
     builder.finish()
 }
 
-pub(crate) fn segments() -> Vec<Vec<u8>> {
-    [1, 8, 300].map(|changes| segment(changes).to_vec()).into()
+pub(crate) fn segment_seeds() -> Vec<Vec<u8>> {
+    [1, 8, 300]
+        .map(|changes| build_segment(changes).to_vec())
+        .into()
 }
 
-pub(crate) fn manifests() -> Vec<Vec<u8>> {
+pub(crate) fn manifest_seeds() -> Vec<Vec<u8>> {
     let open = |file| Segment::open(SEGMENT, file).ok();
-    let listed = open(segment(8)).map(|segment| Listed::of(&segment));
-    let manifest = |segments: Vec<Listed>, body: &'static [u8]| Manifest {
+    let listed = open(build_segment(8)).map(|segment| ListedSegment::from_segment(&segment));
+    let manifest = |segments: Vec<ListedSegment>, body: &'static [u8]| Manifest {
         index: LogIndex(77),
         term: Term(3),
         next_segment: SegmentId(9),
@@ -54,11 +56,11 @@ pub(crate) fn manifests() -> Vec<Vec<u8>> {
     };
     let mut second = listed.into_iter().collect::<Vec<_>>();
     for listed in second.clone() {
-        let next = |place: Place| Place {
+        let next = |place: ChangeRevision| ChangeRevision {
             main: place.main + 100,
             ..place
         };
-        second.push(Listed {
+        second.push(ListedSegment {
             id: SegmentId(4),
             first: next(listed.first),
             last: next(listed.last),
@@ -71,33 +73,33 @@ pub(crate) fn manifests() -> Vec<Vec<u8>> {
     ]
 }
 
-type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+type BucketPairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// Builds a bolt file with a bucket of `pairs` pairs and an inline bucket.
-fn database(pairs: u64) -> Option<Vec<u8>> {
+fn build_database(pairs: u64) -> Option<Vec<u8>> {
     let many = (0..pairs).map(|number| {
         let key = number.to_be_bytes().to_vec();
         (key, vec![number as u8; 300])
     });
-    let few: Pairs = vec![(b"a".to_vec(), b"1".to_vec()), (b"b".to_vec(), Vec::new())];
-    let buckets: [(&[u8], Pairs); 2] = [(b"key", many.collect()), (b"meta", few)];
-    let mut sizer = Sizer::new();
+    let few: BucketPairs = vec![(b"a".to_vec(), b"1".to_vec()), (b"b".to_vec(), Vec::new())];
+    let buckets: [(&[u8], BucketPairs); 2] = [(b"key", many.collect()), (b"meta", few)];
+    let mut sizer = LayoutPlanner::new();
     for (name, pairs) in &buckets {
-        sizer.bucket(name).ok()?;
+        sizer.begin_bucket(name).ok()?;
         for (key, value) in pairs {
-            sizer.pair(key.len(), value.len()).ok()?;
+            sizer.add_pair(key.len(), value.len()).ok()?;
         }
     }
-    let mut writer = Writer::new(Vec::new(), sizer.finish().ok()?).ok()?;
+    let mut writer = BoltWriter::new(Vec::new(), sizer.finish().ok()?).ok()?;
     for (name, pairs) in &buckets {
-        writer.bucket(name).ok()?;
+        writer.begin_bucket(name).ok()?;
         for (key, value) in pairs {
-            writer.pair(key, value).ok()?;
+            writer.add_pair(key, value).ok()?;
         }
     }
     writer.finish().ok()
 }
 
-pub(crate) fn databases() -> Vec<Vec<u8>> {
-    [1, 40].into_iter().filter_map(database).collect()
+pub(crate) fn database_seeds() -> Vec<Vec<u8>> {
+    [1, 40].into_iter().filter_map(build_database).collect()
 }

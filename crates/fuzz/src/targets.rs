@@ -4,16 +4,16 @@ use std::cell::Cell;
 use std::io;
 
 use bytes::Bytes;
-use kvorum_storage::bolt::{ReadError, Reader, Source};
+use kvorum_storage::bolt::{BoltReadError, BoltReader, ReadAt};
 use kvorum_storage::checkpoint::Manifest;
-use kvorum_storage::segment::{Damage, MergedKeys, Scrub, Segment};
+use kvorum_storage::segment::{MergedKeyTables, Segment, SegmentDamage, SegmentScrubber};
 use kvorum_transport::fuzzing;
 
 use crate::{json, network, seeds};
 
 /// A parser of files or network bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum FuzzTarget {
     /// A segment file.
     Segment,
     /// The manifest of a checkpoint.
@@ -34,24 +34,24 @@ pub enum Target {
     Json,
 }
 
-impl Target {
+impl FuzzTarget {
     /// Every target.
-    pub const ALL: [Target; 9] = [
-        Target::Segment,
-        Target::Manifest,
-        Target::Bolt,
-        Target::Http1,
-        Target::Http2,
-        Target::Hpack,
-        Target::Grpc,
-        Target::Peer,
-        Target::Json,
+    pub const ALL: [FuzzTarget; 9] = [
+        FuzzTarget::Segment,
+        FuzzTarget::Manifest,
+        FuzzTarget::Bolt,
+        FuzzTarget::Http1,
+        FuzzTarget::Http2,
+        FuzzTarget::Hpack,
+        FuzzTarget::Grpc,
+        FuzzTarget::Peer,
+        FuzzTarget::Json,
     ];
 
     /// Looks up a target by name, ignoring case.
     #[must_use]
-    pub fn of_name(name: &str) -> Option<Self> {
-        let is_named = |target: &Target| format!("{target:?}").eq_ignore_ascii_case(name);
+    pub fn from_name(name: &str) -> Option<Self> {
+        let is_named = |target: &FuzzTarget| format!("{target:?}").eq_ignore_ascii_case(name);
         Self::ALL.into_iter().find(is_named)
     }
 
@@ -62,38 +62,38 @@ impl Target {
     /// If the parser breaks an invariant.
     pub fn run(self, bytes: &[u8]) -> bool {
         match self {
-            Target::Segment => segment(bytes),
-            Target::Manifest => manifest(bytes),
-            Target::Bolt => bolt(bytes),
-            Target::Http1 => fuzzing::http1(bytes),
-            Target::Http2 => fuzzing::http2(bytes),
-            Target::Hpack => fuzzing::header_block(bytes),
-            Target::Grpc => network::grpc(bytes),
-            Target::Peer => kvorum_runtime::peer::fuzzing::stream(bytes),
-            Target::Json => json::request(bytes),
+            FuzzTarget::Segment => fuzz_segment(bytes),
+            FuzzTarget::Manifest => fuzz_manifest(bytes),
+            FuzzTarget::Bolt => fuzz_bolt(bytes),
+            FuzzTarget::Http1 => fuzzing::fuzz_http1(bytes),
+            FuzzTarget::Http2 => fuzzing::fuzz_http2(bytes),
+            FuzzTarget::Hpack => fuzzing::fuzz_header_block(bytes),
+            FuzzTarget::Grpc => network::fuzz_grpc_call(bytes),
+            FuzzTarget::Peer => kvorum_runtime::peer::fuzzing::fuzz_stream_decoder(bytes),
+            FuzzTarget::Json => json::fuzz_json_request(bytes),
         }
     }
 
-    pub(crate) fn seeds(self) -> Vec<Vec<u8>> {
+    pub(crate) fn seed_inputs(self) -> Vec<Vec<u8>> {
         match self {
-            Target::Segment => seeds::segments(),
-            Target::Manifest => seeds::manifests(),
-            Target::Bolt => seeds::databases(),
-            Target::Http1 => network::http1_requests(),
-            Target::Http2 => network::http2_connections(),
-            Target::Hpack => network::header_blocks(),
-            Target::Grpc => network::grpc_calls(),
-            Target::Peer => network::peer_streams(),
-            Target::Json => json::seeds(),
+            FuzzTarget::Segment => seeds::segment_seeds(),
+            FuzzTarget::Manifest => seeds::manifest_seeds(),
+            FuzzTarget::Bolt => seeds::database_seeds(),
+            FuzzTarget::Http1 => network::http1_seeds(),
+            FuzzTarget::Http2 => network::http2_seeds(),
+            FuzzTarget::Hpack => network::hpack_seeds(),
+            FuzzTarget::Grpc => network::grpc_seeds(),
+            FuzzTarget::Peer => network::peer_stream_seeds(),
+            FuzzTarget::Json => json::seed_inputs(),
         }
     }
 
     /// Fixes the checksums that a parser verifies first.
-    pub(crate) fn seal(self, file: &mut [u8]) {
+    pub(crate) fn repair_checksums(self, file: &mut [u8]) {
         let sealed = match self {
-            Target::Segment => seal_segment(file),
-            Target::Manifest => seal_manifest(file),
-            Target::Bolt => seal_bolt(file),
+            FuzzTarget::Segment => repair_segment_checksum(file),
+            FuzzTarget::Manifest => repair_manifest_checksums(file),
+            FuzzTarget::Bolt => repair_bolt_checksums(file),
             _ => None,
         };
         // A file too malformed to hold a checksum is left as it is.
@@ -103,26 +103,31 @@ impl Target {
 
 /// A segment that opens has sorted changes, each readable or reported as damaged. The scrub must agree with
 /// the reads.
-fn segment(bytes: &[u8]) -> bool {
+fn fuzz_segment(bytes: &[u8]) -> bool {
     let file = Bytes::copy_from_slice(bytes);
     let Ok(segment) = Segment::open(seeds::SEGMENT, file) else {
         return false;
     };
-    let changes: Vec<_> = segment.from(segment.first()).collect();
+    let changes: Vec<_> = segment.iter_from(segment.first_revision()).collect();
     let damaged = changes.iter().any(Result::is_err);
-    assert!(changes.len() <= segment.changes());
-    let positions: Vec<_> = changes.iter().flatten().map(|found| found.place).collect();
+    assert!(changes.len() <= segment.change_count());
+    let positions: Vec<_> = changes
+        .iter()
+        .flatten()
+        .map(|found| found.revision)
+        .collect();
     assert!(positions.is_sorted(), "changes must be sorted");
     for position in &positions {
         let found = segment.find(*position);
         assert!(
-            matches!(found, Ok(Some(found)) if found.place == *position),
+            matches!(found, Ok(Some(found)) if found.revision == *position),
             "lookup must find every change that iteration returns"
         );
     }
-    let _ = segment.frees_bytes(segment.first().main..=segment.last().main);
-    let _ = keys(&segment);
-    let mut scrub = Scrub::new(segment);
+    let _ = segment
+        .bytes_freed_by_compacting(segment.first_revision().main..=segment.last_revision().main);
+    let _ = walk_key_table(&segment);
+    let mut scrub = SegmentScrubber::new(segment);
     let scrubbed = loop {
         match scrub.step(100) {
             Ok((_, false)) => {}
@@ -139,18 +144,21 @@ fn segment(bytes: &[u8]) -> bool {
 }
 
 /// Iterates as the server does at startup.
-fn keys(segment: &Segment) -> Result<(), Damage> {
-    let mut rows = MergedKeys::new(std::slice::from_ref(segment))?;
+fn walk_key_table(segment: &Segment) -> Result<(), SegmentDamage> {
+    let mut rows = MergedKeyTables::new(std::slice::from_ref(segment))?;
     let mut count = 0;
     while rows.advance()?.is_some() {
         count += 1;
-        assert!(count as u64 <= segment.file_bytes(), "key table iteration must terminate");
+        assert!(
+            count as u64 <= segment.file_bytes(),
+            "key table iteration must terminate"
+        );
     }
     Ok(())
 }
 
 /// A manifest that decodes must encode to the same bytes.
-fn manifest(bytes: &[u8]) -> bool {
+fn fuzz_manifest(bytes: &[u8]) -> bool {
     match Manifest::decode(&Bytes::copy_from_slice(bytes)) {
         Ok(manifest) => {
             // Older format versions are re-encoded in the newest one.
@@ -161,18 +169,21 @@ fn manifest(bytes: &[u8]) -> bool {
             true
         }
         Err((offset, _)) => {
-            assert!(offset <= bytes.len() as u64, "the error offset must be within the file");
+            assert!(
+                offset <= bytes.len() as u64,
+                "the error offset must be within the file"
+            );
             false
         }
     }
 }
 
-struct Watched<'a> {
+struct ReadCountingSource<'a> {
     bytes: &'a [u8],
     read: Cell<u64>,
 }
 
-impl Source for &Watched<'_> {
+impl ReadAt for &ReadCountingSource<'_> {
     fn length(&self) -> io::Result<u64> {
         self.bytes.length()
     }
@@ -185,35 +196,38 @@ impl Source for &Watched<'_> {
 }
 
 /// Iterating over a bucket must not loop over the same pages.
-fn bolt(bytes: &[u8]) -> bool {
-    let source = Watched {
+fn fuzz_bolt(bytes: &[u8]) -> bool {
+    let source = ReadCountingSource {
         bytes,
         read: Cell::new(0),
     };
     let walk = || {
-        let reader = Reader::open(&source)?;
+        let reader = BoltReader::open(&source)?;
         let mut buckets = reader.buckets()?;
         while let Some(bucket) = buckets.next()? {
             let before = source.read.get();
             let mut pairs = reader.pairs(&bucket)?;
             while pairs.next()?.is_some() {}
             let read = source.read.get() - before;
-            assert!(read <= 2 * bytes.len() as u64, "pages must not be read repeatedly");
+            assert!(
+                read <= 2 * bytes.len() as u64,
+                "pages must not be read repeatedly"
+            );
         }
-        Ok::<(), ReadError>(())
+        Ok::<(), BoltReadError>(())
     };
     walk().is_ok()
 }
 
-fn number(file: &[u8], at: usize) -> Option<u64> {
+fn read_u64_at(file: &[u8], at: usize) -> Option<u64> {
     let bytes = file.get(at..at.checked_add(8)?)?;
     Some(u64::from_le_bytes(bytes.try_into().ok()?))
 }
 
 /// The checksum of header and tables; `docs/formats/segment.md`.
-fn seal_segment(file: &mut [u8]) -> Option<()> {
+fn repair_segment_checksum(file: &mut [u8]) -> Option<()> {
     let end = file.len().checked_sub(12)?;
-    let rows = number(file, end.checked_sub(24)?)?;
+    let rows = read_u64_at(file, end.checked_sub(24)?)?;
     let tables = usize::try_from(rows).ok().filter(|rows| *rows <= end)?;
     let checksum = crc32c::crc32c(file.get(..24)?);
     let checksum = crc32c::crc32c_append(checksum, file.get(tables..end)?);
@@ -223,7 +237,7 @@ fn seal_segment(file: &mut [u8]) -> Option<()> {
 }
 
 /// The checksums of head and body; `docs/formats/checkpoint.md`.
-fn seal_manifest(file: &mut [u8]) -> Option<()> {
+fn repair_manifest_checksums(file: &mut [u8]) -> Option<()> {
     let count = u32::from_le_bytes(file.get(12..16)?.try_into().ok()?) as usize;
     let head = count.checked_mul(44)?.checked_add(48)?;
     let end = file.len().checked_sub(4)?;
@@ -238,7 +252,7 @@ fn seal_manifest(file: &mut [u8]) -> Option<()> {
 }
 
 /// The checksums (FNV-1a) of both meta pages; `docs/formats/bolt.md`.
-fn seal_bolt(file: &mut [u8]) -> Option<()> {
+fn repair_bolt_checksums(file: &mut [u8]) -> Option<()> {
     for page in [0, 4096] {
         let meta = page + 16..page + 16 + 56;
         let hash = file

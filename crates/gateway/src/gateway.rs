@@ -2,75 +2,90 @@
 
 use std::time::Instant;
 
-use kvorum_transport::{AnswerBody, CallContext, Caller, MethodKind, Status, websocket};
-use kvorum_transport::{HttpAnswer, HttpBody, HttpRequest, HttpResponse};
+use kvorum_transport::{
+    CallContext, InProcessCaller, MethodKind, OutgoingHttpBody, Status, websocket,
+};
+use kvorum_transport::{HttpBody, HttpRequest, HttpResponse, StreamingHttpResponse};
 
-use crate::requests::{Carrier, Limits, Requests};
+use crate::requests::{JsonRequestLimits, JsonRequestReader, RequestProtocol};
 use crate::schema::Route;
 use crate::{headers, paths, responses, stream};
 
 /// Answers the requests under `/v3/`.
 #[derive(Clone)]
-pub struct Gateway {
-    caller: Caller,
-    limits: Limits,
+pub struct JsonGateway {
+    caller: InProcessCaller,
+    limits: JsonRequestLimits,
 }
 
-impl Gateway {
+impl JsonGateway {
     /// A gateway to the services of `caller`. Its size limits follow from `--max-request-bytes`.
     #[must_use]
-    pub fn new(caller: Caller, request_bytes_max: usize) -> Self {
+    pub fn new(caller: InProcessCaller, request_bytes_max: usize) -> Self {
         Self {
             caller,
-            limits: Limits::new(request_bytes_max),
+            limits: JsonRequestLimits::new(request_bytes_max),
         }
     }
 
     /// Whether a path belongs to the gateway.
     #[must_use]
-    pub fn serves(path: &str) -> bool {
+    pub fn serves_path(path: &str) -> bool {
         paths::is_gateway_path(path)
     }
 
     /// Answers a request. Dropping the future or the response body cancels the call.
-    pub async fn answer(&self, request: &HttpRequest, body: HttpBody) -> HttpAnswer {
-        if websocket::is_requested(request) {
-            return self.upgrade(request);
+    pub async fn handle_request(
+        &self,
+        request: &HttpRequest,
+        body: HttpBody,
+    ) -> StreamingHttpResponse {
+        if websocket::is_upgrade_request(request) {
+            return self.upgrade_to_websocket(request);
         }
-        let response = match (paths::resolve(request), headers::context(request, None)) {
+        let response = match (
+            paths::route_or_direct_response(request),
+            headers::call_context(request, None),
+        ) {
             (Ok(route), Ok(context)) => {
-                let answer = self.call(route, context, body, Carrier::Http).await;
+                let answer = self
+                    .call_service(route, context, body, RequestProtocol::Http)
+                    .await;
                 return answer.unwrap_or_else(|status| responses::error(&status).into());
             }
             (Err(response), _) => response,
             (_, Err(status)) => responses::error(&status),
         };
-        self.answer_without_call(response, body).await
+        self.discard_body_and_respond(response, body).await
     }
 
     /// Returns `response` after discarding the request body, which keeps the connection usable.
-    pub async fn answer_without_call(&self, response: HttpResponse, body: HttpBody) -> HttpAnswer {
-        self.limits.discard(body).await;
+    pub async fn discard_body_and_respond(
+        &self,
+        response: HttpResponse,
+        body: HttpBody,
+    ) -> StreamingHttpResponse {
+        self.limits.discard_body(body).await;
         response.into()
     }
 
     /// Errors are sent after the upgrade, because browsers hide the response to a failed handshake.
-    fn upgrade(&self, request: &HttpRequest) -> HttpAnswer {
+    fn upgrade_to_websocket(&self, request: &HttpRequest) -> StreamingHttpResponse {
         let bearer = headers::subprotocol_token(request);
-        let context = headers::context(request, headers::cookie_token(request).or(bearer));
-        let (route, gateway) = (paths::route(&request.path), self.clone());
+        let context = headers::call_context(request, headers::cookie_token(request).or(bearer));
+        let (route, gateway) = (paths::find_route(&request.path), self.clone());
         let respond = move |body| async move {
             let call = async {
                 gateway
-                    .call(route?, context?, body, Carrier::WebSocket)
+                    .call_service(route?, context?, body, RequestProtocol::WebSocket)
                     .await
             };
             match call.await {
                 Ok(answer) => answer.body,
-                Err(status) => AnswerBody::Whole(responses::error(&status).body),
+                Err(status) => OutgoingHttpBody::Whole(responses::error(&status).body),
             }
         };
-        let mut answer = websocket::accept(request, self.limits.json_bytes_max, respond);
+        let mut answer = websocket::accept_upgrade(request, self.limits.json_bytes_max, respond);
         if bearer.is_some() {
             answer
                 .headers
@@ -79,19 +94,19 @@ impl Gateway {
         answer
     }
 
-    async fn call(
+    async fn call_service(
         &self,
         route: &'static Route,
         context: CallContext,
         body: HttpBody,
-        protocol: Carrier,
-    ) -> Result<HttpAnswer, Status> {
-        let requests = Requests::new(body, protocol, route.request, self.limits);
+        protocol: RequestProtocol,
+    ) -> Result<StreamingHttpResponse, Status> {
+        let requests = JsonRequestReader::new(body, protocol, route.request, self.limits);
         if route.kind == MethodKind::Bidi {
-            let call = self.caller.open(route.method, context)?;
-            return Ok(stream::respond(route, call, Some(requests)).await);
+            let call = self.caller.open_stream(route.method, context)?;
+            return Ok(stream::streaming_response(route, call, Some(requests)).await);
         }
-        let request = requests.single().await?;
+        let request = requests.read_single_request().await?;
         // The client considers an expired call failed, so it must not run.
         if context
             .deadline
@@ -101,10 +116,10 @@ impl Gateway {
         }
         if route.kind == MethodKind::Unary {
             let reply = self.caller.call_lazily(route.method, context, request);
-            return responses::unary(route.response, reply.await?);
+            return responses::unary_response(route.response, reply.await?);
         }
-        let mut call = self.caller.open(route.method, context)?;
+        let mut call = self.caller.open_stream(route.method, context)?;
         call.send(request);
-        Ok(stream::respond(route, call, None).await)
+        Ok(stream::streaming_response(route, call, None).await)
     }
 }

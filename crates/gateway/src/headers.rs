@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum_transport::{CallContext, Code, HttpRequest, Metadata, Peer, Status};
+use kvorum_transport::{CallContext, Code, HttpRequest, Metadata, RemoteClient, Status};
 
 use crate::json::decode_base64;
 
@@ -11,7 +11,10 @@ use crate::json::decode_base64;
 pub(crate) const BEARER: &str = "Bearer";
 
 /// The context for the call that `request` asks for. `token` takes precedence over the `Authorization` header.
-pub(crate) fn context(request: &HttpRequest, token: Option<&str>) -> Result<CallContext, Status> {
+pub(crate) fn call_context(
+    request: &HttpRequest,
+    token: Option<&str>,
+) -> Result<CallContext, Status> {
     let invalid = |text: String| Status::new(Code::InvalidArgument, text);
     let token = token.or_else(|| request.header("authorization"));
     let mut pairs = Vec::from_iter(token.map(|token| ("authorization", token)));
@@ -39,7 +42,7 @@ pub(crate) fn context(request: &HttpRequest, token: Option<&str>) -> Result<Call
         } else {
             Instant::now().checked_add(timeout)
         },
-        peer: Arc::new(Peer {
+        peer: Arc::new(RemoteClient {
             address: request.peer.address.clone(),
             // A certificate must never identify the caller: browsers also send it with requests that other sites trigger.
             certificate_name: None,

@@ -18,4 +18,4 @@ mod responses;
 pub mod schema;
 mod stream;
 
-pub use gateway::Gateway;
+pub use gateway::JsonGateway;

@@ -1,6 +1,6 @@
 //! Finds the route or file that a request asks for.
 
-use kvorum_transport::{Code, HttpRequest, HttpResponse, Status, answers};
+use kvorum_transport::{Code, HttpRequest, HttpResponse, Status, http_responses};
 
 use crate::responses;
 use crate::schema::Route;
@@ -26,22 +26,24 @@ pub(crate) fn is_gateway_path(path: &str) -> bool {
 }
 
 /// Also accepts percent-encoded paths and the `/v3beta/` prefix.
-pub(crate) fn route(path: &str) -> Result<&'static Route, Status> {
+pub(crate) fn find_route(path: &str) -> Result<&'static Route, Status> {
     Route::find(path)
         .or_else(|| Route::find(&percent_decode(path)?.replacen("/v3beta/", "/v3/", 1)))
         .ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
 }
 
 /// The route that an HTTP request calls, or else its complete response: a file, a redirect or an error.
-pub(crate) fn resolve(request: &HttpRequest) -> Result<&'static Route, HttpResponse> {
-    match route(&request.path) {
+pub(crate) fn route_or_direct_response(
+    request: &HttpRequest,
+) -> Result<&'static Route, HttpResponse> {
+    match find_route(&request.path) {
         Ok(route) if is_post(request) => Ok(route),
         Ok(_) => Err(responses::error(&Status::new(
             Code::Unimplemented,
             "Method Not Allowed",
         ))),
         Err(not_found) => Err(openapi_file(request)
-            .or_else(|| redirect(request))
+            .or_else(|| redirect_to_clean_path(request))
             .unwrap_or_else(|| responses::error(&not_found))),
     }
 }
@@ -62,13 +64,13 @@ fn openapi_file(request: &HttpRequest) -> Option<HttpResponse> {
         .into_iter()
         .find(|(path, _)| *path == request.path)?;
     Some(match request.method.as_str() {
-        "GET" | "HEAD" => answers::ok(responses::JSON, content),
-        _ => answers::method_not_allowed("GET, HEAD"),
+        "GET" | "HEAD" => http_responses::ok(responses::JSON, content),
+        _ => http_responses::method_not_allowed("GET, HEAD"),
     })
 }
 
 /// Redirects a path with doubled slashes or dot segments to its clean form, if that is in the gateway too.
-fn redirect(request: &HttpRequest) -> Option<HttpResponse> {
+fn redirect_to_clean_path(request: &HttpRequest) -> Option<HttpResponse> {
     let mut segments = Vec::new();
     for segment in request.path.split('/') {
         match segment {

@@ -3,16 +3,18 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use kvorum_transport::answers::{self, json_string};
-use kvorum_transport::{AnswerBody, Body, BodyPieces, Code, HttpAnswer, HttpResponse, Status};
+use kvorum_transport::http_responses::{self, json_string};
+use kvorum_transport::{
+    BodyChunkSource, Code, HttpResponse, OutgoingHttpBody, ReplyBody, Status, StreamingHttpResponse,
+};
 
-use crate::json::{self, Chunks, EncodeError};
+use crate::json::{self, ChunkedJsonEncoder, EncodeError};
 use crate::schema::Message;
 
 pub(crate) const JSON: &str = "application/json";
 
-pub(crate) fn success(body: AnswerBody) -> HttpAnswer {
-    HttpAnswer {
+pub(crate) fn success(body: OutgoingHttpBody) -> StreamingHttpResponse {
+    StreamingHttpResponse {
         status: 200,
         headers: vec![
             ("Content-Type", JSON.to_owned()),
@@ -23,39 +25,42 @@ pub(crate) fn success(body: AnswerBody) -> HttpAnswer {
 }
 
 /// The response to a unary call. A large one is transcoded as the client reads it.
-pub(crate) fn unary(message: &'static Message, reply: Body) -> Result<HttpAnswer, Status> {
+pub(crate) fn unary_response(
+    message: &'static Message,
+    reply: ReplyBody,
+) -> Result<StreamingHttpResponse, Status> {
     let (length, source) = reply.into_chunks();
-    let mut rest = Chunks::new(message, length, source);
-    let first = rest.next_chunk().map_err(internal)?;
+    let mut rest = ChunkedJsonEncoder::new(message, length, source);
+    let first = rest.next_chunk().map_err(internal_error)?;
     Ok(success(if rest.is_finished() {
-        AnswerBody::Whole(first)
+        OutgoingHttpBody::Whole(first)
     } else {
-        AnswerBody::Pieces(Box::new(LargeReply {
+        OutgoingHttpBody::Chunked(Box::new(ChunkedReplyBody {
             first: Some(first),
             rest,
         }))
     }))
 }
 
-struct LargeReply<I> {
+struct ChunkedReplyBody<I> {
     first: Option<Bytes>,
-    rest: Chunks<I>,
+    rest: ChunkedJsonEncoder<I>,
 }
 
-impl<I: Iterator<Item = Bytes> + Send + 'static> BodyPieces for LargeReply<I> {
-    fn poll_piece(&mut self, _: &mut Context<'_>) -> Poll<Option<Bytes>> {
+impl<I: Iterator<Item = Bytes> + Send + 'static> BodyChunkSource for ChunkedReplyBody<I> {
+    fn poll_chunk(&mut self, _: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if self.first.is_some() || self.rest.is_finished() {
             return Poll::Ready(self.first.take());
         }
         // After an error the JSON stays unfinished, so the client cannot mistake it for the whole reply.
-        Poll::Ready(self.rest.next_chunk().map_err(internal).ok())
+        Poll::Ready(self.rest.next_chunk().map_err(internal_error).ok())
     }
 }
 
 /// One message of a stream.
 pub(crate) fn result_line(message: &'static Message, reply: &[u8]) -> Result<Bytes, Status> {
     let mut line = br#"{"result":"#.to_vec();
-    json::encode(message, reply, &mut line).map_err(internal)?;
+    json::encode(message, reply, &mut line).map_err(internal_error)?;
     line.extend_from_slice(b"}\n");
     Ok(line.into())
 }
@@ -75,7 +80,7 @@ pub(crate) fn stream_error(status: &Status) -> HttpResponse {
 
 /// The response to a failed request.
 pub(crate) fn error(status: &Status) -> HttpResponse {
-    let mut response = answers::ok(JSON, status_json(status));
+    let mut response = http_responses::ok(JSON, status_json(status));
     response.status = http_status(status.code());
     if status.code() == Code::Unauthenticated {
         response
@@ -90,7 +95,7 @@ fn status_json(status: &Status) -> String {
     format!(r#"{{"code":{code},"message":{message}}}"#)
 }
 
-fn internal(error: EncodeError) -> Status {
+fn internal_error(error: EncodeError) -> Status {
     tracing::error!(%error, "failed to encode a reply as JSON");
     Status::new(Code::Internal, error.to_string())
 }

@@ -72,7 +72,7 @@ pub(crate) enum Label {
 
 impl Field {
     /// The protobuf key: field number and wire type. Repeated numbers are not packed; no response has any.
-    pub(crate) fn key(&self) -> u64 {
+    pub(crate) fn wire_key(&self) -> u64 {
         let has_length = matches!(self.kind, Kind::String | Kind::Bytes | Kind::Message(_));
         u64::from(self.number) << 3 | if has_length { 2 } else { 0 }
     }

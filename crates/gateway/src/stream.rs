@@ -9,10 +9,11 @@ use std::task::{self, Context, Poll};
 
 use bytes::Bytes;
 use kvorum_transport::{
-    AnswerBody, BodyPieces, Code, HttpAnswer, Status, StreamEvent, StreamingCall,
+    BodyChunkSource, Code, OutgoingHttpBody, Status, StreamEvent, StreamingCall,
+    StreamingHttpResponse,
 };
 
-use crate::requests::Requests;
+use crate::requests::JsonRequestReader;
 use crate::responses;
 use crate::schema::Route;
 
@@ -23,12 +24,12 @@ const EMPTY_WATCH: &str =
 
 /// Responds once the call has its first reply, so that an early error gets its own HTTP status. `requests` is `None`
 /// if the call has its only request already.
-pub(crate) async fn respond(
+pub(crate) async fn streaming_response(
     route: &'static Route,
     call: StreamingCall,
-    requests: Option<Requests>,
-) -> HttpAnswer {
-    let mut stream = Box::new(Stream {
+    requests: Option<JsonRequestReader>,
+) -> StreamingHttpResponse {
+    let mut stream = Box::new(JsonStreamingCall {
         route,
         call,
         requests,
@@ -38,34 +39,34 @@ pub(crate) async fn respond(
     match stream.next_line().await {
         Err(status) => responses::stream_error(&status).into(),
         first => {
-            let lines = Lines(Some(Box::pin(ready((first, stream)))));
-            responses::success(AnswerBody::Pieces(Box::new(lines)))
+            let lines = JsonLinesBody(Some(Box::pin(ready((first, stream)))));
+            responses::success(OutgoingHttpBody::Chunked(Box::new(lines)))
         }
     }
 }
 
 /// `None` is the regular end of a stream.
-type Line = Result<Option<Bytes>, Status>;
+type LineResult = Result<Option<Bytes>, Status>;
 
-struct Stream {
+struct JsonStreamingCall {
     route: &'static Route,
     call: StreamingCall,
     /// `None` after the last request.
-    requests: Option<Requests>,
+    requests: Option<JsonRequestReader>,
     accepts_requests: bool,
     /// This is a watch before its first request. The service would ignore an empty one and stay silent forever.
     needs_request: bool,
 }
 
-impl Stream {
-    async fn next_line(&mut self) -> Line {
+impl JsonStreamingCall {
+    async fn next_line(&mut self) -> LineResult {
         loop {
             let event = match &mut self.requests {
                 Some(requests) if self.accepts_requests => tokio::select! {
                     biased;
                     event = self.call.next() => event,
-                    request = requests.next() => {
-                        self.forward(request?)?;
+                    request = requests.next_request() => {
+                        self.forward_request(request?)?;
                         // One chunk may hold thousands of requests.
                         tokio::task::coop::consume_budget().await;
                         continue;
@@ -83,7 +84,7 @@ impl Stream {
         }
     }
 
-    fn forward(&mut self, request: Option<Bytes>) -> Result<(), Status> {
+    fn forward_request(&mut self, request: Option<Bytes>) -> Result<(), Status> {
         if std::mem::take(&mut self.needs_request) && request.as_ref().is_none_or(Bytes::is_empty) {
             return Err(Status::new(Code::InvalidArgument, EMPTY_WATCH));
         }
@@ -91,19 +92,19 @@ impl Stream {
             self.accepts_requests = self.call.send(request);
         } else {
             self.requests = None;
-            self.call.finish();
+            self.call.close_send();
         }
         Ok(())
     }
 }
 
-type NextLine = Pin<Box<dyn Future<Output = (Line, Box<Stream>)> + Send>>;
+type NextLineFuture = Pin<Box<dyn Future<Output = (LineResult, Box<JsonStreamingCall>)> + Send>>;
 
 /// The body of a stream. Each line is exactly one HTTP chunk, because clients such as etcd3gw parse chunks, not lines.
-struct Lines(Option<NextLine>);
+struct JsonLinesBody(Option<NextLineFuture>);
 
-impl BodyPieces for Lines {
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+impl BodyChunkSource for JsonLinesBody {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let Some(next) = &mut self.0 else {
             return Poll::Ready(None);
         };

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 /// Formats an error followed by its sources, skipping any that the message already includes.
-pub fn with_causes(error: &dyn Error) -> String {
+pub fn format_error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
@@ -23,20 +23,23 @@ mod tests {
 
     use anyhow::Context as _;
 
-    use super::with_causes;
+    use super::format_error_chain;
 
     #[derive(Debug, thiserror::Error)]
     #[error("open x: {source}")]
-    struct Repeats {
+    struct ErrorIncludingSource {
         source: io::Error,
     }
 
     #[test]
-    fn causes_are_told_once() {
+    fn error_chain_prints_each_cause_once() {
         let cause = || io::Error::from(io::ErrorKind::NotFound);
-        let repeated = anyhow::Error::from(Repeats { source: cause() });
-        assert_eq!(with_causes(&*repeated), "open x: entity not found");
+        let repeated = anyhow::Error::from(ErrorIncludingSource { source: cause() });
+        assert_eq!(format_error_chain(&*repeated), "open x: entity not found");
         let outer = Err::<(), _>(repeated).context("no start").unwrap_err();
-        assert_eq!(with_causes(&*outer), "no start: open x: entity not found");
+        assert_eq!(
+            format_error_chain(&*outer),
+            "no start: open x: entity not found"
+        );
     }
 }

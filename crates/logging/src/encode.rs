@@ -15,17 +15,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use super::line::{Level, Line};
+use super::line::{LogLevel, LogLine};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
+pub(super) enum LogFormat {
     /// One JSON object per line.
     Json,
     /// Columns with tabs between them, the fields as one JSON object at the end.
     Console,
 }
 
-impl Format {
+impl LogFormat {
     /// Reads a value of `--log-format`; empty means JSON.
     pub(super) fn parse(text: &str) -> Option<Self> {
         match text {
@@ -36,27 +36,27 @@ impl Format {
     }
 
     /// The result ends with a newline.
-    pub(super) fn encode(self, line: &Line, now: SystemTime) -> String {
-        let time = timestamp(now);
+    pub(super) fn encode(self, line: &LogLine, now: SystemTime) -> String {
+        let time = format_timestamp(now);
         match self {
-            Self::Json => json(line, &time),
-            Self::Console => console(line, &time),
+            Self::Json => encode_json(line, &time),
+            Self::Console => encode_console(line, &time),
         }
     }
 }
 
 /// An encoded line, with the fields that the journal stores separately.
 #[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) level: Level,
+pub(super) struct EncodedLogLine {
+    pub(super) level: LogLevel,
     pub(super) caller: String,
     /// The whole line, including the line feed.
     pub(super) text: String,
-    pub(super) format: Format,
+    pub(super) format: LogFormat,
 }
 
-impl Entry {
-    pub(super) fn new(line: &Line, format: Format) -> Self {
+impl EncodedLogLine {
+    pub(super) fn new(line: &LogLine, format: LogFormat) -> Self {
         Self {
             level: line.level,
             caller: line.caller.clone(),
@@ -66,22 +66,22 @@ impl Entry {
     }
 }
 
-fn json(line: &Line, time: &str) -> String {
+fn encode_json(line: &LogLine, time: &str) -> String {
     let mut out = String::with_capacity(128 + 32 * line.fields.len());
     out.push_str("{\"level\":\"");
     out.push_str(line.level.name());
     out.push_str("\",\"ts\":\"");
     out.push_str(time);
     out.push_str("\",\"caller\":");
-    push_text(&mut out, &line.caller);
+    push_json_string(&mut out, &line.caller);
     out.push_str(",\"msg\":");
-    push_text(&mut out, &line.message);
+    push_json_string(&mut out, &line.message);
     push_fields(&mut out, line, ",");
     out.push_str("}\n");
     out
 }
 
-fn console(line: &Line, time: &str) -> String {
+fn encode_console(line: &LogLine, time: &str) -> String {
     let mut out = format!("{time}\t{}\t{}\t", line.level.name(), line.caller);
     // Keep each event on one line.
     out.push_str(&line.message.replace(['\n', '\r'], " "));
@@ -94,18 +94,18 @@ fn console(line: &Line, time: &str) -> String {
     out
 }
 
-fn push_fields(out: &mut String, line: &Line, first_separator: &str) {
+fn push_fields(out: &mut String, line: &LogLine, first_separator: &str) {
     let mut separator = first_separator;
     for (name, value) in &line.fields {
         out.push_str(separator);
-        push_text(out, name);
+        push_json_string(out, name);
         // Writing to a string does not fail.
         let _ = write!(out, ":{value}");
         separator = ",";
     }
 }
 
-fn push_text(out: &mut String, text: &str) {
+fn push_json_string(out: &mut String, text: &str) {
     // Writing to a string does not fail.
     let _ = write!(out, "{}", Value::from(text));
 }
@@ -113,7 +113,7 @@ fn push_text(out: &mut String, text: &str) {
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
 /// A time as `2006-01-02T15:04:05.000000Z`.
-pub(super) fn timestamp(time: SystemTime) -> String {
+pub(super) fn format_timestamp(time: SystemTime) -> String {
     let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let seconds = since_epoch.as_secs();
     let (year, month, day) = civil_date(seconds / DAY_SECONDS);
@@ -136,7 +136,8 @@ fn civil_date(days: u64) -> (u64, u64, u64) {
     const DAYS_FROM_YEAR_ZERO: u64 = 719_468;
     let days = days + DAYS_FROM_YEAR_ZERO;
     let (era, day_of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let year_of_era =
+        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
@@ -153,14 +154,14 @@ fn civil_date(days: u64) -> (u64, u64, u64) {
 mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
-    use super::{Format, timestamp};
-    use crate::{Level, Line};
+    use super::{LogFormat, format_timestamp};
+    use crate::{LogLevel, LogLine};
 
     #[test]
     fn times_are_utc_with_microseconds() {
         let check = |seconds: u64, micros: u32, text: &str| {
             let time = UNIX_EPOCH + Duration::new(seconds, micros * 1000);
-            assert_eq!(timestamp(time), text);
+            assert_eq!(format_timestamp(time), text);
         };
         check(0, 0, "1970-01-01T00:00:00.000000Z");
         check(951_782_399, 5, "2000-02-28T23:59:59.000005Z");
@@ -170,20 +171,20 @@ mod tests {
         check(4_107_542_400, 0, "2100-03-01T00:00:00.000000Z");
     }
 
-    fn line() -> Line {
-        Line::at(
-            Level::Warn,
+    fn sample_line() -> LogLine {
+        LogLine::with_caller(
+            LogLevel::Warn,
             "server/main.rs:7".to_owned(),
             "say \"hi\"\nthere",
         )
         .field("count", 5)
-        .texts("urls", ["http://a:1"])
+        .list_field("urls", ["http://a:1"])
     }
 
     #[test]
-    fn a_json_line_is_one_object_with_the_fields_behind() {
+    fn json_line_has_standard_keys_before_custom_fields() {
         assert_eq!(
-            Format::Json.encode(&line(), UNIX_EPOCH),
+            LogFormat::Json.encode(&sample_line(), UNIX_EPOCH),
             "{\"level\":\"warn\",\"ts\":\"1970-01-01T00:00:00.000000Z\",\
              \"caller\":\"server/main.rs:7\",\"msg\":\"say \\\"hi\\\"\\nthere\",\
              \"count\":5,\"urls\":[\"http://a:1\"]}\n"
@@ -191,9 +192,9 @@ mod tests {
     }
 
     #[test]
-    fn a_console_line_stays_on_one_line() {
+    fn console_format_replaces_newlines_in_messages() {
         assert_eq!(
-            Format::Console.encode(&line(), UNIX_EPOCH),
+            LogFormat::Console.encode(&sample_line(), UNIX_EPOCH),
             "1970-01-01T00:00:00.000000Z\twarn\tserver/main.rs:7\tsay \"hi\" there\t\
              {\"count\":5,\"urls\":[\"http://a:1\"]}\n"
         );

@@ -11,51 +11,52 @@ use tracing::level_filters::LevelFilter;
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
-use super::line::{Level, Line, short_place};
+use super::line::{LogLevel, LogLine, short_source_location};
 
 /// Target prefixes of our own crates.
 const OWN_TARGETS: [&str; 2] = ["kvorum", "etcd"];
 
 #[derive(Debug)]
-pub(super) struct Events {
-    pub(super) lowest: Level,
+pub(super) struct LogLayer {
+    pub(super) min_level: LogLevel,
 }
 
-impl Events {
-    fn wants(&self, metadata: &Metadata<'_>) -> bool {
-        let Some(level) = level_of(metadata) else {
+impl LogLayer {
+    fn should_log(&self, metadata: &Metadata<'_>) -> bool {
+        let Some(level) = event_level(metadata) else {
             return false;
         };
         let own = OWN_TARGETS
             .iter()
             .any(|target| metadata.target().starts_with(target));
-        !metadata.is_span() && level >= self.lowest && (own || level >= Level::Warn)
+        !metadata.is_span() && level >= self.min_level && (own || level >= LogLevel::Warn)
     }
 }
 
-impl<S: Subscriber> Layer<S> for Events {
+impl<S: Subscriber> Layer<S> for LogLayer {
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        self.wants(metadata)
+        self.should_log(metadata)
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(match self.lowest {
-            Level::Debug => LevelFilter::DEBUG,
-            Level::Info => LevelFilter::INFO,
-            Level::Warn => LevelFilter::WARN,
-            Level::Error => LevelFilter::ERROR,
-            Level::Panic | Level::Fatal => LevelFilter::OFF,
+        Some(match self.min_level {
+            LogLevel::Debug => LevelFilter::DEBUG,
+            LogLevel::Info => LevelFilter::INFO,
+            LogLevel::Warn => LevelFilter::WARN,
+            LogLevel::Error => LevelFilter::ERROR,
+            LogLevel::Panic | LogLevel::Fatal => LevelFilter::OFF,
         })
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let metadata = event.metadata();
-        let Some(level) = level_of(metadata) else {
+        let Some(level) = event_level(metadata) else {
             return;
         };
-        let caller = short_place(metadata.file().unwrap_or(""), metadata.line().unwrap_or(0));
-        let mut fields = Fields {
-            line: Line::at(level, caller, ""),
+        let caller =
+            short_source_location(metadata.file().unwrap_or(""), metadata.line().unwrap_or(0));
+        let mut fields = EventFieldCollector {
+            line: LogLine::with_caller(level, caller, ""),
         };
         event.record(&mut fields);
         fields.line.write();
@@ -63,22 +64,22 @@ impl<S: Subscriber> Layer<S> for Events {
 }
 
 /// The level of an event; `None` for the level `trace`, which etcd does not have.
-fn level_of(metadata: &Metadata<'_>) -> Option<Level> {
+fn event_level(metadata: &Metadata<'_>) -> Option<LogLevel> {
     match *metadata.level() {
-        tracing::Level::ERROR => Some(Level::Error),
-        tracing::Level::WARN => Some(Level::Warn),
-        tracing::Level::INFO => Some(Level::Info),
-        tracing::Level::DEBUG => Some(Level::Debug),
+        tracing::Level::ERROR => Some(LogLevel::Error),
+        tracing::Level::WARN => Some(LogLevel::Warn),
+        tracing::Level::INFO => Some(LogLevel::Info),
+        tracing::Level::DEBUG => Some(LogLevel::Debug),
         tracing::Level::TRACE => None,
     }
 }
 
-struct Fields {
-    line: Line,
+struct EventFieldCollector {
+    line: LogLine,
 }
 
-impl Fields {
-    fn add(&mut self, field: &Field, value: Value) {
+impl EventFieldCollector {
+    fn add_field(&mut self, field: &Field, value: Value) {
         if field.name() == "message" {
             let text = value
                 .as_str()
@@ -91,32 +92,32 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for EventFieldCollector {
     fn record_f64(&mut self, field: &Field, value: f64) {
-        self.add(field, value.into());
+        self.add_field(field, value.into());
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.add(field, value.into());
+        self.add_field(field, value.into());
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.add(field, value.into());
+        self.add_field(field, value.into());
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.add(field, value.into());
+        self.add_field(field, value.into());
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.add(field, value.into());
+        self.add_field(field, value.into());
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.add(field, value.to_string().into());
+        self.add_field(field, value.to_string().into());
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.add(field, format!("{value:?}").into());
+        self.add_field(field, format!("{value:?}").into());
     }
 }

@@ -1,6 +1,6 @@
 //! Logging in etcd's format.
 //!
-//! Most code emits `tracing` events; startup code that logs lists or many fields builds a [`Line`]. The
+//! Most code emits `tracing` events; startup code that logs lists or many fields builds a [`LogLine`]. The
 //! global logger encodes each line and queues it for its outputs. Each output has its own thread, so a
 //! blocked output delays nothing else. Before [`init`], lines at `info` and above go to standard error as
 //! JSON.
@@ -29,16 +29,16 @@ use std::time::{Instant, SystemTime};
 
 use tracing_subscriber::layer::SubscriberExt as _;
 
-pub use causes::with_causes;
-pub use line::{Level, Line};
+pub use causes::format_error_chain;
+pub use line::{LogLevel, LogLine};
 pub use settings::LogSettings;
 pub use writer::dropped_lines;
 
-use encode::{Entry, Format};
-use events::Events;
-use output::Output;
-use rotation::Policy;
-use writer::Writer;
+use encode::{EncodedLogLine, LogFormat};
+use events::LogLayer;
+use output::LogOutput;
+use rotation::RotationPolicy;
+use writer::BackgroundLogWriter;
 
 /// Exit status after a panic, as in Go.
 const PANIC_STATUS: i32 = 2;
@@ -48,9 +48,9 @@ static LOGGER: OnceLock<Logger> = OnceLock::new();
 
 /// The logger before [`init`].
 static EARLY: LazyLock<Logger> = LazyLock::new(|| Logger {
-    lowest: Level::Info,
-    format: Format::Json,
-    outputs: vec![Writer::stderr()],
+    min_level: LogLevel::Info,
+    format: LogFormat::Json,
+    outputs: vec![BackgroundLogWriter::stderr()],
 });
 
 /// Why the log could not be set up.
@@ -78,15 +78,15 @@ pub enum LogError {
     Journal(io::Error),
     /// Logging is already initialized.
     #[error("logging is already initialized")]
-    Twice,
+    AlreadyInitialized,
 }
 
 /// Checks a value of `--log-level`.
 ///
 /// # Errors
 /// The level is unknown.
-pub fn check_level(text: &str) -> Result<Level, LogError> {
-    Level::parse(text).ok_or_else(|| LogError::Level(text.to_owned()))
+pub fn check_level(text: &str) -> Result<LogLevel, LogError> {
+    LogLevel::parse(text).ok_or_else(|| LogError::Level(text.to_owned()))
 }
 
 /// Checks a value of `--log-format`.
@@ -94,7 +94,7 @@ pub fn check_level(text: &str) -> Result<Level, LogError> {
 /// # Errors
 /// The format is unknown.
 pub fn check_format(text: &str) -> Result<(), LogError> {
-    Format::parse(text)
+    LogFormat::parse(text)
         .map(|_| ())
         .ok_or_else(|| LogError::Format(text.to_owned()))
 }
@@ -104,7 +104,9 @@ pub fn check_format(text: &str) -> Result<(), LogError> {
 /// # Errors
 /// It is not a JSON object of the known settings.
 pub fn check_rotation(json: &str) -> Result<(), LogError> {
-    Policy::parse(json).map(drop).map_err(LogError::Rotation)
+    RotationPolicy::parse(json)
+        .map(drop)
+        .map_err(LogError::Rotation)
 }
 
 /// Sets up the log of the process and the panic hook.
@@ -113,21 +115,24 @@ pub fn check_rotation(json: &str) -> Result<(), LogError> {
 /// The settings are wrong, an output cannot be opened, or the log was set up before.
 pub fn init(settings: &LogSettings) -> Result<(), LogError> {
     let logger = Logger::open(settings)?;
-    let min_level = logger.lowest;
-    LOGGER.set(logger).map_err(|_| LogError::Twice)?;
-    let subscriber = tracing_subscriber::registry().with(Events { lowest: min_level });
-    tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::Twice)?;
-    take_over_panics();
+    let min_level = logger.min_level;
+    LOGGER
+        .set(logger)
+        .map_err(|_| LogError::AlreadyInitialized)?;
+    let subscriber = tracing_subscriber::registry().with(LogLayer { min_level });
+    tracing::subscriber::set_global_default(subscriber)
+        .map_err(|_| LogError::AlreadyInitialized)?;
+    install_panic_hook();
     Ok(())
 }
 
 /// Makes any panic log a line and exit with status 2. [`init`] calls this too; call it first in `main` to
 /// cover earlier panics.
-pub fn take_over_panics() {
-    std::panic::set_hook(Box::new(end_with_panic));
+pub fn install_panic_hook() {
+    std::panic::set_hook(Box::new(log_panic_and_exit));
 }
 
-impl Line {
+impl LogLine {
     /// Writes the line to the log of the process, or to standard error before [`init`].
     pub fn write(&self) {
         match LOGGER.get() {
@@ -149,36 +154,36 @@ pub fn flush() {
 
 #[derive(Debug)]
 struct Logger {
-    lowest: Level,
-    format: Format,
-    outputs: Vec<Writer>,
+    min_level: LogLevel,
+    format: LogFormat,
+    outputs: Vec<BackgroundLogWriter>,
 }
 
 impl Logger {
     fn open(settings: &LogSettings) -> Result<Self, LogError> {
         let min_level = check_level(&settings.level)?;
-        let format = Format::parse(&settings.format)
+        let format = LogFormat::parse(&settings.format)
             .ok_or_else(|| LogError::Format(settings.format.clone()))?;
         let rotation = settings
             .rotation
-            .then(|| Policy::parse(&settings.rotation_json));
+            .then(|| RotationPolicy::parse(&settings.rotation_json));
         let rotation = rotation.transpose().map_err(LogError::Rotation)?;
         Ok(Self {
-            lowest: min_level,
+            min_level,
             format,
             outputs: open_outputs(&settings.outputs, rotation)?,
         })
     }
 
-    fn write(&self, line: &Line) {
-        if line.level < self.lowest || self.outputs.is_empty() {
+    fn write(&self, line: &LogLine) {
+        if line.level < self.min_level || self.outputs.is_empty() {
             return;
         }
-        let entry = Arc::new(Entry::new(line, self.format));
+        let entry = Arc::new(EncodedLogLine::new(line, self.format));
         for output in &self.outputs {
             output.push(&entry);
         }
-        if line.level >= Level::Panic {
+        if line.level >= LogLevel::Panic {
             self.flush();
         }
     }
@@ -194,43 +199,43 @@ impl Logger {
 /// Opens `--log-outputs`. `/dev/null` disables all outputs; `default` and `stderr` are the same output.
 fn open_outputs(
     names: &BTreeSet<OsString>,
-    rotation: Option<Policy>,
-) -> Result<Vec<Writer>, LogError> {
+    rotation: Option<RotationPolicy>,
+) -> Result<Vec<BackgroundLogWriter>, LogError> {
     let has = |name: &str| names.contains(OsStr::new(name));
     if has("/dev/null") {
         return Ok(Vec::new());
     }
     let mut outputs = Vec::new();
     if names.is_empty() || has("default") || has("stderr") {
-        outputs.push(Writer::stderr());
+        outputs.push(BackgroundLogWriter::stderr());
     }
     for name in names {
         let output = match name.to_str() {
             Some("default" | "stderr") => continue,
-            Some("stdout") => Output::Stdout,
-            Some("systemd/journal") => Output::journal().map_err(LogError::Journal)?,
+            Some("stdout") => LogOutput::Stdout,
+            Some("systemd/journal") => LogOutput::connect_journal().map_err(LogError::Journal)?,
             _ => rotation
                 .map_or_else(
-                    || Output::file(name),
-                    |policy| Output::rotated_file(name.as_ref(), policy),
+                    || LogOutput::open_file(name),
+                    |policy| LogOutput::open_rotating_file(name.as_ref(), policy),
                 )
                 .map_err(|source| LogError::File {
                     path: name.clone(),
                     source,
                 })?,
         };
-        outputs.push(Writer::start(output));
+        outputs.push(BackgroundLogWriter::start(output));
     }
     Ok(outputs)
 }
 
 /// The current time in the log's format.
-pub fn timestamp() -> String {
-    encode::timestamp(SystemTime::now())
+pub fn current_timestamp() -> String {
+    encode::format_timestamp(SystemTime::now())
 }
 
 /// Exits immediately, before another thread can act on inconsistent state.
-fn end_with_panic(info: &PanicHookInfo<'_>) {
+fn log_panic_and_exit(info: &PanicHookInfo<'_>) {
     static PANICKED: AtomicBool = AtomicBool::new(false);
     if PANICKED.swap(true, Ordering::SeqCst) {
         // Report only the first panic; this one may come from the logger itself.
@@ -241,11 +246,11 @@ fn end_with_panic(info: &PanicHookInfo<'_>) {
         .unwrap_or("panic without a message")
         .to_owned();
     let location = info.location().map_or_else(String::new, |location| {
-        line::short_place(location.file(), location.line())
+        line::short_source_location(location.file(), location.line())
     });
-    Line::at(Level::Panic, location, message)
-        .text("thread", std::thread::current().name().unwrap_or("unnamed"))
-        .text("stacktrace", std::backtrace::Backtrace::force_capture())
+    LogLine::with_caller(LogLevel::Panic, location, message)
+        .display_field("thread", std::thread::current().name().unwrap_or("unnamed"))
+        .display_field("stacktrace", std::backtrace::Backtrace::force_capture())
         .write();
     std::process::exit(PANIC_STATUS);
 }

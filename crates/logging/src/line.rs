@@ -7,7 +7,7 @@ use serde_json::Value;
 
 /// Log levels in increasing severity. The two highest are used only when the process exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum LogLevel {
     /// Details for troubleshooting.
     Debug,
     /// Normal events of interest to operators.
@@ -22,7 +22,7 @@ pub enum Level {
     Fatal,
 }
 
-impl Level {
+impl LogLevel {
     /// The name used in log lines.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -56,40 +56,48 @@ impl Level {
 
 /// A line of the log.
 #[derive(Clone, Debug)]
-pub struct Line {
-    pub(super) level: Level,
+pub struct LogLine {
+    pub(super) level: LogLevel,
     pub(super) caller: String,
     pub(super) message: Cow<'static, str>,
     pub(super) fields: Vec<(Cow<'static, str>, Value)>,
 }
 
-impl Line {
+impl LogLine {
     /// Creates a line with the caller's source location.
     #[track_caller]
-    pub fn new(level: Level, message: impl Into<Cow<'static, str>>) -> Self {
+    pub fn new(level: LogLevel, message: impl Into<Cow<'static, str>>) -> Self {
         let location = Location::caller();
-        Self::at(level, short_place(location.file(), location.line()), message)
+        Self::with_caller(
+            level,
+            short_source_location(location.file(), location.line()),
+            message,
+        )
     }
 
     /// Creates an `info` line.
     #[track_caller]
     pub fn info(message: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(Level::Info, message)
+        Self::new(LogLevel::Info, message)
     }
 
     /// Creates a `warn` line.
     #[track_caller]
     pub fn warn(message: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(Level::Warn, message)
+        Self::new(LogLevel::Warn, message)
     }
 
     /// Creates a `fatal` line. The caller must exit the process.
     #[track_caller]
     pub fn fatal(message: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(Level::Fatal, message)
+        Self::new(LogLevel::Fatal, message)
     }
 
-    pub(super) fn at(level: Level, caller: String, message: impl Into<Cow<'static, str>>) -> Self {
+    pub(super) fn with_caller(
+        level: LogLevel,
+        caller: String,
+        message: impl Into<Cow<'static, str>>,
+    ) -> Self {
         Self {
             level,
             caller,
@@ -107,13 +115,17 @@ impl Line {
 
     /// Adds a string field, formatted with `Display`.
     #[must_use]
-    pub fn text(self, name: impl Into<Cow<'static, str>>, value: impl std::fmt::Display) -> Self {
+    pub fn display_field(
+        self,
+        name: impl Into<Cow<'static, str>>,
+        value: impl std::fmt::Display,
+    ) -> Self {
         self.field(name, value.to_string())
     }
 
     /// Adds a field that holds a list of strings.
     #[must_use]
-    pub fn texts<T: ToString>(
+    pub fn list_field<T: ToString>(
         self,
         name: impl Into<Cow<'static, str>>,
         values: impl IntoIterator<Item = T>,
@@ -127,7 +139,7 @@ impl Line {
 
     /// The severity.
     #[must_use]
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> LogLevel {
         self.level
     }
 
@@ -139,7 +151,7 @@ impl Line {
 
     /// The value of a field.
     #[must_use]
-    pub fn value(&self, name: &str) -> Option<&Value> {
+    pub fn field_value(&self, name: &str) -> Option<&Value> {
         self.fields
             .iter()
             .find(|(field, _)| field == name)
@@ -149,9 +161,11 @@ impl Line {
 
 /// Formats a location like `server/runtime.rs:123`: the crate and the path below `src` for our code,
 /// otherwise the last two path components.
-pub(super) fn short_place(file: &str, line: u32) -> String {
+pub(super) fn short_source_location(file: &str, line: u32) -> String {
     if let Some((directory, rest)) = file.rsplit_once("/src/") {
-        let name = directory.rsplit_once('/').map_or(directory, |(_, name)| name);
+        let name = directory
+            .rsplit_once('/')
+            .map_or(directory, |(_, name)| name);
         if file.starts_with("crates/") || file.contains("/crates/") {
             return format!("{name}/{rest}:{line}");
         }
@@ -165,11 +179,12 @@ pub(super) fn short_place(file: &str, line: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::short_place;
+    use super::short_source_location;
 
     #[test]
-    fn a_place_is_short_and_tells_the_crate() {
-        let check = |file: &str, expected: &str| assert_eq!(short_place(file, 7), expected);
+    fn source_location_is_shortened_to_crate_and_file() {
+        let check =
+            |file: &str, expected: &str| assert_eq!(short_source_location(file, 7), expected);
         check("crates/runtime/src/peer/mod.rs", "runtime/peer/mod.rs:7");
         check("/build/crates/server/src/main.rs", "server/main.rs:7");
         check(

@@ -12,15 +12,15 @@ use std::path::Path;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 
-use super::encode::Entry;
-use super::line::Level;
-use super::rotation::{Policy, Rotation};
+use super::encode::EncodedLogLine;
+use super::line::LogLevel;
+use super::rotation::{LogRotator, RotationPolicy};
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 /// A destination for log lines. Writes may block indefinitely.
 #[derive(Debug)]
-pub(super) enum Output {
+pub(super) enum LogOutput {
     Stderr,
     Stdout,
     File(LogFile),
@@ -33,30 +33,30 @@ pub(super) enum Output {
 pub(super) struct LogFile {
     file: File,
     /// Whether the last line was cut off, as on a full disk.
-    torn: bool,
-    rotation: Option<Rotation>,
+    ends_mid_line: bool,
+    rotation: Option<LogRotator>,
 }
 
-impl Output {
+impl LogOutput {
     /// Opens or creates a file for appending.
-    pub(super) fn file(path: impl AsRef<Path>) -> io::Result<Self> {
+    pub(super) fn open_file(path: impl AsRef<Path>) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).open(path)?;
         Ok(Self::File(LogFile::new(file)))
     }
 
     /// Opens a log file that is rotated. Devices and pipes are opened without rotation.
-    pub(super) fn rotated_file(path: &Path, policy: Policy) -> io::Result<Self> {
+    pub(super) fn open_rotating_file(path: &Path, policy: RotationPolicy) -> io::Result<Self> {
         if path.metadata().is_ok_and(|found| !found.is_file()) {
-            return Self::file(path);
+            return Self::open_file(path);
         }
-        let (file, rotation) = Rotation::open(path, policy)?;
+        let (file, rotation) = LogRotator::open(path, policy)?;
         Ok(Self::File(LogFile {
             rotation: Some(rotation),
             ..LogFile::new(file)
         }))
     }
 
-    pub(super) fn journal() -> io::Result<Self> {
+    pub(super) fn connect_journal() -> io::Result<Self> {
         let socket = UnixDatagram::unbound()?;
         socket.connect(JOURNAL_SOCKET)?;
         Ok(Self::Journal(socket))
@@ -66,13 +66,13 @@ impl Output {
     ///
     /// # Errors
     /// The line was not written, or only partially.
-    pub(super) fn write(&mut self, entry: &Entry) -> io::Result<()> {
+    pub(super) fn write(&mut self, entry: &EncodedLogLine) -> io::Result<()> {
         match self {
             // Bypass the standard library's handles, whose locks would be held while this blocks.
             Self::Stderr => write_all(io::stderr().as_fd(), &mut entry.text.as_bytes()),
             Self::Stdout => write_all(io::stdout().as_fd(), &mut entry.text.as_bytes()),
             Self::File(file) => file.write(&entry.text),
-            Self::Journal(socket) => socket.send(&journal_entry(entry)).map(drop),
+            Self::Journal(socket) => socket.send(&encode_journal_entry(entry)).map(drop),
         }
     }
 }
@@ -81,22 +81,22 @@ impl LogFile {
     pub(super) fn new(file: File) -> Self {
         Self {
             file,
-            torn: false,
+            ends_mid_line: false,
             rotation: None,
         }
     }
 
     fn write(&mut self, text: &str) -> io::Result<()> {
-        if self.torn {
+        if self.ends_mid_line {
             write_all(self.file.as_fd(), &mut "\n".as_bytes())?;
-            self.torn = false;
+            self.ends_mid_line = false;
         }
         if let Some(rotation) = &mut self.rotation {
-            rotation.before_write(&mut self.file, text.len());
+            rotation.rotate_if_full(&mut self.file, text.len());
         }
         let mut rest = text.as_bytes();
         let written = write_all(self.file.as_fd(), &mut rest);
-        self.torn = !rest.is_empty() && rest.len() < text.len();
+        self.ends_mid_line = !rest.is_empty() && rest.len() < text.len();
         written
     }
 }
@@ -124,13 +124,13 @@ fn write_all(output: BorrowedFd<'_>, bytes: &mut &[u8]) -> io::Result<()> {
 /// can contain newlines.
 ///
 /// Source: v3.7.1 `client/pkg/logutil/zap_journal.go` for the fields and the priorities.
-fn journal_entry(entry: &Entry) -> Vec<u8> {
+fn encode_journal_entry(entry: &EncodedLogLine) -> Vec<u8> {
     let priority = match entry.level {
-        Level::Debug => 7,
-        Level::Info => 6,
-        Level::Warn => 4,
-        Level::Error => 3,
-        Level::Panic | Level::Fatal => 2,
+        LogLevel::Debug => 7,
+        LogLevel::Info => 6,
+        LogLevel::Warn => 4,
+        LogLevel::Error => 3,
+        LogLevel::Panic | LogLevel::Fatal => 2,
     };
     let package = entry
         .caller
@@ -147,17 +147,17 @@ fn journal_entry(entry: &Entry) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::encode::{Entry, Format};
-    use super::super::line::Line;
-    use super::{Level, journal_entry};
+    use super::super::encode::{EncodedLogLine, LogFormat};
+    use super::super::line::LogLine;
+    use super::{LogLevel, encode_journal_entry};
 
     #[test]
     fn a_journal_entry_carries_priority_and_message() {
-        let line = Line::at(Level::Error, "server/main.rs:7".to_owned(), "x");
-        let mut entry = Entry::new(&line, Format::Json);
+        let line = LogLine::with_caller(LogLevel::Error, "server/main.rs:7".to_owned(), "x");
+        let mut entry = EncodedLogLine::new(&line, LogFormat::Json);
         entry.text = "{}\n".to_owned();
         assert_eq!(
-            journal_entry(&entry),
+            encode_journal_entry(&entry),
             b"PRIORITY=3\nPACKAGE=server\nSYSLOG_IDENTIFIER=etcd\nMESSAGE\n\
               \x03\0\0\0\0\0\0\0{}\n\n"
         );

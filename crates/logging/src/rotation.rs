@@ -16,28 +16,28 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 use std::sync::mpsc::{self, SyncSender};
 
-use backups::Backups;
-pub(super) use policy::Policy;
+use backups::LogBackups;
+pub(super) use policy::RotationPolicy;
 
 /// The rotation of one log file.
 #[derive(Debug)]
-pub(super) struct Rotation {
-    backups: Backups,
+pub(super) struct LogRotator {
+    backups: LogBackups,
     /// Wakes the cleanup thread with the result of a rotation. It also logs errors, which the writer itself cannot.
     cleanup: SyncSender<io::Result<()>>,
     /// The last rotation failed, and that was reported.
     is_failing: bool,
 }
 
-impl Rotation {
+impl LogRotator {
     /// Opens the log file, creating it and its directory if necessary.
-    pub(super) fn open(path: &Path, policy: Policy) -> io::Result<(File, Self)> {
+    pub(super) fn open(path: &Path, policy: RotationPolicy) -> io::Result<(File, Self)> {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
         }
-        let file = append_to(path)?;
+        let file = open_for_append(path)?;
         // A symbolic link stays, and its target is rotated.
-        let backups = Backups {
+        let backups = LogBackups {
             log: path.canonicalize()?,
             policy,
         };
@@ -46,7 +46,7 @@ impl Rotation {
         std::thread::Builder::new().name("log-backups".to_owned()).spawn(move || {
             // The first pass handles the backups of earlier runs.
             for rotated in std::iter::once(Ok(())).chain(rotations) {
-                if let Err(error) = rotated.and(old.clean_up(old.now())) {
+                if let Err(error) = rotated.and(old.prune_and_compress(old.now())) {
                     tracing::warn!(path = %old.log.display(), %error, "failed to rotate the log file");
                 }
             }
@@ -62,7 +62,7 @@ impl Rotation {
     }
 
     /// Replaces `file` with a new one if `bytes` more would exceed the size limit.
-    pub(super) fn before_write(&mut self, file: &mut File, bytes: usize) {
+    pub(super) fn rotate_if_full(&mut self, file: &mut File, bytes: usize) {
         let Ok(old) = file.metadata() else { return };
         if old.len() == 0 || old.len() + bytes as u64 <= self.backups.policy.file_bytes_max {
             return;
@@ -78,12 +78,12 @@ impl Rotation {
     fn rotate(&self, old: &Metadata) -> io::Result<File> {
         match fs::rename(&self.backups.log, self.backups.next_path()?) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => create_like(&self.backups.log, old),
+            _ => create_with_same_mode_and_owner(&self.backups.log, old),
         }
     }
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .append(true)
         .create(true)
@@ -92,8 +92,8 @@ fn append_to(path: &Path) -> io::Result<File> {
 }
 
 /// Creates a file with the mode and owner of `model`, as far as the process and the file system allow.
-fn create_like(path: &Path, model: &Metadata) -> io::Result<File> {
-    let file = append_to(path)?;
+fn create_with_same_mode_and_owner(path: &Path, model: &Metadata) -> io::Result<File> {
+    let file = open_for_append(path)?;
     let _ = file.set_permissions(model.permissions());
     let _ = fchown(&file, Some(model.uid()), Some(model.gid()));
     Ok(file)

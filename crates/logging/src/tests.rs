@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use tracing_subscriber::layer::SubscriberExt as _;
 
-use super::events::Events;
-use super::{Level, Line, LogError, LogSettings, Logger, open_outputs};
+use super::events::LogLayer;
+use super::{LogError, LogLevel, LogLine, LogSettings, Logger, open_outputs};
 use tempfile::TempDir;
 
-fn settings(outputs: &[&str], level: &str) -> LogSettings {
+fn json_log_settings(outputs: &[&str], level: &str) -> LogSettings {
     LogSettings {
         outputs: outputs.iter().map(Into::into).collect(),
         level: level.to_owned(),
@@ -18,14 +18,14 @@ fn settings(outputs: &[&str], level: &str) -> LogSettings {
 }
 
 #[test]
-fn a_file_gets_lines_from_the_level_on() {
+fn lines_below_the_log_level_are_dropped() {
     let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("etcd.log").display().to_string();
-    let logger = Logger::open(&settings(&[&path], "warn")).expect("open logger");
-    logger.write(&Line::info("too low"));
-    logger.write(&Line::warn("kept").field("count", 1));
+    let logger = Logger::open(&json_log_settings(&[&path], "warn")).expect("open logger");
+    logger.write(&LogLine::info("too low"));
+    logger.write(&LogLine::warn("kept").field("count", 1));
     // A fatal line also flushes the earlier ones.
-    logger.write(&Line::fatal("kept too"));
+    logger.write(&LogLine::fatal("kept too"));
     let text = std::fs::read_to_string(path).expect("read log file");
     let lines: Vec<serde_json::Value> = text
         .lines()
@@ -46,20 +46,20 @@ fn dev_null_discards_everything() {
 }
 
 #[test]
-fn wrong_settings_are_named() {
+fn invalid_log_settings_get_descriptive_errors() {
     let check = |settings: &LogSettings, text: &str| {
         let error = Logger::open(settings).expect_err("the settings should be rejected");
         assert!(error.to_string().starts_with(text), "{error}");
     };
     check(
-        &settings(&["stderr"], "loud"),
+        &json_log_settings(&["stderr"], "loud"),
         "unrecognized level: \"loud\"",
     );
     check(
-        &settings(&["/no/such/folder/log"], "info"),
+        &json_log_settings(&["/no/such/folder/log"], "info"),
         "couldn't open sink \"/no/such/folder/log\"",
     );
-    let mut config = settings(&["stderr"], "info");
+    let mut config = json_log_settings(&["stderr"], "info");
     config.format = "xml".to_owned();
     check(
         &config,
@@ -69,9 +69,9 @@ fn wrong_settings_are_named() {
 }
 
 #[test]
-fn foreign_events_below_warn_are_left_out() {
-    let subscriber = tracing_subscriber::registry().with(Events {
-        lowest: Level::Debug,
+fn third_party_events_below_warn_are_filtered() {
+    let subscriber = tracing_subscriber::registry().with(LogLayer {
+        min_level: LogLevel::Debug,
     });
     tracing::subscriber::with_default(subscriber, || {
         assert!(tracing::enabled!(target: "kvorum_member::apply", tracing::Level::DEBUG));

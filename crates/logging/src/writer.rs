@@ -4,16 +4,16 @@
 //! logging never waits. When the queue is full, new lines are dropped until it has drained; a warning then
 //! reports how many.
 //!
-//! `panic` and `fatal` lines are never dropped, and [`Writer::flush`] waits for them.
+//! `panic` and `fatal` lines are never dropped, and [`BackgroundLogWriter::flush`] waits for them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use super::encode::{Entry, Format, timestamp};
-use super::line::{Level, Line};
-use super::output::Output;
+use super::encode::{EncodedLogLine, LogFormat, format_timestamp};
+use super::line::{LogLevel, LogLine};
+use super::output::LogOutput;
 
 /// Queue limits per output.
 const QUEUED_LINES_MAX: usize = 16_384;
@@ -35,7 +35,7 @@ pub fn dropped_lines() -> u64 {
 
 /// Writes to one output. Clones share the queue.
 #[derive(Clone, Debug)]
-pub(super) struct Writer {
+pub(super) struct BackgroundLogWriter {
     shared: Arc<WriterState>,
     /// If the thread could not be spawned, lines are written synchronously.
     has_thread: bool,
@@ -43,40 +43,40 @@ pub(super) struct Writer {
 
 #[derive(Debug)]
 struct WriterState {
-    queue: Mutex<Queue>,
+    queue: Mutex<LogQueue>,
     /// Signaled when the thread waits and a line was queued.
     arrived: Condvar,
     /// Signaled when the queue drains during a flush.
     written: Condvar,
     /// Locked while a line is written.
-    output: Mutex<Output>,
+    output: Mutex<LogOutput>,
 }
 
 #[derive(Debug)]
-struct Queue {
-    entries: VecDeque<Arc<Entry>>,
+struct LogQueue {
+    entries: VecDeque<Arc<EncodedLogLine>>,
     bytes: usize,
     /// Lines dropped after the last queued entry.
-    gap: Option<Gap>,
+    gap: Option<DroppedLines>,
     /// Whether the thread has written everything and waits.
     idle: bool,
     flushing: usize,
     /// When the output last accepted a line.
     last_written: Instant,
     /// A flush has timed out, and the output has made no progress since.
-    given_up: bool,
+    flush_timed_out: bool,
 }
 
 /// A run of consecutive dropped lines.
 #[derive(Debug)]
-struct Gap {
+struct DroppedLines {
     lines: u64,
     since: SystemTime,
-    format: Format,
+    format: LogFormat,
 }
 
-impl Gap {
-    fn count(gap: &mut Option<Self>, dropped: &Entry) {
+impl DroppedLines {
+    fn record_drop(gap: &mut Option<Self>, dropped: &EncodedLogLine) {
         DROPPED_LINES.fetch_add(1, Ordering::Relaxed);
         let begin = || Self {
             lines: 0,
@@ -86,26 +86,26 @@ impl Gap {
         gap.get_or_insert_with(begin).lines += 1;
     }
 
-    fn entry(&self) -> Arc<Entry> {
-        let line = Line::warn("dropped log lines that this output did not accept")
+    fn to_warning(&self) -> Arc<EncodedLogLine> {
+        let line = LogLine::warn("dropped log lines that this output did not accept")
             .field("dropped-lines", self.lines)
-            .field("since", timestamp(self.since));
-        Arc::new(Entry::new(&line, self.format))
+            .field("since", format_timestamp(self.since));
+        Arc::new(EncodedLogLine::new(&line, self.format))
     }
 }
 
-impl Writer {
+impl BackgroundLogWriter {
     /// Starts the thread that writes to `output`.
-    pub(super) fn start(output: Output) -> Self {
+    pub(super) fn start(output: LogOutput) -> Self {
         let shared = Arc::new(WriterState {
-            queue: Mutex::new(Queue {
+            queue: Mutex::new(LogQueue {
                 entries: VecDeque::new(),
                 bytes: 0,
                 gap: None,
                 idle: false,
                 flushing: 0,
                 last_written: Instant::now(),
-                given_up: false,
+                flush_timed_out: false,
             }),
             arrived: Condvar::new(),
             written: Condvar::new(),
@@ -114,7 +114,7 @@ impl Writer {
         let thread = std::thread::Builder::new().name("log".to_owned());
         let started = thread.spawn({
             let shared = Arc::clone(&shared);
-            move || shared.write_queued()
+            move || shared.write_loop()
         });
         Self {
             shared,
@@ -124,21 +124,22 @@ impl Writer {
 
     /// The shared writer to standard error, also used before `init` and for lines that the journal rejects.
     pub(super) fn stderr() -> Self {
-        static STDERR: LazyLock<Writer> = LazyLock::new(|| Writer::start(Output::Stderr));
+        static STDERR: LazyLock<BackgroundLogWriter> =
+            LazyLock::new(|| BackgroundLogWriter::start(LogOutput::Stderr));
         STDERR.clone()
     }
 
     /// Queues a line, or drops it if the queue is full.
-    pub(super) fn push(&self, entry: &Arc<Entry>) {
+    pub(super) fn push(&self, entry: &Arc<EncodedLogLine>) {
         if !self.has_thread {
-            return self.shared.write(entry, &mut None);
+            return self.shared.write_line(entry, &mut None);
         }
         let mut queue = self.shared.lock();
-        if queue.is_full_for(entry) && entry.level < Level::Panic {
-            return Gap::count(&mut queue.gap, entry);
+        if queue.is_full_for(entry) && entry.level < LogLevel::Panic {
+            return DroppedLines::record_drop(&mut queue.gap, entry);
         }
         if let Some(gap) = queue.gap.take() {
-            queue.push(gap.entry());
+            queue.push(gap.to_warning());
         }
         queue.push(Arc::clone(entry));
         if std::mem::take(&mut queue.idle) {
@@ -152,12 +153,12 @@ impl Writer {
     pub(super) fn flush(&self, started: Instant) {
         let mut queue = self.shared.lock();
         queue.flushing += 1;
-        while self.has_thread && !queue.idle && !queue.given_up {
+        while self.has_thread && !queue.idle && !queue.flush_timed_out {
             let stalled = queue.last_written.max(started) + STALLED_MAX;
             let deadline = stalled.min(started + FLUSH_MAX);
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                queue.given_up = true;
+                queue.flush_timed_out = true;
             } else {
                 let waited = self.shared.written.wait_timeout(queue, left);
                 queue = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -167,21 +168,21 @@ impl Writer {
     }
 }
 
-impl Queue {
-    fn is_full_for(&self, entry: &Entry) -> bool {
+impl LogQueue {
+    fn is_full_for(&self, entry: &EncodedLogLine) -> bool {
         self.gap.is_some()
             || self.entries.len() >= QUEUED_LINES_MAX
             || (self.bytes > 0 && self.bytes + entry.text.len() > QUEUED_BYTES_MAX)
     }
 
-    fn push(&mut self, entry: Arc<Entry>) {
+    fn push(&mut self, entry: Arc<EncodedLogLine>) {
         self.bytes += entry.text.len();
         self.entries.push_back(entry);
     }
 
-    fn pop(&mut self) -> Option<Arc<Entry>> {
+    fn pop(&mut self) -> Option<Arc<EncodedLogLine>> {
         let Some(entry) = self.entries.pop_front() else {
-            return self.gap.take().map(|gap| gap.entry());
+            return self.gap.take().map(|gap| gap.to_warning());
         };
         self.bytes -= entry.text.len();
         Some(entry)
@@ -189,25 +190,25 @@ impl Queue {
 }
 
 impl WriterState {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+    fn lock(&self) -> MutexGuard<'_, LogQueue> {
         // Nothing that can panic runs under this lock.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs until the process exits.
-    fn write_queued(&self) {
+    fn write_loop(&self) {
         let mut unreported = None;
         loop {
-            let entry = self.next();
-            self.write(&entry, &mut unreported);
+            let entry = self.wait_for_next_line();
+            self.write_line(&entry, &mut unreported);
         }
     }
 
     /// Also records that the previous line has been written.
-    fn next(&self) -> Arc<Entry> {
+    fn wait_for_next_line(&self) -> Arc<EncodedLogLine> {
         let mut queue = self.lock();
         queue.last_written = Instant::now();
-        queue.given_up = false;
+        queue.flush_timed_out = false;
         loop {
             if let Some(entry) = queue.pop() {
                 return entry;
@@ -222,19 +223,19 @@ impl WriterState {
     }
 
     /// `unreported` counts earlier lines whose write failed, for example on a full disk.
-    fn write(&self, entry: &Arc<Entry>, unreported: &mut Option<Gap>) {
+    fn write_line(&self, entry: &Arc<EncodedLogLine>, unreported: &mut Option<DroppedLines>) {
         let output = self.output.lock();
         let mut output = output.unwrap_or_else(PoisonError::into_inner);
         if let Some(gap) = unreported
-            && output.write(&gap.entry()).is_ok()
+            && output.write(&gap.to_warning()).is_ok()
         {
             *unreported = None;
         }
         if output.write(entry).is_err() {
             match *output {
                 // The line is too long for a datagram, or the journal has stopped.
-                Output::Journal(_) => Writer::stderr().push(entry),
-                _ => Gap::count(unreported, entry),
+                LogOutput::Journal(_) => BackgroundLogWriter::stderr().push(entry),
+                _ => DroppedLines::record_drop(unreported, entry),
             }
         }
     }

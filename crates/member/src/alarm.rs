@@ -71,7 +71,7 @@ mod tests {
     const CORRUPT: i32 = AlarmType::Corrupt as i32;
 
     #[test]
-    fn none_is_never_raised_and_lists_every_kind() {
+    fn alarm_type_none_cannot_be_raised_and_lists_all() {
         let mut alarms = Alarms::new();
         assert!(!alarms.activate(MemberId(1), 0));
         assert!(alarms.activate(MemberId(2), CORRUPT));
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_is_raised_until_its_last_member_is_cleared() {
+    fn alarm_stays_raised_until_cleared_for_all_members() {
         let mut alarms = Alarms::new();
         alarms.activate(MemberId(1), NOSPACE);
         alarms.activate(MemberId(u64::MAX), NOSPACE);

@@ -14,7 +14,7 @@
 //! # Invariants
 //!
 //! - At most one compaction is in flight: there is no deadline from the [`AutoCompaction::step`] that returns
-//!   it until [`AutoCompaction::done`].
+//!   it until [`AutoCompaction::on_compaction_finished`].
 //! - No revision is compacted twice, and none that was current less than a period ago.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/v3compactor/periodic.go` and `revision.go`.
@@ -26,7 +26,7 @@ use kvorum_proto::ids::Moment;
 
 /// Maximum interval between periodic compactions.
 const COMPACT_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
-const INTERVALS: u32 = 10;
+const SAMPLES_PER_COMPACTION: u32 = 10;
 /// Keeps a tiny retention period from causing a busy loop.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// Interval between compactions in `revision` mode.
@@ -44,17 +44,19 @@ pub enum Retention {
 impl Retention {
     /// The sampling interval, which is also the retry delay after a failed compaction.
     #[must_use]
-    pub fn interval(self) -> Duration {
+    pub fn sample_interval(self) -> Duration {
         match self {
-            Self::Time(period) => (period.min(COMPACT_INTERVAL_MAX) / INTERVALS).max(INTERVAL_MIN),
+            Self::Time(period) => {
+                (period.min(COMPACT_INTERVAL_MAX) / SAMPLES_PER_COMPACTION).max(INTERVAL_MIN)
+            }
             Self::Revisions(_) => REVISION_INTERVAL,
         }
     }
 
-    fn samples(self) -> usize {
+    fn samples_per_period(self) -> usize {
         match self {
             Self::Time(period) => {
-                let intervals = period.as_nanos() / self.interval().as_nanos().max(1);
+                let intervals = period.as_nanos() / self.sample_interval().as_nanos().max(1);
                 usize::try_from(intervals).map_or(usize::MAX, |count| count.saturating_add(1))
             }
             Self::Revisions(_) => 1,
@@ -67,15 +69,15 @@ impl Retention {
 pub struct AutoCompaction {
     retention: Retention,
     /// One revision per sampling interval, oldest first.
-    noted: VecDeque<i64>,
+    sampled_revisions: VecDeque<i64>,
     /// `None` while a compaction is in flight.
-    next: Option<Moment>,
+    next_check: Option<Moment>,
     /// The last revision that was compacted; 0 for none.
     compacted: i64,
     /// Initially the start time.
-    since: Moment,
+    last_compaction_at: Moment,
     /// Minimum time from the last compaction to the next.
-    pause: Duration,
+    delay: Duration,
 }
 
 impl AutoCompaction {
@@ -88,20 +90,20 @@ impl AutoCompaction {
         };
         let mut machine = Self {
             retention,
-            noted: VecDeque::new(),
-            next: None,
+            sampled_revisions: VecDeque::new(),
+            next_check: None,
             compacted: 0,
-            since: now,
-            pause,
+            last_compaction_at: now,
+            delay: pause,
         };
-        machine.wait(now, revision);
+        machine.sample_and_reschedule(now, revision);
         machine
     }
 
     /// When to call [`step`](Self::step); `None` while a compaction is in flight.
     #[must_use]
     pub fn deadline(&self) -> Option<Moment> {
-        self.next
+        self.next_check
     }
 
     /// Returns the revision to compact to, if one is due. The caller must then call
@@ -109,48 +111,56 @@ impl AutoCompaction {
     ///
     /// `revision` is the current one. Nothing happens before the deadline.
     pub fn step(&mut self, now: Moment, revision: i64, is_leader: bool) -> Option<i64> {
-        if self.next.is_none_or(|next| now < next) {
+        if self.next_check.is_none_or(|next| now < next) {
             return None;
         }
-        let target = is_leader.then(|| self.due(now, revision)).flatten();
+        let target = is_leader
+            .then(|| self.due_revision(now, revision))
+            .flatten();
         match target {
-            Some(_) => self.next = None,
-            None => self.wait(now, revision),
+            Some(_) => self.next_check = None,
+            None => self.sample_and_reschedule(now, revision),
         }
         target
     }
 
     /// Reports the result of compacting to `compacted`. "Already compacted" counts as success. `revision` is
     /// the current revision.
-    pub fn done(&mut self, now: Moment, compacted: i64, succeeded: bool, revision: i64) {
+    pub fn on_compaction_finished(
+        &mut self,
+        now: Moment,
+        compacted: i64,
+        succeeded: bool,
+        revision: i64,
+    ) {
         if succeeded {
             self.compacted = compacted;
-            self.since = now;
+            self.last_compaction_at = now;
         }
-        self.wait(now, revision);
+        self.sample_and_reschedule(now, revision);
     }
 
-    fn due(&mut self, now: Moment, revision: i64) -> Option<i64> {
+    fn due_revision(&mut self, now: Moment, revision: i64) -> Option<i64> {
         let target = match self.retention {
-            Retention::Time(_) => self.noted.front().copied().unwrap_or_default(),
+            Retention::Time(_) => self.sampled_revisions.front().copied().unwrap_or_default(),
             Retention::Revisions(kept) => revision.saturating_sub_unsigned(kept).max(0),
         };
-        let waited = now.since(self.since) >= self.pause;
+        let waited = now.since(self.last_compaction_at) >= self.delay;
         if !waited || target <= 0 || target == self.compacted {
             return None;
         }
         if let Retention::Time(period) = self.retention {
-            self.pause = period.min(COMPACT_INTERVAL_MAX);
+            self.delay = period.min(COMPACT_INTERVAL_MAX);
         }
         Some(target)
     }
 
-    fn wait(&mut self, now: Moment, revision: i64) {
-        self.noted.push_back(revision);
-        if self.noted.len() > self.retention.samples() {
-            self.noted.pop_front();
+    fn sample_and_reschedule(&mut self, now: Moment, revision: i64) {
+        self.sampled_revisions.push_back(revision);
+        if self.sampled_revisions.len() > self.retention.samples_per_period() {
+            self.sampled_revisions.pop_front();
         }
-        self.next = Some(now + self.retention.interval());
+        self.next_check = Some(now + self.retention.sample_interval());
     }
 }
 
@@ -161,59 +171,69 @@ mod tests {
     const MINUTE: u64 = 60;
     const HOUR: u64 = 60 * MINUTE;
 
-    fn at(seconds: u64) -> Moment {
+    fn at_second(seconds: u64) -> Moment {
         Moment(Duration::from_secs(seconds))
     }
 
     /// Returns the time and revision of each compaction. The current revision is the time in seconds plus
     /// one.
-    fn run(
+    fn simulate_compactions(
         retention: Retention,
         seconds: u64,
         is_leader_at: impl Fn(u64) -> bool,
         succeeds_at: impl Fn(u64) -> bool,
     ) -> Vec<(u64, i64)> {
         let revision = |moment: Moment| moment.0.as_secs() as i64 + 1;
-        let mut machine = AutoCompaction::new(retention, at(0), 1);
+        let mut machine = AutoCompaction::new(retention, at_second(0), 1);
         let mut compactions = Vec::new();
-        while let Some(now) = machine.deadline().filter(|next| *next <= at(seconds)) {
+        while let Some(now) = machine
+            .deadline()
+            .filter(|next| *next <= at_second(seconds))
+        {
             let time = now.0.as_secs();
             if let Some(target) = machine.step(now, revision(now), is_leader_at(time)) {
-                assert_eq!(machine.deadline(), None, "only one compaction may be in flight");
+                assert_eq!(
+                    machine.deadline(),
+                    None,
+                    "only one compaction may be in flight"
+                );
                 compactions.push((time, target));
-                machine.done(now, target, succeeds_at(time), revision(now));
+                machine.on_compaction_finished(now, target, succeeds_at(time), revision(now));
             }
         }
         compactions
     }
 
-    fn check(retention: Retention, seconds: u64, expected: &[(u64, i64)]) {
-        assert_eq!(run(retention, seconds, |_| true, |_| true), expected);
+    fn assert_compactions(retention: Retention, seconds: u64, expected: &[(u64, i64)]) {
+        assert_eq!(
+            simulate_compactions(retention, seconds, |_| true, |_| true),
+            expected
+        );
     }
 
     #[test]
-    fn a_short_period_compacts_once_in_each_up_to_one_before() {
+    fn short_retention_compacts_once_per_period() {
         let ten_minutes = Retention::Time(Duration::from_secs(10 * MINUTE));
         let expected = [(600, 1), (1200, 541), (1800, 1141)];
-        check(ten_minutes, 30 * MINUTE, &expected);
+        assert_compactions(ten_minutes, 30 * MINUTE, &expected);
     }
 
     #[test]
-    fn a_long_period_compacts_every_hour_after_the_first_whole_one() {
+    fn long_retention_compacts_hourly_after_first_period() {
         let day = Retention::Time(Duration::from_secs(24 * HOUR));
         let expected = [
             (24 * HOUR, 1),
             (25 * HOUR, 1 + 54 * MINUTE as i64),
             (26 * HOUR, 1 + 114 * MINUTE as i64),
         ];
-        check(day, 26 * HOUR, &expected);
-        assert_eq!(day.interval(), Duration::from_secs(6 * MINUTE));
+        assert_compactions(day, 26 * HOUR, &expected);
+        assert_eq!(day.sample_interval(), Duration::from_secs(6 * MINUTE));
     }
 
     #[test]
-    fn an_hour_is_both() {
+    fn one_hour_retention_compacts_hourly() {
         let hour = Retention::Time(Duration::from_secs(HOUR));
-        check(
+        assert_compactions(
             hour,
             2 * HOUR,
             &[(HOUR, 1), (2 * HOUR, 1 + 54 * MINUTE as i64)],
@@ -221,42 +241,43 @@ mod tests {
     }
 
     #[test]
-    fn a_period_that_tenths_do_not_divide_keeps_what_is_younger() {
+    fn ninety_minute_retention_keeps_newer_revisions() {
         // 90 minutes hold 15 samples, 6 minutes apart.
         let long = Retention::Time(Duration::from_secs(90 * MINUTE));
         let expected = [(90 * MINUTE, 1), (150 * MINUTE, 1 + 54 * MINUTE as i64)];
-        check(long, 150 * MINUTE, &expected);
+        assert_compactions(long, 150 * MINUTE, &expected);
     }
 
     #[test]
-    fn by_number_every_five_minutes_what_is_older_goes() {
+    fn revision_mode_compacts_every_five_minutes() {
         let thousand = Retention::Revisions(1000);
         // After 15 minutes the revision is only 901, so there is nothing to compact yet.
-        check(thousand, 25 * MINUTE, &[(1200, 201), (1500, 501)]);
-        check(Retention::Revisions(u64::MAX), HOUR, &[]);
+        assert_compactions(thousand, 25 * MINUTE, &[(1200, 201), (1500, 501)]);
+        assert_compactions(Retention::Revisions(u64::MAX), HOUR, &[]);
     }
 
     #[test]
-    fn a_failed_compaction_is_tried_again_an_interval_later() {
+    fn failed_compaction_is_retried_after_one_interval() {
         let fails_until_720 = |time| time > 720;
         let ten_minutes = Retention::Time(Duration::from_secs(10 * MINUTE));
-        let found = run(ten_minutes, 1400, |_| true, fails_until_720);
+        let found = simulate_compactions(ten_minutes, 1400, |_| true, fails_until_720);
         // Sampling continues, so each retry targets the revision that is one period old by then.
         assert_eq!(
             found,
             [(600, 1), (660, 1), (720, 61), (780, 121), (1380, 721)]
         );
-        let found = run(Retention::Revisions(100), 900, |_| true, |time| time > 300);
+        let found =
+            simulate_compactions(Retention::Revisions(100), 900, |_| true, |time| time > 300);
         assert_eq!(found, [(300, 201), (600, 501), (900, 801)]);
     }
 
     #[test]
-    fn who_does_not_lead_keeps_watch_and_acts_at_once_when_it_does() {
+    fn new_leader_compacts_immediately_when_due() {
         let leads_from_45_minutes = |time| time >= 45 * MINUTE;
         let ten_minutes = Retention::Time(Duration::from_secs(10 * MINUTE));
-        let found = run(ten_minutes, 46 * MINUTE, leads_from_45_minutes, |_| true);
+        let found = simulate_compactions(ten_minutes, 46 * MINUTE, leads_from_45_minutes, |_| true);
         assert_eq!(found, [(45 * MINUTE, 1 + 34 * MINUTE as i64)]);
-        let found = run(
+        let found = simulate_compactions(
             Retention::Revisions(1),
             50 * MINUTE,
             leads_from_45_minutes,
@@ -266,18 +287,18 @@ mod tests {
     }
 
     #[test]
-    fn nothing_new_means_nothing_to_do() {
+    fn unchanged_revision_is_compacted_only_once() {
         for retention in [
             Retention::Time(Duration::from_secs(10)),
             Retention::Revisions(5),
         ] {
-            let mut machine = AutoCompaction::new(retention, at(0), 10);
+            let mut machine = AutoCompaction::new(retention, at_second(0), 10);
             let mut requested = Vec::new();
             for _ in 0..100 {
                 let now = machine.deadline().expect("no compaction is in flight");
                 if let Some(revision) = machine.step(now, 10, true) {
                     requested.push(revision);
-                    machine.done(now, revision, true, 10);
+                    machine.on_compaction_finished(now, revision, true, 10);
                 }
             }
             assert_eq!(requested.len(), 1, "{retention:?}");
@@ -287,10 +308,11 @@ mod tests {
     #[test]
     fn a_tiny_period_does_not_spin() {
         assert_eq!(
-            Retention::Time(Duration::from_nanos(1)).interval(),
+            Retention::Time(Duration::from_nanos(1)).sample_interval(),
             INTERVAL_MIN
         );
-        let mut machine = AutoCompaction::new(Retention::Time(Duration::from_nanos(1)), at(0), 7);
+        let mut machine =
+            AutoCompaction::new(Retention::Time(Duration::from_nanos(1)), at_second(0), 7);
         let now = machine.deadline().expect("no compaction is in flight");
         assert_eq!(machine.step(now, 9, true), Some(7));
     }

@@ -4,9 +4,9 @@
 //! and the next WAL file, so that deletes and compactions can still free space, and it grows with the stored
 //! data. The shell polls the free space and reports it to [`DiskSpace`]:
 //!
-//! - Below twice [`Needs::free`] the disk is *tight*: the member takes a checkpoint and removes WAL files
+//! - Below twice [`SpaceRequirements::free`] the disk is *tight*: the member takes a checkpoint and removes WAL files
 //!   kept only for operators. Clients are unaffected.
-//! - Below [`Needs::free`] it is *low*: the member releases the reserve, rejects requests that add data, and
+//! - Below [`SpaceRequirements::free`] it is *low*: the member releases the reserve, rejects requests that add data, and
 //!   raises its `NOSPACE` alarm. Reads, deletes, compactions and checkpoints continue.
 //! - Once the minimum and the reserve both fit again, the reserve is reallocated and `quota` clears the
 //!   alarm.
@@ -32,39 +32,39 @@ pub const FREE_BYTES_MIN: u64 = 96 << 20;
 /// Inodes kept in reserve for files created before the alarm takes effect, and for freeing space.
 pub const FREE_FILES_MIN: u64 = 64;
 /// The reserve is at most the disk size divided by this.
-const RESERVE_PART: u64 = 8;
+const RESERVE_DIVISOR: u64 = 8;
 /// The required free bytes and inodes are at most their total divided by this.
-const FREE_PART: u64 = 4;
+const FREE_DIVISOR: u64 = 4;
 /// Polling interval for a nearly full disk. A member cannot use up the minimum free space in this time.
-pub const LOOK_PAUSE_MIN: Duration = Duration::from_millis(50);
+pub const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// Polling interval for a disk with plenty of free space.
-pub const LOOK_PAUSE_MAX: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// Assumed upper bound on write throughput.
 const FILLED_BYTES_PER_SECOND_MAX: u64 = 16 << 30;
 /// Recovery needs an extra margin: the minimum free space divided by this.
-const AGAIN_PART: u64 = 8;
+const RECOVERY_MARGIN_DIVISOR: u64 = 8;
 /// On a tight disk, cleanup repeats whenever free space drops by the minimum divided by this.
-const CLEANING_PART: u64 = 4;
+const CLEANUP_STEP_DIVISOR: u64 = 4;
 
 /// Free space of a file system, or of the smaller of two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Free {
+pub struct FreeSpace {
     /// Free bytes.
     pub bytes: u64,
     /// Free inodes.
     pub files: u64,
 }
 
-impl Free {
+impl FreeSpace {
     /// Whether both bytes and inodes are at least those of `other`.
     #[must_use]
-    pub fn covers(self, other: Self) -> bool {
+    pub fn is_at_least(self, other: Self) -> bool {
         self.bytes >= other.bytes && self.files >= other.files
     }
 
     /// The minimum of each field.
     #[must_use]
-    pub fn least(self, other: Self) -> Self {
+    pub fn fieldwise_min(self, other: Self) -> Self {
         Self {
             bytes: self.bytes.min(other.bytes),
             files: self.files.min(other.files),
@@ -74,54 +74,54 @@ impl Free {
 
 /// The disk space that a member requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Needs {
+pub struct SpaceRequirements {
     /// The size of the reserve.
     pub reserve_bytes: u64,
     /// The minimum free space, in addition to the reserve.
-    pub free: Free,
+    pub free: FreeSpace,
 }
 
-impl Needs {
+impl SpaceRequirements {
     /// A polling interval shorter than the disk needs to run low. Small disks are polled faster while they
     /// fill up.
     #[must_use]
-    pub fn pause(self, free_bytes: u64, is_filling: bool) -> Duration {
+    pub fn poll_interval(self, free_bytes: u64, is_filling: bool) -> Duration {
         let spare_bytes = free_bytes.saturating_sub(self.free.bytes);
         let milliseconds = spare_bytes / (FILLED_BYTES_PER_SECOND_MAX / 1000);
         let least = match is_filling {
-            true => LOOK_PAUSE_MIN.mul_f64(self.free.bytes as f64 / FREE_BYTES_MIN as f64),
-            false => LOOK_PAUSE_MIN,
+            true => POLL_INTERVAL_MIN.mul_f64(self.free.bytes as f64 / FREE_BYTES_MIN as f64),
+            false => POLL_INTERVAL_MIN,
         };
-        Duration::from_millis(milliseconds).clamp(least, LOOK_PAUSE_MAX)
+        Duration::from_millis(milliseconds).clamp(least, POLL_INTERVAL_MAX)
     }
 
     /// The requirements for a disk of total size `disk`.
     #[must_use]
-    pub fn new(disk: Free, stored_bytes: u64) -> Self {
+    pub fn new(disk: FreeSpace, stored_bytes: u64) -> Self {
         let grown = stored_bytes
             .saturating_mul(RESERVE_PER_STORED_BYTE)
             .saturating_add(RESERVE_BYTES_MIN);
         Self {
-            reserve_bytes: grown.min(RESERVE_BYTES).min(disk.bytes / RESERVE_PART),
-            free: Free {
+            reserve_bytes: grown.min(RESERVE_BYTES).min(disk.bytes / RESERVE_DIVISOR),
+            free: FreeSpace {
                 bytes: free_bytes_min(disk.bytes),
-                files: FREE_FILES_MIN.min(disk.files / FREE_PART),
+                files: FREE_FILES_MIN.min(disk.files / FREE_DIVISOR),
             },
         }
     }
 
     /// The free space at which a low disk counts as recovered.
     #[must_use]
-    pub fn ample(self) -> Free {
+    pub fn recovery_threshold(self) -> FreeSpace {
         // The margin keeps the disk above the minimum after the reserve is allocated.
-        Free {
-            bytes: self.reserve_bytes + self.free.bytes + self.free.bytes / AGAIN_PART,
-            files: self.free.files + self.free.files / AGAIN_PART,
+        FreeSpace {
+            bytes: self.reserve_bytes + self.free.bytes + self.free.bytes / RECOVERY_MARGIN_DIVISOR,
+            files: self.free.files + self.free.files / RECOVERY_MARGIN_DIVISOR,
         }
     }
 
-    fn is_tight(self, free: Free) -> bool {
-        !free.covers(Free {
+    fn is_tight(self, free: FreeSpace) -> bool {
+        !free.is_at_least(FreeSpace {
             bytes: 2 * self.free.bytes,
             files: 2 * self.free.files,
         })
@@ -131,7 +131,7 @@ impl Needs {
 /// The minimum free space for a disk of this size.
 #[must_use]
 pub fn free_bytes_min(total_bytes: u64) -> u64 {
-    FREE_BYTES_MIN.min(total_bytes / FREE_PART)
+    FREE_BYTES_MIN.min(total_bytes / FREE_DIVISOR)
 }
 
 /// A received snapshot does not fit on the disk. The current state is unaffected.
@@ -140,7 +140,7 @@ pub fn free_bytes_min(total_bytes: u64) -> u64 {
     "not enough disk space for the snapshot: {free_bytes} bytes are free, and {kept_bytes} must stay free for the WAL and compaction; \
      enlarge the disk or give the member another one"
 )]
-pub struct NoSpace {
+pub struct NoSpaceForSnapshot {
     /// Bytes currently free.
     pub free_bytes: u64,
     /// Bytes that must stay free.
@@ -152,12 +152,15 @@ pub struct NoSpace {
 ///
 /// # Errors
 ///
-/// [`NoSpace`].
-pub fn room(disk: vfs::DiskSpace, bytes: u64) -> Result<(), NoSpace> {
+/// [`NoSpaceForSnapshot`].
+pub fn check_space_for_snapshot(
+    disk: vfs::DiskSpace,
+    bytes: u64,
+) -> Result<(), NoSpaceForSnapshot> {
     let kept_bytes = free_bytes_min(disk.total_bytes);
     let free_bytes = disk.free_bytes;
     if free_bytes.saturating_sub(bytes) < kept_bytes {
-        return Err(NoSpace {
+        return Err(NoSpaceForSnapshot {
             free_bytes,
             kept_bytes,
         });
@@ -167,7 +170,7 @@ pub fn room(disk: vfs::DiskSpace, bytes: u64) -> Result<(), NoSpace> {
 
 /// A change to the reserve that the shell must make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ReserveAction {
     /// Resize the reserve to this many bytes.
     Reserve(u64),
     /// Free the reserve.
@@ -178,15 +181,15 @@ pub enum Step {
 ///
 /// Invariant: there is no reserve while the disk is low.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskSpace {
+pub struct DiskSpaceTracker {
     /// 1 for a reserve of unknown size left by an earlier run.
     reserve_bytes: Option<u64>,
-    is_short: bool,
+    is_low: bool,
     /// Peak free bytes since the last cleanup; `None` unless the disk is tight.
     free_since_cleaning: Option<u64>,
 }
 
-impl DiskSpace {
+impl DiskSpaceTracker {
     /// `is_reserved` says whether an earlier run left a reserve.
     #[must_use]
     pub fn new(is_reserved: bool) -> Self {
@@ -198,14 +201,14 @@ impl DiskSpace {
 
     /// Whether requests that add data are rejected.
     #[must_use]
-    pub fn is_short(self) -> bool {
-        self.is_short
+    pub fn is_low(self) -> bool {
+        self.is_low
     }
 
     /// Whether optional files should be removed.
     #[must_use]
     pub fn is_tight(self) -> bool {
-        self.is_short || self.free_since_cleaning.is_some()
+        self.is_low || self.free_since_cleaning.is_some()
     }
 
     /// The size of the reserve, in bytes.
@@ -215,44 +218,48 @@ impl DiskSpace {
     }
 
     /// Handles a measurement of free space, not counting the reserve.
-    pub fn look(&mut self, free: Free, needs: Needs) -> Option<Step> {
-        if !free.covers(needs.free) {
-            self.is_short = true;
-            return self.reserve_bytes.take().map(|_| Step::Release);
+    pub fn update_free_space(
+        &mut self,
+        free: FreeSpace,
+        needs: SpaceRequirements,
+    ) -> Option<ReserveAction> {
+        if !free.is_at_least(needs.free) {
+            self.is_low = true;
+            return self.reserve_bytes.take().map(|_| ReserveAction::Release);
         }
         let held = self.reserve_bytes.unwrap_or(0);
         // Grow only by doubling.
         let is_enough = self.reserve_bytes.is_some()
             && (needs.reserve_bytes < 2 * held || needs.reserve_bytes == held);
-        let with_held = Free {
+        let with_held = FreeSpace {
             bytes: free.bytes.saturating_add(held),
             ..free
         };
-        if is_enough || !with_held.covers(needs.ample()) {
+        if is_enough || !with_held.is_at_least(needs.recovery_threshold()) {
             return None;
         }
-        self.is_short = false;
+        self.is_low = false;
         self.reserve_bytes = Some(needs.reserve_bytes);
-        Some(Step::Reserve(needs.reserve_bytes))
+        Some(ReserveAction::Reserve(needs.reserve_bytes))
     }
 
     /// Reports whether allocating the reserve succeeded. Another process may have used the space first.
-    pub fn took(&mut self, succeeded: bool) {
+    pub fn on_reserve_result(&mut self, succeeded: bool) {
         if !succeeded {
             self.reserve_bytes = None;
         }
-        self.is_short = !succeeded;
+        self.is_low = !succeeded;
     }
 
     /// Whether to take a checkpoint and remove optional files, because a tight disk has filled further.
-    pub fn is_cleaning_due(&mut self, free: Free, needs: Needs) -> bool {
+    pub fn is_cleanup_due(&mut self, free: FreeSpace, needs: SpaceRequirements) -> bool {
         if !needs.is_tight(free) {
             self.free_since_cleaning = None;
             return false;
         }
         let most = self.free_since_cleaning.unwrap_or(0).max(free.bytes);
         let is_due = self.free_since_cleaning.is_none()
-            || free.bytes + needs.free.bytes / CLEANING_PART <= most;
+            || free.bytes + needs.free.bytes / CLEANUP_STEP_DIVISOR <= most;
         self.free_since_cleaning = Some(if is_due { free.bytes } else { most });
         is_due
     }
@@ -263,92 +270,101 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const NEEDS: Needs = Needs {
+    const NEEDS: SpaceRequirements = SpaceRequirements {
         reserve_bytes: 128 * MIB,
-        free: Free {
+        free: FreeSpace {
             bytes: 96 * MIB,
             files: 64,
         },
     };
 
-    fn free(mebibytes: u64) -> Free {
-        Free {
+    fn free_mebibytes(mebibytes: u64) -> FreeSpace {
+        FreeSpace {
             bytes: mebibytes * MIB,
             files: 10_000,
         }
     }
 
     /// Free space starts at `start` MiB and changes by the given amount before each poll.
-    fn run(start: u64, changes: &[i64]) -> Vec<(Option<Step>, bool)> {
-        let (mut left, mut space) = (free(start), DiskSpace::new(false));
+    fn simulate_polls(start: u64, changes: &[i64]) -> Vec<(Option<ReserveAction>, bool)> {
+        let (mut left, mut space) = (free_mebibytes(start), DiskSpaceTracker::new(false));
         let poll = |change: &i64| {
             left.bytes = left.bytes.saturating_add_signed(change * MIB as i64);
-            let step = space.look(left, NEEDS);
+            let step = space.update_free_space(left, NEEDS);
             match step {
-                Some(Step::Reserve(bytes)) => left.bytes -= bytes,
-                Some(Step::Release) => left.bytes += NEEDS.reserve_bytes,
+                Some(ReserveAction::Reserve(bytes)) => left.bytes -= bytes,
+                Some(ReserveAction::Release) => left.bytes += NEEDS.reserve_bytes,
                 None => {}
             }
-            (step, space.is_short())
+            (step, space.is_low())
         };
         changes.iter().map(poll).collect()
     }
 
     #[test]
-    fn the_reserve_is_given_up_when_the_disk_is_short_and_taken_again_when_it_is_not() {
-        let reserve = Some(Step::Reserve(128 * MIB));
+    fn reserve_is_released_when_low_and_reallocated_after_recovery() {
+        let reserve = Some(ReserveAction::Reserve(128 * MIB));
         let expected = [
             (reserve, false),
             (None, false),
             // 95 MiB are free before the release.
-            (Some(Step::Release), true),
+            (Some(ReserveAction::Release), true),
             (None, true),
             // 235 MiB are not enough.
             (None, true),
             (reserve, false),
         ];
-        assert_eq!(run(1000, &[0, -700, -77, -20, 32, 1]), expected);
+        assert_eq!(simulate_polls(1000, &[0, -700, -77, -20, 32, 1]), expected);
     }
 
     #[test]
-    fn what_is_left_of_a_reserve_that_was_given_up_runs_out_quietly() {
-        let polls = run(1000, &[0, -850, -100, -50]);
-        assert_eq!(polls[1], (Some(Step::Release), true));
+    fn reserve_is_released_only_once() {
+        let polls = simulate_polls(1000, &[0, -850, -100, -50]);
+        assert_eq!(polls[1], (Some(ReserveAction::Release), true));
         assert_eq!(polls[2..], [(None, true), (None, true)]);
     }
 
     #[test]
-    fn a_disk_that_is_short_from_the_start_is_known_to_be() {
-        assert_eq!(run(10, &[0]), [(None, true)]);
-        let mut restarted = DiskSpace::new(true);
-        assert_eq!(restarted.look(free(0), NEEDS), Some(Step::Release));
-        assert!(restarted.is_short());
-        let mut between = DiskSpace::new(false);
-        assert_eq!(between.look(free(100), NEEDS), None);
-        assert!(!between.is_short(), "enough free space, though not for a reserve");
+    fn low_disk_space_is_detected_at_startup() {
+        assert_eq!(simulate_polls(10, &[0]), [(None, true)]);
+        let mut restarted = DiskSpaceTracker::new(true);
+        assert_eq!(
+            restarted.update_free_space(free_mebibytes(0), NEEDS),
+            Some(ReserveAction::Release)
+        );
+        assert!(restarted.is_low());
+        let mut between = DiskSpaceTracker::new(false);
+        assert_eq!(between.update_free_space(free_mebibytes(100), NEEDS), None);
+        assert!(
+            !between.is_low(),
+            "enough free space, though not for a reserve"
+        );
     }
 
     #[test]
-    fn disk_without_free_inodes_is_short() {
-        let mut space = DiskSpace::new(true);
-        let left = |files| Free {
+    fn running_out_of_inodes_counts_as_low_space() {
+        let mut space = DiskSpaceTracker::new(true);
+        let left = |files| FreeSpace {
             files,
-            ..free(100_000)
+            ..free_mebibytes(100_000)
         };
-        assert_eq!(space.look(left(63), NEEDS), Some(Step::Release));
-        assert!(space.is_short());
-        assert_eq!(space.look(left(71), NEEDS), None);
-        assert!(space.is_short());
-        let taken = Some(Step::Reserve(NEEDS.reserve_bytes));
-        assert_eq!(space.look(left(72), NEEDS), taken);
-        assert!(!space.is_short());
+        assert_eq!(
+            space.update_free_space(left(63), NEEDS),
+            Some(ReserveAction::Release)
+        );
+        assert!(space.is_low());
+        assert_eq!(space.update_free_space(left(71), NEEDS), None);
+        assert!(space.is_low());
+        let taken = Some(ReserveAction::Reserve(NEEDS.reserve_bytes));
+        assert_eq!(space.update_free_space(left(72), NEEDS), taken);
+        assert!(!space.is_low());
     }
 
     #[test]
-    fn a_small_disk_is_not_all_reserve() {
+    fn reserve_is_capped_on_small_disks() {
         let on_disk = |mebibytes| {
-            let disk = free(mebibytes);
-            let needs = Needs::new(disk, u64::MAX);
+            let disk = free_mebibytes(mebibytes);
+            let needs = SpaceRequirements::new(disk, u64::MAX);
             (needs.reserve_bytes / MIB, needs.free.bytes / MIB)
         };
         let disks = [64, 256, 1 << 20].map(on_disk);
@@ -356,57 +372,57 @@ mod tests {
     }
 
     #[test]
-    fn reserve_grows_in_few_steps_with_what_is_stored() {
-        let (mut space, mut taken) = (DiskSpace::new(false), Vec::new());
+    fn reserve_doubles_as_stored_data_grows() {
+        let (mut space, mut taken) = (DiskSpaceTracker::new(false), Vec::new());
         for stored in 0..100 {
-            let needs = Needs::new(free(1 << 20), stored * MIB);
-            if let Some(step) = space.look(free(1 << 20), needs) {
+            let needs = SpaceRequirements::new(free_mebibytes(1 << 20), stored * MIB);
+            if let Some(step) = space.update_free_space(free_mebibytes(1 << 20), needs) {
                 taken.push((stored, step));
             }
         }
         let expected = [(0, 32), (8, 64), (24, 128), (56, 256)];
         assert_eq!(
             taken,
-            expected.map(|(stored, reserve)| (stored, Step::Reserve(reserve * MIB)))
+            expected.map(|(stored, reserve)| (stored, ReserveAction::Reserve(reserve * MIB)))
         );
         // The reserve is kept if there is no space to grow it.
-        let needs = Needs::new(free(1 << 20), 0);
-        let mut space = DiskSpace::new(false);
-        space.look(free(1000), needs);
-        let grown = Needs::new(free(1 << 20), 100 * MIB);
-        assert_eq!(space.look(free(300), grown), None);
-        assert_eq!((space.reserve_bytes(), space.is_short()), (32 * MIB, false));
+        let needs = SpaceRequirements::new(free_mebibytes(1 << 20), 0);
+        let mut space = DiskSpaceTracker::new(false);
+        space.update_free_space(free_mebibytes(1000), needs);
+        let grown = SpaceRequirements::new(free_mebibytes(1 << 20), 100 * MIB);
+        assert_eq!(space.update_free_space(free_mebibytes(300), grown), None);
+        assert_eq!((space.reserve_bytes(), space.is_low()), (32 * MIB, false));
     }
 
     #[test]
-    fn tight_disk_is_cleaned_whenever_it_was_filled_further() {
-        let mut space = DiskSpace::default();
+    fn cleanup_repeats_as_a_nearly_full_disk_fills() {
+        let mut space = DiskSpaceTracker::default();
         let polls = [500, 191, 180, 168, 167, 150, 300, 191, 190, 180, 166];
-        let due = polls.map(|left| space.is_cleaning_due(free(left), NEEDS));
+        let due = polls.map(|left| space.is_cleanup_due(free_mebibytes(left), NEEDS));
         let expected = [1, 4, 7, 10];
         let expected: [bool; 11] = std::array::from_fn(|at| expected.contains(&at));
         assert_eq!(due, expected);
-        assert!(space.is_tight() && !space.is_short());
+        assert!(space.is_tight() && !space.is_low());
     }
 
     #[test]
-    fn a_disk_with_much_room_is_looked_at_less_often() {
-        let milliseconds = |free: u64| NEEDS.pause(free, true).as_millis();
+    fn disk_with_more_free_space_is_polled_less_often() {
+        let milliseconds = |free: u64| NEEDS.poll_interval(free, true).as_millis();
         let intervals = [0, 96 * MIB, 900 * MIB, 4 << 30, 9 << 30, u64::MAX].map(milliseconds);
         assert_eq!(intervals, [50, 50, 50, 244, 500, 500]);
-        let small = Needs::new(free(96), 0);
-        let pauses = [true, false].map(|is_filling| small.pause(30 * MIB, is_filling));
+        let small = SpaceRequirements::new(free_mebibytes(96), 0);
+        let pauses = [true, false].map(|is_filling| small.poll_interval(30 * MIB, is_filling));
         assert_eq!(pauses.map(|pause| pause.as_micros()), [12_500, 50_000]);
     }
 
     #[test]
-    fn a_reserve_that_somebody_was_faster_than_is_none() {
-        let mut space = DiskSpace::new(false);
-        space.look(free(1000), NEEDS);
-        space.took(false);
-        assert!(space.is_short());
-        let again = space.look(free(500), NEEDS);
-        assert_eq!(again, Some(Step::Reserve(128 * MIB)));
-        assert!(!space.is_short());
+    fn reserve_fails_if_space_was_taken_meanwhile() {
+        let mut space = DiskSpaceTracker::new(false);
+        space.update_free_space(free_mebibytes(1000), NEEDS);
+        space.on_reserve_result(false);
+        assert!(space.is_low());
+        let again = space.update_free_space(free_mebibytes(500), NEEDS);
+        assert_eq!(again, Some(ReserveAction::Reserve(128 * MIB)));
+        assert!(!space.is_low());
     }
 }

@@ -9,10 +9,10 @@ use kvorum_proto::etcdserverpb::InternalRaftRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb::{ConfChange, Entry, EntryType};
-use kvorum_v2_store::{Action, LegacyStore, Tree as _, Write};
+use kvorum_v2_store::{Action, LegacyStore, V2Tree as _, V2Write};
 use prost::Message as _;
 
-use crate::cluster::{Change, Roster, Version};
+use crate::cluster::{Membership, MembershipChange, Version};
 
 /// Whether a cluster of this version may have members that serve v2 from a store of their own.
 pub(crate) fn has_v2_store(cluster: Option<Version>) -> bool {
@@ -22,7 +22,7 @@ pub(crate) fn has_v2_store(cluster: Option<Version>) -> bool {
 /// What a log entry does to the v2 store.
 pub(crate) enum V2Effect {
     /// A client's write, which changes nothing else.
-    Write(Write),
+    Write(V2Write),
     /// Nodes expire up to this time.
     Expire(i64),
     /// Membership records take this many indexes.
@@ -31,13 +31,14 @@ pub(crate) enum V2Effect {
 
 impl V2Effect {
     /// `membership` is the state before the entry.
-    pub(crate) fn of(entry: &Entry, membership: &Roster) -> Option<Self> {
+    pub(crate) fn from_entry(entry: &Entry, membership: &Membership) -> Option<Self> {
         if entry.r#type() == EntryType::EntryConfChange {
-            let change = Change::from_wire(&ConfChange::decode(entry.data()).ok()?).ok()?;
-            membership.check(&change).ok()?;
+            let change =
+                MembershipChange::from_wire(&ConfChange::decode(entry.data()).ok()?).ok()?;
+            membership.check_change(&change).ok()?;
             // A removal deletes one record and creates another.
             return Some(Self::Skip(
-                1 + u64::from(matches!(change, Change::Remove(_))),
+                1 + u64::from(matches!(change, MembershipChange::Remove(_))),
             ));
         }
         let publish = |id| membership.member(MemberId(id)).map(|_| Self::Skip(1));
@@ -45,10 +46,10 @@ impl V2Effect {
             Ok(request) => match request.payload? {
                 Payload::ClusterMemberAttrSet(request) => return publish(request.member_id),
                 Payload::ClusterVersionSet(_) => return Some(Self::Skip(1)),
-                Payload::V2(request) => Write::decode(&request.encode_to_vec()[..]).ok()?,
+                Payload::V2(request) => V2Write::decode(&request.encode_to_vec()[..]).ok()?,
                 _ => return None,
             },
-            Err(_) => Write::decode(entry.data()).ok()?,
+            Err(_) => V2Write::decode(entry.data()).ok()?,
         };
         if let Some(member) = write.path.strip_prefix(b"/0/members/") {
             let id = str::from_utf8(member).ok()?.strip_suffix("/attributes")?;

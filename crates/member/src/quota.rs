@@ -4,7 +4,7 @@
 //! member rejects the request and proposes a `NOSPACE` alarm. From that entry on, every member rejects
 //! requests that add data, so apply never depends on local size or configuration.
 //!
-//! As in etcd, the reported size shrinks only on defragmentation. [`Recovery`] defragments and clears the
+//! As in etcd, the reported size shrinks only on defragmentation. [`NoSpaceRecovery`] defragments and clears the
 //! alarm automatically once enough space is free.
 //!
 //! Source: etcd v3.7.1 server/storage/quota.go.
@@ -49,7 +49,7 @@ impl Quota {
     }
 
     /// The value for status responses; -1 if unlimited.
-    pub fn shown(self) -> i64 {
+    pub fn reported_bytes(self) -> i64 {
         match self {
             Self::Unlimited => -1,
             Self::Bytes(bytes) => i64::try_from(bytes).unwrap_or(i64::MAX),
@@ -73,7 +73,7 @@ pub fn check(stored_bytes: u64, quota: Quota, cost_bytes: u64) -> Result<(), Req
 }
 
 /// The request that raises a member's `NOSPACE` alarm.
-pub fn alarm(member: MemberId) -> AlarmRequest {
+pub fn raise_nospace_request(member: MemberId) -> AlarmRequest {
     AlarmRequest {
         action: alarm_request::AlarmAction::Activate as i32,
         member_id: member.0,
@@ -82,7 +82,7 @@ pub fn alarm(member: MemberId) -> AlarmRequest {
 }
 
 /// The cost of a request in bytes; 0 if it adds no data.
-pub fn cost(request: &Payload) -> u64 {
+pub fn request_cost(request: &Payload) -> u64 {
     match request {
         Payload::Put(put) => put_cost(put),
         Payload::Txn(txn) => txn_cost(txn),
@@ -98,7 +98,7 @@ pub fn put_cost(put: &PutRequest) -> u64 {
 
 /// The cost of the more expensive branch, including nested transactions.
 pub fn txn_cost(txn: &TxnRequest) -> u64 {
-    fn branch(ops: &[RequestOp]) -> u64 {
+    fn branch_cost(ops: &[RequestOp]) -> u64 {
         ops.iter()
             .map(|op| match &op.request {
                 Some(Request::RequestPut(put)) => put_cost(put),
@@ -107,14 +107,14 @@ pub fn txn_cost(txn: &TxnRequest) -> u64 {
             })
             .sum()
     }
-    branch(&txn.success).max(branch(&txn.failure))
+    branch_cost(&txn.success).max(branch_cost(&txn.failure))
 }
 
 /// The request that clears a member's `NOSPACE` alarm.
-pub fn end_of_alarm(member: MemberId) -> AlarmRequest {
+pub fn clear_nospace_request(member: MemberId) -> AlarmRequest {
     AlarmRequest {
         action: alarm_request::AlarmAction::Deactivate as i32,
-        ..alarm(member)
+        ..raise_nospace_request(member)
     }
 }
 
@@ -129,7 +129,7 @@ pub const SHRINK_DELAY: Duration = Duration::from_secs(8);
 
 /// A member's current storage usage and alarms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Usage {
+pub struct QuotaUsage {
     /// The quota of this member.
     pub quota: Quota,
     /// The reported size, in bytes.
@@ -144,9 +144,9 @@ pub struct Usage {
     pub is_disk_short: bool,
 }
 
-impl Usage {
+impl QuotaUsage {
     /// Whether `bytes` is at most [`RECOVERED_PERCENT`] of the quota.
-    fn is_within_quota(&self, bytes: u64) -> bool {
+    fn is_below_recovery_threshold(&self, bytes: u64) -> bool {
         match self.quota {
             Quota::Unlimited => true,
             Quota::Bytes(quota) => {
@@ -158,10 +158,10 @@ impl Usage {
 
 /// An automatic step to recover from a full store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remedy {
+pub enum RecoveryAction {
     /// Defragment, which shrinks the reported size to the size in use.
     Shrink,
-    /// Defragment, then propose [`end_of_alarm`].
+    /// Defragment, then propose [`clear_nospace_request`].
     ShrinkAndDisarm,
 }
 
@@ -172,14 +172,14 @@ pub enum Remedy {
 /// again, or a defragmentation would reclaim space. So, as in etcd, the alarm from one oversized put into a
 /// nearly empty store stays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Recovery {
+pub struct NoSpaceRecovery {
     /// The pending action, and since when it has applied.
-    since: Option<(Remedy, Moment)>,
+    since: Option<(RecoveryAction, Moment)>,
     /// Whether the alarm's cause is gone, or will be once the disk has free space.
     has_cause_ended: bool,
 }
 
-impl Recovery {
+impl NoSpaceRecovery {
     /// `was_disk_short` says whether the previous run ended with a nearly full disk.
     #[must_use]
     pub fn new(was_disk_short: bool) -> Self {
@@ -191,8 +191,8 @@ impl Recovery {
 
     /// Returns the action that is due, if any. Call this periodically; an action without effect is repeated
     /// after the same delay.
-    pub fn step(&mut self, now: Moment, usage: &Usage) -> Option<Remedy> {
-        let remedy = self.remedy(usage);
+    pub fn poll_action(&mut self, now: Moment, usage: &QuotaUsage) -> Option<RecoveryAction> {
+        let remedy = self.needed_action(usage);
         let since = match (self.since, remedy) {
             (_, None) => {
                 self.since = None;
@@ -205,8 +205,8 @@ impl Recovery {
             }
         };
         let delay = match remedy? {
-            Remedy::Shrink => SHRINK_DELAY,
-            Remedy::ShrinkAndDisarm => RECOVERY_DELAY,
+            RecoveryAction::Shrink => SHRINK_DELAY,
+            RecoveryAction::ShrinkAndDisarm => RECOVERY_DELAY,
         };
         if now.since(since) < delay {
             return None;
@@ -215,22 +215,23 @@ impl Recovery {
         remedy
     }
 
-    fn remedy(&mut self, usage: &Usage) -> Option<Remedy> {
+    fn needed_action(&mut self, usage: &QuotaUsage) -> Option<RecoveryAction> {
         let has_freed = usage.total_bytes > usage.in_use_bytes;
         if usage.has_alarm || usage.is_disk_short {
             self.has_cause_ended |= has_freed || usage.is_disk_short;
         } else {
             self.has_cause_ended = false;
         }
-        if !usage.is_within_quota(usage.in_use_bytes) {
+        if !usage.is_below_recovery_threshold(usage.in_use_bytes) {
             return None;
         }
         if usage.has_alarm {
             let is_over = self.has_cause_ended && !usage.is_disk_short;
-            return is_over.then_some(Remedy::ShrinkAndDisarm);
+            return is_over.then_some(RecoveryAction::ShrinkAndDisarm);
         }
-        let blocks_writes = usage.is_alarm_raised || !usage.is_within_quota(usage.total_bytes);
-        (has_freed && blocks_writes).then_some(Remedy::Shrink)
+        let blocks_writes =
+            usage.is_alarm_raised || !usage.is_below_recovery_threshold(usage.total_bytes);
+        (has_freed && blocks_writes).then_some(RecoveryAction::Shrink)
     }
 }
 
@@ -238,7 +239,7 @@ impl Recovery {
 mod tests {
     use super::*;
 
-    fn put(key: usize, value: usize) -> PutRequest {
+    fn put_with_sizes(key: usize, value: usize) -> PutRequest {
         PutRequest {
             key: vec![b'k'; key].into(),
             value: vec![b'v'; value].into(),
@@ -246,26 +247,26 @@ mod tests {
         }
     }
 
-    fn op(request: Request) -> RequestOp {
+    fn txn_op(request: Request) -> RequestOp {
         RequestOp {
             request: Some(request),
         }
     }
 
     #[test]
-    fn a_transaction_costs_its_dearer_branch_with_nested_ones() {
+    fn txn_cost_is_that_of_its_costlier_branch() {
         let nested = TxnRequest {
-            success: vec![op(Request::RequestPut(put(1, 0)))],
-            failure: vec![op(Request::RequestPut(put(1, 10)))],
+            success: vec![txn_op(Request::RequestPut(put_with_sizes(1, 0)))],
+            failure: vec![txn_op(Request::RequestPut(put_with_sizes(1, 10)))],
             ..TxnRequest::default()
         };
         assert_eq!(txn_cost(&nested), 267);
         let outer = TxnRequest {
             success: vec![
-                op(Request::RequestTxn(nested)),
-                op(Request::RequestPut(put(2, 1))),
+                txn_op(Request::RequestTxn(nested)),
+                txn_op(Request::RequestPut(put_with_sizes(2, 1))),
             ],
-            failure: vec![op(Request::RequestPut(put(1, 1)))],
+            failure: vec![txn_op(Request::RequestPut(put_with_sizes(1, 1)))],
             ..TxnRequest::default()
         };
         assert_eq!(txn_cost(&outer), 267 + 259);
@@ -286,13 +287,13 @@ mod tests {
     }
 
     #[test]
-    fn the_flag_reads_zero_as_default_and_negative_as_none() {
+    fn zero_quota_means_default_and_negative_means_unlimited() {
         assert_eq!(Quota::from_flag(0), Quota::Bytes(QUOTA_BYTES_DEFAULT));
         assert_eq!(Quota::from_flag(-1), Quota::Unlimited);
         assert_eq!(Quota::from_flag(53_248), Quota::Bytes(53_248));
     }
 
-    const FULL: Usage = Usage {
+    const FULL: QuotaUsage = QuotaUsage {
         quota: Quota::Bytes(1000),
         total_bytes: 990,
         in_use_bytes: 990,
@@ -300,14 +301,17 @@ mod tests {
         is_alarm_raised: true,
         is_disk_short: false,
     };
-    const FREED: Usage = Usage {
+    const FREED: QuotaUsage = QuotaUsage {
         in_use_bytes: 900,
         ..FULL
     };
 
     /// Polls once a second, holding each usage for the given number of seconds. Returns the actions and their
     /// times.
-    fn steps(recovery: Recovery, spans: &[(u64, Usage)]) -> Vec<(u64, Remedy)> {
+    fn simulate_recovery(
+        recovery: NoSpaceRecovery,
+        spans: &[(u64, QuotaUsage)],
+    ) -> Vec<(u64, RecoveryAction)> {
         let mut recovery = recovery;
         let usages = spans
             .iter()
@@ -316,95 +320,107 @@ mod tests {
             .zip(usages)
             .filter_map(|(second, usage)| {
                 let now = Moment(Duration::from_secs(second));
-                recovery.step(now, usage).map(|remedy| (second, remedy))
+                recovery
+                    .poll_action(now, usage)
+                    .map(|remedy| (second, remedy))
             })
             .collect()
     }
 
-    fn check_recovery(spans: &[(u64, Usage)], expected: &[(u64, Remedy)]) {
-        assert_eq!(steps(Recovery::default(), spans), expected, "{spans:?}");
+    fn assert_recovery_actions(spans: &[(u64, QuotaUsage)], expected: &[(u64, RecoveryAction)]) {
+        assert_eq!(
+            simulate_recovery(NoSpaceRecovery::default(), spans),
+            expected,
+            "{spans:?}"
+        );
     }
 
     #[test]
     fn full_store_recovers_ten_seconds_after_enough_was_freed() {
-        check_recovery(&[(30, FULL), (15, FREED)], &[(40, Remedy::ShrinkAndDisarm)]);
-        let not_enough = Usage {
+        assert_recovery_actions(
+            &[(30, FULL), (15, FREED)],
+            &[(40, RecoveryAction::ShrinkAndDisarm)],
+        );
+        let not_enough = QuotaUsage {
             in_use_bytes: 901,
             ..FULL
         };
-        check_recovery(&[(60, not_enough)], &[]);
+        assert_recovery_actions(&[(60, not_enough)], &[]);
         // Usage must stay low for the whole delay.
-        check_recovery(&[(9, FREED), (1, FULL), (9, FREED)], &[]);
+        assert_recovery_actions(&[(9, FREED), (1, FULL), (9, FREED)], &[]);
     }
 
     #[test]
-    fn alarm_is_cleared_again_when_the_first_attempt_was_lost() {
-        let shrunk = Usage {
+    fn clearing_the_alarm_is_retried_if_lost() {
+        let shrunk = QuotaUsage {
             total_bytes: 900,
             ..FREED
         };
-        let twice = [(10, Remedy::ShrinkAndDisarm), (21, Remedy::ShrinkAndDisarm)];
-        check_recovery(&[(11, FREED), (15, shrunk)], &twice);
+        let twice = [
+            (10, RecoveryAction::ShrinkAndDisarm),
+            (21, RecoveryAction::ShrinkAndDisarm),
+        ];
+        assert_recovery_actions(&[(11, FREED), (15, shrunk)], &twice);
     }
 
     #[test]
     fn alarm_after_one_oversized_put_stays() {
-        let nearly_empty = Usage {
+        let nearly_empty = QuotaUsage {
             total_bytes: 100,
             in_use_bytes: 100,
             ..FULL
         };
-        check_recovery(&[(60, nearly_empty)], &[]);
+        assert_recovery_actions(&[(60, nearly_empty)], &[]);
     }
 
     #[test]
-    fn alarm_of_a_short_disk_ends_with_its_cause() {
-        let short = Usage {
+    fn low_disk_alarm_clears_when_space_returns() {
+        let short = QuotaUsage {
             total_bytes: 100,
             in_use_bytes: 100,
             is_disk_short: true,
             ..FULL
         };
-        let free = Usage {
+        let free = QuotaUsage {
             is_disk_short: false,
             ..short
         };
-        let done = Remedy::ShrinkAndDisarm;
-        check_recovery(&[(60, short), (15, free)], &[(70, done)]);
-        let restarted = steps(Recovery::new(true), &[(15, free)]);
+        let done = RecoveryAction::ShrinkAndDisarm;
+        assert_recovery_actions(&[(60, short), (15, free)], &[(70, done)]);
+        let restarted = simulate_recovery(NoSpaceRecovery::new(true), &[(15, free)]);
         assert_eq!(restarted, [(10, done)]);
-        let unlimited = Usage {
+        let unlimited = QuotaUsage {
             quota: Quota::Unlimited,
             ..free
         };
-        check_recovery(&[(1, short), (15, unlimited)], &[(11, done)]);
+        assert_recovery_actions(&[(1, short), (15, unlimited)], &[(11, done)]);
         // Low disk space in the past does not explain a later alarm.
-        let no_alarm = Usage {
+        let no_alarm = QuotaUsage {
             has_alarm: false,
             is_alarm_raised: false,
             ..free
         };
-        check_recovery(&[(1, short), (1, no_alarm), (30, free)], &[]);
+        assert_recovery_actions(&[(1, short), (1, no_alarm), (30, free)], &[]);
     }
 
     #[test]
-    fn members_without_an_alarm_shrink_first_and_clear_nothing() {
-        let other = Usage {
+    fn members_without_alarm_defragment_first_and_never_disarm() {
+        let other = QuotaUsage {
             has_alarm: false,
             ..FREED
         };
-        check_recovery(&[(9, other)], &[(8, Remedy::Shrink)]);
+        assert_recovery_actions(&[(9, other)], &[(8, RecoveryAction::Shrink)]);
         // The alarm was cleared manually without defragmenting, so the next put would raise it again.
-        let disarmed = Usage {
+        let disarmed = QuotaUsage {
             is_alarm_raised: false,
             ..other
         };
-        check_recovery(&[(9, disarmed)], &[(8, Remedy::Shrink)]);
-        let ample = Usage {
+        assert_recovery_actions(&[(9, disarmed)], &[(8, RecoveryAction::Shrink)]);
+        let ample = QuotaUsage {
             total_bytes: 900,
             in_use_bytes: 100,
             ..disarmed
         };
-        check_recovery(&[(60, ample)], &[]);
+        assert_recovery_actions(&[(60, ample)], &[]);
     }
 }

@@ -8,7 +8,7 @@ use kvorum_v2_store::LegacyStore;
 
 use crate::alarm::Alarms;
 use crate::auth::AuthStore;
-use crate::cluster::{Downgrade, Roster, Version};
+use crate::cluster::{DowngradeStatus, Membership, Version};
 
 /// The replicated state without leases, at one applied entry. Never changes and is cheap to clone.
 #[derive(Clone, Debug)]
@@ -37,13 +37,13 @@ impl ReadView {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterState {
     /// The members.
-    pub roster: Roster,
+    pub membership: Membership,
     /// The active alarms.
     pub alarms: Alarms,
     /// The cluster version; `None` until the leader has set it.
     pub version: Option<Version>,
     /// The running downgrade, if any.
-    pub downgrade: Downgrade,
+    pub downgrade: DowngradeStatus,
     /// Users and roles.
     pub auth: Arc<AuthStore>,
     /// The v2 data of etcd 3.4 or 3.5, from the takeover until it is imported.

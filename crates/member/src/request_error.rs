@@ -5,8 +5,8 @@
 //!
 //! Errors of applied entries are part of the replicated result: every member computes the same one.
 
-use kvorum_mvcc::ReadError;
-use kvorum_storage::segment::Damage;
+use kvorum_mvcc::StoreReadError;
+use kvorum_storage::segment::SegmentDamage;
 
 /// The reason why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +55,7 @@ pub enum RequestError {
     /// A file of the store is damaged. Never returned to a client and never part of the replicated
     /// result: the process must stop.
     #[error(transparent)]
-    Damaged(#[from] Damage),
+    Damaged(#[from] SegmentDamage),
     /// The quota of this member is exceeded, or a `NOSPACE` alarm is active.
     #[error("no space")]
     NoSpace,
@@ -229,12 +229,18 @@ pub enum RequestError {
     DeadlineExceeded,
 }
 
-impl From<ReadError> for RequestError {
-    fn from(error: ReadError) -> Self {
+impl From<StoreReadError> for RequestError {
+    fn from(error: StoreReadError) -> Self {
         match error {
-            ReadError::Compacted { asked, compacted } => Self::Compacted { asked, compacted },
-            ReadError::Future { asked, current } => Self::FutureRevision { asked, current },
-            ReadError::Damaged(damage) => Self::Damaged(damage),
+            StoreReadError::Compacted {
+                requested: asked,
+                compacted,
+            } => Self::Compacted { asked, compacted },
+            StoreReadError::Future {
+                requested: asked,
+                current,
+            } => Self::FutureRevision { asked, current },
+            StoreReadError::Damaged(damage) => Self::Damaged(damage),
         }
     }
 }

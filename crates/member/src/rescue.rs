@@ -18,14 +18,14 @@
 
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb::{ConfChange, Entry, EntryType};
-use kvorum_storage::wal::Recovered;
+use kvorum_storage::wal::RecoveredRaftState;
 use prost::Message as _;
 
-use crate::cluster::{Change, Member, Roster};
+use crate::cluster::{ClusterMember, Membership, MembershipChange};
 
 /// Reasons a member cannot force a new cluster. Nothing is changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RescueError {
+pub enum ForceNewClusterError {
     /// The member is a learner, so it could not become the leader.
     #[error(
         "member {0} is a learner and cannot form a single-member cluster; force a new cluster with the data of a voter, \
@@ -37,7 +37,7 @@ pub enum RescueError {
         "member {0} is not in the member list stored in its data directory; force a new cluster with the data \
          of another member, or restore a snapshot of this one"
     )]
-    Stranger(MemberId),
+    NotAMember(MemberId),
     /// An entry cannot be read.
     #[error("the membership change at index {0} cannot be read: {1}")]
     Change(u64, String),
@@ -45,7 +45,7 @@ pub enum RescueError {
 
 /// The log changes that turn a member into a single-member cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Rescue {
+pub struct ForceNewClusterPlan {
     /// The removals to append atomically; empty if there are no other members.
     pub changes: Vec<Entry>,
     /// Number of entries dropped, starting at an uncommitted removal of this member.
@@ -60,18 +60,18 @@ pub struct Rescue {
 /// at the log's snapshot record.
 ///
 /// # Errors
-/// See [`RescueError`].
-pub fn go_alone(
+/// See [`ForceNewClusterError`].
+pub fn plan_force_new_cluster(
     local_id: MemberId,
-    membership: &Roster,
-    recovered: &mut Recovered,
-) -> Result<Rescue, RescueError> {
+    membership: &Membership,
+    recovered: &mut RecoveredRaftState,
+) -> Result<ForceNewClusterPlan, ForceNewClusterError> {
     let mut membership = membership.clone();
     let known_commit = recovered.hard_state.commit();
     let mut kept = 0;
     for entry in &recovered.entries {
-        let change = change_in(entry, &membership)?;
-        if entry.index() > known_commit && change == Some(Change::Remove(local_id)) {
+        let change = accepted_membership_change(entry, &membership)?;
+        if entry.index() > known_commit && change == Some(MembershipChange::Remove(local_id)) {
             break;
         }
         if let Some(change) = change {
@@ -81,14 +81,17 @@ pub fn go_alone(
     }
     match membership.member(local_id) {
         Some(member) if !member.is_learner => {}
-        Some(_) => return Err(RescueError::Learner(local_id)),
-        None => return Err(RescueError::Stranger(local_id)),
+        Some(_) => return Err(ForceNewClusterError::Learner(local_id)),
+        None => return Err(ForceNewClusterError::NotAMember(local_id)),
     }
     let discarded = recovered.entries.len() - kept;
     recovered.entries.truncate(kept);
     let commit = recovered.snapshot.index() + kept as u64;
     recovered.hard_state.commit = Some(commit);
-    let others = membership.members().map(Member::id).filter(|id| *id != local_id);
+    let others = membership
+        .members()
+        .map(ClusterMember::id)
+        .filter(|id| *id != local_id);
     let removed: Vec<MemberId> = others.collect();
     let term = recovered.hard_state.term();
     let changes = (commit + 1..).zip(&removed).map(|(index, id)| Entry {
@@ -96,13 +99,13 @@ pub fn go_alone(
         term: Some(term),
         index: Some(index),
         data: Some(
-            Change::Remove(*id)
+            MembershipChange::Remove(*id)
                 .to_wire(0, &membership)
                 .encode_to_vec()
                 .into(),
         ),
     });
-    Ok(Rescue {
+    Ok(ForceNewClusterPlan {
         changes: changes.collect(),
         discarded,
         adopted: usize::try_from(commit.saturating_sub(known_commit)).unwrap_or(usize::MAX),
@@ -111,14 +114,18 @@ pub fn go_alone(
 }
 
 /// Returns `None` unless the entry is a membership change that apply would accept.
-fn change_in(entry: &Entry, membership: &Roster) -> Result<Option<Change>, RescueError> {
+fn accepted_membership_change(
+    entry: &Entry,
+    membership: &Membership,
+) -> Result<Option<MembershipChange>, ForceNewClusterError> {
     if entry.r#type() != EntryType::EntryConfChange {
         return Ok(None);
     }
-    let unreadable = |reason: String| RescueError::Change(entry.index(), reason);
+    let unreadable = |reason: String| ForceNewClusterError::Change(entry.index(), reason);
     let change = ConfChange::decode(entry.data()).map_err(|error| unreadable(error.to_string()))?;
-    let change = Change::from_wire(&change).map_err(|error| unreadable(error.to_string()))?;
-    Ok(membership.check(&change).is_ok().then_some(change))
+    let change =
+        MembershipChange::from_wire(&change).map_err(|error| unreadable(error.to_string()))?;
+    Ok(membership.check_change(&change).is_ok().then_some(change))
 }
 
 #[cfg(test)]
@@ -127,30 +134,30 @@ mod tests {
     use kvorum_proto::ids::ClusterId;
     use kvorum_proto::raftpb::HardState;
     use kvorum_proto::walpb::Snapshot;
-    use kvorum_storage::wal::Metadata;
+    use kvorum_storage::wal::WalMetadata;
 
     use super::*;
 
-    const THIS: MemberId = MemberId(2);
+    const SURVIVOR: MemberId = MemberId(2);
 
-    fn member(id: u64, is_learner: bool) -> Member {
-        Member::new(MemberId(id), vec![format!("http://m{id}")], is_learner)
+    fn member(id: u64, is_learner: bool) -> ClusterMember {
+        ClusterMember::new(MemberId(id), vec![format!("http://m{id}")], is_learner)
     }
 
-    fn roster(voters: &[u64], learners: &[u64]) -> Roster {
-        let mut membership = Roster::new();
+    fn membership_with(voters: &[u64], learners: &[u64]) -> Membership {
+        let mut membership = Membership::new();
         let voters = voters.iter().map(|id| member(*id, false));
         for member in voters.chain(learners.iter().map(|id| member(*id, true))) {
-            membership.apply(Change::Add(member));
+            membership.apply(MembershipChange::Add(member));
         }
         membership
     }
 
     /// A log after a snapshot at index 10. `None` stands for a normal entry.
-    fn recovered(entries: &[Option<Change>], commit: u64) -> Recovered {
-        let entry = |(index, change): (u64, &Option<Change>)| {
+    fn recovered_log(entries: &[Option<MembershipChange>], commit: u64) -> RecoveredRaftState {
+        let entry = |(index, change): (u64, &Option<MembershipChange>)| {
             let change = change.as_ref();
-            let data = change.map(|change| change.to_wire(9, &Roster::new()).encode_to_vec());
+            let data = change.map(|change| change.to_wire(9, &Membership::new()).encode_to_vec());
             let kind = match data {
                 Some(_) => EntryType::EntryConfChange,
                 None => EntryType::EntryNormal,
@@ -162,9 +169,9 @@ mod tests {
                 data: data.map(Bytes::from),
             }
         };
-        Recovered {
-            metadata: Metadata {
-                node: THIS,
+        RecoveredRaftState {
+            metadata: WalMetadata {
+                node: SURVIVOR,
                 cluster: ClusterId(1),
             },
             hard_state: HardState {
@@ -181,14 +188,14 @@ mod tests {
         }
     }
 
-    fn check(
-        membership: &Roster,
-        entries: &[Option<Change>],
+    fn assert_plan(
+        membership: &Membership,
+        entries: &[Option<MembershipChange>],
         commit: u64,
         (kept, adopted, discarded, removed): (usize, usize, usize, &[u64]),
     ) {
-        let mut log = recovered(entries, commit);
-        let plan = go_alone(THIS, membership, &mut log).expect("a voter");
+        let mut log = recovered_log(entries, commit);
+        let plan = plan_force_new_cluster(SURVIVOR, membership, &mut log).expect("a voter");
         assert_eq!((log.entries.len(), plan.discarded), (kept, discarded));
         assert_eq!(plan.adopted, adopted);
         let ids: Vec<u64> = plan.removed.iter().map(|id| id.0).collect();
@@ -196,63 +203,83 @@ mod tests {
         let end = 10 + kept as u64;
         assert_eq!(log.hard_state.commit(), end);
         for (position, change) in plan.changes.iter().enumerate() {
-            assert_eq!((change.index(), change.term()), (end + 1 + position as u64, 4));
+            assert_eq!(
+                (change.index(), change.term()),
+                (end + 1 + position as u64, 4)
+            );
             let wire = ConfChange::decode(change.data()).expect("a change");
-            let decoded = Change::from_wire(&wire).expect("a change");
-            assert_eq!(decoded, Change::Remove(plan.removed[position]));
+            let decoded = MembershipChange::from_wire(&wire).expect("a change");
+            assert_eq!(decoded, MembershipChange::Remove(plan.removed[position]));
         }
         assert_eq!(plan.changes.len(), removed.len());
     }
 
     #[test]
-    fn survivor_keeps_its_whole_log_and_the_others_leave() {
-        let three = roster(&[1, 2, 3], &[]);
-        check(&three, &[], 10, (0, 0, 0, &[1, 3]));
-        check(&three, &[None, None, None], 12, (3, 1, 0, &[1, 3]));
-        check(&three, &[None, None, None], 10, (3, 3, 0, &[1, 3]));
+    fn survivor_keeps_whole_log_and_removes_other_members() {
+        let three = membership_with(&[1, 2, 3], &[]);
+        assert_plan(&three, &[], 10, (0, 0, 0, &[1, 3]));
+        assert_plan(&three, &[None, None, None], 12, (3, 1, 0, &[1, 3]));
+        assert_plan(&three, &[None, None, None], 10, (3, 3, 0, &[1, 3]));
         // Membership changes take effect even if uncommitted.
-        let remove = Some(Change::Remove(MemberId(1)));
-        let add = Some(Change::Add(member(4, true)));
+        let remove = Some(MembershipChange::Remove(MemberId(1)));
+        let add = Some(MembershipChange::Add(member(4, true)));
         let both = [remove, add, None];
-        check(&three, &both, 11, (3, 2, 0, &[3, 4]));
+        assert_plan(&three, &both, 11, (3, 2, 0, &[3, 4]));
         // An invalid change has no effect.
-        let again = Some(Change::Add(member(3, true)));
-        check(&three, &[again], 11, (1, 0, 0, &[1, 3]));
+        let again = Some(MembershipChange::Add(member(3, true)));
+        assert_plan(&three, &[again], 11, (1, 0, 0, &[1, 3]));
     }
 
     #[test]
-    fn the_only_voter_keeps_all_it_has() {
-        check(&roster(&[2], &[]), &[None, None], 10, (2, 2, 0, &[]));
-        check(&roster(&[2], &[7]), &[None, None], 10, (2, 2, 0, &[7]));
-        let second = Some(Change::Add(member(5, false)));
+    fn single_voter_keeps_all_entries() {
+        assert_plan(
+            &membership_with(&[2], &[]),
+            &[None, None],
+            10,
+            (2, 2, 0, &[]),
+        );
+        assert_plan(
+            &membership_with(&[2], &[7]),
+            &[None, None],
+            10,
+            (2, 2, 0, &[7]),
+        );
+        let second = Some(MembershipChange::Add(member(5, false)));
         let entries = [None, second, None];
-        check(&roster(&[2], &[]), &entries, 10, (3, 3, 0, &[5]));
+        assert_plan(&membership_with(&[2], &[]), &entries, 10, (3, 3, 0, &[5]));
     }
 
     #[test]
     fn uncommitted_removal_of_the_survivor_is_dropped() {
-        let three = roster(&[1, 2, 3], &[]);
-        let removal = [None, Some(Change::Remove(THIS)), None];
-        check(&three, &removal, 10, (1, 1, 2, &[1, 3]));
-        let mut log = recovered(&removal, 12);
-        let refused = go_alone(THIS, &three, &mut log).expect_err("it was removed");
-        assert_eq!(refused, RescueError::Stranger(THIS));
+        let three = membership_with(&[1, 2, 3], &[]);
+        let removal = [None, Some(MembershipChange::Remove(SURVIVOR)), None];
+        assert_plan(&three, &removal, 10, (1, 1, 2, &[1, 3]));
+        let mut log = recovered_log(&removal, 12);
+        let refused =
+            plan_force_new_cluster(SURVIVOR, &three, &mut log).expect_err("it was removed");
+        assert_eq!(refused, ForceNewClusterError::NotAMember(SURVIVOR));
     }
 
     #[test]
-    fn promotion_in_the_uncommitted_log_counts() {
-        let learns = roster(&[1], &[2]);
-        let promotion = [Some(Change::Promote(THIS))];
-        check(&learns, &promotion, 10, (1, 1, 0, &[1]));
+    fn uncommitted_promotion_makes_the_survivor_a_voter() {
+        let learns = membership_with(&[1], &[2]);
+        let promotion = [Some(MembershipChange::Promote(SURVIVOR))];
+        assert_plan(&learns, &promotion, 10, (1, 1, 0, &[1]));
     }
 
     #[test]
-    fn who_has_no_vote_is_refused() {
-        let refused = |membership: &Roster| {
-            let mut log = recovered(&[], 10);
-            go_alone(THIS, membership, &mut log).expect_err("no vote")
+    fn learner_or_non_member_cannot_force_new_cluster() {
+        let refused = |membership: &Membership| {
+            let mut log = recovered_log(&[], 10);
+            plan_force_new_cluster(SURVIVOR, membership, &mut log).expect_err("no vote")
         };
-        assert_eq!(refused(&roster(&[1], &[2])), RescueError::Learner(THIS));
-        assert_eq!(refused(&roster(&[1], &[])), RescueError::Stranger(THIS));
+        assert_eq!(
+            refused(&membership_with(&[1], &[2])),
+            ForceNewClusterError::Learner(SURVIVOR)
+        );
+        assert_eq!(
+            refused(&membership_with(&[1], &[])),
+            ForceNewClusterError::NotAMember(SURVIVOR)
+        );
     }
 }

@@ -8,9 +8,9 @@ const SPARE_BYTES_MAX: usize = 512 << 10;
 
 /// Holds an empty `Vec` so that its allocation, up to [`SPARE_BYTES_MAX`], can be reused.
 #[derive(Debug)]
-pub(crate) struct Spare<T>(Vec<T>);
+pub(crate) struct ReusableVec<T>(Vec<T>);
 
-impl<T> Spare<T> {
+impl<T> ReusableVec<T> {
     pub(crate) fn take(&mut self) -> Vec<T> {
         std::mem::take(&mut self.0)
     }
@@ -24,7 +24,7 @@ impl<T> Spare<T> {
     }
 }
 
-impl<T> Default for Spare<T> {
+impl<T> Default for ReusableVec<T> {
     fn default() -> Self {
         Self(Vec::new())
     }
@@ -35,9 +35,9 @@ const SPARE_TXN_ITEMS_MAX: usize = 16;
 
 /// Holds an empty transaction so that the allocations of its lists can be reused.
 #[derive(Debug, Default)]
-pub struct SpareTxn(TxnRequest);
+pub struct ReusableTxn(TxnRequest);
 
-impl SpareTxn {
+impl ReusableTxn {
     /// Returns an empty transaction to decode into.
     pub fn take(&mut self) -> TxnRequest {
         std::mem::take(&mut self.0)
@@ -60,8 +60,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_room_of_usual_lists_stays_and_that_of_a_burst_goes() {
-        let mut spare = Spare::default();
+    fn small_allocations_are_reused_and_large_ones_freed() {
+        let mut spare = ReusableVec::default();
         let mut list = spare.take();
         list.extend([7_u64; 100]);
         let address = list.as_ptr();
@@ -74,8 +74,8 @@ mod tests {
     }
 
     #[test]
-    fn the_lists_of_a_usual_transaction_stay_and_are_empty() {
-        let mut spare = SpareTxn::default();
+    fn small_txn_allocations_are_cleared_and_reused() {
+        let mut spare = ReusableTxn::default();
         let mut txn = spare.take();
         txn.success.push(RequestOp::default());
         let address = txn.success.as_ptr();

@@ -2,43 +2,43 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use super::value::{Buckets, Counter, Gauge, Histogram};
+use super::value::{Counter, ExponentialBuckets, Gauge, Histogram};
 
 /// A metric with one value per combination of labels. A combination appears with its first use.
 ///
 /// Looking a value up takes a shared lock and a binary search, and allocates nothing after the first time.
 #[derive(Debug)]
-pub struct Family<T> {
+pub struct MetricFamily<T> {
     labels: &'static [&'static str],
-    buckets: Option<Buckets>,
+    buckets: Option<ExponentialBuckets>,
     /// Ascending by label values.
-    values: RwLock<Vec<Combination<T>>>,
+    values: RwLock<Vec<LabeledSeries<T>>>,
 }
 
 /// Label values and their metric.
-type Combination<T> = (Box<[String]>, Arc<T>);
+type LabeledSeries<T> = (Box<[String]>, Arc<T>);
 
 /// A metric type that can be used in a family.
 pub trait FamilyValue {
     /// An empty value; `buckets` is given for histograms only.
-    fn empty(buckets: Option<Buckets>) -> Self;
+    fn empty(buckets: Option<ExponentialBuckets>) -> Self;
 }
 
 impl FamilyValue for Counter {
-    fn empty(_: Option<Buckets>) -> Self {
+    fn empty(_: Option<ExponentialBuckets>) -> Self {
         Self::default()
     }
 }
 
 impl FamilyValue for Gauge {
-    fn empty(_: Option<Buckets>) -> Self {
+    fn empty(_: Option<ExponentialBuckets>) -> Self {
         Self::default()
     }
 }
 
 impl FamilyValue for Histogram {
-    fn empty(buckets: Option<Buckets>) -> Self {
-        Self::new(buckets.unwrap_or(Buckets {
+    fn empty(buckets: Option<ExponentialBuckets>) -> Self {
+        Self::new(buckets.unwrap_or(ExponentialBuckets {
             first: 1.0,
             factor: 2.0,
             count: 0,
@@ -46,9 +46,12 @@ impl FamilyValue for Histogram {
     }
 }
 
-impl<T: FamilyValue> Family<T> {
+impl<T: FamilyValue> MetricFamily<T> {
     /// A family without values yet. Label names are in alphabetical order, as they are printed.
-    pub(super) fn new(labels: &'static [&'static str], buckets: Option<Buckets>) -> Self {
+    pub(super) fn new(
+        labels: &'static [&'static str],
+        buckets: Option<ExponentialBuckets>,
+    ) -> Self {
         debug_assert!(
             labels.is_sorted(),
             "labels are printed in alphabetical order"
@@ -61,17 +64,17 @@ impl<T: FamilyValue> Family<T> {
     }
 
     /// The value for these label values, in the order of the label names.
-    pub fn with(&self, label_values: &[&str]) -> Arc<T> {
+    pub fn with_labels(&self, label_values: &[&str]) -> Arc<T> {
         assert_eq!(label_values.len(), self.labels.len(), "one value per label");
         // The list stays consistent even if the lock is poisoned.
         let values = self.values.read().unwrap_or_else(PoisonError::into_inner);
-        if let Ok(index) = find(&values, label_values) {
+        if let Ok(index) = binary_search_labels(&values, label_values) {
             return Arc::clone(&values[index].1);
         }
         drop(values);
         let mut values = self.values.write().unwrap_or_else(PoisonError::into_inner);
         // Another thread may have inserted it in the meantime.
-        let index = find(&values, label_values).unwrap_or_else(|index| {
+        let index = binary_search_labels(&values, label_values).unwrap_or_else(|index| {
             let key = label_values
                 .iter()
                 .map(|value| (*value).to_owned())
@@ -91,7 +94,7 @@ impl<T: FamilyValue> Family<T> {
     }
 
     /// Visits each series in order, with its labels as name-value pairs.
-    pub(super) fn each(&self, mut visit: impl FnMut(&[(&str, &str)], &T)) {
+    pub(super) fn for_each_series(&self, mut visit: impl FnMut(&[(&str, &str)], &T)) {
         let values = self.values.read().unwrap_or_else(PoisonError::into_inner);
         for (key, value) in values.iter() {
             let labels: Vec<_> = self
@@ -105,7 +108,10 @@ impl<T: FamilyValue> Family<T> {
     }
 }
 
-fn find<T>(values: &[Combination<T>], label_values: &[&str]) -> Result<usize, usize> {
+fn binary_search_labels<T>(
+    values: &[LabeledSeries<T>],
+    label_values: &[&str],
+) -> Result<usize, usize> {
     values.binary_search_by(|(key, _)| {
         key.iter()
             .map(String::as_str)

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::text::{TextWriter, histogram_samples, sample};
+use super::text::{PrometheusTextWriter, write_histogram_samples, write_sample};
 use super::value::{Counter, Histogram};
-use crate::{Code, Method};
+use crate::{Code, GrpcMethod};
 
 /// Default buckets of Prometheus' client library, in seconds.
 const HANDLING_BOUNDS: [f64; 11] = [
@@ -13,13 +13,13 @@ const HANDLING_BOUNDS: [f64; 11] = [
 ];
 
 /// Services whose series appear with their first call; all others show zeros from the start.
-const LATE_SERVICES: [&str; 2] = ["v3lockpb.Lock", "v3electionpb.Election"];
+const LAZILY_EXPORTED_SERVICES: [&str; 2] = ["v3lockpb.Lock", "v3electionpb.Election"];
 
 /// When a call started.
 #[derive(Clone, Copy, Debug)]
-pub struct Started(Instant);
+pub struct CallStartTime(Instant);
 
-impl Started {
+impl CallStartTime {
     /// The time since the call started.
     #[must_use]
     pub fn elapsed(self) -> Duration {
@@ -36,11 +36,11 @@ pub struct GrpcMetrics {
 }
 
 /// Picks one counter of a method.
-type CounterOf = fn(&MethodMetrics) -> &Counter;
+type CounterSelector = fn(&MethodMetrics) -> &Counter;
 
 #[derive(Debug)]
 struct MethodMetrics {
-    method: Method,
+    method: GrpcMethod,
     started: Counter,
     handled: [Counter; Code::ALL.len()],
     received: Counter,
@@ -51,7 +51,7 @@ struct MethodMetrics {
 
 impl GrpcMetrics {
     pub(super) fn new(
-        methods: &[Method],
+        methods: &[GrpcMethod],
         extensive: bool,
         received_bytes: Arc<Counter>,
         sent_bytes: Arc<Counter>,
@@ -72,25 +72,25 @@ impl GrpcMetrics {
     }
 
     /// Records the start of a call.
-    pub fn started(&self, index: usize) -> Started {
+    pub fn record_call_started(&self, index: usize) -> CallStartTime {
         self.methods[index].started.increment();
-        Started(Instant::now())
+        CallStartTime(Instant::now())
     }
 
     /// Records a request message of `bytes` bytes.
-    pub fn received(&self, index: usize, bytes: usize) {
+    pub fn record_message_received(&self, index: usize, bytes: usize) {
         self.methods[index].received.increment();
         self.received_bytes.add(bytes as u64);
     }
 
     /// Records a reply message of `bytes` bytes.
-    pub fn sent(&self, index: usize, bytes: usize) {
+    pub fn record_message_sent(&self, index: usize, bytes: usize) {
         self.methods[index].sent.increment();
         self.sent_bytes.add(bytes as u64);
     }
 
     /// Records a call's status code and duration.
-    pub fn handled(&self, index: usize, code: Code, started: Started) {
+    pub fn record_call_finished(&self, index: usize, code: Code, started: CallStartTime) {
         let method = &self.methods[index];
         method.handled[usize::from(code.number())].increment();
         if let Some(histogram) = &method.handling {
@@ -105,8 +105,8 @@ impl GrpcMetrics {
             .sum()
     }
 
-    pub(super) fn write(&self, writer: &mut TextWriter) {
-        let simple: [(_, _, CounterOf); 3] = [
+    pub(super) fn write(&self, writer: &mut PrometheusTextWriter) {
+        let simple: [(_, _, CounterSelector); 3] = [
             (
                 "grpc_server_started_total",
                 "Calls started, by method.",
@@ -124,14 +124,14 @@ impl GrpcMetrics {
             ),
         ];
         for (name, help, counter) in simple {
-            writer.samples(name, help, "counter", |text| {
-                self.each(|method, labels| {
-                    sample(text, name, &labels, counter(method).value() as f64);
+            writer.add_metric_with(name, help, "counter", |text| {
+                self.for_each_exported_method(|method, labels| {
+                    write_sample(text, name, &labels, counter(method).value() as f64);
                 });
             });
         }
         let name = "grpc_server_handled_total";
-        writer.samples(
+        writer.add_metric_with(
             name,
             "Calls completed, by method and status code.",
             "counter",
@@ -139,24 +139,24 @@ impl GrpcMetrics {
                 let mut codes = Code::ALL;
                 codes.sort_by_key(|code| code.name());
                 for code in codes {
-                    self.each(|method, labels| {
+                    self.for_each_exported_method(|method, labels| {
                         let [method_name, service, kind] = labels;
                         let labels = [("grpc_code", code.name()), method_name, service, kind];
                         let count = method.handled[usize::from(code.number())].value();
-                        sample(text, name, &labels, count as f64);
+                        write_sample(text, name, &labels, count as f64);
                     });
                 }
             },
         );
         let name = "grpc_server_handling_seconds";
-        writer.samples(
+        writer.add_metric_with(
             name,
             "Time from the start of a call to its end.",
             "histogram",
             |text| {
-                self.each(|method, labels| {
+                self.for_each_exported_method(|method, labels| {
                     if let Some(histogram) = &method.handling {
-                        histogram_samples(text, name, &labels, histogram);
+                        write_histogram_samples(text, name, &labels, histogram);
                     }
                 });
             },
@@ -164,17 +164,21 @@ impl GrpcMetrics {
     }
 
     /// Visits the methods that have series, in the order of their labels.
-    fn each(&self, mut visit: impl FnMut(&MethodMetrics, [(&'static str, &'static str); 3])) {
+    fn for_each_exported_method(
+        &self,
+        mut visit: impl FnMut(&MethodMetrics, [(&'static str, &'static str); 3]),
+    ) {
         let mut shown: Vec<_> = self.methods.iter().collect();
         shown.retain(|method| {
-            !LATE_SERVICES.contains(&method.method.names().0) || method.started.value() > 0
+            !LAZILY_EXPORTED_SERVICES.contains(&method.method.service_and_method_name().0)
+                || method.started.value() > 0
         });
         shown.sort_by_key(|method| {
-            let (service, name) = method.method.names();
+            let (service, name) = method.method.service_and_method_name();
             (name, service)
         });
         for method in shown {
-            let (service, name) = method.method.names();
+            let (service, name) = method.method.service_and_method_name();
             let kind = method.method.kind.name();
             visit(
                 method,

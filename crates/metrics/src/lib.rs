@@ -1,7 +1,7 @@
 //! Prometheus metrics with the same names as etcd's.
 //!
 //! Hot-path metrics are relaxed atomics in the flat [`Table`], to which [`Metrics`] dereferences. Metrics
-//! with labels form a [`Family`]; frequent callers should look up their series once and keep it.
+//! with labels form a [`MetricFamily`]; frequent callers should look up their series once and keep it.
 
 mod code;
 mod family;
@@ -19,16 +19,16 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 pub use code::Code;
-pub use family::{Family, FamilyValue};
-pub use grpc::{GrpcMetrics, Started};
-pub use method::{Method, MethodKind};
+pub use family::{FamilyValue, MetricFamily};
+pub use grpc::{CallStartTime, GrpcMetrics};
+pub use method::{GrpcMethod, MethodKind};
 pub use process::descriptor_limit;
 pub use slow_calls::{SlowCall, SlowCalls};
 pub use table::Table;
 pub use text::CONTENT_TYPE;
-pub use value::{Buckets, Counter, Gauge, Histogram};
+pub use value::{Counter, ExponentialBuckets, Gauge, Histogram};
 
-use text::TextWriter;
+use text::PrometheusTextWriter;
 
 /// Every metric of the process.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Metrics {
     }
 
     /// Returns the gRPC metrics, indexed like `methods`. Only the first call's `methods` are used.
-    pub fn grpc(&self, methods: &[Method]) -> Arc<GrpcMetrics> {
+    pub fn get_or_init_grpc(&self, methods: &[GrpcMethod]) -> Arc<GrpcMetrics> {
         let make = || {
             let (received, sent) = (
                 Arc::clone(&self.received_bytes),
@@ -79,33 +79,33 @@ impl Metrics {
     /// The text of all metrics, for `/metrics`. Counts as one scrape.
     #[must_use]
     pub fn render(&self) -> String {
-        let mut writer = TextWriter::default();
+        let mut writer = PrometheusTextWriter::default();
         self.table.write(&mut writer);
         if let Some(grpc) = self.grpc.get() {
             grpc.write(&mut writer);
         }
-        process::write(&mut writer);
-        writer.metric(
+        process::write_process_metrics(&mut writer);
+        writer.add_metric(
             "etcd_network_client_grpc_received_bytes_total",
             "Bytes of request messages received from clients.",
             &*self.received_bytes,
         );
-        writer.metric(
+        writer.add_metric(
             "etcd_network_client_grpc_sent_bytes_total",
             "Bytes of reply messages sent to clients.",
             &*self.sent_bytes,
         );
         let scrapes = self.scrapes.value() as f64;
         let name = "promhttp_metric_handler_requests_total";
-        writer.samples(name, "Scrapes, by HTTP status.", "counter", |text| {
+        writer.add_metric_with(name, "Scrapes, by HTTP status.", "counter", |text| {
             for (code, count) in [("200", scrapes), ("500", 0.0), ("503", 0.0)] {
-                text::sample(text, name, &[("code", code)], count);
+                text::write_sample(text, name, &[("code", code)], count);
             }
         });
         let name = "promhttp_metric_handler_requests_in_flight";
         // The scrape that reads it is the one in flight.
-        writer.samples(name, "Scrapes in flight.", "gauge", |text| {
-            text::sample(text, name, &[], 1.0);
+        writer.add_metric_with(name, "Scrapes in flight.", "gauge", |text| {
+            text::write_sample(text, name, &[], 1.0);
         });
         self.scrapes.increment();
         writer.finish()

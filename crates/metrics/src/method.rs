@@ -28,17 +28,17 @@ impl MethodKind {
 
 /// A gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Method {
+pub struct GrpcMethod {
     /// Full path, such as `/etcdserverpb.KV/Range`.
     pub path: &'static str,
     /// Whether the method is unary or streaming.
     pub kind: MethodKind,
 }
 
-impl Method {
+impl GrpcMethod {
     /// Service and method name, such as `etcdserverpb.KV` and `Range`.
     #[must_use]
-    pub fn names(&self) -> (&'static str, &'static str) {
+    pub fn service_and_method_name(&self) -> (&'static str, &'static str) {
         let path = self.path.strip_prefix('/').unwrap_or(self.path);
         path.rsplit_once('/').unwrap_or(("", path))
     }

@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use super::text::{TextWriter, sample};
+use super::text::{PrometheusTextWriter, write_sample};
 
 /// `USER_HZ`, the unit of times in `/proc`, which is 100 on all supported platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Values that cannot be read are `None`.
 #[derive(Debug, Default)]
-struct Facts {
+struct ProcessStats {
     cpu_seconds: Option<f64>,
     start_seconds: Option<f64>,
     virtual_bytes: Option<f64>,
@@ -27,7 +27,7 @@ pub fn descriptor_limit() -> Option<u64> {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
-impl Facts {
+impl ProcessStats {
     fn read() -> Self {
         let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
         // The command name may contain spaces and parentheses, so split after its end. `fields[0]` is field 3
@@ -60,14 +60,14 @@ impl Facts {
                 .map(|list| list.count() as f64),
             max_descriptors: descriptor_limit().map(|limit| limit as f64),
             max_virtual_bytes: Some(limits.current.map_or(u64::MAX as f64, |limit| limit as f64)),
-            received_bytes: network_octets("InOctets"),
-            transmitted_bytes: network_octets("OutOctets"),
+            received_bytes: read_netstat_counter("InOctets"),
+            transmitted_bytes: read_netstat_counter("OutOctets"),
         }
     }
 }
 
 /// Reads an `IpExt` counter of the network namespace. The file has a line of names, then a line of values.
-fn network_octets(name: &str) -> Option<f64> {
+fn read_netstat_counter(name: &str) -> Option<f64> {
     let text = fs::read_to_string("/proc/self/net/netstat").ok()?;
     let mut lines = text.lines().filter_map(|line| line.strip_prefix("IpExt: "));
     let column = lines
@@ -77,8 +77,8 @@ fn network_octets(name: &str) -> Option<f64> {
     lines.next()?.split_whitespace().nth(column)?.parse().ok()
 }
 
-pub(super) fn write(writer: &mut TextWriter) {
-    let stats = Facts::read();
+pub(super) fn write_process_metrics(writer: &mut PrometheusTextWriter) {
+    let stats = ProcessStats::read();
     let rows = [
         (
             "process_cpu_seconds_total",
@@ -147,9 +147,9 @@ pub(super) fn write(writer: &mut TextWriter) {
         } else {
             "gauge"
         };
-        writer.samples(name, help, kind, |text| {
+        writer.add_metric_with(name, help, kind, |text| {
             if let Some(value) = value {
-                sample(text, name, &[], value);
+                write_sample(text, name, &[], value);
             }
         });
     }

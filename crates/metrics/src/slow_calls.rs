@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::{Code, Method};
+use crate::{Code, GrpcMethod};
 
 const SLOW_CALLS_MAX: usize = 200;
 
@@ -14,7 +14,7 @@ pub struct SlowCall {
     /// When it was answered.
     pub at: Instant,
     /// The method called.
-    pub method: Method,
+    pub method: GrpcMethod,
     /// How long it took.
     pub duration: Duration,
     /// The size of the response.

@@ -3,12 +3,12 @@
 //! Names, types, labels and buckets match etcd 3.7.1, including its gauges that end in `_total` and counters
 //! that do not.
 
-use super::family::Family;
-use super::text::TextWriter;
-use super::value::{Buckets, Counter, Gauge, Histogram};
+use super::family::MetricFamily;
+use super::text::PrometheusTextWriter;
+use super::value::{Counter, ExponentialBuckets, Gauge, Histogram};
 
-const fn exponential(first: f64, factor: f64, count: usize) -> Buckets {
-    Buckets {
+const fn exponential_buckets(first: f64, factor: f64, count: usize) -> ExponentialBuckets {
+    ExponentialBuckets {
         first,
         factor,
         count,
@@ -16,10 +16,10 @@ const fn exponential(first: f64, factor: f64, count: usize) -> Buckets {
 }
 
 /// 1 ms to 8 s.
-const MILLISECONDS_UP: Buckets = exponential(0.001, 2.0, 14);
+const BUCKETS_FROM_1_MS: ExponentialBuckets = exponential_buckets(0.001, 2.0, 14);
 
 /// 0.1 ms to 52 s.
-const TENTHS_UP: Buckets = exponential(0.0001, 2.0, 20);
+const BUCKETS_FROM_100_US: ExponentialBuckets = exponential_buckets(0.0001, 2.0, 20);
 
 macro_rules! metrics {
     ($( $field:ident : $kind:ident $([$($label:literal),+])? $(in $buckets:expr)? => $name:literal, $help:literal; )+) => {
@@ -34,38 +34,38 @@ macro_rules! metrics {
                 Self { $( $field: metrics!(@new $kind $([$($label),+])? $(in $buckets)?), )+ }
             }
 
-            pub(super) fn write(&self, writer: &mut TextWriter) {
-                $( writer.metric($name, $help, &self.$field); )+
+            pub(super) fn write(&self, writer: &mut PrometheusTextWriter) {
+                $( writer.add_metric($name, $help, &self.$field); )+
             }
         }
     };
     (@type $kind:ident) => { $kind };
-    (@type $kind:ident [$($label:literal),+]) => { Family<$kind> };
+    (@type $kind:ident [$($label:literal),+]) => { MetricFamily<$kind> };
     (@new Histogram in $buckets:expr) => { Histogram::new($buckets) };
     (@new $kind:ident) => { $kind::default() };
-    (@new $kind:ident [$($label:literal),+]) => { Family::new(&[$($label),+], None) };
-    (@new $kind:ident [$($label:literal),+] in $buckets:expr) => { Family::new(&[$($label),+], Some($buckets)) };
+    (@new $kind:ident [$($label:literal),+]) => { MetricFamily::new(&[$($label),+], None) };
+    (@new $kind:ident [$($label:literal),+] in $buckets:expr) => { MetricFamily::new(&[$($label),+], Some($buckets)) };
 }
 
 #[rustfmt::skip]
 metrics! {
     cluster_version: Gauge["cluster_version"] => "etcd_cluster_version", "Always 1; the label holds the cluster version.";
     auth_revision: Gauge => "etcd_debugging_auth_revision", "Revision of the user and role store.";
-    backend_rebalance: Histogram in MILLISECONDS_UP => "etcd_debugging_disk_backend_commit_rebalance_duration_seconds", "Rebalance part of a backend commit; always empty here.";
-    backend_spill: Histogram in MILLISECONDS_UP => "etcd_debugging_disk_backend_commit_spill_duration_seconds", "Spill part of a backend commit; always empty here.";
-    backend_write: Histogram in MILLISECONDS_UP => "etcd_debugging_disk_backend_commit_write_duration_seconds", "Write part of a backend commit; always empty here.";
+    backend_rebalance: Histogram in BUCKETS_FROM_1_MS => "etcd_debugging_disk_backend_commit_rebalance_duration_seconds", "Rebalance part of a backend commit; always empty here.";
+    backend_spill: Histogram in BUCKETS_FROM_1_MS => "etcd_debugging_disk_backend_commit_spill_duration_seconds", "Spill part of a backend commit; always empty here.";
+    backend_write: Histogram in BUCKETS_FROM_1_MS => "etcd_debugging_disk_backend_commit_write_duration_seconds", "Write part of a backend commit; always empty here.";
     lease_granted: Counter => "etcd_debugging_lease_granted_total", "Leases granted.";
     lease_renewed: Counter => "etcd_debugging_lease_renewed_total", "Renewals seen by the leader.";
     lease_revoked: Counter => "etcd_debugging_lease_revoked_total", "Leases revoked.";
-    lease_ttl: Histogram in exponential(1.0, 2.0, 24) => "etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.";
+    lease_ttl: Histogram in exponential_buckets(1.0, 2.0, 24) => "etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.";
     compact_revision: Gauge => "etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.";
     current_revision: Gauge => "etcd_debugging_mvcc_current_revision", "Revision of the store.";
     compaction_keys: Counter => "etcd_debugging_mvcc_db_compaction_keys_total", "Revisions removed by compaction.";
     compaction_last: Gauge => "etcd_debugging_mvcc_db_compaction_last", "Unix time of the last compaction, 0 before the first.";
-    compaction_pause: Histogram in exponential(1.0, 2.0, 13) => "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Pause caused by one step of a compaction.";
-    compaction_duration: Histogram in exponential(100.0, 2.0, 14) => "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Total duration of a compaction.";
+    compaction_pause: Histogram in exponential_buckets(1.0, 2.0, 13) => "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Pause caused by one step of a compaction.";
+    compaction_duration: Histogram in exponential_buckets(100.0, 2.0, 14) => "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Total duration of a compaction.";
     events: Counter => "etcd_debugging_mvcc_events_total", "Watch events sent.";
-    index_compaction_pause: Histogram in exponential(0.5, 2.0, 14) => "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "Pause caused by a compaction of the index.";
+    index_compaction_pause: Histogram in exponential_buckets(0.5, 2.0, 14) => "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", "Pause caused by a compaction of the index.";
     keys: Gauge => "etcd_debugging_mvcc_keys_total", "Keys in the index.";
     pending_events: Gauge => "etcd_debugging_mvcc_pending_events_total", "Events waiting to be sent.";
     slow_watchers: Gauge => "etcd_debugging_mvcc_slow_watcher_total", "Watchers that read history to catch up.";
@@ -74,12 +74,12 @@ metrics! {
     watchers: Gauge => "etcd_debugging_mvcc_watcher_total", "Watchers.";
     alarms: Gauge["alarm_type", "server_id"] => "etcd_debugging_server_alarms", "1 for each active alarm.";
     lease_expired: Counter => "etcd_debugging_server_lease_expired_total", "Leases expired.";
-    watch_control: Histogram in MILLISECONDS_UP => "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", "Time to send a control response on a watch stream.";
-    watch_progress: Histogram in MILLISECONDS_UP => "etcd_debugging_server_watch_send_loop_progress_duration_seconds", "Time to send a progress notification.";
-    watch_per_event: Histogram in MILLISECONDS_UP => "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", "Time to send watch events, per event.";
-    watch_events: Histogram in MILLISECONDS_UP => "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", "Time to send one batch of watch events.";
-    snap_marshal: Histogram in MILLISECONDS_UP => "etcd_debugging_snap_save_marshalling_duration_seconds", "Time to encode a raft snapshot.";
-    snap_save: Histogram in MILLISECONDS_UP => "etcd_debugging_snap_save_total_duration_seconds", "Time to save a raft snapshot.";
+    watch_control: Histogram in BUCKETS_FROM_1_MS => "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", "Time to send a control response on a watch stream.";
+    watch_progress: Histogram in BUCKETS_FROM_1_MS => "etcd_debugging_server_watch_send_loop_progress_duration_seconds", "Time to send a progress notification.";
+    watch_per_event: Histogram in BUCKETS_FROM_1_MS => "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", "Time to send watch events, per event.";
+    watch_events: Histogram in BUCKETS_FROM_1_MS => "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", "Time to send one batch of watch events.";
+    snap_marshal: Histogram in BUCKETS_FROM_1_MS => "etcd_debugging_snap_save_marshalling_duration_seconds", "Time to encode a raft snapshot.";
+    snap_save: Histogram in BUCKETS_FROM_1_MS => "etcd_debugging_snap_save_total_duration_seconds", "Time to save a raft snapshot.";
     store_expires: Counter => "etcd_debugging_store_expires_total", "Expired keys of the v2 store.";
     store_reads_failed: Counter["action"] => "etcd_debugging_store_reads_failed_total", "Failed reads of the v2 store.";
     store_reads: Counter["action"] => "etcd_debugging_store_reads_total", "Reads of the v2 store.";
@@ -87,13 +87,13 @@ metrics! {
     store_writes: Counter["action"] => "etcd_debugging_store_writes_total", "Writes of the v2 store.";
     store_watch_requests: Counter => "etcd_debugging_store_watch_requests_total", "Watch requests to the v2 store.";
     store_watchers: Gauge => "etcd_debugging_store_watchers", "Watchers of the v2 store.";
-    backend_commit: Histogram in MILLISECONDS_UP => "etcd_disk_backend_commit_duration_seconds", "Time to make the manifest of a checkpoint durable.";
-    backend_defrag: Histogram in exponential(0.1, 2.0, 13) => "etcd_disk_backend_defrag_duration_seconds", "Duration of a defragmentation.";
-    backend_snapshot: Histogram in exponential(0.01, 2.0, 17) => "etcd_disk_backend_snapshot_duration_seconds", "Time to send a snapshot of the state.";
+    backend_commit: Histogram in BUCKETS_FROM_1_MS => "etcd_disk_backend_commit_duration_seconds", "Time to make the manifest of a checkpoint durable.";
+    backend_defrag: Histogram in exponential_buckets(0.1, 2.0, 13) => "etcd_disk_backend_defrag_duration_seconds", "Duration of a defragmentation.";
+    backend_snapshot: Histogram in exponential_buckets(0.01, 2.0, 17) => "etcd_disk_backend_snapshot_duration_seconds", "Time to send a snapshot of the state.";
     defrag_inflight: Gauge => "etcd_disk_defrag_inflight", "1 while a defragmentation runs.";
-    wal_fsync: Histogram in MILLISECONDS_UP => "etcd_disk_wal_fsync_duration_seconds", "Time to make written log entries durable.";
+    wal_fsync: Histogram in BUCKETS_FROM_1_MS => "etcd_disk_wal_fsync_duration_seconds", "Time to make written log entries durable.";
     wal_write_bytes: Gauge => "etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.";
-    wal_write: Histogram in MILLISECONDS_UP => "etcd_disk_wal_write_duration_seconds", "Time to write log entries, without the sync.";
+    wal_write: Histogram in BUCKETS_FROM_1_MS => "etcd_disk_wal_write_duration_seconds", "Time to write log entries, without the sync.";
     proxy_cache_hits: Gauge => "etcd_grpc_proxy_cache_hits_total", "Cache hits of a gRPC proxy; always 0 in a server.";
     proxy_cache_keys: Gauge => "etcd_grpc_proxy_cache_keys_total", "Cached ranges of a gRPC proxy; always 0 in a server.";
     proxy_cache_misses: Gauge => "etcd_grpc_proxy_cache_misses_total", "Cache misses of a gRPC proxy; always 0 in a server.";
@@ -103,13 +103,13 @@ metrics! {
     total_size: Gauge => "etcd_mvcc_db_total_size_in_bytes", "Database size, in bytes.";
     size_in_use: Gauge => "etcd_mvcc_db_total_size_in_use_in_bytes", "Database size in use, in bytes.";
     deletes: Counter => "etcd_mvcc_delete_total", "Deletes.";
-    hash: Histogram in exponential(0.01, 2.0, 15) => "etcd_mvcc_hash_duration_seconds", "Time to hash the whole database.";
-    hash_revision: Histogram in exponential(0.01, 2.0, 15) => "etcd_mvcc_hash_rev_duration_seconds", "Time to hash the keys at a revision.";
+    hash: Histogram in exponential_buckets(0.01, 2.0, 15) => "etcd_mvcc_hash_duration_seconds", "Time to hash the whole database.";
+    hash_revision: Histogram in exponential_buckets(0.01, 2.0, 15) => "etcd_mvcc_hash_rev_duration_seconds", "Time to hash the keys at a revision.";
     puts: Counter => "etcd_mvcc_put_total", "Puts.";
     ranges: Counter => "etcd_mvcc_range_total", "Ranges.";
     txns: Counter => "etcd_mvcc_txn_total", "Transactions.";
     stream_failures: Counter["API", "Type"] => "etcd_network_server_stream_failures_total", "Failed streams of clients.";
-    apply_duration: Histogram["op", "success", "version"] in TENTHS_UP => "etcd_server_apply_duration_seconds", "Time to apply a committed request.";
+    apply_duration: Histogram["op", "success", "version"] in BUCKETS_FROM_100_US => "etcd_server_apply_duration_seconds", "Time to apply a committed request.";
     client_requests: Counter["client_api_version", "type"] => "etcd_server_client_requests_total", "Requests by the API version of the client.";
     feature_enabled: Gauge["name", "stage"] => "etcd_server_feature_enabled", "1 for each feature gate that is on, 0 for the others.";
     go_version: Gauge["server_go_version"] => "etcd_server_go_version", "Always 1; the label holds the language runtime version.";
@@ -125,17 +125,17 @@ metrics! {
     appends_sent: Counter => "kvorum_raft_appends_sent_total", "Append messages sent to followers.";
     peer_received_bytes: Counter["From"] => "etcd_network_peer_received_bytes_total", "Bytes received from peers.";
     peer_received_failures: Counter["From"] => "etcd_network_peer_received_failures_total", "Failed requests from peers.";
-    peer_round_trip: Histogram["To"] in exponential(0.0001, 2.0, 16) => "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a peer.";
+    peer_round_trip: Histogram["To"] in exponential_buckets(0.0001, 2.0, 16) => "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a peer.";
     peer_sent_bytes: Counter["To"] => "etcd_network_peer_sent_bytes_total", "Bytes sent to peers.";
     peer_sent_failures: Counter["To"] => "etcd_network_peer_sent_failures_total", "Messages to peers that were lost.";
     snapshot_receive_failures: Counter["From"] => "etcd_network_snapshot_receive_failures", "Failed attempts to receive a snapshot.";
     snapshot_receive_inflights: Gauge["From"] => "etcd_network_snapshot_receive_inflights_total", "Snapshots being received from peers.";
     snapshot_receive_success: Counter["From"] => "etcd_network_snapshot_receive_success", "Snapshots received from peers.";
-    snapshot_receive_duration: Histogram["From"] in exponential(0.1, 2.0, 10) => "etcd_network_snapshot_receive_total_duration_seconds", "Time to receive a snapshot from a peer.";
+    snapshot_receive_duration: Histogram["From"] in exponential_buckets(0.1, 2.0, 10) => "etcd_network_snapshot_receive_total_duration_seconds", "Time to receive a snapshot from a peer.";
     snapshot_send_failures: Counter["To"] => "etcd_network_snapshot_send_failures", "Snapshots to peers that failed.";
     snapshot_send_inflights: Gauge["To"] => "etcd_network_snapshot_send_inflights_total", "Snapshots being sent to peers.";
     snapshot_send_success: Counter["To"] => "etcd_network_snapshot_send_success", "Snapshots sent to peers.";
-    snapshot_send_duration: Histogram["To"] in exponential(0.1, 2.0, 10) => "etcd_network_snapshot_send_total_duration_seconds", "Time to send a snapshot to a peer.";
+    snapshot_send_duration: Histogram["To"] in exponential_buckets(0.1, 2.0, 10) => "etcd_network_snapshot_send_total_duration_seconds", "Time to send a snapshot to a peer.";
     heartbeat_failures: Counter => "etcd_server_heartbeat_send_failures_total", "Heartbeats that the leader sent late.";
     id: Gauge["server_id"] => "etcd_server_id", "Always 1; the label holds the member ID in hex.";
     is_leader: Gauge => "etcd_server_is_leader", "1 if this member is the leader.";
@@ -148,22 +148,22 @@ metrics! {
     proposals_failed: Counter => "etcd_server_proposals_failed_total", "Failed proposals.";
     proposals_pending: Gauge => "etcd_server_proposals_pending", "Proposals waiting for commit.";
     quota: Gauge => "etcd_server_quota_backend_bytes", "Database quota, in bytes.";
-    range_duration: Histogram["success"] in TENTHS_UP => "etcd_server_range_duration_seconds", "Time to execute a range.";
+    range_duration: Histogram["success"] in BUCKETS_FROM_100_US => "etcd_server_range_duration_seconds", "Time to execute a range.";
     read_indexes_failed: Counter => "etcd_server_read_indexes_failed_total", "Failed read index requests.";
-    request_duration: Histogram["success", "type"] in MILLISECONDS_UP => "etcd_server_request_duration_seconds", "Time to handle a request.";
+    request_duration: Histogram["success", "type"] in BUCKETS_FROM_1_MS => "etcd_server_request_duration_seconds", "Time to handle a request.";
     slow_apply: Counter => "etcd_server_slow_apply_total", "Applies slower than the warning limit.";
     slow_read_indexes: Counter => "etcd_server_slow_read_indexes_total", "Read index requests that were slow or timed out.";
     snapshot_applying: Gauge => "etcd_server_snapshot_apply_in_progress_total", "1 while a received snapshot is installed.";
     version: Gauge["server_version"] => "etcd_server_version", "Always 1; the label holds the server version.";
-    snap_db_fsync: Histogram in MILLISECONDS_UP => "etcd_snap_db_fsync_duration_seconds", "Time to sync a received snapshot.";
-    snap_db_save: Histogram in exponential(0.1, 2.0, 10) => "etcd_snap_db_save_total_duration_seconds", "Time to save a received snapshot.";
-    snap_fsync: Histogram in MILLISECONDS_UP => "etcd_snap_fsync_duration_seconds", "Time to sync a raft snapshot file.";
-    append_round_trip: Histogram["To"] in TENTHS_UP => "kvorum_append_round_trip_seconds", "Time from sending entries to a follower until it acknowledges them; sampled on the leader.";
+    snap_db_fsync: Histogram in BUCKETS_FROM_1_MS => "etcd_snap_db_fsync_duration_seconds", "Time to sync a received snapshot.";
+    snap_db_save: Histogram in exponential_buckets(0.1, 2.0, 10) => "etcd_snap_db_save_total_duration_seconds", "Time to save a received snapshot.";
+    snap_fsync: Histogram in BUCKETS_FROM_1_MS => "etcd_snap_fsync_duration_seconds", "Time to sync a raft snapshot file.";
+    append_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_append_round_trip_seconds", "Time from sending entries to a follower until it acknowledges them; sampled on the leader.";
     password_hashes: Counter => "kvorum_auth_password_hashes_total", "Passwords hashed or checked with bcrypt; cached logins do not count.";
     certificate_expiry: Gauge["file"] => "kvorum_certificate_expiry_days", "Days until the first certificate in a file expires; negative afterwards.";
     checkpoint_age: Gauge => "kvorum_checkpoint_age_seconds", "Time since the last checkpoint was durable, or since the start.";
     checkpoint_index: Gauge => "kvorum_checkpoint_index", "Log index from which a restart would replay.";
-    commit: Histogram in TENTHS_UP => "kvorum_commit_seconds", "Time from appending an entry until it is committed; sampled on the leader.";
+    commit: Histogram in BUCKETS_FROM_100_US => "kvorum_commit_seconds", "Time from appending an entry until it is committed; sampled on the leader.";
     copied_bytes: Counter => "kvorum_copier_bytes_total", "Bytes written by segment merges.";
     copier_speed: Gauge => "kvorum_copier_speed_bytes_per_second", "Current rate limit of segment merges.";
     corruption_checks: Counter["check", "result"] => "kvorum_corruption_checks_total", "Comparisons of hashes with the peers, by check and result.";
@@ -171,7 +171,7 @@ metrics! {
     digest_verified: Gauge => "kvorum_digest_verified_index", "Newest log index for which a peer had the same digest.";
     disk_free: Gauge => "kvorum_disk_free_bytes", "Free disk space excluding the reserve; the smaller value if the WAL has its own disk.";
     disk_reserve: Gauge => "kvorum_disk_reserve_bytes", "Disk space reserved for recovering from a full disk; 0 while released.";
-    heartbeat_round_trip: Histogram["To"] in TENTHS_UP => "kvorum_heartbeat_round_trip_seconds", "Time from sending a heartbeat until the follower responds; sampled on the leader.";
+    heartbeat_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_heartbeat_round_trip_seconds", "Time from sending a heartbeat until the follower responds; sampled on the leader.";
     scrub_bytes: Counter => "kvorum_scrub_bytes_total", "Bytes of checkpoint files checked for corruption.";
     scrub_damages: Counter => "kvorum_scrub_damages_total", "Corrupt files found; a corrupt segment stops the member.";
     scrub_last: Gauge => "kvorum_scrub_last_round_timestamp_seconds", "Unix time at which the last scrub completed; 0 before the first.";

@@ -1,10 +1,10 @@
 //! Tests of the Prometheus text format.
 
 use super::Metrics;
-use super::family::Family;
-use super::text::{TextWriter, go_float};
-use super::value::{Buckets, Counter, Gauge, Histogram};
-use crate::{Code, Method, MethodKind};
+use super::family::MetricFamily;
+use super::text::{PrometheusTextWriter, format_go_float};
+use super::value::{Counter, ExponentialBuckets, Gauge, Histogram};
+use crate::{Code, GrpcMethod, MethodKind};
 
 #[test]
 fn floats_are_written_as_go_writes_them() {
@@ -30,18 +30,18 @@ fn floats_are_written_as_go_writes_them() {
         (f64::NAN, "NaN"),
     ];
     for (value, expected) in cases {
-        assert_eq!(go_float(value), expected);
+        assert_eq!(format_go_float(value), expected);
     }
 }
 
 #[test]
-fn metrics_come_in_order_with_help_and_type() {
+fn metrics_are_sorted_with_help_and_type_lines() {
     let counter = Counter::default();
     counter.add(2_000_000);
     let gauge = Gauge::default();
     gauge.set(2.5);
     gauge.add(-1.0);
-    let histogram = Histogram::new(Buckets {
+    let histogram = Histogram::new(ExponentialBuckets {
         first: 0.001,
         factor: 2.0,
         count: 3,
@@ -49,16 +49,16 @@ fn metrics_come_in_order_with_help_and_type() {
     for value in [0.0005, 0.001, 0.0011, 0.5] {
         histogram.observe(value);
     }
-    let family: Family<Counter> = Family::new(&["code", "method"], None);
-    family.with(&["b", "x\"\\\n"]).increment();
-    family.with(&["a", "y"]).add(3);
-    let empty: Family<Gauge> = Family::new(&["id"], None);
-    let mut writer = TextWriter::default();
-    writer.metric("z_total", "line one\nand \\ two", &counter);
-    writer.metric("m_family", "help", &family);
-    writer.metric("b_gauge", "help", &gauge);
-    writer.metric("e_empty", "help", &empty);
-    writer.metric("h_seconds", "help", &histogram);
+    let family: MetricFamily<Counter> = MetricFamily::new(&["code", "method"], None);
+    family.with_labels(&["b", "x\"\\\n"]).increment();
+    family.with_labels(&["a", "y"]).add(3);
+    let empty: MetricFamily<Gauge> = MetricFamily::new(&["id"], None);
+    let mut writer = PrometheusTextWriter::default();
+    writer.add_metric("z_total", "line one\nand \\ two", &counter);
+    writer.add_metric("m_family", "help", &family);
+    writer.add_metric("b_gauge", "help", &gauge);
+    writer.add_metric("e_empty", "help", &empty);
+    writer.add_metric("h_seconds", "help", &histogram);
     let expected = r#"# HELP b_gauge help
 # TYPE b_gauge gauge
 b_gauge 1.5
@@ -82,13 +82,13 @@ z_total 2e+06
 }
 
 #[test]
-fn grpc_series_start_at_zero_except_those_of_late_services() {
+fn grpc_series_start_at_zero_except_lock_service() {
     let metrics = Metrics::new(false);
     let methods = [
         ("/etcdserverpb.KV/Put", MethodKind::Unary),
         ("/v3lockpb.Lock/Lock", MethodKind::Unary),
     ];
-    let grpc = metrics.grpc(&methods.map(|(path, kind)| Method { path, kind }));
+    let grpc = metrics.get_or_init_grpc(&methods.map(|(path, kind)| GrpcMethod { path, kind }));
     let has = |line: &str| metrics.render().lines().any(|found| found == line);
     let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
     assert!(has(&format!("grpc_server_started_total{{{put}}} 0")));
@@ -102,10 +102,10 @@ fn grpc_series_start_at_zero_except_those_of_late_services() {
         );
     }
     assert!(!metrics.render().contains("v3lockpb"));
-    let started = grpc.started(1);
-    grpc.received(1, 10);
-    grpc.sent(1, 20);
-    grpc.handled(1, Code::Unavailable, started);
+    let started = grpc.record_call_started(1);
+    grpc.record_message_received(1, 10);
+    grpc.record_message_sent(1, 20);
+    grpc.record_call_finished(1, Code::Unavailable, started);
     let lock = r#"grpc_method="Lock",grpc_service="v3lockpb.Lock",grpc_type="unary""#;
     assert!(has(&format!(
         "grpc_server_handled_total{{grpc_code=\"Unavailable\",{lock}}} 1"
@@ -116,15 +116,15 @@ fn grpc_series_start_at_zero_except_those_of_late_services() {
 }
 
 #[test]
-fn extensive_metrics_measure_calls() {
+fn extensive_metrics_record_call_latency() {
     let metrics = Metrics::new(true);
-    let method = Method {
+    let method = GrpcMethod {
         path: "/etcdserverpb.Watch/Watch",
         kind: MethodKind::Bidi,
     };
-    let grpc = metrics.grpc(&[method]);
-    let started = grpc.started(0);
-    grpc.handled(0, Code::Ok, started);
+    let grpc = metrics.get_or_init_grpc(&[method]);
+    let started = grpc.record_call_started(0);
+    grpc.record_call_finished(0, Code::Ok, started);
     let labels = r#"grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream""#;
     let text = metrics.render();
     assert!(text.contains(&format!(
@@ -136,9 +136,9 @@ fn extensive_metrics_measure_calls() {
 }
 
 #[test]
-fn every_line_is_help_type_or_a_sample_of_the_metric_above() {
+fn rendered_metrics_are_well_formed_sorted_and_unique() {
     let metrics = Metrics::new(true);
-    metrics.version.with(&["3.7.1"]).set(1.0);
+    metrics.version.with_labels(&["3.7.1"]).set(1.0);
     let text = metrics.render();
     let mut name = "";
     let mut names = Vec::new();

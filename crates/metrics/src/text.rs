@@ -1,6 +1,6 @@
 //! Prometheus' text format 0.0.4, byte for byte as Go's client library writes it.
 
-use super::family::{Family, FamilyValue};
+use super::family::{FamilyValue, MetricFamily};
 use super::value::{Counter, Gauge, Histogram};
 
 /// Value of the Content-Type header for this format.
@@ -8,7 +8,7 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escapi
 
 /// Collects metrics and outputs them sorted by name.
 #[derive(Debug, Default)]
-pub(super) struct TextWriter {
+pub(super) struct PrometheusTextWriter {
     metrics: Vec<(&'static str, String)>,
 }
 
@@ -18,17 +18,17 @@ pub(super) trait Metric {
     const TYPE: &'static str;
 
     /// Writes the samples, without HELP and TYPE.
-    fn samples(&self, name: &str, text: &mut String);
+    fn write_samples(&self, name: &str, text: &mut String);
 }
 
-impl TextWriter {
+impl PrometheusTextWriter {
     /// Metrics without samples are omitted.
-    pub(super) fn metric<M: Metric>(&mut self, name: &'static str, help: &str, metric: &M) {
-        self.samples(name, help, M::TYPE, |text| metric.samples(name, text));
+    pub(super) fn add_metric<M: Metric>(&mut self, name: &'static str, help: &str, metric: &M) {
+        self.add_metric_with(name, help, M::TYPE, |text| metric.write_samples(name, text));
     }
 
     /// Adds a metric whose samples are produced by `write`.
-    pub(super) fn samples(
+    pub(super) fn add_metric_with(
         &mut self,
         name: &'static str,
         help: &str,
@@ -51,7 +51,7 @@ impl TextWriter {
     }
 }
 
-pub(super) fn sample(text: &mut String, name: &str, labels: &[(&str, &str)], value: f64) {
+pub(super) fn write_sample(text: &mut String, name: &str, labels: &[(&str, &str)], value: f64) {
     text.push_str(name);
     for (index, (label, value)) in labels.iter().enumerate() {
         let value = value
@@ -68,12 +68,12 @@ pub(super) fn sample(text: &mut String, name: &str, labels: &[(&str, &str)], val
         text.push('}');
     }
     text.push(' ');
-    text.push_str(&go_float(value));
+    text.push_str(&format_go_float(value));
     text.push('\n');
 }
 
 /// Formats like Go's `%g`: the shortest digits that round-trip, with an exponent from 1e6 upward.
-pub(super) fn go_float(value: f64) -> String {
+pub(super) fn format_go_float(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
     }
@@ -98,67 +98,67 @@ const SMALLEST_PLAIN_EXPONENT: i32 = -4;
 const LARGEST_PLAIN_EXPONENT: i32 = 6;
 
 /// Writes the buckets, sum and count of a histogram.
-pub(super) fn histogram_samples(
+pub(super) fn write_histogram_samples(
     text: &mut String,
     name: &str,
     labels: &[(&str, &str)],
     histogram: &Histogram,
 ) {
     let bucket = format!("{name}_bucket");
-    let cumulative = histogram.cumulative();
+    let cumulative = histogram.cumulative_counts();
     for (bound, count) in &cumulative {
-        let bound = go_float(*bound);
+        let bound = format_go_float(*bound);
         let labels: Vec<_> = labels
             .iter()
             .copied()
             .chain([("le", bound.as_str())])
             .collect();
-        sample(text, &bucket, &labels, *count as f64);
+        write_sample(text, &bucket, &labels, *count as f64);
     }
     let count = cumulative.last().map_or(0, |(_, count)| *count);
-    sample(text, &format!("{name}_sum"), labels, histogram.sum());
-    sample(text, &format!("{name}_count"), labels, count as f64);
+    write_sample(text, &format!("{name}_sum"), labels, histogram.sum());
+    write_sample(text, &format!("{name}_count"), labels, count as f64);
 }
 
 /// A value with or without labels.
 pub(super) trait LabelledSamples {
     const TYPE: &'static str;
-    fn labelled(&self, text: &mut String, name: &str, labels: &[(&str, &str)]);
+    fn write_with_labels(&self, text: &mut String, name: &str, labels: &[(&str, &str)]);
 }
 
 impl LabelledSamples for Counter {
     const TYPE: &'static str = "counter";
-    fn labelled(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
-        sample(text, name, labels, self.value() as f64);
+    fn write_with_labels(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
+        write_sample(text, name, labels, self.value() as f64);
     }
 }
 
 impl LabelledSamples for Gauge {
     const TYPE: &'static str = "gauge";
-    fn labelled(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
-        sample(text, name, labels, self.value());
+    fn write_with_labels(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
+        write_sample(text, name, labels, self.value());
     }
 }
 
 impl LabelledSamples for Histogram {
     const TYPE: &'static str = "histogram";
-    fn labelled(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
-        histogram_samples(text, name, labels, self);
+    fn write_with_labels(&self, text: &mut String, name: &str, labels: &[(&str, &str)]) {
+        write_histogram_samples(text, name, labels, self);
     }
 }
 
 impl<T: LabelledSamples> Metric for T {
     const TYPE: &'static str = <T as LabelledSamples>::TYPE;
 
-    fn samples(&self, name: &str, text: &mut String) {
-        self.labelled(text, name, &[]);
+    fn write_samples(&self, name: &str, text: &mut String) {
+        self.write_with_labels(text, name, &[]);
     }
 }
 
-impl<T: LabelledSamples + FamilyValue> Metric for Family<T> {
+impl<T: LabelledSamples + FamilyValue> Metric for MetricFamily<T> {
     const TYPE: &'static str = T::TYPE;
 
-    fn samples(&self, name: &str, text: &mut String) {
-        self.each(|labels, value| value.labelled(text, name, labels));
+    fn write_samples(&self, name: &str, text: &mut String) {
+        self.for_each_series(|labels, value| value.write_with_labels(text, name, labels));
     }
 }

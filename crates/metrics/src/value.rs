@@ -10,7 +10,7 @@ use std::time::Duration;
 /// With more threads than this, some share a shard.
 const SHARDS: usize = 16;
 
-fn shard() -> usize {
+fn thread_shard_index() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {
         static OWN: usize = NEXT.fetch_add(1, Ordering::Relaxed) % SHARDS;
@@ -20,14 +20,14 @@ fn shard() -> usize {
 
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Cell(AtomicU64);
+struct CachePaddedCount(AtomicU64);
 
 /// A number that only grows.
 #[derive(Debug, Default)]
-pub struct Counter(OnceLock<Box<[Cell; SHARDS]>>);
+pub struct Counter(OnceLock<Box<[CachePaddedCount; SHARDS]>>);
 
 impl Counter {
-    fn cells(&self) -> &[Cell; SHARDS] {
+    fn shards(&self) -> &[CachePaddedCount; SHARDS] {
         self.0.get_or_init(Box::default)
     }
 
@@ -38,12 +38,14 @@ impl Counter {
 
     /// Adds `count`.
     pub fn add(&self, count: u64) {
-        self.cells()[shard()].0.fetch_add(count, Ordering::Relaxed);
+        self.shards()[thread_shard_index()]
+            .0
+            .fetch_add(count, Ordering::Relaxed);
     }
 
     /// Mirrors a monotonic count that is kept elsewhere. Do not combine with `add`.
     pub fn raise_to(&self, count: u64) {
-        self.cells()[0].0.fetch_max(count, Ordering::Relaxed);
+        self.shards()[0].0.fetch_max(count, Ordering::Relaxed);
     }
 
     /// The count so far.
@@ -78,7 +80,7 @@ impl Gauge {
 
 /// Upper bounds of a histogram: `first`, then each `factor` times the one before.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Buckets {
+pub struct ExponentialBuckets {
     /// The lowest bound.
     pub first: f64,
     /// What each bound is multiplied by.
@@ -87,7 +89,7 @@ pub struct Buckets {
     pub count: usize,
 }
 
-impl Buckets {
+impl ExponentialBuckets {
     fn bounds(self) -> Vec<f64> {
         let bounds = std::iter::successors(Some(self.first), |bound| Some(bound * self.factor));
         bounds.take(self.count).collect()
@@ -98,12 +100,12 @@ impl Buckets {
 #[derive(Debug)]
 pub struct Histogram {
     bounds: Vec<f64>,
-    parts: [OnceLock<Box<Part>>; SHARDS],
+    shards: [OnceLock<Box<HistogramShard>>; SHARDS],
 }
 
 #[derive(Debug)]
 #[repr(align(64))]
-struct Part {
+struct HistogramShard {
     /// One count per bound, plus the `+Inf` bucket.
     counts: Vec<AtomicU64>,
     sum: AtomicU64,
@@ -112,7 +114,7 @@ struct Part {
 impl Histogram {
     /// An empty histogram with exponential bounds.
     #[must_use]
-    pub fn new(buckets: Buckets) -> Self {
+    pub fn new(buckets: ExponentialBuckets) -> Self {
         Self::with_bounds(buckets.bounds())
     }
 
@@ -121,22 +123,22 @@ impl Histogram {
     pub fn with_bounds(bounds: Vec<f64>) -> Self {
         Self {
             bounds,
-            parts: Default::default(),
+            shards: Default::default(),
         }
     }
 
-    fn part(&self) -> &Part {
-        self.parts[shard()].get_or_init(|| {
+    fn thread_shard(&self) -> &HistogramShard {
+        self.shards[thread_shard_index()].get_or_init(|| {
             let counts = std::iter::repeat_with(AtomicU64::default);
-            Box::new(Part {
+            Box::new(HistogramShard {
                 counts: counts.take(self.bounds.len() + 1).collect(),
                 sum: AtomicU64::default(),
             })
         })
     }
 
-    fn parts(&self) -> impl Iterator<Item = &Part> {
-        self.parts
+    fn initialized_shards(&self) -> impl Iterator<Item = &HistogramShard> {
+        self.shards
             .iter()
             .filter_map(|shard| shard.get().map(Box::as_ref))
     }
@@ -144,7 +146,7 @@ impl Histogram {
     /// Counts one value.
     pub fn observe(&self, value: f64) {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
-        let shard = self.part();
+        let shard = self.thread_shard();
         shard.counts[bucket].fetch_add(1, Ordering::Relaxed);
         add_float(&shard.sum, value);
     }
@@ -156,11 +158,11 @@ impl Histogram {
 
     /// The bounds with the number of values up to each; the last bound is infinity.
     #[must_use]
-    pub fn cumulative(&self) -> Vec<(f64, u64)> {
+    pub fn cumulative_counts(&self) -> Vec<(f64, u64)> {
         let bounds = self.bounds.iter().copied().chain([f64::INFINITY]);
         let mut total = 0;
         let counts = (0..=self.bounds.len()).map(|bucket| {
-            let counts = self.parts().map(|shard| &shard.counts[bucket]);
+            let counts = self.initialized_shards().map(|shard| &shard.counts[bucket]);
             total += counts
                 .map(|count| count.load(Ordering::Relaxed))
                 .sum::<u64>();
@@ -172,7 +174,9 @@ impl Histogram {
     /// The sum of all values.
     #[must_use]
     pub fn sum(&self) -> f64 {
-        let sums = self.parts().map(|shard| shard.sum.load(Ordering::Relaxed));
+        let sums = self
+            .initialized_shards()
+            .map(|shard| shard.sum.load(Ordering::Relaxed));
         sums.map(f64::from_bits).sum()
     }
 }
@@ -185,12 +189,12 @@ fn add_float(cell: &AtomicU64, delta: f64) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Buckets, Counter, Histogram};
+    use super::{Counter, ExponentialBuckets, Histogram};
 
     #[test]
-    fn what_many_threads_count_adds_up() {
+    fn concurrent_updates_are_summed_across_shards() {
         let counter = Counter::default();
-        let histogram = Histogram::new(Buckets {
+        let histogram = Histogram::new(ExponentialBuckets {
             first: 1.0,
             factor: 2.0,
             count: 2,
@@ -207,7 +211,7 @@ mod tests {
         assert_eq!(counter.value(), 120);
         assert_eq!(histogram.sum(), 340.0);
         assert_eq!(
-            histogram.cumulative(),
+            histogram.cumulative_counts(),
             [(1.0, 40), (2.0, 40), (f64::INFINITY, 80)]
         );
     }

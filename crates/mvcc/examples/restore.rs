@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use kvorum_mvcc::{Interval, Store, StoreJob};
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::ids::LeaseId;
-use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, MergeStep, Segment};
+use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, Segment, SegmentChunk};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -31,37 +31,37 @@ fn main() {
     store.set_segment_bytes(HISTORY_SEGMENT_BYTES);
     let mut segments: Vec<Segment> = Vec::new();
 
-    let start = processor_time();
-    fill(&mut store, keys, &mut segments);
-    let elapsed = processor_time() - start;
+    let start = thread_cpu_time();
+    fill_store(&mut store, keys, &mut segments);
+    let elapsed = thread_cpu_time() - start;
     println!("put {keys} keys, with segments: {elapsed:.2?}");
     let files: u64 = segments.iter().map(Segment::file_bytes).sum();
-    let grown = anonymous_bytes() - files as i64;
+    let grown = anonymous_rss_bytes() - files as i64;
     let overhead = grown / keys as i64 - 64;
     println!("with the active run: {grown} bytes, {overhead} per key on top of its 64 bytes");
-    list(&store);
+    measure_range_reads(&store);
 
-    let image = store.image();
-    write(&mut store, &mut segments);
+    let image = store.checkpoint_image();
+    write_pending_segments(&mut store, &mut segments);
     // Keep the old store alive. Otherwise its memory would be reused and hide the growth.
     let old = store;
-    segments.sort_by_key(Segment::first);
-    let before = anonymous_bytes();
-    let start = processor_time();
+    segments.sort_by_key(Segment::first_revision);
+    let before = anonymous_rss_bytes();
+    let start = thread_cpu_time();
     let store = Store::restore(&image, segments).expect("segments are valid");
-    let elapsed = processor_time() - start;
-    let index = anonymous_bytes().saturating_sub(before);
+    let elapsed = thread_cpu_time() - start;
+    let index = anonymous_rss_bytes().saturating_sub(before);
     println!(
         "restored from {} segments: {elapsed:.2?}",
         image.segments.len()
     );
     let overhead = index / keys as i64 - 64;
     println!("index: {index} bytes, {overhead} per key on top of its 64 bytes");
-    list(&store);
+    measure_range_reads(&store);
     drop(old);
 }
 
-fn fill(store: &mut Store, keys: u64, segments: &mut Vec<Segment>) {
+fn fill_store(store: &mut Store, keys: u64, segments: &mut Vec<Segment>) {
     let value = [b'v'; 256];
     let mut number = 0;
     while number < keys {
@@ -77,32 +77,32 @@ fn fill(store: &mut Store, keys: u64, segments: &mut Vec<Segment>) {
             number += 1;
         }
         txn.finish();
-        write(store, segments);
+        write_pending_segments(store, segments);
     }
 }
 
-fn write(store: &mut Store, segments: &mut Vec<Segment>) {
+fn write_pending_segments(store: &mut Store, segments: &mut Vec<Segment>) {
     while let Some(StoreJob::Write(mut image)) = store.take_job() {
         let mut file = BytesMut::new();
         loop {
-            match image.step(1 << 20).expect("undamaged") {
-                MergeStep::Chunk(chunk) => file.extend_from_slice(&chunk),
-                MergeStep::Last(chunk) => {
+            match image.next_chunk(1 << 20).expect("undamaged") {
+                SegmentChunk::Chunk(chunk) => file.extend_from_slice(&chunk),
+                SegmentChunk::Last(chunk) => {
                     file.extend_from_slice(&chunk);
                     break;
                 }
-                MergeStep::Empty => return store.written(image.id(), None),
+                SegmentChunk::Empty => return store.on_segment_written(image.id(), None),
             }
         }
         // Copy to drop spare capacity, so that memory use equals file length.
         let file = Bytes::copy_from_slice(&file);
         let segment = Segment::open(image.id(), file).expect("segment is valid");
         segments.push(segment.clone());
-        store.written(image.id(), Some(segment));
+        store.on_segment_written(image.id(), Some(segment));
     }
 }
 
-fn list(store: &Store) {
+fn measure_range_reads(store: &Store) {
     let view = store.view();
     let request = RangeRequest {
         key: Bytes::from_static(b"/registry/pods/namespace-0500"),
@@ -117,10 +117,10 @@ fn list(store: &Store) {
         };
         let mut times: Vec<_> = (0..9)
             .map(|_| {
-                let start = processor_time();
+                let start = thread_cpu_time();
                 let reply = view.range(&request).expect("readable");
                 let bytes = reply.encode(None).len();
-                (processor_time() - start, reply.records.len(), bytes)
+                (thread_cpu_time() - start, reply.records.len(), bytes)
             })
             .collect();
         times.sort();
@@ -132,13 +132,13 @@ fn list(store: &Store) {
 }
 
 /// CPU time, unlike wall time, does not depend on other load on the machine.
-fn processor_time() -> Duration {
+fn thread_cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("requires Linux");
     let nanoseconds = text.split(' ').next().map(str::parse);
     Duration::from_nanos(nanoseconds.expect("a field").expect("a number"))
 }
 
-fn anonymous_bytes() -> i64 {
+fn anonymous_rss_bytes() -> i64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("requires Linux");
     let line = status
         .lines()

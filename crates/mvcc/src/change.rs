@@ -1,7 +1,7 @@
 //! The index's metadata for one change.
 
 use kvorum_proto::ids::LeaseId;
-use kvorum_storage::segment::KeyRow;
+use kvorum_storage::segment::KeyTableRow;
 
 use crate::Revision;
 use crate::size::RECORD_OVERHEAD_BYTES;
@@ -12,7 +12,7 @@ use crate::size::RECORD_OVERHEAD_BYTES;
 /// Records are located by revision alone, so moving a record does not affect this. The index stores a more
 /// compact form for keys with a single change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct ChangeMeta {
     main: i64,
     create_revision: i64,
     /// 0 marks a tombstone.
@@ -22,7 +22,7 @@ pub struct Change {
     stored_bytes: u32,
 }
 
-impl Change {
+impl ChangeMeta {
     /// `create_revision`, `version` and `lease` are 0 for a tombstone.
     pub(crate) fn new(
         mod_revision: Revision,
@@ -31,9 +31,8 @@ impl Change {
         lease: LeaseId,
         stored_bytes: u32,
     ) -> Self {
-        let sub = u32::try_from(mod_revision.sub)
-            .expect("sub revision fits in u32");
-        Change {
+        let sub = u32::try_from(mod_revision.sub).expect("sub revision fits in u32");
+        ChangeMeta {
             main: mod_revision.main,
             create_revision,
             version,
@@ -44,10 +43,10 @@ impl Change {
     }
 
     /// Reads a change from a row of a segment's key table.
-    pub(crate) fn of_row(row: &KeyRow) -> Self {
+    pub(crate) fn from_key_row(row: &KeyTableRow) -> Self {
         let (create, lease) = (row.create_revision, LeaseId(row.lease));
-        Change::new(
-            row.place.into(),
+        ChangeMeta::new(
+            row.revision.into(),
             create,
             row.version,
             lease,
@@ -89,7 +88,7 @@ impl Change {
     }
 
     /// Bytes that the change adds to the reported database size.
-    pub(crate) fn counted_bytes(&self) -> u64 {
+    pub(crate) fn quota_bytes(&self) -> u64 {
         u64::from(self.stored_bytes) + RECORD_OVERHEAD_BYTES
     }
 }

@@ -15,30 +15,30 @@
 //! Source: etcd v3.7.1, `server/storage/mvcc/key_index.go` (`compact`) and
 //! `server/storage/mvcc/kvstore_compaction.go`.
 
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 
-use crate::compaction_pass::{Pass, Stage};
-use crate::hash::Hasher;
+use crate::compaction_pass::{CompactionPass, CompactionStage};
+use crate::hash::HashKvBuilder;
 use crate::store::Store;
-use crate::{Change, CompactError, HashKv, Record, Revision, View};
+use crate::{ChangeMeta, CompactError, HashKv, KvRecord, Revision, View};
 
 /// Records per batch when compacting synchronously.
-const FORGET_STEP: usize = 1024;
+const SYNC_COMPACTION_BATCH: usize = 1024;
 
 /// The result of [`Store::compact_step`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CompactStep {
+pub struct CompactionStepResult {
     /// Records that this step removed.
     pub removed: u64,
     /// The compaction that this step completed, if any.
-    pub finished: Option<CompactFinished>,
+    pub finished: Option<FinishedCompaction>,
     /// Whether there is more to do.
     pub pending: bool,
 }
 
 /// A compaction whose records have all been removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactFinished {
+pub struct FinishedCompaction {
     /// The compacted revision.
     pub revision: i64,
     /// Records removed in all its steps.
@@ -59,26 +59,26 @@ impl Store {
         let (compacted, current) = (self.view.compacted, self.view.current);
         if revision <= compacted {
             return Err(CompactError::Compacted {
-                asked: revision,
+                requested: revision,
                 compacted,
             });
         }
         if revision > current {
             return Err(CompactError::Future {
-                asked: revision,
+                requested: revision,
                 current,
             });
         }
-        self.free_bytes(revision)?;
+        self.subtract_compacted_bytes(revision)?;
         self.view
-            .hashes
-            .begin(Hasher::new(revision, compacted, true));
+            .compaction_hashes
+            .add_pending(HashKvBuilder::new(revision, compacted, true));
         self.view.compacted = revision;
         tracing::debug!(revision, "starting compaction");
-        self.passes.push_back(Pass {
+        self.passes.push_back(CompactionPass {
             previous: compacted,
             compacted: revision,
-            stage: Stage::Mark {
+            stage: CompactionStage::InvalidateHashes {
                 next: Revision::start_of(compacted + 1),
             },
             removed: 0,
@@ -90,23 +90,25 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if a segment is corrupt. The process must stop.
-    pub fn compact_step(&mut self, budget: usize) -> Result<CompactStep, Damage> {
+    /// [`SegmentDamage`] if a segment is corrupt. The process must stop.
+    pub fn compact_step(&mut self, budget: usize) -> Result<CompactionStepResult, SegmentDamage> {
         let Some(mut pass) = self.passes.pop_front() else {
-            return Ok(CompactStep::default());
+            return Ok(CompactionStepResult::default());
         };
         let budget = budget.max(1);
         let removed_before = pass.removed;
         let (mut left, mut done) = (budget, None);
         while left > 0 && done.is_none() {
             left -= match pass.stage {
-                Stage::Mark { .. } => self.mark_step(&mut pass, left)?,
-                Stage::Hash { .. } => self.hash_step(&mut pass, left)?,
-                Stage::Remove { .. } => self.remove_step(&mut pass, left, &mut done)?,
+                CompactionStage::InvalidateHashes { .. } => {
+                    self.invalidate_hashes_step(&mut pass, left)?
+                }
+                CompactionStage::Hash { .. } => self.hash_step(&mut pass, left)?,
+                CompactionStage::Remove { .. } => self.remove_step(&mut pass, left, &mut done)?,
             };
         }
         let removed = pass.removed - removed_before;
-        let finished = done.map(|hash| CompactFinished {
+        let finished = done.map(|hash| FinishedCompaction {
             revision: pass.compacted,
             removed: pass.removed,
             hash,
@@ -115,7 +117,7 @@ impl Store {
             self.passes.push_front(pass);
         }
         self.counts.compacted_records += removed;
-        Ok(CompactStep {
+        Ok(CompactionStepResult {
             removed,
             finished,
             pending: !self.passes.is_empty(),
@@ -123,16 +125,16 @@ impl Store {
     }
 
     /// Compacts synchronously, to drop compacted records that an imported database still contained.
-    pub(crate) fn forget_through(&mut self, revision: i64) -> Result<(), Damage> {
-        self.free_bytes(revision)?;
+    pub(crate) fn compact_now_without_hash(&mut self, revision: i64) -> Result<(), SegmentDamage> {
+        self.subtract_compacted_bytes(revision)?;
         self.view.compacted = revision;
         let mut next = Revision::default();
         loop {
-            let visited = visited(&self.view, next, revision, FORGET_STEP)?;
+            let visited = read_record_batch(&self.view, next, revision, SYNC_COMPACTION_BATCH)?;
             for record in &visited {
-                self.remove_by(record, -1, revision);
+                self.remove_superseded_changes(record, -1, revision);
             }
-            let Some(resume) = resume_after(&visited, FORGET_STEP) else {
+            let Some(resume) = next_batch_start(&visited, SYNC_COMPACTION_BATCH) else {
                 return Ok(());
             };
             next = resume;
@@ -146,12 +148,16 @@ impl Store {
 
     /// Invalidates the cached hashes of segments that will lose records. Returns the number of records
     /// visited.
-    fn mark_step(&mut self, pass: &mut Pass, budget: usize) -> Result<usize, Damage> {
-        let Stage::Mark { next } = &mut pass.stage else {
+    fn invalidate_hashes_step(
+        &mut self,
+        pass: &mut CompactionPass,
+        budget: usize,
+    ) -> Result<usize, SegmentDamage> {
+        let CompactionStage::InvalidateHashes { next } = &mut pass.stage else {
             return Ok(0);
         };
-        let visited = if self.segments.has_sections() {
-            visited(&self.view, *next, pass.compacted, budget)?
+        let visited = if self.segments.has_cached_hashes() {
+            read_record_batch(&self.view, *next, pass.compacted, budget)?
         } else {
             Vec::new()
         };
@@ -163,17 +169,18 @@ impl Store {
             };
             let history = self.view.index.history(record.key());
             let superseded = history.and_then(|history| history.floor(before));
-            let run = superseded.and_then(|superseded| self.view.log.segment_of(superseded.mod_revision()));
+            let run = superseded
+                .and_then(|superseded| self.view.log.segment_containing(superseded.mod_revision()));
             run.into_iter()
-                .for_each(|id| self.segments.forget_section(id));
+                .for_each(|id| self.segments.invalidate_hash(id));
         }
-        match resume_after(&visited, budget) {
+        match next_batch_start(&visited, budget) {
             Some(resume) => *next = resume,
             None => {
-                pass.stage = Stage::Hash {
-                    hasher: Hasher::new(pass.compacted, pass.previous, true),
+                pass.stage = CompactionStage::Hash {
+                    hasher: HashKvBuilder::new(pass.compacted, pass.previous, true),
                     next: Revision::default(),
-                    section_of: None,
+                    current_segment: None,
                 }
             }
         }
@@ -182,74 +189,85 @@ impl Store {
 
     /// Hashes records of one run, or a whole segment if its hash is cached. Returns the number of records
     /// visited; a cached hash counts as one.
-    fn hash_step(&mut self, pass: &mut Pass, budget: usize) -> Result<usize, Damage> {
-        let Stage::Hash {
+    fn hash_step(
+        &mut self,
+        pass: &mut CompactionPass,
+        budget: usize,
+    ) -> Result<usize, SegmentDamage> {
+        let CompactionStage::Hash {
             hasher,
             next,
-            section_of,
+            current_segment: section_of,
         } = &mut pass.stage
         else {
             return Ok(0);
         };
         // Only segments below the previous compaction can have the same hash next time.
-        let old = Revision::end_of(hasher.compacted());
-        let run = self.view.log.segment_from(*next);
-        let run = run.filter(|segment| Revision::from(segment.last()) <= old);
-        let Some((id, first, last)) = run.map(|s| (s.id(), s.first().into(), s.last().into()))
+        let old = Revision::end_of(hasher.compact_revision());
+        let run = self.view.log.first_segment_from(*next);
+        let run = run.filter(|segment| Revision::from(segment.last_revision()) <= old);
+        let Some((id, first, last)) =
+            run.map(|s| (s.id(), s.first_revision().into(), s.last_revision().into()))
         else {
-            return self.hash_the_rest(pass, budget);
+            return self.hash_recent_records(pass, budget);
         };
-        let past_end = resume_behind(last);
+        let past_end = next_sub_revision(last);
         if *next <= first {
-            if let Some(section) = self.segments.section(id) {
-                hasher.take_section(section);
+            if let Some(section) = self.segments.cached_hash(id) {
+                hasher.add_cached_segment(section);
                 *next = past_end;
                 return Ok(1);
             }
-            hasher.begin_section();
+            hasher.begin_segment();
             *section_of = Some(id);
         }
-        let records = self.view.log.from(*next);
-        let inside = |record: &Result<Record, Damage>| {
-            let at = record.as_ref().map(Record::mod_revision);
+        let records = self.view.log.iter_from(*next);
+        let inside = |record: &Result<KvRecord, SegmentDamage>| {
+            let at = record.as_ref().map(KvRecord::mod_revision);
             at.is_ok_and(|at| at <= last) || record.is_err()
         };
         let records = records.take_while(inside).take(budget);
-        let records: Vec<Record> = records.collect::<Result<_, _>>()?;
+        let records: Vec<KvRecord> = records.collect::<Result<_, _>>()?;
         for record in &records {
-            hasher.offer(record, &self.view.index);
+            hasher.add_record(record, &self.view.index);
         }
         *next = match records.last() {
-            Some(record) if record.mod_revision() < last => resume_behind(record.mod_revision()),
+            Some(record) if record.mod_revision() < last => {
+                next_sub_revision(record.mod_revision())
+            }
             _ => past_end,
         };
         if *next == past_end
-            && let Some(section) = hasher.end_section()
+            && let Some(section) = hasher.end_segment()
             && *section_of == Some(id)
         {
-            self.segments.keep_section(id, section);
+            self.segments.cache_hash(id, section);
         }
-        self.view.hashes.advance(hasher, *next);
+        self.view.compaction_hashes.record_progress(hasher, *next);
         Ok(records.len())
     }
 
     /// Hashes the records after the last cacheable segment.
-    fn hash_the_rest(&mut self, pass: &mut Pass, budget: usize) -> Result<usize, Damage> {
-        let Stage::Hash { hasher, next, .. } = &mut pass.stage else {
+    fn hash_recent_records(
+        &mut self,
+        pass: &mut CompactionPass,
+        budget: usize,
+    ) -> Result<usize, SegmentDamage> {
+        let CompactionStage::Hash { hasher, next, .. } = &mut pass.stage else {
             return Ok(0);
         };
-        let visited = visited(&self.view, *next, pass.compacted, budget)?;
+        let visited = read_record_batch(&self.view, *next, pass.compacted, budget)?;
         for record in &visited {
-            hasher.offer(record, &self.view.index);
+            hasher.add_record(record, &self.view.index);
         }
-        if let Some(resume) = resume_after(&visited, budget) {
+        if let Some(resume) = next_batch_start(&visited, budget) {
             *next = resume;
-            self.view.hashes.advance(hasher, resume);
+            self.view.compaction_hashes.record_progress(hasher, resume);
             return Ok(visited.len());
         }
         let hash = hasher.clone().finish();
-        self.view.hashes.finish(hash);
-        pass.stage = Stage::Remove {
+        self.view.compaction_hashes.record_finished(hash);
+        pass.stage = CompactionStage::Remove {
             hash,
             next: Revision::start_of(pass.previous.max(0)),
         };
@@ -260,18 +278,18 @@ impl Store {
     /// the number of records visited.
     fn remove_step(
         &mut self,
-        pass: &mut Pass,
+        pass: &mut CompactionPass,
         budget: usize,
         done: &mut Option<HashKv>,
-    ) -> Result<usize, Damage> {
-        let Stage::Remove { hash, next } = &mut pass.stage else {
+    ) -> Result<usize, SegmentDamage> {
+        let CompactionStage::Remove { hash, next } = &mut pass.stage else {
             return Ok(0);
         };
-        let visited = visited(&self.view, *next, pass.compacted, budget)?;
+        let visited = read_record_batch(&self.view, *next, pass.compacted, budget)?;
         for record in &visited {
-            pass.removed += self.remove_by(record, pass.previous, pass.compacted);
+            pass.removed += self.remove_superseded_changes(record, pass.previous, pass.compacted);
         }
-        match resume_after(&visited, budget) {
+        match next_batch_start(&visited, budget) {
             Some(resume) => *next = resume,
             None => *done = Some(*hash),
         }
@@ -280,17 +298,22 @@ impl Store {
 
     /// Removes the key's changes before `record`, and `record` itself if it is a tombstone below `compacted`.
     /// Returns their number.
-    fn remove_by(&mut self, record: &Record, previous: i64, compacted: i64) -> u64 {
+    fn remove_superseded_changes(
+        &mut self,
+        record: &KvRecord,
+        previous: i64,
+        compacted: i64,
+    ) -> u64 {
         let at = record.mod_revision();
         if at.main == previous && !record.is_tombstone() {
             return 0;
         }
         let inclusive = record.is_tombstone() && at.main < compacted;
-        let mut dead: Vec<Change> = Vec::new();
+        let mut dead: Vec<ChangeMeta> = Vec::new();
         self.view
             .index
-            .forget(record.key(), at, inclusive, |change| dead.push(*change));
-        dead.iter().for_each(|change| self.note_dead(change));
+            .remove_changes_before(record.key(), at, inclusive, |change| dead.push(*change));
+        dead.iter().for_each(|change| self.mark_record_dead(change));
         dead.len() as u64
     }
 
@@ -299,9 +322,11 @@ impl Store {
     /// A put is freed when the compaction reaches the key's next change, a tombstone when the compaction
     /// passes it. The log sums both by revision. Tombstones exactly at `revision` survive until the next
     /// compaction.
-    fn free_bytes(&mut self, revision: i64) -> Result<(), Damage> {
+    fn subtract_compacted_bytes(&mut self, revision: i64) -> Result<(), SegmentDamage> {
         let view = &mut self.view;
-        let passed = view.log.frees_bytes(view.compacted + 1..=revision)?;
+        let passed = view
+            .log
+            .bytes_freed_by_compacting(view.compacted + 1..=revision)?;
         let lingering = lingering_tombstone_bytes(view, revision)?;
         view.sizes
             .shrink(passed + self.lingering_tombstone_bytes - lingering);
@@ -311,31 +336,31 @@ impl Store {
 }
 
 /// Reads at most `budget` records from `next` up to and including revision `through`.
-fn visited(
+fn read_record_batch(
     view: &View,
     next: Revision,
     through: i64,
     budget: usize,
-) -> Result<Vec<Record>, Damage> {
+) -> Result<Vec<KvRecord>, SegmentDamage> {
     let end = Revision::end_of(through);
-    let inside = |record: &Result<Record, Damage>| {
-        let at = record.as_ref().map(Record::mod_revision);
+    let inside = |record: &Result<KvRecord, SegmentDamage>| {
+        let at = record.as_ref().map(KvRecord::mod_revision);
         at.is_ok_and(|at| at <= end) || record.is_err()
     };
     view.log
-        .from(next)
+        .iter_from(next)
         .take_while(inside)
         .take(budget)
         .collect()
 }
 
 /// Returns where the next batch starts, or `None` if this one was short and therefore the last.
-fn resume_after(visited: &[Record], budget: usize) -> Option<Revision> {
+fn next_batch_start(visited: &[KvRecord], budget: usize) -> Option<Revision> {
     let last = visited.last().filter(|_| visited.len() == budget)?;
-    Some(resume_behind(last.mod_revision()))
+    Some(next_sub_revision(last.mod_revision()))
 }
 
-fn resume_behind(at: Revision) -> Revision {
+fn next_sub_revision(at: Revision) -> Revision {
     Revision {
         sub: at.sub + 1,
         ..at
@@ -343,15 +368,15 @@ fn resume_behind(at: Revision) -> Revision {
 }
 
 /// Bytes of the tombstones exactly at `revision`, which survive a compaction there.
-fn lingering_tombstone_bytes(view: &View, revision: i64) -> Result<u64, Damage> {
+fn lingering_tombstone_bytes(view: &View, revision: i64) -> Result<u64, SegmentDamage> {
     let mut bytes = 0;
-    for record in view.log.from(Revision::start_of(revision)) {
+    for record in view.log.iter_from(Revision::start_of(revision)) {
         let record = record?;
         if record.mod_revision().main != revision {
             break;
         }
-        if record.is_tombstone() && view.index.keeps(&record, revision) {
-            bytes += record.change().counted_bytes();
+        if record.is_tombstone() && view.index.survives_compaction(&record, revision) {
+            bytes += record.change_meta().quota_bytes();
         }
     }
     Ok(bytes)

@@ -1,42 +1,42 @@
 //! Progress of a pending compaction.
 //!
-//! The store queues one [`Pass`] per compaction, and the `compaction` module runs it.
+//! The store queues one [`CompactionPass`] per compaction, and the `compaction` module runs it.
 
 use kvorum_storage::segment::SegmentId;
 
-use crate::hash::Hasher;
+use crate::hash::HashKvBuilder;
 use crate::{HashKv, Revision};
 
 /// The remaining work of one compaction.
 #[derive(Debug)]
-pub(crate) struct Pass {
+pub(crate) struct CompactionPass {
     /// The compacted revision before this compaction; -1 for none.
     pub(crate) previous: i64,
     /// The revision of this compaction.
     pub(crate) compacted: i64,
-    pub(crate) stage: Stage,
+    pub(crate) stage: CompactionStage,
     /// Records removed so far.
     pub(crate) removed: u64,
 }
 
 /// The stages of a pass, in order. Each resumes at `next`.
 #[derive(Debug)]
-pub(crate) enum Stage {
+pub(crate) enum CompactionStage {
     /// Invalidates the cached hashes of segments that will lose records.
-    Mark { next: Revision },
+    InvalidateHashes { next: Revision },
     /// Hashes the history up to the compacted revision. `current_segment` is the segment whose hash will be
     /// cached; a segment merge may have replaced it since.
     Hash {
-        hasher: Hasher,
+        hasher: HashKvBuilder,
         next: Revision,
-        section_of: Option<SegmentId>,
+        current_segment: Option<SegmentId>,
     },
     /// Removes superseded changes from the index.
     Remove { hash: HashKv, next: Revision },
 }
 
-impl Pass {
-    pub(crate) fn is_marking(&self) -> bool {
-        matches!(self.stage, Stage::Mark { .. })
+impl CompactionPass {
+    pub(crate) fn is_invalidating_hashes(&self) -> bool {
+        matches!(self.stage, CompactionStage::InvalidateHashes { .. })
     }
 }

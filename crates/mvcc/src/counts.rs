@@ -2,7 +2,7 @@
 
 /// Operations since the store was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct StoreCounters {
     /// Puts, including those in transactions.
     pub puts: u64,
     /// Key and value bytes of all puts.

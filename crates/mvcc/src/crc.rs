@@ -15,25 +15,25 @@ const ONE: u32 = 1 << 31;
 const BYTE: u32 = ONE >> 8;
 
 /// Returns the CRC-32C of a concatenation, given the CRCs of both parts and the length of the second.
-pub(crate) fn join(front: u32, back: u32, back_bytes: u64) -> u32 {
-    product(front, power(back_bytes)) ^ back
+pub(crate) fn combine(front: u32, back: u32, back_bytes: u64) -> u32 {
+    multiply_polynomials(front, byte_shift_factor(back_bytes)) ^ back
 }
 
 /// Returns x^(8 * `exponent`).
-fn power(mut exponent: u64) -> u32 {
+fn byte_shift_factor(mut exponent: u64) -> u32 {
     let (mut result, mut square) = (ONE, BYTE);
     while exponent > 0 {
         if exponent & 1 == 1 {
-            result = product(result, square);
+            result = multiply_polynomials(result, square);
         }
-        square = product(square, square);
+        square = multiply_polynomials(square, square);
         exponent >>= 1;
     }
     result
 }
 
 /// Multiplies modulo the CRC polynomial.
-fn product(a: u32, mut b: u32) -> u32 {
+fn multiply_polynomials(a: u32, mut b: u32) -> u32 {
     let mut sum = 0;
     for power in 0..u32::BITS {
         if a & (ONE >> power) != 0 {
@@ -54,14 +54,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_join_to_the_checksum_of_the_whole() {
+    fn combined_crc_equals_crc_of_concatenation() {
         let message: Vec<u8> = (0..3000u32).map(|n| ((n * n) >> 3) as u8).collect();
         for end in [0, 1, 2, 255, 256, 1000, 3000] {
             let whole = crc32c::crc32c(&message[..end]);
             for middle in [0, 1, 7, 255, 999, 3000] {
                 let (front, back) = message[..end].split_at(middle.min(end));
                 let parts = (crc32c::crc32c(front), crc32c::crc32c(back));
-                assert_eq!(join(parts.0, parts.1, back.len() as u64), whole);
+                assert_eq!(combine(parts.0, parts.1, back.len() as u64), whole);
             }
         }
     }

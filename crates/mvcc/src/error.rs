@@ -1,16 +1,16 @@
 //! Read and compaction errors.
 
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 use thiserror::Error;
 
 /// A failed read. Client-visible texts match etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum ReadError {
+pub enum StoreReadError {
     /// The requested revision has been compacted.
     #[error("mvcc: required revision has been compacted")]
     Compacted {
         /// The revision of the request.
-        asked: i64,
+        requested: i64,
         /// The lowest revision that can be read.
         compacted: i64,
     },
@@ -18,13 +18,13 @@ pub enum ReadError {
     #[error("mvcc: required revision is a future revision")]
     Future {
         /// The revision of the request.
-        asked: i64,
+        requested: i64,
         /// The newest revision.
         current: i64,
     },
     /// A segment is corrupt. The process must stop instead of responding.
     #[error(transparent)]
-    Damaged(#[from] Damage),
+    Damaged(#[from] SegmentDamage),
 }
 
 /// A failed compaction. The texts match etcd's.
@@ -34,7 +34,7 @@ pub enum CompactError {
     #[error("mvcc: required revision has been compacted")]
     Compacted {
         /// The revision of the request.
-        asked: i64,
+        requested: i64,
         /// The revision of the last compaction.
         compacted: i64,
     },
@@ -42,11 +42,11 @@ pub enum CompactError {
     #[error("mvcc: required revision is a future revision")]
     Future {
         /// The revision of the request.
-        asked: i64,
+        requested: i64,
         /// The newest revision.
         current: i64,
     },
     /// A segment is corrupt. The process must stop.
     #[error(transparent)]
-    Damaged(#[from] Damage),
+    Damaged(#[from] SegmentDamage),
 }

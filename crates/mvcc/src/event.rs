@@ -1,15 +1,15 @@
 //! Watch events produced by writes.
 
-use crate::{Few, Record};
+use crate::{KvRecord, SmallList};
 
 /// One change of one key: a put, or a delete when the record is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// The change; [`Record::encoded`] is the `kv` field of the event on the wire.
-    pub record: Record,
+pub struct KeyEvent {
+    /// The change; [`KvRecord::encoded`] is the `kv` field of the event on the wire.
+    pub record: KvRecord,
 }
 
-impl Event {
+impl KeyEvent {
     /// Whether the key was deleted.
     pub fn is_delete(&self) -> bool {
         self.record.is_tombstone()
@@ -27,5 +27,5 @@ pub struct EventBatch {
     /// The store revision that the changes share.
     pub revision: i64,
     /// The changes, sub revisions ascending.
-    pub events: Few<Event>,
+    pub events: SmallList<KeyEvent>,
 }

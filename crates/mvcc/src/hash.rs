@@ -11,7 +11,7 @@
 //! views carry its partial state and finish the hash on demand. The result is the same before, during and
 //! after the pass, and no history is pinned.
 //!
-//! Segments below the previous compaction are hashed separately, each as a [`Section`]. Later compactions
+//! Segments below the previous compaction are hashed separately, each as a [`SegmentHash`]. Later compactions
 //! reuse that hash without reading the file, until a record in the segment dies.
 //!
 //! Source: etcd v3.7.1, `server/storage/mvcc/hash.go`; test vectors checked against running releases.
@@ -19,12 +19,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 
 use crate::crc;
-use crate::index::{History, KeyIndex};
+use crate::index::{KeyHistory, KeyIndex};
 use crate::record_log::RecordLog;
-use crate::{Record, Revision};
+use crate::{KvRecord, Revision};
 
 /// The name of etcd's key bucket, which is hashed first.
 const BUCKET: &[u8] = b"key";
@@ -45,92 +45,96 @@ pub struct HashKv {
 
 /// Computes HashKV from records in revision order.
 #[derive(Clone, Debug)]
-pub(crate) struct Hasher {
+pub(crate) struct HashKvBuilder {
     revision: i64,
     compacted: i64,
     /// A compaction's own hash treats tombstones exactly at `revision` as visible.
     at_compaction: bool,
     /// The result if any key is visible at `revision`. Excludes `segment_hash`.
-    seen_only: u32,
+    visible_hash: u32,
     /// The hash of the current segment, computed separately.
-    section: Option<Section>,
+    segment_hash: Option<SegmentHash>,
     /// The result if no key is visible. Dropped at the first visible key.
-    if_none_seen: Option<u32>,
+    hash_if_none_visible: Option<u32>,
 }
 
-impl Hasher {
+impl HashKvBuilder {
     pub(crate) fn new(revision: i64, compacted: i64, at_compaction: bool) -> Self {
         let start = crc32c::crc32c(BUCKET);
-        Hasher {
+        HashKvBuilder {
             revision,
             compacted,
             at_compaction,
-            seen_only: start,
-            section: None,
-            if_none_seen: Some(start),
+            visible_hash: start,
+            segment_hash: None,
+            hash_if_none_visible: Some(start),
         }
     }
 
     /// Hashes the next record if it counts. It must be at or below the hash's revision. A key that compaction
     /// has removed is missing from the index.
-    pub(crate) fn offer(&mut self, record: &Record, index: &KeyIndex) {
+    pub(crate) fn add_record(&mut self, record: &KvRecord, index: &KeyIndex) {
         let main = record.mod_revision().main;
         let old = main <= self.compacted;
         let mut visible = false;
-        if old || self.if_none_seen.is_some() {
+        if old || self.hash_if_none_visible.is_some() {
             let Some(history) = index.history(record.key()) else {
                 return;
             };
-            if !history.keeps(record.mod_revision(), record.is_tombstone(), self.compacted) {
+            if !history.survives_compaction(
+                record.mod_revision(),
+                record.is_tombstone(),
+                self.compacted,
+            ) {
                 return;
             }
-            visible = self.sees(record, history);
+            visible = self.is_visible(record, history);
             if visible {
-                self.if_none_seen = None;
+                self.hash_if_none_visible = None;
             }
         }
         if main == self.compacted && record.is_tombstone() {
             return;
         }
         if !old || visible {
-            match &mut self.section {
+            match &mut self.segment_hash {
                 Some(section) => section.append(record),
-                None => self.seen_only = append(self.seen_only, record).0,
+                None => self.visible_hash = add_record_to_crc(self.visible_hash, record).0,
             }
         }
-        if let Some(hash) = &mut self.if_none_seen {
-            *hash = append(*hash, record).0;
+        if let Some(hash) = &mut self.hash_if_none_visible {
+            *hash = add_record_to_crc(*hash, record).0;
         }
     }
 
     /// Hashes the following records separately, so that their hash can be cached.
-    pub(crate) fn begin_section(&mut self) {
-        self.end_section();
-        self.section = Some(Section::default());
+    pub(crate) fn begin_segment(&mut self) {
+        self.end_segment();
+        self.segment_hash = Some(SegmentHash::default());
     }
 
     /// Folds the current segment's hash into the total and returns it.
-    pub(crate) fn end_section(&mut self) -> Option<Section> {
-        let section = self.section.take()?;
-        self.seen_only = section.join(self.seen_only);
+    pub(crate) fn end_segment(&mut self) -> Option<SegmentHash> {
+        let section = self.segment_hash.take()?;
+        self.visible_hash = section.extend_crc(self.visible_hash);
         Some(section)
     }
 
     /// Adds a hash cached by an earlier compaction. It must cover exactly the segment's surviving records,
     /// all of them still visible.
-    pub(crate) fn take_section(&mut self, section: Section) {
-        self.end_section();
-        self.seen_only = section.join(self.seen_only);
+    pub(crate) fn add_cached_segment(&mut self, section: SegmentHash) {
+        self.end_segment();
+        self.visible_hash = section.extend_crc(self.visible_hash);
         if section.bytes > 0 {
-            self.if_none_seen = None;
+            self.hash_if_none_visible = None;
         }
     }
 
-    pub(crate) fn compacted(&self) -> i64 {
+    pub(crate) fn compact_revision(&self) -> i64 {
         self.compacted
     }
 
-    fn sees(&self, record: &Record, history: &History) -> bool {
+    fn is_visible(&self, record: &KvRecord, history: &KeyHistory) -> bool {
         let newest = history.floor(Revision::end_of(self.revision));
         let is_newest = newest.is_some_and(|at| at.mod_revision() == record.mod_revision());
         let shown = !record.is_tombstone()
@@ -139,9 +143,9 @@ impl Hasher {
     }
 
     pub(crate) fn finish(mut self) -> HashKv {
-        self.end_section();
+        self.end_segment();
         HashKv {
-            hash: self.if_none_seen.unwrap_or(self.seen_only),
+            hash: self.hash_if_none_visible.unwrap_or(self.visible_hash),
             revision: self.revision,
             compact_revision: self.compacted,
         }
@@ -149,62 +153,62 @@ impl Hasher {
 }
 
 /// Finishes a hash that already covers all records below `next`.
-pub(crate) fn hash_rest(
-    mut hasher: Hasher,
+pub(crate) fn hash_remaining_records(
+    mut hasher: HashKvBuilder,
     next: Revision,
     index: &KeyIndex,
     log: &RecordLog,
-) -> Result<HashKv, Damage> {
+) -> Result<HashKv, SegmentDamage> {
     let end = Revision::end_of(hasher.revision);
-    for record in log.from(next) {
+    for record in log.iter_from(next) {
         let record = record?;
         if record.mod_revision() > end {
             break;
         }
-        hasher.offer(&record, index);
+        hasher.add_record(&record, index);
     }
     Ok(hasher.finish())
 }
 
 /// A segment's contribution to HashKV, independent of the records around it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Section {
+pub(crate) struct SegmentHash {
     /// CRC-32C.
     hash: u32,
     /// Number of bytes hashed.
     bytes: u64,
 }
 
-impl Section {
-    pub(crate) fn of(hash: u32, bytes: u64) -> Self {
-        Section { hash, bytes }
+impl SegmentHash {
+    pub(crate) fn new(hash: u32, bytes: u64) -> Self {
+        SegmentHash { hash, bytes }
     }
 
-    pub(crate) fn parts(&self) -> (u32, u64) {
+    pub(crate) fn crc_and_length(&self) -> (u32, u64) {
         (self.hash, self.bytes)
     }
 
-    fn append(&mut self, record: &Record) {
-        let (hash, bytes) = append(self.hash, record);
+    fn append(&mut self, record: &KvRecord) {
+        let (hash, bytes) = add_record_to_crc(self.hash, record);
         self.hash = hash;
         self.bytes += bytes as u64;
     }
 
     /// Extends the CRC `before` with this segment's bytes.
-    fn join(&self, before: u32) -> u32 {
-        crc::join(before, self.hash, self.bytes)
+    fn extend_crc(&self, before: u32) -> u32 {
+        crc::combine(before, self.hash, self.bytes)
     }
 
-    pub(crate) fn followed_by(&self, next: &Section) -> Section {
-        Section {
-            hash: next.join(self.hash),
+    pub(crate) fn concat(&self, next: &SegmentHash) -> SegmentHash {
+        SegmentHash {
+            hash: next.extend_crc(self.hash),
             bytes: self.bytes + next.bytes,
         }
     }
 }
 
 /// Hashes etcd's revision key and the stored pair. Returns the new CRC and the number of bytes hashed.
-fn append(hash: u32, record: &Record) -> (u32, usize) {
+fn add_record_to_crc(hash: u32, record: &KvRecord) -> (u32, usize) {
     let Revision { main, sub } = record.mod_revision();
     let mut key = [0; 18];
     key[..8].copy_from_slice(&main.to_be_bytes());
@@ -213,7 +217,7 @@ fn append(hash: u32, record: &Record) -> (u32, usize) {
     key[17] = b't';
     let key_bytes = if record.is_tombstone() { 18 } else { 17 };
     let hash = crc32c::crc32c_append(hash, &key[..key_bytes]);
-    let stored = record.stored();
+    let stored = record.storage_encoding();
     (
         crc32c::crc32c_append(hash, stored),
         key_bytes + stored.len(),
@@ -222,31 +226,31 @@ fn append(hash: u32, record: &Record) -> (u32, usize) {
 
 /// The hashes of the last compactions, revisions ascending.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KeptHashes(Arc<VecDeque<KeptHash>>);
+pub(crate) struct RecentCompactionHashes(Arc<VecDeque<CompactionHash>>);
 
 #[derive(Clone, Debug)]
-enum KeptHash {
-    Known(HashKv),
+enum CompactionHash {
+    Finished(HashKv),
     /// The pass has hashed all records below `next`.
     Pending {
-        hasher: Hasher,
+        hasher: HashKvBuilder,
         next: Revision,
     },
 }
 
-impl KeptHash {
+impl CompactionHash {
     fn revision(&self) -> i64 {
         match self {
-            KeptHash::Known(hash) => hash.revision,
-            KeptHash::Pending { hasher, .. } => hasher.revision,
+            CompactionHash::Finished(hash) => hash.revision,
+            CompactionHash::Pending { hasher, .. } => hasher.revision,
         }
     }
 }
 
-impl KeptHashes {
-    pub(crate) fn begin(&mut self, hasher: Hasher) {
+impl RecentCompactionHashes {
+    pub(crate) fn add_pending(&mut self, hasher: HashKvBuilder) {
         let hashes = Arc::make_mut(&mut self.0);
-        hashes.push_back(KeptHash::Pending {
+        hashes.push_back(CompactionHash::Pending {
             hasher,
             next: Revision::default(),
         });
@@ -255,18 +259,18 @@ impl KeptHashes {
         }
     }
 
-    pub(crate) fn advance(&mut self, hasher: &Hasher, next: Revision) {
-        self.replace(KeptHash::Pending {
+    pub(crate) fn record_progress(&mut self, hasher: &HashKvBuilder, next: Revision) {
+        self.update_entry(CompactionHash::Pending {
             hasher: hasher.clone(),
             next,
         });
     }
 
-    pub(crate) fn finish(&mut self, hash: HashKv) {
-        self.replace(KeptHash::Known(hash));
+    pub(crate) fn record_finished(&mut self, hash: HashKv) {
+        self.update_entry(CompactionHash::Finished(hash));
     }
 
-    fn replace(&mut self, updated: KeptHash) {
+    fn update_entry(&mut self, updated: CompactionHash) {
         let hashes = Arc::make_mut(&mut self.0);
         // The entry may have been evicted if many compactions are queued.
         if let Some(kept) = hashes
@@ -282,31 +286,33 @@ impl KeptHashes {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if a segment is corrupt.
-    pub(crate) fn at(
+    /// [`SegmentDamage`] if a segment is corrupt.
+    pub(crate) fn hash_at_revision(
         &self,
         revision: i64,
         index: &KeyIndex,
         log: &RecordLog,
-    ) -> Result<Option<HashKv>, Damage> {
+    ) -> Result<Option<HashKv>, SegmentDamage> {
         let kept = self.0.iter().find(|kept| kept.revision() == revision);
         kept.map(|kept| match kept {
-            KeptHash::Known(hash) => Ok(*hash),
-            KeptHash::Pending { hasher, next } => hash_rest(hasher.clone(), *next, index, log),
+            CompactionHash::Finished(hash) => Ok(*hash),
+            CompactionHash::Pending { hasher, next } => {
+                hash_remaining_records(hasher.clone(), *next, index, log)
+            }
         })
         .transpose()
     }
 
-    pub(crate) fn known(&self) -> Vec<HashKv> {
+    pub(crate) fn finished_hashes(&self) -> Vec<HashKv> {
         let known = self.0.iter().filter_map(|kept| match kept {
-            KeptHash::Known(hash) => Some(*hash),
-            KeptHash::Pending { .. } => None,
+            CompactionHash::Finished(hash) => Some(*hash),
+            CompactionHash::Pending { .. } => None,
         });
         known.collect()
     }
 
-    pub(crate) fn of_known(hashes: &[HashKv]) -> Self {
-        let kept = hashes.iter().map(|hash| KeptHash::Known(*hash));
-        KeptHashes(Arc::new(kept.collect()))
+    pub(crate) fn from_finished_hashes(hashes: &[HashKv]) -> Self {
+        let kept = hashes.iter().map(|hash| CompactionHash::Finished(*hash));
+        RecentCompactionHashes(Arc::new(kept.collect()))
     }
 }

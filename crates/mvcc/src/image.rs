@@ -6,18 +6,18 @@
 //!
 //! Restoring reads no records. It merges the segments' key tables and bulk-loads the index.
 
-use kvorum_storage::segment::{Damage, KeyRow, MergedKeys, Segment, SegmentId};
+use kvorum_storage::segment::{KeyTableRow, MergedKeyTables, Segment, SegmentDamage, SegmentId};
 use thiserror::Error;
 
-use crate::compaction_pass::Pass;
-use crate::hash::{KeptHashes, Section};
-use crate::index::{History, IndexLoader, KeyIndex};
+use crate::compaction_pass::CompactionPass;
+use crate::hash::{RecentCompactionHashes, SegmentHash};
+use crate::index::{IndexLoader, KeyHistory, KeyIndex};
 use crate::record_log::RecordLog;
-use crate::segment_image::SegmentImage;
-use crate::segment_tracker::Live;
+use crate::segment_encoder::SegmentEncoder;
+use crate::segment_tracker::LiveDataSize;
 use crate::size::STORE_BASE_BYTES;
 use crate::store::Store;
-use crate::{Change, HashKv, Sizes, View};
+use crate::{ChangeMeta, DbSize, HashKv, View};
 
 /// The store's metadata in a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,20 +27,20 @@ pub struct StoreImage {
     /// The revision of the last compaction; -1 for none.
     pub compact_revision: i64,
     /// Logical database size.
-    pub sizes: Sizes,
+    pub sizes: DbSize,
     /// The hashes of the last compactions, revisions ascending.
     pub hashes: Vec<HashKv>,
     /// The segments, in revision order.
     pub segments: Vec<SegmentId>,
     /// Cached hashes, which save the next compaction from reading these segments.
-    pub sections: Vec<KeptSection>,
+    pub segment_hashes: Vec<CachedSegmentHash>,
     /// The next unused segment ID.
     pub next_segment: SegmentId,
 }
 
 /// A segment's contribution to a compaction hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeptSection {
+pub struct CachedSegmentHash {
     /// The segment.
     pub segment: SegmentId,
     /// CRC-32C of the hashed bytes.
@@ -49,10 +49,10 @@ pub struct KeptSection {
     pub bytes: u64,
 }
 
-impl KeptSection {
-    fn new((segment, section): (SegmentId, Section)) -> Self {
-        let (hash, bytes) = section.parts();
-        KeptSection {
+impl CachedSegmentHash {
+    fn new((segment, section): (SegmentId, SegmentHash)) -> Self {
+        let (hash, bytes) = section.crc_and_length();
+        CachedSegmentHash {
             segment,
             hash,
             bytes,
@@ -62,13 +62,13 @@ impl KeptSection {
 
 /// Reasons a store cannot be restored from an image and its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum RestoreError {
+pub enum StoreRestoreError {
     /// A segment is damaged.
     #[error(transparent)]
-    Damaged(#[from] Damage),
+    Damaged(#[from] SegmentDamage),
     /// The segments differ from those listed in the image.
     #[error("found segment {found}, but the checkpoint lists segment {listed}")]
-    OtherSegments {
+    SegmentMismatch {
         /// The first unexpected segment; 0 if one is missing.
         found: SegmentId,
         /// The segment listed at that position; 0 for none.
@@ -82,7 +82,7 @@ pub enum RestoreError {
     },
     /// The size of the live data differs from the size in the image.
     #[error("segments contain {held} bytes of live data, but the checkpoint records {counted}")]
-    OtherSize {
+    SizeMismatch {
         /// Bytes in use according to the segments.
         held: u64,
         /// Bytes in use according to the image.
@@ -91,23 +91,30 @@ pub enum RestoreError {
 }
 
 impl Store {
-    /// Seals the active run and captures the store's metadata. The image is valid once [`Store::are_written`]
+    /// Seals the active run and captures the store's metadata. The image is valid once [`Store::are_segments_written`]
     /// is true for its segments. Must not be called in a transaction.
-    pub fn image(&mut self) -> StoreImage {
-        self.seal();
+    pub fn checkpoint_image(&mut self) -> StoreImage {
+        self.seal_active_run();
         // Cached hashes may be stale until every pass has finished invalidating them.
-        let sections = if self.passes.iter().any(Pass::is_marking) {
+        let sections = if self
+            .passes
+            .iter()
+            .any(CompactionPass::is_invalidating_hashes)
+        {
             Vec::new()
         } else {
-            self.segments.sections().map(KeptSection::new).collect()
+            self.segments
+                .cached_hashes()
+                .map(CachedSegmentHash::new)
+                .collect()
         };
         StoreImage {
             current_revision: self.view.current,
             compact_revision: self.view.compacted,
             sizes: self.view.sizes,
-            hashes: self.view.hashes.known(),
+            hashes: self.view.compaction_hashes.finished_hashes(),
             segments: self.view.log.segments().map(|(id, _)| id).collect(),
-            sections,
+            segment_hashes: sections,
             next_segment: SegmentId(self.segments.next_id),
         }
     }
@@ -116,29 +123,29 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if they do not match or a segment is corrupt.
-    pub fn restore(image: &StoreImage, segments: Vec<Segment>) -> Result<Self, RestoreError> {
-        check_listed(image, &segments)?;
-        check_order(image, &segments)?;
-        let mut rows = Rows::new(image.compact_revision, &segments)?;
+    /// [`StoreRestoreError`] if they do not match or a segment is corrupt.
+    pub fn restore(image: &StoreImage, segments: Vec<Segment>) -> Result<Self, StoreRestoreError> {
+        check_segment_ids_match(image, &segments)?;
+        check_segment_order(image, &segments)?;
+        let mut rows = KeyHistoryRebuilder::new(image.compact_revision, &segments)?;
         let mut keys = IndexLoader::default();
-        while let Some(history) = rows.next_key()? {
+        while let Some(history) = rows.next_key_history()? {
             keys.push(&rows.key, history);
         }
-        let index = KeyIndex::of_loaded(keys);
+        let index = KeyIndex::from_loader(keys);
         let held = STORE_BASE_BYTES + rows.in_use_bytes;
         let counted = image.sizes.in_use_bytes;
         if held != counted {
-            return Err(RestoreError::OtherSize { held, counted });
+            return Err(StoreRestoreError::SizeMismatch { held, counted });
         }
         let mut store = Store {
             lingering_tombstone_bytes: rows.lingering_tombstone_bytes,
             ..Store::default()
         };
-        for kept in &image.sections {
+        for kept in &image.segment_hashes {
             if image.segments.contains(&kept.segment) {
-                let section = Section::of(kept.hash, kept.bytes);
-                store.segments.keep_section(kept.segment, section);
+                let section = SegmentHash::new(kept.hash, kept.bytes);
+                store.segments.cache_hash(kept.segment, section);
             }
         }
         let ids = segments.iter().map(Segment::id);
@@ -146,10 +153,10 @@ impl Store {
         store.segments.next_id = image.next_segment.0;
         store.view = View {
             index,
-            log: RecordLog::of_segments(segments),
+            log: RecordLog::from_segments(segments),
             current: image.current_revision,
             compacted: image.compact_revision,
-            hashes: KeptHashes::of_known(&image.hashes),
+            compaction_hashes: RecentCompactionHashes::from_finished_hashes(&image.hashes),
             sizes: image.sizes,
         };
         Ok(store)
@@ -159,29 +166,32 @@ impl Store {
 impl View {
     /// Exports the view as segments numbered from `first`, plus an image for [`Store::restore`]. Writes and
     /// seals nothing: in-memory runs are encoded, and existing segments are verified and copied.
-    pub fn export(&self, first: SegmentId) -> (StoreImage, Vec<SegmentImage>) {
-        let images = SegmentImage::of_history(first, &self.log);
+    pub fn export_segments(&self, first: SegmentId) -> (StoreImage, Vec<SegmentEncoder>) {
+        let images = SegmentEncoder::for_all_runs(first, &self.log);
         let image = StoreImage {
             current_revision: self.current,
             compact_revision: self.compacted,
             sizes: self.sizes,
-            hashes: self.hashes.known(),
-            segments: images.iter().map(SegmentImage::id).collect(),
+            hashes: self.compaction_hashes.finished_hashes(),
+            segments: images.iter().map(SegmentEncoder::id).collect(),
             // Views do not have the store's cached hashes.
-            sections: Vec::new(),
+            segment_hashes: Vec::new(),
             next_segment: SegmentId(first.0 + images.len() as u64),
         };
         (image, images)
     }
 }
 
-fn check_listed(image: &StoreImage, segments: &[Segment]) -> Result<(), RestoreError> {
+fn check_segment_ids_match(
+    image: &StoreImage,
+    segments: &[Segment],
+) -> Result<(), StoreRestoreError> {
     let count = image.segments.len().max(segments.len());
     for number in 0..count {
         let listed = image.segments.get(number).copied();
         let found = segments.get(number).map(Segment::id);
         if listed != found {
-            return Err(RestoreError::OtherSegments {
+            return Err(StoreRestoreError::SegmentMismatch {
                 found: found.unwrap_or(SegmentId(0)),
                 listed: listed.unwrap_or(SegmentId(0)),
             });
@@ -190,56 +200,56 @@ fn check_listed(image: &StoreImage, segments: &[Segment]) -> Result<(), RestoreE
     Ok(())
 }
 
-fn check_order(image: &StoreImage, segments: &[Segment]) -> Result<(), RestoreError> {
+fn check_segment_order(image: &StoreImage, segments: &[Segment]) -> Result<(), StoreRestoreError> {
     let mut last = 0;
     for segment in segments {
-        let fits = segment.first().main > last
-            && segment.last().main <= image.current_revision
+        let fits = segment.first_revision().main > last
+            && segment.last_revision().main <= image.current_revision
             && segment.id() < image.next_segment;
         if !fits {
             let segment = segment.id();
-            return Err(RestoreError::OutOfOrder { segment });
+            return Err(StoreRestoreError::OutOfOrder { segment });
         }
-        last = segment.last().main;
+        last = segment.last_revision().main;
     }
     Ok(())
 }
 
 /// Rebuilds key histories from the segments' key tables, skipping compacted changes.
-struct Rows {
+struct KeyHistoryRebuilder {
     compacted: i64,
-    merged: MergedKeys,
-    row: Option<KeyRow>,
+    merged: MergedKeyTables,
+    next_row: Option<KeyTableRow>,
     /// The key that was read last.
     key: Vec<u8>,
     /// The changes of `key`, each with the index of its segment.
-    changes: Vec<(Change, usize)>,
+    changes: Vec<(ChangeMeta, usize)>,
     /// For each segment.
-    live: Vec<Live>,
+    live: Vec<LiveDataSize>,
     in_use_bytes: u64,
     lingering_tombstone_bytes: u64,
 }
 
-impl Rows {
-    fn new(compacted: i64, segments: &[Segment]) -> Result<Self, Damage> {
-        let mut merged = MergedKeys::new(segments)?;
-        Ok(Rows {
+impl KeyHistoryRebuilder {
+    fn new(compacted: i64, segments: &[Segment]) -> Result<Self, SegmentDamage> {
+        let mut merged = MergedKeyTables::new(segments)?;
+        Ok(KeyHistoryRebuilder {
             compacted,
-            row: merged.advance()?,
+            next_row: merged.advance()?,
             merged,
             key: Vec::new(),
             changes: Vec::new(),
-            live: vec![Live::default(); segments.len()],
+            live: vec![LiveDataSize::default(); segments.len()],
             in_use_bytes: 0,
             lingering_tombstone_bytes: 0,
         })
     }
 
     /// Advances to the next key with surviving changes and returns its history.
-    fn next_key(&mut self) -> Result<Option<History>, Damage> {
-        while self.row.is_some() {
-            self.take_key()?;
-            if let Some(history) = self.history() {
+    fn next_key_history(&mut self) -> Result<Option<KeyHistory>, SegmentDamage> {
+        while self.next_row.is_some() {
+            self.read_next_key_changes()?;
+            if let Some(history) = self.build_history() {
                 return Ok(Some(history));
             }
         }
@@ -247,36 +257,36 @@ impl Rows {
     }
 
     /// Reads the next key's surviving changes into `changes`.
-    fn take_key(&mut self) -> Result<(), Damage> {
+    fn read_next_key_changes(&mut self) -> Result<(), SegmentDamage> {
         self.key.clear();
         self.key.extend_from_slice(self.merged.key());
         self.changes.clear();
-        while let Some(row) = self.row.filter(|_| self.merged.key() == self.key) {
-            let change = Change::of_row(&row);
+        while let Some(row) = self.next_row.filter(|_| self.merged.key() == self.key) {
+            let change = ChangeMeta::from_key_row(&row);
             let main = change.mod_revision().main;
             if main <= self.compacted {
                 // Only the newest compacted change survives; see `KeyHistory::survives_compaction`.
                 self.changes.clear();
             }
             if main >= self.compacted || !change.is_tombstone() {
-                self.changes.push((change, self.merged.source()));
+                self.changes.push((change, self.merged.segment_index()));
             }
-            self.row = self.merged.advance()?;
+            self.next_row = self.merged.advance()?;
         }
         Ok(())
     }
 
     /// Builds the current key's history, if any, and adds its changes to the size totals.
-    fn history(&mut self) -> Option<History> {
-        let mut history: Option<History> = None;
+    fn build_history(&mut self) -> Option<KeyHistory> {
+        let mut history: Option<KeyHistory> = None;
         for (change, source) in &self.changes {
             self.live[*source].add(change);
-            self.in_use_bytes += change.counted_bytes();
+            self.in_use_bytes += change.quota_bytes();
             if change.is_tombstone() && change.mod_revision().main == self.compacted {
-                self.lingering_tombstone_bytes += change.counted_bytes();
+                self.lingering_tombstone_bytes += change.quota_bytes();
             }
             match &mut history {
-                None => history = Some(History::new(*change)),
+                None => history = Some(KeyHistory::new(*change)),
                 Some(history) => history.push(*change),
             }
         }

@@ -3,17 +3,17 @@
 use bytes::Bytes;
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::KeyValue;
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 use prost::Message as _;
 use thiserror::Error;
 
 use crate::record_arena::RecordArena;
 use crate::store::Store;
-use crate::{Record, Revision};
+use crate::{KvRecord, Revision};
 
 /// Reasons a record cannot be imported.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum ImportError {
+pub enum RecordImportError {
     /// The records are not in revision order.
     #[error("records are out of order: revision {found} comes after {last}")]
     OutOfOrder {
@@ -32,7 +32,7 @@ pub enum ImportError {
     },
     /// A segment written earlier in the import is corrupt.
     #[error(transparent)]
-    Damaged(#[from] Damage),
+    Damaged(#[from] SegmentDamage),
 }
 
 impl Store {
@@ -44,35 +44,38 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`ImportError`] if the record is invalid or out of order. The store is then unusable.
-    pub fn import(
+    /// [`RecordImportError`] if the record is invalid or out of order. The store is then unusable.
+    pub fn import_record(
         &mut self,
         at: Revision,
         is_tombstone: bool,
         stored: &[u8],
-    ) -> Result<(), ImportError> {
-        if let Some(last) = self.view.log.last().filter(|last| *last >= at) {
-            return Err(ImportError::OutOfOrder { found: at, last });
+    ) -> Result<(), RecordImportError> {
+        if let Some(last) = self.view.log.last_revision().filter(|last| *last >= at) {
+            return Err(RecordImportError::OutOfOrder { found: at, last });
         }
-        let malformed = |reason| ImportError::Malformed { at, reason };
+        let malformed = |reason| RecordImportError::Malformed { at, reason };
         if at.main < 0 || !(0..=i64::from(u32::MAX)).contains(&at.sub) {
             return Err(malformed("revision is out of range"));
         }
-        let pair = KeyValue::decode(stored).map_err(|_| malformed("not a valid KeyValue message"))?;
+        let pair =
+            KeyValue::decode(stored).map_err(|_| malformed("not a valid KeyValue message"))?;
         let record = match is_tombstone {
-            false if stored.is_empty() => Record::raising(at),
+            false if stored.is_empty() => KvRecord::revision_bump(at),
             _ if pair.key.is_empty() => return Err(malformed("key is empty")),
-            true => Record::tombstone(&pair.key, at, &mut self.record_arena),
-            false if pair.mod_revision != at.main => return Err(malformed("mod_revision does not match")),
+            true => KvRecord::tombstone(&pair.key, at, &mut self.record_arena),
+            false if pair.mod_revision != at.main => {
+                return Err(malformed("mod_revision does not match"));
+            }
             false if pair.version <= 0 => return Err(malformed("version is not positive")),
-            false => record_of(&pair, at, &mut self.record_arena),
+            false => record_from_key_value(&pair, at, &mut self.record_arena),
         };
         if at.main > self.view.current {
-            self.seal_when_due();
+            self.seal_if_full();
             self.view.current = at.main;
         }
-        let before = self.newest(record.key());
-        self.take(record, before);
+        let before = self.newest_change(record.key());
+        self.append_record(record, before);
         Ok(())
     }
 
@@ -81,20 +84,20 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if a segment written earlier in the import is corrupt.
-    pub fn finish_import(&mut self, current: i64, compacted: i64) -> Result<(), Damage> {
+    /// [`SegmentDamage`] if a segment written earlier in the import is corrupt.
+    pub fn finish_import(&mut self, current: i64, compacted: i64) -> Result<(), SegmentDamage> {
         self.view.current = self.view.current.max(current).max(compacted);
-        self.seal_when_due();
+        self.seal_if_full();
         if compacted >= 0 {
-            self.forget_through(compacted)?;
+            self.compact_now_without_hash(compacted)?;
             self.defragment();
         }
         Ok(())
     }
 }
 
-fn record_of(pair: &KeyValue, at: Revision, arena: &mut RecordArena) -> Record {
+fn record_from_key_value(pair: &KeyValue, at: Revision, arena: &mut RecordArena) -> KvRecord {
     let (key, value): (&Bytes, &Bytes) = (&pair.key, &pair.value);
     let (lease, create) = (LeaseId(pair.lease), pair.create_revision);
-    Record::put(key, value, lease, create, at, pair.version, arena)
+    KvRecord::new_put(key, value, lease, create, at, pair.version, arena)
 }

@@ -9,7 +9,7 @@ const WIRE_UNBOUNDED: &[u8] = &[0];
 
 /// Where an [`Interval`] ends.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum End {
+pub enum IntervalEnd {
     /// The interval is the start key alone.
     Single,
     /// Every key from the start on.
@@ -24,7 +24,7 @@ pub struct Interval {
     /// First key.
     pub start: Bytes,
     /// Upper bound.
-    pub end: End,
+    pub end: IntervalEnd,
 }
 
 impl Interval {
@@ -32,7 +32,7 @@ impl Interval {
     pub fn single(key: Bytes) -> Self {
         Interval {
             start: key,
-            end: End::Single,
+            end: IntervalEnd::Single,
         }
     }
 
@@ -40,7 +40,7 @@ impl Interval {
     pub fn all() -> Self {
         Interval {
             start: Bytes::new(),
-            end: End::Unbounded,
+            end: IntervalEnd::Unbounded,
         }
     }
 
@@ -50,9 +50,9 @@ impl Interval {
     /// Source: etcd v3.7.1, `server/etcdserver/txn/range.go` (`mkGteRange`).
     pub fn from_wire(key: Bytes, range_end: Bytes) -> Self {
         let end = match range_end.as_ref() {
-            [] => End::Single,
-            WIRE_UNBOUNDED => End::Unbounded,
-            _ => End::Before(range_end),
+            [] => IntervalEnd::Single,
+            WIRE_UNBOUNDED => IntervalEnd::Unbounded,
+            _ => IntervalEnd::Before(range_end),
         };
         Interval { start: key, end }
     }
@@ -60,31 +60,31 @@ impl Interval {
     /// The `range_end` of a request for these keys.
     pub fn range_end(&self) -> &[u8] {
         match &self.end {
-            End::Single => &[],
-            End::Unbounded => WIRE_UNBOUNDED,
-            End::Before(end) => end,
+            IntervalEnd::Single => &[],
+            IntervalEnd::Unbounded => WIRE_UNBOUNDED,
+            IntervalEnd::Before(end) => end,
         }
     }
 
     /// Whether the interval contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
-            End::Single => key == self.start.as_ref(),
-            End::Unbounded => key >= self.start.as_ref(),
-            End::Before(end) => key >= self.start.as_ref() && key < end.as_ref(),
+            IntervalEnd::Single => key == self.start.as_ref(),
+            IntervalEnd::Unbounded => key >= self.start.as_ref(),
+            IntervalEnd::Before(end) => key >= self.start.as_ref() && key < end.as_ref(),
         }
     }
 
     /// Whether the interval contains no possible key.
     pub fn is_empty(&self) -> bool {
-        matches!(&self.end, End::Before(end) if *end <= self.start)
+        matches!(&self.end, IntervalEnd::Before(end) if *end <= self.start)
     }
 
-    pub(crate) fn upper(&self) -> Bound<&[u8]> {
+    pub(crate) fn upper_bound(&self) -> Bound<&[u8]> {
         match &self.end {
-            End::Single => Bound::Included(self.start.as_ref()),
-            End::Unbounded => Bound::Unbounded,
-            End::Before(end) => Bound::Excluded(end.as_ref()),
+            IntervalEnd::Single => Bound::Included(self.start.as_ref()),
+            IntervalEnd::Unbounded => Bound::Unbounded,
+            IntervalEnd::Before(end) => Bound::Excluded(end.as_ref()),
         }
     }
 }
@@ -94,16 +94,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wire_fields_select_the_documented_keys() {
-        check(b"b", b"", &[b"b"]);
-        check(b"b", b"c", &[b"b", b"ba"]);
-        check(b"b", b"\0", &[b"b", b"ba", b"c"]);
-        check(b"\0", b"\0", &[b"a", b"b", b"ba", b"c"]);
-        check(b"c", b"b", &[]);
-        check(b"b", b"b", &[]);
+    fn key_and_range_end_select_expected_keys() {
+        assert_selects_keys(b"b", b"", &[b"b"]);
+        assert_selects_keys(b"b", b"c", &[b"b", b"ba"]);
+        assert_selects_keys(b"b", b"\0", &[b"b", b"ba", b"c"]);
+        assert_selects_keys(b"\0", b"\0", &[b"a", b"b", b"ba", b"c"]);
+        assert_selects_keys(b"c", b"b", &[]);
+        assert_selects_keys(b"b", b"b", &[]);
     }
 
-    fn check(key: &'static [u8], end: &'static [u8], selected: &[&[u8]]) {
+    fn assert_selects_keys(key: &'static [u8], end: &'static [u8], selected: &[&[u8]]) {
         let interval = Interval::from_wire(Bytes::from_static(key), Bytes::from_static(end));
         let keys: [&[u8]; 4] = [b"a", b"b", b"ba", b"c"];
         let inside: Vec<_> = keys

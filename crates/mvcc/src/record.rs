@@ -5,7 +5,7 @@
 //! segment, the buffer is a slice of the mapped file.
 //!
 //! A tombstone has two encodings. The database file and the hash use a `KeyValue` with only the key
-//! ([`Record::stored`]). A DELETE event appends the revision ([`Record::encoded`]).
+//! ([`KvRecord::stored`]). A DELETE event appends the revision ([`KvRecord::encoded`]).
 
 use std::fmt;
 use std::ops::Range;
@@ -19,7 +19,7 @@ use prost::encoding::{
 
 use crate::btree::KeyRef;
 use crate::record_arena::RecordArena;
-use crate::{Change, Revision};
+use crate::{ChangeMeta, Revision};
 
 /// Field numbers of `mvccpb.KeyValue`.
 mod field {
@@ -38,7 +38,7 @@ const TAG_BYTES: usize = 1;
 ///
 /// Frequently used fields are cached; the others are decoded on demand.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct KvRecord {
     encoded: Bytes,
     mod_revision: Revision,
     /// Length of the key, which is the first field in `encoded`.
@@ -48,7 +48,7 @@ pub struct Record {
 
 /// The fields that follow the key in an encoded record.
 #[derive(Debug, Default)]
-struct Fields {
+struct DecodedFields {
     create_revision: i64,
     mod_revision: i64,
     /// 0 marks a tombstone.
@@ -58,10 +58,10 @@ struct Fields {
     lease: i64,
 }
 
-impl Fields {
-    /// Parses [`Record::encoded`] from `key_end` on. Returns `None` if it is malformed.
-    fn of(encoded: &[u8], key_end: usize) -> Option<Self> {
-        let mut fields = Fields::default();
+impl DecodedFields {
+    /// Parses [`KvRecord::encoded`] from `key_end` on. Returns `None` if it is malformed.
+    fn parse(encoded: &[u8], key_end: usize) -> Option<Self> {
+        let mut fields = DecodedFields::default();
         let mut rest = encoded.get(key_end..)?;
         let mut before = field::KEY;
         while rest.has_remaining() {
@@ -89,9 +89,9 @@ impl Fields {
     }
 }
 
-impl Record {
+impl KvRecord {
     /// `version` is 1 for the put that creates the key.
-    pub(crate) fn put(
+    pub(crate) fn new_put(
         key: &[u8],
         value: &[u8],
         lease: LeaseId,
@@ -100,8 +100,8 @@ impl Record {
         version: i64,
         arena: &mut RecordArena,
     ) -> Self {
-        Record::encode(
-            KeyRef::whole(key),
+        KvRecord::encode(
+            KeyRef::from_slice(key),
             value,
             lease,
             create_revision,
@@ -121,44 +121,44 @@ impl Record {
         arena: &mut RecordArena,
     ) -> Self {
         assert!(version > 0, "a live pair has a version");
-        let numbers = number_bytes(create_revision)
-            + number_bytes(mod_revision.main)
-            + number_bytes(version)
-            + number_bytes(lease.0);
-        let length = field_bytes(key.len()) + numbers + field_bytes(value.len());
-        let encoded = arena.fill(length, |out| {
-            put_bytes(field::KEY, &key.parts(), out);
-            put_number(field::CREATE_REVISION, create_revision, out);
-            put_number(field::MOD_REVISION, mod_revision.main, out);
-            put_number(field::VERSION, version, out);
-            put_bytes(field::VALUE, &[value], out);
-            put_number(field::LEASE, lease.0, out);
+        let numbers = varint_field_len(create_revision)
+            + varint_field_len(mod_revision.main)
+            + varint_field_len(version)
+            + varint_field_len(lease.0);
+        let length = bytes_field_len(key.len()) + numbers + bytes_field_len(value.len());
+        let encoded = arena.allocate_with(length, |out| {
+            put_bytes_field(field::KEY, &key.parts(), out);
+            put_varint_field(field::CREATE_REVISION, create_revision, out);
+            put_varint_field(field::MOD_REVISION, mod_revision.main, out);
+            put_varint_field(field::VERSION, version, out);
+            put_bytes_field(field::VALUE, &[value], out);
+            put_varint_field(field::LEASE, lease.0, out);
         });
-        Record {
+        KvRecord {
             encoded,
             mod_revision,
-            key_bytes: length_of(key.len()),
+            key_bytes: length_as_u32(key.len()),
             is_tombstone: false,
         }
     }
 
     pub(crate) fn tombstone(key: &[u8], mod_revision: Revision, arena: &mut RecordArena) -> Self {
-        let length = field_bytes(key.len()) + number_bytes(mod_revision.main);
-        let encoded = arena.fill(length, |out| {
-            put_bytes(field::KEY, &[key], out);
-            put_number(field::MOD_REVISION, mod_revision.main, out);
+        let length = bytes_field_len(key.len()) + varint_field_len(mod_revision.main);
+        let encoded = arena.allocate_with(length, |out| {
+            put_bytes_field(field::KEY, &[key], out);
+            put_varint_field(field::MOD_REVISION, mod_revision.main, out);
         });
-        Record {
+        KvRecord {
             encoded,
             mod_revision,
-            key_bytes: length_of(key.len()),
+            key_bytes: length_as_u32(key.len()),
             is_tombstone: true,
         }
     }
 
     /// Builds a pair for a `keys_only` range from the index. As in etcd, only ranges that read the whole pair
     /// include the lease.
-    pub(crate) fn without_value(key: KeyRef<'_>, change: &Change, with_lease: bool) -> Self {
+    pub(crate) fn without_value(key: KeyRef<'_>, change: &ChangeMeta, with_lease: bool) -> Self {
         let lease = if with_lease {
             change.lease()
         } else {
@@ -166,7 +166,7 @@ impl Record {
         };
         let (create, version) = (change.create_revision(), change.version());
         let at = change.mod_revision();
-        Record::encode(
+        KvRecord::encode(
             key,
             b"",
             lease,
@@ -181,8 +181,8 @@ impl Record {
     /// name, and encodes to zero bytes.
     ///
     /// Source: etcd v3.7.1, `etcdutl/snapshot/v3_snapshot.go` (`unsafeBumpBucketsRevision`).
-    pub(crate) fn raising(mod_revision: Revision) -> Self {
-        Record {
+    pub(crate) fn revision_bump(mod_revision: Revision) -> Self {
+        KvRecord {
             encoded: Bytes::new(),
             mod_revision,
             key_bytes: 0,
@@ -190,17 +190,18 @@ impl Record {
         }
     }
 
-    /// Parses [`Record::encoded`]. Returns `None` if it is malformed.
+    /// Parses [`KvRecord::encoded`]. Returns `None` if it is malformed.
     pub(crate) fn decode(mod_revision: Revision, encoded: Bytes) -> Option<Self> {
         if encoded.is_empty() {
-            return Some(Record::raising(mod_revision));
+            return Some(KvRecord::revision_bump(mod_revision));
         }
-        let (key, rest) = key_at_front(&encoded)?;
+        let (key, rest) = split_key_field(&encoded)?;
         let key_bytes = u32::try_from(key.len()).ok()?;
         let key_end = encoded.len() - rest.len();
-        let fields = Fields::of(&encoded, key_end)?;
-        let fits = key_end == field_bytes(key.len()) && fields.mod_revision == mod_revision.main;
-        fits.then_some(Record {
+        let fields = DecodedFields::parse(&encoded, key_end)?;
+        let fits =
+            key_end == bytes_field_len(key.len()) && fields.mod_revision == mod_revision.main;
+        fits.then_some(KvRecord {
             mod_revision,
             key_bytes,
             is_tombstone: fields.version == 0,
@@ -208,46 +209,46 @@ impl Record {
         })
     }
 
-    fn key_range(&self) -> Range<usize> {
+    fn key_byte_range(&self) -> Range<usize> {
         let length = self.key_bytes as usize;
-        let end = field_bytes(length);
+        let end = bytes_field_len(length);
         end - length..end
     }
 
-    fn fields(&self) -> Fields {
+    fn decode_fields(&self) -> DecodedFields {
         if self.encoded.is_empty() {
-            return Fields {
+            return DecodedFields {
                 version: 1,
-                ..Fields::default()
+                ..DecodedFields::default()
             };
         }
-        let fields = Fields::of(&self.encoded, self.key_range().end);
+        let fields = DecodedFields::parse(&self.encoded, self.key_byte_range().end);
         fields.expect("record was validated when it was created")
     }
 
     /// The key.
     pub fn key(&self) -> &[u8] {
-        &self.encoded[self.key_range()]
+        &self.encoded[self.key_byte_range()]
     }
 
     /// The key as a shared slice of the record's buffer.
     pub fn key_bytes(&self) -> Bytes {
-        self.encoded.slice(self.key_range())
+        self.encoded.slice(self.key_byte_range())
     }
 
     /// The value; empty for a tombstone.
     pub fn value(&self) -> &[u8] {
-        &self.encoded[self.fields().value]
+        &self.encoded[self.decode_fields().value]
     }
 
     /// The value as a shared slice of the record's buffer.
     pub fn value_bytes(&self) -> Bytes {
-        self.encoded.slice(self.fields().value)
+        self.encoded.slice(self.decode_fields().value)
     }
 
     /// The revision at which the key was last created; 0 for a tombstone.
     pub fn create_revision(&self) -> i64 {
-        self.fields().create_revision
+        self.decode_fields().create_revision
     }
 
     /// The revision of the change. Its `main` is `mod_revision` on the wire.
@@ -257,22 +258,22 @@ impl Record {
 
     /// Number of puts since the key was last created; 0 for a tombstone.
     pub fn version(&self) -> i64 {
-        self.fields().version
+        self.decode_fields().version
     }
 
     /// The lease that the key is attached to; 0 for none.
     pub fn lease(&self) -> LeaseId {
-        LeaseId(self.fields().lease)
+        LeaseId(self.decode_fields().lease)
     }
 
-    pub(crate) fn change(&self) -> Change {
-        let fields = self.fields();
-        Change::new(
+    pub(crate) fn change_meta(&self) -> ChangeMeta {
+        let fields = self.decode_fields();
+        ChangeMeta::new(
             self.mod_revision,
             fields.create_revision,
             fields.version,
             LeaseId(fields.lease),
-            length_of(self.stored().len()),
+            length_as_u32(self.storage_encoding().len()),
         )
     }
 
@@ -289,30 +290,30 @@ impl Record {
 
     /// The `mvccpb.KeyValue` bytes as etcd stores them: the same for a put; the key alone for a
     /// delete.
-    pub fn stored(&self) -> &[u8] {
+    pub fn storage_encoding(&self) -> &[u8] {
         if self.is_tombstone {
-            &self.encoded[..self.key_range().end]
+            &self.encoded[..self.key_byte_range().end]
         } else {
             &self.encoded
         }
     }
 
-    /// [`Record::stored`] as a shared slice of the record's buffer.
+    /// [`KvRecord::stored`] as a shared slice of the record's buffer.
     pub fn stored_bytes(&self) -> Bytes {
-        self.encoded.slice(..self.stored().len())
+        self.encoded.slice(..self.storage_encoding().len())
     }
 
-    pub(crate) fn outline(&self) -> Outline<'_> {
-        Outline {
+    pub(crate) fn summary(&self) -> RecordSummary<'_> {
+        RecordSummary {
             key: self.key(),
             is_tombstone: self.is_tombstone(),
-            stored: self.stored(),
+            stored: self.storage_encoding(),
         }
     }
 
     /// The pair as a message; key and value share the record's buffer.
     pub fn to_key_value(&self) -> KeyValue {
-        let fields = self.fields();
+        let fields = self.decode_fields();
         KeyValue {
             key: self.key_bytes(),
             create_revision: fields.create_revision,
@@ -324,7 +325,7 @@ impl Record {
     }
 }
 
-impl fmt::Debug for Record {
+impl fmt::Debug for KvRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.is_tombstone() { "delete" } else { "put" };
         write!(f, "{kind} {:?}@{}", self.key_bytes(), self.mod_revision)?;
@@ -342,24 +343,24 @@ impl fmt::Debug for Record {
 
 /// The parts of an encoded record that can be read without decoding all of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Outline<'a> {
+pub(crate) struct RecordSummary<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) is_tombstone: bool,
-    /// [`Record::stored`].
+    /// [`KvRecord::stored`].
     pub(crate) stored: &'a [u8],
 }
 
-impl<'a> Outline<'a> {
-    /// Parses the start of [`Record::encoded`]. Returns `None` if it is malformed.
-    pub(crate) fn of(encoded: &'a [u8]) -> Option<Self> {
+impl<'a> RecordSummary<'a> {
+    /// Parses the start of [`KvRecord::encoded`]. Returns `None` if it is malformed.
+    pub(crate) fn parse(encoded: &'a [u8]) -> Option<Self> {
         if encoded.is_empty() {
-            return Some(Outline {
+            return Some(RecordSummary {
                 key: &[],
                 is_tombstone: false,
                 stored: &[],
             });
         }
-        let (key, mut rest) = key_at_front(encoded)?;
+        let (key, mut rest) = split_key_field(encoded)?;
         let key_end = encoded.len() - rest.len();
         // Fields are in field-number order, and only a put has a version.
         let mut is_tombstone = true;
@@ -373,7 +374,7 @@ impl<'a> Outline<'a> {
         }
         let stored_bytes = if is_tombstone { key_end } else { encoded.len() };
         let stored = &encoded[..stored_bytes];
-        Some(Outline {
+        Some(RecordSummary {
             key,
             is_tombstone,
             stored,
@@ -382,7 +383,7 @@ impl<'a> Outline<'a> {
 }
 
 /// Returns the key and the bytes after it.
-fn key_at_front(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_key_field(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut rest = encoded;
     if decode_key(&mut rest).ok()? != (field::KEY, WireType::LengthDelimited) {
         return None;
@@ -392,7 +393,7 @@ fn key_at_front(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Writes the concatenation of `parts`. Omits the field if it is empty.
-fn put_bytes(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
+fn put_bytes_field(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     if length > 0 {
         encode_key(number, WireType::LengthDelimited, out);
@@ -402,21 +403,21 @@ fn put_bytes(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
 }
 
 /// Omits the field if it is zero.
-fn put_number(number: u32, value: i64, out: &mut BytesMut) {
+fn put_varint_field(number: u32, value: i64, out: &mut BytesMut) {
     if value != 0 {
         encode_key(number, WireType::Varint, out);
         encode_varint(value as u64, out);
     }
 }
 
-fn field_bytes(length: usize) -> usize {
+fn bytes_field_len(length: usize) -> usize {
     if length == 0 {
         return 0;
     }
     TAG_BYTES + encoded_len_varint(length as u64) + length
 }
 
-fn number_bytes(value: i64) -> usize {
+fn varint_field_len(value: i64) -> usize {
     if value == 0 {
         0
     } else {
@@ -424,7 +425,7 @@ fn number_bytes(value: i64) -> usize {
     }
 }
 
-fn length_of(bytes: usize) -> u32 {
+fn length_as_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("gRPC message lengths fit in u32")
 }
 
@@ -434,34 +435,37 @@ mod tests {
 
     use super::*;
 
-    fn at(main: i64) -> Revision {
+    fn test_revision(main: i64) -> Revision {
         Revision { main, sub: 3 }
     }
 
-    fn check_outline(record: &Record) {
-        assert_eq!(Outline::of(record.encoded()), Some(record.outline()));
+    fn assert_summary_matches(record: &KvRecord) {
+        assert_eq!(
+            RecordSummary::parse(record.encoded()),
+            Some(record.summary())
+        );
     }
 
     #[test]
-    fn bytes_are_those_of_the_message() {
+    fn record_encoding_matches_protobuf() {
         for (key, value, lease) in [
             (&b"k"[..], &b"value"[..], 0),
             (b"k", b"", 0),
             (b"a longer key", &[7; 300], 0x0568_a1fb_6884_c187),
             (b"k", b"", -1),
         ] {
-            let record = Record::put(
+            let record = KvRecord::new_put(
                 key,
                 value,
                 LeaseId(lease),
                 13,
-                at(1300),
+                test_revision(1300),
                 5,
                 &mut RecordArena::unshared(),
             );
             let message = record.to_key_value();
             assert_eq!(record.encoded().as_ref(), message.encode_to_vec());
-            assert_eq!(record.stored(), message.encode_to_vec());
+            assert_eq!(record.storage_encoding(), message.encode_to_vec());
             assert_eq!((record.key(), record.value()), (key, value));
             for with_lease in [false, true] {
                 let lease = if with_lease { lease } else { 0 };
@@ -470,27 +474,35 @@ mod tests {
                     lease,
                     ..message.clone()
                 };
-                let shown = Record::without_value(KeyRef::whole(key), &record.change(), with_lease);
+                let shown = KvRecord::without_value(
+                    KeyRef::from_slice(key),
+                    &record.change_meta(),
+                    with_lease,
+                );
                 assert_eq!(shown.encoded().as_ref(), bare.encode_to_vec());
             }
-            let read = Record::decode(record.mod_revision(), record.encoded().clone());
+            let read = KvRecord::decode(record.mod_revision(), record.encoded().clone());
             assert_eq!(read.as_ref(), Some(&record));
-            check_outline(&record);
-            let elsewhere = at(1301);
-            assert_eq!(Record::decode(elsewhere, record.encoded().clone()), None);
+            assert_summary_matches(&record);
+            let elsewhere = test_revision(1301);
+            assert_eq!(KvRecord::decode(elsewhere, record.encoded().clone()), None);
             let cut = record.encoded().slice(..record.encoded().len() - 1);
-            assert_eq!(Record::decode(record.mod_revision(), cut), None);
+            assert_eq!(KvRecord::decode(record.mod_revision(), cut), None);
         }
     }
 
     #[test]
-    fn a_tombstone_is_stored_as_its_key_and_seen_with_its_revision() {
-        let record = Record::tombstone(b"ml/568a1fb6884c105", at(3), &mut RecordArena::unshared());
+    fn tombstone_has_revision_in_events_but_not_storage() {
+        let record = KvRecord::tombstone(
+            b"ml/568a1fb6884c105",
+            test_revision(3),
+            &mut RecordArena::unshared(),
+        );
         let stored = KeyValue {
             key: record.key_bytes(),
             ..Default::default()
         };
-        assert_eq!(record.stored(), stored.encode_to_vec());
+        assert_eq!(record.storage_encoding(), stored.encode_to_vec());
         let seen = KeyValue {
             mod_revision: 3,
             ..stored
@@ -498,23 +510,29 @@ mod tests {
         assert_eq!(record.encoded().as_ref(), seen.encode_to_vec());
         assert_eq!(record.to_key_value(), seen);
         assert!(record.is_tombstone());
-        check_outline(&record);
-        let read = Record::decode(record.mod_revision(), record.encoded().clone());
+        assert_summary_matches(&record);
+        let read = KvRecord::decode(record.mod_revision(), record.encoded().clone());
         assert_eq!(read, Some(record));
     }
 
     #[test]
-    fn a_change_that_only_raises_the_revision_is_stored_in_no_bytes() {
-        let record = Record::raising(at(9));
-        assert_eq!((record.stored(), record.key()), (&b""[..], &b""[..]));
+    fn revision_bump_record_encodes_to_zero_bytes() {
+        let record = KvRecord::revision_bump(test_revision(9));
+        assert_eq!(
+            (record.storage_encoding(), record.key()),
+            (&b""[..], &b""[..])
+        );
         assert!(!record.is_tombstone());
-        check_outline(&record);
-        assert_eq!(Record::decode(at(9), Bytes::new()), Some(record));
+        assert_summary_matches(&record);
+        assert_eq!(
+            KvRecord::decode(test_revision(9), Bytes::new()),
+            Some(record)
+        );
     }
 
     #[test]
-    fn a_put_looks_like_the_sample_of_the_official_database() {
-        let record = Record::put(
+    fn put_encoding_matches_etcd_database_sample() {
+        let record = KvRecord::new_put(
             b"a",
             b"b",
             LeaseId(0),
@@ -524,7 +542,7 @@ mod tests {
             &mut RecordArena::unshared(),
         );
         assert_eq!(
-            record.stored(),
+            record.storage_encoding(),
             b"\x0a\x01a\x10\x0d\x18\x0d\x20\x01\x2a\x01b"
         );
     }

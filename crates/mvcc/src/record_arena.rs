@@ -39,7 +39,11 @@ impl RecordArena {
     }
 
     /// Allocates `length` bytes, which `fill` must append to the empty buffer that it gets.
-    pub(crate) fn fill(&mut self, length: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
+    pub(crate) fn allocate_with(
+        &mut self,
+        length: usize,
+        fill: impl FnOnce(&mut BytesMut),
+    ) -> Bytes {
         if length > self.small_bytes_max {
             let mut own = BytesMut::with_capacity(length);
             fill(&mut own);
@@ -66,7 +70,7 @@ mod tests {
         let length = |number: u8| lengths[usize::from(number) % lengths.len()];
         let mut write = |number| {
             let bytes = vec![number; length(number)];
-            arena.fill(bytes.len(), |out| out.extend_from_slice(&bytes))
+            arena.allocate_with(bytes.len(), |out| out.extend_from_slice(&bytes))
         };
         let written: Vec<_> = numbers.clone().map(&mut write).collect();
         for (number, bytes) in numbers.zip(&written) {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kvorum_storage::segment::Place;
+use kvorum_storage::segment::ChangeRevision;
 
 /// The store revision before the first write.
 pub const REVISION_FIRST: i64 = 1;
@@ -37,8 +37,8 @@ impl Revision {
     }
 }
 
-impl From<Place> for Revision {
-    fn from(revision: Place) -> Self {
+impl From<ChangeRevision> for Revision {
+    fn from(revision: ChangeRevision) -> Self {
         Revision {
             main: revision.main,
             sub: revision.sub,
@@ -46,9 +46,9 @@ impl From<Place> for Revision {
     }
 }
 
-impl From<Revision> for Place {
+impl From<Revision> for ChangeRevision {
     fn from(revision: Revision) -> Self {
-        Place {
+        ChangeRevision {
             main: revision.main,
             sub: revision.sub,
         }

@@ -2,13 +2,13 @@
 //!
 //! The store does no I/O. It emits [`StoreJob`]s, and the caller reports their completion.
 //!
-//! A run is *sealed* when it reaches [`HISTORY_SEGMENT_BYTES`] or a checkpoint is due, and a [`SegmentImage`]
-//! encodes it on another thread. Once the file is durable and mapped, [`Store::written`] releases the memory.
+//! A run is *sealed* when it reaches [`HISTORY_SEGMENT_BYTES`] or a checkpoint is due, and a [`SegmentEncoder`]
+//! encodes it on another thread. Once the file is durable and mapped, [`Store::on_segment_written`] releases the memory.
 //! The WAL has the records until then, so no response waits.
 //!
-//! Compaction leaves dead records in the files. A *segment merge* ([`Store::copy`]) replaces adjacent
+//! Compaction leaves dead records in the files. A *segment merge* ([`Store::try_start_merge`]) replaces adjacent
 //! segments with one that has only their live records. Crash recovery needs the old files until a checkpoint
-//! without them is durable ([`Store::checkpointed`]). They stay mapped while a view uses them.
+//! without them is durable ([`Store::on_checkpoint_durable`]). They stay mapped while a view uses them.
 //!
 //! A merge keeps dead tombstones unless it includes the oldest run. An older file may hold a dead put of the
 //! same key, which would be resurrected when a restart rebuilds the index.
@@ -17,10 +17,10 @@ use std::collections::BTreeSet;
 
 use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, Segment, SegmentId};
 
-use crate::Change;
-use crate::record_log::Freed;
-use crate::segment_image::SegmentImage;
-use crate::segment_tracker::{Live, RunningCopy, StoreJob};
+use crate::ChangeMeta;
+use crate::record_log::ReplacedRuns;
+use crate::segment_encoder::SegmentEncoder;
+use crate::segment_tracker::{LiveDataSize, RunningMerge, StoreJob};
 use crate::store::Store;
 
 /// Sealed runs that may wait to be written before the store is backlogged. Their memory is about
@@ -35,7 +35,7 @@ const SMALL_SEGMENTS_MIN: usize = 4;
 
 /// Maximum live bytes per merge, unless a single segment has more. Bounds the extra disk space that a merge
 /// needs.
-pub const COPIED_BYTES_MAX: u64 = 8 * HISTORY_SEGMENT_BYTES;
+pub const MERGE_BYTES_MAX: u64 = 8 * HISTORY_SEGMENT_BYTES;
 
 /// Segment statistics for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,36 +54,36 @@ pub struct SegmentCounts {
 
 impl Store {
     /// Sets the size at which runs are sealed: [`HISTORY_SEGMENT_BYTES`], or less in tests. 0 counts as 1. By
-    /// default the history stays in memory until [`Store::seal`].
+    /// default the history stays in memory until [`Store::seal_active_run`].
     pub fn set_segment_bytes(&mut self, bytes: u64) {
         self.segments.seal_bytes = Some(bytes.max(1));
     }
 
     /// Makes new segment IDs start at `id` or above, to avoid files that no checkpoint lists.
-    pub fn number_segments_from(&mut self, id: SegmentId) {
+    pub fn set_min_segment_id(&mut self, id: SegmentId) {
         self.segments.next_id = self.segments.next_id.max(id.0);
     }
 
     /// Seals the active run and queues it for writing. Must not be called in a transaction.
-    pub fn seal(&mut self) {
-        if self.view.log.is_active_empty() {
+    pub fn seal_active_run(&mut self) {
+        if self.view.log.is_active_run_empty() {
             return;
         }
-        let id = self.segments.take_id();
-        let records = self.view.log.seal(id);
+        let id = self.segments.allocate_id();
+        let records = self.view.log.seal_active_run(id);
         let segments = &mut self.segments;
         segments.active_bytes = 0;
         let live = std::mem::take(&mut segments.active_live);
         segments.live.insert(id, live);
         segments.unwritten.insert(id);
-        let image = SegmentImage::of_run(id, records);
+        let image = SegmentEncoder::from_run(id, records);
         segments.jobs.push_back(StoreJob::Write(image));
     }
 
     /// Must not be called in a transaction.
-    pub(crate) fn seal_when_due(&mut self) {
-        if self.segments.is_due() {
-            self.seal();
+    pub(crate) fn seal_if_full(&mut self) {
+        if self.segments.is_active_run_full() {
+            self.seal_active_run();
         }
     }
 
@@ -93,8 +93,8 @@ impl Store {
     }
 
     /// Returns runs to drop on a background thread, after a view without them has been published.
-    pub fn take_freed(&mut self) -> Option<Freed> {
-        self.segments.freed.pop_front()
+    pub fn take_replaced_runs(&mut self) -> Option<ReplacedRuns> {
+        self.segments.replaced_runs.pop_front()
     }
 
     /// Reports that a segment is durable. `segment` is `None` if the merge result was empty.
@@ -102,35 +102,35 @@ impl Store {
     /// # Panics
     ///
     /// If no job requested this segment.
-    pub fn written(&mut self, id: SegmentId, segment: Option<Segment>) {
+    pub fn on_segment_written(&mut self, id: SegmentId, segment: Option<Segment>) {
         let given = segment.as_ref().map_or(id, Segment::id);
         assert_eq!(given, id, "written segment has the wrong ID");
         if self.segments.unwritten.remove(&id) {
             assert!(segment.is_some(), "a sealed run is not empty");
-            let freed = self.view.log.replace(&[id], segment);
-            return self.segments.freed.push_back(freed);
+            let freed = self.view.log.replace_runs(&[id], segment);
+            return self.segments.replaced_runs.push_back(freed);
         }
-        let merge = self.segments.copy.take();
+        let merge = self.segments.running_merge.take();
         let merge = merge.filter(|merge| merge.id == id);
         let merge = merge.expect("written segment must belong to a pending job");
         tracing::debug!(segment = %id, "finished segment merge");
-        let mut live = Live::default();
+        let mut live = LiveDataSize::default();
         for source in &merge.sources {
             let source_live = self.segments.live.remove(source).unwrap_or_default();
             live.changes += source_live.changes;
             live.bytes += source_live.bytes;
-            self.segments.kept_dead.remove(source);
+            self.segments.dead_tombstone_bytes.remove(source);
         }
-        self.segments.join_sections(&merge.sources, id);
+        self.segments.merge_cached_hashes(&merge.sources, id);
         if let Some(segment) = &segment {
             self.segments.live.insert(id, live);
             let dead = segment.stored_bytes().saturating_sub(live.bytes);
-            self.segments.kept_dead.insert(id, dead);
+            self.segments.dead_tombstone_bytes.insert(id, dead);
         } else {
-            self.segments.forget_section(id);
+            self.segments.invalidate_hash(id);
         }
-        let freed = self.view.log.replace(&merge.sources, segment);
-        self.segments.freed.push_back(freed);
+        let freed = self.view.log.replace_runs(&merge.sources, segment);
+        self.segments.replaced_runs.push_back(freed);
         self.segments.retired.extend(merge.sources);
     }
 
@@ -140,7 +140,7 @@ impl Store {
     }
 
     /// Reports a durable checkpoint, and queues the deletion of replaced segments that it does not list.
-    pub fn checkpointed(&mut self, listed: &[SegmentId]) {
+    pub fn on_checkpoint_durable(&mut self, listed: &[SegmentId]) {
         let listed: BTreeSet<_> = listed.iter().copied().collect();
         let obsolete: Vec<SegmentId> = self.segments.retired.difference(&listed).copied().collect();
         self.segments.retired.retain(|id| listed.contains(id));
@@ -150,26 +150,27 @@ impl Store {
     }
 
     /// Whether every one of these segments is written.
-    pub fn are_written(&self, ids: &[SegmentId]) -> bool {
+    pub fn are_segments_written(&self, ids: &[SegmentId]) -> bool {
         ids.iter().all(|id| !self.segments.unwritten.contains(id))
     }
 
     /// Queues a segment merge as a [`StoreJob::Write`] if one is worthwhile and no merge or compaction is
     /// running. Returns whether it did.
-    pub fn copy(&mut self) -> bool {
-        if self.segments.copy.is_some() || self.is_compacting() {
+    pub fn try_start_merge(&mut self) -> bool {
+        if self.segments.running_merge.is_some() || self.is_compacting() {
             return false;
         }
-        let Some(sources) = self.worth_copying() else {
+        let Some(sources) = self.pick_merge_sources() else {
             return false;
         };
-        let id = self.segments.take_id();
+        let id = self.segments.allocate_id();
         let ids: Vec<SegmentId> = sources.iter().map(Segment::id).collect();
         let first = self.view.log.segments().next().map(|(id, _)| id);
         let is_oldest = ids.first().copied() == first;
         tracing::debug!(segment = %id, sources = ids.len(), "starting segment merge");
-        self.segments.copy = Some(RunningCopy { id, sources: ids });
-        let image = SegmentImage::of_merge(id, sources, self.view.index.clone(), is_oldest);
+        self.segments.running_merge = Some(RunningMerge { id, sources: ids });
+        let image =
+            SegmentEncoder::merging_segments(id, sources, self.view.index.clone(), is_oldest);
         self.segments.jobs.push_back(StoreJob::Write(image));
         true
     }
@@ -191,16 +192,16 @@ impl Store {
     }
 
     /// Updates the run's bookkeeping after a change was removed from the index.
-    pub(crate) fn note_dead(&mut self, change: &Change) {
+    pub(crate) fn mark_record_dead(&mut self, change: &ChangeMeta) {
         let at = change.mod_revision();
         let segments = &mut self.segments;
         // Keep a dead tombstone while segments may hold older puts of its key, or a restart would resurrect
         // them.
         let is_needed = change.is_tombstone() && self.view.log.segments().next().is_some();
-        let live = match self.view.log.segment_of(at) {
+        let live = match self.view.log.segment_containing(at) {
             None if is_needed => Some(&mut segments.active_live),
             None => {
-                let record = self.view.log.remove_active(at);
+                let record = self.view.log.remove_from_active_run(at);
                 let bytes = record.map_or(0, |record| record.encoded().len());
                 segments.active_bytes = segments.active_bytes.saturating_sub(bytes as u64);
                 Some(&mut segments.active_live)
@@ -211,27 +212,32 @@ impl Store {
     }
 
     /// Prefers the first adjacent segments with much dead data, then the first group of small ones.
-    fn worth_copying(&self) -> Option<Vec<Segment>> {
+    fn pick_merge_sources(&self) -> Option<Vec<Segment>> {
         let mut candidates = Vec::new();
         for (id, segment) in self.view.log.segments() {
             // Runs are rarely written out of order. Later segments can wait for the next merge.
             let Some(segment) = segment else { break };
             let live = self.segments.live.get(&id).map_or(0, |live| live.bytes);
             // A merge of the oldest segment drops its dead tombstones.
-            let dead = self.segments.kept_dead.get(&id).copied().unwrap_or(0);
+            let dead = self
+                .segments
+                .dead_tombstone_bytes
+                .get(&id)
+                .copied()
+                .unwrap_or(0);
             let kept_dead = if candidates.is_empty() { 0 } else { dead };
-            candidates.push(Candidate {
+            candidates.push(MergeCandidate {
                 segment,
                 needed_bytes: live + kept_dead,
             });
         }
-        let mostly_dead = |candidate: &Candidate<'_>| {
+        let mostly_dead = |candidate: &MergeCandidate<'_>| {
             candidate.needed_bytes * 100 < candidate.segment.stored_bytes() * LIVE_PERCENT_MIN
         };
         let seal_bytes = self.segments.seal_bytes.unwrap_or(HISTORY_SEGMENT_BYTES);
-        let small = |candidate: &Candidate<'_>| candidate.needed_bytes < seal_bytes / 2;
-        let group = first_group(&candidates, mostly_dead, 1)
-            .or_else(|| first_group(&candidates, small, SMALL_SEGMENTS_MIN))?;
+        let small = |candidate: &MergeCandidate<'_>| candidate.needed_bytes < seal_bytes / 2;
+        let group = first_matching_group(&candidates, mostly_dead, 1)
+            .or_else(|| first_matching_group(&candidates, small, SMALL_SEGMENTS_MIN))?;
         Some(
             group
                 .iter()
@@ -241,36 +247,36 @@ impl Store {
     }
 }
 
-struct Candidate<'a> {
+struct MergeCandidate<'a> {
     segment: &'a Segment,
     /// Stored bytes that a merge would keep.
     needed_bytes: u64,
 }
 
 /// Finds the first group of at least `min_len` adjacent candidates that match `predicate`.
-fn first_group<'a, 'b>(
-    candidates: &'a [Candidate<'b>],
-    predicate: impl Fn(&Candidate<'_>) -> bool,
+fn first_matching_group<'a, 'b>(
+    candidates: &'a [MergeCandidate<'b>],
+    predicate: impl Fn(&MergeCandidate<'_>) -> bool,
     min_len: usize,
-) -> Option<&'a [Candidate<'b>]> {
+) -> Option<&'a [MergeCandidate<'b>]> {
     candidates
         .chunk_by(|a, b| predicate(a) && predicate(b))
         .filter(|group| predicate(&group[0]))
-        .map(bounded)
+        .map(trim_merge_group)
         .find(|group| group.len() >= min_len)
 }
 
-/// Limits a group to [`COPIED_BYTES_MAX`]. Also drops leading segments that are larger than all the rest, so
+/// Limits a group to [`MERGE_BYTES_MAX`]. Also drops leading segments that are larger than all the rest, so
 /// that a large segment is not rewritten for each small one after it.
-fn bounded<'a, 'b>(mut group: &'a [Candidate<'b>]) -> &'a [Candidate<'b>] {
-    let bytes = |group: &[Candidate<'_>]| group.iter().map(|c| c.needed_bytes).sum::<u64>();
+fn trim_merge_group<'a, 'b>(mut group: &'a [MergeCandidate<'b>]) -> &'a [MergeCandidate<'b>] {
+    let bytes = |group: &[MergeCandidate<'_>]| group.iter().map(|c| c.needed_bytes).sum::<u64>();
     while let [first, rest @ ..] = group {
         if rest.is_empty() || first.needed_bytes <= bytes(rest) {
             break;
         }
         group = rest;
     }
-    while group.len() > 1 && bytes(group) > COPIED_BYTES_MAX {
+    while group.len() > 1 && bytes(group) > MERGE_BYTES_MAX {
         group = &group[..group.len() - 1];
     }
     group

@@ -14,23 +14,23 @@ pub const RECORD_OVERHEAD_BYTES: u64 = 80;
 
 /// Logical size of the store, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sizes {
+pub struct DbSize {
     /// The size that the quota applies to; never below `in_use_bytes`.
     pub total_bytes: u64,
     /// Size of the records that have not been compacted.
     pub in_use_bytes: u64,
 }
 
-impl Default for Sizes {
+impl Default for DbSize {
     fn default() -> Self {
-        Sizes {
+        DbSize {
             total_bytes: STORE_BASE_BYTES,
             in_use_bytes: STORE_BASE_BYTES,
         }
     }
 }
 
-impl Sizes {
+impl DbSize {
     pub(crate) fn grow(&mut self, bytes: u64) {
         self.in_use_bytes += bytes;
         self.total_bytes = self.total_bytes.max(self.in_use_bytes);

@@ -18,12 +18,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use kvorum_storage::segment::SegmentId;
 
-use crate::compaction_pass::Pass;
-use crate::index::History;
+use crate::compaction_pass::CompactionPass;
+use crate::index::KeyHistory;
 use crate::record_arena::RecordArena;
-use crate::segment_tracker::{Live, SegmentTracker};
+use crate::segment_tracker::{LiveDataSize, SegmentTracker};
 use crate::size::STORE_BASE_BYTES;
-use crate::{Change, Counts, Event, Record, View};
+use crate::{ChangeMeta, KeyEvent, KvRecord, StoreCounters, View};
 
 /// The multi-version store of one member.
 #[derive(Debug, Default)]
@@ -31,12 +31,12 @@ pub struct Store {
     /// The current state. Shares its nodes with the published views.
     pub(crate) view: View,
     /// Compactions whose records are not all removed yet, oldest first.
-    pub(crate) passes: VecDeque<Pass>,
+    pub(crate) passes: VecDeque<CompactionPass>,
     /// Bytes of tombstones exactly at the compacted revision; the next compaction frees them.
     pub(crate) lingering_tombstone_bytes: u64,
-    pub(crate) counts: Counts,
+    pub(crate) counts: StoreCounters,
     /// Empty buffer for the events of the next transaction.
-    pub(crate) event_buffer: Vec<Event>,
+    pub(crate) event_buffer: Vec<KeyEvent>,
     /// Memory for the bytes of the next records.
     pub(crate) record_arena: RecordArena,
     pub(crate) segments: SegmentTracker,
@@ -69,49 +69,50 @@ impl Store {
     }
 
     /// Returns the operation counters.
-    pub fn counts(&self) -> Counts {
+    pub fn counters(&self) -> StoreCounters {
         self.counts
     }
 
     /// Takes over the counters of the store that this one replaces.
-    pub fn count_on(&mut self, before: Counts) {
+    pub fn inherit_counters(&mut self, before: StoreCounters) {
         self.counts = before;
     }
 
     /// The result may be a tombstone.
-    pub(crate) fn newest(&self, key: &[u8]) -> Option<Change> {
-        self.view.index.history(key).map(History::newest)
+    pub(crate) fn newest_change(&self, key: &[u8]) -> Option<ChangeMeta> {
+        self.view.index.history(key).map(KeyHistory::newest)
     }
 
     /// Appends a record to the index and the log. `previous` is the key's newest change so far.
-    pub(crate) fn take(&mut self, record: Record, previous: Option<Change>) {
-        let change = record.change();
+    pub(crate) fn append_record(&mut self, record: KvRecord, previous: Option<ChangeMeta>) {
+        let change = record.change_meta();
         let view = &mut self.view;
         match previous {
-            Some(_) => view.index.push(record.key(), change),
-            None => view.index.insert(record.key(), change),
+            Some(_) => view.index.append_change(record.key(), change),
+            None => view.index.insert_new_key(record.key(), change),
         }
         // Compacting past this record frees the previous put and, if it is a tombstone, the record itself.
         let mut frees_bytes = previous
             .filter(|previous| !previous.is_tombstone())
-            .map_or(0, |previous| previous.counted_bytes());
+            .map_or(0, |previous| previous.quota_bytes());
         if change.is_tombstone() {
-            frees_bytes += change.counted_bytes();
+            frees_bytes += change.quota_bytes();
         }
-        view.sizes.grow(change.counted_bytes());
-        self.segments.appended(&change, record.encoded().len());
+        view.sizes.grow(change.quota_bytes());
+        self.segments
+            .count_appended_record(&change, record.encoded().len());
         view.log.append(record, frees_bytes);
     }
 
     /// Panics if an invariant is violated or a segment is corrupt. Reads everything, so it is meant for tests
     /// and the simulator.
     pub fn check_invariants(&self) {
-        self.view.index.check_tree();
-        self.view.log.check();
+        self.view.index.check_invariants();
+        self.view.log.check_invariants();
         self.check_revisions();
-        self.check_index_is_logged();
+        self.check_index_entries_have_records();
         self.check_log_is_indexed();
-        self.check_removed_only_compacted();
+        self.check_compacted_changes_removed();
         self.check_sizes();
         self.check_live_bytes();
     }
@@ -124,11 +125,11 @@ impl Store {
             compacted <= current,
             "compacted revision must not exceed the current one"
         );
-        let last = self.view.log.last().map_or(0, |last| last.main);
+        let last = self.view.log.last_revision().map_or(0, |last| last.main);
         assert!(last <= *current, "no record is above the current revision");
     }
 
-    fn check_index_is_logged(&self) {
+    fn check_index_entries_have_records(&self) {
         for (key, history) in self.view.index.iter() {
             for change in history.changes() {
                 let record = self.view.log.read(&change);
@@ -139,7 +140,7 @@ impl Store {
                     "a change is indexed under its key"
                 );
                 assert_eq!(
-                    record.change(),
+                    record.change_meta(),
                     change,
                     "index entry must match its record"
                 );
@@ -149,7 +150,7 @@ impl Store {
 
     fn check_log_is_indexed(&self) {
         let above = crate::Revision::start_of(self.view.compacted + 1);
-        for record in self.view.log.from(above) {
+        for record in self.view.log.iter_from(above) {
             let record = record.expect("no file is damaged");
             assert!(
                 self.view
@@ -161,29 +162,32 @@ impl Store {
     }
 
     /// All changes in the index, each with whether it survives the last compaction.
-    fn changes(&self) -> impl Iterator<Item = (Change, bool)> {
+    fn changes_with_liveness(&self) -> impl Iterator<Item = (ChangeMeta, bool)> {
         let compacted = self.view.compacted;
         self.view.index.iter().flat_map(move |(_, history)| {
             let changes = history.changes().into_iter();
             changes.map(move |change| {
                 let (at, is_tombstone) = (change.mod_revision(), change.is_tombstone());
-                (change, history.keeps(at, is_tombstone, compacted))
+                (
+                    change,
+                    history.survives_compaction(at, is_tombstone, compacted),
+                )
             })
         })
     }
 
-    fn check_removed_only_compacted(&self) {
+    fn check_compacted_changes_removed(&self) {
         assert!(
-            !self.passes.is_empty() || self.changes().all(|(_, exists)| exists),
+            !self.passes.is_empty() || self.changes_with_liveness().all(|(_, exists)| exists),
             "nothing compacted is left after the last pass"
         );
     }
 
     fn check_sizes(&self) {
         let sizes = self.view.sizes();
-        let existing = self.changes().filter(|(_, exists)| *exists);
-        let existing: Vec<Change> = existing.map(|(change, _)| change).collect();
-        let kept: u64 = existing.iter().map(|change| change.counted_bytes()).sum();
+        let existing = self.changes_with_liveness().filter(|(_, exists)| *exists);
+        let existing: Vec<ChangeMeta> = existing.map(|(change, _)| change).collect();
+        let kept: u64 = existing.iter().map(|change| change.quota_bytes()).sum();
         assert_eq!(
             sizes.in_use_bytes,
             STORE_BASE_BYTES + kept,
@@ -197,7 +201,7 @@ impl Store {
         let lingering = existing
             .iter()
             .filter(|change| change.is_tombstone() && change.mod_revision().main == compacted);
-        let lingering: u64 = lingering.map(|change| change.counted_bytes()).sum();
+        let lingering: u64 = lingering.map(|change| change.quota_bytes()).sum();
         assert_eq!(
             self.lingering_tombstone_bytes, lingering,
             "wrong size for tombstones at the compacted revision"
@@ -205,13 +209,13 @@ impl Store {
     }
 
     fn check_live_bytes(&self) {
-        let mut live: BTreeMap<Option<SegmentId>, Live> = BTreeMap::new();
-        live.insert(None, Live::default());
+        let mut live: BTreeMap<Option<SegmentId>, LiveDataSize> = BTreeMap::new();
+        live.insert(None, LiveDataSize::default());
         for (id, _) in self.view.log.segments() {
-            live.insert(Some(id), Live::default());
+            live.insert(Some(id), LiveDataSize::default());
         }
-        for (change, _) in self.changes() {
-            let run = self.view.log.segment_of(change.mod_revision());
+        for (change, _) in self.changes_with_liveness() {
+            let run = self.view.log.segment_containing(change.mod_revision());
             live.entry(run).or_default().add(&change);
         }
         let tracked = self

@@ -8,14 +8,16 @@
 //!
 //! The `range` module adds range requests to [`View`].
 
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 
 use crate::btree::KeyRef;
-use crate::hash::{Hasher, KeptHashes, hash_rest};
+use crate::hash::{HashKvBuilder, RecentCompactionHashes, hash_remaining_records};
 use crate::index::KeyIndex;
-use crate::record_log::{Glance, RecordLog};
+use crate::record_log::{LengthOrSummary, RecordLog};
 use crate::revision::{NEVER_COMPACTED, REVISION_FIRST};
-use crate::{Change, Event, EventBatch, HashKv, Interval, ReadError, Record, Revision, Sizes};
+use crate::{
+    ChangeMeta, DbSize, EventBatch, HashKv, Interval, KeyEvent, KvRecord, Revision, StoreReadError,
+};
 
 /// The state of the store at one moment. A clone costs a few reference counts.
 #[derive(Clone, Debug)]
@@ -24,24 +26,24 @@ pub struct View {
     pub(crate) log: RecordLog,
     pub(crate) current: i64,
     pub(crate) compacted: i64,
-    pub(crate) hashes: KeptHashes,
-    pub(crate) sizes: Sizes,
+    pub(crate) compaction_hashes: RecentCompactionHashes,
+    pub(crate) sizes: DbSize,
 }
 
 /// A record in the form that etcd's database file stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stored<'a> {
+pub struct DbRecord<'a> {
     /// The revision of the change.
     pub mod_revision: Revision,
     /// Whether it is a delete.
     pub is_tombstone: bool,
-    /// [`Record::stored`].
+    /// [`KvRecord::stored`].
     pub pair: &'a [u8],
 }
 
-/// The size of a [`Stored`].
+/// The size of a [`DbRecord`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredLength {
+pub struct DbRecordLength {
     /// Whether it is a delete.
     pub is_tombstone: bool,
     /// Length of its pair, in bytes.
@@ -50,7 +52,7 @@ pub struct StoredLength {
 
 /// Limits for one [`View::history`] call. A revision is never split, so the last one may exceed them.
 #[derive(Clone, Copy, Debug)]
-pub struct HistoryBounds {
+pub struct HistoryPageLimits {
     /// Maximum number of revisions; 0 counts as 1.
     pub revisions_max: usize,
     /// The page ends once its encoded pairs reach this size.
@@ -59,7 +61,7 @@ pub struct HistoryBounds {
 
 /// The events of consecutive revisions.
 #[derive(Clone, Debug)]
-pub struct History {
+pub struct HistoryPage {
     /// Whole revisions, ascending.
     pub batches: Vec<EventBatch>,
     /// The first revision not covered by this page. Above the current revision at the end of the history.
@@ -74,8 +76,8 @@ impl Default for View {
             log: RecordLog::default(),
             current: REVISION_FIRST,
             compacted: NEVER_COMPACTED,
-            hashes: KeptHashes::default(),
-            sizes: Sizes::default(),
+            compaction_hashes: RecentCompactionHashes::default(),
+            sizes: DbSize::default(),
         }
     }
 }
@@ -92,31 +94,31 @@ impl View {
     }
 
     /// Logical size of the store.
-    pub fn sizes(&self) -> Sizes {
+    pub fn sizes(&self) -> DbSize {
         self.sizes
     }
 
     /// Number of keys in the index, including deleted keys that still have history.
-    pub fn keys(&self) -> i64 {
-        self.index.known()
+    pub fn indexed_key_count(&self) -> i64 {
+        self.index.len_including_deleted()
     }
 
     /// Returns the revision to read at. Values of 0 and below mean the current revision.
     ///
     /// # Errors
     ///
-    /// [`ReadError`] when the revision is below the compacted or above the current one.
-    pub fn readable(&self, asked: i64) -> Result<i64, ReadError> {
+    /// [`StoreReadError`] when the revision is below the compacted or above the current one.
+    pub fn resolve_read_revision(&self, asked: i64) -> Result<i64, StoreReadError> {
         if asked <= 0 {
             return Ok(self.current);
         }
         if asked > self.current {
-            return Err(ReadError::Future {
-                asked,
+            return Err(StoreReadError::Future {
+                requested: asked,
                 current: self.current,
             });
         }
-        self.check_compacted(asked)?;
+        self.check_not_compacted(asked)?;
         Ok(asked)
     }
 
@@ -127,24 +129,24 @@ impl View {
     ///
     /// # Errors
     ///
-    /// [`ReadError`] when the revision is below the compacted or above the current one.
-    pub fn check_txn_revision(&self, asked: i64) -> Result<(), ReadError> {
+    /// [`StoreReadError`] when the revision is below the compacted or above the current one.
+    pub fn check_txn_revision(&self, asked: i64) -> Result<(), StoreReadError> {
         if asked == 0 {
             return Ok(());
         }
         if asked > self.current {
-            return Err(ReadError::Future {
-                asked,
+            return Err(StoreReadError::Future {
+                requested: asked,
                 current: self.current,
             });
         }
-        self.check_compacted(asked)
+        self.check_not_compacted(asked)
     }
 
-    fn check_compacted(&self, asked: i64) -> Result<(), ReadError> {
+    fn check_not_compacted(&self, asked: i64) -> Result<(), StoreReadError> {
         if asked < self.compacted {
-            return Err(ReadError::Compacted {
-                asked,
+            return Err(StoreReadError::Compacted {
+                requested: asked,
                 compacted: self.compacted,
             });
         }
@@ -152,13 +154,17 @@ impl View {
     }
 
     /// Returns the key's current metadata, or `None` if the key does not exist.
-    pub fn change(&self, key: &[u8]) -> Option<Change> {
+    pub fn key_metadata(&self, key: &[u8]) -> Option<ChangeMeta> {
         let newest = self.index.history(key)?.newest();
         Some(newest).filter(|newest| !newest.is_tombstone())
     }
 
     /// The puts and deletes of a key up to a revision, newest first, as far back as the last compaction.
-    pub fn changes_of(&self, key: &[u8], up_to: i64) -> impl Iterator<Item = Change> {
+    pub fn key_changes_newest_first(
+        &self,
+        key: &[u8],
+        up_to: i64,
+    ) -> impl Iterator<Item = ChangeMeta> {
         let history = self.index.history(key);
         let floor = move |revision: i64| {
             history
@@ -175,40 +181,40 @@ impl View {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if its segment is corrupt.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Record>, Damage> {
-        let change = self.change(key);
+    /// [`SegmentDamage`] if its segment is corrupt.
+    pub fn get(&self, key: &[u8]) -> Result<Option<KvRecord>, SegmentDamage> {
+        let change = self.key_metadata(key);
         change.map(|change| self.log.read(&change)).transpose()
     }
 
-    /// The pair at a key, at a revision as in [`View::readable`].
+    /// The pair at a key, at a revision as in [`View::resolve_read_revision`].
     ///
     /// # Errors
     ///
-    /// [`ReadError`] when the revision cannot be read.
-    pub fn get_at(&self, key: &[u8], revision: i64) -> Result<Option<Record>, ReadError> {
-        let revision = self.readable(revision)?;
+    /// [`StoreReadError`] when the revision cannot be read.
+    pub fn get_at(&self, key: &[u8], revision: i64) -> Result<Option<KvRecord>, StoreReadError> {
+        let revision = self.resolve_read_revision(revision)?;
         let change = self.index.live_at(key, revision);
         Ok(change.map(|change| self.log.read(&change)).transpose()?)
     }
 
     /// Returns the existing keys of an interval with their metadata, ascending.
-    pub fn live_changes<'a>(
+    pub fn live_keys<'a>(
         &'a self,
         interval: &'a Interval,
-    ) -> impl Iterator<Item = (KeyRef<'a>, Change)> {
+    ) -> impl Iterator<Item = (KeyRef<'a>, ChangeMeta)> {
         self.index
-            .ascend(interval)
+            .iter_ascending(interval)
             .map(|(key, history)| (key, history.newest()))
             .filter(|(_, newest)| !newest.is_tombstone())
     }
 
     /// Returns the current pairs of an interval, ascending by key.
-    pub fn live<'a>(
+    pub fn live_records<'a>(
         &'a self,
         interval: &'a Interval,
-    ) -> impl Iterator<Item = Result<Record, Damage>> + 'a {
-        self.live_changes(interval)
+    ) -> impl Iterator<Item = Result<KvRecord, SegmentDamage>> + 'a {
+        self.live_keys(interval)
             .map(|(_, change)| self.log.read(&change))
     }
 
@@ -217,19 +223,23 @@ impl View {
     ///
     /// # Errors
     ///
-    /// [`ReadError::Compacted`] when `from` is below the compacted revision, and
-    /// [`ReadError::Damaged`].
-    pub fn history(&self, from: i64, bounds: HistoryBounds) -> Result<History, ReadError> {
-        self.check_compacted(from)?;
+    /// [`StoreReadError::Compacted`] when `from` is below the compacted revision, and
+    /// [`StoreReadError::Damaged`].
+    pub fn history_page(
+        &self,
+        from: i64,
+        bounds: HistoryPageLimits,
+    ) -> Result<HistoryPage, StoreReadError> {
+        self.check_not_compacted(from)?;
         let mut batches: Vec<EventBatch> = Vec::new();
-        let mut events: Vec<Event> = Vec::new();
+        let mut events: Vec<KeyEvent> = Vec::new();
         let mut bytes = 0;
         let mut records = self.records_from(Revision::start_of(from));
         let mut lookahead = records.next().transpose()?;
         while let Some(record) = lookahead {
             bytes += record.encoded().len();
             let revision = record.mod_revision().main;
-            events.push(Event { record });
+            events.push(KeyEvent { record });
             lookahead = records.next().transpose()?;
             let next = lookahead.as_ref().map(|next| next.mod_revision().main);
             if next == Some(revision) {
@@ -241,13 +251,13 @@ impl View {
             });
             let full = batches.len() >= bounds.revisions_max || bytes >= bounds.bytes_max;
             if let Some(next_revision) = next.filter(|_| full) {
-                return Ok(History {
+                return Ok(HistoryPage {
                     batches,
                     next_revision,
                 });
             }
         }
-        Ok(History {
+        Ok(HistoryPage {
             batches,
             next_revision: from.max(self.current + 1),
         })
@@ -258,8 +268,8 @@ impl View {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if its segment is corrupt.
-    pub fn previous(&self, event: &Event) -> Result<Option<Record>, Damage> {
+    /// [`SegmentDamage`] if its segment is corrupt.
+    pub fn previous_pair(&self, event: &KeyEvent) -> Result<Option<KvRecord>, SegmentDamage> {
         let before = event.record.mod_revision().main - 1;
         if event.is_create() || before < self.compacted {
             return Ok(None);
@@ -269,19 +279,21 @@ impl View {
     }
 
     /// Returns all uncompacted records in revision order.
-    pub fn records(&self) -> impl Iterator<Item = Result<Record, Damage>> {
+    pub fn records(&self) -> impl Iterator<Item = Result<KvRecord, SegmentDamage>> {
         self.records_from(Revision::default())
     }
 
     /// Like [`View::records`], but borrowed and in the form of etcd's database file.
-    pub fn stored(&self) -> impl Iterator<Item = Result<Stored<'_>, Damage>> {
-        self.log.outlines().filter_map(move |summary| {
+    pub fn db_records(&self) -> impl Iterator<Item = Result<DbRecord<'_>, SegmentDamage>> {
+        self.log.record_summaries().filter_map(move |summary| {
             let (at, summary) = match summary {
                 Ok(summary) => summary,
                 Err(damage) => return Some(Err(damage)),
             };
-            let exists = self.index.keeps_outlined(at, &summary, self.compacted);
-            exists.then_some(Ok(Stored {
+            let exists = self
+                .index
+                .summary_survives_compaction(at, &summary, self.compacted);
+            exists.then_some(Ok(DbRecord {
                 mod_revision: at,
                 is_tombstone: summary.is_tombstone,
                 pair: summary.stored,
@@ -291,37 +303,44 @@ impl View {
 
     /// Returns the sizes of [`View::stored`]. Skips checksums, so sizes may be wrong for records that
     /// [`View::stored`] reports as corrupt.
-    pub fn stored_lengths(&self) -> impl Iterator<Item = Result<StoredLength, Damage>> {
-        self.log.glances(self.compacted).filter_map(move |item| {
-            let (at, summary) = match item {
-                Ok(Glance::Outline(at, summary)) => (at, summary),
-                Ok(Glance::Pair(pair_bytes)) => {
-                    let is_tombstone = false;
-                    return Some(Ok(StoredLength {
-                        is_tombstone,
-                        pair_bytes,
-                    }));
-                }
-                Err(damage) => return Some(Err(damage)),
-            };
-            let exists = self.index.keeps_outlined(at, &summary, self.compacted);
-            exists.then_some(Ok(StoredLength {
-                is_tombstone: summary.is_tombstone,
-                pair_bytes: summary.stored.len(),
-            }))
-        })
+    pub fn db_record_lengths(&self) -> impl Iterator<Item = Result<DbRecordLength, SegmentDamage>> {
+        self.log
+            .record_lengths(self.compacted)
+            .filter_map(move |item| {
+                let (at, summary) = match item {
+                    Ok(LengthOrSummary::Summary(at, summary)) => (at, summary),
+                    Ok(LengthOrSummary::Length(pair_bytes)) => {
+                        let is_tombstone = false;
+                        return Some(Ok(DbRecordLength {
+                            is_tombstone,
+                            pair_bytes,
+                        }));
+                    }
+                    Err(damage) => return Some(Err(damage)),
+                };
+                let exists = self
+                    .index
+                    .summary_survives_compaction(at, &summary, self.compacted);
+                exists.then_some(Ok(DbRecordLength {
+                    is_tombstone: summary.is_tombstone,
+                    pair_bytes: summary.stored.len(),
+                }))
+            })
     }
 
-    fn records_from(&self, start: Revision) -> impl Iterator<Item = Result<Record, Damage>> {
-        let exists = |record: &Record| self.index.keeps(record, self.compacted);
+    fn records_from(
+        &self,
+        start: Revision,
+    ) -> impl Iterator<Item = Result<KvRecord, SegmentDamage>> {
+        let exists = |record: &KvRecord| self.index.survives_compaction(record, self.compacted);
         self.log
-            .from(start)
+            .iter_from(start)
             .filter(move |record| record.as_ref().map_or(true, exists))
     }
 
     /// The hashes of the last [`crate::HASHES_KEPT_MAX`] compactions, oldest first, without those still being computed.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
-        self.hashes.known()
+        self.compaction_hashes.finished_hashes()
     }
 
     /// Hashes the history up to `revision` (0 for the current one). For one of the last
@@ -329,20 +348,23 @@ impl View {
     ///
     /// # Errors
     ///
-    /// [`ReadError`] when the revision is below the compacted or above the current one, or a file
+    /// [`StoreReadError`] when the revision is below the compacted or above the current one, or a file
     /// is damaged.
-    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
-        if let Some(kept) = self.hashes.at(revision, &self.index, &self.log)? {
+    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, StoreReadError> {
+        if let Some(kept) =
+            self.compaction_hashes
+                .hash_at_revision(revision, &self.index, &self.log)?
+        {
             return Ok(kept);
         }
         // A negative revision is used as is and covers no records.
         // Source: etcd v3.7.1, `server/storage/mvcc/kvstore.go` (`hashByRev`).
         let revision = match revision {
             ..0 => revision,
-            _ => self.readable(revision)?,
+            _ => self.resolve_read_revision(revision)?,
         };
-        let hasher = Hasher::new(revision, self.compacted, false);
-        Ok(hash_rest(
+        let hasher = HashKvBuilder::new(revision, self.compacted, false);
+        Ok(hash_remaining_records(
             hasher,
             Revision::default(),
             &self.index,

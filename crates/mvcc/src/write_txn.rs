@@ -4,9 +4,9 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::ids::LeaseId;
 
-use crate::range::{self, RangeReply, Reader};
+use crate::range::{self, RangeReply, RangeSource};
 use crate::store::Store;
-use crate::{Change, Event, EventBatch, Interval, ReadError, Record, Revision, View};
+use crate::{ChangeMeta, EventBatch, Interval, KeyEvent, KvRecord, Revision, StoreReadError, View};
 
 /// Maximum capacity of the reused event buffer, in events.
 const EVENT_BUFFER_KEPT: usize = 128;
@@ -19,7 +19,7 @@ const EVENT_BUFFER_KEPT: usize = 128;
 #[must_use = "call `finish` to get the transaction's events"]
 pub struct WriteTxn<'a> {
     store: &'a mut Store,
-    events: Vec<Event>,
+    events: Vec<KeyEvent>,
     operations: u64,
 }
 
@@ -47,16 +47,16 @@ impl WriteTxn<'_> {
     }
 
     /// Writes a pair and returns its record. A `lease` of 0 means no lease.
-    pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Record {
+    pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> KvRecord {
         let at = self.next_revision();
-        let before = self.store.newest(key);
+        let before = self.store.newest_change(key);
         let (create, version) = match &before {
             Some(before) if !before.is_tombstone() => {
                 (before.create_revision(), before.version() + 1)
             }
             _ => (at.main, 1),
         };
-        let record = Record::put(
+        let record = KvRecord::new_put(
             key,
             value,
             lease,
@@ -68,23 +68,23 @@ impl WriteTxn<'_> {
         self.operations += 1;
         self.store.counts.puts += 1;
         self.store.counts.put_bytes += (key.len() + value.len()) as u64;
-        self.take(record.clone(), before);
+        self.append_record(record.clone(), before);
         record
     }
 
     /// Deletes the keys of an interval in ascending order and returns their metadata. Callers that need the
     /// values must read them first.
-    pub fn delete_range(&mut self, interval: &Interval) -> Vec<(Bytes, Change)> {
+    pub fn delete_range(&mut self, interval: &Interval) -> Vec<(Bytes, ChangeMeta)> {
         self.operations += 1;
         self.store.counts.deletes += 1;
-        let deleted = self.store.view.live_changes(interval);
+        let deleted = self.store.view.live_keys(interval);
         let deleted: Vec<_> = deleted
             .map(|(key, change)| (key.to_bytes(), change))
             .collect();
         for (key, before) in &deleted {
             let at = self.next_revision();
-            let tombstone = Record::tombstone(key, at, &mut self.store.record_arena);
-            self.take(tombstone, Some(*before));
+            let tombstone = KvRecord::tombstone(key, at, &mut self.store.record_arena);
+            self.append_record(tombstone, Some(*before));
         }
         deleted
     }
@@ -93,9 +93,9 @@ impl WriteTxn<'_> {
     ///
     /// # Errors
     ///
-    /// [`ReadError`] when the requested revision cannot be read. To fail a whole transaction before it
+    /// [`StoreReadError`] when the requested revision cannot be read. To fail a whole transaction before it
     /// writes, check with [`View::check_txn_revision`] first.
-    pub fn range(&mut self, request: &RangeRequest) -> Result<RangeReply, ReadError> {
+    pub fn range(&mut self, request: &RangeRequest) -> Result<RangeReply, StoreReadError> {
         self.operations += 1;
         self.store.counts.ranges += 1;
         range::execute(self, request)
@@ -108,7 +108,7 @@ impl WriteTxn<'_> {
         }
         let mut events = std::mem::take(&mut self.events);
         let revision = self.store.view.current;
-        self.store.seal_when_due();
+        self.store.seal_if_full();
         let batch = (!events.is_empty()).then(|| EventBatch {
             revision,
             events: events.drain(..).collect(),
@@ -129,13 +129,13 @@ impl WriteTxn<'_> {
         }
     }
 
-    fn take(&mut self, record: Record, before: Option<Change>) {
-        self.store.take(record.clone(), before);
-        self.events.push(Event { record });
+    fn append_record(&mut self, record: KvRecord, before: Option<ChangeMeta>) {
+        self.store.append_record(record.clone(), before);
+        self.events.push(KeyEvent { record });
     }
 }
 
-impl Reader for WriteTxn<'_> {
+impl RangeSource for WriteTxn<'_> {
     fn view(&self) -> &View {
         &self.store.view
     }

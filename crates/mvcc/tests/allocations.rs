@@ -15,13 +15,13 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Enough writes to fill the largest history chunk of each of [`MANY`] keys, so that amortized costs are
+/// Enough writes to fill the largest history chunk of each of [`MANY_KEYS`] keys, so that amortized costs are
 /// included.
-const WRITES: usize = 61 * MANY;
-const MANY: usize = 1_000;
+const WRITES: usize = 61 * MANY_KEYS;
+const MANY_KEYS: usize = 1_000;
 const VALUE: [u8; 256] = [b'v'; 256];
 
-struct Load {
+struct WriteWorkload {
     store: Store,
     /// A view held by readers, so that writes have to copy what it shares.
     published: View,
@@ -30,10 +30,10 @@ struct Load {
     at: usize,
 }
 
-impl Load {
+impl WriteWorkload {
     fn new(keys: usize, writes_of_each: usize) -> Self {
         let store = Store::new();
-        let mut load = Load {
+        let mut load = WriteWorkload {
             published: store.view(),
             store,
             keys: (0..keys)
@@ -41,7 +41,7 @@ impl Load {
                 .collect(),
             at: 0,
         };
-        load.put(keys * writes_of_each, 64);
+        load.run_puts(keys * writes_of_each, 64);
         load
     }
 
@@ -51,7 +51,7 @@ impl Load {
         self.at
     }
 
-    fn put(&mut self, writes: usize, batch: usize) {
+    fn run_puts(&mut self, writes: usize, batch: usize) {
         for write in 0..writes {
             let key = self.next_key();
             let mut txn = self.store.begin();
@@ -64,13 +64,13 @@ impl Load {
     }
 
     /// Each transaction takes two keys, and deletes each if it exists or else puts it.
-    fn put_or_delete(&mut self, writes: usize, batch: usize) {
+    fn run_puts_and_deletes(&mut self, writes: usize, batch: usize) {
         for write in 0..writes / 2 {
             let pair = [self.next_key(), self.next_key()];
             let mut txn = self.store.begin();
             for key in pair {
                 let key = &self.keys[key];
-                if txn.view().change(key).is_none() {
+                if txn.view().key_metadata(key).is_none() {
                     txn.put(key, &VALUE, LeaseId(0));
                 } else {
                     txn.delete_range(&Interval::single(Bytes::copy_from_slice(key)));
@@ -85,7 +85,7 @@ impl Load {
 }
 
 /// `write` must perform [`WRITES`] writes.
-fn count(write: impl FnOnce()) -> f64 {
+fn allocations_per_write(write: impl FnOnce()) -> f64 {
     let region = Region::new(ALLOCATOR);
     write();
     let counted = region.change();
@@ -101,23 +101,39 @@ fn steady_writes_take_few_allocations() {
         ));
         assert!(allocations <= limit, "too many allocations: {report:#?}");
     };
-    let mut few = Load::new(64, 100);
-    check("64 keys", count(|| few.put(WRITES, 64)), 0.3);
-    check("one at a time", count(|| few.put(WRITES, 1)), 0.3);
-    let mut many = Load::new(MANY, 30);
-    check("1,000 keys", count(|| many.put(WRITES, 64)), 0.3);
-    check("large batches", count(|| many.put(WRITES, 1_000)), 0.3);
+    let mut few = WriteWorkload::new(64, 100);
+    check(
+        "64 keys",
+        allocations_per_write(|| few.run_puts(WRITES, 64)),
+        0.3,
+    );
+    check(
+        "one at a time",
+        allocations_per_write(|| few.run_puts(WRITES, 1)),
+        0.3,
+    );
+    let mut many = WriteWorkload::new(MANY_KEYS, 30);
+    check(
+        "1,000 keys",
+        allocations_per_write(|| many.run_puts(WRITES, 64)),
+        0.3,
+    );
+    check(
+        "large batches",
+        allocations_per_write(|| many.run_puts(WRITES, 1_000)),
+        0.3,
+    );
     let mut held: Vec<View> = Vec::new();
-    let held_views = count(|| {
-        for _ in 0..WRITES / MANY {
+    let held_views = allocations_per_write(|| {
+        for _ in 0..WRITES / MANY_KEYS {
             held = vec![many.store.view()];
-            many.put(MANY, 64);
+            many.run_puts(MANY_KEYS, 64);
         }
     });
     check("long-lived reader", held_views, 0.3);
     // Deletes allocate a result list, and so do batches of two events.
-    let mut mixed = Load::new(64, 100);
-    let puts_and_deletes = count(|| mixed.put_or_delete(WRITES, 64));
+    let mut mixed = WriteWorkload::new(64, 100);
+    let puts_and_deletes = allocations_per_write(|| mixed.run_puts_and_deletes(WRITES, 64));
     check("puts and deletes", puts_and_deletes, 3.0);
     eprintln!("{report:#?}");
 }

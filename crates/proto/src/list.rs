@@ -22,7 +22,7 @@ const INVISIBLE: [char; 6] = [
 /// ```
 #[must_use]
 pub fn items(text: &str) -> Vec<&str> {
-    let parts = without_brackets(text).split([',', '\n', '\r']);
+    let parts = strip_json_array_brackets(text).split([',', '\n', '\r']);
     parts.map(bare).filter(|item| !item.is_empty()).collect()
 }
 
@@ -35,7 +35,7 @@ pub fn bare(text: &str) -> &str {
 }
 
 /// Strips the brackets of `["a","b"]`, but not those of `[::1]:1,[::1]`.
-fn without_brackets(text: &str) -> &str {
+fn strip_json_array_brackets(text: &str) -> &str {
     let inner = text.trim().strip_prefix('[');
     let inner = inner.and_then(|inner| inner.strip_suffix(']'));
     let is_json = |inner: &&str| {
@@ -50,7 +50,7 @@ mod tests {
     use super::items;
 
     #[test]
-    fn separators_quotes_and_blanks_are_no_items() {
+    fn extra_separators_quotes_and_whitespace_are_stripped() {
         for text in [
             "a:1,b:2",
             "a:1,b:2,",
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_within_an_item_and_brackets_of_addresses_stay() {
+    fn inner_spaces_and_ipv6_brackets_are_kept() {
         for (text, expected) in [
             ("10.0.0. 2:1", vec!["10.0.0. 2:1"]),
             ("a:1 b:2", vec!["a:1 b:2"]),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_nothing_has_no_items() {
+    fn empty_list_has_no_items() {
         for text in ["", ",", " ,, ", "\"\"", "\n", "[]"] {
             assert!(items(text).is_empty(), "{text:?}");
         }

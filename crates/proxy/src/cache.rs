@@ -8,33 +8,33 @@ use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum_transport::Status;
 use tokio::sync::Mutex;
 
-use crate::upstream::{Caller, Cluster, decode};
+use crate::upstream::{ForwardedHeaders, UpstreamCluster, decode};
 
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 const CACHE_ENTRIES_MAX: usize = 2048;
 const CACHE_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
-pub(crate) struct Cache(Mutex<Entries>);
+pub(crate) struct RangeCache(Mutex<CachedResponses>);
 
 /// Responses by encoded request, all of one revision.
 #[derive(Default)]
-struct Entries {
+struct CachedResponses {
     revision: i64,
     bytes: usize,
     responses: HashMap<Vec<u8>, Bytes>,
 }
 
-impl Cache {
-    pub(crate) async fn range(
+impl RangeCache {
+    pub(crate) async fn get_or_fetch_range(
         &self,
-        cluster: &Cluster,
-        caller: &Caller,
+        cluster: &UpstreamCluster,
+        caller: &ForwardedHeaders,
         request: Bytes,
     ) -> Result<Bytes, Status> {
         let range: RangeRequest = decode(request.clone())?;
         if !range.serializable || range.revision > 0 {
-            return cluster.unary(caller, RANGE, &request).await;
+            return cluster.call_unary(caller, RANGE, &request).await;
         }
         let (revision, cached) = {
             let entries = self.0.lock().await;
@@ -44,22 +44,22 @@ impl Cache {
             )
         };
         if let Some(response) = cached
-            && cluster.check_read(caller, range).await?.revision == revision
+            && cluster.check_read_permission(caller, range).await?.revision == revision
         {
             cluster.metrics.proxy_cache_hits.add(1.0);
             return Ok(response);
         }
         cluster.metrics.proxy_cache_misses.add(1.0);
-        let response = cluster.unary(caller, RANGE, &request).await?;
+        let response = cluster.call_unary(caller, RANGE, &request).await?;
         let revision = decode::<RangeResponse>(response.clone())?
             .header
             .unwrap_or_default()
             .revision;
         let mut entries = self.0.lock().await;
         if entries.revision != revision {
-            *entries = Entries {
+            *entries = CachedResponses {
                 revision,
-                ..Entries::default()
+                ..CachedResponses::default()
             };
         }
         let bytes = entries.bytes + request.len() + response.len();

@@ -1,10 +1,10 @@
 //! The subcommands and their flags.
 
-use kvorum_cli::{Command, Flag, Kind, Tool};
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 
 /// Which proxy to start.
 #[derive(Clone, Copy)]
-pub enum Mode {
+pub enum ProxyMode {
     /// `etcd gateway start`.
     Gateway,
     /// `etcd grpc-proxy start`.
@@ -12,85 +12,90 @@ pub enum Mode {
 }
 
 /// The command table.
-pub static TOOL: Tool<Mode> = Tool {
-    root: Command {
+pub static TOOL: ToolSpec<ProxyMode> = ToolSpec {
+    root: CommandSpec {
         name: "etcd",
         usage: "etcd",
         persistent: COMMON,
         children: &[
-            Command {
+            CommandSpec {
                 name: "gateway",
                 usage: "gateway",
                 short: "Forward TCP connections to a cluster",
-                children: &[start(Mode::Gateway, GATEWAY)],
-                ..Command::NONE
+                children: &[start_subcommand(ProxyMode::Gateway, GATEWAY)],
+                ..CommandSpec::NONE
             },
-            Command {
+            CommandSpec {
                 name: "grpc-proxy",
                 usage: "grpc-proxy",
                 short: "Forward gRPC calls to a cluster",
-                children: &[start(Mode::Grpc, GRPC)],
-                ..Command::NONE
+                children: &[start_subcommand(ProxyMode::Grpc, GRPC)],
+                ..CommandSpec::NONE
             },
         ],
-        ..Command::NONE
+        ..CommandSpec::NONE
     },
     groups: &[],
-    hint: "",
-    describes: true,
-    lists_global: true,
+    help_footer: "",
+    shows_description: true,
+    lists_global_flags: true,
     repeats_errors: false,
 };
 
-const fn start(mode: Mode, flags: &'static [Flag]) -> Command<Mode> {
-    Command {
+const fn start_subcommand(mode: ProxyMode, flags: &'static [FlagSpec]) -> CommandSpec<ProxyMode> {
+    CommandSpec {
         name: "start",
         usage: "start",
         short: "Start the proxy",
         flags,
         action: Some(mode),
-        ..Command::NONE
+        ..CommandSpec::NONE
     }
 }
 
-const COMMON: &[Flag] = &[
-    Flag::text("listen-addr", "127.0.0.1:23790", "Address to listen on"),
-    Flag::new(
+const COMMON: &[FlagSpec] = &[
+    FlagSpec::text("listen-addr", "127.0.0.1:23790", "Address to listen on"),
+    FlagSpec::new(
         "endpoints",
-        Kind::List,
+        FlagType::List,
         "127.0.0.1:2379",
         "Cluster endpoints",
     ),
 ];
 
-const GATEWAY: &[Flag] = &[Flag::new(
+const GATEWAY: &[FlagSpec] = &[FlagSpec::new(
     "retry-delay",
-    Kind::Duration,
+    FlagType::Duration,
     "1m0s",
     "Delay before retrying a failed endpoint",
 )];
 
-const GRPC: &[Flag] = &[
-    Flag::text(
+const GRPC: &[FlagSpec] = &[
+    FlagSpec::text(
         "advertise-client-url",
         "",
         "Address in the member list; default: --listen-addr",
     ),
-    Flag::new("max-send-bytes", Kind::Uint, "1572864", "Maximum request size in bytes"),
-    Flag::new(
+    FlagSpec::new(
+        "max-send-bytes",
+        FlagType::Uint,
+        "1572864",
+        "Maximum request size in bytes",
+    ),
+    FlagSpec::new(
         "max-recv-bytes",
-        Kind::Uint,
+        FlagType::Uint,
         "2147483647",
         "Maximum response size in bytes",
     ),
-    Flag::bytes(
+    FlagSpec::bytes(
         "cert",
         "",
         "Client certificate for the cluster; must not have a common name",
     ),
-    Flag::bytes("key", "", "Private key for --cert"),
-    Flag::bytes("cacert", "", "CA bundle to verify members"),
-    Flag::bytes("cert-file", "", "Server certificate for client connections"),
-    Flag::bytes("key-file", "", "Private key for --cert-file"),
-    Flag::bytes("trusted-ca-file", "", "CA bundle to verify clients"),
+    FlagSpec::bytes("key", "", "Private key for --cert"),
+    FlagSpec::bytes("cacert", "", "CA bundle to verify members"),
+    FlagSpec::bytes("cert-file", "", "Server certificate for client connections"),
+    FlagSpec::bytes("key-file", "", "Private key for --cert-file"),
+    FlagSpec::bytes("trusted-ca-file", "", "CA bundle to verify clients"),
 ];

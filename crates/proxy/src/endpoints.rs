@@ -3,20 +3,23 @@
 use std::net::{SocketAddr, UdpSocket};
 
 use anyhow::{Result, ensure};
-use kvorum_cli::Line;
+use kvorum_cli::ParsedArgs;
 use kvorum_client::Endpoint;
 use tokio::net::lookup_host;
 
-pub(crate) async fn read(line: &Line, listen_address: SocketAddr) -> Result<Vec<Endpoint>> {
+pub(crate) async fn parse_endpoints_flag(
+    line: &ParsedArgs,
+    listen_address: SocketAddr,
+) -> Result<Vec<Endpoint>> {
     let mut endpoints = Vec::new();
-    let given = line.list("endpoints").join(",");
+    let given = line.list_flag("endpoints").join(",");
     for text in kvorum_proto::list::items(&given) {
         let endpoint: Endpoint = text.parse()?;
         if let Some(target) = endpoint.host_and_port()
             && let Ok(mut addresses) = lookup_host(target).await
         {
             ensure!(
-                !addresses.any(|address| leads_to(address, listen_address)),
+                !addresses.any(|address| points_to_own_listener(address, listen_address)),
                 "endpoint {text} is the proxy's own listen address"
             );
         }
@@ -27,7 +30,7 @@ pub(crate) async fn read(line: &Line, listen_address: SocketAddr) -> Result<Vec<
 }
 
 /// Whether a connection to `target` would reach the listener at `own`.
-pub(crate) fn leads_to(target: SocketAddr, own: SocketAddr) -> bool {
+pub(crate) fn points_to_own_listener(target: SocketAddr, own: SocketAddr) -> bool {
     let ip = target.ip().to_canonical();
     // Only this machine's addresses can be bound.
     target.port() == own.port()

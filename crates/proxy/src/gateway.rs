@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use kvorum_cli::Line;
+use kvorum_cli::ParsedArgs;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -17,15 +17,15 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps a lack of file descriptors from turning into a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-struct Target {
+struct UpstreamEndpoint {
     host: String,
     port: u16,
     failed_at: Mutex<Option<Instant>>,
 }
 
-struct Gateway {
-    own: SocketAddr,
-    targets: Vec<Target>,
+struct TcpGateway {
+    listen_address: SocketAddr,
+    targets: Vec<UpstreamEndpoint>,
     retry_delay: Duration,
 }
 
@@ -33,8 +33,8 @@ struct Gateway {
 ///
 /// # Errors
 /// The listen address or an endpoint cannot be used.
-pub async fn start(line: &Line) -> Result<()> {
-    let mut address = line.text("listen-addr");
+pub async fn start(line: &ParsedArgs) -> Result<()> {
+    let mut address = line.string_flag("listen-addr");
     if address.starts_with(':') {
         address.insert_str(0, "0.0.0.0");
     }
@@ -43,25 +43,27 @@ pub async fn start(line: &Line) -> Result<()> {
         .with_context(|| format!("listen on {address}"))?;
     let own = listener.local_addr()?;
     let mut targets = Vec::new();
-    for endpoint in endpoints::read(line, own).await? {
+    for endpoint in endpoints::parse_endpoints_flag(line, own).await? {
         let (host, port) = endpoint
             .host_and_port()
             .context("the gateway needs TCP endpoints")?;
-        targets.push(Target {
+        targets.push(UpstreamEndpoint {
             host: host.to_owned(),
             port,
             failed_at: Mutex::default(),
         });
     }
-    let gateway = Arc::new(Gateway {
-        own,
+    let gateway = Arc::new(TcpGateway {
+        listen_address: own,
         targets,
-        retry_delay: line.duration("retry-delay"),
+        retry_delay: line.duration_flag("retry-delay"),
     });
     tokio::spawn(async move {
         for first in (0..gateway.targets.len()).cycle() {
             match listener.accept().await {
-                Ok((client, _)) => drop(tokio::spawn(Arc::clone(&gateway).forward(client, first))),
+                Ok((client, _)) => drop(tokio::spawn(
+                    Arc::clone(&gateway).forward_connection(client, first),
+                )),
                 Err(error) => {
                     warn!(%error, "failed to accept a connection");
                     sleep(ACCEPT_PAUSE).await;
@@ -73,8 +75,8 @@ pub async fn start(line: &Line) -> Result<()> {
     Ok(())
 }
 
-impl Gateway {
-    async fn forward(self: Arc<Self>, mut client: TcpStream, first: usize) {
+impl TcpGateway {
+    async fn forward_connection(self: Arc<Self>, mut client: TcpStream, first: usize) {
         let mut order = Vec::new();
         for target in self.targets[first..].iter().chain(&self.targets[..first]) {
             let failed_at = *target.failed_at.lock().await;
@@ -99,11 +101,11 @@ impl Gateway {
         }
     }
 
-    async fn dial(&self, target: &Target) -> Result<TcpStream> {
+    async fn dial(&self, target: &UpstreamEndpoint) -> Result<TcpStream> {
         // DNS may have changed to point at the gateway itself.
         let found = lookup_host((target.host.as_str(), target.port)).await?;
         let others: Vec<_> = found
-            .filter(|it| !endpoints::leads_to(*it, self.own))
+            .filter(|it| !endpoints::points_to_own_listener(*it, self.listen_address))
             .collect();
         Ok(timeout(DIAL_TIMEOUT, TcpStream::connect(&others[..])).await??)
     }

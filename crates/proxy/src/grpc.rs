@@ -5,81 +5,84 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use kvorum_cli::Line;
+use kvorum_cli::ParsedArgs;
 use kvorum_client::{Client, Config, Tls, trust};
 use kvorum_metrics::Metrics;
 use kvorum_transport::{
-    Address, Listener, ListenerConfig, Method, PairFiles, Server, Settings, Side, TlsOptions,
-    TlsServer,
+    CertKeyFiles, GrpcMethod, Listener, ListenerConfig, PortRole, SocketAddress, TlsServer,
+    TransportServer, TransportSettings, TransportTlsOptions,
 };
 
 use crate::endpoints;
-use crate::pages::Pages;
-use crate::service::Proxy;
-use crate::upstream::Cluster;
+use crate::pages::ProxyHttpHandler;
+use crate::service::GrpcProxyService;
+use crate::upstream::UpstreamCluster;
 
 /// Starts serving `methods`.
 ///
 /// # Errors
 /// The listen address, an endpoint or a certificate cannot be used.
-pub async fn start(line: &Line, methods: &'static [Method]) -> Result<Server> {
-    let address = line.text("listen-addr");
+pub async fn start(line: &ParsedArgs, methods: &'static [GrpcMethod]) -> Result<TransportServer> {
+    let address = line.string_flag("listen-addr");
     let mut listener = Listener::bind(ListenerConfig {
-        address: Address::Tcp(address.clone()),
-        side: Side::Client,
+        address: SocketAddress::Tcp(address.clone()),
+        port_role: PortRole::Client,
         reuse_port: false,
         tls: listener_tls(line)?,
-        takes_plain: false,
+        accepts_plaintext: false,
         service: None,
         http: None,
     })
     .with_context(|| format!("listen on {address}"))?;
-    let Address::Tcp(own) = listener.local_address() else {
+    let SocketAddress::Tcp(own) = listener.local_address() else {
         bail!("{address} is not a TCP address")
     };
-    let endpoints = endpoints::read(line, own.parse()?).await?;
+    let endpoints = endpoints::parse_endpoints_flag(line, own.parse()?).await?;
     let config = Config {
         tls: cluster_tls(line)?,
-        request_bytes_max: line.uint("max-send-bytes").min(u32::MAX.into()) as usize,
-        response_bytes_max: line.uint("max-recv-bytes") as usize,
+        request_bytes_max: line.uint_flag("max-send-bytes").min(u32::MAX.into()) as usize,
+        response_bytes_max: line.uint_flag("max-recv-bytes") as usize,
         ..Config::new(endpoints.iter().map(ToString::to_string))
     };
     let metrics = Arc::new(Metrics::new(false));
-    let settings = Settings {
+    let settings = TransportSettings {
         max_request_bytes: config.request_bytes_max,
         warning_unary_duration: Duration::ZERO,
-        ..Settings::new(Arc::clone(&metrics))
+        ..TransportSettings::new(Arc::clone(&metrics))
     };
-    let cluster = Arc::new(Cluster {
+    let cluster = Arc::new(UpstreamCluster {
         client: Client::new(&config)?,
         config,
         metrics,
     });
-    let advertised = Some(line.text("advertise-client-url")).filter(|url| !url.is_empty());
-    let proxy = Proxy {
+    let advertised = Some(line.string_flag("advertise-client-url")).filter(|url| !url.is_empty());
+    let proxy = GrpcProxyService {
         methods,
         advertised: advertised.unwrap_or(own).into(),
         cluster: Arc::clone(&cluster),
         cache: Arc::default(),
         watches: Arc::default(),
     };
-    listener.offer(Some(Arc::new(proxy)), Some(Arc::new(Pages(cluster))));
+    listener.set_handlers(
+        Some(Arc::new(proxy)),
+        Some(Arc::new(ProxyHttpHandler(cluster))),
+    );
     tracing::info!(address, "started gRPC proxy");
-    Ok(Server::start(vec![listener], settings))
+    Ok(TransportServer::start(vec![listener], settings))
 }
 
-fn file(line: &Line, flag: &str) -> Option<PathBuf> {
-    Some(line.path(flag)).filter(|path| !path.as_os_str().is_empty())
+fn optional_path_flag(line: &ParsedArgs, flag: &str) -> Option<PathBuf> {
+    Some(line.path_flag(flag)).filter(|path| !path.as_os_str().is_empty())
 }
 
-fn listener_tls(line: &Line) -> Result<Option<Arc<TlsServer>>> {
-    match ["cert-file", "key-file", "trusted-ca-file"].map(|flag| file(line, flag)) {
+fn listener_tls(line: &ParsedArgs) -> Result<Option<Arc<TlsServer>>> {
+    match ["cert-file", "key-file", "trusted-ca-file"].map(|flag| optional_path_flag(line, flag)) {
         [None, None, None] => Ok(None),
         [Some(cert), Some(key), ca_file] => {
-            let options = TlsOptions {
-                pair: Some(PairFiles { cert, key }),
+            let options = TransportTlsOptions {
+                pair: Some(CertKeyFiles { cert, key }),
                 ca_file,
-                ..TlsOptions::default()
+                ..TransportTlsOptions::default()
             };
             Ok(Some(Arc::new(TlsServer::new(&options)?)))
         }
@@ -87,11 +90,11 @@ fn listener_tls(line: &Line) -> Result<Option<Arc<TlsServer>>> {
     }
 }
 
-fn cluster_tls(line: &Line) -> Result<Option<Tls>> {
+fn cluster_tls(line: &ParsedArgs) -> Result<Option<Tls>> {
     let options = kvorum_client::TlsOptions {
-        ca_file: file(line, "cacert"),
-        cert_file: file(line, "cert"),
-        key_file: file(line, "key"),
+        ca_file: optional_path_flag(line, "cacert"),
+        cert_file: optional_path_flag(line, "cert"),
+        key_file: optional_path_flag(line, "key"),
         ..Default::default()
     };
     if let Some(path) = &options.cert_file {

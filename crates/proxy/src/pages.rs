@@ -5,39 +5,41 @@ use std::time::Duration;
 
 use kvorum_metrics::CONTENT_TYPE;
 use kvorum_proto::etcdserverpb::RangeRequest;
-use kvorum_transport::{HttpHandler, HttpReply, HttpRequest, HttpResponse, Status, answers};
+use kvorum_transport::{
+    HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, Status, http_responses,
+};
 
-use crate::upstream::{Caller, Cluster};
+use crate::upstream::{ForwardedHeaders, UpstreamCluster};
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) struct Pages(pub(crate) Arc<Cluster>);
+pub(crate) struct ProxyHttpHandler(pub(crate) Arc<UpstreamCluster>);
 
-impl HttpHandler for Pages {
-    fn handle(&self, request: HttpRequest) -> HttpReply {
+impl HttpHandler for ProxyHttpHandler {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
         let cluster = Arc::clone(&self.0);
         Box::pin(async move {
             match request.path.as_str() {
-                "/health" | "/proxy/health" => health(&cluster).await,
-                "/proxy/metrics" => answers::ok(CONTENT_TYPE, cluster.metrics.render()),
+                "/health" | "/proxy/health" => check_cluster_health(&cluster).await,
+                "/proxy/metrics" => http_responses::ok(CONTENT_TYPE, cluster.metrics.render()),
                 "/metrics" => match kvorum_client::fetch_page(&cluster.config, "/metrics").await {
-                    Ok(page) => answers::ok(CONTENT_TYPE, page),
-                    Err(error) => answers::error(502, &error.to_string()),
+                    Ok(page) => http_responses::ok(CONTENT_TYPE, page),
+                    Err(error) => http_responses::error(502, &error.to_string()),
                 },
-                _ => answers::not_found(),
+                _ => http_responses::not_found(),
             }
         })
     }
 }
 
-async fn health(cluster: &Cluster) -> HttpResponse {
+async fn check_cluster_health(cluster: &UpstreamCluster) -> HttpResponse {
     let range = RangeRequest {
         key: "a".into(),
         ..Default::default()
     };
     let read = tokio::time::timeout(
         HEALTH_TIMEOUT,
-        cluster.check_read(&Caller::default(), range),
+        cluster.check_read_permission(&ForwardedHeaders::default(), range),
     )
     .await;
     match read.unwrap_or(Err(Status::deadline_exceeded())) {
@@ -47,9 +49,9 @@ async fn health(cluster: &Cluster) -> HttpResponse {
                 "etcdserver: user name is empty" | "etcdserver: permission denied"
             ) =>
         {
-            let reason = answers::json_string(&format!("GET ERROR:{}", error.message()));
-            answers::error(503, &format!(r#"{{"health":"false","reason":{reason}}}"#))
+            let reason = http_responses::json_string(&format!("GET ERROR:{}", error.message()));
+            http_responses::error(503, &format!(r#"{{"health":"false","reason":{reason}}}"#))
         }
-        _ => answers::text(r#"{"health":"true","reason":""}"#),
+        _ => http_responses::ok_text(r#"{"health":"true","reason":""}"#),
     }
 }

@@ -5,31 +5,37 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::{Member, MemberListResponse};
 use kvorum_transport::{
-    Body, Call, Method, ReplySink, RequestStream, Service, Status, StreamSink, Turn,
+    Call, GrpcMethod, ReplyBody, ReplySink, RequestStream, Service, Status, StreamSink, Turn,
 };
 use prost::Message as _;
 
-use crate::cache::{Cache, RANGE};
+use crate::cache::{RANGE, RangeCache};
 use crate::streams;
-use crate::upstream::{Caller, Cluster, decode};
-use crate::watch::{Session, SharedWatches, WATCH};
+use crate::upstream::{ForwardedHeaders, UpstreamCluster, decode};
+use crate::watch::{ClientWatchStream, SharedWatches, WATCH};
 
 #[derive(Clone)]
-pub(crate) struct Proxy {
-    pub(crate) methods: &'static [Method],
+pub(crate) struct GrpcProxyService {
+    pub(crate) methods: &'static [GrpcMethod],
     pub(crate) advertised: Arc<str>,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) cache: Arc<Cache>,
+    pub(crate) cluster: Arc<UpstreamCluster>,
+    pub(crate) cache: Arc<RangeCache>,
     pub(crate) watches: Arc<SharedWatches>,
 }
 
-impl Proxy {
-    async fn answer(&self, call: Call, request: Bytes) -> Result<Bytes, Status> {
-        let (caller, path) = (Caller::of(&call.metadata), call.method.path);
+impl GrpcProxyService {
+    async fn forward_unary(&self, call: Call, request: Bytes) -> Result<Bytes, Status> {
+        let (caller, path) = (
+            ForwardedHeaders::from_metadata(&call.metadata),
+            call.method.path,
+        );
         if path == RANGE {
-            return self.cache.range(&self.cluster, &caller, request).await;
+            return self
+                .cache
+                .get_or_fetch_range(&self.cluster, &caller, request)
+                .await;
         }
-        let response = self.cluster.unary(&caller, path, &request).await?;
+        let response = self.cluster.call_unary(&caller, path, &request).await?;
         if path != "/etcdserverpb.Cluster/MemberList" {
             return Ok(response);
         }
@@ -44,40 +50,45 @@ impl Proxy {
     }
 }
 
-impl Service for Proxy {
-    fn methods(&self) -> &[Method] {
+impl Service for GrpcProxyService {
+    fn methods(&self) -> &[GrpcMethod] {
         self.methods
     }
 
-    fn unary(&self, _: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
+    fn handle_unary(&self, _: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
         let (proxy, closed) = (self.clone(), reply.closed());
         tokio::spawn(async move {
             tokio::select! {
-                answer = proxy.answer(call, message) => reply.send(answer.map(Body::from_encoded)),
+                answer = proxy.forward_unary(call, message) => reply.send(answer.map(ReplyBody::from_encoded)),
                 () = closed => {}
             }
         });
     }
 
-    fn stream(&self, call: Call, sink: StreamSink) -> Box<dyn RequestStream> {
+    fn start_stream(&self, call: Call, sink: StreamSink) -> Box<dyn RequestStream> {
         let Self {
             cluster, watches, ..
         } = self.clone();
-        streams::spawn(sink, |requests, replies| async move {
-            let (caller, private) = (Caller::of(&call.metadata), cluster.private_client());
+        streams::spawn_stream_task(sink, |requests, replies| async move {
+            let (caller, private) = (
+                ForwardedHeaders::from_metadata(&call.metadata),
+                cluster.new_dedicated_client(),
+            );
             if call.method.path == WATCH {
-                return Arc::new(Session {
+                return Arc::new(ClientWatchStream {
                     cluster,
                     watches,
                     caller,
-                    private,
+                    dedicated_client: private,
                     replies,
                 })
-                .serve(requests)
+                .handle_requests(requests)
                 .await;
             }
-            streams::relay(
-                caller.open(&private, call.method.path).await?,
+            streams::relay_stream(
+                caller
+                    .open_upstream_call(&private, call.method.path)
+                    .await?,
                 requests,
                 replies,
             )

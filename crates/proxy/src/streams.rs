@@ -4,26 +4,26 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvorum_client::RelayedCall;
-use kvorum_transport::{Body, Credit, RequestStream, Status, StreamSink, Turn};
+use kvorum_transport::{ReplyBody, RequestPermit, RequestStream, Status, StreamSink, Turn};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
-use crate::upstream::status;
+use crate::upstream::to_server_status;
 
 /// Bounded in practice by the transport's request permits.
-pub(crate) type Requests = mpsc::UnboundedReceiver<(Bytes, Credit)>;
+pub(crate) type RequestReceiver = mpsc::UnboundedReceiver<(Bytes, RequestPermit)>;
 
-pub(crate) struct Replies {
+pub(crate) struct ReplySender {
     sink: StreamSink,
     space: Arc<Notify>,
 }
 
-impl Replies {
+impl ReplySender {
     /// Queues a reply once the stream has space for it.
-    pub(crate) async fn send(&self, body: Body) {
+    pub(crate) async fn send(&self, body: ReplyBody) {
         loop {
             let space = self.space.notified();
-            if !self.sink.room().is_empty() {
+            if !self.sink.capacity().is_exhausted() {
                 return self.sink.send(body);
             }
             space.await;
@@ -31,35 +31,35 @@ impl Replies {
     }
 }
 
-struct Running {
-    requests: Option<mpsc::UnboundedSender<(Bytes, Credit)>>,
+struct StreamTaskHandle {
+    requests: Option<mpsc::UnboundedSender<(Bytes, RequestPermit)>>,
     space: Arc<Notify>,
     task: AbortHandle,
 }
 
-impl RequestStream for Running {
-    fn message(&mut self, _: &mut Turn, message: Bytes, credit: Credit) {
+impl RequestStream for StreamTaskHandle {
+    fn on_message(&mut self, _: &mut Turn, message: Bytes, credit: RequestPermit) {
         if let Some(requests) = &self.requests {
             let _ = requests.send((message, credit));
         }
     }
 
-    fn finished(&mut self, _: &mut Turn) {
+    fn on_half_close(&mut self, _: &mut Turn) {
         self.requests = None;
     }
 
-    fn room(&mut self) {
+    fn on_send_capacity(&mut self) {
         self.space.notify_waiters();
     }
 
-    fn closed(&mut self) {
+    fn on_close(&mut self) {
         self.task.abort();
     }
 }
 
-pub(crate) fn spawn<F>(
+pub(crate) fn spawn_stream_task<F>(
     sink: StreamSink,
-    serve: impl FnOnce(Requests, Replies) -> F,
+    serve: impl FnOnce(RequestReceiver, ReplySender) -> F,
 ) -> Box<dyn RequestStream>
 where
     F: Future<Output = Result<(), Status>> + Send + 'static,
@@ -68,13 +68,13 @@ where
     let space = Arc::new(Notify::new());
     let served = serve(
         requests,
-        Replies {
+        ReplySender {
             sink: sink.clone(),
             space: Arc::clone(&space),
         },
     );
     let task = tokio::spawn(async move { sink.finish(served.await) }).abort_handle();
-    Box::new(Running {
+    Box::new(StreamTaskHandle {
         requests: Some(sender),
         space,
         task,
@@ -82,25 +82,25 @@ where
 }
 
 /// Each response releases the permit of one request.
-pub(crate) async fn relay(
+pub(crate) async fn relay_stream(
     mut call: RelayedCall,
-    mut requests: Requests,
-    replies: Replies,
+    mut requests: RequestReceiver,
+    replies: ReplySender,
 ) -> Result<(), Status> {
     let (mut is_open, mut credits) = (true, Vec::new());
     loop {
         tokio::select! {
             request = requests.recv(), if is_open => if let Some((message, credit)) = request {
                 credits.push(credit);
-                call.send(&message, false).map_err(status)?;
+                call.send(&message, false).map_err(to_server_status)?;
             } else {
                 is_open = false;
                 call.finish();
             },
             response = call.receive() => {
-                let Some(message) = response.map_err(status)? else { return Ok(()) };
+                let Some(message) = response.map_err(to_server_status)? else { return Ok(()) };
                 credits.pop();
-                replies.send(Body::from_encoded(message)).await;
+                replies.send(ReplyBody::from_encoded(message)).await;
             }
         }
     }

@@ -16,14 +16,14 @@ const FORWARDED: [&str; 3] = ["token", "authorization", "hasleader"];
 
 /// A client's values of [`FORWARDED`].
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Caller([Option<HeaderValue>; 3]);
+pub(crate) struct ForwardedHeaders([Option<HeaderValue>; 3]);
 
-impl Caller {
-    pub(crate) fn of(metadata: &Metadata) -> Self {
-        Self(FORWARDED.map(|name| HeaderValue::from_bytes(metadata.bytes(name)?).ok()))
+impl ForwardedHeaders {
+    pub(crate) fn from_metadata(metadata: &Metadata) -> Self {
+        Self(FORWARDED.map(|name| HeaderValue::from_bytes(metadata.get_bytes(name)?).ok()))
     }
 
-    pub(crate) async fn open(
+    pub(crate) async fn open_upstream_call(
         &self,
         client: &Client,
         path: &'static str,
@@ -34,40 +34,40 @@ impl Caller {
                 headers.insert(name, value.clone());
             }
         }
-        client.relay(path, &headers).await.map_err(status)
+        client.relay(path, &headers).await.map_err(to_server_status)
     }
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct UpstreamCluster {
     pub(crate) client: Client,
     pub(crate) config: Config,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-impl Cluster {
+impl UpstreamCluster {
     /// For streams whose slow reader would stall other calls on the shared connection.
-    pub(crate) fn private_client(&self) -> Client {
+    pub(crate) fn new_dedicated_client(&self) -> Client {
         Client::new(&self.config).expect("the shared client has the same configuration")
     }
 
-    pub(crate) async fn unary(
+    pub(crate) async fn call_unary(
         &self,
-        caller: &Caller,
+        caller: &ForwardedHeaders,
         path: &'static str,
         request: &[u8],
     ) -> Result<Bytes, Status> {
-        let mut call = caller.open(&self.client, path).await?;
-        call.send(request, true).map_err(status)?;
-        let response = next(&mut call).await?;
-        call.receive().await.map_err(status)?;
+        let mut call = caller.open_upstream_call(&self.client, path).await?;
+        call.send(request, true).map_err(to_server_status)?;
+        let response = receive_response(&mut call).await?;
+        call.receive().await.map_err(to_server_status)?;
         Ok(response)
     }
 
     /// Asks whether the caller may read a range, and for the current revision. Members check both branches of a
     /// transaction, so a range in the branch that never runs is checked without being read.
-    pub(crate) async fn check_read(
+    pub(crate) async fn check_read_permission(
         &self,
-        caller: &Caller,
+        caller: &ForwardedHeaders,
         range: RangeRequest,
     ) -> Result<ResponseHeader, Status> {
         let request = Some(request_op::Request::RequestRange(range));
@@ -76,20 +76,23 @@ impl Cluster {
             ..Default::default()
         };
         let response = self
-            .unary(caller, "/etcdserverpb.KV/Txn", &txn.encode_to_vec())
+            .call_unary(caller, "/etcdserverpb.KV/Txn", &txn.encode_to_vec())
             .await?;
         Ok(decode::<TxnResponse>(response)?.header.unwrap_or_default())
     }
 }
 
-pub(crate) async fn next(call: &mut RelayedCall) -> Result<Bytes, Status> {
+pub(crate) async fn receive_response(call: &mut RelayedCall) -> Result<Bytes, Status> {
     call.receive()
         .await
-        .map_err(status)?
-        .ok_or(Status::new(Code::Unavailable, "the upstream member closed the call unexpectedly"))
+        .map_err(to_server_status)?
+        .ok_or(Status::new(
+            Code::Unavailable,
+            "the upstream member closed the call unexpectedly",
+        ))
 }
 
-pub(crate) fn status(status: kvorum_client::Status) -> Status {
+pub(crate) fn to_server_status(status: kvorum_client::Status) -> Status {
     Status::new(
         *Code::ALL
             .get(status.code.0 as usize)

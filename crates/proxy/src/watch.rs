@@ -12,37 +12,43 @@ use kvorum_proto::etcdserverpb::{
     RangeRequest, ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest,
     WatchResponse,
 };
-use kvorum_transport::{Body, Status};
+use kvorum_transport::{ReplyBody, Status};
 use prost::Message as _;
 use tokio::sync::{Mutex, broadcast, mpsc};
 use tokio::task::JoinSet;
 
-use crate::streams::{Replies, Requests};
-use crate::upstream::{Caller, Cluster, decode, next, status};
+use crate::streams::{ReplySender, RequestReceiver};
+use crate::upstream::{
+    ForwardedHeaders, UpstreamCluster, decode, receive_response, to_server_status,
+};
 
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// How many responses a watcher may lag behind a shared watch.
 const SHARED_BACKLOG_MAX: usize = 64;
 
-type Feed = broadcast::Sender<Result<WatchResponse, Status>>;
-pub(crate) type SharedWatches = Mutex<HashMap<(Caller, WatchCreateRequest), Feed>>;
+type SharedWatchSender = broadcast::Sender<Result<WatchResponse, Status>>;
+pub(crate) type SharedWatches =
+    Mutex<HashMap<(ForwardedHeaders, WatchCreateRequest), SharedWatchSender>>;
 
-enum Source {
+enum WatchEventSource {
     Shared(broadcast::Receiver<Result<WatchResponse, Status>>),
-    Own(Box<RelayedCall>),
+    Dedicated(Box<RelayedCall>),
 }
 
 /// One watch stream of a client.
-pub(crate) struct Session {
-    pub(crate) cluster: Arc<Cluster>,
+pub(crate) struct ClientWatchStream {
+    pub(crate) cluster: Arc<UpstreamCluster>,
     pub(crate) watches: Arc<SharedWatches>,
-    pub(crate) caller: Caller,
-    pub(crate) private: Client,
-    pub(crate) replies: Replies,
+    pub(crate) caller: ForwardedHeaders,
+    pub(crate) dedicated_client: Client,
+    pub(crate) replies: ReplySender,
 }
 
-impl Session {
-    pub(crate) async fn serve(self: Arc<Self>, mut requests: Requests) -> Result<(), Status> {
+impl ClientWatchStream {
+    pub(crate) async fn handle_requests(
+        self: Arc<Self>,
+        mut requests: RequestReceiver,
+    ) -> Result<(), Status> {
         // A message asks a watcher for progress; dropping the sender cancels it.
         let mut watchers = HashMap::<i64, mpsc::Sender<()>>::new();
         let mut tasks = JoinSet::<Result<(), Status>>::new();
@@ -70,29 +76,29 @@ impl Session {
                     if watchers.contains_key(&id) {
                         let cancel_reason =
                             "mvcc: duplicate watch ID provided on the WatchStream".into();
-                        self.send(
+                        self.send_to_client(
                             -1,
                             WatchResponse {
                                 created: true,
                                 canceled: true,
                                 cancel_reason,
-                                ..empty(ResponseHeader::default())
+                                ..empty_response(ResponseHeader::default())
                             },
                         )
                         .await;
                         continue;
                     }
-                    let (source, created) = self.create(&request).await?;
+                    let (source, created) = self.create_watch(&request).await?;
                     if created.canceled {
-                        self.send(-1, created).await;
+                        self.send_to_client(-1, created).await;
                         continue;
                     }
                     let header = created.header.unwrap_or_default();
-                    self.send(id, created).await;
+                    self.send_to_client(id, created).await;
                     let (watcher, control) = mpsc::channel(1);
                     watchers.insert(id, watcher);
                     request.watch_id = id;
-                    tasks.spawn(Arc::clone(&self).deliver(request, header, source, control));
+                    tasks.spawn(Arc::clone(&self).forward_events(request, header, source, control));
                 }
                 Some(RequestUnion::CancelRequest(request)) => {
                     drop(watchers.remove(&request.watch_id));
@@ -107,48 +113,56 @@ impl Session {
         }
     }
 
-    async fn send(&self, watch_id: i64, response: WatchResponse) {
+    async fn send_to_client(&self, watch_id: i64, response: WatchResponse) {
         self.replies
-            .send(Body::from_message(&WatchResponse {
+            .send(ReplyBody::from_message(&WatchResponse {
                 watch_id,
                 ..response
             }))
             .await;
     }
 
-    async fn open(
+    async fn open_upstream_watch(
         &self,
         client: &Client,
         request: &WatchCreateRequest,
     ) -> Result<(RelayedCall, WatchResponse), Status> {
-        let mut call = self.caller.open(client, WATCH).await?;
-        ask(&mut call, RequestUnion::CreateRequest(request.clone()))?;
-        let created = decode(next(&mut call).await?)?;
+        let mut call = self.caller.open_upstream_call(client, WATCH).await?;
+        send_watch_request(&mut call, RequestUnion::CreateRequest(request.clone()))?;
+        let created = decode(receive_response(&mut call).await?)?;
         Ok((call, created))
     }
 
-    async fn create(
+    async fn create_watch(
         &self,
         request: &WatchCreateRequest,
-    ) -> Result<(Source, WatchResponse), Status> {
+    ) -> Result<(WatchEventSource, WatchResponse), Status> {
         if request.start_revision == 0
             && !request.fragment
-            && let Some(shared) = self.share(request).await
+            && let Some(shared) = self.subscribe_to_shared_watch(request).await
         {
             return Ok(shared);
         }
         // If sharing was rejected, this also obtains the member's error message.
-        let (call, created) = self.open(&self.private, request).await?;
-        Ok((Source::Own(Box::new(call)), created))
+        let (call, created) = self
+            .open_upstream_watch(&self.dedicated_client, request)
+            .await?;
+        Ok((WatchEventSource::Dedicated(Box::new(call)), created))
     }
 
-    async fn share(&self, request: &WatchCreateRequest) -> Option<(Source, WatchResponse)> {
+    async fn subscribe_to_shared_watch(
+        &self,
+        request: &WatchCreateRequest,
+    ) -> Option<(WatchEventSource, WatchResponse)> {
         let key = (self.caller.clone(), request.clone());
         let mut watches = self.watches.lock().await;
         let receiver = if let Some(feed) = watches.get(&key) {
             feed.subscribe()
         } else {
-            let (call, created) = self.open(&self.cluster.client, request).await.ok()?;
+            let (call, created) = self
+                .open_upstream_watch(&self.cluster.client, request)
+                .await
+                .ok()?;
             if created.canceled {
                 return None;
             }
@@ -156,7 +170,7 @@ impl Session {
             watches.insert(key.clone(), feed.clone());
             let watches = Arc::clone(&self.watches);
             tokio::spawn(async move {
-                publish(call, feed).await;
+                broadcast_responses(call, feed).await;
                 watches.lock().await.remove(&key);
             });
             receiver
@@ -168,38 +182,42 @@ impl Session {
             range_end: request.range_end.clone(),
             ..Default::default()
         };
-        let header = self.cluster.check_read(&self.caller, range).await.ok()?;
+        let header = self
+            .cluster
+            .check_read_permission(&self.caller, range)
+            .await
+            .ok()?;
         Some((
-            Source::Shared(receiver),
+            WatchEventSource::Shared(receiver),
             WatchResponse {
                 created: true,
-                ..empty(header)
+                ..empty_response(header)
             },
         ))
     }
 
-    async fn deliver(
+    async fn forward_events(
         self: Arc<Self>,
         mut request: WatchCreateRequest,
         header: ResponseHeader,
-        source: Source,
+        source: WatchEventSource,
         mut control: mpsc::Receiver<()>,
     ) -> Result<(), Status> {
         let id = request.watch_id;
         let canceled = WatchResponse {
             canceled: true,
-            ..empty(header)
+            ..empty_response(header)
         };
         let progress = || RequestUnion::ProgressRequest(WatchProgressRequest {});
         let mut call = match source {
-            Source::Own(call) => *call,
-            Source::Shared(mut feed) => {
+            WatchEventSource::Dedicated(call) => *call,
+            WatchEventSource::Shared(mut feed) => {
                 let mut delivered_revision = header.revision;
                 let wants_progress = loop {
                     let mut response = tokio::select! {
                         signal = control.recv() => {
                             if signal.is_some() { break true }
-                            self.send(id, canceled).await;
+                            self.send_to_client(id, canceled).await;
                             return Ok(());
                         }
                         received = feed.recv() => match received {
@@ -208,15 +226,17 @@ impl Session {
                         },
                     };
                     if response.canceled {
-                        self.send(id, response).await;
+                        self.send_to_client(id, response).await;
                         return Ok(());
                     }
-                    if skip_seen(&mut response, &mut delivered_revision) {
-                        self.send(id, response).await;
+                    if drop_delivered_events(&mut response, &mut delivered_revision) {
+                        self.send_to_client(id, response).await;
                     }
                 };
                 request.start_revision = delivered_revision + 1;
-                let (mut call, created) = self.open(&self.private, &request).await?;
+                let (mut call, created) = self
+                    .open_upstream_watch(&self.dedicated_client, &request)
+                    .await?;
                 // The client resumes on a new stream, with a fresh token if that was the reason.
                 if created.canceled {
                     return Err(Status::new(
@@ -225,7 +245,7 @@ impl Session {
                     ));
                 }
                 if wants_progress {
-                    ask(&mut call, progress())?;
+                    send_watch_request(&mut call, progress())?;
                 }
                 call
             }
@@ -233,15 +253,15 @@ impl Session {
         loop {
             let response: WatchResponse = tokio::select! {
                 signal = control.recv() => if signal.is_some() {
-                    ask(&mut call, progress())?;
+                    send_watch_request(&mut call, progress())?;
                     continue;
                 } else {
                     canceled.clone()
                 },
-                message = next(&mut call) => decode(message?)?,
+                message = receive_response(&mut call) => decode(message?)?,
             };
             let is_last = response.canceled;
-            self.send(id, response).await;
+            self.send_to_client(id, response).await;
             if is_last {
                 return Ok(());
             }
@@ -250,26 +270,29 @@ impl Session {
 }
 
 /// Also advances `delivered`. Returns whether the response still needs to be sent.
-fn skip_seen(response: &mut WatchResponse, delivered: &mut i64) -> bool {
+fn drop_delivered_events(response: &mut WatchResponse, delivered: &mut i64) -> bool {
     let last = response
         .events
         .last()
         .and_then(|event| event.kv.as_ref())
         .map(|kv| kv.mod_revision);
     let revision = last.unwrap_or(response.header.unwrap_or_default().revision);
-    response
-        .events
-        .retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision > *delivered));
+    response.events.retain(|event| {
+        event
+            .kv
+            .as_ref()
+            .is_some_and(|kv| kv.mod_revision > *delivered)
+    });
     let is_new = revision > *delivered || last.is_none() && revision == *delivered;
     *delivered = revision.max(*delivered);
     is_new
 }
 
 /// Broadcasts responses until the watch ends or its last watcher leaves.
-async fn publish(mut call: RelayedCall, feed: Feed) {
+async fn broadcast_responses(mut call: RelayedCall, feed: SharedWatchSender) {
     loop {
         let response = tokio::select! {
-            message = next(&mut call) => message.and_then(decode::<WatchResponse>),
+            message = receive_response(&mut call) => message.and_then(decode::<WatchResponse>),
             () = feed.closed() => return,
         };
         let continues = response.as_ref().is_ok_and(|response| !response.canceled);
@@ -279,7 +302,7 @@ async fn publish(mut call: RelayedCall, feed: Feed) {
     }
 }
 
-fn ask(call: &mut RelayedCall, request: RequestUnion) -> Result<(), Status> {
+fn send_watch_request(call: &mut RelayedCall, request: RequestUnion) -> Result<(), Status> {
     call.send(
         &WatchRequest {
             request_union: Some(request),
@@ -287,10 +310,10 @@ fn ask(call: &mut RelayedCall, request: RequestUnion) -> Result<(), Status> {
         .encode_to_vec(),
         false,
     )
-    .map_err(status)
+    .map_err(to_server_status)
 }
 
-fn empty(header: ResponseHeader) -> WatchResponse {
+fn empty_response(header: ResponseHeader) -> WatchResponse {
     WatchResponse {
         header: Some(header),
         ..Default::default()

@@ -12,34 +12,34 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{Clock, Member};
-use kvorum_config::Span;
+use super::{MemberHandle, MonotonicClock};
+use kvorum_config::GoDuration;
 
 /// Compacts according to `retention` until the member stops.
-pub async fn run(member: Member, retention: Retention) {
-    let clock = Clock::start();
-    let revision = |member: &Member| member.read_view().keys.current_revision();
+pub async fn run_auto_compaction(member: MemberHandle, retention: Retention) {
+    let clock = MonotonicClock::start();
+    let revision = |member: &MemberHandle| member.read_view().keys.current_revision();
     let mut machine = AutoCompaction::new(retention, clock.now(), revision(&member));
     while !member.is_stopping() {
         let Some(deadline) = machine.deadline() else {
             return;
         };
-        sleep(clock.until(deadline)).await;
+        sleep(clock.duration_until(deadline)).await;
         let target = machine.step(clock.now(), revision(&member), member.is_leader());
         if let Some(target) = target {
-            let succeeded = compact(&member, retention, target).await;
-            machine.done(clock.now(), target, succeeded, revision(&member));
+            let succeeded = compact_and_log(&member, retention, target).await;
+            machine.on_compaction_finished(clock.now(), target, succeeded, revision(&member));
         }
     }
 }
 
 /// Returns whether the history up to `revision` is now compacted.
-async fn compact(member: &Member, retention: Retention, revision: i64) -> bool {
+async fn compact_and_log(member: &MemberHandle, retention: Retention, revision: i64) -> bool {
     let started = Instant::now();
     match retention {
         Retention::Time(period) => info!(
             revision,
-            "compact-period" = %Span::from(period),
+            "compact-period" = %GoDuration::from(period),
             "starting auto periodic compaction"
         ),
         Retention::Revisions(kept) => info!(
@@ -48,14 +48,14 @@ async fn compact(member: &Member, retention: Retention, revision: i64) -> bool {
             "starting auto revision compaction"
         ),
     }
-    let outcome = propose(member, revision).await;
-    let took = Span::from(started.elapsed());
-    let retry = Span::from(retention.interval());
+    let outcome = propose_compaction(member, revision).await;
+    let took = GoDuration::from(started.elapsed());
+    let retry = GoDuration::from(retention.sample_interval());
     match (retention, outcome) {
         // `Compacted` means that a client got there first.
         (Retention::Time(period), Ok(()) | Err(RequestError::Compacted { .. })) => info!(
             revision,
-            "compact-period" = %Span::from(period),
+            "compact-period" = %GoDuration::from(period),
             took = %took,
             "completed auto periodic compaction"
         ),
@@ -68,7 +68,7 @@ async fn compact(member: &Member, retention: Retention, revision: i64) -> bool {
         (Retention::Time(period), Err(error)) => {
             warn!(
                 revision,
-                "compact-period" = %Span::from(period),
+                "compact-period" = %GoDuration::from(period),
                 "retry-interval" = %retry,
                 %error,
                 "failed auto periodic compaction"
@@ -89,7 +89,7 @@ async fn compact(member: &Member, retention: Retention, revision: i64) -> bool {
     true
 }
 
-async fn propose(member: &Member, revision: i64) -> Result<(), RequestError> {
+async fn propose_compaction(member: &MemberHandle, revision: i64) -> Result<(), RequestError> {
     let request = CompactionRequest {
         revision,
         physical: false,

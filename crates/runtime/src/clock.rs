@@ -6,11 +6,11 @@ use kvorum_proto::ids::Moment;
 
 /// Converts monotonic time into [`Moment`]s since process start.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock {
+pub struct MonotonicClock {
     origin: Instant,
 }
 
-impl Clock {
+impl MonotonicClock {
     /// Creates a clock with the current instant as its origin.
     #[must_use]
     pub fn start() -> Self {
@@ -27,7 +27,7 @@ impl Clock {
 
     /// Returns the time left until `moment`, or zero if it has passed.
     #[must_use]
-    pub fn until(&self, moment: Moment) -> Duration {
+    pub fn duration_until(&self, moment: Moment) -> Duration {
         moment.since(self.now())
     }
 }

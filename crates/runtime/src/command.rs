@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
 use kvorum_member::checkpoint;
-use kvorum_member::consensus::Status;
+use kvorum_member::consensus::RaftStatus;
 use kvorum_member::core::{self, Core};
 use kvorum_member::lease;
 use kvorum_proto::ids::{LeaseId, RequestId};
 use kvorum_proto::raftpb;
-use kvorum_storage::wal::Job;
+use kvorum_storage::wal::WalJob;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::waiters::{LeaseWaiter, Proposed, ReadWaiter};
+use crate::waiters::{LeaseWaiter, PendingProposal, ReadIndexCallback};
 
 /// Largest batch handled inline. Above it, the core thread hands the write to the WAL thread, and workers do
 /// not drive the state machines themselves.
@@ -22,16 +22,16 @@ pub(super) const INLINE_COMMANDS_MAX: usize = 8;
 const INLINE_BYTES_MAX: usize = 96 << 10;
 
 /// A command for the core thread.
-pub(super) enum Command {
+pub(super) enum CoreCommand {
     /// The commands from one turn of a connection, in order.
-    Many(Vec<Command>),
+    Batch(Vec<CoreCommand>),
     /// Propose a request.
     Propose {
         id: RequestId,
         /// The encoded request.
         data: Bytes,
         /// Receives the result.
-        proposed: Proposed,
+        pending: PendingProposal,
     },
     /// Change the membership.
     ProposeChange {
@@ -39,36 +39,36 @@ pub(super) enum Command {
         /// Carries the same `id`.
         change: raftpb::ConfChange,
         /// Receives the result.
-        proposed: Proposed,
+        pending: PendingProposal,
     },
     /// A Raft message from a peer.
     Message {
         message: Box<raftpb::Message>,
         /// Queue capacity, released once the state machines have the message.
-        room: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     },
     /// A peer or disk event for the state machines.
-    Input(core::Input),
+    Input(core::CoreInput),
     /// A peer reports that this member was removed.
     Removed,
     /// Confirm a linearizable read.
-    Read(ReadWaiter),
+    Read(ReadIndexCallback),
     /// Renew a lease or query its remaining TTL.
     Lease {
         id: LeaseId,
-        ask: LeaseQuestion,
-        then: LeaseWaiter,
+        make_input: LeaseInputFn,
+        waiter: LeaseWaiter,
     },
     /// Run a callback with read access to the state machines.
     Inspect(InspectFn),
     /// Return unused space to the file system.
     Defragment(Box<dyn FnOnce() + Send>),
     /// A WAL job has finished.
-    JobDone(Job),
+    WalJobDone(WalJob),
     /// A checkpoint job has finished.
-    StateDone(checkpoint::Done),
+    CheckpointJobDone(checkpoint::StateJobDone),
     /// The disk has failed; the process must stop.
-    Failed(String),
+    DiskFailed(String),
     /// Recompute the next deadline.
     Wake,
     /// Stop the thread.
@@ -76,41 +76,41 @@ pub(super) enum Command {
 }
 
 /// A callback that reads the state machines between two steps.
-pub(super) type InspectFn = Box<dyn FnOnce(&Core, Status) + Send>;
+pub(super) type InspectFn = Box<dyn FnOnce(&Core, RaftStatus) + Send>;
 
 /// Builds the state machine input for a lease request.
-pub(crate) type LeaseQuestion = fn(lease::Token, LeaseId) -> core::Input;
+pub(crate) type LeaseInputFn = fn(lease::LeaseRequestToken, LeaseId) -> core::CoreInput;
 
-impl Command {
+impl CoreCommand {
     /// Fails the command's waiters because the member is stopping.
-    pub(super) fn refuse(self) {
+    pub(super) fn reject_as_stopped(self) {
         match self {
-            Self::Many(commands) => commands.into_iter().for_each(Self::refuse),
-            Self::Propose { proposed: pending, .. } | Self::ProposeChange { proposed: pending, .. } => {
-                pending.waiter.refuse(RequestError::Stopped);
+            Self::Batch(commands) => commands.into_iter().for_each(Self::reject_as_stopped),
+            Self::Propose { pending, .. } | Self::ProposeChange { pending, .. } => {
+                pending.waiter.send_error(RequestError::Stopped);
             }
             Self::Read(waiter) => waiter(Err(RequestError::Stopped)),
-            Self::Lease { then: waiter, .. } => waiter.take(Err(RequestError::Stopped)),
+            Self::Lease { waiter, .. } => waiter.deliver_result(Err(RequestError::Stopped)),
             Self::Inspect(_)
             | Self::Message { .. }
             | Self::Input(_)
             | Self::Removed
             | Self::Defragment(_)
-            | Self::JobDone(_)
-            | Self::StateDone(_)
-            | Self::Failed(_)
+            | Self::WalJobDone(_)
+            | Self::CheckpointJobDone(_)
+            | Self::DiskFailed(_)
             | Self::Wake
             | Self::Stop => {}
         }
     }
 
     /// Whether a worker may execute this itself. True for small batches of common client requests.
-    pub(super) fn is_short(&self) -> bool {
+    pub(super) fn can_run_inline(&self) -> bool {
         match self {
-            Self::Many(commands) => {
+            Self::Batch(commands) => {
                 commands.len() <= INLINE_COMMANDS_MAX
-                    && commands.iter().all(Self::is_short)
-                    && commands.iter().map(Self::bytes).sum::<usize>() <= INLINE_BYTES_MAX
+                    && commands.iter().all(Self::can_run_inline)
+                    && commands.iter().map(Self::proposal_bytes).sum::<usize>() <= INLINE_BYTES_MAX
             }
             Self::Propose { data, .. } => data.len() <= INLINE_BYTES_MAX,
             Self::Read(_) | Self::Lease { .. } => true,
@@ -119,9 +119,9 @@ impl Command {
     }
 
     /// Approximate number of bytes that this appends to the log.
-    fn bytes(&self) -> usize {
+    fn proposal_bytes(&self) -> usize {
         match self {
-            Self::Many(commands) => commands.iter().map(Self::bytes).sum(),
+            Self::Batch(commands) => commands.iter().map(Self::proposal_bytes).sum(),
             Self::Propose { data, .. } => data.len(),
             _ => 0,
         }

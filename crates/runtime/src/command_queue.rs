@@ -4,23 +4,23 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 
-use super::command::Command;
-use super::turn::SpareLists;
+use super::command::CoreCommand;
+use super::turn::CommandListPool;
 
 /// Accepts commands from any thread while the core thread is running.
 #[derive(Default)]
 pub(super) struct CommandQueue {
     /// Set once, when the core thread starts.
-    sender: OnceLock<Sender<Command>>,
+    sender: OnceLock<Sender<CoreCommand>>,
     /// Number of commands queued or being executed.
     unfinished: AtomicUsize,
     is_closed: AtomicBool,
-    spare_lists: SpareLists,
+    list_pool: CommandListPool,
 }
 
 impl CommandQueue {
     /// Starts accepting commands.
-    pub(super) fn open(&self, sender: Sender<Command>) {
+    pub(super) fn open(&self, sender: Sender<CoreCommand>) {
         // Called once.
         let _ = self.sender.set(sender);
     }
@@ -36,13 +36,13 @@ impl CommandQueue {
     }
 
     /// Queues a command, or rejects it if the core thread is not running.
-    pub(super) fn send(&self, command: Command) {
+    pub(super) fn send(&self, command: CoreCommand) {
         let Some(sender) = self.sender.get().filter(|_| !self.is_closed()) else {
-            return command.refuse();
+            return command.reject_as_stopped();
         };
         self.unfinished.fetch_add(1, Ordering::AcqRel);
         if let Err(refused) = sender.send(command) {
-            refused.0.refuse();
+            refused.0.reject_as_stopped();
         }
     }
 
@@ -52,12 +52,12 @@ impl CommandQueue {
     }
 
     /// Records that the core thread has executed `count` commands.
-    pub(super) fn finished(&self, count: usize) {
+    pub(super) fn mark_finished(&self, count: usize) {
         self.unfinished.fetch_sub(count, Ordering::AcqRel);
     }
 
     /// Reusable lists for the commands of a connection's turn.
-    pub(super) fn spare_lists(&self) -> &SpareLists {
-        &self.spare_lists
+    pub(super) fn list_pool(&self) -> &CommandListPool {
+        &self.list_pool
     }
 }

@@ -16,37 +16,39 @@ use std::time::{Duration, Instant};
 use kvorum_member::apply::{ClusterState, RequestError};
 use kvorum_member::checkpoint;
 use kvorum_member::consensus::{Proposal, ReadToken};
-use kvorum_member::core::{self, Core, Machine};
+use kvorum_member::core::{self, Core, StateMachineKind};
 use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, Moment, RequestId};
 use tracing::{error, warn};
 
-use super::command::Command;
+use super::checkpoint_threads::CheckpointThreads;
+use super::command::CoreCommand;
 use super::command_queue::CommandQueue;
-use super::disk::DiskThreads;
-use super::heartbeats::Heartbeats;
-use super::peer::Links;
-use super::slices::Slices;
-use super::state_disk::StateThreads;
-use super::waiters::{LeaseWaiter, NumberMap, Proposed, ReadWaiter, Waiters};
-use super::{Clock, PublishedState, measure, timeouts};
+use super::compaction_pacer::CompactionPacer;
+use super::heartbeats::LateHeartbeatDetector;
+use super::peer::PeerLinks;
+use super::waiters::{
+    ExpiringWaiters, LeaseWaiter, PendingProposal, ReadIndexCallback, SequentialIdMap,
+};
+use super::wal_threads::WalThreads;
+use super::{MonotonicClock, PublishedState, measure, timeouts};
 
 /// How long a removed member keeps talking to its peers.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `applyEntryNormal` and `stopWithDelay`.
 const REMOVED_STOP_DELAY: Duration = Duration::from_secs(1);
 
 /// While the average WAL write takes longer than this, only the core thread drives the state machines.
-pub(super) const WRITE_MAX: Duration = Duration::from_millis(4);
+pub(super) const INLINE_WRITE_LATENCY_MAX: Duration = Duration::from_millis(4);
 
 /// Maximum number of commands per iteration.
 const BATCH_COMMANDS_MAX: usize = 4096;
 
 /// How often the segment and checkpoint metrics are refreshed.
-const FILES_MEASURE_PAUSE: Duration = Duration::from_secs(1);
+const FILE_METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Intervals, timeouts and batch sizes of the core thread.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct CoreSettings {
     /// The Raft tick interval (`--heartbeat-interval`).
     pub tick: Duration,
     /// The request timeout: 5 s plus two election timeouts.
@@ -58,7 +60,7 @@ pub struct Settings {
     /// Records visited per compaction step (`--compaction-batch-limit`).
     pub compaction_step_records: usize,
     /// Decides when to write a checkpoint.
-    pub checkpoint: checkpoint::Policy,
+    pub checkpoint: checkpoint::CheckpointPolicy,
     /// Slower applies are logged (`--warning-apply-duration`). Zero logs all of them.
     pub warning_apply_duration: Duration,
 }
@@ -67,9 +69,9 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
     /// A shutdown was requested.
-    Asked,
+    Requested,
     /// An invariant was violated or the disk failed.
-    Broken(String),
+    Fatal(String),
     /// This member was removed from the cluster.
     Removed,
 }
@@ -79,42 +81,42 @@ pub(super) struct CoreThread {
     core: Core,
     published: Arc<PublishedState>,
     queue: Arc<CommandQueue>,
-    links: Links,
-    clock: Clock,
-    settings: Settings,
-    disks: DiskThreads,
-    state: StateThreads,
+    links: PeerLinks,
+    clock: MonotonicClock,
+    settings: CoreSettings,
+    wal_threads: WalThreads,
+    checkpoint_threads: CheckpointThreads,
     proposals: Vec<Proposal>,
-    waiters: Waiters<RequestId, Proposed>,
-    snapshot_came: Moment,
-    reads: Waiters<ReadToken, ReadWaiter>,
-    leases: NumberMap<lease::Token, LeaseWaiter>,
+    waiters: ExpiringWaiters<RequestId, PendingProposal>,
+    last_snapshot_received_at: Moment,
+    reads: ExpiringWaiters<ReadToken, ReadIndexCallback>,
+    leases: SequentialIdMap<lease::LeaseRequestToken, LeaseWaiter>,
     next_token: u64,
     next_tick: Moment,
-    compaction: Slices,
+    compaction: CompactionPacer,
     leader: MemberId,
     /// When this member learned of the latest leader.
-    elected: Option<Instant>,
-    heartbeats: Heartbeats,
+    leader_elected_at: Option<Instant>,
+    heartbeats: LateHeartbeatDetector,
     /// The cluster state last exported to the metrics.
-    measured: Option<Arc<ClusterState>>,
+    last_reported_cluster: Option<Arc<ClusterState>>,
     /// No peer depends on this member's messages, so it may block on its disk.
-    alone: bool,
-    taken: usize,
+    has_no_peers: bool,
+    commands_in_iteration: usize,
     /// Whether this iteration has already written a WAL group on this thread.
-    wrote_here: bool,
+    wrote_inline: bool,
     /// The core thread's next scheduled wakeup.
     sleeps_until: Moment,
-    times: measure::Times,
-    baseline: Option<measure::Baseline>,
+    request_histograms: measure::RequestHistograms,
+    baseline: Option<measure::CounterBaseline>,
     /// When the last checkpoint became durable; initially the start time.
-    checkpoint_at: Moment,
-    next_files_measure: Moment,
+    last_checkpoint_at: Moment,
+    next_file_metrics_at: Moment,
     /// When the running compaction took its first step.
     compacting_since: Option<Instant>,
     stop: Option<StopReason>,
-    removed_at: Option<Moment>,
-    roster_changed: bool,
+    stop_after_removal_at: Option<Moment>,
+    membership_changed: bool,
     /// Peers for which a message was dropped in this iteration.
     unreachable: BTreeSet<MemberId>,
 }
@@ -124,13 +126,14 @@ impl CoreThread {
     pub(super) fn new(
         mut core: Core,
         (published, queue): (Arc<PublishedState>, Arc<CommandQueue>),
-        links: Links,
-        clock: Clock,
-        settings: Settings,
-        (wal_threads, checkpoint_threads): (DiskThreads, StateThreads),
+        links: PeerLinks,
+        clock: MonotonicClock,
+        settings: CoreSettings,
+        (wal_threads, checkpoint_threads): (WalThreads, CheckpointThreads),
     ) -> Self {
-        let compaction = Slices::new(settings.compaction_step_records, settings.compaction_pause);
-        core.set_compact_step(compaction.records());
+        let compaction =
+            CompactionPacer::new(settings.compaction_step_records, settings.compaction_pause);
+        core.set_compaction_step_records(compaction.records_per_slice());
         core.set_checkpoint_policy(settings.checkpoint);
         Self {
             core,
@@ -139,106 +142,106 @@ impl CoreThread {
             links,
             clock,
             settings,
-            disks: wal_threads,
-            state: checkpoint_threads,
+            wal_threads,
+            checkpoint_threads,
             proposals: Vec::new(),
-            waiters: Waiters::default(),
-            snapshot_came: Moment::default(),
-            reads: Waiters::default(),
-            leases: NumberMap::default(),
+            waiters: ExpiringWaiters::default(),
+            last_snapshot_received_at: Moment::default(),
+            reads: ExpiringWaiters::default(),
+            leases: SequentialIdMap::default(),
             next_token: 0,
             next_tick: clock.now() + settings.tick,
             compaction,
             leader: MemberId(0),
-            elected: None,
-            heartbeats: Heartbeats::default(),
-            measured: None,
-            alone: false,
-            taken: 0,
-            wrote_here: false,
+            leader_elected_at: None,
+            heartbeats: LateHeartbeatDetector::default(),
+            last_reported_cluster: None,
+            has_no_peers: false,
+            commands_in_iteration: 0,
+            wrote_inline: false,
             sleeps_until: Moment::default(),
-            times: measure::Times::default(),
+            request_histograms: measure::RequestHistograms::default(),
             baseline: None,
-            checkpoint_at: clock.now(),
-            next_files_measure: Moment::default(),
+            last_checkpoint_at: clock.now(),
+            next_file_metrics_at: Moment::default(),
             compacting_since: None,
             stop: None,
-            removed_at: None,
-            roster_changed: true,
+            stop_after_removal_at: None,
+            membership_changed: true,
             unreachable: BTreeSet::new(),
         }
     }
 
     /// Runs the first iteration and returns how long to sleep, or `None` to stop.
-    pub(super) fn begin(&mut self) -> Option<Duration> {
-        self.turn();
-        self.rest()
+    pub(super) fn run_first_iteration(&mut self) -> Option<Duration> {
+        self.drive_state_machines();
+        self.schedule_next_wakeup()
     }
 
     /// Runs one iteration on `first` and the commands queued after it. Returns the number of commands
     /// dequeued.
-    pub(super) fn turn_for_queue(
+    pub(super) fn process_queued_commands(
         &mut self,
-        first: Option<Command>,
-        commands: &Receiver<Command>,
+        first: Option<CoreCommand>,
+        commands: &Receiver<CoreCommand>,
     ) -> usize {
-        self.taken = 0;
+        self.commands_in_iteration = 0;
         let now = self.clock.now();
         let (mut next, mut received) = (first, 0);
         while let Some(command) = next {
             received += 1;
-            self.take(command, now);
-            next = if self.taken < BATCH_COMMANDS_MAX {
+            self.handle_command(command, now);
+            next = if self.commands_in_iteration < BATCH_COMMANDS_MAX {
                 commands.try_recv().ok()
             } else {
                 None
             };
         }
-        self.turn();
+        self.drive_state_machines();
         received
     }
 
     /// Whether a worker may drive the state machines, which requires that no step can take long.
-    pub(super) fn may_be_turned_by_workers(&self) -> bool {
-        self.alone
+    pub(super) fn allows_inline_execution(&self) -> bool {
+        self.has_no_peers
             && self.stop.is_none()
-            && !self.core.apply().compaction_pending()
-            && self.disks.load().latency().present() <= WRITE_MAX
+            && !self.core.applied_state().compaction_pending()
+            && self.wal_threads.wal_load().latency().recent_average() <= INLINE_WRITE_LATENCY_MAX
     }
 
     /// Runs one iteration on a worker thread. Returns whether the core thread must be woken.
-    pub(super) fn turn_for_worker(&mut self, command: Command) -> bool {
-        self.taken = 0;
+    pub(super) fn process_command_inline(&mut self, command: CoreCommand) -> bool {
+        self.commands_in_iteration = 0;
         let now = self.clock.now();
-        self.take(command, now);
-        self.turn();
-        self.stop.is_some() || self.next_end() < self.sleeps_until
+        self.handle_command(command, now);
+        self.drive_state_machines();
+        self.stop.is_some() || self.next_deadline() < self.sleeps_until
     }
 
     /// Returns how long the core thread may sleep if no command arrives, or `None` if it must stop.
-    pub(crate) fn rest(&mut self) -> Option<Duration> {
-        self.sleeps_until = self.next_end();
-        let sleep = self.clock.until(self.sleeps_until);
+    pub(crate) fn schedule_next_wakeup(&mut self) -> Option<Duration> {
+        self.sleeps_until = self.next_deadline();
+        let sleep = self.clock.duration_until(self.sleeps_until);
         self.stop.is_none().then_some(sleep)
     }
 
-    fn next_end(&self) -> Moment {
+    fn next_deadline(&self) -> Moment {
         // Even without ticks, wake up to refresh time-based metrics such as the checkpoint age.
         let mut next = match self.core.needs_ticks() {
             true => self.next_tick,
-            false => self.next_files_measure,
+            false => self.next_file_metrics_at,
         };
         let compaction = self
             .core
-            .apply()
+            .applied_state()
             .compaction_pending()
-            .then_some(self.compaction.next());
+            .then_some(self.compaction.next_slice_at());
         let deadlines = [
             self.core.foreground_deadline(),
             compaction,
-            self.waiters.next_end(),
-            self.reads.next_end(),
-            self.removed_at,
+            self.waiters.next_deadline(),
+            self.reads.next_deadline(),
+            self.stop_after_removal_at,
         ];
         for deadline in deadlines.into_iter().flatten() {
             next = next.min(deadline);
@@ -246,152 +249,162 @@ impl CoreThread {
         next
     }
 
-    fn take(&mut self, command: Command, now: Moment) {
-        self.taken += 1;
+    fn handle_command(&mut self, command: CoreCommand, now: Moment) {
+        self.commands_in_iteration += 1;
         match command {
-            Command::Many(mut commands) => {
+            CoreCommand::Batch(mut commands) => {
                 for command in commands.drain(..) {
-                    self.take(command, now);
+                    self.handle_command(command, now);
                 }
-                self.queue.spare_lists().put_back(commands);
+                self.queue.list_pool().put_back(commands);
             }
-            Command::Propose { id, data, proposed: pending } => {
+            CoreCommand::Propose { id, data, pending } => {
                 self.waiters
                     .add(id, pending, now + self.settings.request_timeout);
                 self.proposals.push(Proposal { id, data });
             }
-            Command::ProposeChange {
+            CoreCommand::ProposeChange {
                 id,
                 change,
-                proposed: pending,
+                pending,
             } => {
                 let deadline = now + self.settings.request_timeout;
                 self.waiters.add(id, pending, deadline);
-                self.core.input(core::Input::ProposeConfChange(change));
+                self.core.input(core::CoreInput::ProposeConfChange(change));
             }
-            Command::Message { message, room: permit } => {
+            CoreCommand::Message { message, permit } => {
                 if self.published.is_leader() {
-                    self.published.latency().received(&message, Instant::now());
+                    self.published
+                        .leader_latency()
+                        .on_message_received(&message, Instant::now());
                 }
                 if message.r#type() == kvorum_proto::raftpb::MessageType::MsgApp {
                     self.published.metrics().appends_received.increment();
                 }
-                self.core.input(core::Input::Message(message));
+                self.core.input(core::CoreInput::Message(message));
                 drop(permit);
             }
-            Command::Input(input) => {
-                if matches!(input, core::Input::Snapshot { .. }) {
-                    self.snapshot_came = now;
+            CoreCommand::Input(input) => {
+                if matches!(input, core::CoreInput::Snapshot { .. }) {
+                    self.last_snapshot_received_at = now;
                 }
                 self.core.input(input);
             }
-            Command::Removed => self.removed(),
-            Command::Read(waiter) => {
-                let token = ReadToken(self.token());
+            CoreCommand::Removed => self.schedule_stop_after_removal(),
+            CoreCommand::Read(waiter) => {
+                let token = ReadToken(self.allocate_token());
                 self.reads
                     .add(token, waiter, now + self.settings.request_timeout);
-                self.core.input(core::Input::Read(token));
+                self.core.input(core::CoreInput::Read(token));
             }
-            Command::Lease { id, ask: make_input, then: waiter } => {
-                let token = lease::Token(self.token());
+            CoreCommand::Lease {
+                id,
+                make_input,
+                waiter,
+            } => {
+                let token = lease::LeaseRequestToken(self.allocate_token());
                 self.leases.insert(token, waiter);
                 self.core.input(make_input(token, id));
             }
-            Command::Inspect(inspect) => inspect(&self.core, self.core.status()),
-            Command::Defragment(waiter) => {
-                self.core.input(core::Input::Defragment);
-                self.turn();
+            CoreCommand::Inspect(inspect) => inspect(&self.core, self.core.status()),
+            CoreCommand::Defragment(waiter) => {
+                self.core.input(core::CoreInput::Defragment);
+                self.drive_state_machines();
                 waiter();
             }
-            Command::StateDone(done) => self.core.input(core::Input::StateDone(done)),
-            Command::JobDone(job) => self.job_done(job),
-            Command::Failed(reason) => self.broken(reason),
-            Command::Wake => {}
-            Command::Stop => self.stop = self.stop.take().or(Some(StopReason::Asked)),
+            CoreCommand::CheckpointJobDone(done) => {
+                self.core.input(core::CoreInput::StateDone(done))
+            }
+            CoreCommand::WalJobDone(job) => self.on_wal_job_done(job),
+            CoreCommand::DiskFailed(reason) => self.stop_with_fatal_error(reason),
+            CoreCommand::Wake => {}
+            CoreCommand::Stop => self.stop = self.stop.take().or(Some(StopReason::Requested)),
         }
     }
 
-    fn token(&mut self) -> u64 {
+    fn allocate_token(&mut self) -> u64 {
         self.next_token += 1;
         self.next_token
     }
 
-    fn turn(&mut self) {
-        self.wrote_here = false;
+    fn drive_state_machines(&mut self) {
+        self.wrote_inline = false;
         let now = self.clock.now();
         if !self.proposals.is_empty() {
             self.core.propose(&mut self.proposals);
         }
-        self.tick(now);
-        while let Some(machine) = self.next_machine(now) {
-            if machine == Machine::Compaction {
-                self.compact(now);
+        self.tick_if_due(now);
+        while let Some(machine) = self.next_ready_machine(now) {
+            if machine == StateMachineKind::Compaction {
+                self.run_compaction_step(now);
                 continue;
             }
             let started = Instant::now();
             self.core.step(machine, now);
-            self.carry_out(machine, started, started.elapsed());
+            self.finish_machine_step(machine, started, started.elapsed());
         }
-        self.follow_roster();
-        self.expire(now);
-        self.end_if_removed(now);
-        self.measure();
+        self.sync_peers_with_membership();
+        self.time_out_expired_requests(now);
+        self.stop_if_removed(now);
+        self.update_metrics();
     }
 
-    fn compact(&mut self, now: Moment) {
+    fn run_compaction_step(&mut self, now: Moment) {
         let started = Instant::now();
-        let before = self.core.apply().counts().compacted_records;
-        self.core.step(Machine::Compaction, now);
+        let before = self.core.applied_state().store_counters().compacted_records;
+        self.core.step(StateMachineKind::Compaction, now);
         let elapsed = started.elapsed();
         self.compacting_since.get_or_insert(started);
-        self.carry_out(Machine::Compaction, started, elapsed);
-        measure::compaction_step(self.published.metrics(), elapsed);
-        let removed = self.core.apply().counts().compacted_records - before;
-        self.compaction.done(self.clock.now(), removed);
+        self.finish_machine_step(StateMachineKind::Compaction, started, elapsed);
+        measure::record_compaction_step(self.published.metrics(), elapsed);
+        let removed = self.core.applied_state().store_counters().compacted_records - before;
+        self.compaction
+            .schedule_next_slice(self.clock.now(), removed);
     }
 
-    fn measure(&mut self) {
+    fn update_metrics(&mut self) {
         let metrics = self.published.metrics();
-        measure::standing(metrics, &self.core, self.waiters.len());
-        self.measure_cluster();
+        measure::update_raft_and_store_gauges(metrics, &self.core, self.waiters.len());
+        self.report_cluster_changes();
         let metrics = self.published.metrics();
         self.baseline = self
             .baseline
-            .or_else(|| measure::Baseline::take(&self.core));
+            .or_else(|| measure::CounterBaseline::capture_after_replay(&self.core));
         if let Some(baseline) = &self.baseline {
-            measure::done(metrics, &self.core, baseline);
+            measure::update_operation_counters(metrics, &self.core, baseline);
         }
         let now = self.clock.now();
-        if self.next_files_measure <= now {
-            self.next_files_measure = now + FILES_MEASURE_PAUSE;
-            measure::files(metrics, &self.core, now.since(self.checkpoint_at));
+        if self.next_file_metrics_at <= now {
+            self.next_file_metrics_at = now + FILE_METRICS_INTERVAL;
+            measure::update_segment_gauges(metrics, &self.core, now.since(self.last_checkpoint_at));
         }
     }
 
     /// Exports and logs changes to the version, alarms and membership. Skipped during replay, whose states
     /// are outdated.
-    fn measure_cluster(&mut self) {
-        let cluster = self.core.apply().read_view().cluster;
-        let known = self.measured.as_ref();
-        if self.core.replay().is_none() && !known.is_some_and(|known| Arc::ptr_eq(known, &cluster))
+    fn report_cluster_changes(&mut self) {
+        let cluster = self.core.applied_state().read_view().cluster;
+        let known = self.last_reported_cluster.as_ref();
+        if self.core.replay_progress().is_none()
+            && !known.is_some_and(|known| Arc::ptr_eq(known, &cluster))
         {
             let local = self.published.identity().member;
-            measure::cluster(self.published.metrics(), local, &cluster);
-            cluster_log::changed(self.measured.as_deref(), &cluster);
-            self.measured = Some(cluster);
+            measure::update_cluster_gauges(self.published.metrics(), local, &cluster);
+            cluster_log::log_cluster_state_change(self.last_reported_cluster.as_deref(), &cluster);
+            self.last_reported_cluster = Some(cluster);
         }
     }
 
     /// Compaction has the lowest priority and pauses after each step.
-    fn next_machine(&self, now: Moment) -> Option<Machine> {
-        self.core
-            .ready(now)
-            .find(|machine| *machine != Machine::Compaction || self.compaction.next() <= now)
+    fn next_ready_machine(&self, now: Moment) -> Option<StateMachineKind> {
+        self.core.ready_machines(now).find(|machine| {
+            *machine != StateMachineKind::Compaction || self.compaction.next_slice_at() <= now
+        })
     }
 
     /// Ticks missed during a long process pause are not made up, or the member would think it had been
     /// partitioned. The first interval starts when ticks become necessary.
-    fn tick(&mut self, now: Moment) {
+    fn tick_if_due(&mut self, now: Moment) {
         if !self.core.needs_ticks() {
             self.next_tick = now + self.settings.tick;
             return;
@@ -399,16 +412,16 @@ impl CoreThread {
         if now < self.next_tick {
             return;
         }
-        self.core.input(core::Input::Tick);
+        self.core.input(core::CoreInput::Tick);
         self.next_tick = (self.next_tick + self.settings.tick).max(now);
     }
 
-    fn expire(&mut self, now: Moment) {
-        for pending in self.waiters.expired(now) {
-            let error = self.timeout(pending.since);
-            self.leave_unanswered(pending, error);
+    fn time_out_expired_requests(&mut self, now: Moment) {
+        for pending in self.waiters.take_expired(now) {
+            let error = self.timeout_error(pending.received_at);
+            self.fail_proposal(pending, error);
         }
-        for waiter in self.reads.expired(now) {
+        for waiter in self.reads.take_expired(now) {
             self.published.metrics().slow_read_indexes.increment();
             waiter(Err(RequestError::Timeout));
         }
@@ -416,10 +429,10 @@ impl CoreThread {
 
     /// Fails the proposals made before the last received snapshot. Their entries may be covered by it and
     /// never applied locally, so their outcome is unknown.
-    fn answers_lost(&mut self) {
+    fn fail_proposals_predating_snapshot(&mut self) {
         let lost = self
             .waiters
-            .expired(self.snapshot_came + self.settings.request_timeout);
+            .take_expired(self.last_snapshot_received_at + self.settings.request_timeout);
         if !lost.is_empty() {
             let requests = lost.len();
             warn!(
@@ -428,42 +441,50 @@ impl CoreThread {
             );
         }
         for pending in lost {
-            self.leave_unanswered(pending, RequestError::Timeout);
+            self.fail_proposal(pending, RequestError::Timeout);
         }
     }
 
-    fn leave_unanswered(&mut self, pending: Proposed, error: RequestError) {
-        let Proposed {
+    fn fail_proposal(&mut self, pending: PendingProposal, error: RequestError) {
+        let PendingProposal {
             waiter,
             kind,
-            since: received_at,
+            received_at,
         } = pending;
         self.published.metrics().proposals_failed.increment();
-        self.times
-            .requested(self.published.metrics(), kind, false, received_at.elapsed());
-        waiter.refuse(error);
+        self.request_histograms.record_request_duration(
+            self.published.metrics(),
+            kind,
+            false,
+            received_at.elapsed(),
+        );
+        waiter.send_error(error);
     }
 
     /// Picks the error for a timed-out proposal.
-    fn timeout(&self, received_at: Instant) -> RequestError {
+    fn timeout_error(&self, received_at: Instant) -> RequestError {
         let election_timeout = self.settings.election_timeout;
-        timeouts::reason(
+        timeouts::classify_proposal_timeout(
             (&self.published, &self.links),
             received_at,
-            self.elected,
+            self.leader_elected_at,
             election_timeout,
         )
     }
 
     /// The delay lets in-flight messages reach the peers.
-    fn removed(&mut self) {
-        if self.removed_at.is_none() {
-            self.removed_at = Some(self.clock.now() + REMOVED_STOP_DELAY);
+    fn schedule_stop_after_removal(&mut self) {
+        if self.stop_after_removal_at.is_none() {
+            self.stop_after_removal_at = Some(self.clock.now() + REMOVED_STOP_DELAY);
         }
     }
 
-    fn end_if_removed(&mut self, now: Moment) {
-        if self.removed_at.is_some_and(|deadline| deadline <= now) && self.stop.is_none() {
+    fn stop_if_removed(&mut self, now: Moment) {
+        if self
+            .stop_after_removal_at
+            .is_some_and(|deadline| deadline <= now)
+            && self.stop.is_none()
+        {
             warn!(
                 error = "the member has been permanently removed from the cluster",
                 "server error"
@@ -474,56 +495,56 @@ impl CoreThread {
     }
 
     /// Skipped during replay, because past memberships need no links.
-    fn follow_roster(&mut self) {
+    fn sync_peers_with_membership(&mut self) {
         self.unreachable.clear();
-        if !self.roster_changed || self.core.replay().is_some() {
+        if !self.membership_changed || self.core.replay_progress().is_some() {
             return;
         }
-        self.roster_changed = false;
+        self.membership_changed = false;
         let learner = self.published.is_learner();
         self.published
             .metrics()
             .is_learner
             .set(f64::from(u8::from(learner)));
-        let membership = &self.published.read_view().cluster.roster;
-        self.links.follow(membership);
+        let membership = &self.published.read_view().cluster.membership;
+        self.links.sync_with_membership(membership);
         self.published
-            .latency()
-            .retain(|id| membership.member(id).is_some());
+            .leader_latency()
+            .retain_followers(|id| membership.member(id).is_some());
     }
 
-    fn broken(&mut self, reason: String) {
+    fn stop_with_fatal_error(&mut self, reason: String) {
         error!(reason, "stopping the member after a fatal error");
-        self.stop = Some(StopReason::Broken(reason));
+        self.stop = Some(StopReason::Fatal(reason));
     }
 
     /// Fails all pending requests and waits for outstanding WAL writes.
-    pub(super) fn finish(mut self, commands: &Receiver<Command>) -> StopReason {
+    pub(super) fn shut_down(mut self, commands: &Receiver<CoreCommand>) -> StopReason {
         self.queue.close();
         for pending in self.waiters.drain() {
-            pending.waiter.refuse(RequestError::Stopped);
+            pending.waiter.send_error(RequestError::Stopped);
         }
         for waiter in self.reads.drain() {
             waiter(Err(RequestError::Stopped));
         }
         for (_, waiter) in self.leases.drain() {
-            waiter.take(Err(RequestError::Stopped));
+            waiter.deliver_result(Err(RequestError::Stopped));
         }
         while let Ok(command) = commands.try_recv() {
-            command.refuse();
+            command.reject_as_stopped();
         }
-        self.published.watch().stop();
+        self.published.watch_handle().stop();
         // Flush the commit index, so that the next start immediately knows which entries are committed.
-        self.core.input(core::Input::Flush);
-        while let Some(machine) = self.next_machine(self.clock.now()) {
+        self.core.input(core::CoreInput::Flush);
+        while let Some(machine) = self.next_ready_machine(self.clock.now()) {
             self.core.step(machine, self.clock.now());
             while let Some(output) = self.core.take_output() {
-                if let core::Output::Job(job) = output {
-                    self.disks.submit(job);
+                if let core::CoreOutput::Job(job) = output {
+                    self.wal_threads.submit_job(job);
                 }
             }
         }
-        self.disks.join();
-        self.stop.unwrap_or(StopReason::Asked)
+        self.wal_threads.join();
+        self.stop.unwrap_or(StopReason::Requested)
     }
 }

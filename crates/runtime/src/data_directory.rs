@@ -8,8 +8,8 @@
 //!       format           "kvorum-state N": the format of everything below `state`
 //! ```
 //!
-//! Opening takes three idempotent steps: [`identify`] only reads, [`DataDirectory::open`] creates and locks
-//! the directories and reads the format version, and [`DataDirectory::mark_format`] writes the version once
+//! Opening takes three idempotent steps: [`detect_and_log_kind`] only reads, [`DataDirectory::open`] creates and locks
+//! the directories and reads the format version, and [`DataDirectory::write_format_version`] writes the version once
 //! startup is certain to use the directory. A newer format is rejected, so an older release never misreads
 //! it.
 //!
@@ -23,18 +23,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvorum_member::cluster::Version;
-use kvorum_member::official::{self, GivenBack, OfficialError};
-use kvorum_storage::checkpoint::{FORMAT, FORMAT_NAME, FORMAT_WORD, format_mark};
+use kvorum_member::official::{self, ConversionError, MigrationReport};
+use kvorum_storage::checkpoint::{FORMAT, FORMAT_NAME, FORMAT_WORD, format_file_contents};
 use kvorum_storage::vfs::OsVfs;
 
-use kvorum_logging::Line;
+use kvorum_logging::LogLine;
 
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 /// Retry interval while another process holds the lock.
-const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(100);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// One warning every ten seconds.
-const LOCK_TRIES_PER_LINE: u32 = 100;
+const LOCK_RETRIES_PER_WARNING: u32 = 100;
 
 /// Reasons a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,7 @@ pub enum DirectoryError {
 
 /// Whether a data directory is already in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Contents {
+pub enum DataDirectoryKind {
     /// The directory is missing or has no member data.
     Empty,
     /// The directory holds a member's data.
@@ -88,24 +88,26 @@ pub enum Contents {
 ///
 /// # Errors
 /// The directory cannot be listed, or does not belong to a member.
-pub fn identify(directory: &Path) -> Result<Contents, DirectoryError> {
-    let (contents, lines) = look_into(directory)?;
+pub fn detect_and_log_kind(directory: &Path) -> Result<DataDirectoryKind, DirectoryError> {
+    let (contents, lines) = detect_directory_kind(directory)?;
     for line in lines {
         line.write();
     }
     Ok(contents)
 }
 
-fn look_into(directory: &Path) -> Result<(Contents, Vec<Line>), DirectoryError> {
+fn detect_directory_kind(
+    directory: &Path,
+) -> Result<(DataDirectoryKind, Vec<LogLine>), DirectoryError> {
     let path_text = directory.display().to_string();
     let mut lines = Vec::new();
     let (mut member, mut proxy) = (false, false);
-    for name in list(directory)? {
+    for name in sorted_entry_names(directory)? {
         match name.as_str() {
             "member" => member = true,
             "proxy" => proxy = true,
             _ => lines.push(
-                Line::warn("found invalid file under data directory")
+                LogLine::warn("found invalid file under data directory")
                     .field("filename", name)
                     .field("data-dir", path_text.clone()),
             ),
@@ -115,14 +117,18 @@ fn look_into(directory: &Path) -> Result<(Contents, Vec<Line>), DirectoryError> 
         (true, true) => return Err(DirectoryError::Ambiguous),
         (false, true) => return Err(DirectoryError::Proxy),
         (true, false) => (
-            Contents::Member,
+            DataDirectoryKind::Member,
             "server has already been initialized",
             "member",
         ),
-        (false, false) => (Contents::Empty, "Initialize and start etcd server", "empty"),
+        (false, false) => (
+            DataDirectoryKind::Empty,
+            "Initialize and start etcd server",
+            "empty",
+        ),
     };
     lines.push(
-        Line::info(text)
+        LogLine::info(text)
             .field("data-dir", path_text)
             .field("dir-type", kind),
     );
@@ -130,8 +136,8 @@ fn look_into(directory: &Path) -> Result<(Contents, Vec<Line>), DirectoryError> 
 }
 
 /// Returns an empty list if the directory does not exist.
-fn list(directory: &Path) -> Result<Vec<String>, DirectoryError> {
-    let failed = |source| failure("list", directory, source);
+fn sorted_entry_names(directory: &Path) -> Result<Vec<String>, DirectoryError> {
+    let failed = |source| io_error("list", directory, source);
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -169,11 +175,11 @@ impl DataDirectory {
     /// # Errors
     /// The directory cannot be created, written or locked, or has an unknown format.
     pub fn open(directory: &Path) -> Result<Self, DirectoryError> {
-        make_writable(directory)?;
+        ensure_writable_directory(directory)?;
         let member = directory.join("member");
-        make_writable(&member)?;
-        let lock = lock_waiting(&member)?;
-        let format = read_format(&member.join("state").join(FORMAT_NAME))?;
+        ensure_writable_directory(&member)?;
+        let lock = lock_directory_blocking(&member)?;
+        let format = read_format_version(&member.join("state").join(FORMAT_NAME))?;
         Ok(Self {
             member,
             format,
@@ -183,19 +189,19 @@ impl DataDirectory {
 
     /// The member directory.
     #[must_use]
-    pub fn member(&self) -> &Path {
+    pub fn member_path(&self) -> &Path {
         &self.member
     }
 
     /// The checkpoint directory, which may not exist yet.
     #[must_use]
-    pub fn state(&self) -> PathBuf {
+    pub fn state_path(&self) -> PathBuf {
         self.member.join("state")
     }
 
     /// The format version, at most [`FORMAT`], or `None` if none has been written yet.
     #[must_use]
-    pub fn format(&self) -> Option<u32> {
+    pub fn format_version(&self) -> Option<u32> {
         self.format
     }
 
@@ -208,23 +214,27 @@ impl DataDirectory {
     /// Converts the directory for the given etcd version. `log` is the WAL directory.
     ///
     /// # Errors
-    /// See [`official::give_back`].
-    pub fn give_back(self, log: &Path, version: Version) -> Result<GivenBack, OfficialError> {
-        official::give_back(&OsVfs::default(), &self.member, log, version)
+    /// See [`official::to_etcd`].
+    pub fn convert_to_etcd_format(
+        self,
+        log: &Path,
+        version: Version,
+    ) -> Result<MigrationReport, ConversionError> {
+        official::migrate_to_etcd(&OsVfs::default(), &self.member, log, version)
     }
 
     /// Durably records [`FORMAT`] as the format version.
     ///
     /// # Errors
     /// The format file cannot be written.
-    pub fn mark_format(&mut self) -> Result<(), DirectoryError> {
+    pub fn write_format_version(&mut self) -> Result<(), DirectoryError> {
         if self.format == Some(FORMAT) {
             return Ok(());
         }
-        let state = self.state();
-        make_directory(&state)?;
+        let state = self.state_path();
+        create_private_directory(&state)?;
         let (path, temp_path) = (state.join(FORMAT_NAME), state.join("format.tmp"));
-        let failed = |source| failure("write", &path, source);
+        let failed = |source| io_error("write", &path, source);
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -232,12 +242,13 @@ impl DataDirectory {
             .mode(FILE_MODE)
             .open(&temp_path)
             .map_err(failed)?;
-        file.write_all(format_mark().as_bytes()).map_err(failed)?;
+        file.write_all(format_file_contents().as_bytes())
+            .map_err(failed)?;
         file.sync_all().map_err(failed)?;
         fs::rename(&temp_path, &path).map_err(failed)?;
         for directory in [&state, &self.member] {
             let synced = File::open(directory).and_then(|directory| directory.sync_all());
-            synced.map_err(|source| failure("sync", directory, source))?;
+            synced.map_err(|source| io_error("sync", directory, source))?;
         }
         self.format = Some(FORMAT);
         Ok(())
@@ -245,25 +256,25 @@ impl DataDirectory {
 }
 
 /// Creates the directory, or warns if an existing one has the wrong mode. Then checks that it is writable.
-fn make_writable(directory: &Path) -> Result<(), DirectoryError> {
+fn ensure_writable_directory(directory: &Path) -> Result<(), DirectoryError> {
     if directory.exists() {
-        let metadata = fs::metadata(directory).map_err(|e| failure("stat", directory, e))?;
+        let metadata = fs::metadata(directory).map_err(|e| io_error("stat", directory, e))?;
         let mode = metadata.permissions().mode() & 0o777;
         if mode != DIRECTORY_MODE {
-            let shown = format!("d{}", mode_text(mode));
+            let shown = format!("d{}", format_permission_bits(mode));
             let error = format!(
                 "directory {directory:?} exist, but the permission is {shown:?}. The recommended \
                  permission is \"-rwx------\" to prevent possible unprivileged access to the data"
             );
-            Line::warn("check file permission")
+            LogLine::warn("check file permission")
                 .field("error", error)
                 .write();
         }
     } else {
-        make_directory(directory)?;
+        create_private_directory(directory)?;
     }
     let probe = directory.join(".touch");
-    let failed = |source| failure("write to", directory, source);
+    let failed = |source| io_error("write to", directory, source);
     OpenOptions::new()
         .write(true)
         .create(true)
@@ -274,16 +285,16 @@ fn make_writable(directory: &Path) -> Result<(), DirectoryError> {
     fs::remove_file(&probe).map_err(failed)
 }
 
-fn make_directory(directory: &Path) -> Result<(), DirectoryError> {
+fn create_private_directory(directory: &Path) -> Result<(), DirectoryError> {
     DirBuilder::new()
         .recursive(true)
         .mode(DIRECTORY_MODE)
         .create(directory)
-        .map_err(|source| failure("create", directory, source))
+        .map_err(|source| io_error("create", directory, source))
 }
 
 /// Permission bits as `rwxr-xr-x`.
-fn mode_text(mode: u32) -> String {
+fn format_permission_bits(mode: u32) -> String {
     "rwxrwxrwx"
         .chars()
         .zip((0..9).rev())
@@ -292,25 +303,25 @@ fn mode_text(mode: u32) -> String {
 }
 
 /// Locks a directory, waiting for as long as another process holds the lock.
-fn lock_waiting(directory: &Path) -> Result<File, DirectoryError> {
+fn lock_directory_blocking(directory: &Path) -> Result<File, DirectoryError> {
     let mut tries: u32 = 0;
     loop {
         if let Some(lock) = try_lock(directory)? {
             return Ok(lock);
         }
-        if tries.is_multiple_of(LOCK_TRIES_PER_LINE) {
-            Line::warn("data directory is locked by another process; waiting for it to exit")
-                .text("path", directory.display())
+        if tries.is_multiple_of(LOCK_RETRIES_PER_WARNING) {
+            LogLine::warn("data directory is locked by another process; waiting for it to exit")
+                .display_field("path", directory.display())
                 .write();
         }
         tries = tries.wrapping_add(1);
-        std::thread::sleep(LOCK_RETRY_PAUSE);
+        std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
 }
 
 /// Locks a directory unless another process, or another handle of this one, holds the lock.
 fn try_lock(directory: &Path) -> Result<Option<File>, DirectoryError> {
-    let failed = |source| failure("lock", directory, source);
+    let failed = |source| io_error("lock", directory, source);
     let file = File::open(directory).map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
@@ -320,11 +331,11 @@ fn try_lock(directory: &Path) -> Result<Option<File>, DirectoryError> {
 }
 
 /// Returns `None` if the format file does not exist.
-fn read_format(path: &Path) -> Result<Option<u32>, DirectoryError> {
+fn read_format_version(path: &Path) -> Result<Option<u32>, DirectoryError> {
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failure("read", path, error)),
+        Err(error) => return Err(io_error("read", path, error)),
     };
     let found = text
         .strip_suffix('\n')
@@ -345,7 +356,7 @@ fn read_format(path: &Path) -> Result<Option<u32>, DirectoryError> {
     Ok(Some(found))
 }
 
-fn failure(action: &'static str, path: &Path, source: io::Error) -> DirectoryError {
+fn io_error(action: &'static str, path: &Path, source: io::Error) -> DirectoryError {
     DirectoryError::Io {
         action,
         path: path.to_owned(),
@@ -358,70 +369,77 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
-    use super::{Contents, DataDirectory, DirectoryError, FORMAT, look_into, mode_text, try_lock};
+    use super::{
+        DataDirectory, DataDirectoryKind, DirectoryError, FORMAT, detect_directory_kind,
+        format_permission_bits, try_lock,
+    };
     use tempfile::TempDir;
 
     #[test]
-    fn a_new_directory_is_private_and_empty() {
+    fn new_directory_is_private_and_empty() {
         let scratch = TempDir::new().expect("create temp directory");
         let path = scratch.path().join("a/b");
-        let (contents, _) = look_into(&path).expect("inspect missing directory");
-        assert_eq!(contents, Contents::Empty);
+        let (contents, _) = detect_directory_kind(&path).expect("inspect missing directory");
+        assert_eq!(contents, DataDirectoryKind::Empty);
         let directory = DataDirectory::open(&path).expect("open data directory");
-        assert_eq!(directory.format(), None);
-        let mode = fs::metadata(&path).expect("stat directory").permissions().mode() & 0o777;
+        assert_eq!(directory.format_version(), None);
+        let mode = fs::metadata(&path)
+            .expect("stat directory")
+            .permissions()
+            .mode()
+            & 0o777;
         assert_eq!(mode, 0o700);
-        let (contents, _) = look_into(&path).expect("inspect member directory");
-        assert_eq!(contents, Contents::Member);
+        let (contents, _) = detect_directory_kind(&path).expect("inspect member directory");
+        assert_eq!(contents, DataDirectoryKind::Member);
     }
 
     #[test]
-    fn strange_names_are_warned_of() {
+    fn unexpected_file_in_data_directory_logs_warning() {
         let scratch = TempDir::new().expect("create temp directory");
         fs::write(scratch.path().join("notes.txt"), "").expect("write file");
-        let (_, lines) = look_into(scratch.path()).expect("inspect directory");
+        let (_, lines) = detect_directory_kind(scratch.path()).expect("inspect directory");
         assert_eq!(
             lines[0].message(),
             "found invalid file under data directory"
         );
-        assert_eq!(lines[0].value("filename"), Some(&"notes.txt".into()));
+        assert_eq!(lines[0].field_value("filename"), Some(&"notes.txt".into()));
     }
 
     #[test]
-    fn a_directory_of_a_proxy_is_refused() {
+    fn v2_proxy_directory_is_rejected() {
         let scratch = TempDir::new().expect("create temp directory");
         fs::create_dir(scratch.path().join("proxy")).expect("create directory");
         assert!(matches!(
-            look_into(scratch.path()),
+            detect_directory_kind(scratch.path()),
             Err(DirectoryError::Proxy)
         ));
         fs::create_dir(scratch.path().join("member")).expect("create directory");
         assert!(matches!(
-            look_into(scratch.path()),
+            detect_directory_kind(scratch.path()),
             Err(DirectoryError::Ambiguous)
         ));
     }
 
     #[test]
-    fn one_handle_at_a_time_holds_the_lock() {
+    fn directory_lock_is_exclusive() {
         let scratch = TempDir::new().expect("create temp directory");
         let directory = DataDirectory::open(scratch.path()).expect("open data directory");
-        let member = directory.member().to_owned();
+        let member = directory.member_path().to_owned();
         assert!(try_lock(&member).expect("try lock").is_none());
         drop(directory);
         assert!(try_lock(&member).expect("try lock").is_some());
     }
 
     #[test]
-    fn a_newer_format_is_refused_by_its_number() {
+    fn newer_or_malformed_format_version_is_rejected() {
         let scratch = TempDir::new().expect("create temp directory");
         let mut directory = DataDirectory::open(scratch.path()).expect("open data directory");
-        directory.mark_format().expect("write format file");
-        assert_eq!(directory.format(), Some(FORMAT));
-        let format_file = directory.state().join("format");
+        directory.write_format_version().expect("write format file");
+        assert_eq!(directory.format_version(), Some(FORMAT));
+        let format_file = directory.state_path().join("format");
         drop(directory);
         let reopened = DataDirectory::open(scratch.path()).expect("reopen data directory");
-        assert_eq!(reopened.format(), Some(FORMAT));
+        assert_eq!(reopened.format_version(), Some(FORMAT));
         drop(reopened);
         fs::write(&format_file, "kvorum-state 2\n").expect("write format file");
         let error = DataDirectory::open(scratch.path())
@@ -439,7 +457,8 @@ mod tests {
             "kvorum-state 1",
         ] {
             fs::write(&format_file, damaged).expect("write format file");
-            let error = DataDirectory::open(scratch.path()).expect_err("malformed file must be rejected");
+            let error =
+                DataDirectory::open(scratch.path()).expect_err("malformed file must be rejected");
             assert!(
                 matches!(error, DirectoryError::UnreadableFormat { .. }),
                 "{damaged:?}"
@@ -448,11 +467,11 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_the_mark_is_refused_with_its_file() {
+    fn format_file_bit_flips_are_reported_with_path() {
         let scratch = TempDir::new().expect("create temp directory");
         let mut directory = DataDirectory::open(scratch.path()).expect("open data directory");
-        directory.mark_format().expect("write format file");
-        let format_file = directory.state().join("format");
+        directory.write_format_version().expect("write format file");
+        let format_file = directory.state_path().join("format");
         drop(directory);
         let original = fs::read(&format_file).expect("read format file");
         for bit in 0..original.len() * 8 {
@@ -461,17 +480,23 @@ mod tests {
             fs::write(&format_file, &damaged).expect("write format file");
             let opened = DataDirectory::open(scratch.path());
             let Err(error) = opened else {
-                panic!("damaged format file {:?} was accepted", String::from_utf8_lossy(&damaged));
+                panic!(
+                    "damaged format file {:?} was accepted",
+                    String::from_utf8_lossy(&damaged)
+                );
             };
             let error = error.to_string();
-            assert!(error.contains(&format_file.display().to_string()), "{error}");
+            assert!(
+                error.contains(&format_file.display().to_string()),
+                "{error}"
+            );
             assert_eq!(fs::read(&format_file).expect("read format file"), damaged);
         }
     }
 
     #[test]
-    fn modes_are_shown_in_letters() {
-        assert_eq!(mode_text(0o755), "rwxr-xr-x");
-        assert_eq!(mode_text(0o600), "rw-------");
+    fn permission_bits_are_formatted_as_rwx() {
+        assert_eq!(format_permission_bits(0o755), "rwxr-xr-x");
+        assert_eq!(format_permission_bits(0o600), "rw-------");
     }
 }

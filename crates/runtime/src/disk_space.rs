@@ -1,8 +1,8 @@
 //! Monitors free disk space: feeds measurements to [`DiskSpace`], executes its decisions, and logs advice for
 //! the operator.
 
-mod cleaning;
 mod recovery;
+mod segment_cleanup;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,44 +10,46 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_member::core;
-use kvorum_member::disk_space::{DiskSpace, Free, LOOK_PAUSE_MIN, Needs, Step};
-use kvorum_storage::reserve::Reserve;
+use kvorum_member::disk_space::{
+    DiskSpaceTracker, FreeSpace, POLL_INTERVAL_MIN, ReserveAction, SpaceRequirements,
+};
+use kvorum_storage::reserve::DiskReserve;
 use kvorum_storage::vfs::{OsVfs, Vfs as _};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
-use super::Member;
-use cleaning::Cleaner;
-use recovery::Recoverer;
+use super::MemberHandle;
+use recovery::NoSpaceRecoveryDriver;
+use segment_cleanup::RetiredSegmentCleaner;
 
 /// Delay after a failed measurement.
-const UNKNOWN_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How often the low disk space warning is repeated.
-const REMINDER_PAUSE: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Tracks free space on a member's disks.
 #[derive(Debug)]
-pub struct DiskWatch {
-    reserve: Reserve<OsVfs>,
-    state: PathBuf,
+pub struct DiskSpaceMonitor {
+    reserve: DiskReserve<OsVfs>,
+    state_path: PathBuf,
     /// The WAL may be on a separate disk, which has no reserve.
-    log: PathBuf,
-    space: DiskSpace,
+    wal_path: PathBuf,
+    space: DiskSpaceTracker,
     /// Whether the previous run released its reserve because space was low.
-    was_short: bool,
-    free_bytes_before: u64,
+    was_low: bool,
+    previous_free_bytes: u64,
 }
 
 #[derive(Clone, Debug)]
-struct Found {
+struct FreeSpaceSample {
     /// The disk with less free space.
     path: PathBuf,
-    free: Free,
-    needs: Needs,
+    free: FreeSpace,
+    needs: SpaceRequirements,
     is_cleaning_due: bool,
 }
 
-impl DiskWatch {
+impl DiskSpaceMonitor {
     /// Creates the monitor before startup. If the disk is full, releases the reserve so that the member can
     /// start.
     ///
@@ -55,90 +57,95 @@ impl DiskWatch {
     ///
     /// If free space cannot be read, or the reserve cannot be released.
     pub fn open(state: &Path, log: &Path) -> io::Result<Self> {
-        let reserve = Reserve::new(OsVfs::default(), state);
-        let is_held = reserve.is_held()?;
+        let reserve = DiskReserve::new(OsVfs::default(), state);
+        let is_held = reserve.is_allocated()?;
         let mut monitor = Self {
             reserve,
-            state: state.to_owned(),
-            log: log.to_owned(),
-            space: DiskSpace::new(is_held),
-            was_short: !is_held && state.exists(),
-            free_bytes_before: 0,
+            state_path: state.to_owned(),
+            wal_path: log.to_owned(),
+            space: DiskSpaceTracker::new(is_held),
+            was_low: !is_held && state.exists(),
+            previous_free_bytes: 0,
         };
         if is_held {
-            let sample = monitor.measure(0)?;
-            if !sample.free.covers(sample.needs.free) {
-                monitor.look(0)?;
-                monitor.was_short = true;
+            let sample = monitor.measure_free_space(0)?;
+            if !sample.free.is_at_least(sample.needs.free) {
+                monitor.measure_and_adjust_reserve(0)?;
+                monitor.was_low = true;
             }
         }
         Ok(monitor)
     }
 
-    fn measure(&self, stored_bytes: u64) -> io::Result<Found> {
-        let disk = |path: &Path| -> io::Result<(Free, Free)> {
+    fn measure_free_space(&self, stored_bytes: u64) -> io::Result<FreeSpaceSample> {
+        let disk = |path: &Path| -> io::Result<(FreeSpace, FreeSpace)> {
             let (space, inodes) = (
                 OsVfs::default().space(path)?,
                 OsVfs::default().inodes(path)?,
             );
-            let free = Free {
+            let free = FreeSpace {
                 bytes: space.free_bytes,
                 files: inodes.free,
             };
-            let total = Free {
+            let total = FreeSpace {
                 bytes: space.total_bytes,
                 files: inodes.total,
             };
             Ok((free, total))
         };
-        let state = disk(&self.state)?;
+        let state = disk(&self.state_path)?;
         // The WAL directory does not exist before the first start.
-        let log = disk(&self.log).unwrap_or(state);
-        let total = state.1.least(log.1);
-        let needs = Needs::new(total, stored_bytes);
+        let log = disk(&self.wal_path).unwrap_or(state);
+        let total = state.1.fieldwise_min(log.1);
+        let needs = SpaceRequirements::new(total, stored_bytes);
         let is_log = log.0.bytes < state.0.bytes || log.0.files < state.0.files;
-        Ok(Found {
-            path: if is_log { &self.log } else { &self.state }.clone(),
-            free: state.0.least(log.0),
+        Ok(FreeSpaceSample {
+            path: if is_log {
+                &self.wal_path
+            } else {
+                &self.state_path
+            }
+            .clone(),
+            free: state.0.fieldwise_min(log.0),
             needs,
             is_cleaning_due: false,
         })
     }
 
-    fn look(&mut self, stored_bytes: u64) -> io::Result<Found> {
-        let mut sample = self.measure(stored_bytes)?;
-        match self.space.look(sample.free, sample.needs) {
-            Some(Step::Release) => {
+    fn measure_and_adjust_reserve(&mut self, stored_bytes: u64) -> io::Result<FreeSpaceSample> {
+        let mut sample = self.measure_free_space(stored_bytes)?;
+        match self.space.update_free_space(sample.free, sample.needs) {
+            Some(ReserveAction::Release) => {
                 self.reserve.release()?;
-                sample = self.measure(stored_bytes)?;
+                sample = self.measure_free_space(stored_bytes)?;
             }
-            Some(Step::Reserve(bytes)) => {
-                let taken = self.reserve.take(bytes)?;
-                self.space.took(taken);
+            Some(ReserveAction::Reserve(bytes)) => {
+                let taken = self.reserve.try_allocate(bytes)?;
+                self.space.on_reserve_result(taken);
             }
             None => {}
         }
-        sample.is_cleaning_due = self.space.is_cleaning_due(sample.free, sample.needs);
+        sample.is_cleaning_due = self.space.is_cleanup_due(sample.free, sample.needs);
         Ok(sample)
     }
 
-    fn pause(&mut self, sample: &Found) -> Duration {
+    fn next_poll_delay(&mut self, sample: &FreeSpaceSample) -> Duration {
         let free_bytes = sample.free.bytes;
-        let before = std::mem::replace(&mut self.free_bytes_before, free_bytes);
-        match self.space.is_short() {
-            true => LOOK_PAUSE_MIN,
-            false => sample.needs.pause(free_bytes, free_bytes < before),
+        let before = std::mem::replace(&mut self.previous_free_bytes, free_bytes);
+        match self.space.is_low() {
+            true => POLL_INTERVAL_MIN,
+            false => sample.needs.poll_interval(free_bytes, free_bytes < before),
         }
     }
 }
 
 /// Polls free space until the member stops. Uses a dedicated thread, because connections can saturate the
 /// runtime's workers and a disk can fill up within a second.
-pub async fn watch(member: Member, monitor: DiskWatch) {
+pub async fn spawn_monitor_thread(member: MemberHandle, monitor: DiskSpaceMonitor) {
     let runtime = Handle::current();
     let poll = move || {
         let _runtime = runtime.enter();
-        look_until_the_end(&member, monitor);
+        poll_free_space_until_stopped(&member, monitor);
     };
     let thread = thread::Builder::new().name("disk-space".to_owned());
     if let Err(error) = thread.spawn(poll) {
@@ -146,57 +153,62 @@ pub async fn watch(member: Member, monitor: DiskWatch) {
     }
 }
 
-fn look_until_the_end(member: &Member, mut monitor: DiskWatch) {
-    let mut recovery = Recoverer::new(monitor.was_short);
-    let mut cleaner = Cleaner::default();
-    let mut reporter = Reports::default();
+fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMonitor) {
+    let mut recovery = NoSpaceRecoveryDriver::new(monitor.was_low);
+    let mut cleaner = RetiredSegmentCleaner::default();
+    let mut reporter = LowSpaceReporter::default();
     while !member.is_stopping() {
-        let stored_bytes = member.look(|view| view.keys.sizes().total_bytes);
-        let pause = match monitor.look(stored_bytes) {
+        let stored_bytes = member.with_read_view(|view| view.keys.sizes().total_bytes);
+        let pause = match monitor.measure_and_adjust_reserve(stored_bytes) {
             Ok(sample) => {
-                tell_machines(member, &monitor.space, &sample, &mut reporter);
-                reporter.log(&monitor, &sample);
-                monitor.pause(&sample)
+                publish_disk_space_status(member, &monitor.space, &sample, &mut reporter);
+                reporter.log_space_status(&monitor, &sample);
+                monitor.next_poll_delay(&sample)
             }
             Err(error) => {
-                let path = monitor.state.display();
+                let path = monitor.state_path.display();
                 warn!(%path, %error, "cannot read free disk space");
-                UNKNOWN_PAUSE
+                RETRY_DELAY
             }
         };
         if monitor.space.is_tight() {
-            cleaner.clean(member);
+            cleaner.start_cleanup_if_due(member);
         }
-        recovery.look(member, monitor.space.is_short());
+        recovery.check_usage_and_recover(member, monitor.space.is_low());
         thread::sleep(pause);
     }
 }
 
-fn tell_machines(member: &Member, space: &DiskSpace, sample: &Found, reporter: &mut Reports) {
+fn publish_disk_space_status(
+    member: &MemberHandle,
+    space: &DiskSpaceTracker,
+    sample: &FreeSpaceSample,
+    reporter: &mut LowSpaceReporter,
+) {
     let metrics = member.metrics();
     metrics.disk_free.set(sample.free.bytes as f64);
     metrics.disk_reserve.set(space.reserve_bytes() as f64);
-    member.set_disk_short(space.is_short());
+    member.set_disk_space_low(space.is_low());
     let is_tight = space.is_tight();
-    let has_changed = is_tight != reporter.is_tight || space.is_short() != reporter.is_short;
+    let has_changed = is_tight != reporter.is_tight || space.is_low() != reporter.is_low;
     if has_changed || sample.is_cleaning_due {
-        member.tell_machines(core::Input::DiskShort(is_tight));
+        member.send_core_input(core::CoreInput::LowDiskSpace(is_tight));
     }
     reporter.is_tight = is_tight;
 }
 
 /// Remembers the last reported status, to rate-limit warnings.
 #[derive(Debug, Default)]
-struct Reports {
+struct LowSpaceReporter {
     is_tight: bool,
-    is_short: bool,
-    last: Option<Instant>,
+    is_low: bool,
+    last_warning_at: Option<Instant>,
 }
 
-impl Reports {
-    fn log(&mut self, monitor: &DiskWatch, sample: &Found) {
-        let was_low = std::mem::replace(&mut self.is_short, monitor.space.is_short());
-        if !self.is_short {
+impl LowSpaceReporter {
+    fn log_space_status(&mut self, monitor: &DiskSpaceMonitor, sample: &FreeSpaceSample) {
+        let was_low = std::mem::replace(&mut self.is_low, monitor.space.is_low());
+        if !self.is_low {
             if was_low {
                 let free_mb = sample.free.bytes / 1_000_000;
                 info!(path = %sample.path.display(), free_mb, "the disk has enough free space again");
@@ -204,15 +216,15 @@ impl Reports {
             return;
         }
         if self
-            .last
-            .is_some_and(|last| last.elapsed() < REMINDER_PAUSE)
+            .last_warning_at
+            .is_some_and(|last| last.elapsed() < WARNING_INTERVAL)
             && was_low
         {
             return;
         }
-        self.last = Some(Instant::now());
+        self.last_warning_at = Some(Instant::now());
         let path = sample.path.display();
-        let (free, ample) = (sample.free, sample.needs.ample());
+        let (free, ample) = (sample.free, sample.needs.recovery_threshold());
         if free.bytes < ample.bytes {
             let free_mb = free.bytes / 1_000_000;
             let missing_mb = (ample.bytes - free.bytes).div_ceil(1_000_000);

@@ -21,7 +21,7 @@ pub struct LeaderChange {
 
 /// Recent elections, for diagnosis.
 #[derive(Clone, Debug)]
-pub struct Elections {
+pub struct ElectionHistory {
     /// When this member last gained, changed or lost its leader.
     pub since: Instant,
     /// Oldest first. The first leader after a start is not a change.
@@ -31,7 +31,7 @@ pub struct Elections {
     leader_term: Option<Term>,
 }
 
-impl Elections {
+impl ElectionHistory {
     pub(crate) fn new() -> Self {
         Self {
             since: Instant::now(),
@@ -42,7 +42,7 @@ impl Elections {
     }
 
     /// `leader` is 0 if the leader was lost.
-    pub(crate) fn leader_changed(&mut self, leader: MemberId, term: Term) {
+    pub(crate) fn record_leader_change(&mut self, leader: MemberId, term: Term) {
         self.since = Instant::now();
         if leader == MemberId(0) {
             return;
@@ -66,7 +66,7 @@ impl Elections {
 }
 
 /// The candidate that an outgoing message supports.
-pub(crate) fn vote_in(message: &Message) -> Option<MemberId> {
+pub(crate) fn candidate_voted_for(message: &Message) -> Option<MemberId> {
     match message.r#type() {
         MessageType::MsgVote | MessageType::MsgPreVote => Some(MemberId(message.from())),
         MessageType::MsgVoteResp | MessageType::MsgPreVoteResp if !message.reject() => {

@@ -20,28 +20,28 @@ mod field {
 }
 
 /// One byte for the request's field tag and two for the header's.
-const KEYS_BYTES: usize = 3;
+const TAG_BYTES: usize = 3;
 
-pub(super) enum Asked<'a> {
+pub(super) enum RequestToPropose<'a> {
     /// Built by the server, so it still has to be encoded.
-    Made(Payload),
+    Unencoded(Payload),
     /// A client's request together with its original bytes.
-    Sent(&'a Payload, &'a Bytes),
+    Encoded(&'a Payload, &'a Bytes),
 }
 
-impl Asked<'_> {
+impl RequestToPropose<'_> {
     pub(super) fn payload(&self) -> &Payload {
         match self {
-            Self::Made(payload) => payload,
-            Self::Sent(payload, _) => payload,
+            Self::Unencoded(payload) => payload,
+            Self::Encoded(payload, _) => payload,
         }
     }
 
-    pub(super) fn entry(self, header: RequestHeader) -> Bytes {
+    pub(super) fn encode_log_entry(self, header: RequestHeader) -> Bytes {
         let payload = match self {
-            Self::Made(payload) => payload,
-            Self::Sent(payload, message) => match field_of(payload) {
-                Some(field) => return splice(&header, field, message),
+            Self::Unencoded(payload) => payload,
+            Self::Encoded(payload, message) => match verbatim_field_number(payload) {
+                Some(field) => return wrap_encoded_request(&header, field, message),
                 None => payload.clone(),
             },
         };
@@ -55,7 +55,7 @@ impl Asked<'_> {
 }
 
 /// Returns the field number for request types whose bytes are copied verbatim.
-fn field_of(payload: &Payload) -> Option<u32> {
+fn verbatim_field_number(payload: &Payload) -> Option<u32> {
     match payload {
         Payload::Put(_) => Some(field::PUT),
         Payload::DeleteRange(_) => Some(field::DELETE_RANGE),
@@ -64,12 +64,12 @@ fn field_of(payload: &Payload) -> Option<u32> {
     }
 }
 
-fn splice(header: &RequestHeader, field: u32, message: &[u8]) -> Bytes {
+fn wrap_encoded_request(header: &RequestHeader, field: u32, message: &[u8]) -> Bytes {
     let header_bytes = header.encoded_len();
     let lengths =
         encoded_len_varint(message.len() as u64) + encoded_len_varint(header_bytes as u64);
-    let length = KEYS_BYTES + lengths + message.len() + header_bytes;
-    arena::bytes(length, |entry| {
+    let length = TAG_BYTES + lengths + message.len() + header_bytes;
+    arena::allocate(length, |entry| {
         encode_key(field, WireType::LengthDelimited, entry);
         encode_varint(message.len() as u64, entry);
         entry.extend_from_slice(message);
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spliced_entries_are_those_that_would_be_encoded() {
+    fn wrapping_client_bytes_equals_reencoding_the_request() {
         let put = PutRequest {
             key: b"key".as_slice().into(),
             value: vec![7; 300].into(),
@@ -107,8 +107,12 @@ mod tests {
         ];
         for (payload, message) in cases {
             let header = || Principal::SERVER.to_header(RequestId(u64::MAX));
-            let spliced = Asked::Sent(&payload, &message.into()).entry(header());
-            assert_eq!(spliced, Asked::Made(payload).entry(header()));
+            let spliced =
+                RequestToPropose::Encoded(&payload, &message.into()).encode_log_entry(header());
+            assert_eq!(
+                spliced,
+                RequestToPropose::Unencoded(payload).encode_log_entry(header())
+            );
             assert_eq!(
                 spliced.len(),
                 spliced.to_vec().capacity(),

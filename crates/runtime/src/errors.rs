@@ -9,25 +9,25 @@ use kvorum_transport::{Code, Status};
 
 /// Returns the gRPC status that etcd sends for this error.
 #[must_use]
-pub fn status(error: RequestError) -> Status {
-    let (code, text) = row(error);
+pub fn to_grpc_status(error: RequestError) -> Status {
+    let (code, text) = grpc_code_and_message(error);
     Status::new(code, text)
 }
 
 /// Returns only the message, for embedding in a response.
 #[must_use]
-pub fn text(error: RequestError) -> &'static str {
-    row(error).1
+pub fn error_message(error: RequestError) -> &'static str {
+    grpc_code_and_message(error).1
 }
 
 /// The `cancel_reason` of a watcher that ends with this error. Go clients compare it with their own form of the status.
 #[must_use]
 pub fn cancel_reason(error: RequestError) -> String {
-    let (code, text) = row(error);
+    let (code, text) = grpc_code_and_message(error);
     format!("rpc error: code = {} desc = {text}", code.name())
 }
 
-fn row(error: RequestError) -> (Code, &'static str) {
+fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
     use Code::*;
     use RequestError as E;
     match error {

@@ -12,16 +12,16 @@ const INTERVALS_MAX: u32 = 2;
 
 /// When the last heartbeat was sent to each peer.
 #[derive(Debug, Default)]
-pub(super) struct Heartbeats(BTreeMap<MemberId, Moment>);
+pub(super) struct LateHeartbeatDetector(BTreeMap<MemberId, Moment>);
 
-impl Heartbeats {
+impl LateHeartbeatDetector {
     /// Forgets all send times after a leader change.
     pub(super) fn reset(&mut self) {
         self.0.clear();
     }
 
     /// Records a heartbeat and returns how late it is, if at all.
-    pub(super) fn sent(
+    pub(super) fn record_and_check_delay(
         &mut self,
         to: MemberId,
         now: Moment,
@@ -41,11 +41,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heartbeat_is_late_after_two_intervals() {
-        let mut heartbeats = Heartbeats::default();
+    fn heartbeat_is_late_after_two_intervals() {
+        let mut heartbeats = LateHeartbeatDetector::default();
         let mut check = |to, at, late: Option<u64>| {
             let (to, now) = (MemberId(to), Moment(Duration::from_millis(at)));
-            let found = heartbeats.sent(to, now, Duration::from_millis(100));
+            let found = heartbeats.record_and_check_delay(to, now, Duration::from_millis(100));
             assert_eq!(found, late.map(Duration::from_millis), "{to} {at}");
         };
         check(1, 1000, None);
@@ -55,6 +55,9 @@ mod tests {
         check(1, 1500, None);
         heartbeats.reset();
         let now = Moment(Duration::from_secs(60));
-        assert_eq!(heartbeats.sent(MemberId(1), now, Duration::ZERO), None);
+        assert_eq!(
+            heartbeats.record_and_check_delay(MemberId(1), now, Duration::ZERO),
+            None
+        );
     }
 }

@@ -11,24 +11,24 @@ use rustix::param::page_size;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 /// Huge pages are enabled once anonymous memory exceeds this size.
-const SMALL_BYTES_MAX: u64 = 16 << 20;
+const HUGE_PAGE_THRESHOLD_BYTES: u64 = 16 << 20;
 
 /// Exists while huge pages are disabled because the process is still small.
 #[derive(Debug)]
 #[must_use = "huge pages stay disabled unless `enable_if_process_grew` is called"]
-pub struct SmallPages(());
+pub struct DeferredHugePages(());
 
-impl SmallPages {
+impl DeferredHugePages {
     /// Disables huge pages. Returns `None` if that is unsupported, or if they were already disabled and must
     /// stay so.
-    pub fn begin() -> Option<Self> {
+    pub fn disable_for_now() -> Option<Self> {
         let was_enabled = !transparent_huge_pages_are_disabled().ok()?;
         (was_enabled && disable_transparent_huge_pages(true).is_ok()).then_some(Self(()))
     }
 
     /// Re-enables huge pages and returns `None` if the process has outgrown the threshold.
-    pub fn unless_grown(self) -> Option<Self> {
-        if own_bytes() <= SMALL_BYTES_MAX {
+    pub fn enable_if_process_grew(self) -> Option<Self> {
+        if anonymous_resident_bytes() <= HUGE_PAGE_THRESHOLD_BYTES {
             return Some(self);
         }
         // A failure only affects performance.
@@ -38,7 +38,7 @@ impl SmallPages {
 }
 
 /// Returns 0 if the OS does not report it.
-fn own_bytes() -> u64 {
+fn anonymous_resident_bytes() -> u64 {
     // The first three fields are the total, resident and file-backed page counts.
     let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let mut pages = statm

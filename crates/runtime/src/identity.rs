@@ -4,7 +4,7 @@ use kvorum_proto::ids::{ClusterId, MemberId};
 
 /// Identifies the local member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct MemberIdentity {
     /// The cluster id.
     pub cluster: ClusterId,
     /// The member id.

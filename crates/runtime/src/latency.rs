@@ -16,7 +16,7 @@ use kvorum_proto::raftpb::{Message, MessageType};
 
 /// Statistics of samples, in seconds. All zero without samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Summary {
+pub struct LatencySummary {
     /// The number of samples.
     pub count: u64,
     /// How many of them exceeded the heartbeat interval.
@@ -31,8 +31,8 @@ pub struct Summary {
     sum_of_squares: f64,
 }
 
-impl Summary {
-    fn of(sample: Duration, heartbeat_interval: Duration) -> Self {
+impl LatencySummary {
+    fn from_sample(sample: Duration, heartbeat_interval: Duration) -> Self {
         let seconds = sample.as_secs_f64();
         Self {
             count: 1,
@@ -83,97 +83,100 @@ impl Summary {
 
 /// The samples between two calls of [`LeaderLatency::take_window`].
 #[derive(Clone, Debug, Default)]
-pub struct Window {
+pub struct LatencyWindow {
     /// From append to commit.
-    pub commit: Summary,
+    pub commit: LatencySummary,
     /// Append round trips by follower.
-    pub appends: BTreeMap<MemberId, Summary>,
+    pub appends: BTreeMap<MemberId, LatencySummary>,
     /// Heartbeat round trips by follower.
-    pub heartbeats: BTreeMap<MemberId, Summary>,
+    pub heartbeats: BTreeMap<MemberId, LatencySummary>,
 }
 
 /// The measurements of this member's current leadership. Empty on other members.
 #[derive(Default)]
-pub struct LeaderLatency(Mutex<State>);
+pub struct LeaderLatency(Mutex<LeaderLatencyState>);
 
 #[derive(Default)]
-struct State {
+struct LeaderLatencyState {
     heartbeat_interval: Duration,
     last_index: LogIndex,
-    commit: Timer,
-    followers: BTreeMap<MemberId, Follower>,
+    commit: RoundTripTimer,
+    followers: BTreeMap<MemberId, FollowerLatency>,
 }
 
-struct Follower {
-    append: Timer,
-    heartbeat: Timer,
+struct FollowerLatency {
+    append: RoundTripTimer,
+    heartbeat: RoundTripTimer,
     append_histogram: Arc<Histogram>,
     heartbeat_histogram: Arc<Histogram>,
 }
 
 #[derive(Default)]
-struct Timer {
+struct RoundTripTimer {
     /// The log index or heartbeat tag that ends the sample, and its start.
     in_flight: Option<(u64, Instant)>,
-    window: Summary,
-    total: Summary,
+    window: LatencySummary,
+    total: LatencySummary,
 }
 
 impl LeaderLatency {
     /// Each follower's append round trips since this member became leader.
     #[must_use]
-    pub fn append_totals(&self) -> BTreeMap<MemberId, Summary> {
-        self.lock().each_follower(|follower| follower.append.total)
+    pub fn append_totals(&self) -> BTreeMap<MemberId, LatencySummary> {
+        self.lock().map_followers(|follower| follower.append.total)
     }
 
     /// How long each follower has left a heartbeat unanswered; zero if it has not.
     #[must_use]
-    pub fn silences(&self, now: Instant) -> BTreeMap<MemberId, Duration> {
+    pub fn unanswered_heartbeat_ages(&self, now: Instant) -> BTreeMap<MemberId, Duration> {
         self.lock()
-            .each_follower(|follower| follower.heartbeat.age(now))
+            .map_followers(|follower| follower.heartbeat.in_flight_age(now))
     }
 
     /// Takes the samples since the last call. An overdue response counts with its age so far, so the latency of a frozen
     /// follower rises instead of vanishing.
-    pub fn take_window(&self, now: Instant) -> Window {
+    pub fn take_window(&self, now: Instant) -> LatencyWindow {
         let mut state = self.lock();
         let interval = state.heartbeat_interval;
-        Window {
+        LatencyWindow {
             commit: state.commit.take_window(now, interval),
-            appends: state.each_follower(|it| it.append.take_window(now, interval)),
-            heartbeats: state.each_follower(|it| it.heartbeat.take_window(now, interval)),
+            appends: state.map_followers(|it| it.append.take_window(now, interval)),
+            heartbeats: state.map_followers(|it| it.heartbeat.take_window(now, interval)),
         }
     }
 
     /// Starts over after a leader change.
     pub(crate) fn reset(&self, heartbeat_interval: Duration) {
-        *self.lock() = State {
+        *self.lock() = LeaderLatencyState {
             heartbeat_interval,
-            ..State::default()
+            ..LeaderLatencyState::default()
         };
     }
 
     /// Forgets followers that have left the cluster.
-    pub(crate) fn retain(&self, is_member: impl Fn(MemberId) -> bool) {
+    pub(crate) fn retain_followers(&self, is_member: impl Fn(MemberId) -> bool) {
         self.lock().followers.retain(|id, _| is_member(*id));
     }
 
-    pub(crate) fn sent(&self, message: &Message, now: Instant, metrics: &Metrics) {
+    pub(crate) fn on_message_sent(&self, message: &Message, now: Instant, metrics: &Metrics) {
         let (to, mut state) = (MemberId(message.to()), self.lock());
-        let follower = state.followers.entry(to).or_insert_with(|| Follower {
-            append: Timer::default(),
-            heartbeat: Timer::default(),
-            append_histogram: metrics.append_round_trip.with(&[&to.to_string()]),
-            heartbeat_histogram: metrics.heartbeat_round_trip.with(&[&to.to_string()]),
-        });
+        let follower = state
+            .followers
+            .entry(to)
+            .or_insert_with(|| FollowerLatency {
+                append: RoundTripTimer::default(),
+                heartbeat: RoundTripTimer::default(),
+                append_histogram: metrics.append_round_trip.with_labels(&[&to.to_string()]),
+                heartbeat_histogram: metrics.heartbeat_round_trip.with_labels(&[&to.to_string()]),
+            });
         match (message.r#type(), message.entries.last()) {
             (MessageType::MsgApp, Some(entry)) => follower.append.start(entry.index(), now),
-            (MessageType::MsgHeartbeat, _) => follower.heartbeat.start(tag(message), now),
+            (MessageType::MsgHeartbeat, _) => follower.heartbeat.start(heartbeat_tag(message), now),
             _ => {}
         }
     }
 
-    pub(crate) fn received(&self, message: &Message, now: Instant) {
+    pub(crate) fn on_message_received(&self, message: &Message, now: Instant) {
         let mut state = self.lock();
         let interval = state.heartbeat_interval;
         let Some(follower) = state.followers.get_mut(&MemberId(message.from())) else {
@@ -188,18 +191,21 @@ impl LeaderLatency {
             }
             MessageType::MsgHeartbeatResp => {
                 // An overdue heartbeat may have been dropped, so any response ends its sample.
-                let is_overdue = follower.heartbeat.age(now) > interval;
-                let matches_sent = |sent| is_overdue || sent == tag(message);
-                follower
-                    .heartbeat
-                    .stop_if(matches_sent, now, interval, &follower.heartbeat_histogram);
+                let is_overdue = follower.heartbeat.in_flight_age(now) > interval;
+                let matches_sent = |sent| is_overdue || sent == heartbeat_tag(message);
+                follower.heartbeat.stop_if(
+                    matches_sent,
+                    now,
+                    interval,
+                    &follower.heartbeat_histogram,
+                );
             }
             _ => {}
         }
     }
 
     /// Updates the commit latency after a consensus step.
-    pub(crate) fn log_advanced(
+    pub(crate) fn track_commit_latency(
         &self,
         last: LogIndex,
         committed: LogIndex,
@@ -218,13 +224,16 @@ impl LeaderLatency {
         state.last_index = last;
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LeaderLatencyState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn each_follower<T>(&mut self, read: impl Fn(&mut Follower) -> T) -> BTreeMap<MemberId, T> {
+impl LeaderLatencyState {
+    fn map_followers<T>(
+        &mut self,
+        read: impl Fn(&mut FollowerLatency) -> T,
+    ) -> BTreeMap<MemberId, T> {
         self.followers
             .iter_mut()
             .map(|(id, follower)| (*id, read(follower)))
@@ -232,7 +241,7 @@ impl State {
     }
 }
 
-impl Timer {
+impl RoundTripTimer {
     fn start(&mut self, awaited: u64, now: Instant) {
         self.in_flight.get_or_insert((awaited, now));
     }
@@ -245,23 +254,24 @@ impl Timer {
         histogram: &Histogram,
     ) {
         if let Some((_, start)) = self.in_flight.take_if(|(awaited, _)| ends(*awaited)) {
-            let sample = Summary::of(now.saturating_duration_since(start), interval);
+            let sample =
+                LatencySummary::from_sample(now.saturating_duration_since(start), interval);
             histogram.observe(sample.last);
             self.window = self.window.merge(sample);
             self.total = self.total.merge(sample);
         }
     }
 
-    fn age(&self, now: Instant) -> Duration {
+    fn in_flight_age(&self, now: Instant) -> Duration {
         self.in_flight.map_or(Duration::ZERO, |(_, start)| {
             now.saturating_duration_since(start)
         })
     }
 
-    fn take_window(&mut self, now: Instant, interval: Duration) -> Summary {
-        let (window, age) = (std::mem::take(&mut self.window), self.age(now));
+    fn take_window(&mut self, now: Instant, interval: Duration) -> LatencySummary {
+        let (window, age) = (std::mem::take(&mut self.window), self.in_flight_age(now));
         if age > interval {
-            window.merge(Summary::of(age, interval))
+            window.merge(LatencySummary::from_sample(age, interval))
         } else {
             window
         }
@@ -270,7 +280,7 @@ impl Timer {
 
 /// Tells the heartbeats of linearizable reads apart by their context, which followers echo. Periodic heartbeats all look
 /// alike, so a steady round trip above the heartbeat interval is underestimated.
-fn tag(message: &Message) -> u64 {
+fn heartbeat_tag(message: &Message) -> u64 {
     message
         .context()
         .iter()
@@ -285,7 +295,7 @@ mod tests {
 
     const FOLLOWER: MemberId = MemberId(2);
 
-    fn message(kind: MessageType, index: u64) -> Message {
+    fn test_message(kind: MessageType, index: u64) -> Message {
         Message {
             r#type: Some(kind as i32),
             to: Some(FOLLOWER.0),
@@ -299,7 +309,7 @@ mod tests {
         }
     }
 
-    fn leader() -> (LeaderLatency, Metrics, impl Fn(u64) -> Instant) {
+    fn leader_fixture() -> (LeaderLatency, Metrics, impl Fn(u64) -> Instant) {
         let (latency, start) = (LeaderLatency::default(), Instant::now());
         latency.reset(Duration::from_secs(10));
         (latency, Metrics::new(false), move |seconds| {
@@ -308,14 +318,14 @@ mod tests {
     }
 
     #[test]
-    fn append_sample_ends_with_the_acknowledgement_that_covers_it() {
-        let (latency, metrics, at) = leader();
-        latency.sent(&message(MessageType::MsgApp, 5), at(0), &metrics);
-        latency.sent(&message(MessageType::MsgApp, 6), at(1), &metrics);
-        latency.received(&message(MessageType::MsgAppResp, 4), at(2));
-        latency.received(&message(MessageType::MsgAppResp, 6), at(3));
-        latency.sent(&message(MessageType::MsgApp, 7), at(4), &metrics);
-        latency.received(&message(MessageType::MsgAppResp, 7), at(5));
+    fn append_latency_is_measured_until_matching_ack() {
+        let (latency, metrics, at) = leader_fixture();
+        latency.on_message_sent(&test_message(MessageType::MsgApp, 5), at(0), &metrics);
+        latency.on_message_sent(&test_message(MessageType::MsgApp, 6), at(1), &metrics);
+        latency.on_message_received(&test_message(MessageType::MsgAppResp, 4), at(2));
+        latency.on_message_received(&test_message(MessageType::MsgAppResp, 6), at(3));
+        latency.on_message_sent(&test_message(MessageType::MsgApp, 7), at(4), &metrics);
+        latency.on_message_received(&test_message(MessageType::MsgAppResp, 7), at(5));
         let total = latency.append_totals()[&FOLLOWER];
         assert_eq!((total.count, total.min, total.max), (2, 1.0, 3.0));
         assert_eq!(total.standard_deviation(), Some(1.0));
@@ -323,8 +333,8 @@ mod tests {
 
     #[test]
     fn latency_of_a_frozen_follower_rises() {
-        let (latency, metrics, at) = leader();
-        latency.sent(&message(MessageType::MsgHeartbeat, 0), at(0), &metrics);
+        let (latency, metrics, at) = leader_fixture();
+        latency.on_message_sent(&test_message(MessageType::MsgHeartbeat, 0), at(0), &metrics);
         let means =
             [5, 20, 30].map(|now| latency.take_window(at(now)).heartbeats[&FOLLOWER].mean());
         assert_eq!(means, [None, Some(20.0), Some(30.0)]);
@@ -332,9 +342,9 @@ mod tests {
 
     #[test]
     fn commit_samples_start_at_new_entries_only() {
-        let (latency, metrics, at) = leader();
+        let (latency, metrics, at) = leader_fixture();
         for (now, last, committed) in [(0, 5, 4), (1, 6, 4), (3, 6, 5), (4, 6, 6)] {
-            latency.log_advanced(LogIndex(last), LogIndex(committed), at(now), &metrics);
+            latency.track_commit_latency(LogIndex(last), LogIndex(committed), at(now), &metrics);
         }
         assert_eq!(latency.take_window(at(5)).commit.mean(), Some(3.0));
     }

@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kvorum_member::alarm::Alarms;
-use kvorum_member::apply::{ClusterState, Effect, RequestError, Response};
-use kvorum_member::cluster::Roster;
+use kvorum_member::apply::{ApplyEffect, ApplyResponse, ClusterState, RequestError};
+use kvorum_member::cluster::Membership;
 use kvorum_member::core::Core;
 use kvorum_member::lease;
-use kvorum_mvcc::watch::{Counts, MessageKind};
+use kvorum_mvcc::watch::{WatchHubStats, WatchResponseKind};
 use kvorum_mvcc::{self as mvcc, Interval};
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -18,30 +18,34 @@ use kvorum_metrics::{Histogram, Metrics};
 
 /// Counter values at the end of WAL replay. Exported counters are relative to these.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Baseline {
-    store: mvcc::Counts,
-    leases: lease::Counts,
+pub(super) struct CounterBaseline {
+    store: mvcc::StoreCounters,
+    leases: lease::LeaseCounters,
 }
 
-impl Baseline {
+impl CounterBaseline {
     /// Returns `None` during replay.
-    pub(super) fn take(core: &Core) -> Option<Self> {
-        let is_replayed = core.replay().is_none();
+    pub(super) fn capture_after_replay(core: &Core) -> Option<Self> {
+        let is_replayed = core.replay_progress().is_none();
         is_replayed.then(|| Self {
-            store: core.apply().counts(),
+            store: core.applied_state().store_counters(),
             leases: core.leases().counts(),
         })
     }
 }
 
-pub(super) fn standing(metrics: &Metrics, core: &Core, pending_proposals: usize) {
+pub(super) fn update_raft_and_store_gauges(
+    metrics: &Metrics,
+    core: &Core,
+    pending_proposals: usize,
+) {
     let status = core.status();
     metrics.proposals_committed.set(status.committed.0 as f64);
     metrics.proposals_applied.set(status.applied.0 as f64);
     metrics.proposals_pending.set(pending_proposals as f64);
-    let apply = core.apply();
+    let apply = core.applied_state();
     let view = apply.read_view().keys;
-    let sizes = apply.sizes();
+    let sizes = apply.store_sizes();
     metrics.total_size.set(sizes.total_bytes as f64);
     metrics.size_in_use.set(sizes.in_use_bytes as f64);
     metrics.current_revision.set(view.current_revision() as f64);
@@ -51,8 +55,8 @@ pub(super) fn standing(metrics: &Metrics, core: &Core, pending_proposals: usize)
         .set(view.count(&Interval::all(), 0).unwrap_or_default() as f64);
 }
 
-pub(super) fn files(metrics: &Metrics, core: &Core, checkpoint_age: Duration) {
-    let counts = core.apply().segment_counts();
+pub(super) fn update_segment_gauges(metrics: &Metrics, core: &Core, checkpoint_age: Duration) {
+    let counts = core.applied_state().segment_counts();
     metrics.segments.set(counts.segments as f64);
     metrics.segment_bytes.set(counts.stored_bytes as f64);
     let live = match counts.stored_bytes {
@@ -68,8 +72,12 @@ pub(super) fn files(metrics: &Metrics, core: &Core, checkpoint_age: Duration) {
         .set(core.last_checkpoint().0 as f64);
 }
 
-pub(super) fn done(metrics: &Metrics, core: &Core, baseline: &Baseline) {
-    let (store, before) = (core.apply().counts(), baseline.store);
+pub(super) fn update_operation_counters(
+    metrics: &Metrics,
+    core: &Core,
+    baseline: &CounterBaseline,
+) {
+    let (store, before) = (core.applied_state().store_counters(), baseline.store);
     metrics
         .put_bytes
         .set((store.put_bytes.saturating_sub(before.put_bytes)) as f64);
@@ -101,44 +109,48 @@ pub(super) fn done(metrics: &Metrics, core: &Core, baseline: &Baseline) {
 
 /// Caches the histograms of requests completed by the core thread.
 #[derive(Default)]
-pub(super) struct Times {
+pub(super) struct RequestHistograms {
     /// By operation and success.
-    applied: Vec<(&'static str, bool, Arc<Histogram>)>,
+    apply_durations: Vec<(&'static str, bool, Arc<Histogram>)>,
     /// By kind and success.
-    requested: Vec<(&'static str, bool, Arc<Histogram>)>,
+    request_durations: Vec<(&'static str, bool, Arc<Histogram>)>,
 }
 
-impl Times {
+impl RequestHistograms {
     /// `elapsed` is the time taken to apply the request's whole batch.
-    pub(super) fn applied(
+    pub(super) fn record_apply_duration(
         &mut self,
         metrics: &Metrics,
         kind: &'static str,
-        result: &Result<Response, RequestError>,
+        result: &Result<ApplyResponse, RequestError>,
         elapsed: Duration,
     ) {
-        let operation = result.as_ref().map_or("", |it| operation(it, kind));
+        let operation = result
+            .as_ref()
+            .map_or("", |it| apply_operation_label(it, kind));
         let succeeded = result.is_ok();
-        known(&mut self.applied, operation, succeeded, || {
-            let labels = [operation, success(succeeded), "v3"];
-            metrics.apply_duration.with(&labels)
+        cached_histogram(&mut self.apply_durations, operation, succeeded, || {
+            let labels = [operation, success_label(succeeded), "v3"];
+            metrics.apply_duration.with_labels(&labels)
         })
         .observe_duration(elapsed);
-        if let Ok(Response::LeaseGrant { ttl_seconds, .. }) = result {
+        if let Ok(ApplyResponse::LeaseGrant { ttl_seconds, .. }) = result {
             metrics.lease_ttl.observe(*ttl_seconds as f64);
         }
     }
 
     /// `elapsed` is the time from arrival to response or timeout.
-    pub(crate) fn requested(
+    pub(crate) fn record_request_duration(
         &mut self,
         metrics: &Metrics,
         kind: &'static str,
         succeeded: bool,
         elapsed: Duration,
     ) {
-        known(&mut self.requested, kind, succeeded, || {
-            metrics.request_duration.with(&[success(succeeded), kind])
+        cached_histogram(&mut self.request_durations, kind, succeeded, || {
+            metrics
+                .request_duration
+                .with_labels(&[success_label(succeeded), kind])
         })
         .observe_duration(elapsed);
     }
@@ -147,33 +159,48 @@ impl Times {
 /// Caches the histograms of successful ranges. Every read on every thread updates them, and a label lookup
 /// takes a lock.
 #[derive(Default)]
-pub(super) struct RangeTimes {
-    executed: OnceLock<Arc<Histogram>>,
-    requested: OnceLock<Arc<Histogram>>,
+pub(super) struct RangeHistograms {
+    execution_duration: OnceLock<Arc<Histogram>>,
+    request_duration: OnceLock<Arc<Histogram>>,
 }
 
-impl RangeTimes {
+impl RangeHistograms {
     /// Records the execution time of a range or read-only transaction.
-    pub(super) fn executed(&self, metrics: &Metrics, succeeded: bool, elapsed: Duration) {
+    pub(super) fn record_execution_duration(
+        &self,
+        metrics: &Metrics,
+        succeeded: bool,
+        elapsed: Duration,
+    ) {
         metrics.ranges.increment();
-        let look_up = || metrics.range_duration.with(&[success(succeeded)]);
+        let look_up = || {
+            metrics
+                .range_duration
+                .with_labels(&[success_label(succeeded)])
+        };
         if succeeded {
-            self.executed.get_or_init(look_up).observe_duration(elapsed);
+            self.execution_duration
+                .get_or_init(look_up)
+                .observe_duration(elapsed);
         } else {
             look_up().observe_duration(elapsed);
         }
     }
 
     /// Records the time from a range's arrival to its response.
-    pub(crate) fn requested(&self, metrics: &Metrics, elapsed: Duration) {
-        let look_up = || metrics.request_duration.with(&[success(true), "Range"]);
-        self.requested
+    pub(crate) fn record_request_duration(&self, metrics: &Metrics, elapsed: Duration) {
+        let look_up = || {
+            metrics
+                .request_duration
+                .with_labels(&[success_label(true), "Range"])
+        };
+        self.request_duration
             .get_or_init(look_up)
             .observe_duration(elapsed);
     }
 }
 
-fn known<'a>(
+fn cached_histogram<'a>(
     cache: &'a mut Vec<(&'static str, bool, Arc<Histogram>)>,
     name: &'static str,
     succeeded: bool,
@@ -189,21 +216,21 @@ fn known<'a>(
     &cache[index].2
 }
 
-fn success(succeeded: bool) -> &'static str {
+fn success_label(succeeded: bool) -> &'static str {
     if succeeded { "true" } else { "false" }
 }
 
 /// Records the time from a request's arrival to its response or timeout.
-pub fn requested(metrics: &Metrics, kind: &str, succeeded: bool, elapsed: Duration) {
-    let labels = [success(succeeded), kind];
+pub fn record_request_duration(metrics: &Metrics, kind: &str, succeeded: bool, elapsed: Duration) {
+    let labels = [success_label(succeeded), kind];
     metrics
         .request_duration
-        .with(&labels)
+        .with_labels(&labels)
         .observe_duration(elapsed);
 }
 
 /// Source: etcd v3.7.1 `server/etcdserver/v3_server.go`, `getRequestType`.
-pub(super) fn kind(payload: &Payload) -> &'static str {
+pub(super) fn request_type_label(payload: &Payload) -> &'static str {
     match payload {
         Payload::Put(_) => "Put",
         Payload::DeleteRange(_) => "DeleteRange",
@@ -239,32 +266,32 @@ pub(super) fn kind(payload: &Payload) -> &'static str {
 }
 
 /// Source: etcd v3.7.1 `server/etcdserver/apply/apply.go`.
-fn operation(response: &Response, kind: &'static str) -> &'static str {
+fn apply_operation_label(response: &ApplyResponse, kind: &'static str) -> &'static str {
     match response {
-        Response::Range(_) => "Range",
-        Response::Put(_) => "Put",
-        Response::DeleteRange(_) => "DeleteRange",
-        Response::Txn(_) => "Txn",
-        Response::Compaction { .. } => "Compaction",
-        Response::LeaseGrant { .. } => "LeaseGrant",
-        Response::LeaseRevoke { .. } => "LeaseRevoke",
-        Response::Alarm { .. } => "Alarm",
-        Response::AuthStatus { .. } => "AuthStatus",
-        Response::Auth { .. } => kind,
-        Response::MemberAdd { .. } | Response::Members(_) => "ConfChange",
-        Response::Done { .. } => "ClusterMemberAttrSet",
+        ApplyResponse::Range(_) => "Range",
+        ApplyResponse::Put(_) => "Put",
+        ApplyResponse::DeleteRange(_) => "DeleteRange",
+        ApplyResponse::Txn(_) => "Txn",
+        ApplyResponse::Compaction { .. } => "Compaction",
+        ApplyResponse::LeaseGrant { .. } => "LeaseGrant",
+        ApplyResponse::LeaseRevoke { .. } => "LeaseRevoke",
+        ApplyResponse::Alarm { .. } => "Alarm",
+        ApplyResponse::AuthStatus { .. } => "AuthStatus",
+        ApplyResponse::Auth { .. } => kind,
+        ApplyResponse::MemberAdd { .. } | ApplyResponse::Members(_) => "ConfChange",
+        ApplyResponse::Done { .. } => "ClusterMemberAttrSet",
     }
 }
 
-pub(super) fn leadership(metrics: &Metrics, is_leader: bool, leader: MemberId) {
+pub(super) fn update_leader_gauges(metrics: &Metrics, is_leader: bool, leader: MemberId) {
     metrics.is_leader.set(f64::from(u8::from(is_leader)));
     metrics
         .has_leader
         .set(f64::from(u8::from(leader != MemberId(0))));
 }
 
-pub(super) fn notice(metrics: &Metrics, effect: &Effect) {
-    if let Effect::CompactionFinished { .. } = effect {
+pub(super) fn record_apply_effect(metrics: &Metrics, effect: &ApplyEffect) {
+    if let ApplyEffect::CompactionFinished { .. } = effect {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         metrics
             .compaction_last
@@ -273,12 +300,12 @@ pub(super) fn notice(metrics: &Metrics, effect: &Effect) {
 }
 
 /// Records how long a compaction step blocked other work.
-pub(super) fn compaction_step(metrics: &Metrics, elapsed: Duration) {
+pub(super) fn record_compaction_step(metrics: &Metrics, elapsed: Duration) {
     metrics.compaction_pause.observe(milliseconds(elapsed));
 }
 
 /// Records the time from a compaction's first step to its last.
-pub(super) fn compacted(metrics: &Metrics, elapsed: Duration) {
+pub(super) fn record_compaction_duration(metrics: &Metrics, elapsed: Duration) {
     metrics.compaction_duration.observe(milliseconds(elapsed));
 }
 
@@ -286,46 +313,54 @@ fn milliseconds(elapsed: Duration) -> f64 {
     elapsed.as_secs_f64() * 1000.0
 }
 
-pub(super) fn cluster(metrics: &Metrics, local: MemberId, cluster: &ClusterState) {
+pub(super) fn update_cluster_gauges(metrics: &Metrics, local: MemberId, cluster: &ClusterState) {
     metrics.cluster_version.clear();
     if let Some(version) = cluster.version {
-        metrics.cluster_version.with(&[&version.short()]).set(1.0);
+        metrics
+            .cluster_version
+            .with_labels(&[&version.major_minor_string()])
+            .set(1.0);
     }
     metrics
         .auth_revision
         .set(cluster.auth.status().revision as f64);
-    alarms(metrics, &cluster.alarms);
-    known_peers(metrics, local, &cluster.roster);
+    update_alarm_gauges(metrics, &cluster.alarms);
+    update_known_peer_gauges(metrics, local, &cluster.membership);
 }
 
 /// Sets 1 for each current member, including this one, and 0 for each removed member.
 /// Source: etcd v3.7.1 `server/etcdserver/api/membership/cluster.go`, `buildMembershipMetric`.
-fn known_peers(metrics: &Metrics, local: MemberId, roster: &Roster) {
+fn update_known_peer_gauges(metrics: &Metrics, local: MemberId, roster: &Membership) {
     let local = local.to_string();
     let members = roster.members().map(|member| (member.id(), 1.0));
-    let removed = roster.removed().map(|id| (id, 0.0));
+    let removed = roster.removed_ids().map(|id| (id, 0.0));
     for (id, value) in members.chain(removed) {
         let labels = [local.as_str(), &id.to_string()];
-        metrics.known_peers.with(&labels).set(value);
+        metrics.known_peers.with_labels(&labels).set(value);
     }
 }
 
-fn alarms(metrics: &Metrics, alarms: &Alarms) {
+fn update_alarm_gauges(metrics: &Metrics, alarms: &Alarms) {
     metrics.alarms.clear();
     for alarm in alarms.list(AlarmType::None as i32) {
         let kind = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
         let member = MemberId(alarm.member_id).to_string();
-        metrics.alarms.with(&[kind, &member]).set(1.0);
+        metrics.alarms.with_labels(&[kind, &member]).set(1.0);
     }
 }
 
-pub(super) fn watch_sent(metrics: &Metrics, kind: MessageKind, events: usize, elapsed: Duration) {
+pub(super) fn record_watch_send_duration(
+    metrics: &Metrics,
+    kind: WatchResponseKind,
+    events: usize,
+    elapsed: Duration,
+) {
     match kind {
-        MessageKind::Control | MessageKind::Compacted => {
+        WatchResponseKind::Control | WatchResponseKind::Compacted => {
             metrics.watch_control.observe_duration(elapsed);
         }
-        MessageKind::Progress => metrics.watch_progress.observe_duration(elapsed),
-        MessageKind::Events => {
+        WatchResponseKind::Progress => metrics.watch_progress.observe_duration(elapsed),
+        WatchResponseKind::Events => {
             metrics.watch_events.observe_duration(elapsed);
             let each = elapsed / u32::try_from(events.max(1)).unwrap_or(u32::MAX);
             metrics.watch_per_event.observe_duration(each);
@@ -333,7 +368,7 @@ pub(super) fn watch_sent(metrics: &Metrics, kind: MessageKind, events: usize, el
     }
 }
 
-pub(super) fn watch_counts(metrics: &Metrics, counts: &Counts) {
+pub(super) fn update_watch_gauges(metrics: &Metrics, counts: &WatchHubStats) {
     metrics.watch_streams.set(counts.streams as f64);
     metrics.watchers.set(counts.watchers as f64);
     metrics.slow_watchers.set(counts.slow_watchers as f64);

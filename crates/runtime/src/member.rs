@@ -11,18 +11,18 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use kvorum_member::consensus::Status as ConsensusStatus;
+use kvorum_member::consensus::RaftStatus as ConsensusStatus;
 use kvorum_member::core::{self, Core};
 use kvorum_member::quota::Quota;
 use kvorum_proto::ids::MemberId;
 
-use super::command::Command;
+use super::command::CoreCommand;
 use super::command_queue::CommandQueue;
-use super::door::Door;
+use super::core_driver::SharedCoreDriver;
 use super::measure;
-use super::peer::Links;
+use super::peer::PeerLinks;
 use super::published_state::PublishedState;
-use super::request_ids::RequestIds;
+use super::request_ids::RequestIdGenerator;
 use super::turn::take_commands;
 use kvorum_transport::Turn;
 
@@ -49,23 +49,23 @@ pub struct MemberSettings {
 ///
 /// It reads the [`PublishedState`] and sends requests to the state machines.
 #[derive(Clone)]
-pub struct Member(Arc<MemberState>);
+pub struct MemberHandle(Arc<MemberHandleInner>);
 
-struct MemberState {
+struct MemberHandleInner {
     published: Arc<PublishedState>,
     queue: Arc<CommandQueue>,
-    door: Arc<Door>,
+    driver: Arc<SharedCoreDriver>,
     /// Set once, before the core thread starts.
-    links: OnceLock<Links>,
+    links: OnceLock<PeerLinks>,
     settings: MemberSettings,
-    request_ids: RequestIds,
+    request_ids: RequestIdGenerator,
     /// Whether the disk has no space for more data.
-    disk_short: AtomicBool,
+    is_disk_low: AtomicBool,
     diverged: AtomicBool,
-    range_times: measure::RangeTimes,
+    range_histograms: measure::RangeHistograms,
 }
 
-impl Deref for Member {
+impl Deref for MemberHandle {
     type Target = PublishedState;
 
     fn deref(&self) -> &PublishedState {
@@ -73,25 +73,25 @@ impl Deref for Member {
     }
 }
 
-impl Member {
+impl MemberHandle {
     /// Creates the handle before the core thread starts.
     pub(super) fn new(
         published: Arc<PublishedState>,
         queue: Arc<CommandQueue>,
-        driver: Arc<Door>,
-        request_ids: RequestIds,
+        driver: Arc<SharedCoreDriver>,
+        request_ids: RequestIdGenerator,
         settings: MemberSettings,
     ) -> Self {
-        Self(Arc::new(MemberState {
+        Self(Arc::new(MemberHandleInner {
             published,
             queue,
-            door: driver,
+            driver,
             links: OnceLock::new(),
             settings,
             request_ids,
-            disk_short: AtomicBool::new(false),
+            is_disk_low: AtomicBool::new(false),
             diverged: AtomicBool::new(false),
-            range_times: measure::RangeTimes::default(),
+            range_histograms: measure::RangeHistograms::default(),
         }))
     }
 
@@ -114,64 +114,66 @@ impl Member {
     }
 
     /// Records the execution time of a range or read-only transaction.
-    pub fn range_executed(&self, started: Instant, succeeded: bool) {
-        let times = &self.0.range_times;
-        times.executed(self.metrics(), succeeded, started.elapsed());
+    pub fn record_range_execution(&self, started: Instant, succeeded: bool) {
+        let times = &self.0.range_histograms;
+        times.record_execution_duration(self.metrics(), succeeded, started.elapsed());
     }
 
     /// Records the total latency of a range that arrived at `since`.
-    pub fn range_answered(&self, since: Instant) {
-        let times = &self.0.range_times;
-        times.requested(self.metrics(), since.elapsed());
+    pub fn record_range_latency(&self, since: Instant) {
+        let times = &self.0.range_histograms;
+        times.record_request_duration(self.metrics(), since.elapsed());
     }
 
     /// Runs `requests` as a turn of its own, for code outside a connection's task.
-    pub fn in_turn(&self, requests: impl FnOnce(&mut Turn)) {
+    pub fn run_in_new_turn(&self, requests: impl FnOnce(&mut Turn)) {
         let mut turn = Turn::default();
         requests(&mut turn);
-        self.end_turn(&mut turn);
+        self.submit_turn_commands(&mut turn);
     }
 
     /// Submits all commands collected during `turn` as one batch.
-    pub fn end_turn(&self, turn: &mut Turn) {
-        let Some(command) = take_commands(turn, self.0.queue.spare_lists()) else {
+    pub fn submit_turn_commands(&self, turn: &mut Turn) {
+        let Some(command) = take_commands(turn, self.0.queue.list_pool()) else {
             return;
         };
         if self.is_stopping() {
-            return command.refuse();
+            return command.reject_as_stopped();
         }
-        if let Some(command) = self.0.door.turn_here(command) {
+        if let Some(command) = self.0.driver.try_execute_inline(command) {
             self.0.queue.send(command);
         }
     }
 
     /// Runs `callback` on the core thread, between two steps of the state machines.
-    pub fn inspect(&self, callback: impl FnOnce(&Core, ConsensusStatus) + Send + 'static) {
-        self.0.queue.send(Command::Inspect(Box::new(callback)));
+    pub fn inspect_core(&self, callback: impl FnOnce(&Core, ConsensusStatus) + Send + 'static) {
+        self.0.queue.send(CoreCommand::Inspect(Box::new(callback)));
     }
 
     /// Releases the store's unused space, then calls `on_done`.
     pub fn defragment(&self, on_done: impl FnOnce() + Send + 'static) {
-        self.0.queue.send(Command::Defragment(Box::new(on_done)));
+        self.0
+            .queue
+            .send(CoreCommand::Defragment(Box::new(on_done)));
     }
 
     /// Sends a peer, disk or snapshot event to the state machines.
-    pub(crate) fn tell_machines(&self, input: core::Input) {
-        self.0.queue.send(Command::Input(input));
+    pub(crate) fn send_core_input(&self, input: core::CoreInput) {
+        self.0.queue.send(CoreCommand::Input(input));
     }
 
     /// Starts a leadership transfer. [`leader`](PublishedState::leader) shows whether it succeeded.
     pub(crate) fn transfer_leader(&self, to: MemberId) {
-        self.tell_machines(core::Input::TransferLeader(to));
+        self.send_core_input(core::CoreInput::TransferLeader(to));
     }
 
     /// Stops the member, because the disk's contents are unknown after a failure.
-    pub(super) fn disk_failed(&self, reason: String) {
-        self.0.queue.send(Command::Failed(reason));
+    pub(super) fn stop_on_disk_failure(&self, reason: String) {
+        self.0.queue.send(CoreCommand::DiskFailed(reason));
     }
 
     /// Asks the core thread to stop.
     pub fn stop(&self) {
-        self.0.queue.send(Command::Stop);
+        self.0.queue.send(CoreCommand::Stop);
     }
 }

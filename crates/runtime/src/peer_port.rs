@@ -10,34 +10,40 @@ mod leases;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum_auth::Credentials;
+use kvorum_auth::CallCredentials;
 use kvorum_member::apply::RequestError;
 use kvorum_proto::ids::{LogIndex, MemberId};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::member::Member;
+use super::member::MemberHandle;
 use super::reconfigure;
-use crate::peer::raft_requests::{self, of_cluster};
-use crate::peer::{Links, ask, digests, hashes};
-use kvorum_transport::answers;
-use kvorum_transport::{HttpBody, HttpExchange, HttpHandler, HttpReply, HttpRequest, HttpResponse};
+use crate::peer::raft_requests::{self, with_cluster_id_header};
+use crate::peer::{PeerLinks, digests, hashes, rpc};
+use kvorum_transport::http_responses;
+use kvorum_transport::{
+    HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingResponseFuture,
+};
 
 /// How long a member list request waits for WAL replay to finish.
 const REPLAY_WAIT_MAX: Duration = Duration::from_secs(5);
 
-const REPLAY_PAUSE: Duration = Duration::from_millis(20);
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The HTTP handler of the peer port.
-pub struct PeerPort {
-    member: Member,
-    links: Links,
+pub struct PeerPortHandler {
+    member: MemberHandle,
+    links: PeerLinks,
     /// Handles the paths shared with the client port.
     common: Arc<dyn HttpHandler>,
 }
 
-impl PeerPort {
-    pub(crate) fn new(member: Member, links: Links, common: Arc<dyn HttpHandler>) -> Self {
+impl PeerPortHandler {
+    pub(crate) fn new(
+        member: MemberHandle,
+        links: PeerLinks,
+        common: Arc<dyn HttpHandler>,
+    ) -> Self {
         Self {
             member,
             links,
@@ -46,12 +52,12 @@ impl PeerPort {
     }
 }
 
-impl HttpHandler for PeerPort {
-    fn handle(&self, request: HttpRequest) -> HttpReply {
+impl HttpHandler for PeerPortHandler {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
         self.common.handle(request)
     }
 
-    fn exchange(&self, request: HttpRequest, body: HttpBody) -> HttpExchange {
+    fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
         match request.path.as_str() {
             "/version" => {
                 let reply = self.common.handle(request);
@@ -59,169 +65,187 @@ impl HttpHandler for PeerPort {
             }
             path if raft_requests::is_raft_path(path) => {
                 let links = self.links.clone();
-                Box::pin(async move { raft_requests::answer(&links, &request, body).await })
+                Box::pin(
+                    async move { raft_requests::handle_raft_request(&links, &request, body).await },
+                )
             }
             _ => {
                 let member = self.member.clone();
-                Box::pin(async move { answer(&member, &request, body).await.into() })
+                Box::pin(async move {
+                    handle_non_raft_request(&member, &request, body)
+                        .await
+                        .into()
+                })
             }
         }
     }
 }
 
-async fn answer(member: &Member, request: &HttpRequest, body: HttpBody) -> HttpResponse {
+async fn handle_non_raft_request(
+    member: &MemberHandle,
+    request: &HttpRequest,
+    body: HttpBody,
+) -> HttpResponse {
     let path = request.path.as_str();
     match path {
-        "/members" if request.method == "GET" => current_members(member).await,
-        "/members" => answers::method_not_allowed("GET"),
-        hashes::PATH => of_cluster(
+        "/members" if request.method == "GET" => handle_member_list_request(member).await,
+        "/members" => http_responses::method_not_allowed("GET"),
+        hashes::PATH => with_cluster_id_header(
             member.identity(),
-            comparisons::hash_kv(member, request, body).await,
+            comparisons::handle_hash_kv_request(member, request, body).await,
         ),
-        digests::PATH => comparisons::digest(member, request).await,
-        "/leases" => leases::keep_alive(member, request, body).await,
-        "/leases/internal" => leases::time_to_live(member, request, body).await,
-        "/downgrade/enabled" if request.method == "GET" => downgrade_enabled(member).await,
-        "/downgrade/enabled" => answers::method_not_allowed("GET"),
-        _ if path.starts_with(ask::ENTRY_PATH) => entry(member, request).await,
-        _ if path.starts_with("/members/promote/") => promote(member, request).await,
-        _ => answers::not_found(),
+        digests::PATH => comparisons::handle_digest_request(member, request).await,
+        "/leases" => leases::handle_keep_alive(member, request, body).await,
+        "/leases/internal" => leases::handle_time_to_live(member, request, body).await,
+        "/downgrade/enabled" if request.method == "GET" => {
+            handle_downgrade_enabled_request(member).await
+        }
+        "/downgrade/enabled" => http_responses::method_not_allowed("GET"),
+        _ if path.starts_with(rpc::ENTRY_PATH) => handle_log_entry_request(member, request).await,
+        _ if path.starts_with("/members/promote/") => handle_promote_request(member, request).await,
+        _ => http_responses::not_found(),
     }
 }
 
 /// Lists the members once this one has replayed its log. Until then its list is outdated, and a joining member could
 /// mistake a running member for one that has yet to start.
-async fn current_members(member: &Member) -> HttpResponse {
+async fn handle_member_list_request(member: &MemberHandle) -> HttpResponse {
     let deadline = Instant::now() + REPLAY_WAIT_MAX;
-    let mut phase = standing(member).await;
-    while phase == Standing::Replays {
+    let mut phase = query_startup_phase(member).await;
+    while phase == StartupPhase::Replaying {
         if Instant::now() > deadline {
-            return of_cluster(
+            return with_cluster_id_header(
                 member.identity(),
-                answers::error(503, "WAL replay is still in progress"),
+                http_responses::error(503, "WAL replay is still in progress"),
             );
         }
-        sleep(REPLAY_PAUSE).await;
-        phase = standing(member).await;
+        sleep(REPLAY_POLL_INTERVAL).await;
+        phase = query_startup_phase(member).await;
     }
-    let mut response = members(member);
-    if let Standing::Founds(revision) = phase {
-        let header = (ask::FOUNDING_REVISION, revision.to_string());
+    let mut response = member_list_response(member);
+    if let StartupPhase::FirstStart(revision) = phase {
+        let header = (rpc::FOUNDING_REVISION_HEADER, revision.to_string());
         response.headers.push(header);
     }
     response
 }
 
 /// Returns a committed entry, which the peer uses to check that both logs share a history.
-async fn entry(member: &Member, request: &HttpRequest) -> HttpResponse {
+async fn handle_log_entry_request(member: &MemberHandle, request: &HttpRequest) -> HttpResponse {
     if request.method != "GET" {
-        return answers::method_not_allowed("GET");
+        return http_responses::method_not_allowed("GET");
     }
-    let index = request.path.trim_start_matches(ask::ENTRY_PATH).parse();
+    let index = request.path.trim_start_matches(rpc::ENTRY_PATH).parse();
     let Ok(up_to) = index.map(LogIndex) else {
-        return of_cluster(
+        return with_cluster_id_header(
             member.identity(),
-            answers::error(400, "missing or invalid log index"),
+            http_responses::error(400, "missing or invalid log index"),
         );
     };
-    match member.query(move |core| core.committed_entry(up_to)).await {
-        Some(Some(entry)) => of_cluster(member.identity(), protobuf(&entry)),
-        _ => of_cluster(
+    match member
+        .query_core(move |core| core.committed_entry(up_to))
+        .await
+    {
+        Some(Some(entry)) => with_cluster_id_header(member.identity(), protobuf_response(&entry)),
+        _ => with_cluster_id_header(
             member.identity(),
-            answers::error(404, "no such entry in memory"),
+            http_responses::error(404, "no such entry in memory"),
         ),
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum StartupPhase {
     /// The member is applying entries that were committed before it started.
-    Replays,
+    Replaying,
     /// The log has only the founding entries. Holds the initial revision.
-    Founds(i64),
-    Runs,
+    FirstStart(i64),
+    Running,
 }
 
-async fn standing(member: &Member) -> Standing {
-    let phase = member.query(|core| {
-        if core.replay().is_some() {
-            Standing::Replays
+async fn query_startup_phase(member: &MemberHandle) -> StartupPhase {
+    let phase = member.query_core(|core| {
+        if core.replay_progress().is_some() {
+            StartupPhase::Replaying
         } else if core.is_first_start() {
-            Standing::Founds(core.apply().read_view().keys.current_revision())
+            StartupPhase::FirstStart(core.applied_state().read_view().keys.current_revision())
         } else {
-            Standing::Runs
+            StartupPhase::Running
         }
     });
     // Treat a stopping member as not ready.
-    phase.await.unwrap_or(Standing::Replays)
+    phase.await.unwrap_or(StartupPhase::Replaying)
 }
 
-fn members(member: &Member) -> HttpResponse {
+fn member_list_response(member: &MemberHandle) -> HttpResponse {
     let view = member.read_view();
-    let members: Vec<_> = view.cluster.roster.members().collect();
+    let members: Vec<_> = view.cluster.membership.members().collect();
     // A list of strings and numbers can always be encoded.
     let mut body = serde_json::to_string(&members).unwrap_or_default();
     body.push('\n');
-    of_cluster(member.identity(), answers::ok("application/json", body))
+    with_cluster_id_header(
+        member.identity(),
+        http_responses::ok("application/json", body),
+    )
 }
 
-async fn downgrade_enabled(member: &Member) -> HttpResponse {
-    let response = match member.confirm_read().await {
+async fn handle_downgrade_enabled_request(member: &MemberHandle) -> HttpResponse {
+    let response = match member.wait_for_read_index().await {
         Ok(()) => {
-            let enabled = member.look(|view| view.cluster.downgrade.target.is_some());
-            answers::text(enabled.to_string())
+            let enabled = member.with_read_view(|view| view.cluster.downgrade.target.is_some());
+            http_responses::ok_text(enabled.to_string())
         }
-        Err(error) => answers::error(500, &format!("failed linearized read: {error}")),
+        Err(error) => http_responses::error(500, &format!("failed linearized read: {error}")),
     };
-    of_cluster(member.identity(), response)
+    with_cluster_id_header(member.identity(), response)
 }
 
 /// Handles a promotion forwarded by a peer that considers this member the leader.
-async fn promote(member: &Member, request: &HttpRequest) -> HttpResponse {
+async fn handle_promote_request(member: &MemberHandle, request: &HttpRequest) -> HttpResponse {
     if request.method != "POST" {
-        return answers::method_not_allowed("POST");
+        return http_responses::method_not_allowed("POST");
     }
     let name = request.path.trim_start_matches("/members/promote/");
     let Ok(id) = name.parse().map(MemberId) else {
         let text = format!("member {name} not found in cluster");
-        return of_cluster(member.identity(), answers::error(404, &text));
+        return with_cluster_id_header(member.identity(), http_responses::error(404, &text));
     };
     let promoted = async {
         check_root_token(member, request)?;
-        reconfigure::promote_here(member, id).await
+        reconfigure::promote_as_leader(member, id).await
     };
     let response = match promoted.await {
-        Ok(_) => return members(member),
-        Err(RequestError::MemberNotFound) => answers::error(404, "membership: ID not found"),
+        Ok(_) => return member_list_response(member),
+        Err(RequestError::MemberNotFound) => http_responses::error(404, "membership: ID not found"),
         Err(RequestError::MemberNotLearner) => {
-            answers::error(412, "membership: can only promote a learner member")
+            http_responses::error(412, "membership: can only promote a learner member")
         }
-        Err(RequestError::LearnerNotReady) => answers::error(
+        Err(RequestError::LearnerNotReady) => http_responses::error(
             412,
             "etcdserver: can only promote a learner member which is in sync with leader",
         ),
         Err(error) => {
             warn!("member-id" = %id, %error, "failed to promote a member");
             let body = "{\"message\":\"Internal Server Error\"}";
-            let mut response = answers::ok("application/json", body);
+            let mut response = http_responses::ok("application/json", body);
             response.status = 500;
             response
         }
     };
-    of_cluster(member.identity(), response)
+    with_cluster_id_header(member.identity(), response)
 }
 
 /// Checks the client's token that a follower has forwarded.
-fn check_root_token(member: &Member, request: &HttpRequest) -> Result<(), RequestError> {
-    let credentials = Credentials {
+fn check_root_token(member: &MemberHandle, request: &HttpRequest) -> Result<(), RequestError> {
+    let credentials = CallCredentials {
         token: request.header("authorization").map(str::as_bytes),
         certificate_name: None,
     };
     let store = &member.read_view().cluster.auth;
-    let user = member.authenticator().identify(credentials, store)?;
-    store.access(user.principal()).check_root()
+    let user = member.authenticator().identify_user(credentials, store)?;
+    store.permission_checker(user.principal()).check_root()
 }
 
-fn protobuf(message: &impl prost::Message) -> HttpResponse {
-    answers::ok("application/protobuf", message.encode_to_vec())
+fn protobuf_response(message: &impl prost::Message) -> HttpResponse {
+    http_responses::ok("application/protobuf", message.encode_to_vec())
 }

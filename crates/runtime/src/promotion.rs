@@ -13,25 +13,28 @@ use kvorum_proto::ids::{LogIndex, MemberId};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{Member, reconfigure};
+use super::{MemberHandle, reconfigure};
 
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const ENTRIES_BEHIND_MAX: u64 = 1000;
 
 /// Promotes learners until the member stops.
-pub async fn promote_learners(member: Member) {
+pub async fn promote_learners(member: MemberHandle) {
     let mut ready = BTreeSet::new();
     while !member.is_stopping() {
-        sleep(LOOK_AGAIN).await;
-        let Ok(progress) = reconfigure::progress(&member).await else {
+        sleep(CHECK_INTERVAL).await;
+        let Ok(progress) = reconfigure::replication_progress(&member).await else {
             // This member is not the leader.
             ready.clear();
             continue;
         };
-        let before = std::mem::replace(&mut ready, caught_up(&progress, member.identity().member));
+        let before = std::mem::replace(
+            &mut ready,
+            caught_up_learners(&progress, member.identity().member),
+        );
         for &learner in ready.intersection(&before) {
-            match reconfigure::promote_counted(&member, learner).await {
+            match reconfigure::promote_as_leader_with_metrics(&member, learner).await {
                 Ok(_) => {
                     info!("promoted-member-id" = %learner, "a learner that had caught up was promoted");
                 }
@@ -43,7 +46,7 @@ pub async fn promote_learners(member: Member) {
     }
 }
 
-fn caught_up(progress: &[PeerProgress], leader: MemberId) -> BTreeSet<MemberId> {
+fn caught_up_learners(progress: &[PeerProgress], leader: MemberId) -> BTreeSet<MemberId> {
     let end = progress.iter().find(|peer| peer.member == leader);
     let end = end.map_or(LogIndex(0), |leader| leader.matched);
     let learners = progress
@@ -60,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_that_answers_and_is_close_behind_has_caught_up() {
+    fn active_learner_with_small_lag_is_caught_up() {
         let peer = |id, is_learner, matched, is_active| PeerProgress {
             member: MemberId(id),
             is_learner,
@@ -73,7 +76,7 @@ mod tests {
                 peer(3, false, 5000, true),
                 learner,
             ];
-            let found = caught_up(&progress, MemberId(1));
+            let found = caught_up_learners(&progress, MemberId(1));
             let wanted = expected.then_some(learner.member).into_iter().collect();
             assert_eq!(found, wanted, "{learner:?}");
         };
@@ -82,6 +85,6 @@ mod tests {
         check(peer(2, true, 5000, false), false);
         // A learner that has never responded does not count, even if the log is short.
         let progress = [peer(1, false, 9, true), peer(2, true, 0, true)];
-        assert_eq!(caught_up(&progress, MemberId(1)), BTreeSet::new());
+        assert_eq!(caught_up_learners(&progress, MemberId(1)), BTreeSet::new());
     }
 }

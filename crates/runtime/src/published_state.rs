@@ -8,22 +8,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
-use kvorum_member::apply::{ReadView, Response};
+use kvorum_member::apply::{ApplyResponse, ReadView};
 use kvorum_member::consensus::Leadership;
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::ResponseHeader;
 use kvorum_proto::ids::MemberId;
 
-use super::Identity;
-use super::elections::Elections;
+use super::MemberIdentity;
+use super::elections::ElectionHistory;
 use super::latency::LeaderLatency;
 use super::watch_thread::WatchHandle;
 use kvorum_metrics::Metrics;
-use kvorum_transport::Body;
+use kvorum_transport::ReplyBody;
 
 /// The latest view of the store, the leadership, and the handle to the watch thread.
 pub struct PublishedState {
-    identity: Identity,
+    identity: MemberIdentity,
     metrics: Arc<Metrics>,
     watch: WatchHandle,
     authenticator: Arc<Authenticator>,
@@ -37,15 +37,15 @@ pub struct PublishedState {
     term: AtomicU64,
     leader: AtomicU64,
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
-    alone: AtomicBool,
+    is_sole_voter: AtomicBool,
     latency: LeaderLatency,
-    elections: Mutex<Elections>,
+    elections: Mutex<ElectionHistory>,
 }
 
 impl PublishedState {
     /// The state before the core thread starts: a view of the store, and no leader.
     pub(super) fn new(
-        identity: Identity,
+        identity: MemberIdentity,
         view: ReadView,
         watch: WatchHandle,
         authenticator: Arc<Authenticator>,
@@ -61,15 +61,15 @@ impl PublishedState {
             view: ArcSwap::from_pointee(view),
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
-            alone: AtomicBool::new(false),
+            is_sole_voter: AtomicBool::new(false),
             latency: LeaderLatency::default(),
-            elections: Mutex::new(Elections::new()),
+            elections: Mutex::new(ElectionHistory::new()),
         }
     }
 
     /// Cluster and member ids.
     #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> MemberIdentity {
         self.identity
     }
 
@@ -86,17 +86,17 @@ impl PublishedState {
 
     /// How long this member, as leader, waits for its followers.
     #[must_use]
-    pub fn latency(&self) -> &LeaderLatency {
+    pub fn leader_latency(&self) -> &LeaderLatency {
         &self.latency
     }
 
     /// The recent elections.
     #[must_use]
-    pub fn elections(&self) -> Elections {
+    pub fn elections(&self) -> ElectionHistory {
         self.lock_elections().clone()
     }
 
-    pub(super) fn lock_elections(&self) -> MutexGuard<'_, Elections> {
+    pub(super) fn lock_elections(&self) -> MutexGuard<'_, ElectionHistory> {
         self.elections
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -111,35 +111,35 @@ impl PublishedState {
     /// Whether requests need a user.
     #[must_use]
     pub fn is_auth_enabled(&self) -> bool {
-        self.look(|view| view.cluster.auth.status().enabled)
+        self.with_read_view(|view| view.cluster.auth.status().enabled)
     }
 
     /// The handle to the watch thread.
     #[must_use]
-    pub fn watch(&self) -> &WatchHandle {
+    pub fn watch_handle(&self) -> &WatchHandle {
         &self.watch
     }
 
     /// The newest view of the keys.
     #[must_use]
-    pub fn view(&self) -> View {
+    pub fn keys_view(&self) -> View {
         self.read_view().keys
     }
 
     /// The newest revision of the store.
     #[must_use]
     pub fn current_revision(&self) -> i64 {
-        self.look(|view| view.keys.current_revision())
+        self.with_read_view(|view| view.keys.current_revision())
     }
 
     /// The newest view of keys, users and cluster.
     #[must_use]
     pub fn read_view(&self) -> ReadView {
-        self.look(ReadView::clone)
+        self.with_read_view(ReadView::clone)
     }
 
     /// Calls `read` with the latest view, without cloning it.
-    pub fn look<R>(&self, read: impl FnOnce(&ReadView) -> R) -> R {
+    pub fn with_read_view<R>(&self, read: impl FnOnce(&ReadView) -> R) -> R {
         read(&self.view.load())
     }
 
@@ -175,13 +175,13 @@ impl PublishedState {
     /// Whether reading the newest view is linearizable without a read index: this member is the only voter, and the
     /// view has every write that was ever acknowledged.
     #[must_use]
-    pub fn reads_at_once(&self) -> bool {
-        self.alone.load(Ordering::SeqCst)
+    pub fn can_skip_read_index(&self) -> bool {
+        self.is_sole_voter.load(Ordering::SeqCst)
     }
 
     /// Builds a response header. A revision of 0 is omitted on the wire.
     #[must_use]
-    pub fn header(&self, revision: i64) -> ResponseHeader {
+    pub fn response_header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.identity.cluster.0,
             member_id: self.identity.member.0,
@@ -192,18 +192,18 @@ impl PublishedState {
 
     /// Encodes a response with its header.
     #[must_use]
-    pub fn encode(&self, response: &Response) -> Body {
-        let header = self.header(0);
-        Body::answer(response.encoded_len(&header), |out| {
+    pub fn encode_response(&self, response: &ApplyResponse) -> ReplyBody {
+        let header = self.response_header(0);
+        ReplyBody::encode_in_arena(response.encoded_len(&header), |out| {
             response.encode(&header, out);
         })
     }
 
     /// Replaces the view and the values derived from it.
-    pub(super) fn publish(&self, view: ReadView) {
+    pub(super) fn publish_view(&self, view: ReadView) {
         // Sent before the view and its events, so that no watcher sees a change made after it lost its
         // permission.
-        if self.look(|old| old.cluster.auth.status()) != view.cluster.auth.status() {
+        if self.with_read_view(|old| old.cluster.auth.status()) != view.cluster.auth.status() {
             self.watch
                 .permissions_changed(Arc::clone(&view.cluster.auth));
         }
@@ -219,12 +219,12 @@ impl PublishedState {
         self.term.store(leadership.term.0, Ordering::Relaxed);
         self.leader.store(leadership.leader.0, Ordering::Relaxed);
         // A thread that reads `true` also sees the view that was published before.
-        self.alone.store(leadership.alone, Ordering::SeqCst);
+        self.is_sole_voter.store(leadership.alone, Ordering::SeqCst);
     }
 }
 
-fn is_learner(identity: Identity, view: &ReadView) -> bool {
-    let member = view.cluster.roster.member(identity.member);
+fn is_learner(identity: MemberIdentity, view: &ReadView) -> bool {
+    let member = view.cluster.membership.member(identity.member);
     member.is_some_and(|member| member.is_learner)
 }
 
@@ -239,7 +239,7 @@ mod tests {
     use crate::watch_thread;
 
     #[test]
-    fn readers_keep_their_view_and_later_ones_get_the_next() {
+    fn publishing_a_view_leaves_existing_views_unchanged() {
         let mut store = Store::new();
         let view = |store: &Store| ReadView {
             keys: store.view(),
@@ -247,11 +247,11 @@ mod tests {
             term: Term(1),
             cluster: Arc::new(ClusterState::default()),
         };
-        let identity = Identity {
+        let identity = MemberIdentity {
             cluster: ClusterId(1),
             member: MemberId(2),
         };
-        let (watch, _watchers) = watch_thread::door();
+        let (watch, _watchers) = watch_thread::create_watch_channel();
         let metrics = Arc::new(Metrics::new(false));
         let authenticator = Authenticator::open(&Config::default(), Arc::clone(&metrics)).unwrap();
         let published =
@@ -260,8 +260,12 @@ mod tests {
         txn.put(b"k", b"v", LeaseId(0));
         txn.finish().expect("commit put");
         let before = published.read_view();
-        assert_eq!(published.current_revision(), 1, "the put is not published yet");
-        published.publish(view(&store));
+        assert_eq!(
+            published.current_revision(),
+            1,
+            "the put is not published yet"
+        );
+        published.publish_view(view(&store));
         assert_eq!(published.current_revision(), 2);
         assert_eq!(before.keys.current_revision(), 1);
     }

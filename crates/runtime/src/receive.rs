@@ -8,32 +8,32 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use kvorum_member::apply::{Apply, Local};
-use kvorum_member::checkpoint::stream::Receiving;
-use kvorum_member::checkpoint::{self, Executor};
+use kvorum_member::apply::{Apply, LocalIdentity};
+use kvorum_member::checkpoint::stream::SnapshotStreamDecoder;
+use kvorum_member::checkpoint::{self, StateJobExecutor};
 use kvorum_member::{core, official};
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb;
-use kvorum_storage::bolt::Source;
+use kvorum_storage::bolt::ReadAt;
 use kvorum_storage::segment::HISTORY_SEGMENT_BYTES;
 use kvorum_storage::vfs::OsVfs;
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
-use super::Member;
-use crate::peer::{Piece, SnapshotRejection, TakeSnapshot};
-use kvorum_logging::with_causes;
+use super::MemberHandle;
+use crate::peer::{InstallSnapshot, SnapshotChunk, SnapshotRejection};
+use kvorum_logging::format_error_chain;
 
-pub(super) struct Receiver {
-    pub(super) member: Member,
-    pub(super) local: Local,
-    pub(super) executor: Executor<OsVfs>,
+pub(super) struct SnapshotInstaller {
+    pub(super) member: MemberHandle,
+    pub(super) local: LocalIdentity,
+    pub(super) executor: StateJobExecutor<OsVfs>,
     pub(super) directory: PathBuf,
 }
 
-struct Received(File);
+struct ReceivedDatabaseFile(File);
 
-impl Source for Received {
+impl ReadAt for ReceivedDatabaseFile {
     fn length(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
     }
@@ -43,80 +43,88 @@ impl Source for Received {
     }
 }
 
-impl TakeSnapshot for Receiver {
-    fn directory(&self) -> &Path {
+impl InstallSnapshot for SnapshotInstaller {
+    fn receive_directory(&self) -> &Path {
         &self.directory
     }
 
-    fn take(&self, file: &Path, message: Box<raftpb::Message>) -> Result<bool, SnapshotRejection> {
+    fn install_from_database(
+        &self,
+        file: &Path,
+        message: Box<raftpb::Message>,
+    ) -> Result<bool, SnapshotRejection> {
         let file = File::open(file).map_err(|error| error.to_string())?;
-        let (file, index) = (Received(file), entry_of(&message));
-        let state = checkpoint::take_in(
+        let (file, index) = (ReceivedDatabaseFile(file), snapshot_index(&message));
+        let state = checkpoint::import_snapshot(
             &self.executor,
             file,
             index,
             self.local,
             HISTORY_SEGMENT_BYTES,
         );
-        let Some(mut state) = state.map_err(|error| self.refused(&error))? else {
+        let Some(mut state) = state.map_err(|error| self.handle_receive_error(&error))? else {
             return Ok(false);
         };
-        correct_members(&mut state, &message);
+        fix_stale_membership(&mut state, &message);
         if let Some(snapshot) = &message.snapshot {
             official::receive_v2_data(&mut state, snapshot, self.member.settings().serves_v2)
-                .map_err(|error| SnapshotRejection::Refused(error.to_string()))?;
+                .map_err(|error| SnapshotRejection::Other(error.to_string()))?;
         }
-        self.install(state, message)
+        self.persist_and_send_to_core(state, message)
     }
 
-    fn take_files(
+    fn install_from_file_stream(
         &self,
-        mut chunks: mpsc::Receiver<Piece>,
+        mut chunks: mpsc::Receiver<SnapshotChunk>,
         message: Box<raftpb::Message>,
     ) -> Result<bool, SnapshotRejection> {
-        let receiving = Receiving::begin(&self.executor, entry_of(&message));
-        let Some(mut receiving) = receiving.map_err(|error| self.refused(&error))? else {
+        let receiving = SnapshotStreamDecoder::begin(&self.executor, snapshot_index(&message));
+        let Some(mut receiving) = receiving.map_err(|error| self.handle_receive_error(&error))?
+        else {
             // Drain the unneeded snapshot, or the sender would never see the response.
             while chunks.blocking_recv().flatten().is_some() {}
             return Ok(false);
         };
         let result = loop {
             match chunks.blocking_recv() {
-                Some(Some(bytes)) => match receiving.input(&bytes) {
+                Some(Some(bytes)) => match receiving.push_bytes(&bytes) {
                     Ok(()) => {}
-                    Err(error) => break Err(self.refused(&error)),
+                    Err(error) => break Err(self.handle_receive_error(&error)),
                 },
                 Some(None) => break Ok(()),
                 None => break Err("transfer aborted".to_owned().into()),
             }
         };
         if let Err(rejection) = result {
-            let cleanup = receiving.give_up();
-            cleanup.map_err(|error| self.refused(&error))?;
+            let cleanup = receiving.abort();
+            cleanup.map_err(|error| self.handle_receive_error(&error))?;
             return Err(rejection);
         }
         let state = receiving.finish(self.local);
-        self.install(state.map_err(|error| self.refused(&error))?, message)
+        self.persist_and_send_to_core(
+            state.map_err(|error| self.handle_receive_error(&error))?,
+            message,
+        )
     }
 }
 
-impl Receiver {
+impl SnapshotInstaller {
     /// Returns false if the snapshot is no longer needed.
-    fn install(
+    fn persist_and_send_to_core(
         &self,
         mut state: Apply,
         message: Box<raftpb::Message>,
     ) -> Result<bool, SnapshotRejection> {
         let started = Instant::now();
-        let received = checkpoint::receive(&self.executor, &mut state);
-        if !received.map_err(|error| self.refused(&error))? {
+        let received = checkpoint::persist_snapshot(&self.executor, &mut state);
+        if !received.map_err(|error| self.handle_receive_error(&error))? {
             return Ok(false);
         }
         let metrics = self.member.metrics();
         metrics.snap_db_fsync.observe_duration(started.elapsed());
-        info!(index = state.applied().0, "saved snapshot");
+        info!(index = state.applied_index().0, "saved snapshot");
         metrics.snapshot_applying.set(1.0);
-        self.member.tell_machines(core::Input::Snapshot {
+        self.member.send_core_input(core::CoreInput::Snapshot {
             message,
             state: Box::new(state),
         });
@@ -124,36 +132,36 @@ impl Receiver {
     }
 
     /// Converts the error into a rejection, and stops the member if the local disk failed.
-    fn refused(&self, error: &checkpoint::ReceiveError) -> SnapshotRejection {
-        let text = with_causes(error);
-        if error.is_no_room() {
+    fn handle_receive_error(&self, error: &checkpoint::ReceiveError) -> SnapshotRejection {
+        let text = format_error_chain(error);
+        if error.is_out_of_space() {
             return SnapshotRejection::NoSpace(text);
         }
-        if error.is_of_own_disk() {
+        if error.is_fatal_disk_error() {
             // The disk's contents are now unknown.
             error!(error = text, "cannot write the received snapshot to disk");
-            self.member.disk_failed(text.clone());
+            self.member.stop_on_disk_failure(text.clone());
         }
-        SnapshotRejection::Refused(text)
+        SnapshotRejection::Other(text)
     }
 }
 
 /// The database of an etcd leader older than 3.6 may list members that were removed long ago.
-fn correct_members(state: &mut Apply, message: &raftpb::Message) {
+fn fix_stale_membership(state: &mut Apply, message: &raftpb::Message) {
     let Some(snapshot) = &message.snapshot else {
         return;
     };
-    match official::corrected_members(&state.cluster().roster, snapshot) {
+    match official::corrected_members(&state.cluster().membership, snapshot) {
         Ok(None) => {}
         Ok(Some(members)) => {
             warn!("the leader's database lists wrong members; using those of its snapshot");
-            state.correct_members(members);
+            state.set_membership(members);
         }
         Err(error) => warn!(%error, "cannot read the members of the leader's snapshot"),
     }
 }
 
-fn entry_of(message: &raftpb::Message) -> LogIndex {
+fn snapshot_index(message: &raftpb::Message) -> LogIndex {
     let snapshot = message.snapshot.as_ref();
     let metadata = snapshot.and_then(|snapshot| snapshot.metadata.as_ref());
     LogIndex(metadata.map_or(0, raftpb::SnapshotMetadata::index))

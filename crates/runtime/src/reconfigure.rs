@@ -6,9 +6,9 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::cluster::identity::added_member_id;
-use kvorum_member::cluster::{self, Change, Member as ClusterMember, Roster};
+use kvorum_member::cluster::{self, ClusterMember, Membership, MembershipChange};
 use kvorum_member::consensus::PeerProgress;
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::MemberId;
@@ -16,24 +16,24 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::Member;
-use crate::peer::ask;
+use super::MemberHandle;
+use crate::peer::rpc;
 use kvorum_config::Url;
 
 /// How long a peer must have been reachable to count as healthy.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `HealthInterval`.
-const HEALTHY_FOR: Duration = Duration::from_secs(5);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A learner is in sync once its match index reaches this percentage of the leader's.
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `readyPercentThreshold`.
 const READY_PERCENT: u128 = 90;
 
-const LEADER_RETRY: Duration = Duration::from_millis(50);
+const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-const PASS_ON_TIMEOUT: Duration = Duration::from_secs(5);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The members after a change.
-pub(crate) type Members = Vec<etcdserverpb::Member>;
+pub(crate) type UpdatedMemberList = Vec<etcdserverpb::Member>;
 
 /// Validates a request's peer URLs and normalizes them for the log.
 ///
@@ -42,7 +42,7 @@ pub(crate) type Members = Vec<etcdserverpb::Member>;
 ///
 /// # Errors
 /// `MemberBadUrls` if a URL is invalid or the list is empty.
-pub fn check_urls(urls: &[String]) -> Result<Vec<String>, RequestError> {
+pub fn validate_and_normalize_urls(urls: &[String]) -> Result<Vec<String>, RequestError> {
     let read = |url: &String| {
         let url = Url::parse_member(url).map_err(|error| {
             warn!(%error, "rejecting peer URL of a member");
@@ -60,40 +60,45 @@ pub fn check_urls(urls: &[String]) -> Result<Vec<String>, RequestError> {
 ///
 /// # Errors
 /// The change was rejected, or the proposal failed.
-pub async fn add(
-    member: &Member,
+pub async fn add_member(
+    member: &MemberHandle,
     urls: Vec<String>,
     is_learner: bool,
-) -> Result<(etcdserverpb::Member, Members), RequestError> {
+) -> Result<(etcdserverpb::Member, UpdatedMemberList), RequestError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let seconds = i64::try_from(now.unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
     let mut sorted = urls;
     sorted.sort();
     let view = member.read_view();
-    let membership = &view.cluster.roster;
-    let id = unused_id(membership, &sorted, seconds);
+    let membership = &view.cluster.membership;
+    let id = unused_member_id(membership, &sorted, seconds);
     let added = ClusterMember::new(id, sorted, is_learner);
     if is_learner {
-        membership.check_learners(member.settings().learners_max)?;
+        membership.check_learner_limit(member.settings().learners_max)?;
     }
-    may_add(member, membership, is_learner)?;
-    match member.propose_change(Change::Add(added)).await? {
-        Response::MemberAdd { member, members } => Ok((member, members)),
-        other => Err(unexpected(&other)),
+    check_add_keeps_quorum(member, membership, is_learner)?;
+    match member
+        .propose_membership_change(MembershipChange::Add(added))
+        .await?
+    {
+        ApplyResponse::MemberAdd { member, members } => Ok((member, members)),
+        other => Err(unexpected_response_error(&other)),
     }
 }
 
 /// Returns an ID that no removed member had. IDs are hashes of the URLs and the time in seconds, so a script that replaces a
 /// member twice within a second would get the same ID again. etcd answers `member not found` then.
-fn unused_id(membership: &Roster, urls: &[String], seconds: i64) -> MemberId {
+fn unused_member_id(membership: &Membership, urls: &[String], seconds: i64) -> MemberId {
     let ids = (seconds..).map(|seconds| added_member_id(urls, seconds));
-    let mut unused = ids.filter(|id| membership.removed().all(|removed| removed != *id));
-    unused
-        .next()
-        .expect("the set of removed ids is finite")
+    let mut unused = ids.filter(|id| membership.removed_ids().all(|removed| removed != *id));
+    unused.next().expect("the set of removed ids is finite")
 }
 
-fn may_add(member: &Member, membership: &Roster, is_learner: bool) -> Result<(), RequestError> {
+fn check_add_keeps_quorum(
+    member: &MemberHandle,
+    membership: &Membership,
+    is_learner: bool,
+) -> Result<(), RequestError> {
     if !member.settings().strict_reconfig_check {
         return Ok(());
     }
@@ -102,7 +107,7 @@ fn may_add(member: &Member, membership: &Roster, is_learner: bool) -> Result<(),
         return Err(RequestError::MemberNotEnoughStarted);
     }
     let with_new = membership.voters().count() + 1;
-    if connected(member, membership) < with_new / 2 + 1 && with_new > 2 {
+    if count_healthy_voters(member, membership) < with_new / 2 + 1 && with_new > 2 {
         warn!(
             "rejecting member add request; local member has not been connected to all peers, reconfigure breaks active quorum"
         );
@@ -112,11 +117,11 @@ fn may_add(member: &Member, membership: &Roster, is_learner: bool) -> Result<(),
 }
 
 /// Counts this member and the voters that have been reachable for at least `HEALTH_INTERVAL`.
-fn connected(member: &Member, membership: &Roster) -> usize {
+fn count_healthy_voters(member: &MemberHandle, membership: &Membership) -> usize {
     let local = member.identity().member;
-    let since = Instant::now().checked_sub(HEALTHY_FOR);
+    let since = Instant::now().checked_sub(HEALTH_INTERVAL);
     let is_healthy = |id: MemberId| {
-        let active = member.links().and_then(|links| links.active_since(id));
+        let active = member.peer_links().and_then(|links| links.active_since(id));
         active.is_some_and(|active| since.is_some_and(|since| active <= since))
     };
     let voters = membership.voters().map(ClusterMember::id);
@@ -127,13 +132,24 @@ fn connected(member: &Member, membership: &Roster) -> usize {
 ///
 /// # Errors
 /// The change was rejected, or the proposal failed.
-pub async fn remove(member: &Member, id: MemberId) -> Result<Members, RequestError> {
+pub async fn remove_member(
+    member: &MemberHandle,
+    id: MemberId,
+) -> Result<UpdatedMemberList, RequestError> {
     let view = member.read_view();
-    may_remove(member, &view.cluster.roster, id)?;
-    members(member.propose_change(Change::Remove(id)).await?)
+    check_removal_keeps_quorum(member, &view.cluster.membership, id)?;
+    extract_member_list(
+        member
+            .propose_membership_change(MembershipChange::Remove(id))
+            .await?,
+    )
 }
 
-fn may_remove(member: &Member, membership: &Roster, id: MemberId) -> Result<(), RequestError> {
+fn check_removal_keeps_quorum(
+    member: &MemberHandle,
+    membership: &Membership,
+    id: MemberId,
+) -> Result<(), RequestError> {
     let is_voter = membership.member(id).is_some_and(|found| !found.is_learner);
     if !member.settings().strict_reconfig_check || !is_voter {
         return Ok(());
@@ -143,13 +159,13 @@ fn may_remove(member: &Member, membership: &Roster, id: MemberId) -> Result<(), 
         return Err(RequestError::MemberNotEnoughStarted);
     }
     let local = member.identity().member;
-    let active_since = member.links().and_then(|links| links.active_since(id));
+    let active_since = member.peer_links().and_then(|links| links.active_since(id));
     if active_since.is_none() && id != local {
         // Removing a member that is already down cannot hurt the quorum.
         return Ok(());
     }
     let voters = membership.voters().count();
-    let active = connected(member, membership);
+    let active = count_healthy_voters(member, membership);
     if active.saturating_sub(1) < 1 + voters.saturating_sub(1) / 2 && voters > 1 {
         warn!("requested-member-remove" = %id, "rejecting member remove request; local member has not been connected to all peers, reconfigure breaks active quorum");
         return Err(RequestError::Unhealthy);
@@ -161,13 +177,17 @@ fn may_remove(member: &Member, membership: &Roster, id: MemberId) -> Result<(), 
 ///
 /// # Errors
 /// The change was rejected, or the proposal failed.
-pub async fn update(
-    member: &Member,
+pub async fn update_peer_urls(
+    member: &MemberHandle,
     id: MemberId,
     urls: Vec<String>,
-) -> Result<Members, RequestError> {
+) -> Result<UpdatedMemberList, RequestError> {
     let updated = ClusterMember::new(id, urls, false);
-    members(member.propose_change(Change::Update(updated)).await?)
+    extract_member_list(
+        member
+            .propose_membership_change(MembershipChange::Update(updated))
+            .await?,
+    )
 }
 
 /// Promotes a learner to voter. Followers forward the request, because only the leader knows whether it is in
@@ -175,29 +195,32 @@ pub async fn update(
 ///
 /// # Errors
 /// The change was rejected, or the proposal failed.
-pub async fn promote(
-    member: &Member,
+pub async fn promote_learner(
+    member: &MemberHandle,
     id: MemberId,
     token: Option<&[u8]>,
-) -> Result<Members, RequestError> {
-    let outcome = match promote_here(member, id).await {
+) -> Result<UpdatedMemberList, RequestError> {
+    let outcome = match promote_as_leader(member, id).await {
         // The leader checks the caller's token. A certificate cannot be forwarded.
         Err(RequestError::NotLeader) if token.is_some() || !member.is_auth_enabled() => {
-            promote_there(member, id, token).await
+            forward_promotion_to_leader(member, id, token).await
         }
         outcome => outcome,
     };
-    count_promotion(member, &outcome);
+    record_promotion_metrics(member, &outcome);
     outcome
 }
 
-fn count_promotion(member: &Member, outcome: &Result<Members, RequestError>) {
+fn record_promotion_metrics(
+    member: &MemberHandle,
+    outcome: &Result<UpdatedMemberList, RequestError>,
+) {
     match outcome {
         Ok(_) => member.metrics().promote_successes.increment(),
         Err(error) => {
-            let reason = crate::errors::text(*error);
+            let reason = crate::errors::error_message(*error);
             let failures = &member.metrics().promote_failures;
-            failures.with(&[reason]).increment();
+            failures.with_labels(&[reason]).increment();
         }
     }
 }
@@ -205,13 +228,13 @@ fn count_promotion(member: &Member, outcome: &Result<Members, RequestError>) {
 /// Promotes a learner if this member is the leader, and records the outcome.
 ///
 /// # Errors
-/// As for [`promote_here`].
-pub(crate) async fn promote_counted(
-    member: &Member,
+/// As for [`promote_as_leader`].
+pub(crate) async fn promote_as_leader_with_metrics(
+    member: &MemberHandle,
     id: MemberId,
-) -> Result<Members, RequestError> {
-    let outcome = promote_here(member, id).await;
-    count_promotion(member, &outcome);
+) -> Result<UpdatedMemberList, RequestError> {
+    let outcome = promote_as_leader(member, id).await;
+    record_promotion_metrics(member, &outcome);
     outcome
 }
 
@@ -219,36 +242,48 @@ pub(crate) async fn promote_counted(
 ///
 /// # Errors
 /// This member is not the leader, the change was rejected, or the proposal failed.
-pub(crate) async fn promote_here(member: &Member, id: MemberId) -> Result<Members, RequestError> {
-    check_in_sync(&progress(member).await?, member.identity().member, id)?;
+pub(crate) async fn promote_as_leader(
+    member: &MemberHandle,
+    id: MemberId,
+) -> Result<UpdatedMemberList, RequestError> {
+    check_learner_in_sync(
+        &replication_progress(member).await?,
+        member.identity().member,
+        id,
+    )?;
     let view = member.read_view();
-    let membership = &view.cluster.roster;
+    let membership = &view.cluster.membership;
     if member.settings().strict_reconfig_check && !cluster::ready_to_promote(membership, id) {
         warn!("requested-member-promote-id" = %id, "rejecting member promote request; not enough healthy members");
         return Err(RequestError::MemberNotEnoughStarted);
     }
-    let members = members(member.propose_change(Change::Promote(id)).await?)?;
+    let members = extract_member_list(
+        member
+            .propose_membership_change(MembershipChange::Promote(id))
+            .await?,
+    )?;
     info!("promoted-member-id" = %id, "promoted a learner member");
     Ok(members)
 }
 
-async fn promote_there(
-    member: &Member,
+async fn forward_promotion_to_leader(
+    member: &MemberHandle,
     id: MemberId,
     token: Option<&[u8]>,
-) -> Result<Members, RequestError> {
+) -> Result<UpdatedMemberList, RequestError> {
     let dialer = member.dialer();
     let attempts = async {
         loop {
             for url in leader_urls(member) {
-                if let Some(outcome) = ask::promote(&dialer, &url, id, token, PASS_ON_TIMEOUT).await
+                if let Some(outcome) =
+                    rpc::forward_promotion(&dialer, &url, id, token, FORWARD_TIMEOUT).await
                 {
                     let members = outcome?;
                     return Ok(members.iter().map(ClusterMember::to_wire).collect());
                 }
             }
             // The leader may have changed.
-            sleep(LEADER_RETRY).await;
+            sleep(FORWARD_RETRY_DELAY).await;
         }
     };
     timeout(member.settings().request_timeout, attempts)
@@ -257,9 +292,9 @@ async fn promote_there(
 }
 
 /// Returns the leader's peer URLs, or an empty list if there is no leader.
-pub(crate) fn leader_urls(member: &Member) -> Vec<String> {
+pub(crate) fn leader_urls(member: &MemberHandle) -> Vec<String> {
     let view = member.read_view();
-    let leader = view.cluster.roster.member(member.leader());
+    let leader = view.cluster.membership.member(member.leader());
     leader
         .map(|leader| leader.peer_urls.clone())
         .unwrap_or_default()
@@ -269,9 +304,11 @@ pub(crate) fn leader_urls(member: &Member) -> Vec<String> {
 ///
 /// # Errors
 /// `NotLeader` unless this member is the leader.
-pub(crate) async fn progress(member: &Member) -> Result<Vec<PeerProgress>, RequestError> {
+pub(crate) async fn replication_progress(
+    member: &MemberHandle,
+) -> Result<Vec<PeerProgress>, RequestError> {
     let (sender, receiver) = oneshot::channel();
-    member.inspect(move |core, _| _ = sender.send(core.progress()));
+    member.inspect_core(move |core, _| _ = sender.send(core.replication_progress()));
     let progress = receiver.await.map_err(|_| RequestError::Stopped)?;
     if progress.is_empty() {
         return Err(RequestError::NotLeader);
@@ -279,7 +316,7 @@ pub(crate) async fn progress(member: &Member) -> Result<Vec<PeerProgress>, Reque
     Ok(progress)
 }
 
-pub(crate) fn check_in_sync(
+pub(crate) fn check_learner_in_sync(
     progress: &[PeerProgress],
     leader: MemberId,
     learner: MemberId,
@@ -296,15 +333,15 @@ pub(crate) fn check_in_sync(
     Ok(())
 }
 
-fn members(response: Response) -> Result<Members, RequestError> {
+fn extract_member_list(response: ApplyResponse) -> Result<UpdatedMemberList, RequestError> {
     match response {
-        Response::Members(members) | Response::MemberAdd { members, .. } => Ok(members),
-        other => Err(unexpected(&other)),
+        ApplyResponse::Members(members) | ApplyResponse::MemberAdd { members, .. } => Ok(members),
+        other => Err(unexpected_response_error(&other)),
     }
 }
 
 /// Any response other than a member list indicates a bug.
-fn unexpected(response: &Response) -> RequestError {
+fn unexpected_response_error(response: &ApplyResponse) -> RequestError {
     warn!(
         ?response,
         "unexpected response type for a membership change"
@@ -316,28 +353,28 @@ fn unexpected(response: &Response) -> RequestError {
 mod tests {
     use kvorum_member::apply::RequestError;
     use kvorum_member::cluster::identity::added_member_id;
-    use kvorum_member::cluster::{Change, Roster};
+    use kvorum_member::cluster::{Membership, MembershipChange};
     use kvorum_member::consensus::PeerProgress;
     use kvorum_proto::ids::{LogIndex, MemberId};
 
-    use super::{check_in_sync, check_urls, unused_id};
+    use super::{check_learner_in_sync, unused_member_id, validate_and_normalize_urls};
 
     #[test]
-    fn member_that_is_replaced_twice_in_a_second_gets_another_id() {
+    fn member_readded_within_a_second_gets_new_id() {
         let urls = ["http://a:1".to_owned()];
-        let mut membership = Roster::new();
-        let first = unused_id(&membership, &urls, 7);
-        membership.apply(Change::Remove(first));
-        let second = unused_id(&membership, &urls, 7);
+        let mut membership = Membership::new();
+        let first = unused_member_id(&membership, &urls, 7);
+        membership.apply(MembershipChange::Remove(first));
+        let second = unused_member_id(&membership, &urls, 7);
         assert_ne!(first, second);
         assert_eq!(second, added_member_id(&urls, 8));
     }
 
     #[test]
-    fn peer_urls_are_checked_before_they_reach_the_log() {
+    fn peer_urls_are_validated_and_normalized() {
         let check = |urls: &[&str]| {
             let urls: Vec<String> = urls.iter().map(|url| (*url).to_owned()).collect();
-            check_urls(&urls)
+            validate_and_normalize_urls(&urls)
         };
         let normalized = check(&["HTTP://b:1/", " https://[::1]:2"]);
         assert_eq!(
@@ -357,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_ready_at_nine_tenths() {
+    fn learner_is_ready_at_90_percent_of_log() {
         let peer = |id, matched| PeerProgress {
             member: MemberId(id),
             is_learner: id != 1,
@@ -366,11 +403,11 @@ mod tests {
         };
         let check = |matched| {
             let progress = [peer(1, 1000), peer(2, matched)];
-            check_in_sync(&progress, MemberId(1), MemberId(2))
+            check_learner_in_sync(&progress, MemberId(1), MemberId(2))
         };
         assert_eq!(check(899), Err(RequestError::LearnerNotReady));
         assert_eq!(check(900), Ok(()));
-        let unknown = check_in_sync(&[peer(1, 10)], MemberId(1), MemberId(2));
+        let unknown = check_learner_in_sync(&[peer(1, 10)], MemberId(1), MemberId(2));
         assert_eq!(unknown, Err(RequestError::MemberNotFound));
     }
 }

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use kvorum_proto::ids::{LeaseId, MemberId, RequestId};
 
 #[derive(Debug)]
-pub(super) struct RequestIds {
+pub(super) struct RequestIdGenerator {
     member_part: u64,
     count: AtomicU64,
 }
@@ -18,7 +18,7 @@ pub(super) struct RequestIds {
 const MEMBER_SHIFT: u32 = 48;
 const TIME_SHIFT: u32 = 8;
 
-impl RequestIds {
+impl RequestIdGenerator {
     pub(super) fn new(member: MemberId) -> Self {
         let started = SystemTime::now()
             .duration_since(UNIX_EPOCH)
@@ -31,7 +31,7 @@ impl RequestIds {
     }
 
     /// Returns the next id without consuming it. All later ids are greater.
-    pub(super) fn first(&self) -> RequestId {
+    pub(super) fn peek_next_id(&self) -> RequestId {
         let count = self.count.load(Ordering::Relaxed) + 1;
         RequestId(self.member_part | (count & ((1 << MEMBER_SHIFT) - 1)))
     }
@@ -43,7 +43,7 @@ impl RequestIds {
     }
 
     /// Generates a strictly positive lease id.
-    pub(super) fn next_lease(&self) -> LeaseId {
+    pub(super) fn next_lease_id(&self) -> LeaseId {
         LeaseId((self.next().0 & (u64::MAX >> 1)) as i64)
     }
 }
@@ -54,14 +54,14 @@ mod tests {
 
     use kvorum_proto::ids::MemberId;
 
-    use super::RequestIds;
+    use super::RequestIdGenerator;
 
     #[test]
-    fn ids_are_unique_and_carry_the_member() {
-        let ids = RequestIds::new(MemberId(0x8e9e_05c5_2164_694d));
+    fn request_ids_are_unique_and_contain_member_id() {
+        let ids = RequestIdGenerator::new(MemberId(0x8e9e_05c5_2164_694d));
         let generated: BTreeSet<u64> = (0..1000).map(|_| ids.next().0).collect();
         assert_eq!(generated.len(), 1000);
         assert!(generated.iter().all(|id| id >> 48 == 0x694d));
-        assert!((0..1000).all(|_| ids.next_lease().0 > 0));
+        assert!((0..1000).all(|_| ids.next_lease_id().0 > 0));
     }
 }

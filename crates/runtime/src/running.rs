@@ -16,44 +16,44 @@ use kvorum_mvcc::watch;
 use kvorum_proto::ids::MemberId;
 use tokio::sync::oneshot;
 
+use super::checkpoint_threads::CheckpointThreads;
 use super::command_queue::CommandQueue;
-use super::core_thread::{CoreThread, Settings, StopReason};
-use super::disk::DiskThreads;
-use super::door::Door;
-use super::peer_port::PeerPort;
-use super::receive::Receiver;
-use super::request_ids::RequestIds;
+use super::core_driver::SharedCoreDriver;
+use super::core_thread::{CoreSettings, CoreThread, StopReason};
+use super::peer_port::PeerPortHandler;
+use super::receive::SnapshotInstaller;
+use super::request_ids::RequestIdGenerator;
 use super::scrub::Scrubber;
-use super::state_disk::StateThreads;
-use super::{Clock, Member, MemberSettings, PublishedState, watch_thread};
-use crate::bootstrap::Booted;
-use crate::peer::{Dialer, Links, Local};
+use super::wal_threads::WalThreads;
+use super::{MemberHandle, MemberSettings, MonotonicClock, PublishedState, watch_thread};
+use crate::bootstrap::BootstrappedMember;
+use crate::peer::{Dialer, LocalMemberContext, PeerLinks};
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpHandler;
 
 /// The request id generator for this run. Created before the state machines, which need its first id.
-pub struct Requests(RequestIds);
+pub struct RequestIdSource(RequestIdGenerator);
 
-impl Requests {
+impl RequestIdSource {
     /// Seeds the generator from the member id and the current time.
     #[must_use]
     pub fn new(member: MemberId) -> Self {
-        Self(RequestIds::new(member))
+        Self(RequestIdGenerator::new(member))
     }
 
     /// The first id of the run.
     #[must_use]
-    pub fn first(&self) -> kvorum_proto::ids::RequestId {
-        self.0.first()
+    pub fn first_request_id(&self) -> kvorum_proto::ids::RequestId {
+        self.0.peek_next_id()
     }
 }
 
 /// Settings and shared services needed to start a member.
-pub struct Start {
+pub struct MemberStartOptions {
     /// Core thread settings.
-    pub settings: Settings,
+    pub settings: CoreSettings,
     /// Watch hub settings.
-    pub watch: watch::Config,
+    pub watch: watch::WatchHubConfig,
     /// Request and membership settings.
     pub member: MemberSettings,
     /// Identifies callers.
@@ -81,52 +81,63 @@ pub struct PeerSettings {
 }
 
 /// A started member and its threads.
-pub struct Running {
+pub struct RunningMember {
     /// The handle for the services.
-    pub member: Member,
-    links: Links,
-    ended: oneshot::Receiver<StopReason>,
+    pub member: MemberHandle,
+    links: PeerLinks,
+    stop_reason: oneshot::Receiver<StopReason>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Running {
+impl RunningMember {
     /// Starts the member's threads.
     ///
     /// # Errors
     ///
     /// If a thread cannot be spawned.
-    pub fn start(bootstrapped: Booted, request_ids: Requests, options: Start) -> io::Result<Self> {
-        let Booted {
+    pub fn start(
+        bootstrapped: BootstrappedMember,
+        request_ids: RequestIdSource,
+        options: MemberStartOptions,
+    ) -> io::Result<Self> {
+        let BootstrappedMember {
             mut core,
             identity,
-            introduced: initial_peers,
+            initial_peers,
             first_start,
             executor,
             background,
             state,
         } = bootstrapped;
-        let must_compare_histories = core.await_histories();
-        let clock = Clock::start();
+        let must_compare_histories = core.require_history_check();
+        let clock = MonotonicClock::start();
         let queue = Arc::new(CommandQueue::default());
-        let (watch, watchers) = watch_thread::door();
-        let view = core.apply().read_view();
+        let (watch, watchers) = watch_thread::create_watch_channel();
+        let view = core.applied_state().read_view();
         let revision = view.keys.current_revision();
-        let watch_thread = watchers.start(options.watch, &view, clock, Arc::clone(&options.metrics))?;
-        let wal_threads = DiskThreads::start(executor, background, &queue, &options.metrics)?;
+        let watch_thread =
+            watchers.start(options.watch, &view, clock, Arc::clone(&options.metrics))?;
+        let wal_threads = WalThreads::start(executor, background, &queue, &options.metrics)?;
         let receiving = state.clone();
-        let latency = wal_threads.load().latency().clone();
-        let state = StateThreads::start(state, wal_threads.load(), &queue, &options.metrics)?;
-        let local = apply::Local {
+        let latency = wal_threads.wal_load().latency().clone();
+        let state =
+            CheckpointThreads::start(state, wal_threads.wal_load(), &queue, &options.metrics)?;
+        let local = apply::LocalIdentity {
             member: identity.member,
-            first_request: request_ids.first(),
+            first_request: request_ids.first_request_id(),
         };
-        let published =
-            PublishedState::new(identity, view, watch, options.authenticator, options.metrics);
+        let published = PublishedState::new(
+            identity,
+            view,
+            watch,
+            options.authenticator,
+            options.metrics,
+        );
         let published = Arc::new(published);
         let runtime = options.peers.runtime;
         let workers = runtime.metrics().num_workers();
-        let driver = Arc::new(Door::new(Arc::clone(&queue), workers));
-        let member = Member::new(
+        let driver = Arc::new(SharedCoreDriver::new(Arc::clone(&queue), workers));
+        let member = MemberHandle::new(
             Arc::clone(&published),
             Arc::clone(&queue),
             Arc::clone(&driver),
@@ -138,29 +149,29 @@ impl Running {
                 member: member.clone(),
                 directory: options.peers.state_directory.clone(),
                 latency: latency.clone(),
-                pause: options.scrub_pause,
+                interval: options.scrub_pause,
             };
             scrubber.start()?;
         }
-        let installer = Receiver {
+        let installer = SnapshotInstaller {
             member: member.clone(),
             local,
             executor: receiving,
             directory: options.peers.state_directory,
         };
-        let local = Local {
+        let local = LocalMemberContext {
             published: Arc::clone(&published),
             queue: Arc::clone(&queue),
             identity,
             peer_urls: options.peers.urls,
             dialer: options.peers.dialer,
             read_timeout: options.peers.read_timeout,
-            snapshots: Some(Arc::new(installer)),
+            snapshot_installer: Some(Arc::new(installer)),
             latency,
             runtime: runtime.clone(),
         };
-        let links = Links::start(local, initial_peers);
-        member.set_links(links.clone());
+        let links = PeerLinks::start(local, initial_peers);
+        member.set_peer_links(links.clone());
         let (sender, commands) = channel();
         queue.open(sender);
         let (stop_sender, stop_reason) = oneshot::channel();
@@ -175,32 +186,36 @@ impl Running {
         let core_thread = std::thread::Builder::new()
             .name("core".to_owned())
             .spawn(move || {
-                let reason = driver.run(thread, &commands);
+                let reason = driver.run_core_thread_loop(thread, &commands);
                 let _ = stop_sender.send(reason);
             })?;
         if let Some(own) = first_start {
-            runtime.spawn(first_start::ask_peers(member.clone(), own, revision));
+            runtime.spawn(first_start::verify_first_start_with_peers(
+                member.clone(),
+                own,
+                revision,
+            ));
         }
         if must_compare_histories {
-            runtime.spawn(histories::compare(member.clone()));
+            runtime.spawn(histories::compare_log_with_all_peers(member.clone()));
         }
         Ok(Self {
             member,
             links,
-            ended: stop_reason,
+            stop_reason,
             threads: vec![core_thread, watch_thread],
         })
     }
 
     /// Waits until the core thread stops.
-    pub async fn ended(&mut self) -> StopReason {
-        let lost = || StopReason::Broken("the core thread exited unexpectedly".to_owned());
-        (&mut self.ended).await.unwrap_or_else(|_| lost())
+    pub async fn wait_until_stopped(&mut self) -> StopReason {
+        let lost = || StopReason::Fatal("the core thread exited unexpectedly".to_owned());
+        (&mut self.stop_reason).await.unwrap_or_else(|_| lost())
     }
 
     /// Creates the peer port's handler. `common` handles the paths shared with the client port.
-    pub fn peer_port(&self, common: Arc<dyn HttpHandler>) -> PeerPort {
-        PeerPort::new(self.member.clone(), self.links.clone(), common)
+    pub fn peer_port_handler(&self, common: Arc<dyn HttpHandler>) -> PeerPortHandler {
+        PeerPortHandler::new(self.member.clone(), self.links.clone(), common)
     }
 
     /// Closes all connections to peers.

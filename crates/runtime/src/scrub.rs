@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvorum_member::core;
-use kvorum_mvcc::Scrub;
-use kvorum_storage::checkpoint::Directory;
+use kvorum_mvcc::StoreScrubber;
+use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
 use tracing::{debug, error};
 
-use super::Member;
-use super::pace::{Latency, Pace};
+use super::MemberHandle;
+use super::io_throttle::{IoThrottle, WalLatency};
 use super::priority::lower_priority;
-use kvorum_logging::with_causes;
+use kvorum_logging::format_error_chain;
 
 const STEP_BYTES: usize = 256 << 10;
 /// At this rate, 1 TB takes a day and a half. The throttle lowers it if WAL writes slow down.
@@ -25,11 +25,11 @@ const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
 const SLEEP_MAX: Duration = Duration::from_millis(500);
 
 pub(super) struct Scrubber {
-    pub(super) member: Member,
+    pub(super) member: MemberHandle,
     pub(super) directory: PathBuf,
-    pub(super) latency: Latency,
+    pub(super) latency: WalLatency,
     /// Time between scrubs.
-    pub(super) pause: Duration,
+    pub(super) interval: Duration,
 }
 
 impl Scrubber {
@@ -41,23 +41,23 @@ impl Scrubber {
     pub(super) fn start(self) -> std::io::Result<()> {
         std::thread::Builder::new()
             .name("scrub".to_owned())
-            .spawn(move || self.run())
+            .spawn(move || self.scrub_until_stopped())
             .map(drop)
     }
 
-    fn run(self) {
+    fn scrub_until_stopped(self) {
         lower_priority();
-        let directory = Directory::new(OsVfs::default(), self.directory.clone());
-        let mut scrub = Scrub::default();
-        let mut pace = Pace::new(self.latency.clone(), BYTES_PER_SECOND_MAX);
+        let directory = CheckpointDir::new(OsVfs::default(), self.directory.clone());
+        let mut scrub = StoreScrubber::default();
+        let mut pace = IoThrottle::new(self.latency.clone(), BYTES_PER_SECOND_MAX);
         let metrics = Arc::clone(self.member.shared_metrics());
-        self.sleep(self.pause);
+        self.sleep_unless_stopping(self.interval);
         while !self.member.is_stopping() {
-            let io_guard = self.latency.disturb();
-            let step = scrub.step(&self.member.view(), STEP_BYTES);
+            let io_guard = self.latency.begin_background_io();
+            let step = scrub.step(&self.member.keys_view(), STEP_BYTES);
             drop(io_guard);
             match step {
-                Ok(step) if step.is_round => {
+                Ok(step) if step.pass_complete => {
                     self.check_manifest(&directory);
                     let now = SystemTime::now().duration_since(UNIX_EPOCH);
                     metrics.scrub_rounds.increment();
@@ -65,32 +65,32 @@ impl Scrubber {
                         .scrub_last
                         .set(now.unwrap_or_default().as_secs() as f64);
                     debug!("finished scrubbing the checkpoint files");
-                    self.sleep(self.pause);
+                    self.sleep_unless_stopping(self.interval);
                 }
                 Ok(step) => {
                     metrics.scrub_bytes.add(step.bytes as u64);
-                    self.sleep(pace.pause(step.bytes as u64));
+                    self.sleep_unless_stopping(pace.delay_after(step.bytes as u64));
                 }
                 Err(damage) => {
                     metrics.scrub_damages.increment();
-                    let damage = with_causes(&directory.damaged(damage));
+                    let damage = format_error_chain(&directory.damaged_segment_error(damage));
                     error!(damage, "a checkpoint file is damaged");
-                    return self.member.disk_failed(damage);
+                    return self.member.stop_on_disk_failure(damage);
                 }
             }
         }
     }
 
-    fn check_manifest(&self, directory: &Directory<OsVfs>) {
-        if let Err(damage) = directory.manifest() {
+    fn check_manifest(&self, directory: &CheckpointDir<OsVfs>) {
+        if let Err(damage) = directory.load_manifest() {
             self.member.metrics().scrub_damages.increment();
-            let damage = with_causes(&damage);
+            let damage = format_error_chain(&damage);
             error!(damage, "the manifest is damaged; rewriting it");
-            self.member.tell_machines(core::Input::Checkpoint);
+            self.member.send_core_input(core::CoreInput::Checkpoint);
         }
     }
 
-    fn sleep(&self, time: Duration) {
+    fn sleep_unless_stopping(&self, time: Duration) {
         let mut remaining = time;
         while remaining > Duration::ZERO && !self.member.is_stopping() {
             let step = remaining.min(SLEEP_MAX);

@@ -5,15 +5,15 @@
 use std::time::{Duration, Instant};
 
 use kvorum_member::apply::RequestError;
-use kvorum_member::cluster::Member as ClusterMember;
+use kvorum_member::cluster::ClusterMember;
 use kvorum_proto::ids::MemberId;
 
 use super::PublishedState;
-use super::peer::Links;
+use super::peer::PeerLinks;
 
 /// `elected_at` is when the latest leader was elected, if any.
-pub(super) fn reason(
-    (published, links): (&PublishedState, &Links),
+pub(super) fn classify_proposal_timeout(
+    (published, links): (&PublishedState, &PeerLinks),
     received_at: Instant,
     elected_at: Option<Instant>,
     election_timeout: Duration,
@@ -23,15 +23,17 @@ pub(super) fn reason(
         active.is_some_and(|active| active < received_at)
     };
     let leader = published.leader();
-    if came_between_leaders(received_at, elected_at, election_timeout) {
+    if arrived_shortly_before_election(received_at, elected_at, election_timeout) {
         RequestError::TimeoutDueToLeaderFail
     } else if leader == MemberId(0) {
         RequestError::Timeout
     } else if leader == published.identity().member {
         let view = published.read_view();
-        let members = view.cluster.roster.members().map(ClusterMember::id);
+        let members = view.cluster.membership.members().map(ClusterMember::id);
         let members: Vec<MemberId> = members.collect();
-        let connected = members.iter().filter(|id| **id == leader || stayed_connected(**id));
+        let connected = members
+            .iter()
+            .filter(|id| **id == leader || stayed_connected(**id));
         if connected.count() > members.len() / 2 {
             RequestError::Timeout
         } else {
@@ -45,13 +47,14 @@ pub(super) fn reason(
 }
 
 /// If so, the previous leader had probably already failed.
-fn came_between_leaders(
+fn arrived_shortly_before_election(
     received_at: Instant,
     elected_at: Option<Instant>,
     election_timeout: Duration,
 ) -> bool {
     elected_at.is_some_and(|elected_at| {
-        received_at < elected_at && elected_at.saturating_duration_since(received_at) < 2 * election_timeout
+        received_at < elected_at
+            && elected_at.saturating_duration_since(received_at) < 2 * election_timeout
     })
 }
 
@@ -60,11 +63,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_election_timeouts_before_the_election_belong_to_the_leader_before() {
+    fn timeout_just_before_election_counts_as_leader_failure() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let check = |since, elected: Option<u64>, expected: bool| {
-            let found = came_between_leaders(at(since), elected.map(at), Duration::from_secs(1));
+            let found =
+                arrived_shortly_before_election(at(since), elected.map(at), Duration::from_secs(1));
             assert_eq!(found, expected, "{since} {elected:?}");
         };
         check(10, None, false);

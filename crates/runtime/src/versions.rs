@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
-use kvorum_member::cluster::{CLUSTER_VERSION, Member as ClusterMember, SERVER_VERSION, Version};
+use kvorum_member::cluster::{CLUSTER_VERSION, ClusterMember, SERVER_VERSION, Version};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::membershippb::ClusterVersionSetRequest;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use super::Member;
-use crate::peer::{MIN_CLUSTER_VERSION, ask};
+use super::MemberHandle;
+use crate::peer::{MIN_CLUSTER_VERSION, rpc};
 
 /// Pause while the cluster has no version yet.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -26,15 +26,15 @@ const PENDING_PAUSE: Duration = Duration::from_secs(1);
 /// Pause otherwise; etcd's `monitorVersionInterval`.
 const IDLE_PAUSE: Duration = Duration::from_secs(4);
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps the cluster version up to date while this member leads, until it stops.
-pub async fn monitor(member: Member) {
+pub async fn monitor_cluster_version(member: MemberHandle) {
     while !member.is_stopping() {
         let (current, target) = version_and_target(&member);
         let is_pending = current != target.or(Some(CLUSTER_VERSION));
         if is_pending && member.is_leader() {
-            update(&member).await;
+            update_cluster_version(&member).await;
         }
         let pause = match current {
             None => FIRST_PAUSE,
@@ -47,12 +47,12 @@ pub async fn monitor(member: Member) {
 
 /// Logs the members that a running downgrade still waits for (`--downgrade-check-time`). This member is always one of
 /// them, so the downgrade is ended by a leader of the older release.
-pub async fn monitor_downgrade(member: Member, interval: Duration) {
-    while member.next_turn_as_leader(interval).await {
+pub async fn monitor_downgrade(member: MemberHandle, interval: Duration) {
+    while member.wait_for_interval_as_leader(interval).await {
         let (_, Some(target)) = version_and_target(&member) else {
             continue;
         };
-        for (id, version) in server_versions(&member).await {
+        for (id, version) in fetch_server_versions(&member).await {
             if let Some(version) = version.filter(|version| *version != target) {
                 warn!(
                     remote_member_id = %id,
@@ -66,18 +66,20 @@ pub async fn monitor_downgrade(member: Member, interval: Duration) {
 }
 
 /// The version of the release that is expected to replace this member, once a downgrade has lowered the cluster version.
-pub async fn downgrade_target(member: &Member) -> Option<Version> {
-    let target = member.look(|view| view.cluster.downgrade.reached(view.cluster.version))?;
+pub async fn downgrade_target(member: &MemberHandle) -> Option<Version> {
+    let target = member
+        .with_read_view(|view| view.cluster.downgrade.reached_target(view.cluster.version))?;
     // A replay may be passing through a downgrade that was canceled long ago.
-    let current = member.query(move |core| {
-        core.replay().is_none() && core.apply().cluster().downgrade.target.is_some()
+    let current = member.query_core(move |core| {
+        core.replay_progress().is_none()
+            && core.applied_state().cluster().downgrade.target.is_some()
     });
     current.await?.then_some(target)
 }
 
 /// The cluster version, and the target of the running downgrade.
-fn version_and_target(member: &Member) -> (Option<Version>, Option<Version>) {
-    member.look(|view| {
+fn version_and_target(member: &MemberHandle) -> (Option<Version>, Option<Version>) {
+    member.with_read_view(|view| {
         (
             view.cluster.version,
             view.cluster.downgrade.target_version(),
@@ -85,12 +87,12 @@ fn version_and_target(member: &Member) -> (Option<Version>, Option<Version>) {
     })
 }
 
-async fn update(member: &Member) {
+async fn update_cluster_version(member: &MemberHandle) {
     // A new leader may not have applied the latest members or the start of a downgrade yet.
-    if member.confirm_read().await.is_err() {
+    if member.wait_for_read_index().await.is_err() {
         return;
     }
-    let servers = server_versions(member).await;
+    let servers = fetch_server_versions(member).await;
     // `None` sorts first, so one unreachable member leaves the lowest version unknown.
     let lowest = servers.iter().map(|(_, version)| *version).min().flatten();
     let (current, target) = version_and_target(member);
@@ -99,8 +101,8 @@ async fn update(member: &Member) {
     };
     if let Some(current) = current {
         info!(
-            from = current.short(),
-            to = next.short(),
+            from = current.major_minor_string(),
+            to = next.major_minor_string(),
             "updating cluster version using v3 API"
         );
     }
@@ -125,7 +127,9 @@ fn next_version(
     match target {
         None => (current < lowest).then_some(lowest),
         Some(target) if target == current => None,
-        Some(_) if current.below() == target && lowest.below() == target => target,
+        Some(_) if current.previous_minor() == target && lowest.previous_minor() == target => {
+            target
+        }
         Some(target) => {
             error!(
                 downgrade_target = %target,
@@ -139,22 +143,22 @@ fn next_version(
 }
 
 /// Each member's version without its patch number, or `None` if it is unreachable.
-async fn server_versions(member: &Member) -> Vec<(MemberId, Option<Version>)> {
+async fn fetch_server_versions(member: &MemberHandle) -> Vec<(MemberId, Option<Version>)> {
     let cluster = member.read_view().cluster;
     let mut versions = Vec::new();
-    for other in cluster.roster.members() {
-        let version = server_version(member, other).await;
-        versions.push((other.id(), version.map(Version::of_cluster)));
+    for other in cluster.membership.members() {
+        let version = fetch_server_version(member, other).await;
+        versions.push((other.id(), version.map(Version::without_patch)));
     }
     versions
 }
 
-async fn server_version(member: &Member, other: &ClusterMember) -> Option<Version> {
+async fn fetch_server_version(member: &MemberHandle, other: &ClusterMember) -> Option<Version> {
     if other.id() == member.identity().member {
         return Some(SERVER_VERSION);
     }
     for url in &other.peer_urls {
-        match ask::versions(&member.dialer(), url, ANSWER_TIMEOUT).await {
+        match rpc::fetch_versions(&member.dialer(), url, RESPONSE_TIMEOUT).await {
             Ok(versions) => return Some(versions.server),
             Err(error) => warn!(remote_member_id = %other.id(), %error, "failed to get version"),
         }
@@ -167,7 +171,7 @@ mod tests {
     use super::next_version;
 
     #[test]
-    fn cluster_version_follows_the_oldest_server_or_the_downgrade() {
+    fn cluster_version_follows_oldest_server_or_downgrade_target() {
         // Cluster version, downgrade target, oldest server, next version.
         for case in [
             ["", "", "3.6", "3.6"],

@@ -5,66 +5,66 @@ use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::errors::status;
-use kvorum_member::apply::{RequestError, Response};
+use crate::errors::to_grpc_status;
+use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::lease;
 use kvorum_proto::ids::Moment;
 
-use kvorum_transport::{Credit, ReplySink};
+use kvorum_transport::{ReplySink, RequestPermit};
 
 /// Receives the result of a proposal.
-pub(super) enum Waiter {
+pub(super) enum ProposalWaiter {
     /// A client; the response is encoded for it.
     Client(ReplySink),
     /// A callback within the server.
-    Inside(Box<dyn FnOnce(Result<Response, RequestError>) + Send>),
+    Internal(Box<dyn FnOnce(Result<ApplyResponse, RequestError>) + Send>),
 }
 
-impl Waiter {
-    pub(super) fn refuse(self, error: RequestError) {
+impl ProposalWaiter {
+    pub(super) fn send_error(self, error: RequestError) {
         match self {
-            Self::Client(reply) => reply.send(Err(status(error))),
-            Self::Inside(callback) => callback(Err(error)),
+            Self::Client(reply) => reply.send(Err(to_grpc_status(error))),
+            Self::Internal(callback) => callback(Err(error)),
         }
     }
 }
 
-pub(super) struct Proposed {
-    pub(super) waiter: Waiter,
+pub(super) struct PendingProposal {
+    pub(super) waiter: ProposalWaiter,
     /// The request type label for the metrics.
     pub(super) kind: &'static str,
-    pub(super) since: Instant,
+    pub(super) received_at: Instant,
 }
 
 /// Receives the result of a read index request.
-pub(super) type ReadWaiter = Box<dyn FnOnce(Result<(), RequestError>) + Send>;
+pub(super) type ReadIndexCallback = Box<dyn FnOnce(Result<(), RequestError>) + Send>;
 
 /// The result of a keep-alive or time-to-live request.
-pub type LeaseAnswer = Result<lease::Output, RequestError>;
+pub type LeaseResult = Result<lease::LeaseOutput, RequestError>;
 
 /// Receives the result of a lease request.
 pub enum LeaseWaiter {
     /// A client's keep-alive stream.
     Stream {
         /// The stream.
-        stream: Arc<dyn LeaseStream>,
+        stream: Arc<dyn LeaseResultSink>,
         /// The request's sequence number within the stream.
         number: u64,
         /// Flow control credit, released with the response.
-        credit: Credit,
+        credit: RequestPermit,
     },
     /// A one-off callback.
-    Other(Box<dyn FnOnce(LeaseAnswer) + Send>),
+    Callback(Box<dyn FnOnce(LeaseResult) + Send>),
 }
 
 /// Receives the results for a keep-alive stream, without an allocation per request.
-pub trait LeaseStream: Send + Sync {
+pub trait LeaseResultSink: Send + Sync {
     /// Handles the result of the request with this sequence number.
-    fn answer(self: Arc<Self>, number: u64, result: LeaseAnswer);
+    fn on_lease_result(self: Arc<Self>, number: u64, result: LeaseResult);
 }
 
 impl LeaseWaiter {
-    pub(crate) fn take(self, result: LeaseAnswer) {
+    pub(crate) fn deliver_result(self, result: LeaseResult) {
         match self {
             Self::Stream {
                 stream,
@@ -72,18 +72,18 @@ impl LeaseWaiter {
                 credit,
             } => {
                 drop(credit);
-                stream.answer(number, result);
+                stream.on_lease_result(number, result);
             }
-            Self::Other(callback) => callback(result),
+            Self::Callback(callback) => callback(result),
         }
     }
 }
 
 /// A fast hasher for sequential, server-generated ids. Clients cannot choose them to force collisions.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct NumberHasher(u64);
+pub(super) struct SequentialIdHasher(u64);
 
-impl Hasher for NumberHasher {
+impl Hasher for SequentialIdHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -103,69 +103,69 @@ impl Hasher for NumberHasher {
     }
 }
 
-pub(super) type NumberMap<K, W> = HashMap<K, W, BuildHasherDefault<NumberHasher>>;
+pub(super) type SequentialIdMap<K, W> = HashMap<K, W, BuildHasherDefault<SequentialIdHasher>>;
 
 /// Waiters by key. All have the same timeout, so they expire in arrival order unless their deadline is
 /// canceled.
-pub(super) struct Waiters<K, W> {
-    waiting: NumberMap<K, W>,
-    kept: NumberMap<K, W>,
-    ends: VecDeque<(Moment, K)>,
+pub(super) struct ExpiringWaiters<K, W> {
+    waiting: SequentialIdMap<K, W>,
+    without_deadline: SequentialIdMap<K, W>,
+    deadlines: VecDeque<(Moment, K)>,
 }
 
-impl<K: Copy + Eq + Hash, W> Default for Waiters<K, W> {
+impl<K: Copy + Eq + Hash, W> Default for ExpiringWaiters<K, W> {
     fn default() -> Self {
         Self {
-            waiting: NumberMap::default(),
-            kept: NumberMap::default(),
-            ends: VecDeque::new(),
+            waiting: SequentialIdMap::default(),
+            without_deadline: SequentialIdMap::default(),
+            deadlines: VecDeque::new(),
         }
     }
 }
 
-impl<K: Copy + Eq + Hash, W> Waiters<K, W> {
+impl<K: Copy + Eq + Hash, W> ExpiringWaiters<K, W> {
     pub(super) fn add(&mut self, key: K, waiter: W, deadline: Moment) {
         self.waiting.insert(key, waiter);
-        self.ends.push_back((deadline, key));
+        self.deadlines.push_back((deadline, key));
     }
 
     pub(super) fn take(&mut self, key: K) -> Option<W> {
         let waiter = self.waiting.remove(&key);
-        if waiter.is_some() || self.kept.is_empty() {
+        if waiter.is_some() || self.without_deadline.is_empty() {
             return waiter;
         }
-        self.kept.remove(&key)
+        self.without_deadline.remove(&key)
     }
 
     /// For a waiter whose response is certain to come.
-    pub(super) fn keep(&mut self, key: K) {
+    pub(super) fn cancel_deadline(&mut self, key: K) {
         if let Some(waiter) = self.waiting.remove(&key) {
-            self.kept.insert(key, waiter);
+            self.without_deadline.insert(key, waiter);
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.waiting.len() + self.kept.len()
+        self.waiting.len() + self.without_deadline.len()
     }
 
-    pub(super) fn next_end(&self) -> Option<Moment> {
-        self.ends.front().map(|(deadline, _)| *deadline)
+    pub(super) fn next_deadline(&self) -> Option<Moment> {
+        self.deadlines.front().map(|(deadline, _)| *deadline)
     }
 
-    pub(super) fn expired(&mut self, now: Moment) -> Vec<W> {
+    pub(super) fn take_expired(&mut self, now: Moment) -> Vec<W> {
         let mut expired = Vec::new();
-        while let Some((deadline, key)) = self.ends.front().copied()
+        while let Some((deadline, key)) = self.deadlines.front().copied()
             && (deadline <= now || !self.waiting.contains_key(&key))
         {
-            self.ends.pop_front();
+            self.deadlines.pop_front();
             expired.extend(self.waiting.remove(&key));
         }
         expired
     }
 
     pub(super) fn drain(&mut self) -> Vec<W> {
-        self.ends.clear();
-        let all = self.waiting.drain().chain(self.kept.drain());
+        self.deadlines.clear();
+        let all = self.waiting.drain().chain(self.without_deadline.drain());
         all.map(|(_, waiter)| waiter).collect()
     }
 }
@@ -176,36 +176,36 @@ mod tests {
 
     use kvorum_proto::ids::Moment;
 
-    use super::Waiters;
+    use super::ExpiringWaiters;
 
-    fn at(seconds: u64) -> Moment {
+    fn at_second(seconds: u64) -> Moment {
         Moment(Duration::from_secs(seconds))
     }
 
     #[test]
-    fn who_was_answered_does_not_expire() {
-        let mut waiters = Waiters::default();
-        waiters.add(1, "first", at(1));
-        waiters.add(2, "second", at(2));
-        waiters.add(3, "third", at(3));
+    fn completed_waiter_does_not_expire() {
+        let mut waiters = ExpiringWaiters::default();
+        waiters.add(1, "first", at_second(1));
+        waiters.add(2, "second", at_second(2));
+        waiters.add(3, "third", at_second(3));
         assert_eq!(waiters.take(1), Some("first"));
-        assert_eq!(waiters.expired(at(2)), ["second"]);
+        assert_eq!(waiters.take_expired(at_second(2)), ["second"]);
         assert_eq!(waiters.take(2), None);
-        assert_eq!(waiters.next_end(), Some(at(3)));
+        assert_eq!(waiters.next_deadline(), Some(at_second(3)));
         assert_eq!(waiters.drain(), ["third"]);
         assert_eq!(waiters.len(), 0);
     }
 
     #[test]
-    fn who_is_kept_waits_until_the_answer_comes() {
-        let mut waiters = Waiters::default();
-        waiters.add(1, "kept", at(1));
-        waiters.add(2, "kept, too", at(1));
-        waiters.keep(1);
-        waiters.keep(2);
-        waiters.keep(3);
-        assert_eq!(waiters.expired(at(9)), Vec::<&str>::new());
-        assert_eq!(waiters.next_end(), None);
+    fn waiter_with_canceled_deadline_never_expires() {
+        let mut waiters = ExpiringWaiters::default();
+        waiters.add(1, "kept", at_second(1));
+        waiters.add(2, "kept, too", at_second(1));
+        waiters.cancel_deadline(1);
+        waiters.cancel_deadline(2);
+        waiters.cancel_deadline(3);
+        assert_eq!(waiters.take_expired(at_second(9)), Vec::<&str>::new());
+        assert_eq!(waiters.next_deadline(), None);
         assert_eq!(waiters.len(), 2);
         assert_eq!(waiters.take(1), Some("kept"));
         assert_eq!(waiters.drain(), ["kept, too"]);

@@ -21,17 +21,20 @@ use kvorum_auth::CallUser;
 use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_member::auth::AuthStore;
 use kvorum_mvcc::View;
-use kvorum_mvcc::watch::{Config, Input, Message, Output, OutputAmount, StreamId, WatchHub};
+use kvorum_mvcc::watch::{
+    EncodedWatchResponse, MessagesAndBytes, StreamId, WatchHub, WatchHubConfig, WatchHubInput,
+    WatchHubOutput,
+};
 use kvorum_proto::etcdserverpb::WatchCreateRequest;
 use kvorum_proto::ids::Moment;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::waiters::NumberMap;
-use super::{Clock, measure};
-use crate::errors::status;
+use super::waiters::SequentialIdMap;
+use super::{MonotonicClock, measure};
+use crate::errors::to_grpc_status;
 use kvorum_metrics::Metrics;
 use kvorum_transport::{
-    Body, Credit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, StreamSink,
+    ReplyBody, RequestPermit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, StreamSink,
 };
 
 /// Commands per iteration, so that messages are still delivered under heavy load.
@@ -40,20 +43,20 @@ const BATCH_INPUTS_MAX: usize = 1024;
 const CATCH_UP_BUDGET: usize = 1000;
 /// How much is enqueued on a stream before its free capacity is checked, which contends with the connection's
 /// thread. Far below the queue's limit, so it never causes a stall.
-const UNASKED_MESSAGES_MAX: usize = 16;
-const UNASKED_BYTES_MAX: usize = 64 << 10;
-const _: () = assert!(UNASKED_MESSAGES_MAX <= STREAM_QUEUED_MESSAGES_MAX / 8);
-const _: () = assert!(UNASKED_BYTES_MAX <= STREAM_QUEUED_BYTES_MAX / 8);
+const UNCHECKED_MESSAGES_MAX: usize = 16;
+const UNCHECKED_BYTES_MAX: usize = 64 << 10;
+const _: () = assert!(UNCHECKED_MESSAGES_MAX <= STREAM_QUEUED_MESSAGES_MAX / 8);
+const _: () = assert!(UNCHECKED_BYTES_MAX <= STREAM_QUEUED_BYTES_MAX / 8);
 
 /// The longest sleep without a deadline.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 /// Where the messages of a stream go.
-pub enum Target {
+pub enum WatchDestination {
     /// To a client.
     Client(StreamSink),
     /// To a consumer within the server, without backpressure.
-    Inside(UnboundedSender<Bytes>),
+    Internal(UnboundedSender<Bytes>),
 }
 
 // The large variant is the ordinary one: boxing it would cost an allocation per event.
@@ -61,21 +64,21 @@ pub enum Target {
 enum WatchCommand {
     Open {
         stream: StreamId,
-        target: Target,
+        target: WatchDestination,
         requires_leader: bool,
         /// Covers all events that were skipped while no stream was open.
         view: View,
     },
     Hub {
-        input: Input,
-        credit: Option<Credit>,
+        input: WatchHubInput,
+        credit: Option<RequestPermit>,
     },
     Create {
         stream: StreamId,
         request: WatchCreateRequest,
         view: View,
         user: Result<CallUser, RequestError>,
-        credit: Option<Credit>,
+        credit: Option<RequestPermit>,
     },
     Permissions(Arc<AuthStore>),
     CapacityFreed {
@@ -102,9 +105,9 @@ impl WatchHandle {
     /// The stream is counted before `view` is called, and the core thread publishes before it reads the
     /// count. Every event is therefore either in that view or sent to the hub.
     #[must_use]
-    pub fn open(
+    pub fn open_stream(
         &self,
-        target: Target,
+        target: WatchDestination,
         requires_leader: bool,
         view: impl FnOnce() -> View,
     ) -> StreamId {
@@ -120,27 +123,27 @@ impl WatchHandle {
     }
 
     /// Skips events while no stream is open.
-    pub(super) fn tell(&self, input: Input) {
-        let can_skip =
-            matches!(input, Input::Events { .. }) && self.streams.load(Ordering::SeqCst) == 0;
+    pub(super) fn forward_core_output(&self, input: WatchHubInput) {
+        let can_skip = matches!(input, WatchHubInput::Events { .. })
+            && self.streams.load(Ordering::SeqCst) == 0;
         if !can_skip {
-            self.input(input, None);
+            self.send_hub_input(input, None);
         }
     }
 
     /// Gives the hub an input; `credit` is held while the stream is full.
-    pub fn input(&self, input: Input, credit: Option<Credit>) {
+    pub fn send_hub_input(&self, input: WatchHubInput, credit: Option<RequestPermit>) {
         self.send(WatchCommand::Hub { input, credit });
     }
 
     /// Creates a watcher that starts after `view`, and keeps it for as long as `user` may read its keys.
-    pub fn create(
+    pub fn create_watcher(
         &self,
         stream: StreamId,
         request: WatchCreateRequest,
         view: View,
         user: Result<CallUser, RequestError>,
-        credit: Option<Credit>,
+        credit: Option<RequestPermit>,
     ) {
         self.send(WatchCommand::Create {
             stream,
@@ -157,12 +160,12 @@ impl WatchHandle {
     }
 
     /// Reports that the stream's queue has free capacity again.
-    pub fn room(&self, stream: StreamId) {
+    pub fn notify_capacity_freed(&self, stream: StreamId) {
         self.send(WatchCommand::CapacityFreed { stream });
     }
 
     /// Must be called exactly once for each opened stream.
-    pub fn close(&self, stream: StreamId) {
+    pub fn close_stream(&self, stream: StreamId) {
         self.streams.fetch_sub(1, Ordering::SeqCst);
         self.send(WatchCommand::Close { stream });
     }
@@ -179,22 +182,22 @@ impl WatchHandle {
 }
 
 /// Lets the handle be created before the hub's first view exists.
-pub(super) struct Pending {
+pub(super) struct UnstartedWatchThread {
     commands: Receiver<WatchCommand>,
 }
 
 #[must_use]
-pub(super) fn door() -> (WatchHandle, Pending) {
+pub(super) fn create_watch_channel() -> (WatchHandle, UnstartedWatchThread) {
     let (sender, receiver) = channel();
     let handle = WatchHandle {
         commands: sender,
         next_stream: Arc::new(AtomicU64::new(1)),
         streams: Arc::default(),
     };
-    (handle, Pending { commands: receiver })
+    (handle, UnstartedWatchThread { commands: receiver })
 }
 
-impl Pending {
+impl UnstartedWatchThread {
     /// Starts the thread with `view` as the hub's initial view.
     ///
     /// # Errors
@@ -202,54 +205,54 @@ impl Pending {
     /// If the thread cannot be spawned.
     pub(super) fn start(
         self,
-        config: Config,
+        config: WatchHubConfig,
         view: &ReadView,
-        clock: Clock,
+        clock: MonotonicClock,
         metrics: Arc<Metrics>,
     ) -> std::io::Result<JoinHandle<()>> {
-        let mut watchers = Watchers {
+        let mut watchers = WatchThread {
             hub: WatchHub::new(config, view.keys.clone()),
             permissions: Arc::clone(&view.cluster.auth),
             clock,
             metrics,
-            streams: NumberMap::default(),
-            touched: Vec::new(),
+            streams: SequentialIdMap::default(),
+            streams_to_check: Vec::new(),
         };
-        let body = move || watchers.run(&self.commands);
+        let body = move || watchers.run_command_loop(&self.commands);
         std::thread::Builder::new()
             .name("watch".to_owned())
             .spawn(body)
     }
 }
 
-struct Stream {
-    target: Target,
+struct WatchStreamState {
+    target: WatchDestination,
     /// The owner of its watchers.
     user: CallUser,
     /// Sizes of the enqueued messages that are not known to have been sent, oldest first.
-    handed: VecDeque<usize>,
-    handed_bytes: usize,
+    queued_sizes: VecDeque<usize>,
+    queued_bytes: usize,
     /// Withheld while the queue is full, which stops the transport from reading more requests.
-    held: Vec<Credit>,
-    touched: bool,
+    held_credits: Vec<RequestPermit>,
+    needs_capacity_check: bool,
 }
 
-struct Watchers {
+struct WatchThread {
     hub: WatchHub,
     /// At least as new as any view or event that this thread has seen.
     permissions: Arc<AuthStore>,
-    clock: Clock,
+    clock: MonotonicClock,
     metrics: Arc<Metrics>,
-    streams: NumberMap<StreamId, Stream>,
-    touched: Vec<StreamId>,
+    streams: SequentialIdMap<StreamId, WatchStreamState>,
+    streams_to_check: Vec<StreamId>,
 }
 
-impl Watchers {
-    fn run(&mut self, commands: &Receiver<WatchCommand>) {
+impl WatchThread {
+    fn run_command_loop(&mut self, commands: &Receiver<WatchCommand>) {
         loop {
             let sleep = match self.hub.next_deadline() {
                 _ if self.hub.has_work() => Duration::ZERO,
-                Some(deadline) => self.clock.until(deadline).min(SLEEP_MAX),
+                Some(deadline) => self.clock.duration_until(deadline).min(SLEEP_MAX),
                 None => SLEEP_MAX,
             };
             let mut next = match commands.recv_timeout(sleep) {
@@ -259,8 +262,8 @@ impl Watchers {
             };
             let mut taken = 0;
             while let Some(command) = next {
-                if !self.take(command) {
-                    return self.finish_all();
+                if !self.handle_command(command) {
+                    return self.close_all_streams();
                 }
                 taken += 1;
                 next = if taken < BATCH_INPUTS_MAX {
@@ -275,16 +278,16 @@ impl Watchers {
                 .next_deadline()
                 .is_some_and(|deadline| deadline <= now)
             {
-                self.hub.step(now, Input::Tick);
+                self.hub.step(now, WatchHubInput::Tick);
             }
-            self.hub.poll(CATCH_UP_BUDGET);
-            self.deliver();
-            measure::watch_counts(&self.metrics, &self.hub.counts());
+            self.hub.catch_up(CATCH_UP_BUDGET);
+            self.deliver_hub_outputs();
+            measure::update_watch_gauges(&self.metrics, &self.hub.stats());
         }
     }
 
     /// Returns false if the thread must stop.
-    fn take(&mut self, command: WatchCommand) -> bool {
+    fn handle_command(&mut self, command: WatchCommand) -> bool {
         let now = self.clock.now();
         match command {
             WatchCommand::Open {
@@ -294,23 +297,23 @@ impl Watchers {
                 view,
             } => {
                 // Catch up on the events skipped while no stream was open.
-                self.hub.step(now, Input::Compacted { view });
-                let state = Stream {
+                self.hub.step(now, WatchHubInput::Compacted { view });
+                let state = WatchStreamState {
                     target,
                     user: CallUser::default(),
-                    handed: VecDeque::new(),
-                    handed_bytes: 0,
-                    held: Vec::new(),
-                    touched: false,
+                    queued_sizes: VecDeque::new(),
+                    queued_bytes: 0,
+                    held_credits: Vec::new(),
+                    needs_capacity_check: false,
                 };
                 self.streams.insert(stream, state);
-                let window = OutputAmount {
+                let window = MessagesAndBytes {
                     messages: STREAM_QUEUED_MESSAGES_MAX,
                     bytes: STREAM_QUEUED_BYTES_MAX,
                 };
                 self.hub.step(
                     now,
-                    Input::StreamOpened {
+                    WatchHubInput::StreamOpened {
                         stream,
                         window,
                         requires_leader,
@@ -328,7 +331,7 @@ impl Watchers {
                 let denied = self.check_new_watcher(stream, &request, user).err();
                 self.step_hub(
                     now,
-                    Input::Create {
+                    WatchHubInput::Create {
                         stream,
                         request,
                         view,
@@ -338,61 +341,70 @@ impl Watchers {
                 );
             }
             WatchCommand::Permissions(store) => self.recheck_watchers(store),
-            WatchCommand::CapacityFreed { stream } => self.room(stream),
+            WatchCommand::CapacityFreed { stream } => self.report_freed_capacity_to_hub(stream),
             WatchCommand::Close { stream } => {
                 self.streams.remove(&stream);
-                self.hub.step(now, Input::StreamClosed { stream });
+                self.hub.step(now, WatchHubInput::StreamClosed { stream });
             }
             WatchCommand::Stop => return false,
         }
         true
     }
 
-    fn step_hub(&mut self, now: Moment, input: Input, credit: Option<Credit>) {
-        let stream = stream_of(&input);
+    fn step_hub(&mut self, now: Moment, input: WatchHubInput, credit: Option<RequestPermit>) {
+        let stream = requesting_stream_id(&input);
         self.hub.step(now, input);
         // Enqueue the responses before checking whether the queue is full.
         if let (Some(stream), Some(credit)) = (stream, credit) {
-            self.deliver();
-            self.hold_if_full(stream, credit);
+            self.deliver_hub_outputs();
+            self.hold_credit_if_stream_full(stream, credit);
         }
     }
 
     /// Enqueues all pending messages, then reports freed capacity to the hub.
-    fn deliver(&mut self) {
+    fn deliver_hub_outputs(&mut self) {
         let mut last = None;
         let mut since = Instant::now();
         while let Some(output) = self.hub.take_output() {
             match output {
-                Output::Message(message) => since = self.hand_over(&message, since, &mut last),
-                Output::Damaged(damage) => panic!("the history cannot be read: {damage}"),
-                Output::NoLeader { stream } => {
-                    if let Some(Stream {
-                        target: Target::Client(sink),
+                WatchHubOutput::Message(message) => {
+                    since = self.enqueue_message(&message, since, &mut last)
+                }
+                WatchHubOutput::Damaged(damage) => panic!("the history cannot be read: {damage}"),
+                WatchHubOutput::NoLeader { stream } => {
+                    if let Some(WatchStreamState {
+                        target: WatchDestination::Client(sink),
                         ..
                     }) = self.streams.remove(&stream)
                     {
-                        sink.finish(Err(status(RequestError::NoLeader)));
+                        sink.finish(Err(to_grpc_status(RequestError::NoLeader)));
                     }
                 }
             }
         }
-        for stream in std::mem::take(&mut self.touched) {
-            self.room(stream);
+        for stream in std::mem::take(&mut self.streams_to_check) {
+            self.report_freed_capacity_to_hub(stream);
         }
     }
 
     /// Returns the current time, which the caller passes as `since` for the next message to save a clock
     /// read.
-    fn hand_over(&mut self, message: &Message, since: Instant, cache: &mut Option<Last>) -> Instant {
+    fn enqueue_message(
+        &mut self,
+        message: &EncodedWatchResponse,
+        since: Instant,
+        cache: &mut Option<LastMessageCache>,
+    ) -> Instant {
         let id = message.stream;
         let Some(stream) = self.streams.get_mut(&id) else {
             return since;
         };
-        let bytes = message.bytes();
+        let bytes = message.encoded_len();
         match &stream.target {
-            Target::Client(sink) => sink.send(Last::body(cache, message)),
-            Target::Inside(sender) => {
+            WatchDestination::Client(sink) => {
+                sink.send(LastMessageCache::get_or_encode(cache, message))
+            }
+            WatchDestination::Internal(sender) => {
                 let mut whole = Vec::with_capacity(bytes);
                 whole.put_slice(&message.head);
                 whole.put_slice(&message.body);
@@ -401,101 +413,111 @@ impl Watchers {
             }
         }
         let now = Instant::now();
-        measure::watch_sent(&self.metrics, message.kind, message.events, now - since);
-        stream.handed.push_back(bytes);
-        stream.handed_bytes += bytes;
-        let should_check = stream.handed.len() >= UNASKED_MESSAGES_MAX
-            || stream.handed_bytes >= UNASKED_BYTES_MAX
-            || !stream.held.is_empty();
-        if should_check && !std::mem::replace(&mut stream.touched, true) {
-            self.touched.push(id);
+        measure::record_watch_send_duration(
+            &self.metrics,
+            message.kind,
+            message.events,
+            now - since,
+        );
+        stream.queued_sizes.push_back(bytes);
+        stream.queued_bytes += bytes;
+        let should_check = stream.queued_sizes.len() >= UNCHECKED_MESSAGES_MAX
+            || stream.queued_bytes >= UNCHECKED_BYTES_MAX
+            || !stream.held_credits.is_empty();
+        if should_check && !std::mem::replace(&mut stream.needs_capacity_check, true) {
+            self.streams_to_check.push(id);
         }
         now
     }
 
-    fn room(&mut self, id: StreamId) {
+    fn report_freed_capacity_to_hub(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
-        stream.touched = false;
+        stream.needs_capacity_check = false;
         let queued = match &stream.target {
-            Target::Client(sink) => {
+            WatchDestination::Client(sink) => {
                 // The hub resumes a full stream once half of its window is free, so ask for a callback at
                 // that point.
-                let free = sink.room_until_half_free();
-                if free.is_empty() {
+                let free = sink.capacity_and_notify_when_half_free();
+                if free.is_exhausted() {
                     // The transport calls back.
                     return;
                 }
                 STREAM_QUEUED_MESSAGES_MAX - free.messages
             }
-            Target::Inside(_) => 0,
+            WatchDestination::Internal(_) => 0,
         };
-        stream.held.clear();
-        let sent_messages = stream.handed.len().saturating_sub(queued);
-        let sent_bytes = stream.handed.drain(..sent_messages).sum();
-        stream.handed_bytes -= sent_bytes;
+        stream.held_credits.clear();
+        let sent_messages = stream.queued_sizes.len().saturating_sub(queued);
+        let sent_bytes = stream.queued_sizes.drain(..sent_messages).sum();
+        stream.queued_bytes -= sent_bytes;
         if sent_messages > 0 {
-            let gone = OutputAmount {
+            let gone = MessagesAndBytes {
                 messages: sent_messages,
                 bytes: sent_bytes,
             };
-            self.hub
-                .step(self.clock.now(), Input::Room { stream: id, gone });
+            self.hub.step(
+                self.clock.now(),
+                WatchHubInput::WindowFreed {
+                    stream: id,
+                    sent: gone,
+                },
+            );
         }
     }
 
     /// Stops reading requests from a full stream, since their responses would need memory too.
-    fn hold_if_full(&mut self, id: StreamId, credit: Credit) {
+    fn hold_credit_if_stream_full(&mut self, id: StreamId, credit: RequestPermit) {
         if let Some(stream) = self.streams.get_mut(&id)
-            && let Target::Client(sink) = &stream.target
-            && sink.room().is_empty()
+            && let WatchDestination::Client(sink) = &stream.target
+            && sink.capacity().is_exhausted()
         {
-            stream.held.push(credit);
+            stream.held_credits.push(credit);
         }
     }
 
-    fn finish_all(&mut self) {
+    fn close_all_streams(&mut self) {
         for (_, stream) in self.streams.drain() {
-            if let Target::Client(sink) = stream.target {
-                sink.finish(Err(status(RequestError::Stopped)));
+            if let WatchDestination::Client(sink) = stream.target {
+                sink.finish(Err(to_grpc_status(RequestError::Stopped)));
             }
         }
     }
 }
 
-fn stream_of(input: &Input) -> Option<StreamId> {
+fn requesting_stream_id(input: &WatchHubInput) -> Option<StreamId> {
     match input {
-        Input::Create { stream, .. }
-        | Input::Cancel { stream, .. }
-        | Input::Progress { stream } => Some(*stream),
+        WatchHubInput::Create { stream, .. }
+        | WatchHubInput::Cancel { stream, .. }
+        | WatchHubInput::Progress { stream } => Some(*stream),
         _ => None,
     }
 }
 
 /// Consecutive streams often get the same message, and can then share its encoded body.
-struct Last {
+struct LastMessageCache {
     /// Kept alive so that its address, the cache key, cannot be reused.
     head: Bytes,
     rest: Bytes,
-    body: Body,
+    body: ReplyBody,
 }
 
-impl Last {
-    fn body(last: &mut Option<Self>, message: &Message) -> Body {
+impl LastMessageCache {
+    fn get_or_encode(last: &mut Option<Self>, message: &EncodedWatchResponse) -> ReplyBody {
         let is_same = |a: &Bytes, b: &Bytes| a.as_ptr() == b.as_ptr() && a.len() == b.len();
         if let Some(last) = last
             && is_same(&last.head, &message.head)
             && is_same(&last.rest, &message.body)
-            && let Some(body) = last.body.again()
+            && let Some(body) = last.body.try_clone()
         {
             return body;
         }
-        let body = Body::encode(message.bytes(), |out| {
+        let body = ReplyBody::encode(message.encoded_len(), |out| {
             out.put_slice(&message.head);
             out.put_slice(&message.body);
         });
-        *last = body.again().map(|body| Self {
+        *last = body.try_clone().map(|body| Self {
             head: message.head.clone(),
             rest: message.body.clone(),
             body,

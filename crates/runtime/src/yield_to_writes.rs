@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 use kvorum_metrics::Metrics;
 
 /// Sleep time as a multiple of the preceding step's duration.
-const REST: u32 = 4;
+const SLEEP_FACTOR: u32 = 4;
 /// Clients count as writing if an entry was applied within this time.
-const WRITING: Duration = Duration::from_millis(20);
+const RECENT_WRITE_WINDOW: Duration = Duration::from_millis(20);
 
 /// Throttles long-running work between its steps.
 pub struct YieldToWrites {
     metrics: Arc<Metrics>,
     /// The applied index according to the metrics.
     applied: f64,
-    since: Option<Instant>,
-    began: Instant,
+    last_write_at: Option<Instant>,
+    step_started_at: Instant,
 }
 
 impl YieldToWrites {
@@ -29,30 +29,32 @@ impl YieldToWrites {
         Self {
             metrics: Arc::clone(metrics),
             applied: metrics.proposals_applied.value(),
-            since: None,
-            began: Instant::now(),
+            last_write_at: None,
+            step_started_at: Instant::now(),
         }
     }
 
     /// Call after each step. Returns whether it slept.
-    pub fn rest(&mut self) -> bool {
+    pub fn sleep_if_writes_active(&mut self) -> bool {
         let now = Instant::now();
-        let delay = self.rest_after(self.metrics.proposals_applied.value(), now);
+        let delay = self.compute_sleep_duration(self.metrics.proposals_applied.value(), now);
         if !delay.is_zero() {
             std::thread::sleep(delay);
         }
-        self.began = Instant::now();
+        self.step_started_at = Instant::now();
         !delay.is_zero()
     }
 
-    fn rest_after(&mut self, applied: f64, now: Instant) -> Duration {
+    fn compute_sleep_duration(&mut self, applied: f64, now: Instant) -> Duration {
         if applied != self.applied {
             self.applied = applied;
-            self.since = Some(now);
+            self.last_write_at = Some(now);
         }
-        let is_writing = self.since.is_some_and(|since| now - since <= WRITING);
+        let is_writing = self
+            .last_write_at
+            .is_some_and(|since| now - since <= RECENT_WRITE_WINDOW);
         if is_writing {
-            (now - self.began) * REST
+            (now - self.step_started_at) * SLEEP_FACTOR
         } else {
             Duration::ZERO
         }
@@ -64,16 +66,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_rests_only_while_somebody_writes() {
+    fn background_work_sleeps_only_during_writes() {
         let mut throttle = YieldToWrites::new(&Arc::new(Metrics::new(false)));
-        let (started, step) = (throttle.began, Duration::from_micros(100));
-        assert_eq!(throttle.rest_after(0.0, started + step), Duration::ZERO);
-        assert_eq!(throttle.rest_after(1.0, started + step), step * REST);
+        let (started, step) = (throttle.step_started_at, Duration::from_micros(100));
         assert_eq!(
-            throttle.rest_after(1.0, started + step * 2),
-            step * 2 * REST
+            throttle.compute_sleep_duration(0.0, started + step),
+            Duration::ZERO
         );
-        let later = started + step * 2 + WRITING;
-        assert_eq!(throttle.rest_after(1.0, later), Duration::ZERO);
+        assert_eq!(
+            throttle.compute_sleep_duration(1.0, started + step),
+            step * SLEEP_FACTOR
+        );
+        assert_eq!(
+            throttle.compute_sleep_duration(1.0, started + step * 2),
+            step * 2 * SLEEP_FACTOR
+        );
+        let later = started + step * 2 + RECENT_WRITE_WINDOW;
+        assert_eq!(throttle.compute_sleep_duration(1.0, later), Duration::ZERO);
     }
 }

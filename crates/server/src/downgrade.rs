@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use kvorum_config::{Config, STATUS_FAILED};
-use kvorum_logging::{Line, with_causes};
+use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_member::cluster::Version;
 use kvorum_runtime::data_directory::DataDirectory;
 
@@ -26,35 +26,39 @@ pub(crate) fn exec_conversion(config: &Config, target: Version) -> ExitCode {
     let mut command = Command::new(THIS_PROGRAM);
     command.arg0("etcd").arg(CONVERT).arg(target.to_string());
     command.arg(&config.data_dir).arg(config.wal_directory());
-    failed(&command.exec().into())
+    report_conversion_failure(&command.exec().into())
 }
 
 /// Converts the data directory if these are the arguments of [`exec_conversion`].
-pub(crate) fn convert_if_asked(arguments: &[OsString]) -> Option<ExitCode> {
+pub(crate) fn convert_if_requested(arguments: &[OsString]) -> Option<ExitCode> {
     let [command, target, data, log] = arguments else {
         return None;
     };
     (command == CONVERT).then(|| {
-        let converted = convert(&target.to_string_lossy(), data.as_ref(), log.as_ref());
-        converted.map_or_else(|error| failed(&error), |()| ExitCode::SUCCESS)
+        let converted =
+            convert_data_directory(&target.to_string_lossy(), data.as_ref(), log.as_ref());
+        converted.map_or_else(
+            |error| report_conversion_failure(&error),
+            |()| ExitCode::SUCCESS,
+        )
     })
 }
 
-fn convert(target: &str, data: &Path, wal: &Path) -> anyhow::Result<()> {
-    Line::info("converting the data directory for the downgrade")
-        .text("target-version", target)
+fn convert_data_directory(target: &str, data: &Path, wal: &Path) -> anyhow::Result<()> {
+    LogLine::info("converting the data directory for the downgrade")
+        .display_field("target-version", target)
         .write();
-    let converted = DataDirectory::open(data)?.give_back(wal, target.parse()?)?;
-    Line::info("wrote the data directory of an official etcd server")
-        .text("database", converted.database.display())
-        .text("kept", converted.kept.display())
+    let converted = DataDirectory::open(data)?.convert_to_etcd_format(wal, target.parse()?)?;
+    LogLine::info("wrote the data directory of an official etcd server")
+        .display_field("database", converted.database.display())
+        .display_field("kept", converted.kept.display())
         .write();
     Ok(())
 }
 
-fn failed(error: &anyhow::Error) -> ExitCode {
-    Line::fatal("cannot convert the data directory; run `etcdutl migrate --to-etcd` before starting the older release")
-        .field("error", with_causes(&**error))
+fn report_conversion_failure(error: &anyhow::Error) -> ExitCode {
+    LogLine::fatal("cannot convert the data directory; run `etcdutl migrate --to-etcd` before starting the older release")
+        .field("error", format_error_chain(&**error))
         .write();
     ExitCode::from(STATUS_FAILED)
 }

@@ -6,9 +6,9 @@ mod ports;
 mod proxies;
 mod run;
 mod security;
-mod service;
 mod signals;
 mod start;
+mod systemd;
 mod upkeep;
 
 pub use run::run;

@@ -16,13 +16,13 @@ pub(crate) const FILES_RESERVED: u64 = 150;
     "file descriptor limit of etcd process is too low; please set higher (limit {limit}, \
      recommended above {FILES_RESERVED})"
 )]
-pub(crate) struct TooFewFiles {
+pub(crate) struct OpenFileLimitTooLow {
     /// Open files allowed.
     pub limit: u64,
 }
 
 /// Raises the soft limit to the hard limit, as Go programs do at startup. Returns `None` if unlimited.
-pub(crate) fn raise_open_files() -> Option<u64> {
+pub(crate) fn raise_open_file_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
         return limit.current;
@@ -39,7 +39,7 @@ pub(crate) fn raise_open_files() -> Option<u64> {
 
 /// Mentions `RLIMIT_FSIZE` in an error message if that limit caused the error.
 #[must_use]
-pub(crate) fn explain(error: String) -> String {
+pub(crate) fn add_file_size_limit_hint(error: String) -> String {
     let too_large = io::Error::from_raw_os_error(Errno::FBIG.raw_os_error());
     match getrlimit(Resource::Fsize).current {
         Some(bytes) if error.contains(&too_large.to_string()) => format!(
@@ -54,22 +54,26 @@ pub(crate) fn explain(error: String) -> String {
 ///
 /// # Errors
 /// No descriptors are left for clients.
-pub(crate) fn client_connections_max(open_files: Option<u64>) -> Result<Option<u64>, TooFewFiles> {
+pub(crate) fn client_connections_max(
+    open_files: Option<u64>,
+) -> Result<Option<u64>, OpenFileLimitTooLow> {
     let Some(limit) = open_files else {
         return Ok(None);
     };
     if limit <= FILES_RESERVED {
-        return Err(TooFewFiles { limit });
+        return Err(OpenFileLimitTooLow { limit });
     }
     Ok(Some(limit - FILES_RESERVED))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{FILES_RESERVED, TooFewFiles, client_connections_max, raise_open_files};
+    use super::{
+        FILES_RESERVED, OpenFileLimitTooLow, client_connections_max, raise_open_file_limit,
+    };
 
     #[test]
-    fn some_files_are_kept_back() {
+    fn connection_limit_excludes_reserved_file_descriptors() {
         assert_eq!(client_connections_max(None), Ok(None));
         assert_eq!(
             client_connections_max(Some(FILES_RESERVED + 1)),
@@ -78,12 +82,12 @@ mod tests {
         let limit = FILES_RESERVED;
         assert_eq!(
             client_connections_max(Some(limit)),
-            Err(TooFewFiles { limit })
+            Err(OpenFileLimitTooLow { limit })
         );
     }
 
     #[test]
-    fn raising_twice_changes_nothing_more() {
-        assert_eq!(raise_open_files(), raise_open_files());
+    fn raising_open_file_limit_is_idempotent() {
+        assert_eq!(raise_open_file_limit(), raise_open_file_limit());
     }
 }

@@ -8,25 +8,27 @@ use anyhow::anyhow;
 use tracing::info;
 
 use crate::security::ClientSecurity;
-use kvorum_api::facts::MemberFacts;
-use kvorum_api::http::{GatewayPort, HttpOptions, HttpPort, Paths, V2Port};
-use kvorum_api::v3::Services;
+use kvorum_api::http::{
+    GatewayHttpHandler, HttpOptions, HttpPortKind, StatusPagesHandler, V2HttpHandler,
+};
+use kvorum_api::member_health::MemberHealthSource;
+use kvorum_api::v3::GrpcDispatcher;
 use kvorum_config::version;
 use kvorum_config::{Config, Url};
 use kvorum_dashboard::Dashboard;
-use kvorum_gateway::Gateway;
-use kvorum_logging::Line;
+use kvorum_gateway::JsonGateway;
+use kvorum_logging::LogLine;
 use kvorum_metrics::Metrics;
-use kvorum_runtime::{Identity, Member, Running};
+use kvorum_runtime::{MemberHandle, MemberIdentity, RunningMember};
 use kvorum_traces::Tracer;
 use kvorum_transport::{
-    Address, Caller, Gate, HttpHandler, Listener, ListenerConfig, Server, Service, Settings, Side,
-    TlsServer,
+    HttpHandler, InProcessCaller, Listener, ListenerConfig, PortRole, ReadinessGate, Service,
+    SocketAddress, TlsServer, TransportServer, TransportSettings,
 };
 use kvorum_v2::V2Service;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Offer {
+enum ListenerPurpose {
     /// gRPC and HTTP.
     Clients,
     /// Only gRPC, because HTTP has separate ports.
@@ -39,9 +41,9 @@ enum Offer {
     Peers,
 }
 
-impl Offer {
+impl ListenerPurpose {
     /// The `traffic` field of etcd's log lines, or `None` for non-client ports.
-    fn traffic(self) -> Option<&'static str> {
+    fn client_protocol_label(self) -> Option<&'static str> {
         match self {
             Self::Clients => Some("grpc+http"),
             Self::Grpc => Some("grpc"),
@@ -52,28 +54,28 @@ impl Offer {
 }
 
 /// Bound but not yet accepting. Connections wait in the backlog.
-pub(crate) struct Bound {
-    listeners: Vec<(Offer, Listener)>,
+pub(crate) struct BoundListeners {
+    listeners: Vec<(ListenerPurpose, Listener)>,
     /// Starts with the peer ports, and is shared with the client ports.
     dashboard: Option<Dashboard>,
 }
 
 /// `peer_tls` applies to https peer URLs, and `security` to all others.
-pub(crate) fn bind(
+pub(crate) fn bind_all_listeners(
     config: &Config,
     peer_tls: Option<&Arc<TlsServer>>,
     security: &ClientSecurity,
-) -> anyhow::Result<Bound> {
+) -> anyhow::Result<BoundListeners> {
     let clients = if config.listen_client_http_urls.is_empty() {
-        Offer::Clients
+        ListenerPurpose::Clients
     } else {
-        Offer::Grpc
+        ListenerPurpose::Grpc
     };
     let purposes = [
         (clients, &config.listen_client_urls),
-        (Offer::Http, &config.listen_client_http_urls),
-        (Offer::Metrics, &config.listen_metrics_urls),
-        (Offer::Peers, &config.listen_peer_urls),
+        (ListenerPurpose::Http, &config.listen_client_http_urls),
+        (ListenerPurpose::Metrics, &config.listen_metrics_urls),
+        (ListenerPurpose::Peers, &config.listen_peer_urls),
     ];
     let mut listeners = Vec::new();
     for (purpose, urls) in purposes {
@@ -81,43 +83,43 @@ pub(crate) fn bind(
         let mut seen = BTreeSet::new();
         for url in urls.iter().filter(|url| seen.insert(url.address())) {
             let (side, tls) = match purpose {
-                Offer::Peers => (Side::Peer, peer_tls),
-                Offer::Clients | Offer::Grpc | Offer::Http => {
-                    (Side::Client, security.clients.as_ref())
+                ListenerPurpose::Peers => (PortRole::Peer, peer_tls),
+                ListenerPurpose::Clients | ListenerPurpose::Grpc | ListenerPurpose::Http => {
+                    (PortRole::Client, security.clients.as_ref())
                 }
-                Offer::Metrics => (Side::Client, security.metrics.as_ref()),
+                ListenerPurpose::Metrics => (PortRole::Client, security.metrics.as_ref()),
             };
             let same = || urls.iter().filter(|same| same.address() == url.address());
             let listener = ListenerConfig {
-                address: address(url),
-                side,
+                address: listen_address(url),
+                port_role: side,
                 reuse_port: config.socket_reuse_port,
                 tls: tls.filter(|_| same().any(Url::is_tls)).cloned(),
-                takes_plain: same().any(|url| !url.is_tls()),
+                accepts_plaintext: same().any(|url| !url.is_tls()),
                 service: None,
                 http: None,
             };
-            let listener =
-                Listener::bind(listener).map_err(|error| anyhow!(cannot_listen(url, &error)))?;
+            let listener = Listener::bind(listener)
+                .map_err(|error| anyhow!(go_style_listen_error(url, &error)))?;
             listeners.push((purpose, listener));
         }
     }
-    Ok(Bound {
+    Ok(BoundListeners {
         listeners,
         dashboard: None,
     })
 }
 
-fn address(url: &Url) -> Address {
+fn listen_address(url: &Url) -> SocketAddress {
     if url.is_unix() {
-        Address::Unix(url.address().into())
+        SocketAddress::Unix(url.address().into())
     } else {
-        Address::Tcp(url.address())
+        SocketAddress::Tcp(url.address())
     }
 }
 
 /// Words the error like Go's `net` package, because operators and scripts search for those messages.
-fn cannot_listen(url: &Url, error: &io::Error) -> String {
+fn go_style_listen_error(url: &Url, error: &io::Error) -> String {
     let network = if url.is_unix() { "unix" } else { "tcp" };
     let reason = match error.kind() {
         io::ErrorKind::AddrInUse => "bind: address already in use".to_owned(),
@@ -129,48 +131,48 @@ fn cannot_listen(url: &Url, error: &io::Error) -> String {
 }
 
 /// Runs first, because a member needs its peers before it can serve clients.
-pub(crate) fn open_to_peers(
+pub(crate) fn start_peer_server(
     config: &Config,
-    bound: &mut Bound,
-    running: &Running,
+    bound: &mut BoundListeners,
+    running: &RunningMember,
     metrics: &Arc<Metrics>,
-) -> Server {
-    let health = Arc::new(MemberFacts(running.member.clone()));
-    let common = HttpPort::new(
-        Paths::Peers,
+) -> TransportServer {
+    let health = Arc::new(MemberHealthSource(running.member.clone()));
+    let common = StatusPagesHandler::new(
+        HttpPortKind::Peers,
         http_options(config),
         health,
         Arc::clone(metrics),
     );
-    let mut port: Arc<dyn HttpHandler> = Arc::new(running.peer_port(Arc::new(common)));
+    let mut port: Arc<dyn HttpHandler> = Arc::new(running.peer_port_handler(Arc::new(common)));
     bound.dashboard = Dashboard::start(config, &running.member);
     if let Some(dashboard) = &bound.dashboard {
-        port = dashboard.peer_port(port);
+        port = dashboard.wrap_peer_handler(port);
     }
     let (peer_listeners, others): (Vec<_>, Vec<_>) = std::mem::take(&mut bound.listeners)
         .into_iter()
-        .partition(|(purpose, _)| *purpose == Offer::Peers);
+        .partition(|(purpose, _)| *purpose == ListenerPurpose::Peers);
     bound.listeners = others;
     let listeners = peer_listeners.into_iter().map(|(_, mut listener)| {
-        listener.offer(None, Some(Arc::clone(&port)));
+        listener.set_handlers(None, Some(Arc::clone(&port)));
         listener
     });
-    let settings = Settings {
-        side: Side::Peer,
-        ..settings(config, Arc::clone(metrics), None)
+    let settings = TransportSettings {
+        port_role: PortRole::Peer,
+        ..transport_settings(config, Arc::clone(metrics), None)
     };
-    Server::start(listeners.collect(), settings)
+    TransportServer::start(listeners.collect(), settings)
 }
 
 /// The client and metrics ports, once they accept connections.
-pub(crate) struct Open {
-    server: Server,
-    gate: Gate,
+pub(crate) struct ClientFacingServer {
+    server: TransportServer,
+    gate: ReadinessGate,
     v2: Option<Arc<V2Service>>,
-    client_ports: Vec<ClientPort>,
+    client_ports: Vec<ClientPortInfo>,
 }
 
-pub(crate) struct ClientPort {
+pub(crate) struct ClientPortInfo {
     pub(crate) address: String,
     /// The protocols, in etcd's words.
     pub(crate) traffic: &'static str,
@@ -178,50 +180,50 @@ pub(crate) struct ClientPort {
     pub(crate) is_plain: bool,
 }
 
-impl Open {
+impl ClientFacingServer {
     /// Starts serving gRPC and the v2 API.
     pub(crate) fn serve_clients(&self) {
         self.gate.open();
         if let Some(v2) = &self.v2 {
-            tokio::spawn(Arc::clone(v2).run());
+            tokio::spawn(Arc::clone(v2).run_background_tasks());
         }
     }
 
-    pub(crate) fn client_ports(&self) -> &[ClientPort] {
+    pub(crate) fn client_ports(&self) -> &[ClientPortInfo] {
         &self.client_ports
     }
 
-    pub(crate) fn into_server(self) -> Server {
+    pub(crate) fn into_server(self) -> TransportServer {
         self.server
     }
 }
 
 /// Starts accepting on all non-peer listeners. Health and metrics are served immediately; gRPC and the JSON
-/// gateway only after [`Open::serve_clients`].
-pub(crate) fn open(
+/// gateway only after [`ClientFacingServer::serve_clients`].
+pub(crate) fn start_client_server(
     config: &Config,
-    bound: Bound,
-    services: Arc<Services>,
-    member: &Member,
+    bound: BoundListeners,
+    services: Arc<GrpcDispatcher>,
+    member: &MemberHandle,
     metrics: Arc<Metrics>,
     connections_max: Option<u64>,
     tracer: Option<&Tracer>,
-) -> Open {
-    let gate = Gate::default();
+) -> ClientFacingServer {
+    let gate = ReadinessGate::default();
     let services: Arc<dyn Service> = services;
     let pages = |kind| {
-        let health = Arc::new(MemberFacts(member.clone()));
-        HttpPort::new(kind, http_options(config), health, Arc::clone(&metrics))
+        let health = Arc::new(MemberHealthSource(member.clone()));
+        StatusPagesHandler::new(kind, http_options(config), health, Arc::clone(&metrics))
     };
     let http = |services| -> Arc<dyn HttpHandler> {
-        let pages = pages(Paths::Client);
+        let pages = pages(HttpPortKind::Client);
         if !config.enable_grpc_gateway {
             return Arc::new(pages);
         }
-        let caller = Caller::new(gate.guard(services), &metrics);
-        Arc::new(GatewayPort {
+        let caller = InProcessCaller::new(gate.wrap_service(services), &metrics);
+        Arc::new(GatewayHttpHandler {
             pages,
-            gateway: Arc::new(Gateway::new(caller, config.max_request_bytes as usize)),
+            gateway: Arc::new(JsonGateway::new(caller, config.max_request_bytes as usize)),
             member: member.clone(),
             client_cert_auth: config.client_tls.client_cert_auth,
         })
@@ -231,9 +233,9 @@ pub(crate) fn open(
         .then(|| Arc::new(V2Service::new(member.clone(), config)));
     let http = |services| -> Arc<dyn HttpHandler> {
         match v2.clone() {
-            Some(service) => Arc::new(V2Port {
+            Some(service) => Arc::new(V2HttpHandler {
                 service,
-                others: http(services),
+                fallback: http(services),
                 options: http_options(config),
             }),
             None => http(services),
@@ -242,41 +244,43 @@ pub(crate) fn open(
     let mut client_ports = Vec::new();
     let mut listeners = Vec::new();
     for (purpose, mut listener) in bound.listeners {
-        if let Some(traffic) = purpose.traffic() {
-            client_ports.push(ClientPort {
+        if let Some(traffic) = purpose.client_protocol_label() {
+            client_ports.push(ClientPortInfo {
                 address: match listener.local_address() {
-                    Address::Tcp(address) => address,
-                    Address::Unix(path) => path.display().to_string(),
+                    SocketAddress::Tcp(address) => address,
+                    SocketAddress::Unix(path) => path.display().to_string(),
                 },
                 traffic,
                 is_secure: listener.has_tls(),
-                is_plain: listener.takes_plain(),
+                is_plain: listener.accepts_plaintext(),
             });
         }
         let grpc = || match tracer {
-            Some(tracer) => tracer.wrap(Arc::clone(&services), &listener.local_address()),
+            Some(tracer) => tracer.wrap_service(Arc::clone(&services), &listener.local_address()),
             None => Arc::clone(&services),
         };
         let (service, mut handler) = match purpose {
-            Offer::Clients => (Some(grpc()), Some(http(grpc()))),
-            Offer::Grpc => (Some(grpc()), None),
-            Offer::Http => (None, Some(http(grpc()))),
-            Offer::Metrics => (None, Some(Arc::new(pages(Paths::Metrics)) as _)),
-            Offer::Peers => continue,
+            ListenerPurpose::Clients => (Some(grpc()), Some(http(grpc()))),
+            ListenerPurpose::Grpc => (Some(grpc()), None),
+            ListenerPurpose::Http => (None, Some(http(grpc()))),
+            ListenerPurpose::Metrics => (None, Some(Arc::new(pages(HttpPortKind::Metrics)) as _)),
+            ListenerPurpose::Peers => continue,
         };
-        if let (Some(dashboard), Offer::Clients | Offer::Http) = (&bound.dashboard, purpose) {
-            dashboard.announce(&listener);
-            handler = handler.map(|others| dashboard.client_port(others, grpc(), &gate));
+        if let (Some(dashboard), ListenerPurpose::Clients | ListenerPurpose::Http) =
+            (&bound.dashboard, purpose)
+        {
+            dashboard.log_dashboard_url(&listener);
+            handler = handler.map(|others| dashboard.wrap_client_handler(others, grpc(), &gate));
         }
-        listener.offer(service, handler);
+        listener.set_handlers(service, handler);
         listeners.push(listener);
     }
-    let settings = Settings {
+    let settings = TransportSettings {
         gate: Some(gate.clone()),
-        ..settings(config, metrics, connections_max)
+        ..transport_settings(config, metrics, connections_max)
     };
-    Open {
-        server: Server::start(listeners, settings),
+    ClientFacingServer {
+        server: TransportServer::start(listeners, settings),
         gate,
         v2,
         client_ports,
@@ -293,9 +297,13 @@ fn http_options(config: &Config) -> HttpOptions {
     }
 }
 
-fn settings(config: &Config, metrics: Arc<Metrics>, connections_max: Option<u64>) -> Settings {
+fn transport_settings(
+    config: &Config,
+    metrics: Arc<Metrics>,
+    connections_max: Option<u64>,
+) -> TransportSettings {
     let connections_max = connections_max.and_then(|number| usize::try_from(number).ok());
-    Settings {
+    TransportSettings {
         max_request_bytes: config.max_request_bytes as usize,
         max_concurrent_streams: config.max_concurrent_streams,
         keepalive_min_time: config.grpc_keepalive_min_time.to_duration(),
@@ -303,36 +311,46 @@ fn settings(config: &Config, metrics: Arc<Metrics>, connections_max: Option<u64>
         keepalive_timeout: config.grpc_keepalive_timeout.to_duration(),
         warning_unary_duration: config.warning_unary_request_duration.to_duration(),
         max_connections: connections_max.unwrap_or(usize::MAX),
-        ..Settings::new(metrics)
+        ..TransportSettings::new(metrics)
     }
 }
 
 /// Uses etcd's messages, which tools wait for.
-pub(crate) fn log_open(config: &Config, identity: Identity) {
+pub(crate) fn log_listening_ports(config: &Config, identity: MemberIdentity) {
     for url in &config.listen_peer_urls {
         info!(address = url.address(), "serving peer traffic");
     }
     for url in &config.listen_metrics_urls {
         info!(address = %url, "serving metrics");
     }
-    Line::info("now serving peer/client/metrics")
-        .text("local-member-id", identity.member)
-        .texts(
+    LogLine::info("now serving peer/client/metrics")
+        .display_field("local-member-id", identity.member)
+        .list_field(
             "initial-advertise-peer-urls",
             &config.initial_advertise_peer_urls,
         )
-        .texts("listen-peer-urls", &config.listen_peer_urls)
-        .texts("advertise-client-urls", &config.advertise_client_urls)
-        .texts("listen-client-urls", &config.listen_client_urls)
-        .texts("listen-metrics-urls", &config.listen_metrics_urls)
+        .list_field("listen-peer-urls", &config.listen_peer_urls)
+        .list_field("advertise-client-urls", &config.advertise_client_urls)
+        .list_field("listen-client-urls", &config.listen_client_urls)
+        .list_field("listen-metrics-urls", &config.listen_metrics_urls)
         .write();
 }
 
-pub(crate) fn announce(config: &Config, identity: Identity, metrics: &Metrics) {
-    metrics.id.with(&[&identity.member.to_string()]).set(1.0);
-    metrics.version.with(&[version::ETCD]).set(1.0);
-    metrics.kvorum_version.with(&[version::KVORUM]).set(1.0);
-    metrics.go_version.with(&[version::GO]).set(1.0);
+pub(crate) fn set_static_info_metrics(
+    config: &Config,
+    identity: MemberIdentity,
+    metrics: &Metrics,
+) {
+    metrics
+        .id
+        .with_labels(&[&identity.member.to_string()])
+        .set(1.0);
+    metrics.version.with_labels(&[version::ETCD]).set(1.0);
+    metrics
+        .kvorum_version
+        .with_labels(&[version::KVORUM])
+        .set(1.0);
+    metrics.go_version.with_labels(&[version::GO]).set(1.0);
     metrics
         .quota
         .set(config.quota_bytes().unwrap_or_default() as f64);
@@ -340,7 +358,7 @@ pub(crate) fn announce(config: &Config, identity: Identity, metrics: &Metrics) {
         let enabled = f64::from(u8::from(enabled));
         metrics
             .feature_enabled
-            .with(&[name, stage.name()])
+            .with_labels(&[name, stage.name()])
             .set(enabled);
     }
 }

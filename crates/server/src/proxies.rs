@@ -3,54 +3,56 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use kvorum_cli::{Failure, Line, line, print_text};
-use kvorum_proxy::commands::{Mode, TOOL};
+use kvorum_cli::{CommandError, ParsedArgs, line, print_text};
+use kvorum_proxy::commands::{ProxyMode, TOOL};
 
-use crate::signals::Signals;
-use crate::{limits, service};
+use crate::signals::StopSignalListener;
+use crate::{limits, systemd};
 
 /// Returns `None` if the arguments name no proxy.
-pub(crate) fn run(arguments: &[OsString]) -> Option<ExitCode> {
+pub(crate) fn run_proxy_if_requested(arguments: &[OsString]) -> Option<ExitCode> {
     let first = arguments.first()?;
     TOOL.root
         .children
         .iter()
         .find(|command| first == command.name)?;
-    let Err(failure) = execute(arguments) else {
+    let Err(failure) = parse_and_run_proxy_command(arguments) else {
         return Some(ExitCode::SUCCESS);
     };
-    failure.report();
+    failure.print_to_stderr();
     Some(failure.code.into())
 }
 
-fn execute(arguments: &[OsString]) -> Result<(), Failure> {
+fn parse_and_run_proxy_command(arguments: &[OsString]) -> Result<(), CommandError> {
     let words: Vec<_> = arguments
         .iter()
         .map(|word| word.as_encoded_bytes().to_vec())
         .collect();
-    let found = line::find(&TOOL, &words)?;
-    let line = found.parse()?;
-    let Some(mode) = found.command.action.filter(|_| !line.flag("help")) else {
-        print_text(&found.help());
+    let found = line::resolve_command(&TOOL, &words)?;
+    let line = found.parse_args()?;
+    let Some(mode) = found.command.action.filter(|_| !line.bool_flag("help")) else {
+        print_text(&found.help_text());
         return Ok(());
     };
-    serve(mode, &line).map_err(|error| Failure::error(format!("{error:#}")))
+    run_proxy_until_signal(mode, &line).map_err(|error| CommandError::error(format!("{error:#}")))
 }
 
-fn serve(mode: Mode, line: &Line) -> anyhow::Result<()> {
+fn run_proxy_until_signal(mode: ProxyMode, line: &ParsedArgs) -> anyhow::Result<()> {
     kvorum_logging::init(&kvorum_config::Config::defaults().log)?;
-    let _ = limits::raise_open_files();
+    let _ = limits::raise_open_file_limit();
     tokio::runtime::Runtime::new()?.block_on(async {
-        let mut signals = Signals::take_over()?;
+        let mut signals = StopSignalListener::install_handlers()?;
         let server = match mode {
-            Mode::Gateway => kvorum_proxy::gateway::start(line).await.map(|()| None)?,
-            Mode::Grpc => Some(kvorum_proxy::grpc::start(line, kvorum_api::v3::METHODS).await?),
+            ProxyMode::Gateway => kvorum_proxy::gateway::start(line).await.map(|()| None)?,
+            ProxyMode::Grpc => {
+                Some(kvorum_proxy::grpc::start(line, kvorum_api::v3::METHODS).await?)
+            }
         };
-        service::notify_ready();
-        let signal = signals.next().await;
+        systemd::notify_ready();
+        let signal = signals.wait_for_signal().await;
         if let Some(server) = server {
             server.shutdown().await;
         }
-        signal.end_process()
+        signal.reraise_and_exit()
     })
 }

@@ -4,13 +4,13 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use crate::start::{End, serve};
+use crate::start::{ExitReason, run_member_and_flush_logs};
 use crate::{downgrade, limits, signals};
 use kvorum_config::{self as config, STATUS_FAILED};
-use kvorum_logging::with_causes;
-use kvorum_logging::{self as log, Line};
+use kvorum_logging::format_error_chain;
+use kvorum_logging::{self as log, LogLine};
 use kvorum_runtime::StopReason;
-use kvorum_runtime::huge_pages::SmallPages;
+use kvorum_runtime::huge_pages::DeferredHugePages;
 
 /// Runs the server until it stops.
 #[must_use]
@@ -19,43 +19,49 @@ pub fn run(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> ExitCode {
     // Must come first, because memory already backed by huge pages keeps them.
-    let deferred_huge_pages = SmallPages::begin();
-    log::take_over_panics();
-    signals::survive_file_size_limit();
+    let deferred_huge_pages = DeferredHugePages::disable_for_now();
+    log::install_panic_hook();
+    signals::ignore_sigxfsz();
     let arguments: Vec<OsString> = arguments.collect();
-    if let Some(exit) = downgrade::convert_if_asked(&arguments) {
+    if let Some(exit) = downgrade::convert_if_requested(&arguments) {
         return exit;
     }
-    if let Some(code) = crate::proxies::run(&arguments) {
+    if let Some(code) = crate::proxies::run_proxy_if_requested(&arguments) {
         return code;
     }
     let variables: Vec<(OsString, OsString)> = variables.collect();
     let parsed = match config::parse(&arguments, &variables) {
         Ok(parsed) => parsed,
-        Err(exit) => return ExitCode::from(exit.report()),
+        Err(exit) => return ExitCode::from(exit.write_output()),
     };
-    for line in &parsed.early {
+    for line in &parsed.early_lines {
         line.write();
     }
     if let Err(error) = log::init(&parsed.config.log) {
-        Line::warn("failed to verify flags")
-            .text("error", error)
+        LogLine::warn("failed to verify flags")
+            .display_field("error", error)
             .write();
         return ExitCode::from(STATUS_FAILED);
     }
     for line in &parsed.notices {
         line.write();
     }
-    let (message, error) = match serve(&parsed.config, deferred_huge_pages) {
+    let (message, error) = match run_member_and_flush_logs(&parsed.config, deferred_huge_pages) {
         // Re-raise the signal, as the parent process expects.
-        Ok(End::Signal(signal)) => signal.end_process(),
-        Ok(End::Downgrade(target)) => return downgrade::exec_conversion(&parsed.config, target),
-        Ok(End::Stopped(StopReason::Asked | StopReason::Removed)) => return ExitCode::SUCCESS,
-        Ok(End::Stopped(StopReason::Broken(reason))) => ("the member stopped after a fatal error", reason),
+        Ok(ExitReason::Signal(signal)) => signal.reraise_and_exit(),
+        Ok(ExitReason::Downgrade(target)) => {
+            return downgrade::exec_conversion(&parsed.config, target);
+        }
+        Ok(ExitReason::Stopped(StopReason::Requested | StopReason::Removed)) => {
+            return ExitCode::SUCCESS;
+        }
+        Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {
+            ("the member stopped after a fatal error", reason)
+        }
         // etcd logs this message for every failed start.
-        Err(error) => ("discovery failed", with_causes(&*error)),
+        Err(error) => ("discovery failed", format_error_chain(&*error)),
     };
-    let error = limits::explain(error);
-    Line::fatal(message).field("error", error).write();
+    let error = limits::add_file_size_limit_hint(error);
+    LogLine::fatal(message).field("error", error).write();
     ExitCode::from(STATUS_FAILED)
 }

@@ -9,36 +9,38 @@ mod peers;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use kvorum_config::{Config, Tls, Url, cipher_suites, weak_cipher_suites};
-use kvorum_transport::{Allowed, PairFiles, Side, TlsError, TlsOptions, TlsVersions};
+use kvorum_config::{Config, ServerTlsFlags, Url, supported_cipher_suite_ids, weak_cipher_suites};
+use kvorum_transport::{
+    AllowedCertNames, CertKeyFiles, PortRole, TlsError, TlsVersions, TransportTlsOptions,
+};
 use tracing::{info, warn};
 
 pub(crate) use clients::ClientSecurity;
 pub(crate) use peers::PeerSecurity;
 
-fn given(tls: &Tls) -> TlsOptions {
+fn tls_options_from_flags(tls: &ServerTlsFlags) -> TransportTlsOptions {
     let path = |path: &OsString| (!path.is_empty()).then(|| PathBuf::from(path));
     let pair = |cert, key| {
-        Some(PairFiles {
+        Some(CertKeyFiles {
             cert: path(cert)?,
             key: path(key)?,
         })
     };
     // Validation allows only one of the two lists.
     let allowed = match (&*tls.allowed_cns, &*tls.allowed_hostnames) {
-        ([], []) => Allowed::All,
-        ([], hosts) => Allowed::Hosts(hosts.to_vec()),
-        (names, _) => Allowed::CommonNames(names.to_vec()),
+        ([], []) => AllowedCertNames::All,
+        ([], hosts) => AllowedCertNames::Hosts(hosts.to_vec()),
+        (names, _) => AllowedCertNames::CommonNames(names.to_vec()),
     };
-    TlsOptions {
+    TransportTlsOptions {
         pair: pair(&tls.cert_file, &tls.key_file),
         client_pair: pair(&tls.client_cert_file, &tls.client_key_file),
         ca_file: path(&tls.trusted_ca_file),
-        demands_certificate: tls.client_cert_auth,
+        requires_client_cert: tls.client_cert_auth,
         allowed,
         crl_file: path(&tls.crl_file),
         checks_address: !tls.skip_client_san_verification,
-        ..TlsOptions::default()
+        ..TransportTlsOptions::default()
     }
 }
 
@@ -46,27 +48,40 @@ fn given(tls: &Tls) -> TlsOptions {
 ///
 /// # Errors
 /// A cipher suite is unknown.
-fn with_protocols(config: &Config, options: TlsOptions) -> anyhow::Result<TlsOptions> {
-    Ok(TlsOptions {
+fn with_versions_and_ciphers(
+    config: &Config,
+    options: TransportTlsOptions,
+) -> anyhow::Result<TransportTlsOptions> {
+    Ok(TransportTlsOptions {
         versions: match (&*config.tls_min_version, &*config.tls_max_version) {
             ("TLS1.3", _) => TlsVersions::Tls13,
             (_, "TLS1.2") => TlsVersions::Tls12,
             _ => TlsVersions::All,
         },
-        cipher_suites: cipher_suites(&config.cipher_suites).map_err(anyhow::Error::msg)?,
+        cipher_suites: supported_cipher_suite_ids(&config.cipher_suites)
+            .map_err(anyhow::Error::msg)?,
         ..options
     })
 }
 
 /// Creates a self-signed certificate for the hosts of these URLs in `fixtures/NAME`, unless there is one.
-fn self_signed(config: &Config, name: &str, urls: &[Url]) -> Result<PairFiles, TlsError> {
+fn ensure_self_signed_certificate(
+    config: &Config,
+    name: &str,
+    urls: &[Url],
+) -> Result<CertKeyFiles, TlsError> {
     let hosts: Vec<&str> = urls.iter().map(Url::host).collect();
     let folder = Path::new(&config.data_dir).join("fixtures").join(name);
-    PairFiles::own(&folder, &hosts, config.self_signed_cert_validity)
+    CertKeyFiles::ensure_self_signed(&folder, &hosts, config.self_signed_cert_validity)
 }
 
 /// Uses etcd's message and fields.
-fn log_start(side: Side, config: &Config, tls: &Tls, options: &TlsOptions) {
+fn log_tls_settings(
+    side: PortRole,
+    config: &Config,
+    tls: &ServerTlsFlags,
+    options: &TransportTlsOptions,
+) {
     let cert = options.pair.as_ref().map(|pair| pair.cert.display());
     let key = options.pair.as_ref().map(|pair| pair.key.display());
     info!(
@@ -75,7 +90,7 @@ fn log_start(side: Side, config: &Config, tls: &Tls, options: &TlsOptions) {
         "client-cert" = %tls.client_cert_file.display(),
         "client-key" = %tls.client_key_file.display(),
         "trusted-ca" = %tls.trusted_ca_file.display(),
-        "client-cert-auth" = options.demands_certificate,
+        "client-cert-auth" = options.requires_client_cert,
         "crl-file" = %tls.crl_file.display(),
         "cipher-suites" = ?config.cipher_suites,
         "starting with {} TLS",

@@ -13,14 +13,14 @@ use std::sync::atomic::AtomicBool;
 use signal_hook::consts::SIGXFSZ;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use kvorum_logging::Line;
+use kvorum_logging::LogLine;
 
 /// The kernel applies no default signal actions to this process id.
 const INIT_PROCESS: u32 = 1;
 
 /// By default, SIGXFSZ silently kills a process that exceeds its file size limit (systemd's `LimitFSIZE=`).
 /// With a handler, the write returns an error instead.
-pub(crate) fn survive_file_size_limit() {
+pub(crate) fn ignore_sigxfsz() {
     // On failure, the default action stays in place.
     let _ = signal_hook::flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false)));
 }
@@ -51,7 +51,7 @@ impl StopSignal {
         }
     }
 
-    pub(crate) fn end_process(self) -> ! {
+    pub(crate) fn reraise_and_exit(self) -> ! {
         if std::process::id() != INIT_PROCESS {
             // Returns only if the signal is unknown.
             let _ = signal_hook::low_level::emulate_default_handler(self.number());
@@ -61,17 +61,17 @@ impl StopSignal {
 }
 
 #[derive(Debug)]
-pub(crate) struct Signals {
+pub(crate) struct StopSignalListener {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Signals {
+impl StopSignalListener {
     /// Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// A handler cannot be installed.
-    pub(crate) fn take_over() -> io::Result<Self> {
+    pub(crate) fn install_handlers() -> io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
@@ -79,12 +79,12 @@ impl Signals {
     }
 
     /// Waits for the next signal and logs it.
-    pub(crate) async fn next(&mut self) -> StopSignal {
+    pub(crate) async fn wait_for_signal(&mut self) -> StopSignal {
         let signal = tokio::select! {
             _ = self.terminate.recv() => StopSignal::Terminate,
             _ = self.interrupt.recv() => StopSignal::Interrupt,
         };
-        Line::info("received signal; shutting down")
+        LogLine::info("received signal; shutting down")
             .field("signal", signal.name())
             .write();
         signal

@@ -16,26 +16,27 @@ use tracing::{info, warn};
 
 use crate::ports;
 use crate::security::{ClientSecurity, PeerSecurity, expiry};
-use crate::signals::{Signals, StopSignal};
-use crate::{limits, service, upkeep};
-use kvorum_api::v3::{Api, Limits, Services};
+use crate::signals::{StopSignal, StopSignalListener};
+use crate::{limits, systemd, upkeep};
+use kvorum_api::v3::{GrpcApi, GrpcDispatcher, RequestLimits};
 use kvorum_auth::Authenticator;
-use kvorum_config::{self as config, Config, Gate};
+use kvorum_config::{self as config, Config, FeatureGate};
 use kvorum_logging as log;
 use kvorum_metrics::Metrics;
 use kvorum_runtime::bootstrap;
 use kvorum_runtime::data_directory::{self, DataDirectory};
-use kvorum_runtime::disk_space::DiskWatch;
-use kvorum_runtime::huge_pages::SmallPages;
+use kvorum_runtime::disk_space::DiskSpaceMonitor;
+use kvorum_runtime::huge_pages::DeferredHugePages;
 use kvorum_runtime::peer::Dialer;
 use kvorum_runtime::{
-    Member, MemberSettings, PeerSettings, Requests, Running, Settings, Start, StopReason,
-    auto_compaction, disk_space, freed, handover, promotion, versions,
+    CoreSettings, MemberHandle, MemberSettings, MemberStartOptions, PeerSettings, RequestIdSource,
+    RunningMember, StopReason, auto_compaction, disk_space, leader_transfer, memory_purge,
+    promotion, versions,
 };
 use kvorum_traces::Tracer;
-use kvorum_transport::Server;
+use kvorum_transport::TransportServer;
 
-pub(crate) enum End {
+pub(crate) enum ExitReason {
     /// A stop signal was received.
     Signal(StopSignal),
     /// A stop signal was received during a downgrade to this version.
@@ -48,39 +49,55 @@ pub(crate) enum End {
 ///
 /// # Errors
 /// Startup failed.
-pub(crate) fn serve(config: &Config, deferred_huge_pages: Option<SmallPages>) -> anyhow::Result<End> {
-    let exit = serve_until_end(config, deferred_huge_pages);
+pub(crate) fn run_member_and_flush_logs(
+    config: &Config,
+    deferred_huge_pages: Option<DeferredHugePages>,
+) -> anyhow::Result<ExitReason> {
+    let exit = run_member(config, deferred_huge_pages);
     log::flush();
     exit
 }
 
-fn serve_until_end(config: &Config, deferred_huge_pages: Option<SmallPages>) -> anyhow::Result<End> {
+fn run_member(
+    config: &Config,
+    deferred_huge_pages: Option<DeferredHugePages>,
+) -> anyhow::Result<ExitReason> {
     let data = config.data_dir.as_ref();
-    data_directory::identify(data)?;
+    data_directory::detect_and_log_kind(data)?;
     let mut directory = DataDirectory::open(data)?;
     let initialized = bootstrap::is_initialized(config)?;
-    config.start_line(initialized).write();
-    let security = PeerSecurity::prepare(config, initialized)?;
-    let client_security = ClientSecurity::prepare(config)?;
-    let connections_max = limits::client_connections_max(limits::raise_open_files())?;
+    config.startup_log_line(initialized).write();
+    let security = PeerSecurity::from_config(config, initialized)?;
+    let client_security = ClientSecurity::from_config(config)?;
+    let connections_max = limits::client_connections_max(limits::raise_open_file_limit())?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    runtime.spawn(freed::look_after_memory(deferred_huge_pages));
+    runtime.spawn(memory_purge::run_memory_maintenance(deferred_huge_pages));
     let metrics = Arc::new(Metrics::new(config.metrics == "extensive"));
     let tracer = Tracer::start(&config.tracing, runtime.handle())
         .context("invalid --distributed-tracing-address")?;
     // Bind first, so that an address conflict is reported before anything is written.
-    let bound = runtime
-        .block_on(async { ports::bind(config, security.server.as_ref(), &client_security) })?;
+    let bound = runtime.block_on(async {
+        ports::bind_all_listeners(config, security.server.as_ref(), &client_security)
+    })?;
     let mut certificates = security.certificates;
     certificates.extend(client_security.certificates);
-    runtime.spawn(expiry::monitor(certificates, Arc::clone(&metrics)));
-    let disk = DiskWatch::open(&directory.member().join("state"), &config.wal_directory())?;
+    runtime.spawn(expiry::monitor_certificate_expiry(
+        certificates,
+        Arc::clone(&metrics),
+    ));
+    let disk = DiskSpaceMonitor::open(
+        &directory.member_path().join("state"),
+        &config.wal_directory(),
+    )?;
     let networking = (runtime.handle(), security.dialer);
-    let running = start(config, &mut directory, &metrics, networking)?;
-    runtime.spawn(disk_space::watch(running.member.clone(), disk));
-    let serving = live(
+    let running = bootstrap_and_start_member(config, &mut directory, &metrics, networking)?;
+    runtime.spawn(disk_space::spawn_monitor_thread(
+        running.member.clone(),
+        disk,
+    ));
+    let serving = serve_until_shutdown(
         config,
         running,
         bound,
@@ -96,24 +113,27 @@ fn serve_until_end(config: &Config, deferred_huge_pages: Option<SmallPages>) -> 
     exit
 }
 
-fn start(
+fn bootstrap_and_start_member(
     config: &Config,
     directory: &mut DataDirectory,
     metrics: &Arc<Metrics>,
     (runtime, dialer): (&tokio::runtime::Handle, Dialer),
-) -> anyhow::Result<Running> {
+) -> anyhow::Result<RunningMember> {
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
     runtime.spawn(Arc::clone(&authenticator).watch_key_files());
     let mut request_ids = None;
-    let bootstrapped = bootstrap::boot(config, directory, runtime, &dialer, |member| {
-        request_ids.insert(Requests::new(member)).first()
-    })?;
-    directory.mark_format()?;
+    let bootstrapped =
+        bootstrap::bootstrap_member(config, directory, runtime, &dialer, |member| {
+            request_ids
+                .insert(RequestIdSource::new(member))
+                .first_request_id()
+        })?;
+    directory.write_format_version()?;
     let election_timeout = bootstrap::election_timeout(config);
     let identity = bootstrapped.identity;
-    let request_ids = request_ids.unwrap_or_else(|| Requests::new(identity.member));
-    let options = Start {
-        settings: Settings {
+    let request_ids = request_ids.unwrap_or_else(|| RequestIdSource::new(identity.member));
+    let options = MemberStartOptions {
+        settings: CoreSettings {
             tick: Duration::from_millis(config.heartbeat_interval_ms),
             request_timeout: bootstrap::request_timeout(config),
             election_timeout,
@@ -122,7 +142,7 @@ fn start(
             checkpoint: bootstrap::checkpoint_policy(config),
             warning_apply_duration: config.warning_apply_duration.to_duration(),
         },
-        watch: watch::Config {
+        watch: watch::WatchHubConfig {
             cluster: identity.cluster,
             member: identity.member,
             message_bytes_max: config.max_request_bytes as usize + watch::FRAGMENT_OVERHEAD_BYTES,
@@ -137,7 +157,9 @@ fn start(
             strict_reconfig_check: config.strict_reconfig_check,
             learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),
             compares_digests: config.kvorum_digest,
-            unhealthy_during_defrag: config.feature_gates.enabled(Gate::StopGRPCServiceOnDefrag),
+            unhealthy_during_defrag: config
+                .feature_gates
+                .enabled(FeatureGate::StopGRPCServiceOnDefrag),
         },
         authenticator,
         peers: PeerSettings {
@@ -154,43 +176,46 @@ fn start(
         scrub_pause: config.kvorum_scrub_pause.to_duration(),
         metrics: Arc::clone(metrics),
     };
-    ports::announce(config, identity, metrics);
-    Ok(Running::start(bootstrapped, request_ids, options)?)
+    ports::set_static_info_metrics(config, identity, metrics);
+    Ok(RunningMember::start(bootstrapped, request_ids, options)?)
 }
 
-const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
+const PUBLISH_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Opens the ports, publishes the member, and serves until a signal or a fatal error.
-async fn live(
+async fn serve_until_shutdown(
     config: &Config,
-    mut running: Running,
-    mut bound: ports::Bound,
+    mut running: RunningMember,
+    mut bound: ports::BoundListeners,
     metrics: Arc<Metrics>,
     connections_max: Option<u64>,
     tracer: Option<&Tracer>,
     initialized: bool,
-) -> anyhow::Result<End> {
-    let mut signals = Signals::take_over()?;
+) -> anyhow::Result<ExitReason> {
+    let mut signals = StopSignalListener::install_handlers()?;
     let member = running.member.clone();
-    let peer_server = ports::open_to_peers(config, &mut bound, &running, &metrics);
+    let peer_server = ports::start_peer_server(config, &mut bound, &running, &metrics);
     upkeep::spawn_monitors(config, &member);
     if let Some(retention) = config::auto_compaction_retention(config)? {
-        tokio::spawn(auto_compaction::run(member.clone(), retention));
+        tokio::spawn(auto_compaction::run_auto_compaction(
+            member.clone(),
+            retention,
+        ));
     }
     if config.kvorum_promote_learners {
         tokio::spawn(promotion::promote_learners(member.clone()));
     }
     if config.initial_election_tick_advance {
-        tokio::spawn(handover::advance_election(member.clone()));
+        tokio::spawn(leader_transfer::fast_forward_first_election(member.clone()));
     }
-    let api = Api::new(
+    let api = GrpcApi::new(
         member.clone(),
         api_limits(config),
         Arc::clone(&metrics),
         tokio::runtime::Handle::current(),
     );
-    let services = Arc::new(Services(api));
-    let server = ports::open(
+    let services = Arc::new(GrpcDispatcher(api));
+    let server = ports::start_client_server(
         config,
         bound,
         services,
@@ -199,26 +224,26 @@ async fn live(
         connections_max,
         tracer,
     );
-    ports::log_open(config, member.identity());
+    ports::log_listening_ports(config, member.identity());
     let joining = async {
         if initialized {
-            upkeep::after_restart(config, &member).await?;
+            upkeep::run_startup_defrag_and_corruption_check(config, &member).await?;
         }
-        anyhow::Ok(publish(config, &member).await)
+        anyhow::Ok(publish_member_attributes(config, &member).await)
     };
     let stopped = tokio::select! {
         published = joining => match published? {
             Ok(()) => None,
             // The proposal only learns that the member stopped, so fetch the reason.
-            Err(_) => Some(running.ended().await),
+            Err(_) => Some(running.wait_until_stopped().await),
         },
-        signal = signals.next() => {
-            return Ok(end(signal, running, server, peer_server).await);
+        signal = signals.wait_for_signal() => {
+            return Ok(shut_down_gracefully(signal, running, server, peer_server).await);
         }
-        reason = running.ended() => Some(reason),
+        reason = running.wait_until_stopped() => Some(reason),
     };
     if let Some(reason) = stopped {
-        return Ok(End::Stopped(reason));
+        return Ok(ExitReason::Stopped(reason));
     }
     server.serve_clients();
     info!("ready to serve client requests");
@@ -234,24 +259,24 @@ async fn live(
             info!(traffic, address, "serving client traffic securely");
         }
     }
-    service::notify_ready();
+    systemd::notify_ready();
     tokio::select! {
-        signal = signals.next() => {
-            Ok(end(signal, running, server, peer_server).await)
+        signal = signals.wait_for_signal() => {
+            Ok(shut_down_gracefully(signal, running, server, peer_server).await)
         }
-        reason = running.ended() => Ok(End::Stopped(reason)),
+        reason = running.wait_until_stopped() => Ok(ExitReason::Stopped(reason)),
     }
 }
 
 /// Stops accepting connections, gives in-flight calls a grace period, then stops the member.
-async fn end(
+async fn shut_down_gracefully(
     signal: StopSignal,
-    running: Running,
-    server: ports::Open,
-    peer_server: Server,
-) -> End {
+    running: RunningMember,
+    server: ports::ClientFacingServer,
+    peer_server: TransportServer,
+) -> ExitReason {
     let member = running.member.clone();
-    handover::hand_over(&member).await;
+    leader_transfer::transfer_leadership_on_shutdown(&member).await;
     server.into_server().shutdown().await;
     // This ends the streams that peers read, so their port has nothing left to wait for.
     running.close_links();
@@ -262,11 +287,11 @@ async fn end(
         warn!(%error, "the member did not stop cleanly");
     }
     info!("closed etcd server");
-    downgrade.map_or(End::Signal(signal), End::Downgrade)
+    downgrade.map_or(ExitReason::Signal(signal), ExitReason::Downgrade)
 }
 
-fn api_limits(config: &Config) -> Limits {
-    Limits {
+fn api_limits(config: &Config) -> RequestLimits {
+    RequestLimits {
         request_bytes_max: config.max_request_bytes as usize,
         txn_ops_max: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX),
         election_timeout: bootstrap::election_timeout(config),
@@ -275,7 +300,10 @@ fn api_limits(config: &Config) -> Limits {
 
 /// Publishes this member's name and client URLs through the log. Once that is applied, the member has a
 /// leader and has replayed all earlier entries, so it can serve.
-async fn publish(config: &Config, member: &Member) -> Result<(), StopReason> {
+async fn publish_member_attributes(
+    config: &Config,
+    member: &MemberHandle,
+) -> Result<(), StopReason> {
     let id = member.identity().member;
     let urls: Vec<String> = config
         .advertise_client_urls
@@ -299,7 +327,7 @@ async fn publish(config: &Config, member: &Member) -> Result<(), StopReason> {
     let cluster = member.read_view().cluster;
     // Larger clusters negotiate their version. A single member sets it directly, including after importing
     // data from an older release.
-    let is_single_member = cluster.roster.members().count() <= 1;
+    let is_single_member = cluster.membership.members().count() <= 1;
     let is_downgrading = cluster.downgrade.target.is_some();
     let is_old = |version| version < CLUSTER_VERSION && !is_downgrading;
     if is_single_member && cluster.version.is_none_or(is_old) {
@@ -313,21 +341,21 @@ async fn publish(config: &Config, member: &Member) -> Result<(), StopReason> {
 
 /// Retries until the proposal is applied. Failures are transient, such as a missing leader. The payload is
 /// idempotent, so it is also safe to retry when a snapshot hid the outcome
-/// ([`kvorum_member::core::Output::AnswersLost`]).
+/// ([`kvorum_member::core::CoreOutput::AnswersLost`]).
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `publishV3`.
-async fn propose_until_applied(member: &Member, payload: &Payload) -> Result<(), StopReason> {
+async fn propose_until_applied(member: &MemberHandle, payload: &Payload) -> Result<(), StopReason> {
     use kvorum_member::apply::RequestError;
     loop {
         let (sender, receiver) = oneshot::channel();
-        member.propose_inside(payload.clone(), move |outcome| drop(sender.send(outcome)));
+        member.propose_internal(payload.clone(), move |outcome| drop(sender.send(outcome)));
         match receiver.await.unwrap_or(Err(RequestError::Stopped)) {
             Ok(_) => return Ok(()),
             Err(error @ RequestError::Stopped) => {
-                return Err(StopReason::Broken(error.to_string()));
+                return Err(StopReason::Fatal(error.to_string()));
             }
             Err(error) => {
                 warn!(%error, "failed to publish local member to cluster through raft");
-                tokio::time::sleep(PUBLISH_PAUSE).await;
+                tokio::time::sleep(PUBLISH_RETRY_DELAY).await;
             }
         }
     }

@@ -1,14 +1,14 @@
 //! Optional checks and maintenance, at startup and in the background.
 
-use kvorum_config::{Config, Gate};
-use kvorum_runtime::corruption::{self, Inconsistent};
-use kvorum_runtime::{Member, versions};
+use kvorum_config::{Config, FeatureGate};
+use kvorum_runtime::corruption::{self, DataInconsistencyError};
+use kvorum_runtime::{MemberHandle, versions};
 use tokio::sync::oneshot;
 use tracing::info;
 
 /// Starts the tasks that compare versions and data with the peers.
-pub(crate) fn spawn_monitors(config: &Config, member: &Member) {
-    tokio::spawn(versions::monitor(member.clone()));
+pub(crate) fn spawn_monitors(config: &Config, member: &MemberHandle) {
+    tokio::spawn(versions::monitor_cluster_version(member.clone()));
     let interval = config.downgrade_check_time.to_duration();
     if !interval.is_zero() {
         tokio::spawn(versions::monitor_downgrade(member.clone(), interval));
@@ -17,9 +17,12 @@ pub(crate) fn spawn_monitors(config: &Config, member: &Member) {
     if !interval.is_zero() {
         tokio::spawn(corruption::check_periodically(member.clone(), interval));
     }
-    if config.feature_gates.enabled(Gate::CompactHashCheck) {
+    if config.feature_gates.enabled(FeatureGate::CompactHashCheck) {
         let interval = config.compact_hash_check_time.to_duration();
-        tokio::spawn(corruption::check_compactions(member.clone(), interval));
+        tokio::spawn(corruption::check_compaction_hashes_periodically(
+            member.clone(),
+            interval,
+        ));
     }
     if config.kvorum_digest {
         tokio::spawn(corruption::compare_digests(member.clone()));
@@ -27,21 +30,27 @@ pub(crate) fn spawn_monitors(config: &Config, member: &Member) {
 }
 
 /// Runs before a member restarted on existing data serves clients.
-pub(crate) async fn after_restart(config: &Config, member: &Member) -> Result<(), Inconsistent> {
+pub(crate) async fn run_startup_defrag_and_corruption_check(
+    config: &Config,
+    member: &MemberHandle,
+) -> Result<(), DataInconsistencyError> {
     let threshold_megabytes = config.bootstrap_defrag_threshold_megabytes;
     if threshold_megabytes > 0 {
-        defragment(member, threshold_megabytes.saturating_mul(1 << 20)).await;
+        defragment_if_above_threshold(member, threshold_megabytes.saturating_mul(1 << 20)).await;
     }
-    if config.feature_gates.enabled(Gate::InitialCorruptCheck) {
+    if config
+        .feature_gates
+        .enabled(FeatureGate::InitialCorruptCheck)
+    {
         corruption::check_at_start(member).await?;
     }
     Ok(())
 }
 
 /// Source: etcd v3.7.1 `server/etcdserver/bootstrap.go` (`maybeDefragBackend`).
-async fn defragment(member: &Member, threshold_bytes: u64) {
+async fn defragment_if_above_threshold(member: &MemberHandle, threshold_bytes: u64) {
     member.wait_for_replay().await;
-    let sizes = member.view().sizes();
+    let sizes = member.keys_view().sizes();
     if sizes.total_bytes - sizes.in_use_bytes < threshold_bytes {
         return info!(
             current_db_size_bytes = sizes.total_bytes,

@@ -2,22 +2,25 @@
 
 #![allow(clippy::unwrap_used)] // Test code.
 
-use kvorum_runtime::huge_pages::SmallPages;
+use kvorum_runtime::huge_pages::DeferredHugePages;
 use rustix::thread::transparent_huge_pages_are_disabled;
 
 const GROWTH_BYTES: usize = 64 << 20;
 
 #[test]
-fn huge_pages_come_when_the_process_has_grown() {
-    let deferred = SmallPages::begin().unwrap();
+fn huge_pages_are_enabled_after_process_grows() {
+    let deferred = DeferredHugePages::disable_for_now().unwrap();
     assert!(transparent_huge_pages_are_disabled().unwrap());
-    assert!(SmallPages::begin().is_none(), "huge pages are already disabled");
+    assert!(
+        DeferredHugePages::disable_for_now().is_none(),
+        "huge pages are already disabled"
+    );
 
-    let deferred = deferred.unless_grown().unwrap();
+    let deferred = deferred.enable_if_process_grew().unwrap();
     assert!(transparent_huge_pages_are_disabled().unwrap());
 
     let grown = vec![1_u8; GROWTH_BYTES];
-    assert!(deferred.unless_grown().is_none());
+    assert!(deferred.enable_if_process_grew().is_none());
     assert!(!transparent_huge_pages_are_disabled().unwrap());
     drop(std::hint::black_box(grown));
 }

@@ -21,7 +21,7 @@ impl EventLog {
     }
 
     /// Appends a line. `text` is only called if lines are kept.
-    pub fn line(&mut self, at: Moment, text: impl FnOnce() -> String) {
+    pub fn write_line(&mut self, at: Moment, text: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
             let micros = at.0.as_micros();
             lines.push(format!(

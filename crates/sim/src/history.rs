@@ -10,7 +10,7 @@ use kvorum_proto::ids::Moment;
 
 /// A key-value pair as a client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pair {
+pub struct KeyValuePair {
     /// The key.
     pub key: Bytes,
     /// The value.
@@ -27,14 +27,14 @@ pub struct Pair {
 
 /// A put or delete of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum KeyChange {
     /// The pair as written.
-    Put(Pair),
+    Put(KeyValuePair),
     /// The key that was deleted.
     Delete(Bytes),
 }
 
-impl Change {
+impl KeyChange {
     /// The key that changed.
     #[must_use]
     pub fn key(&self) -> &Bytes {
@@ -47,17 +47,17 @@ impl Change {
 
 /// A key range in etcd's encoding: an empty end means a single key, a zero byte means no upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Keys {
+pub struct KeySpan {
     /// First key.
     pub start: Bytes,
     /// Exclusive end.
     pub end: Bytes,
 }
 
-impl Keys {
+impl KeySpan {
     /// Exactly one key.
     #[must_use]
-    pub fn one(key: impl Into<Bytes>) -> Self {
+    pub fn single_key(key: impl Into<Bytes>) -> Self {
         Self {
             start: key.into(),
             end: Bytes::new(),
@@ -85,7 +85,7 @@ impl Keys {
 
 /// A request from a simulated client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
+pub enum ClientRequest {
     /// Write one key.
     Put {
         /// The key.
@@ -96,13 +96,13 @@ pub enum Request {
         lease: i64,
     },
     /// Delete keys.
-    Delete(Keys),
+    Delete(KeySpan),
     /// A transaction.
-    Txn(Txn),
+    Txn(ClientTxn),
     /// Read keys.
     Range {
         /// The keys to read.
-        keys: Keys,
+        keys: KeySpan,
         /// At this revision; 0 means the newest.
         revision: i64,
         /// Read the member's local state, which may be stale.
@@ -136,25 +136,25 @@ pub enum Request {
 
 /// Applies all writes if all conditions hold, and otherwise reads the keys of the conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Txn {
+pub struct ClientTxn {
     /// All of these must hold.
-    pub conditions: Vec<Condition>,
+    pub conditions: Vec<TxnCondition>,
     /// Each key appears at most once. A deleted key needs a condition that implies it exists.
-    pub writes: Vec<Write>,
+    pub writes: Vec<TxnWrite>,
 }
 
 /// A condition on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
+pub struct TxnCondition {
     /// The key.
     pub key: Bytes,
     /// The revision the key must have.
-    pub holds: Holds,
+    pub expected: ExpectedRevision,
 }
 
 /// The revision a condition compares against; 0 means the key does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holds {
+pub enum ExpectedRevision {
     /// The key's `mod_revision`.
     Modified(i64),
     /// The key's `create_revision`.
@@ -163,7 +163,7 @@ pub enum Holds {
 
 /// One write of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Write {
+pub enum TxnWrite {
     /// A put.
     Put {
         /// The key.
@@ -179,7 +179,7 @@ pub enum Write {
 
 /// A successful response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
+pub enum ClientResponse {
     /// Response to a put, delete, grant, revoke or compaction.
     Done {
         /// Revision in the header.
@@ -196,14 +196,14 @@ pub enum Reply {
         /// Whether the conditions held, so that the writes were made.
         succeeded: bool,
         /// If the transaction failed, the current pair for each condition's key.
-        found: Vec<Option<Pair>>,
+        found: Vec<Option<KeyValuePair>>,
     },
     /// A read.
     Pairs {
         /// Revision in the header.
         revision: i64,
         /// The pairs.
-        pairs: Vec<Pair>,
+        pairs: Vec<KeyValuePair>,
         /// Number of keys in the range, ignoring the limit.
         count: i64,
     },
@@ -214,7 +214,7 @@ pub enum Reply {
     },
 }
 
-impl Reply {
+impl ClientResponse {
     /// Returns the header's revision, or `None` for a keep-alive, which is not ordered with writes.
     #[must_use]
     pub fn revision(&self) -> Option<i64> {
@@ -229,18 +229,18 @@ impl Reply {
 
 /// How a request ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum RequestOutcome {
     /// The request succeeded.
-    Replied(Reply),
+    Replied(ClientResponse),
     /// The request was refused and had no effect.
-    Refused(Refusal),
+    Refused(RefusalReason),
     /// No response arrived. The request may have taken effect, or may still do so.
     Unknown,
 }
 
 /// The errors that checkers distinguish.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RefusalReason {
     /// The requested revision is compacted.
     Compacted,
     /// No lease has this id.
@@ -251,7 +251,7 @@ pub enum Refusal {
 
 /// A request with its timing and outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operation {
+pub struct ClientOperation {
     /// The client that sent the request.
     pub client: u32,
     /// When the request was sent.
@@ -259,43 +259,43 @@ pub struct Operation {
     /// When the response arrived, if it did.
     pub returned: Option<Moment>,
     /// The request.
-    pub request: Request,
+    pub request: ClientRequest,
     /// The response, error or timeout.
-    pub outcome: Outcome,
+    pub outcome: RequestOutcome,
 }
 
 /// The messages one watcher received, across all its reconnects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Watched {
+pub struct WatcherHistory {
     /// The watched range.
-    pub keys: Option<Keys>,
+    pub keys: Option<KeySpan>,
     /// The first revision the watcher must receive.
     pub start_revision: i64,
     /// The event type to exclude.
-    pub without: Without,
+    pub filter: WatchFilter,
     /// Messages in order.
     pub messages: Vec<WatchMessage>,
 }
 
 /// The event type a watcher excludes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Without {
+pub enum WatchFilter {
     /// No filter.
     #[default]
-    Nothing,
+    AllEvents,
     /// No puts.
-    Puts,
+    NoPuts,
     /// No deletes.
-    Deletes,
+    NoDeletes,
 }
 
 /// One message on a watch stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchMessage {
     /// Events of one or more revisions.
-    Events(Vec<(i64, Change)>),
+    Events(Vec<(i64, KeyChange)>),
     /// Revision, key and `prev_kv` of each event in the preceding message.
-    Before(Vec<(i64, Bytes, Option<Pair>)>),
+    PreviousValues(Vec<(i64, Bytes, Option<KeyValuePair>)>),
     /// Everything up to this revision was delivered.
     Progress(i64),
     /// The watch was canceled because history is compacted to this revision.
@@ -304,7 +304,7 @@ pub enum WatchMessage {
 
 /// A member's contents at one revision, read directly from its store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct RevisionSample {
     /// Member ID.
     pub member: u64,
     /// The member's compaction revision.
@@ -312,23 +312,23 @@ pub struct Kept {
     /// The revision; not before `compacted`.
     pub revision: i64,
     /// All pairs.
-    pub pairs: Vec<Pair>,
+    pub pairs: Vec<KeyValuePair>,
 }
 
 /// Everything that happened in a run.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct RunHistory {
     /// All requests, in the order they were sent.
-    pub operations: Vec<Operation>,
+    pub operations: Vec<ClientOperation>,
     /// All watchers.
-    pub watchers: Vec<Watched>,
+    pub watchers: Vec<WatcherHistory>,
     /// Changes as the member published them, with the time of the first publication.
-    pub published: BTreeMap<i64, (Moment, Vec<Change>)>,
+    pub published: BTreeMap<i64, (Moment, Vec<KeyChange>)>,
     /// Time and size of each forward clock jump. Leases may expire that much earlier.
     pub clock_jumps: Vec<(Moment, Duration)>,
     /// Samples of each member's retained history, taken at the end of the run.
-    pub kept: Vec<Kept>,
+    pub revision_samples: Vec<RevisionSample>,
     /// The revision after recovery, when watchers have had time to catch up. `None` if the run failed
     /// earlier.
-    pub rested_at: Option<i64>,
+    pub final_revision: Option<i64>,
 }

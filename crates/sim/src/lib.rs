@@ -13,4 +13,4 @@ pub mod shrink;
 pub mod workload;
 pub mod world;
 
-pub use run::{PANIC, Report, judge, run, run_with};
+pub use run::{PANIC, RunReport, run, run_and_check, run_with_options};

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use kvorum_sim::checkers::Violation;
 use kvorum_sim::shrink::shrink;
-use kvorum_sim::workload::Kind;
-use kvorum_sim::world::{Counts, Cut, Drill, FAULTS, Pairs, STORMS, Weather};
-use kvorum_sim::{PANIC, Report, run_with};
+use kvorum_sim::workload::WorkloadKind;
+use kvorum_sim::world::{
+    EventCounts, FAULTS, FaultCoverage, FaultDrill, FaultIntensity, RunOptions, WATCH_STORMS,
+};
+use kvorum_sim::{PANIC, RunReport, run_with_options};
 
 const USAGE: &str =
     "usage: sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N]
@@ -26,16 +28,16 @@ const LINES_SHOWN: usize = 400;
 /// Longer lines are truncated.
 const LINE_CHARACTERS_MAX: usize = 400;
 /// Runs of the `x` that pads values are shortened to this length.
-const FILLING_SHOWN: usize = 3;
+const PADDING_SHOWN: usize = 3;
 /// Lines of context on each side of the requested line.
 const LINES_AROUND: usize = 60;
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let options = match Asked::parse(&arguments) {
+    let options = match CliOptions::parse(&arguments) {
         Ok(Some(options)) => options,
         Ok(None) => {
-            say(USAGE);
+            print_line(USAGE);
             return ExitCode::SUCCESS;
         }
         Err(argument) => {
@@ -44,9 +46,9 @@ fn main() -> ExitCode {
         }
     };
     let passed = match options.task {
-        Task::Run => run_seeds(&options),
-        Task::Replay { around, steps } => replay(&options, around, steps),
-        Task::Shrink => shrink_seed(&options),
+        CliMode::Run => run_seeds(&options),
+        CliMode::Replay { around, steps } => replay_seed(&options, around, steps),
+        CliMode::Shrink => shrink_seed(&options),
     };
     if passed {
         ExitCode::SUCCESS
@@ -55,63 +57,63 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_seeds(options: &Asked) -> bool {
+fn run_seeds(options: &CliOptions) -> bool {
     let (mut ran, mut failed, mut found) = (0, 0, 0);
-    let (mut counts, mut pairs) = (Counts::new(), Pairs::new());
+    let (mut counts, mut pairs) = (EventCounts::new(), FaultCoverage::new());
     for seed in options.seeds.iter().flat_map(|(from, to)| *from..*to) {
         ran += 1;
-        let report = run_with(seed, &options.cut, options.verbose);
+        let report = run_with_options(seed, &options.run_options, options.verbose);
         for (name, times) in &report.counts {
             *counts.entry(name).or_default() += times;
         }
-        for (pair, times) in &report.pairs {
+        for (pair, times) in &report.fault_coverage {
             *pairs.entry(*pair).or_default() += times;
         }
-        for (kind, requests) in &report.by_workload {
+        for (kind, requests) in &report.requests_by_workload {
             *counts.entry(kind).or_default() += requests;
         }
         let from = report.lines.len().saturating_sub(LINES_SHOWN);
         let lines = report.lines[from..].iter();
-        lines.for_each(|line| say(&told_shortly(line)));
+        lines.for_each(|line| print_line(&abbreviate_line(line)));
         show_violations(&report);
         failed += u64::from(!report.violations.is_empty());
         let is_from_checker = |it: &Violation| it.property != PANIC;
         found += u64::from(report.violations.iter().any(is_from_checker));
-        if found >= options.finds {
+        if found >= options.failures_max {
             break;
         }
     }
     for (name, times) in &counts {
-        say(&format!("{times:>12} {name}"));
+        print_line(&format!("{times:>12} {name}"));
     }
     if options.pairs {
         for ((fault, kind), times) in &pairs {
-            say(&format!("{times:>12} {fault} / {kind}"));
+            print_line(&format!("{times:>12} {fault} / {kind}"));
         }
     }
-    say(&format!(
-        "{:>12} pairs of fault and workload",
-        pairs.len()
-    ));
+    print_line(&format!("{:>12} pairs of fault and workload", pairs.len()));
     for fault in FAULTS {
         let never = |kind: &&str| !pairs.contains_key(&(*fault, *kind));
-        let kinds = Kind::ALL.map(Kind::name).into_iter().chain([STORMS]);
+        let kinds = WorkloadKind::ALL
+            .map(WorkloadKind::name)
+            .into_iter()
+            .chain([WATCH_STORMS]);
         let missing: Vec<&str> = kinds.filter(never).collect();
         if !missing.is_empty() {
-            say(&format!(
+            print_line(&format!(
                 "       never {fault} during {}",
                 missing.join(", ")
             ));
         }
     }
-    say(&format!("{ran} seeds, {failed} failed"));
+    print_line(&format!("{ran} seeds, {failed} failed"));
     failed == 0
 }
 
 /// Prints the event log around the given line, or else the first violation, or else the end. State machine
 /// steps are hidden unless `steps` is set.
-fn replay(options: &Asked, around: Option<usize>, steps: bool) -> bool {
-    let report = run_with(options.first(), &options.cut, true);
+fn replay_seed(options: &CliOptions, around: Option<usize>, steps: bool) -> bool {
+    let report = run_with_options(options.first_seed(), &options.run_options, true);
     let violated = report
         .lines
         .iter()
@@ -124,64 +126,64 @@ fn replay(options: &Asked, around: Option<usize>, steps: bool) -> bool {
     let from = position.saturating_sub(LINES_AROUND);
     let to = (position + LINES_AROUND).min(visible.len());
     for number in &visible[from..to] {
-        say(&format!(
+        print_line(&format!(
             "{number:>8} {}",
-            told_shortly(&report.lines[*number])
+            abbreviate_line(&report.lines[*number])
         ));
     }
     let seed = report.seed;
-    say(&format!(
+    print_line(&format!(
         "the log of seed {seed} has {} lines",
         report.lines.len()
     ));
     if report.violations.is_empty() {
-        say(&format!("seed {seed} passed"));
+        print_line(&format!("seed {seed} passed"));
     }
     show_violations(&report);
     report.violations.is_empty()
 }
 
-fn shrink_seed(options: &Asked) -> bool {
-    let seed = options.first();
-    match shrink(seed, &options.cut) {
+fn shrink_seed(options: &CliOptions) -> bool {
+    let seed = options.first_seed();
+    match shrink(seed, &options.run_options) {
         None => {
-            say(&format!("seed {seed} passed"));
+            print_line(&format!("seed {seed} passed"));
             true
         }
         Some(small) => {
-            let report = run_with(seed, &small.cut, true);
+            let report = run_with_options(seed, &small.options, true);
             let steps = |line: &&String| !line.contains(": step ");
             let visible: Vec<_> = report.lines.iter().filter(steps).collect();
             let from = visible.len().saturating_sub(LINES_SHOWN);
             visible[from..]
                 .iter()
-                .for_each(|line| say(&told_shortly(line)));
-            say(&format!("reduced options: {:?}", small.cut));
+                .for_each(|line| print_line(&abbreviate_line(line)));
+            print_line(&format!("reduced options: {:?}", small.options));
             show_violations(&report);
             false
         }
     }
 }
 
-struct Asked {
-    task: Task,
+struct CliOptions {
+    task: CliMode,
     /// Half-open ranges.
     seeds: Vec<(u64, u64)>,
-    cut: Cut,
+    run_options: RunOptions,
     verbose: bool,
     /// Stop after this many seeds fail a checker. Panics do not count.
-    finds: u64,
+    failures_max: u64,
     /// Whether to print fault counts per workload.
     pairs: bool,
 }
 
-enum Task {
+enum CliMode {
     Run,
     Replay { around: Option<usize>, steps: bool },
     Shrink,
 }
 
-impl Asked {
+impl CliOptions {
     /// Returns `None` if help was requested.
     ///
     /// # Errors
@@ -189,14 +191,14 @@ impl Asked {
     /// The argument that is invalid or lacks a value.
     fn parse(arguments: &[String]) -> Result<Option<Self>, &str> {
         let mut options = Self {
-            task: Task::Run,
+            task: CliMode::Run,
             seeds: vec![(0, 100)],
-            cut: Cut {
+            run_options: RunOptions {
                 length: Duration::from_secs(60),
-                ..Cut::default()
+                ..RunOptions::default()
             },
             verbose: false,
-            finds: u64::MAX,
+            failures_max: u64::MAX,
             pairs: false,
         };
         let (mut around, mut steps) = (None, false);
@@ -212,41 +214,43 @@ impl Asked {
                     if flag == "--around" {
                         around = Some(value.parse().map_err(|_| value)?);
                     } else {
-                        options.take(flag, value).ok_or(flag)?.ok_or(value)?;
+                        options.set_option(flag, value).ok_or(flag)?.ok_or(value)?;
                     }
                 }
             }
         }
-        if let Task::Replay { .. } = options.task {
-            options.task = Task::Replay { around, steps };
+        if let CliMode::Replay { .. } = options.task {
+            options.task = CliMode::Replay { around, steps };
         }
         Ok(Some(options))
     }
 
     /// Returns `None` for an unknown flag and `Some(None)` for an invalid value.
-    fn take(&mut self, flag: &str, value: &str) -> Option<Option<()>> {
+    fn set_option(&mut self, flag: &str, value: &str) -> Option<Option<()>> {
         let number = || value.parse::<u64>().ok();
         let parsed = match flag {
-            "--find" => number().map(|finds| self.finds = finds),
-            "--seconds" => number().map(|it| self.cut.length = Duration::from_secs(it)),
-            "--mix" => weather(value).map(|it| self.cut.weather = Some(it)),
+            "--find" => number().map(|finds| self.failures_max = finds),
+            "--seconds" => number().map(|it| self.run_options.length = Duration::from_secs(it)),
+            "--mix" => parse_fault_intensity(value).map(|it| self.run_options.intensity = Some(it)),
             "--drill" => {
-                let drill = Drill::ALL.into_iter().find(|drill| drill.name() == value);
-                drill.map(|it| self.cut.drill = Some(it))
+                let drill = FaultDrill::ALL
+                    .into_iter()
+                    .find(|drill| drill.name() == value);
+                drill.map(|it| self.run_options.drill = Some(it))
             }
             "--members" => {
                 let members = value.parse().ok().filter(|it| (1..=7).contains(it));
-                members.map(|it| self.cut.members = Some(it))
+                members.map(|it| self.run_options.members = Some(it))
             }
-            "--seeds" => seeds(value).map(|seeds| self.seeds = seeds),
+            "--seeds" => parse_seed_ranges(value).map(|seeds| self.seeds = seeds),
             "--seed" | "--replay" | "--shrink" => {
                 self.task = match flag {
-                    "--replay" => Task::Replay {
+                    "--replay" => CliMode::Replay {
                         around: None,
                         steps: false,
                     },
-                    "--shrink" => Task::Shrink,
-                    _ => Task::Run,
+                    "--shrink" => CliMode::Shrink,
+                    _ => CliMode::Run,
                 };
                 number().map(|seed| self.seeds = vec![(seed, seed.saturating_add(1))])
             }
@@ -255,13 +259,13 @@ impl Asked {
         Some(parsed)
     }
 
-    fn first(&self) -> u64 {
+    fn first_seed(&self) -> u64 {
         self.seeds.first().map_or(0, |(first, _)| *first)
     }
 }
 
 /// Seeds and ranges of seeds, separated by commas.
-fn seeds(list: &str) -> Option<Vec<(u64, u64)>> {
+fn parse_seed_ranges(list: &str) -> Option<Vec<(u64, u64)>> {
     let range = |word: &str| match word.split_once("..") {
         Some((from, to)) => Some((from.parse().ok()?, to.parse().ok()?)),
         None => word
@@ -272,31 +276,31 @@ fn seeds(list: &str) -> Option<Vec<(u64, u64)>> {
     list.split(',').map(range).collect()
 }
 
-fn weather(name: &str) -> Option<Weather> {
+fn parse_fault_intensity(name: &str) -> Option<FaultIntensity> {
     match name {
-        "quiet" => Some(Weather::Quiet),
-        "rough" => Some(Weather::Rough),
-        "hostile" => Some(Weather::Hostile),
+        "quiet" => Some(FaultIntensity::Quiet),
+        "rough" => Some(FaultIntensity::Rough),
+        "hostile" => Some(FaultIntensity::Hostile),
         _ => None,
     }
 }
 
-fn show_violations(report: &Report) {
+fn show_violations(report: &RunReport) {
     for violation in &report.violations {
-        say(&format!(
+        print_line(&format!(
             "seed {}: {}: {}",
-            report.seed, violation.property, violation.story
+            report.seed, violation.property, violation.details
         ));
     }
 }
 
 /// Shortens the padding of values and truncates long lines.
-fn told_shortly(line: &str) -> String {
+fn abbreviate_line(line: &str) -> String {
     let mut short = String::new();
     let (mut filling, mut characters) = (0, 0);
     for character in line.chars() {
         filling = if character == 'x' { filling + 1 } else { 0 };
-        if filling > FILLING_SHOWN {
+        if filling > PADDING_SHOWN {
             continue;
         }
         characters += 1;
@@ -309,6 +313,6 @@ fn told_shortly(line: &str) -> String {
 }
 
 /// Ignores write errors, such as a closed pipe.
-fn say(line: &str) {
+fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -5,11 +5,11 @@
 
 /// A small deterministic generator (SplitMix64). Not for secrets.
 #[derive(Clone, Debug)]
-pub struct Random {
+pub struct SimRng {
     state: u64,
 }
 
-impl Random {
+impl SimRng {
     /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
@@ -24,12 +24,12 @@ impl Random {
             state = (state ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
         }
         let mut split = Self { state };
-        split.number();
+        split.next_u64();
         split
     }
 
     /// Returns a uniformly distributed number.
-    pub fn number(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -45,7 +45,7 @@ impl Random {
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "bound must be positive");
         // The bias is under 2^-32 for the small bounds used here.
-        self.number() % bound
+        self.next_u64() % bound
     }
 
     /// A number in `low..=high`.
@@ -75,26 +75,29 @@ impl Random {
 
 #[cfg(test)]
 mod tests {
-    use super::Random;
+    use super::SimRng;
 
     #[test]
     fn same_seed_gives_the_same_draws() {
         let draw = |seed| {
-            let mut random = Random::new(seed);
-            (0..100).map(|_| random.number()).collect::<Vec<_>>()
+            let mut random = SimRng::new(seed);
+            (0..100).map(|_| random.next_u64()).collect::<Vec<_>>()
         };
         assert_eq!(draw(7), draw(7));
         assert_ne!(draw(7), draw(8));
     }
 
     #[test]
-    fn purposes_do_not_disturb_each_other() {
-        let root = Random::new(1);
+    fn split_generators_are_independent() {
+        let root = SimRng::new(1);
         let mut disk = root.split("disk");
         let mut network = root.split("network");
-        let untouched = network.clone().number();
-        disk.number();
-        assert_eq!(network.number(), untouched);
-        assert_ne!(root.split("disk").number(), root.split("network").number());
+        let untouched = network.clone().next_u64();
+        disk.next_u64();
+        assert_eq!(network.next_u64(), untouched);
+        assert_ne!(
+            root.split("disk").next_u64(),
+            root.split("network").next_u64()
+        );
     }
 }

@@ -4,47 +4,47 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use crate::checkers::{self, Violation};
-use crate::world::{Counts, Cut, Pairs, World};
+use crate::world::{EventCounts, FaultCoverage, RunOptions, Simulation};
 
 /// Property name under which panics are reported. `cargo xtask sim --planted` matches this text.
 pub const PANIC: &str = "no machine panics";
 
 /// The result of one run.
 #[derive(Debug)]
-pub struct Report {
+pub struct RunReport {
     /// The seed.
     pub seed: u64,
     /// Empty if the run passed.
     pub violations: Vec<Violation>,
     /// Event counts by name.
-    pub counts: Counts,
+    pub counts: EventCounts,
     /// How often each fault hit a pending request of each workload.
-    pub pairs: Pairs,
+    pub fault_coverage: FaultCoverage,
     /// Number of requests sent by each workload.
-    pub by_workload: Counts,
+    pub requests_by_workload: EventCounts,
     /// The event log, if enabled.
     pub lines: Vec<String>,
 }
 
 /// Runs a seed for `length` of virtual time and checks its history. A panic counts as a violation.
 #[must_use]
-pub fn run(seed: u64, length: Duration, keeps_lines: bool) -> Report {
-    let options = Cut {
+pub fn run(seed: u64, length: Duration, keeps_lines: bool) -> RunReport {
+    let options = RunOptions {
         length,
-        ..Cut::default()
+        ..RunOptions::default()
     };
-    run_with(seed, &options, keeps_lines)
+    run_with_options(seed, &options, keeps_lines)
 }
 
 /// Runs a seed with some of its settings overridden.
 #[must_use]
-pub fn run_with(seed: u64, options: &Cut, keeps_lines: bool) -> Report {
-    judge(&mut World::new(seed, options, keeps_lines), seed)
+pub fn run_with_options(seed: u64, options: &RunOptions, keeps_lines: bool) -> RunReport {
+    run_and_check(&mut Simulation::new(seed, options, keeps_lines), seed)
 }
 
 /// Runs a simulation to the end and checks its history.
 #[must_use]
-pub fn judge(world: &mut World, seed: u64) -> Report {
+pub fn run_and_check(world: &mut Simulation, seed: u64) -> RunReport {
     let panicked = catch_unwind(AssertUnwindSafe(|| world.run())).err();
     let mut violations = world.violations().to_vec();
     if let Some(panic) = panicked {
@@ -55,16 +55,16 @@ pub fn judge(world: &mut World, seed: u64) -> Report {
             .unwrap_or_default();
         violations.push(Violation {
             property: PANIC,
-            story: details,
+            details,
         });
     }
-    violations.extend(checkers::check(world.history()));
-    Report {
+    violations.extend(checkers::check_history(world.history()));
+    RunReport {
         seed,
         violations,
-        counts: world.counts(),
-        pairs: world.pairs().clone(),
-        by_workload: world.by_workload().clone(),
-        lines: world.lines().to_vec(),
+        counts: world.event_counts(),
+        fault_coverage: world.fault_coverage().clone(),
+        requests_by_workload: world.requests_by_workload().clone(),
+        lines: world.log_lines().to_vec(),
     }
 }

@@ -5,49 +5,49 @@
 
 use std::time::Duration;
 
-use crate::run::{Report, run_with};
-use crate::world::Cut;
+use crate::run::{RunReport, run_with_options};
+use crate::world::RunOptions;
 
 /// Maximum number of runs per shrink.
 const RUNS_MAX: usize = 120;
 
 /// The smallest failing run found.
 #[derive(Debug)]
-pub struct Shrunk {
+pub struct ShrunkRun {
     /// The options that reproduce it.
-    pub cut: Cut,
+    pub options: RunOptions,
     /// The failing run.
-    pub report: Report,
+    pub report: RunReport,
 }
 
 /// Shrinks the run of `seed`, starting from `options`. Returns `None` if it does not fail.
 #[must_use]
-pub fn shrink(seed: u64, options: &Cut) -> Option<Shrunk> {
-    let mut search = Search::begin(seed, options.clone())?;
-    search.time();
-    search.try_cut(|reduced| reduced.operator = true);
-    search.try_cut(|reduced| reduced.undrilled = true);
-    search.try_cut(|reduced| reduced.watch_clients = u32::MAX);
+pub fn shrink(seed: u64, options: &RunOptions) -> Option<ShrunkRun> {
+    let mut search = Shrinker::from_failing_run(seed, options.clone())?;
+    search.shrink_duration();
+    search.try_reduction(|reduced| reduced.no_operator = true);
+    search.try_reduction(|reduced| reduced.no_drill = true);
+    search.try_reduction(|reduced| reduced.removed_watch_clients = u32::MAX);
     for clients in (1..6).rev() {
-        search.try_cut(|reduced| reduced.clients = clients);
+        search.try_reduction(|reduced| reduced.removed_clients = clients);
     }
-    search.faults();
-    search.time();
+    search.shrink_faults();
+    search.shrink_duration();
     Some(search.best)
 }
 
-struct Search {
+struct Shrinker {
     seed: u64,
     property: &'static str,
     runs: usize,
-    best: Shrunk,
+    best: ShrunkRun,
 }
 
-impl Search {
-    fn begin(seed: u64, options: Cut) -> Option<Self> {
-        let report = run_with(seed, &options, false);
+impl Shrinker {
+    fn from_failing_run(seed: u64, options: RunOptions) -> Option<Self> {
+        let report = run_with_options(seed, &options, false);
         let property = report.violations.first()?.property;
-        let best = Shrunk { cut: options, report };
+        let best = ShrunkRun { options, report };
         Some(Self {
             seed,
             property,
@@ -57,32 +57,33 @@ impl Search {
     }
 
     /// Keeps the change if the same property still fails.
-    fn try_cut(&mut self, change: impl FnOnce(&mut Cut)) -> bool {
-        let mut options = self.best.cut.clone();
+    fn try_reduction(&mut self, change: impl FnOnce(&mut RunOptions)) -> bool {
+        let mut options = self.best.options.clone();
         change(&mut options);
-        if self.runs >= RUNS_MAX || options == self.best.cut {
+        if self.runs >= RUNS_MAX || options == self.best.options {
             return false;
         }
         self.runs += 1;
-        let report = run_with(self.seed, &options, false);
+        let report = run_with_options(self.seed, &options, false);
         let fails = report
             .violations
             .iter()
             .any(|violation| violation.property == self.property);
         if fails {
-            self.best = Shrunk { cut: options, report };
+            self.best = ShrunkRun { options, report };
         }
         fails
     }
 
     /// Halves the duration as long as the run still fails.
-    fn time(&mut self) {
-        while self.best.cut.length > Duration::from_secs(1) && self.try_cut(|cut| cut.length /= 2) {
-        }
+    fn shrink_duration(&mut self) {
+        while self.best.options.length > Duration::from_secs(1)
+            && self.try_reduction(|cut| cut.length /= 2)
+        {}
     }
 
     /// Leaves out faults, in blocks first and then one by one.
-    fn faults(&mut self) {
+    fn shrink_faults(&mut self) {
         let faults = self.best.report.counts.get("disturbances");
         let faults = faults.copied().unwrap_or_default();
         let mut block = faults.next_power_of_two();
@@ -90,7 +91,7 @@ impl Search {
             let mut from = 0;
             while from < faults {
                 let left_out = from..(from + block).min(faults);
-                self.try_cut(|cut| cut.faults.extend(left_out));
+                self.try_reduction(|cut| cut.skipped_faults.extend(left_out));
                 from += block;
             }
             block /= 2;

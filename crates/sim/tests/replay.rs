@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_sim::run;
 
 #[test]
-fn same_seed_gives_the_same_log_byte_for_byte() {
+fn same_seed_gives_identical_event_log() {
     for seed in 1_000..1_006 {
         let run = || run(seed, Duration::from_secs(15), true);
         let (first, second) = (run(), run());
@@ -25,7 +25,7 @@ fn same_seed_gives_the_same_log_byte_for_byte() {
 }
 
 #[test]
-fn watching_a_run_does_not_change_it() {
+fn event_logging_does_not_change_a_run() {
     let run = |keeps_lines| run(1_000, Duration::from_secs(15), keeps_lines).counts;
     assert_eq!(run(true), run(false));
 }

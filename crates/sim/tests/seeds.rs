@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use kvorum_sim::workload::Kind;
-use kvorum_sim::world::{Counts, FAULTS, Pairs, STORMS};
-use kvorum_sim::{Report, run};
+use kvorum_sim::workload::WorkloadKind;
+use kvorum_sim::world::{EventCounts, FAULTS, FaultCoverage, WATCH_STORMS};
+use kvorum_sim::{RunReport, run};
 
 const LENGTH: Duration = Duration::from_secs(60);
 const SEEDS: u64 = 1_000;
-const REQUESTS_OF_EACH_KIND: u64 = 30_000;
+const REQUESTS_PER_WORKLOAD_MIN: u64 = 30_000;
 
 /// Faults too rare to hit every workload.
 const RARE: &[&str] = &[
@@ -27,7 +27,7 @@ const RARE: &[&str] = &[
 ];
 
 /// Guards against a simulation that passes only because faults or traffic no longer occur.
-const FLOOR: &[(&str, u64)] = &[
+const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("addresses changed", 400),
     ("responses lost to a snapshot", 100),
     ("apply stalls", 1_000),
@@ -150,22 +150,22 @@ const FLOOR: &[(&str, u64)] = &[
 ];
 
 #[derive(Default)]
-struct Sum {
-    counts: Counts,
-    pairs: Pairs,
-    by_workload: Counts,
+struct SeedTotals {
+    counts: EventCounts,
+    pairs: FaultCoverage,
+    by_workload: EventCounts,
     failed: BTreeMap<u64, String>,
 }
 
-impl Sum {
-    fn add(&mut self, report: Report) {
+impl SeedTotals {
+    fn add(&mut self, report: RunReport) {
         for (what, times) in report.counts {
             *self.counts.entry(what).or_default() += times;
         }
-        for (pair, times) in report.pairs {
+        for (pair, times) in report.fault_coverage {
             *self.pairs.entry(pair).or_default() += times;
         }
-        for (kind, requests) in report.by_workload {
+        for (kind, requests) in report.requests_by_workload {
             *self.by_workload.entry(kind).or_default() += requests;
         }
         if let Some(first) = report.violations.first() {
@@ -175,9 +175,9 @@ impl Sum {
 }
 
 #[test]
-fn a_thousand_seeds_hold() {
+fn thousand_seeds_pass_with_full_fault_coverage() {
     let next = AtomicU64::new(0);
-    let sum = Mutex::new(Sum::default());
+    let sum = Mutex::new(SeedTotals::default());
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -199,28 +199,28 @@ fn a_thousand_seeds_hold() {
     }
     println!("{:>10} pairs of fault and workload", sum.pairs.len());
     assert!(sum.failed.is_empty(), "{:#?}", sum.failed);
-    let missing = too_rare(&sum);
+    let missing = coverage_gaps(&sum);
     assert!(missing.is_empty(), "insufficient coverage: {missing:#?}");
 }
 
-fn too_rare(sum: &Sum) -> Vec<String> {
+fn coverage_gaps(sum: &SeedTotals) -> Vec<String> {
     let mut rare = Vec::new();
-    let count_in = |counts: &Counts, name| counts.get(name).copied().unwrap_or_default();
-    for (name, floor) in FLOOR {
+    let count_in = |counts: &EventCounts, name| counts.get(name).copied().unwrap_or_default();
+    for (name, floor) in MINIMUM_COUNTS {
         let times = count_in(&sum.counts, *name);
         if times < *floor {
             rare.push(format!("{name}: {times} times, expected at least {floor}"));
         }
     }
-    let kinds = Kind::ALL.map(Kind::name);
+    let kinds = WorkloadKind::ALL.map(WorkloadKind::name);
     for kind in kinds {
         let requests = count_in(&sum.by_workload, kind);
-        if requests < REQUESTS_OF_EACH_KIND {
+        if requests < REQUESTS_PER_WORKLOAD_MIN {
             rare.push(format!("{kind}: {requests} requests"));
         }
     }
     for fault in FAULTS.iter().filter(|fault| !RARE.contains(fault)) {
-        for kind in kinds.into_iter().chain([STORMS]) {
+        for kind in kinds.into_iter().chain([WATCH_STORMS]) {
             if !sum.pairs.contains_key(&(*fault, kind)) {
                 rare.push(format!("{fault} during {kind}: never"));
             }
@@ -230,11 +230,14 @@ fn too_rare(sum: &Sum) -> Vec<String> {
 }
 
 #[test]
-fn seeds_that_once_failed_hold() {
+fn regression_seeds_pass() {
     let list = include_str!("../seeds/clusters.txt");
     let lines = list.lines().filter(|line| !line.starts_with('#'));
     for line in lines {
-        let word = line.split_whitespace().next().expect("each line starts with a seed");
+        let word = line
+            .split_whitespace()
+            .next()
+            .expect("each line starts with a seed");
         let seed = word.parse().expect("a seed is a number");
         assert_eq!(run(seed, LENGTH, false).violations, [], "{line}");
     }

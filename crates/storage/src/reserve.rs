@@ -13,15 +13,15 @@ pub const RESERVE_NAME: &str = "reserve";
 
 /// The reserve file in one directory.
 #[derive(Clone, Debug)]
-pub struct Reserve<V> {
+pub struct DiskReserve<V> {
     vfs: V,
     directory: PathBuf,
 }
 
-impl<V: Vfs> Reserve<V> {
+impl<V: Vfs> DiskReserve<V> {
     /// The directory must exist. Does no I/O.
     pub fn new(vfs: V, directory: &Path) -> Self {
-        Reserve {
+        DiskReserve {
             vfs,
             directory: directory.to_owned(),
         }
@@ -36,7 +36,7 @@ impl<V: Vfs> Reserve<V> {
     /// # Errors
     ///
     /// Any I/O error.
-    pub fn is_held(&self) -> io::Result<bool> {
+    pub fn is_allocated(&self) -> io::Result<bool> {
         self.vfs.exists(&self.path())
     }
 
@@ -45,7 +45,7 @@ impl<V: Vfs> Reserve<V> {
     /// # Errors
     ///
     /// Any other I/O error.
-    pub fn take(&self, bytes: u64) -> io::Result<bool> {
+    pub fn try_allocate(&self, bytes: u64) -> io::Result<bool> {
         self.release()?;
         let mode = OpenMode::CreateNew { mode: FILE_MODE };
         let taken = self
@@ -54,7 +54,7 @@ impl<V: Vfs> Reserve<V> {
             .and_then(|mut file| file.reserve(bytes));
         match taken {
             Ok(()) => Ok(true),
-            Err(error) if is_full(&error) => self.release().map(|()| false),
+            Err(error) if is_disk_full(&error) => self.release().map(|()| false),
             Err(error) => Err(error),
         }
     }
@@ -72,7 +72,7 @@ impl<V: Vfs> Reserve<V> {
     }
 }
 
-fn is_full(error: &io::Error) -> bool {
+fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded)
 }
@@ -83,14 +83,17 @@ mod tests {
     use crate::vfs::crash_disk::CrashDisk;
 
     #[test]
-    fn a_reserve_is_there_from_taking_to_giving_back() {
-        let reserve = Reserve::new(CrashDisk::new(), Path::new("/"));
-        assert!(!reserve.is_held().unwrap());
+    fn reserve_can_be_allocated_reallocated_and_released() {
+        let reserve = DiskReserve::new(CrashDisk::new(), Path::new("/"));
+        assert!(!reserve.is_allocated().unwrap());
         reserve.release().unwrap();
-        assert!(reserve.take(1 << 20).unwrap());
-        assert!(reserve.is_held().unwrap());
-        assert!(reserve.take(1 << 10).unwrap(), "reallocation must succeed");
+        assert!(reserve.try_allocate(1 << 20).unwrap());
+        assert!(reserve.is_allocated().unwrap());
+        assert!(
+            reserve.try_allocate(1 << 10).unwrap(),
+            "reallocation must succeed"
+        );
         reserve.release().unwrap();
-        assert!(!reserve.is_held().unwrap());
+        assert!(!reserve.is_allocated().unwrap());
     }
 }

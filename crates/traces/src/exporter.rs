@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kvorum_client::{Client, Config, Error};
-use kvorum_config::Tracing;
+use kvorum_config::TracingConfig;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::otlp::{self, ExportRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
+use crate::otlp::{self, ExportRequest, OtlpSpan, Resource, ResourceSpans, Scope, ScopeSpans};
 
 const EXPORT_METHOD: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
@@ -34,23 +34,29 @@ pub(crate) struct Exporter {
     /// Locked during an export, so that the last one waits for a batch in flight.
     client: tokio::sync::Mutex<Client>,
     resource: Resource,
-    queue: Mutex<Queue>,
+    queue: Mutex<SpanQueue>,
     batch_ready: Notify,
 }
 
 #[derive(Default)]
-struct Queue {
-    spans: VecDeque<Span>,
+struct SpanQueue {
+    spans: VecDeque<OtlpSpan>,
     /// Spans dropped since the last warning.
     dropped: usize,
 }
 
 impl Exporter {
-    pub(crate) fn new(settings: &Tracing) -> Result<Self, Error> {
+    pub(crate) fn new(settings: &TracingConfig) -> Result<Self, Error> {
         let client = Client::new(&Config::new([&settings.address]))?;
-        let mut attributes = vec![otlp::text("service.name", &settings.service_name)];
+        let mut attributes = vec![otlp::string_attribute(
+            "service.name",
+            &settings.service_name,
+        )];
         if !settings.instance_id.is_empty() {
-            attributes.push(otlp::text("service.instance.id", &settings.instance_id));
+            attributes.push(otlp::string_attribute(
+                "service.instance.id",
+                &settings.instance_id,
+            ));
         }
         Ok(Self {
             client: client
@@ -64,8 +70,8 @@ impl Exporter {
     }
 
     /// Queues a finished span, or drops it if the queue is full.
-    pub(crate) fn push(&self, span: Span) {
-        let mut queue = self.queue();
+    pub(crate) fn push(&self, span: OtlpSpan) {
+        let mut queue = self.lock_queue();
         if queue.spans.len() == QUEUED_SPANS_MAX {
             queue.dropped += 1;
             return;
@@ -77,9 +83,9 @@ impl Exporter {
     }
 
     /// Exports until the runtime stops.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn export_loop(self: Arc<Self>) {
         loop {
-            if self.queue().spans.len() < BATCH_SPANS_MAX {
+            if self.lock_queue().spans.len() < BATCH_SPANS_MAX {
                 let _ = timeout(EXPORT_INTERVAL, self.batch_ready.notified()).await;
             }
             if let Err(error) = self.export_batch().await {
@@ -90,7 +96,7 @@ impl Exporter {
     }
 
     /// Exports the whole queue, within [`FINISH_TIMEOUT`].
-    pub(crate) async fn finish(&self) {
+    pub(crate) async fn flush(&self) {
         let drain = async { while let Ok(1..) = self.export_batch().await {} };
         let _ = timeout(FINISH_TIMEOUT, drain).await;
     }
@@ -125,8 +131,8 @@ impl Exporter {
             .map(|()| count)
     }
 
-    fn take_batch(&self) -> Vec<Span> {
-        let mut queue = self.queue();
+    fn take_batch(&self) -> Vec<OtlpSpan> {
+        let mut queue = self.lock_queue();
         // Under sustained overload, warn only once per queue's worth of dropped spans.
         if queue.dropped >= queue.spans.len().max(1) {
             let spans = std::mem::take(&mut queue.dropped);
@@ -136,30 +142,30 @@ impl Exporter {
         queue.spans.drain(..count).collect()
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+    fn lock_queue(&self) -> MutexGuard<'_, SpanQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{BATCH_SPANS_MAX, Exporter, QUEUED_SPANS_MAX, Span, Tracing};
+    use super::{BATCH_SPANS_MAX, Exporter, OtlpSpan, QUEUED_SPANS_MAX, TracingConfig};
 
     #[test]
     fn full_queue_drops_new_spans() {
         // Nothing is exported, so the address is never dialed.
-        let settings = Tracing {
+        let settings = TracingConfig {
             address: "127.0.0.1:1".to_owned(),
-            ..Tracing::default()
+            ..TracingConfig::default()
         };
         let exporter = Exporter::new(&settings).unwrap();
         for _ in 0..QUEUED_SPANS_MAX + 3 {
-            exporter.push(Span::default());
+            exporter.push(OtlpSpan::default());
         }
-        assert_eq!(exporter.queue().dropped, 3);
+        assert_eq!(exporter.lock_queue().dropped, 3);
         assert_eq!(exporter.take_batch().len(), BATCH_SPANS_MAX);
         assert_eq!(
-            exporter.queue().spans.len(),
+            exporter.lock_queue().spans.len(),
             QUEUED_SPANS_MAX - BATCH_SPANS_MAX
         );
     }

@@ -1,6 +1,6 @@
 //! OpenTelemetry traces of gRPC calls, with the span names and attributes of etcd.
 //!
-//! [`Tracer::wrap`] puts a service in front of the real one. Without `--enable-distributed-tracing` nothing is wrapped,
+//! [`Tracer::wrap_service`] puts a service in front of the real one. Without `--enable-distributed-tracing` nothing is wrapped,
 //! so tracing costs nothing. A sampled call (`sampling`) gets a server span (`service`) and, for key-value, lease and
 //! watch requests, a child span (`operation`). Finished spans wait in a bounded queue for the `exporter`.
 //!
@@ -20,8 +20,8 @@ mod span;
 
 use std::sync::Arc;
 
-use kvorum_config::Tracing;
-use kvorum_transport::{Address, Service};
+use kvorum_config::TracingConfig;
+use kvorum_transport::{Service, SocketAddress};
 
 use exporter::Exporter;
 use service::TracedService;
@@ -38,14 +38,14 @@ impl Tracer {
     /// # Errors
     /// The collector's address is invalid.
     pub fn start(
-        settings: &Tracing,
+        settings: &TracingConfig,
         runtime: &tokio::runtime::Handle,
     ) -> Result<Option<Self>, kvorum_client::Error> {
         if !settings.enabled {
             return Ok(None);
         }
         let exporter = Arc::new(Exporter::new(settings)?);
-        runtime.spawn(Arc::clone(&exporter).run());
+        runtime.spawn(Arc::clone(&exporter).export_loop());
         tracing::info!(
             address = settings.address,
             "distributed tracing setup enabled"
@@ -58,7 +58,11 @@ impl Tracer {
 
     /// Returns a service that traces the calls of `service` on the listener at `address`.
     #[must_use]
-    pub fn wrap(&self, service: Arc<dyn Service>, address: &Address) -> Arc<dyn Service> {
+    pub fn wrap_service(
+        &self,
+        service: Arc<dyn Service>,
+        address: &SocketAddress,
+    ) -> Arc<dyn Service> {
         Arc::new(TracedService {
             service,
             exporter: Arc::clone(&self.exporter),
@@ -69,6 +73,6 @@ impl Tracer {
 
     /// Sends the remaining spans, waiting a bounded time for the collector.
     pub async fn finish(self) {
-        self.exporter.finish().await;
+        self.exporter.flush().await;
     }
 }

@@ -8,24 +8,24 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb as pb;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
-use kvorum_transport::Body;
+use kvorum_transport::ReplyBody;
 use prost::Message as _;
 
-use crate::otlp::{Attribute, Event, flag, number, text};
+use crate::otlp::{Attribute, SpanEvent, bool_attribute, int_attribute, string_attribute};
 use crate::span::OpenSpan;
 
 /// The span of one request. Ends when dropped.
-pub(crate) struct Operation {
+pub(crate) struct RequestSpan {
     span: OpenSpan,
     /// The request goes through the raft log.
     is_proposal: bool,
 }
 
-impl Operation {
+impl RequestSpan {
     /// Starts the span below that of its call. Returns `None` if the request has none or does not decode.
     pub(crate) fn start(call: &OpenSpan, message: Bytes) -> Option<Self> {
         let local = |name, attributes| Self {
-            span: call.child(name, attributes),
+            span: call.start_child_span(name, attributes),
             is_proposal: false,
         };
         let proposal = |name, attributes| Self {
@@ -35,48 +35,57 @@ impl Operation {
         Some(match call.data.name.strip_prefix("etcdserverpb.")? {
             "KV/Range" => {
                 let request = pb::RangeRequest::decode(message).ok()?;
-                let mut attributes = range(&request);
-                attributes.push(flag("keys_only", request.keys_only));
+                let mut attributes = range_attributes(&request);
+                attributes.push(bool_attribute("keys_only", request.keys_only));
                 local("range", attributes)
             }
             "KV/RangeStream" => local(
                 "range_streaming",
-                range(&pb::RangeRequest::decode(message).ok()?),
+                range_attributes(&pb::RangeRequest::decode(message).ok()?),
             ),
             "KV/Put" => {
                 let request = pb::PutRequest::decode(message).ok()?;
-                proposal("put", vec![text("key", request.key)])
+                proposal("put", vec![string_attribute("key", request.key)])
             }
             "KV/DeleteRange" => {
                 let pb::DeleteRangeRequest { key, range_end, .. } =
                     prost::Message::decode(message).ok()?;
-                let attributes = vec![text("range_begin", key), text("range_end", range_end)];
+                let attributes = vec![
+                    string_attribute("range_begin", key),
+                    string_attribute("range_end", range_end),
+                ];
                 proposal("delete_range", attributes)
             }
             "KV/Txn" => match pb::TxnRequest::decode(message).ok()? {
-                request if is_read_only(&request) => local("txn", txn(&request)),
-                request => proposal("txn", txn(&request)),
+                request if is_read_only(&request) => local("txn", txn_attributes(&request)),
+                request => proposal("txn", txn_attributes(&request)),
             },
             "KV/Compact" => {
                 let request = pb::CompactionRequest::decode(message).ok()?;
-                let physical = flag("is_physical", request.physical);
-                proposal("compact", vec![physical, number("rev", request.revision)])
+                let physical = bool_attribute("is_physical", request.physical);
+                proposal(
+                    "compact",
+                    vec![physical, int_attribute("rev", request.revision)],
+                )
             }
             "Lease/LeaseGrant" => {
                 let request = pb::LeaseGrantRequest::decode(message).ok()?;
-                let attributes = vec![number("id", request.id), number("ttl", request.ttl)];
+                let attributes = vec![
+                    int_attribute("id", request.id),
+                    int_attribute("ttl", request.ttl),
+                ];
                 proposal("lease_grant", attributes)
             }
             "Lease/LeaseRevoke" => {
                 let request = pb::LeaseRevokeRequest::decode(message).ok()?;
-                proposal("lease_revoke", vec![number("id", request.id)])
+                proposal("lease_revoke", vec![int_attribute("id", request.id)])
             }
             "Lease/LeaseKeepAlive" => {
                 let request = pb::LeaseKeepAliveRequest::decode(message).ok()?;
-                local("lease_renew", vec![number("id", request.id)])
+                local("lease_renew", vec![int_attribute("id", request.id)])
             }
             "Watch/Watch" => match pb::WatchRequest::decode(message).ok()?.request_union? {
-                RequestUnion::CreateRequest(request) => local("watch", watch(&request)),
+                RequestUnion::CreateRequest(request) => local("watch", watch_attributes(&request)),
                 _ => return None,
             },
             _ => return None,
@@ -84,14 +93,14 @@ impl Operation {
     }
 
     /// Records a successful reply.
-    pub(crate) fn succeed(&mut self, reply: &Body) {
+    pub(crate) fn record_success(&mut self, reply: &ReplyBody) {
         let span = &mut self.span;
         if self.is_proposal {
             let events = [
                 ("Send raft proposal", span.data.start_nanos),
-                ("Receive raft result", span.nanos_at(Instant::now())),
+                ("Receive raft result", span.unix_nanos_at(Instant::now())),
             ];
-            let events = events.map(|(name, time_nanos)| Event {
+            let events = events.map(|(name, time_nanos)| SpanEvent {
                 time_nanos,
                 name: name.to_owned(),
             });
@@ -99,36 +108,36 @@ impl Operation {
         }
         // Most clients let the server choose the id.
         if span.data.name == "lease_grant"
-            && let Some(reply) = reply.again()
+            && let Some(reply) = reply.try_clone()
             && let Ok(granted) = pb::LeaseGrantResponse::decode(reply.into_message())
         {
-            span.data.attributes[0] = number("id", granted.id);
+            span.data.attributes[0] = int_attribute("id", granted.id);
         }
     }
 }
 
-fn range(request: &pb::RangeRequest) -> Vec<Attribute> {
+fn range_attributes(request: &pb::RangeRequest) -> Vec<Attribute> {
     vec![
-        text("range_begin", &request.key),
-        text("range_end", &request.range_end),
-        number("rev", request.revision),
-        number("limit", request.limit),
-        flag("count_only", request.count_only),
+        string_attribute("range_begin", &request.key),
+        string_attribute("range_end", &request.range_end),
+        int_attribute("rev", request.revision),
+        int_attribute("limit", request.limit),
+        bool_attribute("count_only", request.count_only),
     ]
 }
 
-fn watch(request: &pb::WatchCreateRequest) -> Vec<Attribute> {
+fn watch_attributes(request: &pb::WatchCreateRequest) -> Vec<Attribute> {
     vec![
-        text("key", &request.key),
-        text("range_end", &request.range_end),
-        number("start_rev", request.start_revision),
-        flag("progress_notify", request.progress_notify),
-        flag("prev_kv", request.prev_kv),
-        flag("fragment", request.fragment),
+        string_attribute("key", &request.key),
+        string_attribute("range_end", &request.range_end),
+        int_attribute("start_rev", request.start_revision),
+        bool_attribute("progress_notify", request.progress_notify),
+        bool_attribute("prev_kv", request.prev_kv),
+        bool_attribute("fragment", request.fragment),
     ]
 }
 
-fn txn(request: &pb::TxnRequest) -> Vec<Attribute> {
+fn txn_attributes(request: &pb::TxnRequest) -> Vec<Attribute> {
     let success = request.success.iter().filter_map(|operation| {
         Some(match operation.request.as_ref()? {
             Request::RequestPut(put) => ("put", Some(&put.key[..]), Some(put.lease)),
@@ -142,14 +151,14 @@ fn txn(request: &pb::TxnRequest) -> Vec<Attribute> {
     let lease = success.clone().find_map(|(.., lease)| lease);
     let compared = request.compare.first().map(|compare| &compare.key[..]);
     vec![
-        text("compare_first_key", compared.unwrap_or_default()),
-        text("success_first_key", key.unwrap_or_default()),
-        text("success_first_type", kind.unwrap_or_default()),
-        number("success_first_lease", lease.unwrap_or(-1)),
-        number("compare_len", request.compare.len() as i64),
-        number("success_len", request.success.len() as i64),
-        number("failure_len", request.failure.len() as i64),
-        flag("read_only", is_read_only(request)),
+        string_attribute("compare_first_key", compared.unwrap_or_default()),
+        string_attribute("success_first_key", key.unwrap_or_default()),
+        string_attribute("success_first_type", kind.unwrap_or_default()),
+        int_attribute("success_first_lease", lease.unwrap_or(-1)),
+        int_attribute("compare_len", request.compare.len() as i64),
+        int_attribute("success_len", request.success.len() as i64),
+        int_attribute("failure_len", request.failure.len() as i64),
+        bool_attribute("read_only", is_read_only(request)),
     ]
 }
 

@@ -2,51 +2,51 @@
 //!
 //! Source of the field numbers: opentelemetry-proto v1, `trace_service.proto`, `trace.proto`, `common.proto`.
 
-/// Values of [`Span::kind`].
+/// Values of [`OtlpSpan::kind`].
 pub(crate) const KIND_INTERNAL: i32 = 1;
 pub(crate) const KIND_SERVER: i32 = 2;
 
-/// The value of [`Status::code`] for a failed span.
+/// The value of [`SpanStatus::code`] for a failed span.
 pub(crate) const STATUS_ERROR: i32 = 2;
 
 /// Longest text in an attribute. Longer ones are truncated.
 const TEXT_BYTES_MAX: usize = 1024;
 
 /// A text attribute. Bytes that are not UTF-8 are replaced, since collectors reject the whole batch for them.
-pub(crate) fn text(key: &str, bytes: impl AsRef<[u8]>) -> Attribute {
+pub(crate) fn string_attribute(key: &str, bytes: impl AsRef<[u8]>) -> Attribute {
     let bytes = bytes.as_ref();
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]);
     let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
     attribute(
         key,
-        Value {
+        AttributeValue {
             text: Some(text.to_owned()),
-            ..Value::default()
+            ..AttributeValue::default()
         },
     )
 }
 
-pub(crate) fn number(key: &str, number: i64) -> Attribute {
+pub(crate) fn int_attribute(key: &str, number: i64) -> Attribute {
     attribute(
         key,
-        Value {
+        AttributeValue {
             number: Some(number),
-            ..Value::default()
+            ..AttributeValue::default()
         },
     )
 }
 
-pub(crate) fn flag(key: &str, flag: bool) -> Attribute {
+pub(crate) fn bool_attribute(key: &str, flag: bool) -> Attribute {
     attribute(
         key,
-        Value {
+        AttributeValue {
             flag: Some(flag),
-            ..Value::default()
+            ..AttributeValue::default()
         },
     )
 }
 
-fn attribute(key: &str, value: Value) -> Attribute {
+fn attribute(key: &str, value: AttributeValue) -> Attribute {
     Attribute {
         key: key.to_owned(),
         value,
@@ -78,7 +78,7 @@ pub(crate) struct ScopeSpans {
     #[prost(message, required, tag = "1")]
     pub(crate) scope: Scope,
     #[prost(message, repeated, tag = "2")]
-    pub(crate) spans: Vec<Span>,
+    pub(crate) spans: Vec<OtlpSpan>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -88,7 +88,7 @@ pub(crate) struct Scope {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Span {
+pub(crate) struct OtlpSpan {
     #[prost(bytes, tag = "1")]
     pub(crate) trace_id: Vec<u8>,
     #[prost(bytes, tag = "2")]
@@ -108,13 +108,13 @@ pub(crate) struct Span {
     #[prost(message, repeated, tag = "9")]
     pub(crate) attributes: Vec<Attribute>,
     #[prost(message, repeated, tag = "11")]
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: Vec<SpanEvent>,
     #[prost(message, required, tag = "15")]
-    pub(crate) status: Status,
+    pub(crate) status: SpanStatus,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Event {
+pub(crate) struct SpanEvent {
     #[prost(fixed64, tag = "1")]
     pub(crate) time_nanos: u64,
     #[prost(string, tag = "2")]
@@ -122,7 +122,7 @@ pub(crate) struct Event {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Status {
+pub(crate) struct SpanStatus {
     #[prost(int32, tag = "3")]
     pub(crate) code: i32,
 }
@@ -132,11 +132,11 @@ pub(crate) struct Attribute {
     #[prost(string, tag = "1")]
     pub(crate) key: String,
     #[prost(message, required, tag = "2")]
-    pub(crate) value: Value,
+    pub(crate) value: AttributeValue,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Value {
+pub(crate) struct AttributeValue {
     #[prost(string, optional, tag = "1")]
     pub(crate) text: Option<String>,
     #[prost(bool, optional, tag = "2")]

@@ -8,7 +8,7 @@ use kvorum_transport::Metadata;
 const TRACE_STATE_BYTES_MAX: usize = 512;
 
 /// The position of a new span in its trace.
-pub(crate) struct Context {
+pub(crate) struct TraceContext {
     pub(crate) trace_id: Vec<u8>,
     /// Empty for the root of a trace.
     pub(crate) parent_id: Vec<u8>,
@@ -16,18 +16,23 @@ pub(crate) struct Context {
 }
 
 /// Returns the context of a call, or `None`, without allocating, if it is not sampled.
-pub(crate) fn sample(metadata: &Metadata, samples_per_million: u64) -> Option<Context> {
-    let Some((trace, parent, is_sampled)) = metadata.text("traceparent").and_then(parse) else {
-        return (fastrand::u64(..1_000_000) < samples_per_million).then(|| Context {
+pub(crate) fn context_if_sampled(
+    metadata: &Metadata,
+    samples_per_million: u64,
+) -> Option<TraceContext> {
+    let Some((trace, parent, is_sampled)) =
+        metadata.get_str("traceparent").and_then(parse_traceparent)
+    else {
+        return (fastrand::u64(..1_000_000) < samples_per_million).then(|| TraceContext {
             trace_id: fastrand::u128(1..).to_be_bytes().into(),
             parent_id: Vec::new(),
             trace_state: String::new(),
         });
     };
     let state = metadata
-        .text("tracestate")
+        .get_str("tracestate")
         .filter(|state| state.len() <= TRACE_STATE_BYTES_MAX);
-    is_sampled.then(|| Context {
+    is_sampled.then(|| TraceContext {
         trace_id: trace.to_be_bytes().into(),
         parent_id: parent.to_be_bytes().into(),
         trace_state: state.unwrap_or_default().to_owned(),
@@ -35,7 +40,7 @@ pub(crate) fn sample(metadata: &Metadata, samples_per_million: u64) -> Option<Co
 }
 
 /// Returns the trace id, parent id and sampled flag of a valid `traceparent`.
-fn parse(header: &str) -> Option<(u128, u64, bool)> {
+fn parse_traceparent(header: &str) -> Option<(u128, u64, bool)> {
     let mut fields = header.split('-');
     let mut hex = |digits: usize| {
         let field = fields.next().filter(|field| field.len() == digits)?;
@@ -56,14 +61,20 @@ fn parse(header: &str) -> Option<(u128, u64, bool)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Metadata, parse, sample};
+    use super::{Metadata, context_if_sampled, parse_traceparent};
 
     const IDS: &str = "000000000000000000000000000000ab-0000000000000002";
 
     #[test]
-    fn invalid_parents_are_ignored() {
-        assert_eq!(parse(&format!("00-{IDS}-01")), Some((0xab, 2, true)));
-        assert_eq!(parse(&format!("01-{IDS}-02-more")), Some((0xab, 2, false)));
+    fn invalid_traceparent_headers_are_ignored() {
+        assert_eq!(
+            parse_traceparent(&format!("00-{IDS}-01")),
+            Some((0xab, 2, true))
+        );
+        assert_eq!(
+            parse_traceparent(&format!("01-{IDS}-02-more")),
+            Some((0xab, 2, false))
+        );
         let valid = format!("00-{IDS}-01");
         for (old, new) in [
             ("00-", "ff-"),
@@ -75,16 +86,22 @@ mod tests {
             ("-01", "-01-more"),
             ("-01", ""),
         ] {
-            assert_eq!(parse(&valid.replace(old, new)), None, "{old} to {new}");
+            assert_eq!(
+                parse_traceparent(&valid.replace(old, new)),
+                None,
+                "{old} to {new}"
+            );
         }
     }
 
     #[test]
-    fn parent_overrides_the_sampling_rate() {
+    fn traceparent_overrides_the_sampling_rate() {
         fastrand::seed(1);
         let sampled = |parent: &str, rate| {
             let metadata = Metadata::from_pairs(&[("traceparent", parent)]);
-            (0..10_000).filter_map(|_| sample(&metadata, rate)).count()
+            (0..10_000)
+                .filter_map(|_| context_if_sampled(&metadata, rate))
+                .count()
         };
         assert_eq!(sampled(&format!("00-{IDS}-01"), 0), 10_000);
         assert_eq!(sampled(&format!("00-{IDS}-00"), 1_000_000), 0);

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvorum_transport::{
-    Address, Body, Call, Code, Credit, Method, MethodKind, ReplySink, RequestStream, Service,
-    Status, StreamSink, Turn,
+    Call, Code, GrpcMethod, MethodKind, ReplyBody, ReplySink, RequestPermit, RequestStream,
+    Service, SocketAddress, Status, StreamSink, Turn,
 };
 
 use crate::exporter::Exporter;
-use crate::operation::Operation;
-use crate::otlp::{self, Attribute, number, text};
+use crate::operation::RequestSpan;
+use crate::otlp::{self, Attribute, int_attribute, string_attribute};
 use crate::sampling;
 use crate::span::OpenSpan;
 
@@ -56,50 +56,53 @@ pub(crate) struct TracedService {
 }
 
 /// Span attributes for the listener's address.
-pub(crate) fn listener_attributes(address: &Address) -> Vec<Attribute> {
+pub(crate) fn listener_attributes(address: &SocketAddress) -> Vec<Attribute> {
     let address = match address {
-        Address::Tcp(address) => address.clone(),
-        Address::Unix(path) => path.display().to_string(),
+        SocketAddress::Tcp(address) => address.clone(),
+        SocketAddress::Unix(path) => path.display().to_string(),
     };
     match address.parse::<SocketAddr>() {
         Ok(socket) => vec![
-            text("server.address", socket.ip().to_string()),
-            number("server.port", socket.port().into()),
+            string_attribute("server.address", socket.ip().to_string()),
+            int_attribute("server.port", socket.port().into()),
         ],
-        Err(_) => vec![text("server.address", address)],
+        Err(_) => vec![string_attribute("server.address", address)],
     }
 }
 
 impl TracedService {
-    fn sample(&self, call: &Call) -> Option<CallTrace> {
-        let context = sampling::sample(&call.metadata, self.samples_per_million)?;
+    fn start_trace_if_sampled(&self, call: &Call) -> Option<CallTrace> {
+        let context = sampling::context_if_sampled(&call.metadata, self.samples_per_million)?;
         let name = call.method.path.trim_start_matches('/');
-        let mut attributes = vec![text("rpc.system.name", "grpc"), text("rpc.method", name)];
+        let mut attributes = vec![
+            string_attribute("rpc.system.name", "grpc"),
+            string_attribute("rpc.method", name),
+        ];
         attributes.extend_from_slice(&self.listener);
         Some(CallTrace {
             operation: None,
-            span: OpenSpan::server(&self.exporter, context, name, attributes),
+            span: OpenSpan::start_server_span(&self.exporter, context, name, attributes),
             code: Code::Canceled,
         })
     }
 }
 
 impl Service for TracedService {
-    fn methods(&self) -> &[Method] {
+    fn methods(&self) -> &[GrpcMethod] {
         self.service.methods()
     }
 
-    fn unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
-        if let Some(mut trace) = self.sample(&call) {
-            trace.operation = Operation::start(&trace.span, message.clone());
-            reply.observe(move |result| trace.end(result));
+    fn handle_unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
+        if let Some(mut trace) = self.start_trace_if_sampled(&call) {
+            trace.operation = RequestSpan::start(&trace.span, message.clone());
+            reply.observe_result(move |result| trace.end(result));
         }
-        self.service.unary(turn, call, message, reply);
+        self.service.handle_unary(turn, call, message, reply);
     }
 
-    fn stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
-        let (trace, kind) = (self.sample(&call), call.method.kind);
-        let requests = self.service.stream(call, replies);
+    fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
+        let (trace, kind) = (self.start_trace_if_sampled(&call), call.method.kind);
+        let requests = self.service.start_stream(call, replies);
         match trace {
             Some(trace) => Box::new(TracedStream {
                 requests,
@@ -117,16 +120,16 @@ impl Service for TracedService {
 
 /// The spans of one call. They end when this is dropped, the child first.
 struct CallTrace {
-    operation: Option<Operation>,
+    operation: Option<RequestSpan>,
     span: OpenSpan,
     code: Code,
 }
 
 impl CallTrace {
-    fn end(mut self, result: &Result<Body, Status>) {
+    fn end(mut self, result: &Result<ReplyBody, Status>) {
         self.code = result.as_ref().err().map_or(Code::Ok, Status::code);
         if let (Some(operation), Ok(reply)) = (&mut self.operation, result) {
-            operation.succeed(reply);
+            operation.record_success(reply);
         }
     }
 }
@@ -135,7 +138,8 @@ impl Drop for CallTrace {
     fn drop(&mut self) {
         let span = &mut self.span.data;
         let name = CODE_NAMES[usize::from(self.code.number())];
-        span.attributes.push(text("rpc.response.status_code", name));
+        span.attributes
+            .push(string_attribute("rpc.response.status_code", name));
         if SERVER_ERRORS.contains(&self.code) {
             span.status.code = otlp::STATUS_ERROR;
         }
@@ -149,29 +153,29 @@ struct TracedStream {
 }
 
 impl RequestStream for TracedStream {
-    fn message(&mut self, turn: &mut Turn, message: Bytes, credit: Credit) {
-        let operation = Operation::start(&self.trace.span, message.clone());
-        self.requests.message(turn, message, credit);
+    fn on_message(&mut self, turn: &mut Turn, message: Bytes, credit: RequestPermit) {
+        let operation = RequestSpan::start(&self.trace.span, message.clone());
+        self.requests.on_message(turn, message, credit);
         // Replies on a bidirectional stream are not tied to requests, so there the span ends now.
         if self.kind == MethodKind::ServerStream {
             self.trace.operation = operation;
         }
     }
 
-    fn finished(&mut self, turn: &mut Turn) {
-        self.requests.finished(turn);
+    fn on_half_close(&mut self, turn: &mut Turn) {
+        self.requests.on_half_close(turn);
     }
 
-    fn room(&mut self) {
-        self.requests.room();
+    fn on_send_capacity(&mut self) {
+        self.requests.on_send_capacity();
     }
 
-    fn ended_with(&mut self, code: Code) {
+    fn on_final_status(&mut self, code: Code) {
         self.trace.code = code;
-        self.requests.ended_with(code);
+        self.requests.on_final_status(code);
     }
 
-    fn closed(&mut self) {
-        self.requests.closed();
+    fn on_close(&mut self) {
+        self.requests.on_close();
     }
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use crate::exporter::Exporter;
-use crate::otlp::{self, Attribute, Span};
-use crate::sampling::Context;
+use crate::otlp::{self, Attribute, OtlpSpan};
+use crate::sampling::TraceContext;
 
 /// Ends and is exported when dropped.
 pub(crate) struct OpenSpan {
-    pub(crate) data: Span,
+    pub(crate) data: OtlpSpan,
     /// Durations use the monotonic clock.
     started: Instant,
     exporter: Arc<Exporter>,
@@ -17,14 +17,14 @@ pub(crate) struct OpenSpan {
 
 impl OpenSpan {
     /// Starts the span of a call.
-    pub(crate) fn server(
+    pub(crate) fn start_server_span(
         exporter: &Arc<Exporter>,
-        context: Context,
+        context: TraceContext,
         name: &str,
         attributes: Vec<Attribute>,
     ) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let data = Span {
+        let data = OtlpSpan {
             trace_id: context.trace_id,
             id: fastrand::u64(1..).to_be_bytes().into(),
             parent_id: context.parent_id,
@@ -33,7 +33,7 @@ impl OpenSpan {
             kind: otlp::KIND_SERVER,
             start_nanos: now.unwrap_or_default().as_nanos() as u64,
             attributes,
-            ..Span::default()
+            ..OtlpSpan::default()
         };
         Self {
             data,
@@ -43,26 +43,26 @@ impl OpenSpan {
     }
 
     /// Starts an internal span below this one.
-    pub(crate) fn child(&self, name: &str, attributes: Vec<Attribute>) -> Self {
-        let context = Context {
+    pub(crate) fn start_child_span(&self, name: &str, attributes: Vec<Attribute>) -> Self {
+        let context = TraceContext {
             trace_id: self.data.trace_id.clone(),
             parent_id: self.data.id.clone(),
             trace_state: self.data.trace_state.clone(),
         };
-        let mut child = Self::server(&self.exporter, context, name, attributes);
+        let mut child = Self::start_server_span(&self.exporter, context, name, attributes);
         child.data.kind = otlp::KIND_INTERNAL;
-        child.data.start_nanos = self.nanos_at(child.started);
+        child.data.start_nanos = self.unix_nanos_at(child.started);
         child
     }
 
-    pub(crate) fn nanos_at(&self, moment: Instant) -> u64 {
+    pub(crate) fn unix_nanos_at(&self, moment: Instant) -> u64 {
         self.data.start_nanos + (moment - self.started).as_nanos() as u64
     }
 }
 
 impl Drop for OpenSpan {
     fn drop(&mut self) {
-        self.data.end_nanos = self.nanos_at(Instant::now());
+        self.data.end_nanos = self.unix_nanos_at(Instant::now());
         self.exporter.push(std::mem::take(&mut self.data));
     }
 }

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 
 use bytes::{Bytes, BytesMut};
 
-const PIECE_BYTES: usize = 16 << 10;
+const BLOCK_BYTES: usize = 16 << 10;
 /// Larger buffers get their own allocation.
 pub(crate) const SMALL_BYTES_MAX: usize = 1 << 10;
 
@@ -19,7 +19,7 @@ thread_local! {
 }
 
 /// Allocates a buffer and lets `fill` write to it. `length` is only a hint. `fill` must not use the arena.
-pub fn bytes(length: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
+pub fn allocate(length: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     if length > SMALL_BYTES_MAX {
         let mut buffer = BytesMut::with_capacity(length);
         fill(&mut buffer);
@@ -28,7 +28,7 @@ pub fn bytes(length: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     BLOCK.with_borrow_mut(|block| {
         // The capacity excludes slices that were already split off.
         if block.capacity() < length {
-            *block = BytesMut::with_capacity(PIECE_BYTES);
+            *block = BytesMut::with_capacity(BLOCK_BYTES);
         }
         fill(block);
         block.split().freeze()
@@ -37,15 +37,15 @@ pub fn bytes(length: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
 
 /// Copies `source` into the arena.
 pub(crate) fn copy(source: &[u8]) -> Bytes {
-    bytes(source.len(), |buffer| buffer.extend_from_slice(source))
+    allocate(source.len(), |buffer| buffer.extend_from_slice(source))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{PIECE_BYTES, SMALL_BYTES_MAX, bytes, copy};
+    use super::{BLOCK_BYTES, SMALL_BYTES_MAX, allocate, copy};
 
     #[test]
-    fn copies_hold_what_was_copied_wherever_they_lie() {
+    fn copies_of_any_size_equal_their_source() {
         let lengths = [0, 1, 300, SMALL_BYTES_MAX, SMALL_BYTES_MAX + 1, 70_000];
         let sources: Vec<Vec<u8>> = (0..200)
             .map(|number| vec![number as u8; lengths[number % lengths.len()]])
@@ -55,14 +55,14 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_share_a_piece_and_more_than_was_asked_for_fits() {
+    fn small_buffers_share_a_block_and_can_grow() {
         let first = copy(&[1; 10]);
-        let second = bytes(10, |buffer| buffer.extend_from_slice(&[2; 10]));
+        let second = allocate(10, |buffer| buffer.extend_from_slice(&[2; 10]));
         assert_eq!(first.as_ptr().wrapping_add(10), second.as_ptr());
-        let grown = bytes(1, |buffer| buffer.extend_from_slice(&[3; 2 * PIECE_BYTES]));
+        let grown = allocate(1, |buffer| buffer.extend_from_slice(&[3; 2 * BLOCK_BYTES]));
         assert_eq!(
             (grown.len(), &first[..], &second[..]),
-            (2 * PIECE_BYTES, &[1; 10][..], &[2; 10][..])
+            (2 * BLOCK_BYTES, &[1; 10][..], &[2; 10][..])
         );
     }
 }

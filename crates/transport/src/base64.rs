@@ -19,7 +19,7 @@ pub(super) fn decode(text: &[u8]) -> Result<Vec<u8>, usize> {
         };
         let mut bits = 0_u32;
         for (offset, digit) in digits.iter().enumerate() {
-            bits = (bits << 6) | value_of(*digit).ok_or(start + offset)?;
+            bits = (bits << 6) | digit_value(*digit).ok_or(start + offset)?;
         }
         if digits.len() == 1 {
             return Err(start);
@@ -36,7 +36,7 @@ pub(super) fn decode(text: &[u8]) -> Result<Vec<u8>, usize> {
     Ok(decoded)
 }
 
-fn value_of(digit: u8) -> Option<u32> {
+fn digit_value(digit: u8) -> Option<u32> {
     ALPHABET
         .iter()
         .position(|candidate| *candidate == digit)
@@ -48,7 +48,7 @@ mod tests {
     use super::decode;
 
     #[test]
-    fn base64_takes_padded_and_bare_text_and_refuses_the_rest() {
+    fn decodes_padded_and_unpadded_and_rejects_invalid_input() {
         let cases: &[(&str, Result<&[u8], usize>)] = &[
             ("", Ok(b"")),
             ("AA==", Ok(&[0])),

@@ -21,53 +21,54 @@ const GZIPPED_BYTES: std::ops::RangeInclusive<usize> = 1024..=4 * 1024 * 1024;
 
 /// One reply message with its gRPC prefix.
 #[derive(Debug)]
-pub struct Body {
+pub struct ReplyBody {
     /// The prefix, optionally followed by message bytes.
     head: Bytes,
     tail: Bytes,
-    rest: Option<Rest>,
-    has_neighbours: bool,
+    lazy_chunks: Option<LazyChunks>,
+    head_in_arena: bool,
 }
 
 /// The part of a reply that is encoded chunk by chunk while it is sent.
-pub(super) struct Rest {
-    bytes: usize,
-    pieces: Box<dyn Iterator<Item = Bytes> + Send>,
+pub(super) struct LazyChunks {
+    remaining_bytes: usize,
+    chunks: Box<dyn Iterator<Item = Bytes> + Send>,
 }
 
-impl Rest {
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+impl LazyChunks {
+    pub(super) fn remaining_bytes(&self) -> usize {
+        self.remaining_bytes
     }
 }
 
-impl Iterator for Rest {
+impl Iterator for LazyChunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let chunk = self.pieces.next();
+        let chunk = self.chunks.next();
         let length = chunk.as_ref().map_or(0, Bytes::len);
-        let matches_prefix = length <= self.bytes && (chunk.is_some() || self.bytes == 0);
+        let matches_prefix =
+            length <= self.remaining_bytes && (chunk.is_some() || self.remaining_bytes == 0);
         assert!(matches_prefix, "reply length must match its gRPC prefix");
-        self.bytes -= length;
+        self.remaining_bytes -= length;
         chunk
     }
 }
 
-impl std::fmt::Debug for Rest {
+impl std::fmt::Debug for LazyChunks {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{} bytes not yet encoded", self.bytes)
+        write!(formatter, "{} bytes not yet encoded", self.remaining_bytes)
     }
 }
 
-impl Body {
+impl ReplyBody {
     /// Bytes without the gRPC message prefix.
-    pub(super) fn bare(bytes: Bytes) -> Self {
+    pub(super) fn without_prefix(bytes: Bytes) -> Self {
         Self {
             head: bytes,
             tail: Bytes::new(),
-            rest: None,
-            has_neighbours: false,
+            lazy_chunks: None,
+            head_in_arena: false,
         }
     }
 
@@ -75,32 +76,35 @@ impl Body {
     #[must_use]
     pub fn encode(size_hint: usize, write: impl FnOnce(&mut BytesMut)) -> Self {
         let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + size_hint);
-        with_prefix(&mut buffer, write);
+        write_with_prefix(&mut buffer, write);
         Self {
             head: buffer.freeze(),
             tail: Bytes::new(),
-            rest: None,
-            has_neighbours: false,
+            lazy_chunks: None,
+            head_in_arena: false,
         }
     }
 
-    /// Like [`Body::encode`], but allocates small replies in the arena. Meant for unary calls. `write` must
+    /// Like [`ReplyBody::encode`], but allocates small replies in the arena. Meant for unary calls. `write` must
     /// not use the arena.
     #[must_use]
-    pub fn answer(size_hint: usize, write: impl FnOnce(&mut BytesMut)) -> Self {
+    pub fn encode_in_arena(size_hint: usize, write: impl FnOnce(&mut BytesMut)) -> Self {
         Self {
-            head: arena::bytes(PREFIX_BYTES + size_hint, |buffer| {
-                with_prefix(buffer, write);
+            head: arena::allocate(PREFIX_BYTES + size_hint, |buffer| {
+                write_with_prefix(buffer, write);
             }),
             tail: Bytes::new(),
-            rest: None,
-            has_neighbours: true,
+            lazy_chunks: None,
+            head_in_arena: true,
         }
     }
 
     /// A reply that is encoded as the client reads it. The chunk lengths must add up to `bytes`.
     #[must_use]
-    pub fn in_pieces(bytes: usize, chunks: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
+    pub fn from_lazy_chunks(
+        bytes: usize,
+        chunks: impl Iterator<Item = Bytes> + Send + 'static,
+    ) -> Self {
         let mut prefix = BytesMut::with_capacity(PREFIX_BYTES);
         prefix.put_u8(0);
         // Truncation is harmless: `check_size` rejects oversized replies.
@@ -108,18 +112,18 @@ impl Body {
         Self {
             head: prefix.freeze(),
             tail: Bytes::new(),
-            rest: Some(Rest {
-                bytes,
-                pieces: Box::new(chunks),
+            lazy_chunks: Some(LazyChunks {
+                remaining_bytes: bytes,
+                chunks: Box::new(chunks),
             }),
-            has_neighbours: false,
+            head_in_arena: false,
         }
     }
 
-    /// Like [`Body::from_message`], but allocates small replies in the arena.
+    /// Like [`ReplyBody::from_message`], but allocates small replies in the arena.
     #[must_use]
-    pub fn answer_of(message: &impl prost::Message) -> Self {
-        Self::answer(message.encoded_len(), |buffer| {
+    pub fn from_message_in_arena(message: &impl prost::Message) -> Self {
+        Self::encode_in_arena(message.encoded_len(), |buffer| {
             // Cannot fail: `BytesMut` grows as needed.
             let _ = message.encode(buffer);
         })
@@ -134,9 +138,13 @@ impl Body {
         })
     }
 
-    /// Like [`Body::encode`], followed by the already encoded `tail`, which is not copied.
+    /// Like [`ReplyBody::encode`], followed by the already encoded `tail`, which is not copied.
     #[must_use]
-    pub fn encode_before(size_hint: usize, write: impl FnOnce(&mut BytesMut), tail: Bytes) -> Self {
+    pub fn encode_with_tail(
+        size_hint: usize,
+        write: impl FnOnce(&mut BytesMut),
+        tail: Bytes,
+    ) -> Self {
         let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + size_hint);
         buffer.put_bytes(0, PREFIX_BYTES);
         write(&mut buffer);
@@ -145,8 +153,8 @@ impl Body {
         Self {
             head: buffer.freeze(),
             tail,
-            rest: None,
-            has_neighbours: false,
+            lazy_chunks: None,
+            head_in_arena: false,
         }
     }
 
@@ -162,15 +170,15 @@ impl Body {
         Self {
             head: prefix.freeze(),
             tail: message,
-            rest: None,
-            has_neighbours: false,
+            lazy_chunks: None,
+            head_in_arena: false,
         }
     }
 
     /// Compresses the reply if that pays off. gRPC lets the sender decide for each message.
     #[cold]
     pub(super) fn gzipped(self) -> Self {
-        if !GZIPPED_BYTES.contains(&self.written_bytes()) {
+        if !GZIPPED_BYTES.contains(&self.wire_len()) {
             return self;
         }
         let message = self.into_message();
@@ -179,21 +187,21 @@ impl Body {
             return Self::from_encoded(message);
         }
         let length = (compressed.len() as u32).to_be_bytes();
-        Self::bare([&[1][..], &length, &compressed].concat().into())
+        Self::without_prefix([&[1][..], &length, &compressed].concat().into())
     }
 
     /// Refuses a reply that is too large to send.
     pub(super) fn check_size(&self) -> Result<(), Status> {
-        let length = self.written_bytes() - PREFIX_BYTES;
+        let length = self.wire_len() - PREFIX_BYTES;
         if length <= REPLY_BYTES_MAX {
             return Ok(());
         }
-        Err(Self::too_large(length))
+        Err(Self::too_large_error(length))
     }
 
     /// The error for a reply of `length` bytes that exceeds [`REPLY_BYTES_MAX`].
     #[must_use]
-    pub fn too_large(length: usize) -> Status {
+    pub fn too_large_error(length: usize) -> Status {
         let text =
             format!("trying to send message larger than max ({length} vs. {REPLY_BYTES_MAX})");
         Status::new(Code::ResourceExhausted, text)
@@ -201,8 +209,11 @@ impl Body {
 
     /// Length in bytes, including the prefix.
     #[must_use]
-    pub fn written_bytes(&self) -> usize {
-        let rest = self.rest.as_ref().map_or(0, Rest::bytes);
+    pub fn wire_len(&self) -> usize {
+        let rest = self
+            .lazy_chunks
+            .as_ref()
+            .map_or(0, LazyChunks::remaining_bytes);
         self.head.len() + self.tail.len() + rest
     }
 
@@ -210,7 +221,7 @@ impl Body {
     #[must_use]
     pub fn into_message(mut self) -> Bytes {
         let front = self.head.split_off(PREFIX_BYTES);
-        if let Some(rest) = self.rest {
+        if let Some(rest) = self.lazy_chunks {
             let chunks = [front, self.tail].into_iter().chain(rest);
             return Bytes::from(chunks.collect::<Vec<_>>().concat());
         }
@@ -225,42 +236,44 @@ impl Body {
 
     /// The length of the message and its bytes, without the prefix. Chunks may be empty.
     pub fn into_chunks(self) -> (usize, impl Iterator<Item = Bytes> + Send + 'static) {
-        let length = self.written_bytes() - PREFIX_BYTES;
+        let length = self.wire_len() - PREFIX_BYTES;
         let encoded = [self.head.slice(PREFIX_BYTES..), self.tail];
         (
             length,
-            encoded.into_iter().chain(self.rest.into_iter().flatten()),
+            encoded
+                .into_iter()
+                .chain(self.lazy_chunks.into_iter().flatten()),
         )
     }
 
     /// Returns a cheap clone, or `None` if the reply is encoded lazily.
     #[must_use]
-    pub fn again(&self) -> Option<Self> {
-        self.rest.is_none().then(|| Self {
+    pub fn try_clone(&self) -> Option<Self> {
+        self.lazy_chunks.is_none().then(|| Self {
             head: self.head.clone(),
             tail: self.tail.clone(),
-            rest: None,
-            has_neighbours: self.has_neighbours,
+            lazy_chunks: None,
+            head_in_arena: self.head_in_arena,
         })
     }
 
     /// Copies the reply out of the arena so that it does not keep a whole block alive while it waits.
-    pub(super) fn into_own(mut self) -> Self {
-        if self.has_neighbours && self.head.len() <= arena::SMALL_BYTES_MAX {
-            self.has_neighbours = false;
+    pub(super) fn copy_out_of_arena(mut self) -> Self {
+        if self.head_in_arena && self.head.len() <= arena::SMALL_BYTES_MAX {
+            self.head_in_arena = false;
             self.head = Bytes::copy_from_slice(&self.head);
         }
         self
     }
 
     /// Returns the parts in wire order. The second may be empty; only large replies have the third.
-    pub(super) fn into_pieces(self) -> (Bytes, Bytes, Option<Rest>) {
-        (self.head, self.tail, self.rest)
+    pub(super) fn into_parts(self) -> (Bytes, Bytes, Option<LazyChunks>) {
+        (self.head, self.tail, self.lazy_chunks)
     }
 }
 
 /// `buffer` must be empty.
-fn with_prefix(buffer: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
+fn write_with_prefix(buffer: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     buffer.put_bytes(0, PREFIX_BYTES);
     write(buffer);
     let length = (buffer.len() - PREFIX_BYTES) as u32;

@@ -11,22 +11,22 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::completion::{Completion, Completions, Observer};
+use super::completion::{Completion, CompletionQueue, ReplyObserver};
 use super::routes::Routes;
-use super::service::in_turn;
-use super::stream::{Next, StreamOutput};
-use super::{Body, Call, Code, Metadata, MethodKind, Peer};
+use super::service::run_turn;
+use super::stream::{NextStreamOutput, StreamReplyReceiver};
+use super::{Call, Code, Metadata, MethodKind, RemoteClient, ReplyBody};
 use super::{ReplySink, RequestStream, Service, Status, StreamSink};
-use kvorum_metrics::{GrpcMetrics, Metrics, Started};
+use kvorum_metrics::{CallStartTime, GrpcMetrics, Metrics};
 
 /// The stream ID in completions. Each call has its own queue, so one value is enough.
 const STREAM: u32 = 1;
 
 /// Calls the methods of a service. Clones share the service.
 #[derive(Clone)]
-pub struct Caller(Arc<Callee>);
+pub struct InProcessCaller(Arc<RoutedService>);
 
-struct Callee {
+struct RoutedService {
     service: Arc<dyn Service>,
     routes: Routes,
     metrics: Arc<GrpcMetrics>,
@@ -40,16 +40,16 @@ pub struct CallContext {
     /// When the caller gives up. `None`: never.
     pub deadline: Option<Instant>,
     /// The client.
-    pub peer: Arc<Peer>,
+    pub peer: Arc<RemoteClient>,
 }
 
-impl Caller {
+impl InProcessCaller {
     /// A caller of `service`. Its calls are part of the gRPC metrics.
     #[must_use]
     pub fn new(service: Arc<dyn Service>, metrics: &Metrics) -> Self {
-        Self(Arc::new(Callee {
+        Self(Arc::new(RoutedService {
             routes: Routes::new(&*service),
-            metrics: metrics.grpc(service.methods()),
+            metrics: metrics.get_or_init_grpc(service.methods()),
             service,
         }))
     }
@@ -69,7 +69,7 @@ impl Caller {
         Ok(reply.into_message())
     }
 
-    /// Like [`Caller::call`], but a large reply is encoded only as [`Body::into_chunks`] is consumed.
+    /// Like [`InProcessCaller::call`], but a large reply is encoded only as [`ReplyBody::into_chunks`] is consumed.
     ///
     /// # Errors
     /// The same status that a gRPC client would get.
@@ -78,15 +78,17 @@ impl Caller {
         path: &str,
         context: CallContext,
         message: Bytes,
-    ) -> Result<Body, Status> {
-        let (index, call) = self.find(path, context, |kind| kind == MethodKind::Unary)?;
+    ) -> Result<ReplyBody, Status> {
+        let (index, call) = self.resolve_call(path, context, |kind| kind == MethodKind::Unary)?;
         let deadline = call.deadline;
         let mut call_metrics = CallMetrics::new(&self.0.metrics, index);
-        self.0.metrics.received(index, message.len());
+        self.0.metrics.record_message_received(index, message.len());
         let mut reply = PendingReply::default();
         let sink = ReplySink::new(STREAM, Arc::clone(&reply.completions), deadline, true);
         let service = &*self.0.service;
-        in_turn(service, |turn| service.unary(turn, call, message, sink));
+        run_turn(service, |turn| {
+            service.handle_unary(turn, call, message, sink)
+        });
         let result = tokio::select! {
             biased;
             result = poll_fn(|cx| reply.poll(cx)) => result,
@@ -98,7 +100,7 @@ impl Caller {
             observer(&result);
         }
         let body = result?;
-        self.0.metrics.sent(index, body.written_bytes());
+        self.0.metrics.record_message_sent(index, body.wire_len());
         Ok(body)
     }
 
@@ -106,14 +108,14 @@ impl Caller {
     ///
     /// # Errors
     /// There is no such method.
-    pub fn open(&self, path: &str, context: CallContext) -> Result<StreamingCall, Status> {
-        let (index, call) = self.find(path, context, |kind| kind != MethodKind::Unary)?;
+    pub fn open_stream(&self, path: &str, context: CallContext) -> Result<StreamingCall, Status> {
+        let (index, call) = self.resolve_call(path, context, |kind| kind != MethodKind::Unary)?;
         let (kind, deadline) = (call.method.kind, call.deadline);
-        let output = StreamOutput::new(deadline);
+        let output = StreamReplyReceiver::new(deadline);
         let call_metrics = CallMetrics::new(&self.0.metrics, index);
         let replies = StreamSink::new(Arc::clone(&output.state));
         Ok(StreamingCall {
-            handler: self.0.service.stream(call, replies),
+            handler: self.0.service.start_stream(call, replies),
             callee: Arc::clone(&self.0),
             kind,
             deadline,
@@ -125,7 +127,7 @@ impl Caller {
         })
     }
 
-    fn find(
+    fn resolve_call(
         &self,
         path: &str,
         context: CallContext,
@@ -147,7 +149,7 @@ impl Caller {
     }
 }
 
-impl std::fmt::Debug for Caller {
+impl std::fmt::Debug for InProcessCaller {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Caller").finish_non_exhaustive()
     }
@@ -164,14 +166,14 @@ async fn wait_until(deadline: Option<Instant>) {
 struct CallMetrics {
     metrics: Arc<GrpcMetrics>,
     index: usize,
-    started: Started,
+    started: CallStartTime,
     code: Code,
 }
 
 impl CallMetrics {
     fn new(metrics: &Arc<GrpcMetrics>, index: usize) -> Self {
         Self {
-            started: metrics.started(index),
+            started: metrics.record_call_started(index),
             metrics: Arc::clone(metrics),
             index,
             code: Code::Canceled,
@@ -185,21 +187,25 @@ impl CallMetrics {
 
 impl Drop for CallMetrics {
     fn drop(&mut self) {
-        self.metrics.handled(self.index, self.code, self.started);
+        self.metrics
+            .record_call_finished(self.index, self.code, self.started);
     }
 }
 
 /// A unary call that waits for its reply. Dropping it cancels the call.
 #[derive(Default)]
 struct PendingReply {
-    completions: Arc<Completions>,
+    completions: Arc<CompletionQueue>,
     batch: VecDeque<Completion>,
-    observers: Vec<Observer>,
+    observers: Vec<ReplyObserver>,
 }
 
 impl PendingReply {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Body, Status>> {
-        while self.completions.take(&mut self.batch, cx.waker()) {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<ReplyBody, Status>> {
+        while self
+            .completions
+            .drain_or_register_waker(&mut self.batch, cx.waker())
+        {
             while let Some(completion) = self.batch.pop_front() {
                 match completion {
                     Completion::Reply { result, .. } => return Poll::Ready(result),
@@ -232,11 +238,11 @@ pub enum StreamEvent {
 
 /// A streaming call. Dropping it cancels it.
 pub struct StreamingCall {
-    callee: Arc<Callee>,
+    callee: Arc<RoutedService>,
     handler: Box<dyn RequestStream>,
     kind: MethodKind,
     deadline: Option<Instant>,
-    output: StreamOutput,
+    output: StreamReplyReceiver,
     /// Requests that wait until the service has finished earlier ones.
     requests: VecDeque<Bytes>,
     half_close: HalfClose,
@@ -270,13 +276,13 @@ impl StreamingCall {
     }
 
     /// Half-closes the call: no more requests, but replies still arrive.
-    pub fn finish(&mut self) {
+    pub fn close_send(&mut self) {
         if self.half_close != HalfClose::Open {
             return;
         }
         if self.kind == MethodKind::ServerStream {
             self.half_close = HalfClose::Done;
-            self.failure = Some(Status::without_request());
+            self.failure = Some(Status::missing_request());
             return;
         }
         self.half_close = HalfClose::Pending;
@@ -309,21 +315,21 @@ impl StreamingCall {
                     return Poll::Ready(StreamEvent::Ready);
                 }
             }
-            let next = self.output.state.next();
-            if self.output.state.take_room_returned() {
-                self.handler.room();
+            let next = self.output.state.pop_output();
+            if self.output.state.take_capacity_notification() {
+                self.handler.on_send_capacity();
             }
             match next {
-                Next::Message(body) => {
+                NextStreamOutput::Message(body) => {
                     if let Err(status) = body.check_size() {
                         return Poll::Ready(StreamEvent::End(Err(status)));
                     }
                     let metrics = &self.callee.metrics;
-                    metrics.sent(self.call_metrics.index, body.written_bytes());
+                    metrics.record_message_sent(self.call_metrics.index, body.wire_len());
                     return Poll::Ready(StreamEvent::Reply(body.into_message()));
                 }
-                Next::Finish(result) => return Poll::Ready(StreamEvent::End(result)),
-                Next::Nothing => {}
+                NextStreamOutput::Finish(result) => return Poll::Ready(StreamEvent::End(result)),
+                NextStreamOutput::Nothing => {}
             }
             if !self.output.poll_changed(cx) {
                 return Poll::Pending;
@@ -334,17 +340,18 @@ impl StreamingCall {
     /// Passes waiting requests to the service, as far as it accepts them, and then the half-close.
     fn forward_requests(&mut self) {
         let state = &self.output.state;
-        in_turn(&*self.callee.service, |turn| {
-            while state.takes_requests()
+        run_turn(&*self.callee.service, |turn| {
+            while state.can_accept_request()
                 && let Some(request) = self.requests.pop_front()
             {
                 let metrics = &self.callee.metrics;
-                metrics.received(self.call_metrics.index, request.len());
-                self.handler.message(turn, request, state.credit());
+                metrics.record_message_received(self.call_metrics.index, request.len());
+                self.handler
+                    .on_message(turn, request, state.acquire_request_permit());
             }
             if self.half_close == HalfClose::Pending && self.requests.is_empty() {
                 self.half_close = HalfClose::Done;
-                self.handler.finished(turn);
+                self.handler.on_half_close(turn);
             }
         });
     }
@@ -353,8 +360,8 @@ impl StreamingCall {
 impl Drop for StreamingCall {
     fn drop(&mut self) {
         self.output.close();
-        self.handler.ended_with(self.call_metrics.code);
-        self.handler.closed();
+        self.handler.on_final_status(self.call_metrics.code);
+        self.handler.on_close();
     }
 }
 

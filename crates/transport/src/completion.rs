@@ -14,32 +14,32 @@ use std::task::Waker;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{Body, HttpResponse, Status};
+use super::{HttpResponse, ReplyBody, Status};
 
 /// Deferred wake-ups are flushed at this count, which is enough to keep the workers busy.
-const ASLEEP_MAX: usize = 64;
+const DEFERRED_WAKEUPS_MAX: usize = 64;
 
 /// Tasks to wake when this thread has sent its batch of replies.
 #[derive(Default)]
-struct Asleep {
-    together: bool,
+struct DeferredWakeups {
+    is_deferring: bool,
     wakers: Vec<Waker>,
 }
 
 thread_local! {
-    static DEFERRED: RefCell<Asleep> = RefCell::default();
+    static DEFERRED: RefCell<DeferredWakeups> = RefCell::default();
 }
 
 /// Runs `send_replies` and only then wakes the connections that it sent replies to.
-pub fn together(send_replies: impl FnOnce()) {
-    DEFERRED.with_borrow_mut(|deferred| deferred.together = true);
+pub fn with_deferred_wakeups(send_replies: impl FnOnce()) {
+    DEFERRED.with_borrow_mut(|deferred| deferred.is_deferring = true);
     send_replies();
-    DEFERRED.with_borrow_mut(|deferred| deferred.together = false);
-    wake_asleep();
+    DEFERRED.with_borrow_mut(|deferred| deferred.is_deferring = false);
+    flush_wakeups();
 }
 
 /// Performs the deferred wake-ups now. Call this before slow work.
-pub fn wake_asleep() {
+pub fn flush_wakeups() {
     // Wake outside the borrow: a waker may run arbitrary code.
     let mut wakers = DEFERRED.with_borrow_mut(|deferred| std::mem::take(&mut deferred.wakers));
     wakers.drain(..).for_each(Waker::wake);
@@ -51,9 +51,9 @@ pub fn wake_asleep() {
     });
 }
 
-fn wake(waker: Waker) {
+fn wake_or_defer(waker: Waker) {
     let queued = DEFERRED.with_borrow_mut(|deferred| {
-        if !deferred.together {
+        if !deferred.is_deferring {
             return Err(waker);
         }
         deferred.wakers.push(waker);
@@ -61,28 +61,31 @@ fn wake(waker: Waker) {
     });
     match queued {
         Err(waker) => waker.wake(),
-        Ok(count) if count >= ASLEEP_MAX => wake_asleep(),
+        Ok(count) if count >= DEFERRED_WAKEUPS_MAX => flush_wakeups(),
         Ok(_) => {}
     }
 }
 
 /// A read that the connection's task executes itself.
-pub(super) type Work = Box<dyn FnOnce() -> Result<Body, Status> + Send>;
+pub(super) type ReplyFn = Box<dyn FnOnce() -> Result<ReplyBody, Status> + Send>;
 
 /// Called with the result that the client gets, or dropped if the call is canceled.
-pub(super) type Observer = Box<dyn FnOnce(&Result<Body, Status>) + Send>;
+pub(super) type ReplyObserver = Box<dyn FnOnce(&Result<ReplyBody, Status>) + Send>;
 
 /// A message to a connection's task. `stream` is the HTTP/2 stream ID, which a connection never reuses.
 pub(super) enum Completion {
     /// The reply to a unary call.
     Reply {
         stream: u32,
-        result: Result<Body, Status>,
+        result: Result<ReplyBody, Status>,
     },
     /// A function that produces the reply to a unary call.
-    Run { stream: u32, work: Work },
+    Run { stream: u32, work: ReplyFn },
     /// Registers an observer of a unary call.
-    Observe { stream: u32, observer: Observer },
+    Observe {
+        stream: u32,
+        observer: ReplyObserver,
+    },
     /// Progress of a request that is not gRPC.
     Page { stream: u32, event: PageEvent },
     /// The stream may be able to make progress.
@@ -111,22 +114,22 @@ pub(super) enum PageEvent {
 
 /// The queue of one connection, with the waker of its task.
 #[derive(Default)]
-pub(super) struct Completions {
-    state: Mutex<State>,
+pub(super) struct CompletionQueue {
+    state: Mutex<CompletionQueueState>,
     /// Bytes of replies encoded inline by the connection's task and not yet passed to HTTP/2. Reset only
     /// after the whole queue is drained, so a reply may briefly count twice but is never missed.
-    made_bytes: AtomicUsize,
+    inline_reply_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
-struct State {
+struct CompletionQueueState {
     queue: VecDeque<Completion>,
     waker: Option<Waker>,
     closed: bool,
 }
 
-impl Completions {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl CompletionQueue {
+    fn lock(&self) -> MutexGuard<'_, CompletionQueueState> {
         // Nothing that can panic runs under this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -141,26 +144,26 @@ impl Completions {
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
-            wake(waker);
+            wake_or_defer(waker);
         }
     }
 
-    pub(super) fn made(&self, bytes: usize) {
-        self.made_bytes.fetch_add(bytes, Ordering::Relaxed);
+    pub(super) fn add_inline_reply_bytes(&self, bytes: usize) {
+        self.inline_reply_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn made_bytes(&self) -> usize {
-        self.made_bytes.load(Ordering::Relaxed)
+    pub(super) fn inline_reply_bytes(&self) -> usize {
+        self.inline_reply_bytes.load(Ordering::Relaxed)
     }
 
     /// Call when the replies have reached HTTP/2, which then accounts for them.
-    pub(super) fn reset_made_bytes(&self) {
-        self.made_bytes.store(0, Ordering::Relaxed);
+    pub(super) fn reset_inline_reply_bytes(&self) {
+        self.inline_reply_bytes.store(0, Ordering::Relaxed);
     }
 
     /// Appends the queue to `batch` and clears the waker. Otherwise a task that replies inline would wake
     /// itself and be polled needlessly.
-    pub(super) fn awake(&self, batch: &mut VecDeque<Completion>) {
+    pub(super) fn drain_and_clear_waker(&self, batch: &mut VecDeque<Completion>) {
         let mut state = self.lock();
         // Dropped outside the lock.
         let _waker = state.waker.take();
@@ -174,7 +177,11 @@ impl Completions {
 
     /// Moves the queue into `batch`, which must be empty. If nothing is queued, registers `waker` and returns
     /// `false`.
-    pub(super) fn take(&self, batch: &mut VecDeque<Completion>, waker: &Waker) -> bool {
+    pub(super) fn drain_or_register_waker(
+        &self,
+        batch: &mut VecDeque<Completion>,
+        waker: &Waker,
+    ) -> bool {
         debug_assert!(
             batch.is_empty(),
             "the previous batch must be fully processed"
@@ -213,37 +220,37 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Wake, Waker};
 
-    use super::{Completion, Completions};
+    use super::{Completion, CompletionQueue};
 
     #[derive(Default)]
-    struct Task(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Task {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     #[test]
-    fn a_sleeping_task_is_woken_once_and_one_that_is_awake_never() {
-        let task = Arc::new(Task::default());
+    fn pushes_wake_only_a_sleeping_task_and_only_once() {
+        let task = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&task));
-        let completions = Completions::default();
+        let completions = CompletionQueue::default();
         let mut batch = VecDeque::new();
         let push = |times| {
             (0..times).for_each(|stream| completions.push(Completion::Poll { stream }));
             task.0.swap(0, Ordering::Relaxed)
         };
-        assert!(!completions.take(&mut batch, &waker));
+        assert!(!completions.drain_or_register_waker(&mut batch, &waker));
         assert_eq!(push(3), 1, "a sleeping task is woken once");
-        completions.awake(&mut batch);
+        completions.drain_and_clear_waker(&mut batch);
         assert_eq!(std::mem::take(&mut batch).len(), 3);
         assert_eq!(push(2), 0);
-        assert!(completions.take(&mut batch, &waker));
+        assert!(completions.drain_or_register_waker(&mut batch, &waker));
         assert_eq!(std::mem::take(&mut batch).len(), 2);
-        assert!(!completions.take(&mut batch, &waker));
-        completions.awake(&mut batch);
+        assert!(!completions.drain_or_register_waker(&mut batch, &waker));
+        completions.drain_and_clear_waker(&mut batch);
         assert_eq!(push(2), 0, "a running task is not woken");
-        assert!(completions.take(&mut batch, &waker));
+        assert!(completions.drain_or_register_waker(&mut batch, &waker));
     }
 }

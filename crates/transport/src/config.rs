@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Gate, HttpHandler, Service, TlsServer};
+use super::{HttpHandler, ReadinessGate, Service, TlsServer};
 use kvorum_metrics::Metrics;
 
 /// An address to listen on or connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
+pub enum SocketAddress {
     /// `host:port`; port 0 picks a free port. A wildcard host listens on IPv6 and IPv4.
     Tcp(String),
     /// Path of a socket file. `unix://name:port` means the file `name:port` in the working directory.
@@ -20,15 +20,15 @@ pub enum Address {
 #[derive(Clone)]
 pub struct ListenerConfig {
     /// Where to listen.
-    pub address: Address,
+    pub address: SocketAddress,
     /// Whether this is a client or a peer port.
-    pub side: Side,
+    pub port_role: PortRole,
     /// Sets SO_REUSEPORT, so that several processes share the port.
     pub reuse_port: bool,
     /// TLS configuration, or `None` for plaintext only.
     pub tls: Option<Arc<TlsServer>>,
     /// Accepts plaintext connections even if `tls` is set.
-    pub takes_plain: bool,
+    pub accepts_plaintext: bool,
     /// Serves gRPC. If `None`, HTTP/2 connections are rejected.
     pub service: Option<Arc<dyn Service>>,
     /// Serves HTTP/1. If `None`, HTTP/1 connections are rejected.
@@ -37,7 +37,7 @@ pub struct ListenerConfig {
 
 /// Limits and timers of all connections.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct TransportSettings {
     /// `--max-request-bytes`; a gRPC message may be [`GRPC_OVERHEAD_BYTES`] larger.
     pub max_request_bytes: usize,
     /// `--max-concurrent-streams` per connection. `u32::MAX`: no limit.
@@ -59,23 +59,23 @@ pub struct Settings {
     /// Slower unary calls are logged (`--warning-unary-request-duration`). Zero disables the warning.
     pub warning_unary_duration: Duration,
     /// If set, gRPC calls are held until the gate opens.
-    pub gate: Option<Gate>,
+    pub gate: Option<ReadinessGate>,
     /// Used in log messages.
-    pub side: Side,
+    pub port_role: PortRole,
     /// Call and traffic metrics.
     pub metrics: Arc<Metrics>,
 }
 
 /// Whether a port serves clients or peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum PortRole {
     /// Clients.
     Client,
     /// Other members.
     Peer,
 }
 
-impl Side {
+impl PortRole {
     /// The name used in log messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -94,7 +94,7 @@ pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 /// `server/embed/serve.go` and `server/embed/etcd.go`, `reservedInternalFDNum`.
 pub const RESERVED_DESCRIPTORS: usize = 150;
 
-impl Settings {
+impl TransportSettings {
     /// The defaults of etcd's flags.
     #[must_use]
     pub fn new(metrics: Arc<Metrics>) -> Self {
@@ -110,7 +110,7 @@ impl Settings {
             max_connections: usize::MAX,
             warning_unary_duration: Duration::from_millis(300),
             gate: None,
-            side: Side::Client,
+            port_role: PortRole::Client,
             metrics,
         }
     }

@@ -21,24 +21,24 @@ use bytes::Bytes;
 use tokio::io::ReadBuf;
 use tokio::time::Sleep;
 
-use super::completion::{Completion, Completions, PageEvent, Work};
+use super::completion::{Completion, CompletionQueue, PageEvent, ReplyFn};
 use super::frames::{ErrorCode, PREFACE};
 use super::framing::MessageDecoder;
-use super::head::{self, Head, Refusal};
-use super::http2::{Event, Http2};
-use super::keepalive::Keepalive;
-use super::page_call::{PageCall, Pages};
-use super::pings::PingGuard;
+use super::head::{self, HeaderRejection, ParsedHeaders};
+use super::http2::{Http2Event, Http2Session};
+use super::keepalive::KeepalivePinger;
+use super::page_call::{PageCall, PageTaskSpawner};
+use super::pings::PingRateLimiter;
 use super::routes::Routes;
-use super::service::in_turn;
-use super::socket::Socket;
+use super::service::run_turn;
+use super::socket::AcceptedSocket;
 use super::stream::StreamState;
-use super::stream_call::{Progress, StreamCall, StreamParts};
-use super::unary::{Answering, Gathering};
-use super::{Body, Call as CallHead, Code, GRPC_OVERHEAD_BYTES, MethodKind, Peer};
+use super::stream_call::{Http2StreamingCall, StreamCallProgress, StreamingCallParams};
+use super::unary::{UnaryAwaitingReply, UnaryReceivingRequest};
+use super::{Call as CallHead, Code, GRPC_OVERHEAD_BYTES, MethodKind, RemoteClient, ReplyBody};
 use super::{HttpHandler, HttpResponse};
-use super::{ReplySink, Service, Settings, Status, StreamSink, Turn};
-use kvorum_config::Span;
+use super::{ReplySink, Service, Status, StreamSink, TransportSettings, Turn};
+use kvorum_config::GoDuration;
 use kvorum_metrics::GrpcMetrics;
 
 /// Read requests are deferred while more reply bytes than this wait for the client.
@@ -55,101 +55,103 @@ thread_local! {
 }
 
 /// Shared by all connections of a listener.
-pub(super) struct Shared {
+pub(super) struct GrpcContext {
     pub(super) service: Arc<dyn Service>,
     pub(super) routes: Routes,
-    pub(super) settings: Settings,
+    pub(super) settings: TransportSettings,
     pub(super) metrics: Arc<GrpcMetrics>,
 }
 
-pub(super) enum Call {
+pub(super) enum CallState {
     /// The body of a unary request is still arriving.
-    Gathering(Gathering),
+    ReceivingRequest(UnaryReceivingRequest),
     /// The service is processing a unary request.
-    Answering(Answering),
+    AwaitingReply(UnaryAwaitingReply),
     /// The reply is complete, but part of it is blocked by flow control.
     Draining,
     /// A streaming call.
-    Streaming(Box<StreamCall>),
+    Streaming(Box<Http2StreamingCall>),
     /// A task serves a request that is not gRPC.
     Page(PageCall),
 }
 
-enum Requests {
-    Came,
+enum SocketReadResult {
+    Received,
     /// No data; the waker is registered.
-    None,
+    Pending,
     /// The socket was not read because of backpressure.
-    PutOff,
+    Paused,
     /// End of file or an error.
-    Over,
+    Closed,
 }
 
 /// A future that serves one connection until it closes.
-pub(super) struct Connection {
-    http2: Http2<Call>,
-    socket: Socket,
-    shared: Arc<Shared>,
-    peer: Arc<Peer>,
+pub(super) struct Http2ServerConnection {
+    http2: Http2Session<CallState>,
+    socket: AcceptedSocket,
+    shared: Arc<GrpcContext>,
+    peer: Arc<RemoteClient>,
     /// Serves non-gRPC requests. If `None`, they are rejected.
-    pages: Option<Pages>,
-    completions: Arc<Completions>,
+    pages: Option<PageTaskSpawner>,
+    completions: Arc<CompletionQueue>,
     batch: VecDeque<Completion>,
-    torn: Vec<u8>,
+    partial_frame: Vec<u8>,
     /// Read requests that wait until the client has consumed earlier replies.
-    put_off: VecDeque<(u32, Work)>,
-    abandoned: usize,
+    deferred_reads: VecDeque<(u32, ReplyFn)>,
+    abandoned_calls: usize,
     next_deadline: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
-    keepalive: Keepalive,
-    pings: PingGuard,
+    keepalive: KeepalivePinger,
+    pings: PingRateLimiter,
     /// Data has arrived since `keepalive` was last polled.
-    heard: bool,
+    received_data: bool,
     /// A fatal GOAWAY is queued; nothing may follow it.
-    broken: bool,
+    has_failed: bool,
     /// A compressed request can expand a thousandfold, so the task then yields after every read.
     has_used_gzip: bool,
 }
 
-impl Connection {
+impl Http2ServerConnection {
     /// `first` holds the bytes already read: the whole preface and possibly more.
     pub(super) fn new(
-        socket: Socket,
+        socket: AcceptedSocket,
         first: &Bytes,
-        shared: Arc<Shared>,
-        peer: Arc<Peer>,
+        shared: Arc<GrpcContext>,
+        peer: Arc<RemoteClient>,
         pages: Option<Arc<dyn HttpHandler>>,
     ) -> Self {
         let settings = &shared.settings;
         let mut connection = Self {
-            http2: Http2::new(settings.max_concurrent_streams, pages.is_some()),
+            http2: Http2Session::new(settings.max_concurrent_streams, pages.is_some()),
             socket,
             peer,
-            pages: pages.map(Pages::new),
+            pages: pages.map(PageTaskSpawner::new),
             completions: Arc::default(),
             batch: VecDeque::new(),
-            torn: Vec::new(),
-            put_off: VecDeque::new(),
-            abandoned: 0,
+            partial_frame: Vec::new(),
+            deferred_reads: VecDeque::new(),
+            abandoned_calls: 0,
             next_deadline: None,
             timer: None,
-            keepalive: Keepalive::new(settings),
-            pings: PingGuard::new(settings.keepalive_min_time),
-            heard: false,
-            broken: false,
+            keepalive: KeepalivePinger::new(settings),
+            pings: PingRateLimiter::new(settings.keepalive_min_time),
+            received_data: false,
+            has_failed: false,
             has_used_gzip: false,
             shared,
         };
         let shared = Arc::clone(&connection.shared);
         let rest = &first[PREFACE.len().min(first.len())..];
-        in_turn(&*shared.service, |turn| connection.take(turn, rest));
+        run_turn(&*shared.service, |turn| {
+            connection.receive_bytes(turn, rest)
+        });
         connection
     }
 
     /// Ready once the client's initial SETTINGS frame has arrived or the connection has closed.
-    pub(super) fn poll_opened(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match Pin::new(&mut *self).poll(cx) {
-            Poll::Pending if !self.http2.is_opened() => Poll::Pending,
+            Poll::Pending if !self.http2.has_received_settings() => Poll::Pending,
             _ => Poll::Ready(()),
         }
     }
@@ -160,10 +162,10 @@ impl Connection {
     }
 
     /// Returns the socket so that the caller can close it gracefully.
-    pub(super) fn end(&mut self) -> &mut Socket {
+    pub(super) fn cancel_all_calls(&mut self) -> &mut AcceptedSocket {
         self.completions.close();
         for call in self.http2.take_calls() {
-            count_cancelled(&self.shared.metrics, &call);
+            record_canceled_call(&self.shared.metrics, &call);
         }
         &mut self.socket
     }
@@ -173,81 +175,90 @@ impl Connection {
         self.http2.check_invariants();
     }
 
-    fn take(&mut self, turn: &mut Turn, bytes: &[u8]) {
-        self.heard |= !bytes.is_empty();
-        if self.torn.is_empty() {
-            let rest = self.take_frames(turn, bytes);
-            self.torn.extend_from_slice(rest);
+    fn receive_bytes(&mut self, turn: &mut Turn, bytes: &[u8]) {
+        self.received_data |= !bytes.is_empty();
+        if self.partial_frame.is_empty() {
+            let rest = self.receive_frames(turn, bytes);
+            self.partial_frame.extend_from_slice(rest);
             return;
         }
-        let mut buffered = std::mem::take(&mut self.torn);
+        let mut buffered = std::mem::take(&mut self.partial_frame);
         buffered.extend_from_slice(bytes);
-        let rest = self.take_frames(turn, &buffered).len();
+        let rest = self.receive_frames(turn, &buffered).len();
         if rest > 0 {
             buffered.drain(..buffered.len() - rest);
-            self.torn = buffered;
+            self.partial_frame = buffered;
         }
     }
 
     /// Processes all complete frames and returns the remaining bytes.
-    fn take_frames<'a>(&mut self, turn: &mut Turn, mut bytes: &'a [u8]) -> &'a [u8] {
+    fn receive_frames<'a>(&mut self, turn: &mut Turn, mut bytes: &'a [u8]) -> &'a [u8] {
         let shared = Arc::clone(&self.shared);
-        while !self.broken {
-            match self.http2.next(&mut bytes, &shared.routes) {
-                Ok(Some(event)) => self.event(turn, event),
+        while !self.has_failed {
+            match self.http2.next_event(&mut bytes, &shared.routes) {
+                Ok(Some(event)) => self.handle_event(turn, event),
                 Ok(None) => break,
                 Err(error) => {
                     tracing::debug!("remote-addr" = self.peer.address, reason = ?error.0, "client connection failed");
-                    self.give_up(error.0, b"");
+                    self.fail_with_goaway(error.0, b"");
                 }
             }
         }
         bytes
     }
 
-    fn give_up(&mut self, code: ErrorCode, debug: &[u8]) {
-        self.broken = true;
-        self.http2.give_up(code, debug);
+    fn fail_with_goaway(&mut self, code: ErrorCode, debug: &[u8]) {
+        self.has_failed = true;
+        self.http2.send_goaway(code, debug);
     }
 
-    fn event(&mut self, turn: &mut Turn, event: Event<'_, Call>) {
+    fn handle_event(&mut self, turn: &mut Turn, event: Http2Event<'_, CallState>) {
         match event {
-            Event::Call {
+            Http2Event::Call {
                 stream,
                 head,
                 ended,
-            } => self.begin(turn, stream, head, ended),
-            Event::Data {
+            } => self.start_call(turn, stream, head, ended),
+            Http2Event::Data {
                 stream,
                 data,
                 ended,
-            } => self.data(turn, stream, data, ended),
-            Event::Reset(mut call) => self.cancel(&mut call),
-            Event::Ping => {
-                if self.http2.outbox.take_answered() {
-                    self.pings.forgive();
+            } => self.handle_data(turn, stream, data, ended),
+            Http2Event::Reset(mut call) => self.cancel_call(&mut call),
+            Http2Event::Ping => {
+                if self.http2.outbox.take_wrote_response_flag() {
+                    self.pings.reset_strikes();
                 }
-                if self.pings.ping(Instant::now(), self.http2.has_streams()) {
+                if self
+                    .pings
+                    .record_ping(Instant::now(), self.http2.has_streams())
+                {
                     tracing::warn!(
                         "remote-addr" = self.peer.address,
                         "client pings too often, closing its connection"
                     );
-                    self.give_up(ErrorCode::EnhanceYourCalm, b"too_many_pings");
+                    self.fail_with_goaway(ErrorCode::EnhanceYourCalm, b"too_many_pings");
                 }
             }
         }
     }
 
-    fn begin(&mut self, turn: &mut Turn, stream: u32, head: Arc<Head>, ended: bool) {
+    fn start_call(&mut self, turn: &mut Turn, stream: u32, head: Arc<ParsedHeaders>, ended: bool) {
         let headers = match &*head {
-            Head::Call(headers) => headers,
-            Head::NotGrpc(response) => return self.explain(stream, ended, response),
-            _ => return self.begin_page(stream, head, ended),
+            ParsedHeaders::Call(headers) => headers,
+            ParsedHeaders::NotGrpc(response) => {
+                return self.reject_non_grpc_request(stream, ended, response);
+            }
+            _ => return self.start_page_request(stream, head, ended),
         };
-        let deadline = match head::deadline(headers.timeout) {
+        let deadline = match head::deadline_from_timeout(headers.timeout) {
             Ok(deadline) => deadline,
             Err(status) => {
-                return self.http2.refuse(stream, ended, &Refusal::of_call(status));
+                return self.http2.reject_request(
+                    stream,
+                    ended,
+                    &HeaderRejection::from_status(status),
+                );
             }
         };
         if let Some(deadline) = deadline {
@@ -258,11 +269,16 @@ impl Connection {
         }
         let (index, uses_gzip) = (headers.index, headers.uses_gzip);
         if headers.method.kind == MethodKind::Unary {
-            let started = self.shared.metrics.started(index);
-            let receiving = Gathering::new(head, index, deadline, started);
-            self.open_call(stream, ended, uses_gzip, Call::Gathering(receiving));
+            let started = self.shared.metrics.record_call_started(index);
+            let receiving = UnaryReceivingRequest::new(head, index, deadline, started);
+            self.open_call(
+                stream,
+                ended,
+                uses_gzip,
+                CallState::ReceivingRequest(receiving),
+            );
             if ended {
-                self.data(turn, stream, &[], ended);
+                self.handle_data(turn, stream, &[], ended);
             }
             return;
         }
@@ -272,8 +288,8 @@ impl Connection {
         let handler = self
             .shared
             .service
-            .stream(self.call_head(&head, deadline), sink);
-        let streaming = StreamCall::new(StreamParts {
+            .start_stream(self.build_service_call(&head, deadline), sink);
+        let streaming = Http2StreamingCall::new(StreamingCallParams {
             stream,
             index,
             kind,
@@ -284,56 +300,62 @@ impl Connection {
             decoder: MessageDecoder::new(self.message_bytes_max(), uses_gzip),
             metrics: Arc::clone(&self.shared.metrics),
         });
-        self.open_call(stream, ended, uses_gzip, Call::Draining);
-        self.stream(turn, stream, Box::new(streaming));
+        self.open_call(stream, ended, uses_gzip, CallState::Draining);
+        self.drive_streaming_call(turn, stream, Box::new(streaming));
     }
 
     #[inline]
-    fn open_call(&mut self, stream: u32, ended: bool, uses_gzip: bool, call: Call) {
-        self.http2.open(stream, ended, call);
+    fn open_call(&mut self, stream: u32, ended: bool, uses_gzip: bool, call: CallState) {
+        self.http2.accept_stream(stream, ended, call);
         if uses_gzip {
             self.has_used_gzip = true;
             self.http2.use_gzip(stream);
         }
     }
 
-    fn explain(&mut self, stream: u32, ended: bool, response: &HttpResponse) {
-        if !self.may_make_replies() {
+    fn reject_non_grpc_request(&mut self, stream: u32, ended: bool, response: &HttpResponse) {
+        if !self.has_reply_capacity() {
             return self.http2.refuse_stream(stream);
         }
-        self.http2.open(stream, ended, Call::Draining);
-        drop(self.http2.answer_page(stream, response.clone()));
+        self.http2.accept_stream(stream, ended, CallState::Draining);
+        drop(self.http2.send_page(stream, response.clone()));
     }
 
-    fn begin_page(&mut self, stream: u32, head: Arc<Head>, ended: bool) {
-        let (Some(Head::Page(mut request)), Some(pages)) = (Arc::into_inner(head), &self.pages)
+    fn start_page_request(&mut self, stream: u32, head: Arc<ParsedHeaders>, ended: bool) {
+        let (Some(ParsedHeaders::Page(mut request)), Some(pages)) =
+            (Arc::into_inner(head), &self.pages)
         else {
             return;
         };
-        if self.http2.unsent() > UNSENT_BYTES_MAX {
+        if self.http2.unsent_bytes() > UNSENT_BYTES_MAX {
             return self.http2.refuse_stream(stream);
         }
         request.peer = Arc::clone(&self.peer);
-        match pages.start(stream, request, ended, &self.completions) {
-            Some(page) => self.http2.open(stream, ended, Call::Page(page)),
+        match pages.spawn_request(stream, request, ended, &self.completions) {
+            Some(page) => self
+                .http2
+                .accept_stream(stream, ended, CallState::Page(page)),
             None => self.http2.refuse_stream(stream),
         }
     }
 
-    fn continue_page(&mut self, stream: u32, event: PageEvent) {
+    fn handle_page_event(&mut self, stream: u32, event: PageEvent) {
         match event {
-            PageEvent::Consumed(bytes) => self.http2.release(stream, bytes),
-            PageEvent::Whole(response) => drop(self.http2.answer_page(stream, response)),
-            PageEvent::Head { status, headers } => self.http2.begin_page(stream, status, &headers),
+            PageEvent::Consumed(bytes) => self.http2.release_window(stream, bytes),
+            PageEvent::Whole(response) => drop(self.http2.send_page(stream, response)),
+            PageEvent::Head { status, headers } => {
+                self.http2.send_page_headers(stream, status, &headers)
+            }
             PageEvent::Chunk { data, unsent } => {
-                self.http2.push(stream, Body::bare(data));
+                self.http2
+                    .send_or_buffer(stream, ReplyBody::without_prefix(data));
                 if !self.http2.is_drained(stream)
-                    && let Some(Call::Page(page)) = self.http2.call(stream)
+                    && let Some(CallState::Page(page)) = self.http2.call_mut(stream)
                 {
                     page.unsent_chunk = Some(unsent);
                 }
             }
-            PageEvent::End => drop(self.http2.finish(stream, Ok(()))),
+            PageEvent::End => drop(self.http2.finish_stream(stream, Ok(()))),
         }
     }
 
@@ -344,8 +366,8 @@ impl Connection {
             .saturating_add(GRPC_OVERHEAD_BYTES)
     }
 
-    fn call_head(&self, head: &Head, deadline: Option<Instant>) -> CallHead {
-        let Head::Call(found) = head else {
+    fn build_service_call(&self, head: &ParsedHeaders, deadline: Option<Instant>) -> CallHead {
+        let ParsedHeaders::Call(found) = head else {
             unreachable!("only gRPC requests reach the service");
         };
         CallHead {
@@ -357,122 +379,138 @@ impl Connection {
         }
     }
 
-    fn data(&mut self, turn: &mut Turn, stream: u32, data: &[u8], ended: bool) {
+    fn handle_data(&mut self, turn: &mut Turn, stream: u32, data: &[u8], ended: bool) {
         let message_bytes_max = self.message_bytes_max();
-        let Some(call) = self.http2.call(stream) else {
+        let Some(call) = self.http2.call_mut(stream) else {
             return;
         };
         match call {
-            Call::Gathering(receiving) => {
-                let request = receiving.take(data, ended, message_bytes_max);
-                self.http2.release(stream, data.len());
+            CallState::ReceivingRequest(receiving) => {
+                let request = receiving.receive_data(data, ended, message_bytes_max);
+                self.http2.release_window(stream, data.len());
                 if let Some(request) = request {
-                    self.serve(turn, stream, request);
+                    self.dispatch_unary(turn, stream, request);
                 }
             }
-            Call::Streaming(streaming) => {
-                streaming.take(data, ended);
+            CallState::Streaming(streaming) => {
+                streaming.receive_data(data, ended);
                 self.poll_stream(turn, stream);
             }
-            Call::Page(page) => {
-                if !page.receive(data, ended) {
-                    self.http2.release(stream, data.len());
+            CallState::Page(page) => {
+                if !page.receive_body_data(data, ended) {
+                    self.http2.release_window(stream, data.len());
                 }
             }
             // Discard data that follows a unary request.
-            Call::Answering(_) | Call::Draining => {
-                self.http2.release(stream, data.len());
+            CallState::AwaitingReply(_) | CallState::Draining => {
+                self.http2.release_window(stream, data.len());
             }
         }
     }
 
     /// Passes a unary request to the service, or replies with its decoding error.
-    fn serve(&mut self, turn: &mut Turn, stream: u32, request: Result<Bytes, Status>) {
-        let Some(call) = self.http2.call(stream) else {
+    fn dispatch_unary(&mut self, turn: &mut Turn, stream: u32, request: Result<Bytes, Status>) {
+        let Some(call) = self.http2.call_mut(stream) else {
             return;
         };
-        let Call::Gathering(receiving) = call else {
+        let CallState::ReceivingRequest(receiving) = call else {
             return;
         };
         let message = match request {
             Ok(message) => message,
             Err(status) => {
                 let (index, started) = (receiving.index, receiving.started);
-                return self.answer(stream, index, started, Err(status));
+                return self.send_unary_reply(stream, index, started, Err(status));
             }
         };
-        let awaiting = receiving.answering();
+        let awaiting = receiving.to_awaiting_reply();
         let (head, deadline) = (Arc::clone(&receiving.head), receiving.deadline);
-        self.shared.metrics.received(awaiting.index, message.len());
-        *call = Call::Answering(awaiting);
-        let head = self.call_head(&head, deadline);
-        let has_capacity = self.may_make_replies();
-        let sink = ReplySink::new(stream, Arc::clone(&self.completions), deadline, has_capacity);
-        self.shared.service.unary(turn, head, message, sink);
+        self.shared
+            .metrics
+            .record_message_received(awaiting.index, message.len());
+        *call = CallState::AwaitingReply(awaiting);
+        let head = self.build_service_call(&head, deadline);
+        let has_capacity = self.has_reply_capacity();
+        let sink = ReplySink::new(
+            stream,
+            Arc::clone(&self.completions),
+            deadline,
+            has_capacity,
+        );
+        self.shared.service.handle_unary(turn, head, message, sink);
     }
 
     /// Whether the replies that wait for the client, in the queue or in HTTP/2, are within their limit.
-    fn may_make_replies(&self) -> bool {
-        self.http2.unsent() + self.completions.made_bytes() <= UNSENT_BYTES_MAX
+    fn has_reply_capacity(&self) -> bool {
+        self.http2.unsent_bytes() + self.completions.inline_reply_bytes() <= UNSENT_BYTES_MAX
     }
 
     fn poll_stream(&mut self, turn: &mut Turn, stream: u32) {
-        let Some(call) = self.http2.call(stream) else {
+        let Some(call) = self.http2.call_mut(stream) else {
             return;
         };
-        if let Call::Page(page) = call {
+        if let CallState::Page(page) = call {
             // Pages are polled only when their data has been sent.
             page.unsent_chunk = None;
-        } else if matches!(call, Call::Streaming(_))
-            && let Call::Streaming(streaming) = std::mem::replace(call, Call::Draining)
+        } else if matches!(call, CallState::Streaming(_))
+            && let CallState::Streaming(streaming) = std::mem::replace(call, CallState::Draining)
         {
-            self.stream(turn, stream, streaming);
+            self.drive_streaming_call(turn, stream, streaming);
         }
     }
 
-    fn stream(&mut self, turn: &mut Turn, stream: u32, mut streaming: Box<StreamCall>) {
-        if streaming.poll(turn, &mut self.http2) == Progress::Open
-            && let Some(call) = self.http2.call(stream)
+    fn drive_streaming_call(
+        &mut self,
+        turn: &mut Turn,
+        stream: u32,
+        mut streaming: Box<Http2StreamingCall>,
+    ) {
+        if streaming.poll(turn, &mut self.http2) == StreamCallProgress::Open
+            && let Some(call) = self.http2.call_mut(stream)
         {
-            *call = Call::Streaming(streaming);
+            *call = CallState::Streaming(streaming);
         }
     }
 
-    fn answer(
+    fn send_unary_reply(
         &mut self,
         stream: u32,
         index: usize,
-        started: kvorum_metrics::Started,
-        result: Result<Body, Status>,
+        started: kvorum_metrics::CallStartTime,
+        result: Result<ReplyBody, Status>,
     ) {
         let result = result.and_then(|body| body.check_size().map(|()| body));
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
-        self.shared.metrics.handled(index, code, started);
+        self.shared
+            .metrics
+            .record_call_finished(index, code, started);
         self.warn_if_slow(index, started.elapsed(), &result);
-        if let Some(call) = self.http2.call(stream) {
-            if let Call::Answering(awaiting) = call {
+        if let Some(call) = self.http2.call_mut(stream) {
+            if let CallState::AwaitingReply(awaiting) = call {
                 while let Some(observer) = awaiting.observers.pop() {
                     observer(&result);
                 }
             }
-            *call = Call::Draining;
+            *call = CallState::Draining;
         }
         match result {
-            Err(status) => drop(self.http2.finish(stream, Err(status))),
+            Err(status) => drop(self.http2.finish_stream(stream, Err(status))),
             Ok(body) => {
-                self.shared.metrics.sent(index, body.written_bytes());
-                drop(self.http2.answer(stream, body));
+                self.shared
+                    .metrics
+                    .record_message_sent(index, body.wire_len());
+                drop(self.http2.send_unary_reply(stream, body));
             }
         }
     }
 
     /// Source: etcd v3.7.1 `server/etcdserver/api/v3rpc/interceptor.go`, `logExpensiveRequestStats`.
-    fn warn_if_slow(&self, index: usize, spent: Duration, result: &Result<Body, Status>) {
+    fn warn_if_slow(&self, index: usize, spent: Duration, result: &Result<ReplyBody, Status>) {
         let limit = self.shared.settings.warning_unary_duration;
         if limit.is_zero() || spent <= limit {
             return;
         }
-        let response_bytes = result.as_ref().map_or(0, Body::written_bytes);
+        let response_bytes = result.as_ref().map_or(0, ReplyBody::wire_len);
         self.shared
             .settings
             .metrics
@@ -485,7 +523,7 @@ impl Connection {
                 code: result.as_ref().map_or_else(Status::code, |_| Code::Ok),
             });
         tracing::warn!(
-            "time spent" = %Span::from(spent),
+            "time spent" = %GoDuration::from(spent),
             remote = self.peer.address,
             "response type" = self.shared.service.methods()[index].path,
             "request count" = 1,
@@ -495,53 +533,56 @@ impl Connection {
         );
     }
 
-    fn complete(&mut self, turn: &mut Turn, completion: Completion) {
+    fn handle_completion(&mut self, turn: &mut Turn, completion: Completion) {
         match completion {
-            Completion::Reply { stream, result } => match self.answering(stream) {
-                Some((index, started)) => self.answer(stream, index, started, result),
-                None => self.abandoned = self.abandoned.saturating_sub(1),
+            Completion::Reply { stream, result } => match self.find_awaiting_call(stream) {
+                Some((index, started)) => self.send_unary_reply(stream, index, started, result),
+                None => self.abandoned_calls = self.abandoned_calls.saturating_sub(1),
             },
-            Completion::Run { stream, work } if !self.may_make_replies() => {
-                self.put_off.push_back((stream, work));
+            Completion::Run { stream, work } if !self.has_reply_capacity() => {
+                self.deferred_reads.push_back((stream, work));
             }
-            Completion::Run { stream, work } => self.run(stream, work),
+            Completion::Run { stream, work } => self.run_and_reply(stream, work),
             Completion::Observe { stream, observer } => {
-                if let Some(Call::Answering(awaiting)) = self.http2.call(stream) {
+                if let Some(CallState::AwaitingReply(awaiting)) = self.http2.call_mut(stream) {
                     awaiting.observers.push(observer);
                 }
             }
-            Completion::Page { stream, event } => self.continue_page(stream, event),
+            Completion::Page { stream, event } => self.handle_page_event(stream, event),
             Completion::Poll { stream } => self.poll_stream(turn, stream),
         }
     }
 
-    fn run(&mut self, stream: u32, work: Work) {
-        match self.answering(stream) {
-            Some((index, started)) => self.answer(stream, index, started, work()),
-            None => self.abandoned = self.abandoned.saturating_sub(1),
+    fn run_and_reply(&mut self, stream: u32, work: ReplyFn) {
+        match self.find_awaiting_call(stream) {
+            Some((index, started)) => self.send_unary_reply(stream, index, started, work()),
+            None => self.abandoned_calls = self.abandoned_calls.saturating_sub(1),
         }
     }
 
     /// Returns the method index and start time if the call still awaits its reply.
-    fn answering(&mut self, stream: u32) -> Option<(usize, kvorum_metrics::Started)> {
-        match self.http2.call(stream) {
-            Some(Call::Answering(awaiting)) => Some((awaiting.index, awaiting.started)),
+    fn find_awaiting_call(
+        &mut self,
+        stream: u32,
+    ) -> Option<(usize, kvorum_metrics::CallStartTime)> {
+        match self.http2.call_mut(stream) {
+            Some(CallState::AwaitingReply(awaiting)) => Some((awaiting.index, awaiting.started)),
             _ => None,
         }
     }
 
     /// Handles a stream reset. Streaming calls notify their service when dropped.
-    fn cancel(&mut self, call: &mut Call) {
-        if let Call::Streaming(streaming) = call {
-            streaming.release(&mut self.http2);
+    fn cancel_call(&mut self, call: &mut CallState) {
+        if let CallState::Streaming(streaming) = call {
+            streaming.release_window(&mut self.http2);
         }
-        self.abandoned += usize::from(matches!(call, Call::Answering(_)));
-        count_cancelled(&self.shared.metrics, call);
+        self.abandoned_calls += usize::from(matches!(call, CallState::AwaitingReply(_)));
+        record_canceled_call(&self.shared.metrics, call);
     }
 
     /// Fails the calls whose deadline has passed and updates `next_deadline`.
-    fn expire(&mut self, turn: &mut Turn, now: Instant) {
-        let is_expired = |call: &Call| call.deadline().is_some_and(|deadline| deadline <= now);
+    fn fail_expired_calls(&mut self, turn: &mut Turn, now: Instant) {
+        let is_expired = |call: &CallState| call.deadline().is_some_and(|deadline| deadline <= now);
         let expired: Vec<u32> = self
             .http2
             .calls()
@@ -550,21 +591,21 @@ impl Connection {
             .collect();
         for stream in expired {
             let status = Status::deadline_exceeded();
-            match self.http2.call(stream) {
-                Some(Call::Answering(awaiting)) => {
+            match self.http2.call_mut(stream) {
+                Some(CallState::AwaitingReply(awaiting)) => {
                     let (index, started) = (awaiting.index, awaiting.started);
-                    self.abandoned += 1;
-                    self.answer(stream, index, started, Err(status));
+                    self.abandoned_calls += 1;
+                    self.send_unary_reply(stream, index, started, Err(status));
                 }
-                Some(Call::Gathering(receiving)) => {
+                Some(CallState::ReceivingRequest(receiving)) => {
                     let (index, started) = (receiving.index, receiving.started);
-                    self.answer(stream, index, started, Err(status));
+                    self.send_unary_reply(stream, index, started, Err(status));
                 }
-                Some(Call::Streaming(streaming)) => {
+                Some(CallState::Streaming(streaming)) => {
                     streaming.fail(status);
                     self.poll_stream(turn, stream);
                 }
-                Some(Call::Draining | Call::Page(_)) | None => {}
+                Some(CallState::Draining | CallState::Page(_)) | None => {}
             }
         }
         let deadlines = self.http2.calls().filter_map(|(_, call)| call.deadline());
@@ -586,44 +627,51 @@ impl Connection {
             return false;
         }
         let shared = Arc::clone(&self.shared);
-        in_turn(&*shared.service, |turn| self.expire(turn, Instant::now()));
+        run_turn(&*shared.service, |turn| {
+            self.fail_expired_calls(turn, Instant::now())
+        });
         true
     }
 
     /// Reads from the socket, unless backpressure applies.
-    fn poll_requests(&mut self, cx: &mut Context<'_>) -> Requests {
-        if !self.http2.outbox.has_room() || self.abandoned > ABANDONED_MAX {
-            return Requests::PutOff;
+    fn poll_requests(&mut self, cx: &mut Context<'_>) -> SocketReadResult {
+        if !self.http2.outbox.has_capacity() || self.abandoned_calls > ABANDONED_MAX {
+            return SocketReadResult::Paused;
         }
         READ_BUFFER.with_borrow_mut(|storage| {
             let mut buffer = ReadBuf::new(storage);
             match self.socket.poll_read(cx, &mut buffer) {
-                Poll::Pending => Requests::None,
+                Poll::Pending => SocketReadResult::Pending,
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                     let shared = Arc::clone(&self.shared);
-                    in_turn(&*shared.service, |turn| self.take(turn, buffer.filled()));
-                    Requests::Came
+                    run_turn(&*shared.service, |turn| {
+                        self.receive_bytes(turn, buffer.filled())
+                    });
+                    SocketReadResult::Received
                 }
-                Poll::Ready(_) => Requests::Over,
+                Poll::Ready(_) => SocketReadResult::Closed,
             }
         })
     }
 
     /// Returns whether there were any completions.
-    fn take_completions(&mut self, cx: &mut Context<'_>) -> bool {
+    fn process_completions(&mut self, cx: &mut Context<'_>) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
         let is_whole_queue = batch.is_empty();
-        let more = !is_whole_queue || self.completions.take(&mut batch, cx.waker());
+        let more = !is_whole_queue
+            || self
+                .completions
+                .drain_or_register_waker(&mut batch, cx.waker());
         if more {
             let shared = Arc::clone(&self.shared);
-            in_turn(&*shared.service, |turn| {
+            run_turn(&*shared.service, |turn| {
                 for completion in batch.drain(..) {
-                    self.complete(turn, completion);
+                    self.handle_completion(turn, completion);
                 }
             });
         }
         if is_whole_queue {
-            self.completions.reset_made_bytes();
+            self.completions.reset_inline_reply_bytes();
         }
         self.batch = batch;
         more
@@ -632,11 +680,11 @@ impl Connection {
     /// Writes pending output. `Ready` means that the socket has failed.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
-            self.http2.pump();
-            let drained = self.http2.take_drained();
+            self.http2.fill_outbox();
+            let drained = self.http2.take_drained_streams();
             if !drained.is_empty() {
                 let shared = Arc::clone(&self.shared);
-                in_turn(&*shared.service, |turn| {
+                run_turn(&*shared.service, |turn| {
                     for stream in drained {
                         self.poll_stream(turn, stream);
                     }
@@ -651,7 +699,7 @@ impl Connection {
             }
             match self.socket.poll_write(cx, unwritten) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(bytes)) if bytes > 0 => self.http2.outbox.written(bytes),
+                Poll::Ready(Ok(bytes)) if bytes > 0 => self.http2.outbox.mark_written(bytes),
                 Poll::Ready(_) => return Poll::Ready(()),
             }
         }
@@ -664,35 +712,39 @@ impl Connection {
             let mut progressed = false;
             if !wakeup_registered {
                 match self.poll_requests(cx) {
-                    Requests::Came if self.has_used_gzip => {
+                    SocketReadResult::Received if self.has_used_gzip => {
                         cx.waker().wake_by_ref();
                         wakeup_registered = true;
                     }
-                    Requests::Came => progressed = true,
-                    Requests::None => wakeup_registered = true,
-                    Requests::PutOff => {}
-                    Requests::Over => return Poll::Ready(()),
+                    SocketReadResult::Received => progressed = true,
+                    SocketReadResult::Pending => wakeup_registered = true,
+                    SocketReadResult::Paused => {}
+                    SocketReadResult::Closed => return Poll::Ready(()),
                 }
             }
-            if self.broken {
+            if self.has_failed {
                 return Poll::Ready(());
             }
-            let (received_data, http2) = (std::mem::take(&mut self.heard), &mut self.http2);
-            if self.keepalive.poll(cx, received_data, || http2.ping()).is_ready() {
+            let (received_data, http2) = (std::mem::take(&mut self.received_data), &mut self.http2);
+            if self
+                .keepalive
+                .poll_timeout(cx, received_data, || http2.send_keepalive_ping())
+                .is_ready()
+            {
                 tracing::debug!(
                     "remote-addr" = self.peer.address,
                     "keepalive ping timed out, closing client connection"
                 );
                 return Poll::Ready(());
             }
-            while self.may_make_replies()
-                && let Some((stream, work)) = self.put_off.pop_front()
+            while self.has_reply_capacity()
+                && let Some((stream, work)) = self.deferred_reads.pop_front()
             {
-                self.run(stream, work);
+                self.run_and_reply(stream, work);
             }
-            progressed |= self.take_completions(cx);
+            progressed |= self.process_completions(cx);
             progressed |= self.poll_deadlines(cx);
-            if self.http2.is_finished() {
+            if self.http2.is_shutdown_complete() {
                 return Poll::Ready(());
             }
             if !progressed {
@@ -702,11 +754,11 @@ impl Connection {
     }
 }
 
-impl Call {
+impl CallState {
     fn deadline(&self) -> Option<Instant> {
         match self {
-            Self::Gathering(receiving) => receiving.deadline,
-            Self::Answering(awaiting) => awaiting.deadline,
+            Self::ReceivingRequest(receiving) => receiving.deadline,
+            Self::AwaitingReply(awaiting) => awaiting.deadline,
             Self::Streaming(streaming) => streaming.deadline(),
             // The deadline does not cover the time that the client takes to read the reply.
             Self::Draining | Self::Page(_) => None,
@@ -715,32 +767,32 @@ impl Call {
 }
 
 /// Streaming calls record their own metrics when dropped.
-fn count_cancelled(metrics: &GrpcMetrics, call: &Call) {
+fn record_canceled_call(metrics: &GrpcMetrics, call: &CallState) {
     let (index, started) = match call {
-        Call::Gathering(receiving) => (receiving.index, receiving.started),
-        Call::Answering(awaiting) => (awaiting.index, awaiting.started),
-        Call::Draining | Call::Streaming(_) | Call::Page(_) => return,
+        CallState::ReceivingRequest(receiving) => (receiving.index, receiving.started),
+        CallState::AwaitingReply(awaiting) => (awaiting.index, awaiting.started),
+        CallState::Draining | CallState::Streaming(_) | CallState::Page(_) => return,
     };
-    metrics.handled(index, Code::Canceled, started);
+    metrics.record_call_finished(index, Code::Canceled, started);
 }
 
-impl Future for Connection {
+impl Future for Http2ServerConnection {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
-        this.completions.awake(&mut this.batch);
+        this.completions.drain_and_clear_waker(&mut this.batch);
         loop {
             let turn = self.poll_turn(cx);
-            let could_read = self.http2.outbox.has_room();
+            let could_read = self.http2.outbox.has_capacity();
             // If the connection is ending, output that does not fit the socket buffer is dropped.
             let failed = self.poll_flush(cx);
             if turn.is_ready() || failed.is_ready() {
                 return Poll::Ready(());
             }
             // The flush may have lifted the backpressure on socket reads or deferred reads.
-            let can_resume = !could_read && self.http2.outbox.has_room()
-                || !self.put_off.is_empty() && self.may_make_replies();
+            let can_resume = !could_read && self.http2.outbox.has_capacity()
+                || !self.deferred_reads.is_empty() && self.has_reply_capacity();
             if !can_resume {
                 return Poll::Pending;
             }
@@ -748,8 +800,8 @@ impl Future for Connection {
     }
 }
 
-impl Drop for Connection {
+impl Drop for Http2ServerConnection {
     fn drop(&mut self) {
-        self.end();
+        self.cancel_all_calls();
     }
 }

@@ -12,9 +12,9 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::http_body::OutgoingBody;
-use super::tcp::end_with_host;
-use super::{Address, AnswerBody, HttpBody, Side, TlsClient};
+use super::http_body::HyperBodyAdapter;
+use super::tcp::enable_tcp_keepalive;
+use super::{HttpBody, OutgoingHttpBody, PortRole, SocketAddress, TlsClient};
 
 /// A request to send. `Host` and `Content-Length` (or chunked encoding) are added automatically.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub struct OutgoingRequest {
     /// Header lines.
     pub headers: Vec<(&'static str, String)>,
     /// The body.
-    pub body: AnswerBody,
+    pub body: OutgoingHttpBody,
 }
 
 /// The response to an [`OutgoingRequest`].
@@ -48,7 +48,7 @@ impl IncomingResponse {
 }
 
 /// Returns host and port in the resolver's format. An IPv6 address may include a zone.
-fn destination(address: &str) -> io::Result<(String, u16)> {
+fn split_host_port(address: &str) -> io::Result<(String, u16)> {
     let invalid = |reason| io::Error::new(io::ErrorKind::InvalidInput, reason);
     let authority = Authority::parse(address).map_err(invalid)?;
     let port = authority.port.and_then(|port| port.parse().ok());
@@ -56,7 +56,7 @@ fn destination(address: &str) -> io::Result<(String, u16)> {
     Ok((authority.host.resolvable().to_owned(), port))
 }
 
-async fn connect(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpStream> {
+async fn connect_tcp(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpStream> {
     let Some(source) = source else {
         return TcpStream::connect(to).await;
     };
@@ -81,7 +81,7 @@ async fn connect(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpStrea
 #[derive(Debug)]
 pub struct HttpConnection {
     host: String,
-    sender: SendRequest<OutgoingBody>,
+    sender: SendRequest<HyperBodyAdapter>,
     driver: AbortHandle,
 }
 
@@ -93,7 +93,7 @@ impl HttpConnection {
     /// # Errors
     /// Name resolution, connecting or the handshake fails or times out.
     pub async fn open(
-        address: &Address,
+        address: &SocketAddress,
         source: Option<IpAddr>,
         host: &str,
         limit: Duration,
@@ -101,36 +101,36 @@ impl HttpConnection {
     ) -> io::Result<Self> {
         let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connect timed out");
         match address {
-            Address::Tcp(address) => {
-                let (name, port) = destination(address)?;
-                let stream = timeout(limit, connect((name.as_str(), port), source))
+            SocketAddress::Tcp(address) => {
+                let (name, port) = split_host_port(address)?;
+                let stream = timeout(limit, connect_tcp((name.as_str(), port), source))
                     .await
                     .map_err(timed_out)??;
                 stream.set_nodelay(true)?;
-                end_with_host(&stream, Side::Peer)?;
-                Self::secured(stream, host, tls).await
+                enable_tcp_keepalive(&stream, PortRole::Peer)?;
+                Self::handshake_with_optional_tls(stream, host, tls).await
             }
-            Address::Unix(path) => {
+            SocketAddress::Unix(path) => {
                 let stream = timeout(limit, UnixStream::connect(path))
                     .await
                     .map_err(timed_out)??;
-                Self::secured(stream, host, tls).await
+                Self::handshake_with_optional_tls(stream, host, tls).await
             }
         }
     }
 
-    async fn secured(
+    async fn handshake_with_optional_tls(
         stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
         host: &str,
         tls: Option<(&TlsClient, &str)>,
     ) -> io::Result<Self> {
         match tls {
-            Some((tls, name)) => Self::on(tls.connect(stream, name).await?, host).await,
-            None => Self::on(stream, host).await,
+            Some((tls, name)) => Self::from_stream(tls.connect(stream, name).await?, host).await,
+            None => Self::from_stream(stream, host).await,
         }
     }
 
-    async fn on(
+    async fn from_stream(
         stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
         host: &str,
     ) -> io::Result<Self> {
@@ -166,7 +166,7 @@ impl HttpConnection {
             builder = builder.header(name, value);
         }
         let request = builder
-            .body(OutgoingBody::new(request.body))
+            .body(HyperBodyAdapter::new(request.body))
             .map_err(io::Error::other)?;
         let response = self
             .sender

@@ -81,12 +81,12 @@ impl FrameHeader {
         [a, b, c, self.kind, self.flags, s0, s1, s2, s3]
     }
 
-    pub(super) fn has(self, flag: u8) -> bool {
+    pub(super) fn has_flag(self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 }
 
-pub(super) fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+pub(super) fn write_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     let header = FrameHeader {
         length: payload.len(),
         kind,
@@ -103,7 +103,7 @@ pub(super) fn write_goaway(out: &mut Vec<u8>, last_stream: u32, code: ErrorCode,
     payload.extend_from_slice(&last_stream.to_be_bytes());
     payload.extend_from_slice(&(code as u32).to_be_bytes());
     payload.extend_from_slice(debug);
-    write(out, GOAWAY, 0, 0, &payload);
+    write_frame(out, GOAWAY, 0, 0, &payload);
 }
 
 pub(super) fn write_settings(out: &mut Vec<u8>, parameters: &[(u16, u32)]) {
@@ -112,12 +112,12 @@ pub(super) fn write_settings(out: &mut Vec<u8>, parameters: &[(u16, u32)]) {
         payload.extend_from_slice(&name.to_be_bytes());
         payload.extend_from_slice(&value.to_be_bytes());
     }
-    write(out, SETTINGS, 0, 0, &payload);
+    write_frame(out, SETTINGS, 0, 0, &payload);
 }
 
 /// Returns `None` if the padding is longer than the payload.
-pub(super) fn unpadded(header: FrameHeader, payload: &[u8]) -> Option<&[u8]> {
-    if !header.has(PADDED) {
+pub(super) fn strip_padding(header: FrameHeader, payload: &[u8]) -> Option<&[u8]> {
+    if !header.has_flag(PADDED) {
         return Some(payload);
     }
     let (padding, padded) = payload.split_first()?;

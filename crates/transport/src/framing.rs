@@ -8,7 +8,7 @@ use crate::{arena, gzip};
 
 /// The buffer grows to at most this multiple of the bytes received. That avoids most reallocations for large
 /// messages without trusting the length prefix.
-const ROOM_FACTOR: usize = 16;
+const GROWTH_FACTOR: usize = 16;
 
 /// Splits the data of one call into messages.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) struct MessageDecoder {
     /// The call has announced gzip.
     uses_gzip: bool,
     /// Received bytes that are not decoded yet.
-    gathered: BytesMut,
+    buffer: BytesMut,
 }
 
 impl MessageDecoder {
@@ -26,19 +26,19 @@ impl MessageDecoder {
         Self {
             uses_gzip,
             message_bytes_max,
-            gathered: BytesMut::new(),
+            buffer: BytesMut::new(),
         }
     }
 
     /// Fast path: returns the message if `data` is exactly one uncompressed message.
-    pub(super) fn only_message(data: &[u8], message_bytes_max: usize) -> Option<Bytes> {
+    pub(super) fn decode_single_message(data: &[u8], message_bytes_max: usize) -> Option<Bytes> {
         let (prefix, message) = data.split_first_chunk::<PREFIX_BYTES>()?;
         let length = check_prefix(*prefix, message_bytes_max, false).ok()?;
         (length == message.len()).then(|| arena::copy(message))
     }
 
     pub(super) fn push(&mut self, data: &[u8]) {
-        self.gathered.extend_from_slice(data);
+        self.buffer.extend_from_slice(data);
     }
 
     /// Returns the next message, or `None` if more data is needed.
@@ -46,7 +46,7 @@ impl MessageDecoder {
     /// # Errors
     /// The message is too large, fails to decompress or is not gRPC. The caller must end the call.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let data = &self.gathered;
+        let data = &self.buffer;
         let Some((prefix, _)) = data.split_first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
@@ -54,15 +54,15 @@ impl MessageDecoder {
         let is_compressed = prefix[0] != 0;
         if data.len() - PREFIX_BYTES < length {
             let whole = PREFIX_BYTES + length;
-            if self.gathered.capacity() < whole {
-                let held = self.gathered.len();
-                let wanted = whole.min(held.saturating_mul(ROOM_FACTOR));
-                self.gathered.reserve(wanted.saturating_sub(held));
+            if self.buffer.capacity() < whole {
+                let held = self.buffer.len();
+                let wanted = whole.min(held.saturating_mul(GROWTH_FACTOR));
+                self.buffer.reserve(wanted.saturating_sub(held));
             }
             return Ok(None);
         }
-        self.gathered.advance(PREFIX_BYTES);
-        let message = self.gathered.split_to(length).freeze();
+        self.buffer.advance(PREFIX_BYTES);
+        let message = self.buffer.split_to(length).freeze();
         if is_compressed {
             return gzip::decompress(&message, self.message_bytes_max).map(Some);
         }
@@ -71,8 +71,8 @@ impl MessageDecoder {
 
     /// An incomplete prefix does not count: etcd treats it as a normal end of stream.
     /// Source: grpc-go v1.82.1 `rpc_util.go`, `recvMsg`.
-    pub(super) fn is_torn(&self) -> bool {
-        self.gathered.len() >= PREFIX_BYTES
+    pub(super) fn has_partial_message(&self) -> bool {
+        self.buffer.len() >= PREFIX_BYTES
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use super::MessageDecoder;
 
     /// Feeds `data` in chunks of every size; the result must always be the same.
-    fn check(data: &[u8], expected: &[&str], end: Result<bool, &str>) {
+    fn assert_decodes_to(data: &[u8], expected: &[&str], end: Result<bool, &str>) {
         for size in 1..=data.len() {
             let mut decoder = MessageDecoder::new(10, false);
             let mut messages = Vec::new();
@@ -133,7 +133,7 @@ mod tests {
             assert_eq!(messages, expected, "chunks of {size}");
             match end {
                 Ok(is_partial) => assert_eq!(
-                    (failure, decoder.is_torn()),
+                    (failure, decoder.has_partial_message()),
                     (None, is_partial),
                     "chunks of {size}"
                 ),
@@ -143,22 +143,22 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_out_whole_however_the_data_is_cut() {
-        check(b"\0\0\0\0\x03foo", &["foo"], Ok(false));
-        check(b"\0\0\0\0\0\0\0\0\0\0", &["", ""], Ok(false));
-        check(
+    fn decoding_is_independent_of_chunk_size() {
+        assert_decodes_to(b"\0\0\0\0\x03foo", &["foo"], Ok(false));
+        assert_decodes_to(b"\0\0\0\0\0\0\0\0\0\0", &["", ""], Ok(false));
+        assert_decodes_to(
             b"\0\0\0\0\x0a0123456789\0\0\0\0\x01x",
             &["0123456789", "x"],
             Ok(false),
         );
-        check(b"\0\0\0\0\x03foo\0\0\0", &["foo"], Ok(false));
-        check(b"\0\0\0\0", &[], Ok(false));
-        check(b"\0\0\0\0\x01", &[], Ok(true));
-        check(b"\0\0\0\0\x05fo", &[], Ok(true));
+        assert_decodes_to(b"\0\0\0\0\x03foo\0\0\0", &["foo"], Ok(false));
+        assert_decodes_to(b"\0\0\0\0", &[], Ok(false));
+        assert_decodes_to(b"\0\0\0\0\x01", &[], Ok(true));
+        assert_decodes_to(b"\0\0\0\0\x05fo", &[], Ok(true));
     }
 
     #[test]
-    fn a_call_of_one_message_is_read_at_once() {
+    fn fast_path_accepts_exactly_one_uncompressed_message() {
         let cases: &[(&[u8], Option<&[u8]>)] = &[
             (b"\0\0\0\0\x03foo", Some(b"foo")),
             (b"\0\0\0\0\0", Some(b"")),
@@ -169,12 +169,15 @@ mod tests {
             (b"\0\0", None),
         ];
         for (data, expected) in cases {
-            assert_eq!(MessageDecoder::only_message(data, 10).as_deref(), *expected);
+            assert_eq!(
+                MessageDecoder::decode_single_message(data, 10).as_deref(),
+                *expected
+            );
         }
     }
 
     #[test]
-    fn bad_prefixes_are_refused_before_their_message() {
+    fn invalid_length_prefix_is_rejected_immediately() {
         let cases: &[(&[u8], &str)] = &[
             (
                 b"\0\0\0\0\x0b",
@@ -194,7 +197,7 @@ mod tests {
             ),
         ];
         for (data, text) in cases {
-            check(data, &[], Err(text));
+            assert_decodes_to(data, &[], Err(text));
         }
     }
 }

@@ -11,15 +11,21 @@ use kvorum_metrics::Metrics;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 
-use crate::connection::{Connection, Shared};
+use crate::connection::{GrpcContext, Http2ServerConnection};
 use crate::frames::{self, FrameHeader, PAYLOAD_BYTES_MAX, PREFACE};
 use crate::framing::MessageDecoder;
-use crate::hpack::{self, Decoder};
+use crate::hpack::{self, HpackDecoder};
 use crate::routes::Routes;
-use crate::socket::{Rewound, Socket};
-use crate::{Body, Call, Credit, HttpBody, HttpExchange, HttpHandler, HttpReply, HttpRequest};
-use crate::{Method, MethodKind, Peer, ReplySink, RequestStream, Service, Settings, StreamSink};
-use crate::{Turn, answers, sniff};
+use crate::socket::{AcceptedSocket, RewoundSocket};
+use crate::{
+    Call, HttpBody, HttpHandler, HttpRequest, HttpResponseFuture, ReplyBody, RequestPermit,
+    StreamingResponseFuture,
+};
+use crate::{
+    GrpcMethod, MethodKind, RemoteClient, ReplySink, RequestStream, Service, StreamSink,
+    TransportSettings,
+};
+use crate::{Turn, http_responses, sniff};
 
 /// Limit for messages, bodies and header lists, small enough for fuzz inputs to reach.
 const BYTES_MAX: usize = 4096;
@@ -27,30 +33,30 @@ const BYTES_MAX: usize = 4096;
 /// Inputs arrive in chunks of this size, which splits most frames.
 const CHUNK_BYTES: usize = 61;
 
-static SHARED: LazyLock<Arc<Shared>> = LazyLock::new(|| {
+static SHARED: LazyLock<Arc<GrpcContext>> = LazyLock::new(|| {
     let metrics = Arc::new(Metrics::new(false));
-    Arc::new(Shared {
-        service: Arc::new(Echo),
-        routes: Routes::new(&Echo),
-        metrics: metrics.grpc(Echo.methods()),
-        settings: Settings::new(metrics),
+    Arc::new(GrpcContext {
+        service: Arc::new(FuzzEchoService),
+        routes: Routes::new(&FuzzEchoService),
+        metrics: metrics.get_or_init_grpc(FuzzEchoService.methods()),
+        settings: TransportSettings::new(metrics),
     })
 });
 
 /// An HTTP/1 connection: the server answers with HTTP or not at all.
-pub fn http1(bytes: &[u8]) -> bool {
-    sniff::judge(bytes);
-    let output = converse(bytes, async |socket| {
-        let io = Rewound {
+pub fn fuzz_http1(bytes: &[u8]) -> bool {
+    sniff::classify_first_bytes(bytes);
+    let output = run_connection_with_input(bytes, async |socket| {
+        let io = RewoundSocket {
             first: Bytes::new(),
             socket,
         };
         let (_running, stop) = watch::channel(false);
-        crate::http1::serve(
+        crate::http1::serve_connection(
             io,
             false,
             Arc::default(),
-            Arc::new(Echo),
+            Arc::new(FuzzEchoService),
             SHARED.settings.header_timeout,
             stop,
         )
@@ -62,19 +68,19 @@ pub fn http1(bytes: &[u8]) -> bool {
 
 /// An HTTP/2 connection after its preface, with pages and the methods `/f/Unary` and `/f/Bidi`: the invariants hold, and
 /// the server writes only whole frames and valid header blocks.
-pub fn http2(bytes: &[u8]) -> bool {
-    let output = converse(bytes, async |socket| {
-        let peer = Arc::new(Peer {
+pub fn fuzz_http2(bytes: &[u8]) -> bool {
+    let output = run_connection_with_input(bytes, async |socket| {
+        let peer = Arc::new(RemoteClient {
             address: String::new(),
             certificate_name: None,
         });
         let (first, shared) = (Bytes::from_static(PREFACE), Arc::clone(&SHARED));
-        let mut connection = pin!(Connection::new(
+        let mut connection = pin!(Http2ServerConnection::new(
             socket,
             &first,
             shared,
             peer,
-            Some(Arc::new(Echo))
+            Some(Arc::new(FuzzEchoService))
         ));
         poll_fn(|cx| {
             let progress = connection.as_mut().poll(cx);
@@ -84,14 +90,14 @@ pub fn http2(bytes: &[u8]) -> bool {
         .await;
     });
     let (mut rest, mut block) = (&output[..], Vec::new());
-    let mut decoder = Decoder::new(usize::MAX);
+    let mut decoder = HpackDecoder::new(usize::MAX);
     let mut has_answered = false;
     while let Some((header, tail)) = rest.split_first_chunk() {
         let header = FrameHeader::parse(*header);
         assert!(header.length <= PAYLOAD_BYTES_MAX);
         if matches!(header.kind, frames::HEADERS | frames::CONTINUATION) {
             block.extend_from_slice(&tail[..header.length]);
-            if header.has(frames::END_HEADERS) {
+            if header.has_flag(frames::END_HEADERS) {
                 assert!(decoder.decode(&std::mem::take(&mut block)).is_ok());
             }
         }
@@ -103,8 +109,8 @@ pub fn http2(bytes: &[u8]) -> bool {
 }
 
 /// A header block: its fields stay within the limit and survive a round trip.
-pub fn header_block(bytes: &[u8]) -> bool {
-    let mut decoder = Decoder::new(BYTES_MAX);
+pub fn fuzz_header_block(bytes: &[u8]) -> bool {
+    let mut decoder = HpackDecoder::new(BYTES_MAX);
     // The second pass starts with the table that the first has filled.
     let Ok(fields) = decoder.decode(bytes).and_then(|_| decoder.decode(bytes)) else {
         return false;
@@ -125,7 +131,7 @@ pub fn header_block(bytes: &[u8]) -> bool {
 
 /// The data of a gRPC call with gzip: messages stay within the limit and do not depend on how the data is split.
 /// Returns the messages.
-pub fn messages(bytes: &[u8]) -> Vec<Bytes> {
+pub fn fuzz_grpc_messages(bytes: &[u8]) -> Vec<Bytes> {
     let read = |chunk_bytes| {
         let mut decoder = MessageDecoder::new(BYTES_MAX, true);
         let mut messages = Vec::new();
@@ -141,93 +147,95 @@ pub fn messages(bytes: &[u8]) -> Vec<Bytes> {
     };
     let whole = read(usize::MAX);
     assert_eq!(whole, read(3));
-    if let Some(only) = MessageDecoder::only_message(bytes, BYTES_MAX) {
+    if let Some(only) = MessageDecoder::decode_single_message(bytes, BYTES_MAX) {
         assert_eq!(whole.0, [only]);
     }
     whole.0
 }
 
 /// Sends `input` to a connection on this thread, and returns everything that it writes.
-fn converse(input: &[u8], serve: impl AsyncFnOnce(Socket)) -> Vec<u8> {
+fn run_connection_with_input(input: &[u8], serve: impl AsyncFnOnce(AcceptedSocket)) -> Vec<u8> {
     /// Extra turns after the last chunk, for replies from other tasks.
     const IDLE_TURNS: usize = 4;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    runtime.expect("failed to start the runtime").block_on(async {
-        let (client, server) = UnixStream::pair().expect("failed to create a socket pair");
-        let mut serving = pin!(serve(Socket::Unix(server)));
-        let mut output = Vec::new();
-        for chunk in input.chunks(CHUNK_BYTES).chain([&[][..]; IDLE_TURNS]) {
-            // Fails only if the server has stopped reading.
-            let _ = rustix::io::write(&client, chunk);
-            tokio::task::yield_now().await;
-            let progress = poll_fn(|cx| Poll::Ready(serving.as_mut().poll(cx))).await;
-            let mut buffer = [0; BYTES_MAX];
-            while let Ok(length @ 1..) = rustix::io::read(&client, &mut buffer) {
-                output.extend_from_slice(&buffer[..length]);
+    runtime
+        .expect("failed to start the runtime")
+        .block_on(async {
+            let (client, server) = UnixStream::pair().expect("failed to create a socket pair");
+            let mut serving = pin!(serve(AcceptedSocket::Unix(server)));
+            let mut output = Vec::new();
+            for chunk in input.chunks(CHUNK_BYTES).chain([&[][..]; IDLE_TURNS]) {
+                // Fails only if the server has stopped reading.
+                let _ = rustix::io::write(&client, chunk);
+                tokio::task::yield_now().await;
+                let progress = poll_fn(|cx| Poll::Ready(serving.as_mut().poll(cx))).await;
+                let mut buffer = [0; BYTES_MAX];
+                while let Ok(length @ 1..) = rustix::io::read(&client, &mut buffer) {
+                    output.extend_from_slice(&buffer[..length]);
+                }
+                if progress.is_ready() {
+                    break;
+                }
             }
-            if progress.is_ready() {
-                break;
-            }
-        }
-        output
-    })
+            output
+        })
 }
 
 /// Answers calls with their messages, and pages with their path.
-struct Echo;
+struct FuzzEchoService;
 
-impl Service for Echo {
-    fn methods(&self) -> &[Method] {
+impl Service for FuzzEchoService {
+    fn methods(&self) -> &[GrpcMethod] {
         &[
-            Method {
+            GrpcMethod {
                 path: "/f/Unary",
                 kind: MethodKind::Unary,
             },
-            Method {
+            GrpcMethod {
                 path: "/f/Bidi",
                 kind: MethodKind::Bidi,
             },
         ]
     }
 
-    fn unary(&self, _turn: &mut Turn, _call: Call, message: Bytes, reply: ReplySink) {
-        reply.send(Ok(Body::from_encoded(message)));
+    fn handle_unary(&self, _turn: &mut Turn, _call: Call, message: Bytes, reply: ReplySink) {
+        reply.send(Ok(ReplyBody::from_encoded(message)));
     }
 
-    fn stream(&self, _call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
-        Box::new(EchoStream(replies))
+    fn start_stream(&self, _call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
+        Box::new(FuzzEchoStream(replies))
     }
 }
 
-impl HttpHandler for Echo {
-    fn handle(&self, request: HttpRequest) -> HttpReply {
-        Box::pin(async { answers::text(request.path) })
+impl HttpHandler for FuzzEchoService {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
+        Box::pin(async { http_responses::ok_text(request.path) })
     }
 
-    fn exchange(&self, request: HttpRequest, body: HttpBody) -> HttpExchange {
+    fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
         Box::pin(async {
-            match body.whole(BYTES_MAX).await {
-                Ok(_) => answers::text(request.path).into(),
-                Err(_) => answers::error(400, "bad body").into(),
+            match body.read_to_end(BYTES_MAX).await {
+                Ok(_) => http_responses::ok_text(request.path).into(),
+                Err(_) => http_responses::error(400, "bad body").into(),
             }
         })
     }
 }
 
-struct EchoStream(StreamSink);
+struct FuzzEchoStream(StreamSink);
 
-impl RequestStream for EchoStream {
-    fn message(&mut self, _turn: &mut Turn, message: Bytes, _credit: Credit) {
-        self.0.send(Body::from_encoded(message));
+impl RequestStream for FuzzEchoStream {
+    fn on_message(&mut self, _turn: &mut Turn, message: Bytes, _credit: RequestPermit) {
+        self.0.send(ReplyBody::from_encoded(message));
     }
 
-    fn finished(&mut self, _turn: &mut Turn) {
+    fn on_half_close(&mut self, _turn: &mut Turn) {
         self.0.finish(Ok(()));
     }
 
-    fn room(&mut self) {}
+    fn on_send_capacity(&mut self) {}
 
-    fn closed(&mut self) {}
+    fn on_close(&mut self) {}
 }

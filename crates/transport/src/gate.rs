@@ -13,9 +13,10 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::service::in_turn;
+use super::service::run_turn;
 use super::{
-    Call, Code, Credit, Method, ReplySink, RequestStream, Service, Status, StreamSink, Turn,
+    Call, Code, GrpcMethod, ReplySink, RequestPermit, RequestStream, Service, Status, StreamSink,
+    Turn,
 };
 
 /// How long a new connection waits for the gate before its HTTP/2 handshake proceeds.
@@ -26,19 +27,19 @@ const CALL_WAIT: Duration = Duration::from_secs(1);
 
 /// Official clients retry a write only after exactly this error, which guarantees that it was not executed.
 /// Source: etcd v3.7.1 `client/v3/retry.go`, `isSafeRetryMutableRPC`.
-const REFUSAL: &str = "there is no connection available";
+const NOT_READY_MESSAGE: &str = "there is no connection available";
 
-/// Holds back gRPC calls until [`Gate::open`]. Clones share their state.
+/// Holds back gRPC calls until [`ReadinessGate::open`]. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct Gate(Arc<State>);
+pub struct ReadinessGate(Arc<GateState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct GateState {
     is_open: AtomicBool,
     opened: Notify,
 }
 
-impl Gate {
+impl ReadinessGate {
     /// Lets all calls through from now on.
     pub fn open(&self) {
         self.0.is_open.store(true, Ordering::Release);
@@ -47,9 +48,9 @@ impl Gate {
 
     /// Puts a service behind this gate.
     #[must_use]
-    pub fn guard(&self, service: Arc<dyn Service>) -> Arc<dyn Service> {
+    pub fn wrap_service(&self, service: Arc<dyn Service>) -> Arc<dyn Service> {
         let gate = self.clone();
-        Arc::new(Gated { service, gate })
+        Arc::new(GatedService { service, gate })
     }
 
     /// Whether calls are let through.
@@ -59,42 +60,44 @@ impl Gate {
     }
 
     /// Waits until the gate is open; false if it still is not after `limit`.
-    async fn opens_within(&self, limit: Duration) -> bool {
+    async fn wait_until_open(&self, limit: Duration) -> bool {
         let opened = self.0.opened.notified();
         // Check the flag after creating the future, so that no notification is missed.
         self.is_open() || timeout(limit, opened).await.is_ok()
     }
 
     /// Returns whether the gate opened in time.
-    pub(super) async fn opens_for_connection(&self) -> bool {
-        self.opens_within(CONNECTION_WAIT).await
+    pub(super) async fn delay_connection_until_open(&self) -> bool {
+        self.wait_until_open(CONNECTION_WAIT).await
     }
 }
 
-struct Gated {
+struct GatedService {
     service: Arc<dyn Service>,
-    gate: Gate,
+    gate: ReadinessGate,
 }
 
-fn refusal() -> Status {
-    Status::new(Code::Unavailable, REFUSAL)
+fn not_ready_error() -> Status {
+    Status::new(Code::Unavailable, NOT_READY_MESSAGE)
 }
 
-impl Service for Gated {
-    fn methods(&self) -> &[Method] {
+impl Service for GatedService {
+    fn methods(&self) -> &[GrpcMethod] {
         self.service.methods()
     }
 
-    fn unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
+    fn handle_unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
         if self.gate.is_open() {
-            return self.service.unary(turn, call, message, reply);
+            return self.service.handle_unary(turn, call, message, reply);
         }
         let (service, gate) = (Arc::clone(&self.service), self.gate.clone());
         tokio::spawn(async move {
-            if !gate.opens_within(CALL_WAIT).await {
-                return reply.send(Err(refusal()));
+            if !gate.wait_until_open(CALL_WAIT).await {
+                return reply.send(Err(not_ready_error()));
             }
-            in_turn(&*service, |turn| service.unary(turn, call, message, reply));
+            run_turn(&*service, |turn| {
+                service.handle_unary(turn, call, message, reply)
+            });
         });
     }
 
@@ -102,26 +105,26 @@ impl Service for Gated {
         self.service.end_turn(turn);
     }
 
-    fn stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
+    fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
         if self.gate.is_open() {
-            return self.service.stream(call, replies);
+            return self.service.start_stream(call, replies);
         }
         let gate = self.gate.clone();
         tokio::spawn(async move {
             // A stream cannot be passed on later, but after this wait the client's retry may succeed.
-            gate.opens_within(CALL_WAIT).await;
-            replies.finish(Err(refusal()));
+            gate.wait_until_open(CALL_WAIT).await;
+            replies.finish(Err(not_ready_error()));
         });
-        Box::new(Refused)
+        Box::new(RejectedStream)
     }
 }
 
 /// Discards all requests.
-struct Refused;
+struct RejectedStream;
 
-impl RequestStream for Refused {
-    fn message(&mut self, _turn: &mut Turn, _message: Bytes, _credit: Credit) {}
-    fn finished(&mut self, _turn: &mut Turn) {}
-    fn room(&mut self) {}
-    fn closed(&mut self) {}
+impl RequestStream for RejectedStream {
+    fn on_message(&mut self, _turn: &mut Turn, _message: Bytes, _credit: RequestPermit) {}
+    fn on_half_close(&mut self, _turn: &mut Turn) {}
+    fn on_send_capacity(&mut self) {}
+    fn on_close(&mut self) {}
 }

@@ -37,7 +37,7 @@ pub(crate) fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Stat
 
 /// Compresses a page if the request accepts gzip.
 #[must_use]
-pub fn if_accepted(request: &HttpRequest, mut response: HttpResponse) -> HttpResponse {
+pub fn compress_if_accepted(request: &HttpRequest, mut response: HttpResponse) -> HttpResponse {
     if request.header("accept-encoding").is_some_and(accepts_gzip) {
         response.body = compress(&response.body).into();
         response
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn gzip_needs_a_weight_above_zero() {
+    fn accept_encoding_requires_nonzero_gzip_weight() {
         for header in ["gzip", "br, GZIP", "identity;q=0.1, gzip ; q=0.5"] {
             assert!(accepts_gzip(header), "{header}");
         }

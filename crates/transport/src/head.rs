@@ -8,10 +8,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::hpack::Fields;
-use super::metadata::{self, MalformedBinary};
+use super::hpack::HeaderList;
+use super::metadata::{self, MalformedBinaryHeader};
 use super::routes::Routes;
-use super::{Code, HttpRequest, HttpResponse, Metadata, Method, Status, answers};
+use super::{Code, GrpcMethod, HttpRequest, HttpResponse, Metadata, Status, http_responses};
 
 /// Digits of a timeout before its unit.
 const TIMEOUT_DIGITS_MAX: usize = 8;
@@ -24,7 +24,7 @@ const METHOD_NOT_ALLOWED: u16 = 405;
 const UNSUPPORTED_MEDIA_TYPE: u16 = 415;
 
 /// Forbidden in HTTP/2. Source: RFC 9113, section 8.2.2.
-const OF_CONNECTIONS: [&[u8]; 5] = [
+const CONNECTION_SPECIFIC_HEADERS: [&[u8]; 5] = [
     b"connection",
     b"proxy-connection",
     b"keep-alive",
@@ -34,20 +34,20 @@ const OF_CONNECTIONS: [&[u8]; 5] = [
 
 /// The result of parsing a request's headers.
 #[derive(Debug)]
-pub(super) enum Head {
+pub(super) enum ParsedHeaders {
     /// Invalid HTTP/2.
     Malformed,
     TooLarge,
     /// Valid HTTP/2, but not an acceptable gRPC call.
-    Refused(Refusal),
-    Call(CallHead),
+    Rejected(HeaderRejection),
+    Call(GrpcCallHeaders),
     /// A request for a page, on a connection that serves pages.
     Page(HttpRequest),
     /// A request for a page on a gRPC-only connection, with the error response.
     NotGrpc(HttpResponse),
 }
 
-impl Head {
+impl ParsedHeaders {
     /// Whether this is a call whose messages may be compressed.
     pub(super) fn uses_gzip(&self) -> bool {
         matches!(self, Self::Call(call) if call.uses_gzip)
@@ -55,9 +55,9 @@ impl Head {
 }
 
 #[derive(Debug)]
-pub(super) struct CallHead {
+pub(super) struct GrpcCallHeaders {
     pub(super) index: usize,
-    pub(super) method: Method,
+    pub(super) method: GrpcMethod,
     /// From `grpc-timeout`.
     pub(super) timeout: Option<Duration>,
     pub(super) metadata: Metadata,
@@ -66,14 +66,14 @@ pub(super) struct CallHead {
 
 /// The error for a request that is rejected because of its headers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct HeaderRejection {
     pub(super) http_status: u16,
     pub(super) status: Status,
 }
 
-impl Refusal {
+impl HeaderRejection {
     /// Uses HTTP status 200, so gRPC clients see an ordinary failed call.
-    pub(super) fn of_call(status: Status) -> Self {
+    pub(super) fn from_status(status: Status) -> Self {
         Self {
             http_status: OK,
             status,
@@ -89,20 +89,20 @@ impl Refusal {
 }
 
 /// Reads the headers of a request. With `has_pages`, requests that are not gRPC are accepted as pages.
-pub(super) fn read(fields: Fields, routes: &Routes, has_pages: bool) -> Head {
+pub(super) fn parse_headers(fields: HeaderList, routes: &Routes, has_pages: bool) -> ParsedHeaders {
     if fields.too_large {
-        return Head::TooLarge;
+        return ParsedHeaders::TooLarge;
     }
-    let Some(parts) = Parts::new(fields) else {
-        return Head::Malformed;
+    let Some(parts) = RequestHeaders::new(fields) else {
+        return ParsedHeaders::Malformed;
     };
     if has_pages && !is_grpc(parts.content_type()) {
-        return Head::Page(parts.into_page());
+        return ParsedHeaders::Page(parts.into_http_request());
     }
-    let call = check(&parts).and_then(|timeout| {
+    let call = validate_grpc_headers(&parts).and_then(|timeout| {
         let found = routes.find(&String::from_utf8_lossy(&parts.path));
-        let (index, method) = found.map_err(Refusal::of_call)?;
-        Ok(CallHead {
+        let (index, method) = found.map_err(HeaderRejection::from_status)?;
+        Ok(GrpcCallHeaders {
             uses_gzip: check_encoding(&parts.metadata)?,
             index,
             method,
@@ -111,19 +111,19 @@ pub(super) fn read(fields: Fields, routes: &Routes, has_pages: bool) -> Head {
         })
     });
     match call {
-        Ok(call) => Head::Call(call),
+        Ok(call) => ParsedHeaders::Call(call),
         Err(refusal) if parts.method != b"HEAD" && parts.content_type().is_empty() => {
-            Head::NotGrpc(explanation(&refusal))
+            ParsedHeaders::NotGrpc(grpc_only_error_page(&refusal))
         }
-        Err(refusal) => Head::Refused(refusal),
+        Err(refusal) => ParsedHeaders::Rejected(refusal),
     }
 }
 
 /// Includes a body, because tools like `curl` do not show the gRPC status.
-fn explanation(refusal: &Refusal) -> HttpResponse {
+fn grpc_only_error_page(refusal: &HeaderRejection) -> HttpResponse {
     let text =
         "this connection serves only gRPC; pages need HTTP/1.1 or TLS, on a port that serves HTTP";
-    let mut response = answers::error(refusal.http_status, text);
+    let mut response = http_responses::error(refusal.http_status, text);
     response.headers.extend([
         ("grpc-status", refusal.status.code().number().to_string()),
         (
@@ -135,7 +135,7 @@ fn explanation(refusal: &Refusal) -> HttpResponse {
 }
 
 /// The first `content-length` of a request, if it is a number.
-pub(super) fn content_length(fields: &Fields) -> Option<u64> {
+pub(super) fn content_length(fields: &HeaderList) -> Option<u64> {
     let (_, value) = fields
         .list
         .iter()
@@ -149,36 +149,35 @@ fn parse_length(value: &[u8]) -> Option<u64> {
 }
 
 /// Whether the fields are valid as trailers, which excludes pseudo-headers.
-pub(super) fn are_trailers(fields: &Fields) -> bool {
-    fields
-        .list
-        .iter()
-        .all(|(name, value)| metadata::is_name(name) && metadata::is_value(value))
+pub(super) fn are_valid_trailers(fields: &HeaderList) -> bool {
+    fields.list.iter().all(|(name, value)| {
+        metadata::is_valid_header_name(name) && metadata::is_valid_header_value(value)
+    })
 }
 
 /// Pseudo-headers and metadata. The authority is not validated: etcdctl 3.4 sends a URL, 3.5.0 clients send
 /// `#initially=[...]`, and Unix socket clients send a path.
-struct Parts {
+struct RequestHeaders {
     method: Vec<u8>,
     path: Vec<u8>,
     authority: Option<Vec<u8>>,
     metadata: Metadata,
 }
 
-impl Parts {
+impl RequestHeaders {
     /// Returns `None` if the headers are malformed. Source: RFC 9113, section 8.
-    fn new(fields: Fields) -> Option<Self> {
+    fn new(fields: HeaderList) -> Option<Self> {
         let (mut method, mut path, mut scheme, mut authority) = (None, None, None, None);
         let mut regular = 0;
         let length = content_length(&fields);
         for (name, value) in &fields.list {
-            if !metadata::is_value(value) {
+            if !metadata::is_valid_header_value(value) {
                 return None;
             }
             if name.first() != Some(&b':') {
                 regular += 1;
-                if !metadata::is_name(name)
-                    || OF_CONNECTIONS.contains(&&name[..])
+                if !metadata::is_valid_header_name(name)
+                    || CONNECTION_SPECIFIC_HEADERS.contains(&&name[..])
                     || (name == "te" && value != "trailers")
                     || (name == "content-length" && parse_length(value)? != length?)
                 {
@@ -208,10 +207,10 @@ impl Parts {
     }
 
     fn content_type(&self) -> &[u8] {
-        self.metadata.bytes("content-type").unwrap_or_default()
+        self.metadata.get_bytes("content-type").unwrap_or_default()
     }
 
-    fn into_page(self) -> HttpRequest {
+    fn into_http_request(self) -> HttpRequest {
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let target = text(self.path);
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
@@ -233,20 +232,20 @@ impl Parts {
 ///
 /// # Errors
 /// The request is not gRPC, or its headers are malformed.
-fn check(parts: &Parts) -> Result<Option<Duration>, Refusal> {
+fn validate_grpc_headers(parts: &RequestHeaders) -> Result<Option<Duration>, HeaderRejection> {
     let content_type = parts.content_type();
     if !is_grpc(content_type) {
         let text = format!(
             "invalid gRPC request content-type {:?}",
             String::from_utf8_lossy(content_type)
         );
-        return Err(Refusal {
+        return Err(HeaderRejection {
             http_status: UNSUPPORTED_MEDIA_TYPE,
             status: Status::new(Code::InvalidArgument, text),
         });
     }
-    if let Some(malformed) = parts.metadata.malformed_binary() {
-        let MalformedBinary {
+    if let Some(malformed) = parts.metadata.find_malformed_binary() {
+        let MalformedBinaryHeader {
             name,
             value,
             position,
@@ -255,21 +254,21 @@ fn check(parts: &Parts) -> Result<Option<Duration>, Refusal> {
             String::from_utf8_lossy(name),
             String::from_utf8_lossy(value),
         );
-        return Err(Refusal::bad_header(format!(
+        return Err(HeaderRejection::bad_header(format!(
             "malformed binary metadata {value:?} in header {name:?}: illegal base64 data at input byte {position}"
         )));
     }
-    let timeout = parts.metadata.bytes("grpc-timeout");
+    let timeout = parts.metadata.get_bytes("grpc-timeout");
     let timeout = timeout
         .map(parse_timeout)
         .transpose()
-        .map_err(|text| Refusal::bad_header(format!("malformed grpc-timeout: {text}")))?;
+        .map_err(|text| HeaderRejection::bad_header(format!("malformed grpc-timeout: {text}")))?;
     if parts.method != b"POST" {
         let text = format!(
             "Received a HEADERS frame with :method {:?} which should be POST",
             String::from_utf8_lossy(&parts.method)
         );
-        return Err(Refusal {
+        return Err(HeaderRejection {
             http_status: METHOD_NOT_ALLOWED,
             status: Status::new(Code::Internal, text),
         });
@@ -281,7 +280,7 @@ fn check(parts: &Parts) -> Result<Option<Duration>, Refusal> {
 ///
 /// # Errors
 /// The deadline has already passed. The call must not run, because the client considers it failed.
-pub(super) fn deadline(timeout: Option<Duration>) -> Result<Option<Instant>, Status> {
+pub(super) fn deadline_from_timeout(timeout: Option<Duration>) -> Result<Option<Instant>, Status> {
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
         return Err(Status::deadline_exceeded());
@@ -293,14 +292,17 @@ pub(super) fn deadline(timeout: Option<Duration>) -> Result<Option<Instant>, Sta
 ///
 /// # Errors
 /// The call uses an unsupported compression.
-fn check_encoding(metadata: &Metadata) -> Result<bool, Refusal> {
-    let encoding = metadata.bytes("grpc-encoding").unwrap_or_default();
+fn check_encoding(metadata: &Metadata) -> Result<bool, HeaderRejection> {
+    let encoding = metadata.get_bytes("grpc-encoding").unwrap_or_default();
     if matches!(encoding, b"" | b"identity" | b"gzip") {
         return Ok(encoding == b"gzip");
     }
     let encoding = String::from_utf8_lossy(encoding);
     let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}");
-    Err(Refusal::of_call(Status::new(Code::Unimplemented, text)))
+    Err(HeaderRejection::from_status(Status::new(
+        Code::Unimplemented,
+        text,
+    )))
 }
 
 /// Whether a content type is `application/grpc`, alone or with a suffix or parameters.
@@ -372,7 +374,7 @@ pub(super) fn percent_encode(text: &str) -> std::borrow::Cow<'_, str> {
 }
 
 /// Like [`percent_encode`], truncated to `bytes_max`.
-pub(super) fn percent_encode_within(text: &str, bytes_max: usize) -> std::borrow::Cow<'_, str> {
+pub(super) fn percent_encode_truncated(text: &str, bytes_max: usize) -> std::borrow::Cow<'_, str> {
     let encoded = percent_encode(text);
     if encoded.len() <= bytes_max {
         return encoded;
@@ -391,35 +393,35 @@ mod tests {
     use bytes::Bytes;
 
     use super::{
-        Code, Metadata, Parts, Refusal, Status, check, check_encoding, parse_timeout,
-        percent_encode, percent_encode_within,
+        Code, HeaderRejection, Metadata, RequestHeaders, Status, check_encoding, parse_timeout,
+        percent_encode, percent_encode_truncated, validate_grpc_headers,
     };
-    use crate::hpack::Fields;
+    use crate::hpack::HeaderList;
 
-    fn fields(list: &[(&str, &str)]) -> Fields {
+    fn header_list(list: &[(&str, &str)]) -> HeaderList {
         let copy = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        Fields {
+        HeaderList {
             list: list
                 .iter()
                 .map(|(name, value)| (copy(name), copy(value)))
                 .collect(),
-            ..Fields::default()
+            ..HeaderList::default()
         }
     }
 
     /// Parses `headers` preceded by the usual pseudo-headers.
-    fn request(method: &str, headers: &[(&str, &str)]) -> Option<Parts> {
+    fn parse_request(method: &str, headers: &[(&str, &str)]) -> Option<RequestHeaders> {
         let pseudo = [
             (":method", method),
             (":scheme", "http"),
             (":path", "/a.B/C"),
             (":authority", "unix:%2Ftmp%2Fetcd"),
         ];
-        Parts::new(fields(&[&pseudo[..], headers].concat()))
+        RequestHeaders::new(header_list(&[&pseudo[..], headers].concat()))
     }
 
     #[test]
-    fn headers_that_break_the_rules_are_malformed() {
+    fn invalid_http2_headers_are_malformed() {
         let cases: &[(&[(&str, &str)], bool)] = &[
             (
                 &[
@@ -444,7 +446,11 @@ mod tests {
             (&[(":status", "200")], false),
         ];
         for (headers, valid) in cases {
-            assert_eq!(request("POST", headers).is_some(), *valid, "{headers:?}");
+            assert_eq!(
+                parse_request("POST", headers).is_some(),
+                *valid,
+                "{headers:?}"
+            );
         }
         let incomplete: &[&[(&str, &str)]] = &[
             &[],
@@ -454,18 +460,18 @@ mod tests {
             &[(":method", "POST"), (":scheme", "http"), (":path", "")],
         ];
         for list in incomplete {
-            assert!(Parts::new(fields(list)).is_none(), "{list:?}");
+            assert!(RequestHeaders::new(header_list(list)).is_none(), "{list:?}");
         }
-        let parts = request("POST", &[("token", "abc")]).unwrap();
+        let parts = parse_request("POST", &[("token", "abc")]).unwrap();
         assert_eq!(
-            (&parts.path[..], parts.metadata.text("token")),
+            (&parts.path[..], parts.metadata.get_str("token")),
             (&b"/a.B/C"[..], Some("abc"))
         );
-        assert_eq!(parts.metadata.bytes(":authority"), None);
+        assert_eq!(parts.metadata.get_bytes(":authority"), None);
     }
 
     #[test]
-    fn timeouts_follow_the_specification() {
+    fn grpc_timeout_is_parsed_per_specification() {
         let cases: &[(&str, Result<Duration, &str>)] = &[
             ("1H", Ok(Duration::from_secs(3600))),
             ("2M", Ok(Duration::from_secs(120))),
@@ -515,8 +521,8 @@ mod tests {
                 .map(|encoding| ("grpc-encoding", encoding))
                 .into_iter()
                 .collect();
-            let expected =
-                expected.map(|text| Refusal::of_call(Status::new(Code::Unimplemented, text)));
+            let expected = expected
+                .map(|text| HeaderRejection::from_status(Status::new(Code::Unimplemented, text)));
             assert_eq!(
                 check_encoding(&Metadata::from_pairs(&pairs)).err(),
                 expected
@@ -538,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn long_messages_are_cut_between_characters_of_the_encoding() {
+    fn truncation_never_splits_a_percent_escape() {
         for (bytes_max, expected) in [
             (7, "ab%25cd"),
             (6, "ab%25c"),
@@ -549,19 +555,19 @@ mod tests {
             (1, "a"),
             (0, ""),
         ] {
-            assert_eq!(percent_encode_within("ab%cd", bytes_max), expected);
+            assert_eq!(percent_encode_truncated("ab%cd", bytes_max), expected);
         }
     }
 
     #[test]
-    fn bad_headers_are_refused_with_their_text() {
+    fn invalid_grpc_headers_get_grpc_go_errors() {
         let grpc = ("content-type", "application/grpc");
-        type Case<'a> = (
+        type HeaderCase<'a> = (
             &'a str,
             &'a [(&'a str, &'a str)],
             Option<(u16, Code, &'a str)>,
         );
-        let cases: &[Case<'_>] = &[
+        let cases: &[HeaderCase<'_>] = &[
             ("POST", &[grpc], None),
             ("POST", &[("content-type", "application/grpc+proto")], None),
             (
@@ -617,8 +623,8 @@ mod tests {
             ),
         ];
         for (method, headers, expected) in cases {
-            let parts = request(method, headers).unwrap();
-            let refusal = check(&parts).err();
+            let parts = parse_request(method, headers).unwrap();
+            let refusal = validate_grpc_headers(&parts).err();
             let actual = refusal.as_ref().map(|refusal| {
                 let status = &refusal.status;
                 (refusal.http_status, status.code(), status.message())

@@ -13,11 +13,13 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::watch;
 
-use super::http_body::OutgoingBody;
-use super::socket::Rewound;
+use super::http_body::HyperBodyAdapter;
+use super::socket::RewoundSocket;
 use super::stopping::stopped;
-use super::{AnswerBody, HttpAnswer, HttpBody, HttpHandler, HttpRequest, HttpResponse};
-use super::{Peer, websocket};
+use super::{
+    HttpBody, HttpHandler, HttpRequest, HttpResponse, OutgoingHttpBody, StreamingHttpResponse,
+};
+use super::{RemoteClient, websocket};
 
 /// Largest head of a request, in bytes. Larger ones are answered with 431.
 /// Source: Go `net/http`, `DefaultMaxHeaderBytes` and what `initialReadLimitSize` adds.
@@ -27,10 +29,10 @@ const HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
 const HEADER_LINES_MAX: usize = 1000;
 
 /// Serves one connection until it ends or `shutdown` turns true and its request is answered.
-pub(super) async fn serve(
-    io: Rewound,
+pub(super) async fn serve_connection(
+    io: RewoundSocket,
     is_secure: bool,
-    peer: Arc<Peer>,
+    peer: Arc<RemoteClient>,
     handler: Arc<dyn HttpHandler>,
     header_timeout: Duration,
     mut shutdown: watch::Receiver<bool>,
@@ -42,7 +44,7 @@ pub(super) async fn serve(
         let upgrade = upgrade.map(|io| (io, upgrades.clone()));
         let request = http::Request::from_parts(head, ());
         let reply = match check_host(&request) {
-            Ok(()) => handler.exchange(
+            Ok(()) => handler.handle_with_body(
                 into_request(&request, is_secure, &peer),
                 HttpBody::new(body),
             ),
@@ -51,10 +53,10 @@ pub(super) async fn serve(
         async move {
             let mut answer = reply.await;
             if let Some((io, upgrades)) = upgrade
-                && let AnswerBody::WebSocket(session) = answer.body
+                && let OutgoingHttpBody::WebSocket(session) = answer.body
             {
                 let _ = upgrades.send((io, session));
-                answer.body = AnswerBody::Whole(Bytes::new());
+                answer.body = OutgoingHttpBody::Whole(Bytes::new());
             }
             Ok::<_, Infallible>(into_response(answer))
         }
@@ -83,7 +85,7 @@ pub(super) async fn serve(
     if let Ok((io, session)) = upgraded.try_recv()
         && let Ok(io) = io.await
     {
-        Box::pin(websocket::serve(io, session)).await;
+        Box::pin(websocket::run_session(io, session)).await;
     }
 }
 
@@ -95,7 +97,7 @@ pub(super) async fn serve(
 fn check_host<B>(request: &http::Request<B>) -> Result<(), HttpResponse> {
     let mut hosts = request.headers().get_all(HOST).iter();
     let text = match (hosts.next(), hosts.next()) {
-        (Some(host), None) if host.as_bytes().iter().copied().all(may_stand_in_host) => {
+        (Some(host), None) if host.as_bytes().iter().copied().all(is_valid_host_byte) => {
             return Ok(());
         }
         (Some(_), None) => "400 Bad Request: malformed Host header",
@@ -113,11 +115,15 @@ fn check_host<B>(request: &http::Request<B>) -> Result<(), HttpResponse> {
     })
 }
 
-fn may_stand_in_host(byte: u8) -> bool {
+fn is_valid_host_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!$%&'()*+,-.:;=[]_~".contains(&byte)
 }
 
-fn into_request<B>(request: &http::Request<B>, is_secure: bool, peer: &Arc<Peer>) -> HttpRequest {
+fn into_request<B>(
+    request: &http::Request<B>,
+    is_secure: bool,
+    peer: &Arc<RemoteClient>,
+) -> HttpRequest {
     let headers = request.headers().iter().filter_map(|(name, value)| {
         let value = value.to_str().ok()?;
         Some((name.as_str().to_owned(), value.to_owned()))
@@ -132,8 +138,8 @@ fn into_request<B>(request: &http::Request<B>, is_secure: bool, peer: &Arc<Peer>
     }
 }
 
-fn into_response(reply: HttpAnswer) -> http::Response<OutgoingBody> {
-    let mut response = http::Response::new(OutgoingBody::new(reply.body));
+fn into_response(reply: StreamingHttpResponse) -> http::Response<HyperBodyAdapter> {
+    let mut response = http::Response::new(HyperBodyAdapter::new(reply.body));
     *response.status_mut() =
         http::StatusCode::from_u16(reply.status).unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
     for (name, value) in reply.headers {
@@ -153,7 +159,7 @@ mod tests {
     use super::check_host;
 
     #[test]
-    fn requests_name_one_host() {
+    fn requests_need_exactly_one_valid_host_header() {
         let cases: &[(Version, &[&str], Option<&str>)] = &[
             (Version::HTTP_11, &["localhost:2379"], None),
             (Version::HTTP_11, &["[::1]:2379"], None),

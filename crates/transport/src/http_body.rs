@@ -11,11 +11,11 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 /// An incoming HTTP body.
-pub struct HttpBody(Origin);
+pub struct HttpBody(IncomingBodySource);
 
-enum Origin {
+enum IncomingBodySource {
     Http1(Incoming),
-    Pieces(Box<dyn BodyPieces>),
+    Chunked(Box<dyn BodyChunkSource>),
 }
 
 impl std::fmt::Debug for HttpBody {
@@ -26,7 +26,7 @@ impl std::fmt::Debug for HttpBody {
 
 /// An error while reading a whole body.
 #[derive(Debug, thiserror::Error)]
-pub enum BodyError {
+pub enum ReadBodyError {
     /// The body exceeds the limit.
     #[error("body is longer than {0} bytes")]
     TooLong(usize),
@@ -37,22 +37,24 @@ pub enum BodyError {
 
 impl HttpBody {
     pub(super) fn new(body: Incoming) -> Self {
-        Self(Origin::Http1(body))
+        Self(IncomingBodySource::Http1(body))
     }
 
     /// Wraps a source of chunks.
-    pub fn from_pieces(chunks: impl BodyPieces) -> Self {
-        Self(Origin::Pieces(Box::new(chunks)))
+    pub fn from_chunks(chunks: impl BodyChunkSource) -> Self {
+        Self(IncomingBodySource::Chunked(Box::new(chunks)))
     }
 
     /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
     /// The connection failed or the data is not valid HTTP.
-    pub async fn piece(&mut self) -> io::Result<Option<Bytes>> {
+    pub async fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
         let body = match &mut self.0 {
-            Origin::Http1(body) => body,
-            Origin::Pieces(chunks) => return Ok(poll_fn(|cx| chunks.poll_piece(cx)).await),
+            IncomingBodySource::Http1(body) => body,
+            IncomingBodySource::Chunked(chunks) => {
+                return Ok(poll_fn(|cx| chunks.poll_chunk(cx)).await);
+            }
         };
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(io::Error::other)?;
@@ -69,12 +71,12 @@ impl HttpBody {
     /// Reads the whole body, which may have at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// See [`BodyError`].
-    pub async fn whole(mut self, bytes_max: usize) -> Result<Bytes, BodyError> {
+    /// See [`ReadBodyError`].
+    pub async fn read_to_end(mut self, bytes_max: usize) -> Result<Bytes, ReadBodyError> {
         let mut whole = BytesMut::new();
-        while let Some(chunk) = self.piece().await? {
+        while let Some(chunk) = self.next_chunk().await? {
             if whole.len() + chunk.len() > bytes_max {
-                return Err(BodyError::TooLong(bytes_max));
+                return Err(ReadBodyError::TooLong(bytes_max));
             }
             whole.extend_from_slice(&chunk);
         }
@@ -83,11 +85,11 @@ impl HttpBody {
 }
 
 /// The body of an outgoing response or request.
-pub enum AnswerBody {
+pub enum OutgoingHttpBody {
     /// A complete body.
     Whole(Bytes),
     /// Chunks, each sent as soon as it is available.
-    Pieces(Box<dyn BodyPieces>),
+    Chunked(Box<dyn BodyChunkSource>),
     /// No body: the connection continues as a WebSocket.
     WebSocket(WebSocketSession),
 }
@@ -98,44 +100,44 @@ pub struct WebSocketSession {
     pub(super) respond: Box<dyn FnOnce(HttpBody) -> FutureBody + Send>,
 }
 
-type FutureBody = Pin<Box<dyn Future<Output = AnswerBody> + Send>>;
+type FutureBody = Pin<Box<dyn Future<Output = OutgoingHttpBody> + Send>>;
 
-impl std::fmt::Debug for AnswerBody {
+impl std::fmt::Debug for OutgoingHttpBody {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(match self {
             Self::Whole(_) => "Whole",
-            Self::Pieces(_) => "Chunked",
+            Self::Chunked(_) => "Chunked",
             Self::WebSocket(_) => "WebSocket",
         })
     }
 }
 
 /// Produces a body chunk by chunk. Dropped when the connection ends.
-pub trait BodyPieces: Send + 'static {
+pub trait BodyChunkSource: Send + 'static {
     /// Polls for the next non-empty chunk; `None` ends the body.
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>>;
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>>;
 }
 
 /// Adapts an outgoing body to hyper.
-pub(super) struct OutgoingBody(Option<Source>);
+pub(super) struct HyperBodyAdapter(Option<OutgoingBodySource>);
 
-enum Source {
+enum OutgoingBodySource {
     Whole(Bytes),
-    Pieces(Box<dyn BodyPieces>),
+    Chunked(Box<dyn BodyChunkSource>),
 }
 
-impl OutgoingBody {
-    pub(super) fn new(body: AnswerBody) -> Self {
+impl HyperBodyAdapter {
+    pub(super) fn new(body: OutgoingHttpBody) -> Self {
         Self(match body {
-            AnswerBody::Whole(bytes) if bytes.is_empty() => None,
-            AnswerBody::Whole(bytes) => Some(Source::Whole(bytes)),
-            AnswerBody::Pieces(chunks) => Some(Source::Pieces(chunks)),
-            AnswerBody::WebSocket(_) => None,
+            OutgoingHttpBody::Whole(bytes) if bytes.is_empty() => None,
+            OutgoingHttpBody::Whole(bytes) => Some(OutgoingBodySource::Whole(bytes)),
+            OutgoingHttpBody::Chunked(chunks) => Some(OutgoingBodySource::Chunked(chunks)),
+            OutgoingHttpBody::WebSocket(_) => None,
         })
     }
 }
 
-impl Body for OutgoingBody {
+impl Body for HyperBodyAdapter {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -144,8 +146,8 @@ impl Body for OutgoingBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let this = self.get_mut();
-        if let Some(Source::Pieces(chunks)) = &mut this.0 {
-            return match chunks.poll_piece(cx) {
+        if let Some(OutgoingBodySource::Chunked(chunks)) = &mut this.0 {
+            return match chunks.poll_chunk(cx) {
                 Poll::Ready(None) => {
                     this.0 = None;
                     Poll::Ready(None)
@@ -154,7 +156,7 @@ impl Body for OutgoingBody {
                 Poll::Pending => Poll::Pending,
             };
         }
-        let Some(Source::Whole(bytes)) = this.0.take() else {
+        let Some(OutgoingBodySource::Whole(bytes)) = this.0.take() else {
             return Poll::Ready(None);
         };
         Poll::Ready(Some(Ok(Frame::data(bytes))))
@@ -167,8 +169,8 @@ impl Body for OutgoingBody {
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
             None => SizeHint::with_exact(0),
-            Some(Source::Whole(bytes)) => SizeHint::with_exact(bytes.len() as u64),
-            Some(Source::Pieces(_)) => SizeHint::default(),
+            Some(OutgoingBodySource::Whole(bytes)) => SizeHint::with_exact(bytes.len() as u64),
+            Some(OutgoingBodySource::Chunked(_)) => SizeHint::default(),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{AnswerBody, HttpBody, Peer};
+use super::{HttpBody, OutgoingHttpBody, RemoteClient};
 
 /// A request without its body.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub struct HttpRequest {
     /// Whether the connection uses TLS.
     pub is_secure: bool,
     /// The client.
-    pub peer: Arc<Peer>,
+    pub peer: Arc<RemoteClient>,
 }
 
 impl HttpRequest {
@@ -59,39 +59,39 @@ pub struct HttpResponse {
 }
 
 /// A future that yields a complete response.
-pub type HttpReply = Pin<Box<dyn Future<Output = HttpResponse> + Send>>;
+pub type HttpResponseFuture = Pin<Box<dyn Future<Output = HttpResponse> + Send>>;
 
 /// A response whose body may be streamed. The transport adds `Date` and `Content-Length` or chunked encoding.
 #[derive(Debug)]
-pub struct HttpAnswer {
+pub struct StreamingHttpResponse {
     /// Status code, such as 200.
     pub status: u16,
     /// Header lines.
     pub headers: Vec<(&'static str, String)>,
     /// The body.
-    pub body: AnswerBody,
+    pub body: OutgoingHttpBody,
 }
 
-impl From<HttpResponse> for HttpAnswer {
+impl From<HttpResponse> for StreamingHttpResponse {
     fn from(response: HttpResponse) -> Self {
         Self {
             status: response.status,
             headers: response.headers,
-            body: AnswerBody::Whole(response.body),
+            body: OutgoingHttpBody::Whole(response.body),
         }
     }
 }
 
 /// A future that yields a response whose body may be streamed.
-pub type HttpExchange = Pin<Box<dyn Future<Output = HttpAnswer> + Send>>;
+pub type StreamingResponseFuture = Pin<Box<dyn Future<Output = StreamingHttpResponse> + Send>>;
 
 /// Handles the non-gRPC requests of one listener.
 pub trait HttpHandler: Send + Sync + 'static {
     /// Handles a request without reading its body.
-    fn handle(&self, request: HttpRequest) -> HttpReply;
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture;
 
     /// Handles a request that may have a body. The default implementation ignores the body.
-    fn exchange(&self, request: HttpRequest, _body: HttpBody) -> HttpExchange {
+    fn handle_with_body(&self, request: HttpRequest, _body: HttpBody) -> StreamingResponseFuture {
         let reply = self.handle(request);
         Box::pin(async move { reply.await.into() })
     }

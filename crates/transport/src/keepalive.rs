@@ -8,41 +8,41 @@ use std::time::Duration;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep};
 
-use super::Settings;
+use super::TransportSettings;
 
 /// Pings an idle client and reports it as dead if it does not respond in time.
 ///
 /// The clock is read only when the timer fires, so a busy connection pays nothing; a client is found dead after at
 /// most two intervals and the timeout.
-pub(super) struct Keepalive {
+pub(super) struct KeepalivePinger {
     /// `None` if keepalive is disabled.
-    active: Option<Active>,
+    active: Option<KeepaliveTimer>,
 }
 
-struct Active {
+struct KeepaliveTimer {
     timer: Pin<Box<Sleep>>,
     interval: Duration,
     timeout: Duration,
     /// Data has arrived since the timer was set.
-    heard: bool,
+    received_data: bool,
     /// A ping was sent and nothing has arrived since.
-    waits: bool,
+    ping_pending: bool,
     /// The task's waker is registered with the timer.
     armed: bool,
 }
 
-impl Keepalive {
-    pub(super) fn new(settings: &Settings) -> Self {
+impl KeepalivePinger {
+    pub(super) fn new(settings: &TransportSettings) -> Self {
         let (interval, timeout) = (settings.keepalive_interval, settings.keepalive_timeout);
         if interval.is_zero() || timeout.is_zero() {
             return Self { active: None };
         }
-        let active = Active {
+        let active = KeepaliveTimer {
             timer: Box::pin(tokio::time::sleep(interval)),
             interval,
             timeout,
-            heard: false,
-            waits: false,
+            received_data: false,
+            ping_pending: false,
             armed: false,
         };
         Self {
@@ -51,7 +51,7 @@ impl Keepalive {
     }
 
     /// `Ready` means that the client is dead. `received_data` covers the time since the last call.
-    pub(super) fn poll(
+    pub(super) fn poll_timeout(
         &mut self,
         cx: &mut Context<'_>,
         received_data: bool,
@@ -60,9 +60,9 @@ impl Keepalive {
         let Some(active) = &mut self.active else {
             return Poll::Pending;
         };
-        active.heard |= received_data;
-        if active.heard && active.waits {
-            active.waits = false;
+        active.received_data |= received_data;
+        if active.received_data && active.ping_pending {
+            active.ping_pending = false;
             active.armed = false;
             active
                 .timer
@@ -78,10 +78,10 @@ impl Keepalive {
             .poll(cx)
             .is_ready()
         {
-            if active.waits {
+            if active.ping_pending {
                 return Poll::Ready(());
             }
-            let received_data = std::mem::take(&mut active.heard);
+            let received_data = std::mem::take(&mut active.received_data);
             let pause = if received_data {
                 active.interval
             } else {
@@ -90,7 +90,7 @@ impl Keepalive {
             active.timer.as_mut().reset(Instant::now() + pause);
             if !received_data {
                 send_ping();
-                active.waits = true;
+                active.ping_pending = true;
             }
         }
         active.armed = true;

@@ -18,13 +18,12 @@
 //! step 4. A streaming call sends replies through a [`StreamSink`] and receives requests through a
 //! [`RequestStream`].
 //!
-//! Gateways and pages call the same services through a [`Caller`].
+//! Gateways and pages call the same services through a [`InProcessCaller`].
 //!
 //! Design rules: no task, timer or channel per request; no write per reply; no unbounded queue that a client
 //! controls, except its in-flight calls (`--max-concurrent-streams`); and a connection's task waits only for
 //! its socket.
 
-pub mod answers;
 pub mod arena;
 mod base64;
 mod body;
@@ -44,6 +43,7 @@ mod http1;
 mod http2;
 mod http_body;
 mod http_handler;
+pub mod http_responses;
 mod keepalive;
 mod listener;
 mod metadata;
@@ -69,31 +69,34 @@ mod turn;
 mod unary;
 pub mod websocket;
 
-pub use kvorum_metrics::{Code, Method, MethodKind};
+pub use kvorum_metrics::{Code, GrpcMethod, MethodKind};
 
-pub use body::{Body, REPLY_BYTES_MAX};
-pub use caller::{CallContext, Caller, StreamEvent, StreamingCall};
+pub use body::{REPLY_BYTES_MAX, ReplyBody};
+pub use caller::{CallContext, InProcessCaller, StreamEvent, StreamingCall};
 pub use config::{
-    Address, GRPC_OVERHEAD_BYTES, ListenerConfig, RESERVED_DESCRIPTORS, Settings, Side,
+    GRPC_OVERHEAD_BYTES, ListenerConfig, PortRole, RESERVED_DESCRIPTORS, SocketAddress,
+    TransportSettings,
 };
 pub use dial::{HttpConnection, IncomingResponse, OutgoingRequest};
-pub use gate::Gate;
-pub use http_body::{AnswerBody, BodyError, BodyPieces, HttpBody, WebSocketSession};
+pub use gate::ReadinessGate;
+pub use http_body::{BodyChunkSource, HttpBody, OutgoingHttpBody, ReadBodyError, WebSocketSession};
 pub use http_handler::{
-    HttpAnswer, HttpExchange, HttpHandler, HttpReply, HttpRequest, HttpResponse,
+    HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingHttpResponse,
+    StreamingResponseFuture,
 };
 pub use listener::Listener;
 pub use metadata::Metadata;
-pub use peer::Peer;
+pub use peer::RemoteClient;
 pub use reply::ReplySink;
-pub use server::Server;
+pub use server::TransportServer;
 pub use service::{Call, RequestStream, Service};
 pub use status::Status;
 pub use stream::{
-    Capacity, Credit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, STREAM_REQUESTS_MAX,
-    StreamOutput, StreamSink,
+    RequestPermit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, STREAM_REQUESTS_MAX,
+    SendCapacity, StreamReplyReceiver, StreamSink,
 };
 pub use tls::{
-    Allowed, CertificateFile, PairFiles, TlsClient, TlsError, TlsOptions, TlsServer, TlsVersions,
+    AllowedCertNames, CertKeyFiles, CertificateFile, TlsClient, TlsError, TlsServer, TlsVersions,
+    TransportTlsOptions,
 };
 pub use turn::Turn;

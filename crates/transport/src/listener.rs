@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
-use super::socket::Socket;
-use super::tcp::end_with_host;
-use super::{Address, HttpHandler, ListenerConfig, Service};
+use super::socket::AcceptedSocket;
+use super::tcp::enable_tcp_keepalive;
+use super::{HttpHandler, ListenerConfig, Service, SocketAddress};
 
 /// The kernel caps this at `net.core.somaxconn`, the value that Go uses.
 const BACKLOG: u32 = 4096;
@@ -22,13 +22,13 @@ pub struct Listener {
 
 enum ListeningSocket {
     Tcp(TcpListener),
-    Unix(UnixListener, SocketFile),
+    Unix(UnixListener, SocketFileGuard),
 }
 
 /// Removes the file of a unix socket when the listener closes.
-struct SocketFile(PathBuf);
+struct SocketFileGuard(PathBuf);
 
-impl Drop for SocketFile {
+impl Drop for SocketFileGuard {
     fn drop(&mut self) {
         // The file may already be gone.
         let _ = std::fs::remove_file(&self.0);
@@ -42,21 +42,25 @@ impl Listener {
     /// Name resolution or binding fails.
     pub fn bind(config: ListenerConfig) -> io::Result<Self> {
         let bound = match &config.address {
-            Address::Tcp(address) => {
+            SocketAddress::Tcp(address) => {
                 let listener = bind_tcp(address, config.reuse_port)?;
-                end_with_host(&listener, config.side)?;
+                enable_tcp_keepalive(&listener, config.port_role)?;
                 ListeningSocket::Tcp(listener)
             }
-            Address::Unix(path) => {
-                remove_stale(path)?;
-                ListeningSocket::Unix(UnixListener::bind(path)?, SocketFile(path.clone()))
+            SocketAddress::Unix(path) => {
+                remove_stale_socket_file(path)?;
+                ListeningSocket::Unix(UnixListener::bind(path)?, SocketFileGuard(path.clone()))
             }
         };
         Ok(Self { bound, config })
     }
 
     /// Sets the gRPC service and HTTP handler to use once the server starts.
-    pub fn offer(&mut self, service: Option<Arc<dyn Service>>, http: Option<Arc<dyn HttpHandler>>) {
+    pub fn set_handlers(
+        &mut self,
+        service: Option<Arc<dyn Service>>,
+        http: Option<Arc<dyn HttpHandler>>,
+    ) {
         self.config.service = service;
         self.config.http = http;
     }
@@ -69,34 +73,34 @@ impl Listener {
 
     /// Whether plaintext connections are accepted.
     #[must_use]
-    pub fn takes_plain(&self) -> bool {
-        self.config.tls.is_none() || self.config.takes_plain
+    pub fn accepts_plaintext(&self) -> bool {
+        self.config.tls.is_none() || self.config.accepts_plaintext
     }
 
     /// The address bound, with the real port.
     #[must_use]
-    pub fn local_address(&self) -> Address {
+    pub fn local_address(&self) -> SocketAddress {
         match &self.bound {
             ListeningSocket::Tcp(listener) => match listener.local_addr() {
-                Ok(address) => Address::Tcp(address.to_string()),
+                Ok(address) => SocketAddress::Tcp(address.to_string()),
                 Err(_) => self.config.address.clone(),
             },
-            ListeningSocket::Unix(_, file) => Address::Unix(file.0.clone()),
+            ListeningSocket::Unix(_, file) => SocketAddress::Unix(file.0.clone()),
         }
     }
 
     /// Waits for a connection; returns it with the address of the client.
-    pub(super) async fn accept(&self) -> io::Result<(Socket, String)> {
+    pub(super) async fn accept(&self) -> io::Result<(AcceptedSocket, String)> {
         match &self.bound {
             ListeningSocket::Tcp(listener) => {
                 let (stream, address) = listener.accept().await?;
                 // Replies are already batched per turn, so Nagle's algorithm would only add latency.
                 stream.set_nodelay(true)?;
-                Ok((Socket::Tcp(stream), address.to_string()))
+                Ok((AcceptedSocket::Tcp(stream), address.to_string()))
             }
             ListeningSocket::Unix(listener, _) => {
                 let (stream, _) = listener.accept().await?;
-                Ok((Socket::Unix(stream), "@".to_owned()))
+                Ok((AcceptedSocket::Unix(stream), "@".to_owned()))
             }
         }
     }
@@ -128,15 +132,15 @@ fn bind_tcp(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no address for this host"))?;
     if chosen.ip().is_unspecified() {
         let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, chosen.port()));
-        match bind_one(both, reuse_port) {
+        match bind_and_listen(both, reuse_port) {
             Err(error) if error.kind() != io::ErrorKind::AddrInUse && chosen.is_ipv4() => {}
             other => return other,
         }
     }
-    bind_one(chosen, reuse_port)
+    bind_and_listen(chosen, reuse_port)
 }
 
-fn bind_one(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
+fn bind_and_listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
@@ -151,7 +155,7 @@ fn bind_one(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-fn remove_stale(path: &Path) -> io::Result<()> {
+fn remove_stale_socket_file(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -15,7 +15,7 @@ pub struct Metadata {
 
 /// A `-bin` header whose value is not base64.
 #[derive(Debug)]
-pub(super) struct MalformedBinary<'a> {
+pub(super) struct MalformedBinaryHeader<'a> {
     pub(super) name: &'a [u8],
     pub(super) value: &'a [u8],
     /// Offset of the first invalid byte in the value.
@@ -33,31 +33,31 @@ impl Metadata {
     /// Builds metadata for in-process calls and tests. Pairs that are invalid as HTTP headers are skipped.
     #[must_use]
     pub fn from_pairs(pairs: &[(&str, &str)]) -> Self {
-        let valid = pairs
-            .iter()
-            .filter(|(key, value)| is_name(key.as_bytes()) && is_value(value.as_bytes()));
+        let valid = pairs.iter().filter(|(key, value)| {
+            is_valid_header_name(key.as_bytes()) && is_valid_header_value(value.as_bytes())
+        });
         let copy = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         Self::new(valid.map(|(key, value)| (copy(key), copy(value))))
     }
 
     /// The first value of `key` as bytes, as sent. `None` if the key is absent.
     #[must_use]
-    pub fn bytes(&self, key: &str) -> Option<&[u8]> {
+    pub fn get_bytes(&self, key: &str) -> Option<&[u8]> {
         let found = self.fields.iter().find(|(name, _)| name == key.as_bytes());
         found.map(|(_, value)| &value[..])
     }
 
     /// The first value of `key` as text. `None` if the key is absent or its value is not UTF-8.
     #[must_use]
-    pub fn text(&self, key: &str) -> Option<&str> {
-        self.bytes(key)
+    pub fn get_str(&self, key: &str) -> Option<&str> {
+        self.get_bytes(key)
             .and_then(|value| std::str::from_utf8(value).ok())
     }
 
     /// The first value of a `-bin` key, decoded. `None` if the key is absent.
     #[must_use]
-    pub fn binary(&self, key: &str) -> Option<Bytes> {
-        let value = self.bytes(key)?;
+    pub fn get_base64_decoded(&self, key: &str) -> Option<Bytes> {
+        let value = self.get_bytes(key)?;
         base64::decode(value).ok().map(Bytes::from)
     }
 
@@ -71,7 +71,7 @@ impl Metadata {
     }
 
     /// The first `-bin` header whose value is not base64.
-    pub(super) fn malformed_binary(&self) -> Option<MalformedBinary<'_>> {
+    pub(super) fn find_malformed_binary(&self) -> Option<MalformedBinaryHeader<'_>> {
         let binary = self
             .fields
             .iter()
@@ -79,7 +79,7 @@ impl Metadata {
         binary
             .map(|(name, value)| (name, value, base64::decode(value)))
             .find_map(|(name, value, decoded)| {
-                Some(MalformedBinary {
+                Some(MalformedBinaryHeader {
                     name,
                     value,
                     position: decoded.err()?,
@@ -89,7 +89,7 @@ impl Metadata {
 }
 
 /// Whether HTTP/2 allows this as the name of a header: a token in lower case. Source: RFC 9110, section 5.6.2.
-pub(super) fn is_name(name: &[u8]) -> bool {
+pub(super) fn is_valid_header_name(name: &[u8]) -> bool {
     let token = |byte: &u8| match byte {
         b'a'..=b'z' | b'0'..=b'9' => true,
         other => b"!#$%&'*+-.^_`|~".contains(other),
@@ -98,7 +98,7 @@ pub(super) fn is_name(name: &[u8]) -> bool {
 }
 
 /// Whether HTTP allows this as the value of a header: no control character but the tab.
-pub(super) fn is_value(value: &[u8]) -> bool {
+pub(super) fn is_valid_header_value(value: &[u8]) -> bool {
     let allowed = |byte: &u8| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f);
     value.iter().all(allowed)
 }

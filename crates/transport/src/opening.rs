@@ -6,29 +6,29 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::sniff::{self, Protocol};
-use super::socket::{Rewound, Socket, TlsSocket};
-use super::tls::Rejection;
-use super::{Side, TlsServer};
+use super::sniff::{self, DetectedProtocol};
+use super::socket::{AcceptedSocket, RewoundSocket, TlsSocket};
+use super::tls::HandshakeFailure;
+use super::{PortRole, TlsServer};
 
 /// Opens the connections of one port.
-pub(super) struct Opener {
+pub(super) struct ConnectionOpener {
     pub(super) tls: Option<Arc<TlsServer>>,
     /// Whether plaintext connections are accepted in addition to TLS.
-    pub(super) takes_plain: bool,
+    pub(super) accepts_plaintext: bool,
     /// Whether the port serves gRPC, and so HTTP/2.
     pub(super) serves_http2: bool,
-    pub(super) side: Side,
+    pub(super) port_role: PortRole,
     /// Time limit for the detection of the protocol.
     pub(super) sniff_timeout: Duration,
 }
 
 /// A connection with a known protocol.
 pub(super) struct OpenedConnection {
-    pub(super) protocol: Protocol,
+    pub(super) protocol: DetectedProtocol,
     /// Bytes that were read to detect the protocol.
     pub(super) first: Bytes,
-    pub(super) socket: Socket,
+    pub(super) socket: AcceptedSocket,
     pub(super) is_secure: bool,
     /// The common name in the client's certificate.
     pub(super) certificate_name: Option<String>,
@@ -36,30 +36,34 @@ pub(super) struct OpenedConnection {
     pub(super) offers_http1: bool,
 }
 
-impl Opener {
+impl ConnectionOpener {
     /// Opens a connection. Returns `None` if it was rejected, which is logged, or closed by the client.
-    pub(super) async fn open(&self, socket: Socket, address: &str) -> Option<OpenedConnection> {
+    pub(super) async fn open(
+        &self,
+        socket: AcceptedSocket,
+        address: &str,
+    ) -> Option<OpenedConnection> {
         let Some(tls) = &self.tls else {
-            return self.sniff(socket, address).await;
+            return self.detect_protocol(socket, address).await;
         };
-        let socket = if self.takes_plain {
-            let opened = self.sniff(socket, address).await?;
-            if opened.protocol != Protocol::Tls {
+        let socket = if self.accepts_plaintext {
+            let opened = self.detect_protocol(socket, address).await?;
+            if opened.protocol != DetectedProtocol::Tls {
                 return Some(opened);
             }
-            Rewound {
+            RewoundSocket {
                 first: opened.first,
                 socket: opened.socket,
             }
         } else {
-            Rewound {
+            RewoundSocket {
                 first: Bytes::new(),
                 socket,
             }
         };
         match tls.accept(socket, address, self.serves_http2).await {
             Ok(secured) => {
-                let socket = Socket::Tls(Box::new(TlsSocket {
+                let socket = AcceptedSocket::Tls(Box::new(TlsSocket {
                     stream: secured.stream,
                     revocation: secured.revocation,
                 }));
@@ -67,26 +71,31 @@ impl Opener {
                     is_secure: true,
                     certificate_name: secured.common_name,
                     offers_http1: secured.offers_http1,
-                    ..self.sniff(socket, address).await?
+                    ..self.detect_protocol(socket, address).await?
                 })
             }
             Err(rejection) => {
-                self.reject_handshake(address, &rejection);
+                self.log_handshake_failure(address, &rejection);
                 None
             }
         }
     }
 
-    async fn sniff(&self, mut socket: Socket, address: &str) -> Option<OpenedConnection> {
-        let (protocol, first) = match timeout(self.sniff_timeout, sniff::sniff(&mut socket)).await {
-            Ok(Ok(Some(sniffed))) => sniffed,
-            // Not logged: load balancer health checks connect and close like this.
-            Ok(Ok(None) | Err(_)) => return None,
-            Err(_) => {
-                self.reject(address, "timed out waiting for the first request");
-                return None;
-            }
-        };
+    async fn detect_protocol(
+        &self,
+        mut socket: AcceptedSocket,
+        address: &str,
+    ) -> Option<OpenedConnection> {
+        let (protocol, first) =
+            match timeout(self.sniff_timeout, sniff::sniff_protocol(&mut socket)).await {
+                Ok(Ok(Some(sniffed))) => sniffed,
+                // Not logged: load balancer health checks connect and close like this.
+                Ok(Ok(None) | Err(_)) => return None,
+                Err(_) => {
+                    self.log_rejection(address, "timed out waiting for the first request");
+                    return None;
+                }
+            };
         Some(OpenedConnection {
             protocol,
             first,
@@ -97,24 +106,24 @@ impl Opener {
         })
     }
 
-    pub(super) fn reject(&self, address: &str, error: &str) {
+    pub(super) fn log_rejection(&self, address: &str, error: &str) {
         tracing::warn!(
             "remote-addr" = address,
             error,
             "rejected connection on {} endpoint",
-            self.side.name()
+            self.port_role.name()
         );
     }
 
     /// Source: etcd v3.7.1 `server/embed/config_logging.go`, `logTLSHandshakeFailureFunc`.
-    fn reject_handshake(&self, address: &str, rejection: &Rejection) {
-        let Rejection {
+    fn log_handshake_failure(&self, address: &str, rejection: &HandshakeFailure) {
+        let HandshakeFailure {
             server_name,
             names,
             error,
-            left: client_closed,
+            client_closed,
         } = rejection;
-        let side = self.side.name();
+        let side = self.port_role.name();
         // Load balancer health checks connect and close like this.
         if *client_closed {
             tracing::debug!(

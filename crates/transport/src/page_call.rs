@@ -15,21 +15,24 @@ use httpdate::fmt_http_date;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::AbortHandle;
 
-use super::completion::{Completion, Completions, PageEvent};
-use super::metadata::is_value;
-use super::{AnswerBody, BodyPieces, HttpAnswer, HttpBody, HttpHandler, HttpRequest, HttpResponse};
+use super::completion::{Completion, CompletionQueue, PageEvent};
+use super::metadata::is_valid_header_value;
+use super::{
+    BodyChunkSource, HttpBody, HttpHandler, HttpRequest, HttpResponse, OutgoingHttpBody,
+    StreamingHttpResponse,
+};
 
 /// Requests of one connection that may wait for the start of their response. Further requests are refused in a way
 /// that clients retry.
 const PAGES_MAX: usize = 1000;
 
 /// Starts the requests of one connection.
-pub(super) struct Pages {
+pub(super) struct PageTaskSpawner {
     handler: Arc<dyn HttpHandler>,
     permits: Arc<Semaphore>,
 }
 
-impl Pages {
+impl PageTaskSpawner {
     pub(super) fn new(handler: Arc<dyn HttpHandler>) -> Self {
         Self {
             handler,
@@ -38,25 +41,25 @@ impl Pages {
     }
 
     /// Starts the task that answers a request, or returns `None` at [`PAGES_MAX`]. `ended`: the request has no body.
-    pub(super) fn start(
+    pub(super) fn spawn_request(
         &self,
         stream: u32,
         request: HttpRequest,
         ended: bool,
-        completions: &Arc<Completions>,
+        completions: &Arc<CompletionQueue>,
     ) -> Option<PageCall> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(PageCallState {
             stream,
             completions: Arc::clone(completions),
-            inbox: Mutex::new(Inbox {
+            inbox: Mutex::new(RequestBodyBuffer {
                 ended,
-                ..Inbox::default()
+                ..RequestBodyBuffer::default()
             }),
         });
         let is_head = request.method == "HEAD";
-        let body = HttpBody::from_pieces(RequestBody(Arc::clone(&shared)));
-        let exchange = self.handler.exchange(request, body);
+        let body = HttpBody::from_chunks(RequestBody(Arc::clone(&shared)));
+        let exchange = self.handler.handle_with_body(request, body);
         let responder = Arc::clone(&shared);
         let task = tokio::spawn(async move {
             let answer = exchange.await;
@@ -73,7 +76,7 @@ impl Pages {
 
 /// The connection's side of a request. Dropping it cancels the task.
 pub(super) struct PageCall {
-    shared: Arc<Shared>,
+    shared: Arc<PageCallState>,
     task: AbortHandle,
     /// Held while a chunk of the response waits for flow control.
     pub(super) unsent_chunk: Option<oneshot::Sender<Infallible>>,
@@ -81,8 +84,8 @@ pub(super) struct PageCall {
 
 impl PageCall {
     /// Passes request data to the handler. Returns `false` if the handler no longer reads it.
-    pub(super) fn receive(&self, data: &[u8], ended: bool) -> bool {
-        let mut inbox = self.shared.inbox();
+    pub(super) fn receive_body_data(&self, data: &[u8], ended: bool) -> bool {
+        let mut inbox = self.shared.lock_inbox();
         if inbox.ended {
             return false;
         }
@@ -101,14 +104,14 @@ impl Drop for PageCall {
     }
 }
 
-struct Shared {
+struct PageCallState {
     stream: u32,
-    completions: Arc<Completions>,
-    inbox: Mutex<Inbox>,
+    completions: Arc<CompletionQueue>,
+    inbox: Mutex<RequestBodyBuffer>,
 }
 
 #[derive(Default)]
-struct Inbox {
+struct RequestBodyBuffer {
     /// Unread request data, bounded by the stream's window.
     data: Vec<u8>,
     /// The client has sent everything, or the handler has dropped the body.
@@ -116,62 +119,63 @@ struct Inbox {
     waker: Option<Waker>,
 }
 
-impl Shared {
-    fn inbox(&self) -> MutexGuard<'_, Inbox> {
+impl PageCallState {
+    fn lock_inbox(&self) -> MutexGuard<'_, RequestBodyBuffer> {
         // Nothing that can panic runs under this lock.
         self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn report(&self, event: PageEvent) {
+    fn notify_connection(&self, event: PageEvent) {
         let stream = self.stream;
         self.completions.push(Completion::Page { stream, event });
     }
 
-    async fn respond(&self, response: HttpAnswer, is_head: bool) {
-        let HttpAnswer {
+    async fn respond(&self, response: StreamingHttpResponse, is_head: bool) {
+        let StreamingHttpResponse {
             status,
             mut headers,
             body,
         } = response;
-        headers.retain(|(_, value)| is_value(value.as_bytes()));
+        headers.retain(|(_, value)| is_valid_header_value(value.as_bytes()));
         headers.push(("date", fmt_http_date(SystemTime::now())));
         let body = match body {
-            AnswerBody::Whole(body) => {
+            OutgoingHttpBody::Whole(body) => {
                 headers.push(("content-length", body.len().to_string()));
                 if is_head { Bytes::new() } else { body }
             }
-            AnswerBody::Pieces(chunks) if !is_head => {
-                self.report(PageEvent::Head { status, headers });
+            OutgoingHttpBody::Chunked(chunks) if !is_head => {
+                self.notify_connection(PageEvent::Head { status, headers });
                 return self.send_chunks(chunks).await;
             }
-            AnswerBody::Pieces(_) | AnswerBody::WebSocket(_) => Bytes::new(),
+            OutgoingHttpBody::Chunked(_) | OutgoingHttpBody::WebSocket(_) => Bytes::new(),
         };
-        self.report(PageEvent::Whole(HttpResponse {
+        self.notify_connection(PageEvent::Whole(HttpResponse {
             status,
             headers,
             body,
         }));
     }
 
-    async fn send_chunks(&self, mut chunks: Box<dyn BodyPieces>) {
-        while let Some(data) = poll_fn(|cx| chunks.poll_piece(cx)).await {
+    async fn send_chunks(&self, mut chunks: Box<dyn BodyChunkSource>) {
+        while let Some(data) = poll_fn(|cx| chunks.poll_chunk(cx)).await {
             let (unsent, sent) = oneshot::channel();
-            self.report(PageEvent::Chunk { data, unsent });
+            self.notify_connection(PageEvent::Chunk { data, unsent });
             // The sender is only ever dropped.
             let _ = sent.await;
         }
-        self.report(PageEvent::End);
+        self.notify_connection(PageEvent::End);
     }
 }
 
-/// The handler's side of the [`Inbox`].
-struct RequestBody(Arc<Shared>);
+/// The handler's side of the [`RequestBodyBuffer`].
+struct RequestBody(Arc<PageCallState>);
 
-impl BodyPieces for RequestBody {
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        let mut inbox = self.0.inbox();
+impl BodyChunkSource for RequestBody {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let mut inbox = self.0.lock_inbox();
         if !inbox.data.is_empty() {
-            self.0.report(PageEvent::Consumed(inbox.data.len()));
+            self.0
+                .notify_connection(PageEvent::Consumed(inbox.data.len()));
             return Poll::Ready(Some(std::mem::take(&mut inbox.data).into()));
         }
         if inbox.ended {
@@ -184,12 +188,12 @@ impl BodyPieces for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        let mut inbox = self.0.inbox();
+        let mut inbox = self.0.lock_inbox();
         inbox.ended = true;
         // Unread data would otherwise shrink the connection's window for good.
         let unread = std::mem::take(&mut inbox.data);
         if !unread.is_empty() {
-            self.0.report(PageEvent::Consumed(unread.len()));
+            self.0.notify_connection(PageEvent::Consumed(unread.len()));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 /// The address and certificate of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Peer {
+pub struct RemoteClient {
     /// Remote address as text, such as `127.0.0.1:52114`; `@` for a unix socket without a name.
     pub address: String,
     /// Common name of the verified client certificate. `None` without TLS or without a certificate.

@@ -11,36 +11,36 @@ const PING_STRIKES_MAX: u32 = 2;
 
 /// Counts a client's early pings. Any response resets the count, because clients ping after receiving data to
 /// estimate bandwidth.
-pub(super) struct PingGuard {
+pub(super) struct PingRateLimiter {
     /// Zero disables the limit.
     min_time: Duration,
     last: Option<Instant>,
     strikes: u32,
-    forgiven: bool,
+    response_sent: bool,
 }
 
-impl PingGuard {
+impl PingRateLimiter {
     pub(super) fn new(min_time: Duration) -> Self {
         Self {
             min_time,
             last: None,
             strikes: 0,
-            forgiven: false,
+            response_sent: false,
         }
     }
 
     /// The server wrote headers or data.
-    pub(super) fn forgive(&mut self) {
-        self.forgiven = true;
+    pub(super) fn reset_strikes(&mut self) {
+        self.response_sent = true;
     }
 
     /// Returns whether the client must be disconnected.
-    pub(super) fn ping(&mut self, now: Instant, calls_open: bool) -> bool {
+    pub(super) fn record_ping(&mut self, now: Instant, calls_open: bool) -> bool {
         if self.min_time.is_zero() {
             return false;
         }
         let last = self.last.replace(now);
-        if std::mem::take(&mut self.forgiven) {
+        if std::mem::take(&mut self.response_sent) {
             self.strikes = 0;
             return false;
         }
@@ -59,45 +59,60 @@ impl PingGuard {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::PingGuard;
+    use super::PingRateLimiter;
 
     /// Pings at `seconds` and returns the index of the ping that closes the connection.
-    fn check(
+    fn first_rejected_ping(
         min_seconds: u64,
         calls_open: bool,
         respond_before: &[usize],
         seconds: &[u64],
     ) -> Option<usize> {
-        let mut guard = PingGuard::new(Duration::from_secs(min_seconds));
+        let mut guard = PingRateLimiter::new(Duration::from_secs(min_seconds));
         let start = Instant::now();
         seconds.iter().enumerate().position(|(index, second)| {
             if respond_before.contains(&index) {
-                guard.forgive();
+                guard.reset_strikes();
             }
-            guard.ping(start + Duration::from_secs(*second), calls_open)
+            guard.record_ping(start + Duration::from_secs(*second), calls_open)
         })
     }
 
     #[test]
     fn third_early_ping_closes_the_connection() {
-        assert_eq!(check(5, true, &[], &[0, 1, 2, 3, 4]), Some(3));
-        assert_eq!(check(5, true, &[], &[0, 5, 10, 15, 20, 25]), None);
-        assert_eq!(check(5, true, &[], &[0, 1, 10, 11, 20, 21]), Some(5));
+        assert_eq!(first_rejected_ping(5, true, &[], &[0, 1, 2, 3, 4]), Some(3));
+        assert_eq!(
+            first_rejected_ping(5, true, &[], &[0, 5, 10, 15, 20, 25]),
+            None
+        );
+        assert_eq!(
+            first_rejected_ping(5, true, &[], &[0, 1, 10, 11, 20, 21]),
+            Some(5)
+        );
     }
 
     #[test]
-    fn idle_connection_may_hardly_ping() {
-        assert_eq!(check(5, false, &[], &[0, 10, 20, 30, 40]), Some(3));
-        assert_eq!(check(5, false, &[], &[0, 7200, 14400, 21600]), None);
+    fn idle_connection_may_ping_only_every_two_hours() {
+        assert_eq!(
+            first_rejected_ping(5, false, &[], &[0, 10, 20, 30, 40]),
+            Some(3)
+        );
+        assert_eq!(
+            first_rejected_ping(5, false, &[], &[0, 7200, 14400, 21600]),
+            None
+        );
     }
 
     #[test]
-    fn written_data_forgives_early_pings() {
-        assert_eq!(check(5, true, &[2, 4, 6], &[0, 1, 2, 3, 4, 5, 6, 7]), None);
+    fn sending_a_response_resets_ping_strikes() {
+        assert_eq!(
+            first_rejected_ping(5, true, &[2, 4, 6], &[0, 1, 2, 3, 4, 5, 6, 7]),
+            None
+        );
     }
 
     #[test]
-    fn zero_interval_switches_the_guard_off() {
-        assert_eq!(check(0, true, &[], &[0, 0, 0, 0, 0, 0]), None);
+    fn zero_interval_disables_the_ping_limit() {
+        assert_eq!(first_rejected_ping(0, true, &[], &[0, 0, 0, 0, 0, 0]), None);
     }
 }

@@ -5,52 +5,55 @@ use std::time::Instant;
 
 use tokio::sync::oneshot;
 
-use super::completion::{Completion, Completions};
-use super::{Body, Code, Status};
+use super::completion::{Completion, CompletionQueue};
+use super::{Code, ReplyBody, Status};
 
 /// Owned by the sink, so a call needs no allocation shared with its connection.
-struct Destination {
+struct ReplyDestination {
     stream: u32,
-    completions: Arc<Completions>,
+    completions: Arc<CompletionQueue>,
     deadline: Option<Instant>,
     /// Whether the connection was within its limit of unsent replies when it dispatched the call.
-    has_room: bool,
+    has_capacity: bool,
 }
 
 /// Sends the reply to a unary call. Dropping it unused fails the call with `Internal`.
 ///
 /// The reply is queued for the connection's task, or the task waiting in
-/// [`Caller::call`](super::Caller::call). Sending never blocks and causes at most one wake-up per batch.
+/// [`InProcessCaller::call`](super::InProcessCaller::call). Sending never blocks and causes at most one wake-up per batch.
 pub struct ReplySink {
     /// `None` once the call is answered.
-    destination: Option<Destination>,
+    destination: Option<ReplyDestination>,
 }
 
 impl ReplySink {
     pub(super) fn new(
         stream: u32,
-        completions: Arc<Completions>,
+        completions: Arc<CompletionQueue>,
         deadline: Option<Instant>,
         has_capacity: bool,
     ) -> Self {
         Self {
-            destination: Some(Destination {
+            destination: Some(ReplyDestination {
                 stream,
                 completions,
                 deadline,
-                has_room: has_capacity,
+                has_capacity,
             }),
         }
     }
 
     /// Sends the reply.
-    pub fn send(mut self, result: Result<Body, Status>) {
-        self.answer(result);
+    pub fn send(mut self, result: Result<ReplyBody, Status>) {
+        self.queue_reply(result);
     }
 
     /// Runs `work` in the caller's task and replies with its result. This moves a read off the core thread
     /// once its read index is confirmed. `work` is skipped if the call was canceled.
-    pub fn run(mut self, work: impl FnOnce() -> Result<Body, Status> + Send + 'static) {
+    pub fn send_deferred(
+        mut self,
+        work: impl FnOnce() -> Result<ReplyBody, Status> + Send + 'static,
+    ) {
         if let Some(caller) = self.destination.take() {
             caller.completions.push(Completion::Run {
                 stream: caller.stream,
@@ -59,17 +62,20 @@ impl ReplySink {
         }
     }
 
-    /// Runs `work` now and replies with its result, or falls back to [`ReplySink::run`] if the client has too
+    /// Runs `work` now and replies with its result, or falls back to [`ReplySink::send_deferred`] if the client has too
     /// many unread replies. Use only for short work, directly in [`Service::unary`](super::Service::unary).
-    pub fn run_here(mut self, work: impl FnOnce() -> Result<Body, Status> + Send + 'static) {
+    pub fn send_inline_or_defer(
+        mut self,
+        work: impl FnOnce() -> Result<ReplyBody, Status> + Send + 'static,
+    ) {
         match &self.destination {
-            Some(caller) if caller.has_room => {
+            Some(caller) if caller.has_capacity => {
                 let result = work();
-                let reply_bytes = result.as_ref().map_or(0, Body::written_bytes);
-                caller.completions.made(reply_bytes);
-                self.answer(result);
+                let reply_bytes = result.as_ref().map_or(0, ReplyBody::wire_len);
+                caller.completions.add_inline_reply_bytes(reply_bytes);
+                self.queue_reply(result);
             }
-            _ => self.run(work),
+            _ => self.send_deferred(work),
         }
     }
 
@@ -77,14 +83,17 @@ impl ReplySink {
     /// to the caller's task.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
         let (sender, receiver) = oneshot::channel::<()>();
-        self.observe(move |_| drop(sender));
+        self.observe_result(move |_| drop(sender));
         // Nothing is ever sent.
         async move { _ = receiver.await }
     }
 
     /// Calls `observer` with the result that the caller gets, which may be an expired deadline. If the call is canceled or
     /// already over, `observer` is dropped instead.
-    pub fn observe(&self, observer: impl FnOnce(&Result<Body, Status>) + Send + 'static) {
+    pub fn observe_result(
+        &self,
+        observer: impl FnOnce(&Result<ReplyBody, Status>) + Send + 'static,
+    ) {
         if let Some(caller) = &self.destination {
             caller.completions.push(Completion::Observe {
                 stream: caller.stream,
@@ -99,7 +108,7 @@ impl ReplySink {
         self.destination.as_ref()?.deadline
     }
 
-    fn answer(&mut self, result: Result<Body, Status>) {
+    fn queue_reply(&mut self, result: Result<ReplyBody, Status>) {
         if let Some(caller) = self.destination.take() {
             caller.completions.push(Completion::Reply {
                 stream: caller.stream,
@@ -111,7 +120,7 @@ impl ReplySink {
 
 impl Drop for ReplySink {
     fn drop(&mut self) {
-        self.answer(Err(Status::new(
+        self.queue_reply(Err(Status::new(
             Code::Internal,
             "the server dropped the call without a reply",
         )));

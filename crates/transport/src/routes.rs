@@ -2,12 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Code, Method, Service, Status};
+use super::{Code, GrpcMethod, Service, Status};
 
 /// The methods of one service table, by path.
 #[derive(Debug)]
 pub(super) struct Routes {
-    methods: HashMap<&'static str, (usize, Method)>,
+    methods: HashMap<&'static str, (usize, GrpcMethod)>,
     services: HashSet<&'static str>,
 }
 
@@ -18,7 +18,7 @@ impl Routes {
             services: service
                 .methods()
                 .iter()
-                .map(|method| method.names().0)
+                .map(|method| method.service_and_method_name().0)
                 .collect(),
             methods: methods
                 .map(|(index, method)| (method.path, (index, method)))
@@ -30,7 +30,7 @@ impl Routes {
     ///
     /// # Errors
     /// Unimplemented with the text of the gRPC library. Source: grpc-go `server.go`, `handleStream`.
-    pub(super) fn find(&self, path: &str) -> Result<(usize, Method), Status> {
+    pub(super) fn find(&self, path: &str) -> Result<(usize, GrpcMethod), Status> {
         if let Some(found) = self.methods.get(path) {
             return Ok(*found);
         }

@@ -11,13 +11,15 @@ use tokio::io::ReadBuf;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use super::connection::{Connection, Shared};
-use super::opening::{OpenedConnection, Opener};
+use super::connection::{GrpcContext, Http2ServerConnection};
+use super::opening::{ConnectionOpener, OpenedConnection};
 use super::routes::Routes;
-use super::sniff::Protocol;
-use super::socket::{Rewound, Socket};
+use super::sniff::DetectedProtocol;
+use super::socket::{AcceptedSocket, RewoundSocket};
 use super::stopping::stopped;
-use super::{Gate, HttpHandler, Listener, Peer, Service, Settings, http1};
+use super::{
+    HttpHandler, Listener, ReadinessGate, RemoteClient, Service, TransportSettings, http1,
+};
 
 /// Pause after a failed accept, so that a lack of file descriptors does not turn into a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -27,73 +29,73 @@ const LINGER: Duration = Duration::from_millis(500);
 
 /// The running listeners and their connections.
 #[derive(Debug)]
-pub struct Server {
+pub struct TransportServer {
     stop: watch::Sender<bool>,
     accepting: JoinSet<()>,
     drain_timeout: Duration,
 }
 
 /// Shared by all connections of a listener.
-struct Endpoint {
-    grpc: Option<Arc<Shared>>,
+struct ListenerContext {
+    grpc: Option<Arc<GrpcContext>>,
     /// Used for connections that arrive before the gate opens.
-    gated: Option<(Gate, Arc<Shared>)>,
+    gated: Option<(ReadinessGate, Arc<GrpcContext>)>,
     http: Option<Arc<dyn HttpHandler>>,
-    opener: Opener,
-    settings: Settings,
+    opener: ConnectionOpener,
+    settings: TransportSettings,
     stop: watch::Receiver<bool>,
 }
 
-impl Endpoint {
+impl ListenerContext {
     /// Chooses what serves a new HTTP/2 connection. gRPC clients wait for the gate; requests for pages do not.
-    async fn open_or_gated<'a>(
+    async fn select_grpc_context<'a>(
         &'a self,
-        open: &'a Arc<Shared>,
+        open: &'a Arc<GrpcContext>,
         offers_http1: bool,
-    ) -> &'a Arc<Shared> {
+    ) -> &'a Arc<GrpcContext> {
         match &self.gated {
             Some((_, gated)) if offers_http1 => gated,
-            Some((gate, gated)) if !gate.opens_for_connection().await => gated,
+            Some((gate, gated)) if !gate.delay_connection_until_open().await => gated,
             _ => open,
         }
     }
 }
 
-impl Server {
+impl TransportServer {
     /// Starts accepting on all listeners. Must be called within a tokio runtime.
     #[must_use]
-    pub fn start(listeners: Vec<Listener>, settings: Settings) -> Self {
+    pub fn start(listeners: Vec<Listener>, settings: TransportSettings) -> Self {
         let (stop, stopped) = watch::channel(false);
         let mut accepting = JoinSet::new();
         for listener in listeners {
             let share = |service: Arc<dyn Service>| {
-                Arc::new(Shared {
+                Arc::new(GrpcContext {
                     routes: Routes::new(&*service),
                     settings: settings.clone(),
-                    metrics: settings.metrics.grpc(service.methods()),
+                    metrics: settings.metrics.get_or_init_grpc(service.methods()),
                     service,
                 })
             };
             let service = listener.config.service.as_ref();
             let gated = service.zip(settings.gate.clone()).map(|(service, gate)| {
-                let shared = share(gate.guard(Arc::clone(service)));
+                let shared = share(gate.wrap_service(Arc::clone(service)));
                 (gate, shared)
             });
-            let endpoint = Arc::new(Endpoint {
+            let endpoint = Arc::new(ListenerContext {
                 grpc: service.map(|service| share(Arc::clone(service))),
                 gated,
                 http: listener.config.http.clone(),
-                opener: Opener {
+                opener: ConnectionOpener {
                     tls: listener.config.tls.clone(),
-                    takes_plain: listener.config.takes_plain,
+                    accepts_plaintext: listener.config.accepts_plaintext,
                     serves_http2: service.is_some(),
-                    side: settings.side,
+                    port_role: settings.port_role,
                     sniff_timeout: settings.sniff_timeout,
                 },
                 settings: settings.clone(),
                 stop: stopped.clone(),
             });
-            accepting.spawn(accept_all(listener, endpoint));
+            accepting.spawn(accept_loop(listener, endpoint));
         }
         Self {
             stop,
@@ -102,7 +104,7 @@ impl Server {
         }
     }
 
-    /// Stops accepting, waits up to [`Settings::drain_timeout`] for in-flight calls, then closes all
+    /// Stops accepting, waits up to [`TransportSettings::drain_timeout`] for in-flight calls, then closes all
     /// connections.
     pub async fn shutdown(mut self) {
         self.stop.send_replace(true);
@@ -118,7 +120,7 @@ impl Server {
 }
 
 /// Accepts until the server stops, then waits for the connections. Dropping the future aborts them.
-async fn accept_all(listener: Listener, endpoint: Arc<Endpoint>) {
+async fn accept_loop(listener: Listener, endpoint: Arc<ListenerContext>) {
     let permits = endpoint
         .settings
         .max_connections
@@ -139,7 +141,7 @@ async fn accept_all(listener: Listener, endpoint: Arc<Endpoint>) {
                 Ok((socket, address)) => {
                     let endpoint = Arc::clone(&endpoint);
                     connections.spawn(async move {
-                        serve(socket, address, &endpoint).await;
+                        detect_protocol_and_serve(socket, address, &endpoint).await;
                         drop(permit);
                     });
                 }
@@ -154,7 +156,11 @@ async fn accept_all(listener: Listener, endpoint: Arc<Endpoint>) {
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve(socket: Socket, address: String, endpoint: &Endpoint) {
+async fn detect_protocol_and_serve(
+    socket: AcceptedSocket,
+    address: String,
+    endpoint: &ListenerContext,
+) {
     let mut stop = endpoint.stop.clone();
     let opened = tokio::select! {
         opened = endpoint.opener.open(socket, &address) => opened,
@@ -171,20 +177,21 @@ async fn serve(socket: Socket, address: String, endpoint: &Endpoint) {
     else {
         return;
     };
-    let peer = Arc::new(Peer {
+    let peer = Arc::new(RemoteClient {
         address,
         certificate_name,
     });
-    let reject = |error| endpoint.opener.reject(&peer.address, error);
+    let reject = |error| endpoint.opener.log_rejection(&peer.address, error);
     match (protocol, &endpoint.grpc, &endpoint.http) {
-        (Protocol::Http2, Some(shared), pages) => {
+        (DetectedProtocol::Http2, Some(shared), pages) => {
             let shared = tokio::select! {
-                shared = endpoint.open_or_gated(shared, offers_http1) => shared,
+                shared = endpoint.select_grpc_context(shared, offers_http1) => shared,
                 () = stopped(&mut stop) => return,
             };
             // Without TLS, clients have no way to learn that pages are served over HTTP/2.
             let pages = pages.clone().filter(|_| is_secure);
-            let connection = Connection::new(socket, &first, Arc::clone(shared), peer, pages);
+            let connection =
+                Http2ServerConnection::new(socket, &first, Arc::clone(shared), peer, pages);
             drop(first);
             // Boxed so that the task is not sized for both protocols and the sniffing buffer.
             Box::pin(serve_http2(
@@ -194,9 +201,9 @@ async fn serve(socket: Socket, address: String, endpoint: &Endpoint) {
             ))
             .await;
         }
-        (Protocol::Http1, _, Some(handler)) => {
-            let io = Rewound { first, socket };
-            Box::pin(http1::serve(
+        (DetectedProtocol::Http1, _, Some(handler)) => {
+            let io = RewoundSocket { first, socket };
+            Box::pin(http1::serve_connection(
                 io,
                 is_secure,
                 peer,
@@ -206,19 +213,19 @@ async fn serve(socket: Socket, address: String, endpoint: &Endpoint) {
             ))
             .await;
         }
-        (Protocol::Http2, None, _) => reject("gRPC is not served here"),
-        (Protocol::Http1, _, None) => reject("HTTP/1 is not served here"),
-        (Protocol::Tls, ..) => reject("TLS handshake on a port without TLS"),
-        (Protocol::Unknown, ..) => reject("neither HTTP/1 nor HTTP/2"),
+        (DetectedProtocol::Http2, None, _) => reject("gRPC is not served here"),
+        (DetectedProtocol::Http1, _, None) => reject("HTTP/1 is not served here"),
+        (DetectedProtocol::Tls, ..) => reject("TLS handshake on a port without TLS"),
+        (DetectedProtocol::Unknown, ..) => reject("neither HTTP/1 nor HTTP/2"),
     }
 }
 
 async fn serve_http2(
-    mut connection: Connection,
+    mut connection: Http2ServerConnection,
     open_timeout: Duration,
     stop: watch::Receiver<bool>,
 ) {
-    let opened = poll_fn(|cx| connection.poll_opened(cx));
+    let opened = poll_fn(|cx| connection.poll_handshake(cx));
     if tokio::time::timeout(open_timeout, opened).await.is_err() {
         return;
     }
@@ -227,11 +234,14 @@ async fn serve_http2(
         (&mut connection).await;
     }
     // Closing a socket with unread input sends a TCP reset, which could discard our final frames.
-    let _ = tokio::time::timeout(LINGER, linger(connection.end())).await;
+    let _ = tokio::time::timeout(LINGER, shut_down_and_drain(connection.cancel_all_calls())).await;
 }
 
 /// Returns `true` if the server is stopping, `false` if the connection has ended.
-async fn serve_until_stopped(connection: &mut Connection, stop: watch::Receiver<bool>) -> bool {
+async fn serve_until_stopped(
+    connection: &mut Http2ServerConnection,
+    stop: watch::Receiver<bool>,
+) -> bool {
     let mut receiver = stop.clone();
     // Polled only once, so an exhausted tokio budget must not skip the waker registration.
     let mut stop_signal = std::pin::pin!(tokio::task::unconstrained(stopped(&mut receiver)));
@@ -250,7 +260,7 @@ async fn serve_until_stopped(connection: &mut Connection, stop: watch::Receiver<
     .await
 }
 
-async fn linger(socket: &mut Socket) -> io::Result<()> {
+async fn shut_down_and_drain(socket: &mut AcceptedSocket) -> io::Result<()> {
     poll_fn(|cx| socket.poll_shutdown(cx)).await?;
     let mut rest = [0; 1024];
     loop {

@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Code, Credit, Metadata, Method, Peer, ReplySink, StreamSink, Turn};
+use super::{Code, GrpcMethod, Metadata, RemoteClient, ReplySink, RequestPermit, StreamSink, Turn};
 
 /// A call without its messages.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// The method called.
-    pub method: Method,
+    pub method: GrpcMethod,
     /// The method's index in [`Service::methods`].
     pub index: usize,
     /// The request metadata.
@@ -20,7 +20,7 @@ pub struct Call {
     /// The call's deadline, if any. The transport enforces it.
     pub deadline: Option<Instant>,
     /// The client, shared by all calls of a connection.
-    pub peer: Arc<Peer>,
+    pub peer: Arc<RemoteClient>,
 }
 
 /// The gRPC methods served on one port.
@@ -29,13 +29,13 @@ pub struct Call {
 /// from any thread.
 pub trait Service: Send + Sync + 'static {
     /// The methods, in an order that never changes. Paths are unique.
-    fn methods(&self) -> &[Method];
+    fn methods(&self) -> &[GrpcMethod];
 
     /// Handles a unary call.
-    fn unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink);
+    fn handle_unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink);
 
     /// Starts a streaming call and returns the handler for its requests.
-    fn stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream>;
+    fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream>;
 
     /// Does the work that the calls of a turn have collected.
     fn end_turn(&self, _turn: &mut Turn) {}
@@ -45,20 +45,20 @@ pub trait Service: Send + Sync + 'static {
 pub trait RequestStream: Send {
     /// Handles a request. Delivery pauses while [`STREAM_REQUESTS_MAX`](super::STREAM_REQUESTS_MAX) permits
     /// are held.
-    fn message(&mut self, turn: &mut Turn, message: Bytes, credit: Credit);
+    fn on_message(&mut self, turn: &mut Turn, message: Bytes, credit: RequestPermit);
 
     /// The client has finished sending but still reads. A server-streaming call gets this after its only
     /// request.
-    fn finished(&mut self, turn: &mut Turn);
+    fn on_half_close(&mut self, turn: &mut Turn);
 
     /// The reply queue has capacity again.
-    fn room(&mut self);
+    fn on_send_capacity(&mut self);
 
     /// Reports the final status code just before the stream closes.
-    fn ended_with(&mut self, _code: Code) {}
+    fn on_final_status(&mut self, _code: Code) {}
 
     /// The stream has closed, for any reason. Always the last callback.
-    fn closed(&mut self);
+    fn on_close(&mut self);
 }
 
 thread_local! {
@@ -67,7 +67,7 @@ thread_local! {
 }
 
 /// Runs `calls`, which passes calls to `service`, as one turn.
-pub(super) fn in_turn<R>(service: &dyn Service, calls: impl FnOnce(&mut Turn) -> R) -> R {
+pub(super) fn run_turn<R>(service: &dyn Service, calls: impl FnOnce(&mut Turn) -> R) -> R {
     let mut turn = TURN.take();
     let result = calls(&mut turn);
     service.end_turn(&mut turn);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::io::ReadBuf;
 
 use super::frames::{PREFACE, SETTINGS};
-use super::socket::Socket;
+use super::socket::AcceptedSocket;
 
 const SNIFF_BYTES: usize = 1024;
 
@@ -18,7 +18,7 @@ const FRAME_KIND_OFFSET: usize = 3;
 const METHOD_BYTES_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum DetectedProtocol {
     /// HTTP/2 with prior knowledge: gRPC.
     Http2,
     Http1,
@@ -28,34 +28,34 @@ pub(super) enum Protocol {
 }
 
 /// Returns `None` if more bytes are needed.
-pub(super) fn judge(bytes: &[u8]) -> Option<Protocol> {
+pub(super) fn classify_first_bytes(bytes: &[u8]) -> Option<DetectedProtocol> {
     let known = bytes.len().min(PREFACE.len());
     if bytes[..known] == PREFACE[..known] {
         // The client preface must include a SETTINGS frame.
         let settings = bytes.get(PREFACE.len() + FRAME_KIND_OFFSET)?;
         let valid = *settings == SETTINGS;
         return Some(if valid {
-            Protocol::Http2
+            DetectedProtocol::Http2
         } else {
-            Protocol::Unknown
+            DetectedProtocol::Unknown
         });
     }
     if bytes.first() == Some(&0x16) {
-        return Some(Protocol::Tls);
+        return Some(DetectedProtocol::Tls);
     }
     let method = bytes
         .iter()
         .take_while(|byte| byte.is_ascii_uppercase())
         .count();
     match bytes.get(method) {
-        Some(b' ') if method > 0 && !lacks_version(bytes) => Some(Protocol::Http1),
+        Some(b' ') if method > 0 && !lacks_http_version(bytes) => Some(DetectedProtocol::Http1),
         None if method <= METHOD_BYTES_MAX => None,
-        _ => Some(Protocol::Unknown),
+        _ => Some(DetectedProtocol::Unknown),
     }
 }
 
 /// Whether the first line is complete and names no HTTP version.
-fn lacks_version(bytes: &[u8]) -> bool {
+fn lacks_http_version(bytes: &[u8]) -> bool {
     let end = bytes.iter().position(|byte| *byte == b'\n');
     end.is_some_and(|end| !bytes[..end].windows(6).any(|part| part == b" HTTP/"))
 }
@@ -64,7 +64,9 @@ fn lacks_version(bytes: &[u8]) -> bool {
 ///
 /// # Errors
 /// Reading from the socket fails.
-pub(super) async fn sniff(socket: &mut Socket) -> io::Result<Option<(Protocol, Bytes)>> {
+pub(super) async fn sniff_protocol(
+    socket: &mut AcceptedSocket,
+) -> io::Result<Option<(DetectedProtocol, Bytes)>> {
     let mut bytes = Vec::new();
     loop {
         let mut chunk = [0; SNIFF_BYTES];
@@ -74,7 +76,7 @@ pub(super) async fn sniff(socket: &mut Socket) -> io::Result<Option<(Protocol, B
             return Ok(None);
         }
         bytes.extend_from_slice(buffer.filled());
-        if let Some(protocol) = judge(&bytes) {
+        if let Some(protocol) = classify_first_bytes(&bytes) {
             return Ok(Some((protocol, bytes.into())));
         }
     }
@@ -82,12 +84,12 @@ pub(super) async fn sniff(socket: &mut Socket) -> io::Result<Option<(Protocol, B
 
 #[cfg(test)]
 mod tests {
-    use super::Protocol::{Http1, Http2, Tls, Unknown};
-    use super::judge;
+    use super::DetectedProtocol::{Http1, Http2, Tls, Unknown};
+    use super::classify_first_bytes;
 
     #[test]
-    fn first_bytes_tell_the_protocol() {
-        let cases: &[(&[u8], Option<super::Protocol>)] = &[
+    fn protocol_is_detected_from_first_bytes() {
+        let cases: &[(&[u8], Option<super::DetectedProtocol>)] = &[
             (b"", None),
             (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r", None),
             (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0", None),
@@ -109,7 +111,12 @@ mod tests {
             (b"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA", Some(Unknown)),
         ];
         for (bytes, expected) in cases {
-            assert_eq!(judge(bytes), *expected, "{}", bytes.escape_ascii());
+            assert_eq!(
+                classify_first_bytes(bytes),
+                *expected,
+                "{}",
+                bytes.escape_ascii()
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio_rustls::server::TlsStream;
 use crate::tls::RevocationCheck;
 
 /// An accepted connection.
-pub(super) enum Socket {
+pub(super) enum AcceptedSocket {
     Tcp(TcpStream),
     Unix(UnixStream),
     /// TLS over TCP or a Unix socket.
@@ -21,14 +21,17 @@ pub(super) enum Socket {
 
 /// A connection after its TLS handshake.
 pub(super) struct TlsSocket {
-    pub(super) stream: TlsStream<Rewound>,
+    pub(super) stream: TlsStream<RewoundSocket>,
     /// `None` without a revocation list or a client certificate.
     pub(super) revocation: Option<RevocationCheck>,
 }
 
 impl TlsSocket {
     /// Returns the stream, unless the client's certificate has been revoked.
-    fn checked(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut TlsStream<Rewound>>> {
+    fn stream_unless_revoked(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> io::Result<Pin<&mut TlsStream<RewoundSocket>>> {
         if let Some(revocation) = &mut self.revocation {
             revocation.poll(cx)?;
         }
@@ -36,7 +39,7 @@ impl TlsSocket {
     }
 }
 
-impl Socket {
+impl AcceptedSocket {
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -45,7 +48,7 @@ impl Socket {
         match self {
             Self::Tcp(stream) => Pin::new(stream).poll_read(cx, buffer),
             Self::Unix(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Self::Tls(tls) => tls.checked(cx)?.poll_read(cx, buffer),
+            Self::Tls(tls) => tls.stream_unless_revoked(cx)?.poll_read(cx, buffer),
         }
     }
 
@@ -57,7 +60,7 @@ impl Socket {
         match self {
             Self::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
             Self::Unix(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Tls(tls) => tls.checked(cx)?.poll_write(cx, bytes),
+            Self::Tls(tls) => tls.stream_unless_revoked(cx)?.poll_write(cx, bytes),
         }
     }
 
@@ -80,12 +83,12 @@ impl Socket {
 }
 
 /// A socket that first replays the bytes consumed by protocol detection.
-pub(super) struct Rewound {
+pub(super) struct RewoundSocket {
     pub(super) first: Bytes,
-    pub(super) socket: Socket,
+    pub(super) socket: AcceptedSocket,
 }
 
-impl AsyncRead for Rewound {
+impl AsyncRead for RewoundSocket {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -106,7 +109,7 @@ impl AsyncRead for Rewound {
     }
 }
 
-impl AsyncWrite for Rewound {
+impl AsyncWrite for RewoundSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -122,9 +125,11 @@ impl AsyncWrite for Rewound {
     ) -> Poll<io::Result<usize>> {
         // TLS passes one slice per record; they leave in one system call.
         match &mut self.socket {
-            Socket::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Socket::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Socket::Tls(tls) => tls.checked(cx)?.poll_write_vectored(cx, slices),
+            AcceptedSocket::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            AcceptedSocket::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            AcceptedSocket::Tls(tls) => tls
+                .stream_unless_revoked(cx)?
+                .poll_write_vectored(cx, slices),
         }
     }
 

@@ -35,7 +35,7 @@ impl Status {
     }
 
     /// The error of a server-streaming call without a request. Source: grpc-go `stream.go`.
-    pub(super) fn without_request() -> Self {
+    pub(super) fn missing_request() -> Self {
         let text =
             "cardinality violation: received no request message from non-client-streaming RPC";
         Self::new(Code::Internal, text)

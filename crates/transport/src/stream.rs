@@ -1,7 +1,7 @@
 //! Reply queues of streaming calls, with backpressure for slow readers.
 //!
-//! A [`StreamSink`] never rejects a reply. Instead, the service stays within [`StreamSink::room`] and then
-//! waits for [`RequestStream::room`](super::RequestStream::room). So a client that opens a watch and never
+//! A [`StreamSink`] never rejects a reply. Instead, the service stays within [`StreamSink::capacity`] and then
+//! waits for [`RequestStream::capacity`](super::RequestStream::capacity). So a client that opens a watch and never
 //! reads costs at most [`STREAM_QUEUED_BYTES_MAX`] plus one message.
 
 use std::collections::VecDeque;
@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
 use std::time::Instant;
 
-use super::completion::{Completion, Completions};
-use super::{Body, Code, Status};
+use super::completion::{Completion, CompletionQueue};
+use super::{Code, ReplyBody, Status};
 
 /// Capacity of a stream's reply queue, in bytes.
 pub const STREAM_QUEUED_BYTES_MAX: usize = 1024 * 1024;
@@ -27,17 +27,17 @@ pub const STREAM_REQUESTS_MAX: usize = 128;
 
 /// Free space in a stream's reply queue. Both fields are 0 when it is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Capacity {
+pub struct SendCapacity {
     /// Bytes of encoded messages; one message may overshoot it.
     pub bytes: usize,
     /// Number of messages.
     pub messages: usize,
 }
 
-impl Capacity {
+impl SendCapacity {
     /// Whether nothing should be sent now.
     #[must_use]
-    pub fn is_empty(self) -> bool {
+    pub fn is_exhausted(self) -> bool {
         self.bytes == 0 || self.messages == 0
     }
 }
@@ -45,7 +45,7 @@ impl Capacity {
 /// Shared by the connection, the sinks and the request permits of one streaming call.
 pub(super) struct StreamState {
     stream: u32,
-    completions: Arc<Completions>,
+    completions: Arc<CompletionQueue>,
     deadline: Option<Instant>,
     closed: AtomicBool,
     requests: AtomicUsize,
@@ -54,22 +54,22 @@ pub(super) struct StreamState {
 
 #[derive(Default)]
 struct ReplyQueue {
-    messages: VecDeque<Body>,
+    messages: VecDeque<ReplyBody>,
     bytes: usize,
     finished: Option<Result<(), Status>>,
-    signalled: bool,
+    poll_scheduled: bool,
     /// The service found the queue full and must be notified when it drains.
-    starved: bool,
+    awaits_capacity: bool,
 }
 
 impl ReplyQueue {
-    fn room(&self) -> Capacity {
-        let capacity = Capacity {
+    fn capacity(&self) -> SendCapacity {
+        let capacity = SendCapacity {
             bytes: STREAM_QUEUED_BYTES_MAX.saturating_sub(self.bytes),
             messages: STREAM_QUEUED_MESSAGES_MAX.saturating_sub(self.messages.len()),
         };
-        if capacity.is_empty() {
-            return Capacity {
+        if capacity.is_exhausted() {
+            return SendCapacity {
                 bytes: 0,
                 messages: 0,
             };
@@ -79,8 +79,8 @@ impl ReplyQueue {
 }
 
 /// The next thing to write on a stream.
-pub(super) enum Next {
-    Message(Body),
+pub(super) enum NextStreamOutput {
+    Message(ReplyBody),
     Finish(Result<(), Status>),
     Nothing,
 }
@@ -88,7 +88,7 @@ pub(super) enum Next {
 impl StreamState {
     pub(super) fn new(
         stream: u32,
-        completions: Arc<Completions>,
+        completions: Arc<CompletionQueue>,
         deadline: Option<Instant>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -106,60 +106,60 @@ impl StreamState {
         self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn signal(&self) {
+    fn schedule_poll(&self) {
         self.completions.push(Completion::Poll {
             stream: self.stream,
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut ReplyQueue)) {
+    fn update_queue_and_wake(&self, change: impl FnOnce(&mut ReplyQueue)) {
         let mut outbox = self.lock();
         if outbox.finished.is_some() || self.closed.load(Ordering::Relaxed) {
             return;
         }
         change(&mut outbox);
-        let signal = !std::mem::replace(&mut outbox.signalled, true);
+        let signal = !std::mem::replace(&mut outbox.poll_scheduled, true);
         drop(outbox);
         if signal {
-            self.signal();
+            self.schedule_poll();
         }
     }
 
-    /// Takes the next reply. After [`Next::Nothing`] the next reply queues a poll again.
-    pub(super) fn next(&self) -> Next {
+    /// Takes the next reply. After [`NextStreamOutput::Nothing`] the next reply queues a poll again.
+    pub(super) fn pop_output(&self) -> NextStreamOutput {
         let mut outbox = self.lock();
         if let Some(body) = outbox.messages.pop_front() {
-            outbox.bytes -= body.written_bytes();
-            return Next::Message(body);
+            outbox.bytes -= body.wire_len();
+            return NextStreamOutput::Message(body);
         }
-        outbox.signalled = false;
+        outbox.poll_scheduled = false;
         match &outbox.finished {
-            Some(result) => Next::Finish(result.clone()),
-            None => Next::Nothing,
+            Some(result) => NextStreamOutput::Finish(result.clone()),
+            None => NextStreamOutput::Nothing,
         }
     }
 
     /// Returns `true` once if the service is waiting for capacity and half of the queue is free.
-    pub(super) fn take_room_returned(&self) -> bool {
+    pub(super) fn take_capacity_notification(&self) -> bool {
         let mut outbox = self.lock();
-        let returned = outbox.starved
+        let returned = outbox.awaits_capacity
             && outbox.bytes <= STREAM_QUEUED_BYTES_MAX / 2
             && outbox.messages.len() <= STREAM_QUEUED_MESSAGES_MAX / 2;
         if returned {
-            outbox.starved = false;
+            outbox.awaits_capacity = false;
         }
         returned
     }
 
     /// Counts a request handed to the service.
-    pub(super) fn credit(self: &Arc<Self>) -> Credit {
+    pub(super) fn acquire_request_permit(self: &Arc<Self>) -> RequestPermit {
         self.requests.fetch_add(1, Ordering::AcqRel);
-        Credit {
+        RequestPermit {
             state: Arc::clone(self),
         }
     }
 
-    pub(super) fn takes_requests(&self) -> bool {
+    pub(super) fn can_accept_request(&self) -> bool {
         self.requests.load(Ordering::Acquire) < STREAM_REQUESTS_MAX
     }
 
@@ -179,69 +179,75 @@ impl StreamState {
 }
 
 /// Held while a stream's request is processed. Dropping it lets the transport deliver another request.
-pub struct Credit {
+pub struct RequestPermit {
     state: Arc<StreamState>,
 }
 
-impl Drop for Credit {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         if self.state.requests.fetch_sub(1, Ordering::AcqRel) == STREAM_REQUESTS_MAX {
-            self.state.signal();
+            self.state.schedule_poll();
         }
     }
 }
 
-impl std::fmt::Debug for Credit {
+impl std::fmt::Debug for RequestPermit {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("RequestPermit").finish_non_exhaustive()
+        formatter
+            .debug_struct("RequestPermit")
+            .finish_non_exhaustive()
     }
 }
 
 /// Fails an unfinished stream with `Internal` when its last sink is dropped.
-struct Unfinished {
+struct FailStreamOnDrop {
     state: Arc<StreamState>,
 }
 
-impl Drop for Unfinished {
+impl Drop for FailStreamOnDrop {
     fn drop(&mut self) {
         let status = Status::new(
             Code::Internal,
             "the server dropped the stream without a final status",
         );
         self.state
-            .change(|outbox| outbox.finished = Some(Err(status)));
+            .update_queue_and_wake(|outbox| outbox.finished = Some(Err(status)));
     }
 }
 
 /// Sends the replies of a streaming call, from any thread. Clones share the stream.
 #[derive(Clone)]
 pub struct StreamSink {
-    inner: Arc<Unfinished>,
+    inner: Arc<FailStreamOnDrop>,
 }
 
 impl StreamSink {
     pub(super) fn new(state: Arc<StreamState>) -> Self {
         Self {
-            inner: Arc::new(Unfinished { state }),
+            inner: Arc::new(FailStreamOnDrop { state }),
         }
     }
 
-    /// A sink and the [`StreamOutput`] that receives its replies.
+    /// A sink and the [`StreamReplyReceiver`] that receives its replies.
     #[must_use]
-    pub fn detached() -> (Self, StreamOutput) {
-        let output = StreamOutput::new(None);
+    pub fn channel() -> (Self, StreamReplyReceiver) {
+        let output = StreamReplyReceiver::new(None);
         (Self::new(Arc::clone(&output.state)), output)
     }
 
     /// Queues one reply. Nothing happens if the stream is finished or closed.
-    pub fn send(&self, body: Body) {
-        self.inner.state.change(|outbox| {
-            outbox.bytes += body.written_bytes();
+    pub fn send(&self, body: ReplyBody) {
+        self.inner.state.update_queue_and_wake(|outbox| {
+            outbox.bytes += body.wire_len();
             // A slow reader must not keep shared arena blocks alive.
             let waits = outbox.bytes > SHARED_QUEUED_BYTES_MAX;
-            let body = if waits { body.into_own() } else { body };
+            let body = if waits {
+                body.copy_out_of_arena()
+            } else {
+                body
+            };
             outbox.messages.push_back(body);
-            outbox.starved |= outbox.room().is_empty();
+            outbox.awaits_capacity |= outbox.capacity().is_exhausted();
         });
     }
 
@@ -249,27 +255,27 @@ impl StreamSink {
     pub fn finish(&self, result: Result<(), Status>) {
         self.inner
             .state
-            .change(|outbox| outbox.finished = Some(result));
+            .update_queue_and_wake(|outbox| outbox.finished = Some(result));
     }
 
     /// Returns the free space in the queue. After the queue has been full,
-    /// [`RequestStream::room`](super::RequestStream::room) is called when half of it is free.
+    /// [`RequestStream::capacity`](super::RequestStream::capacity) is called when half of it is free.
     #[must_use]
-    pub fn room(&self) -> Capacity {
+    pub fn capacity(&self) -> SendCapacity {
         let mut outbox = self.inner.state.lock();
-        let capacity = outbox.room();
-        outbox.starved |= capacity.is_empty();
+        let capacity = outbox.capacity();
+        outbox.awaits_capacity |= capacity.is_exhausted();
         capacity
     }
 
-    /// Like [`StreamSink::room`], but requests the callback whenever the queue is more than half full.
+    /// Like [`StreamSink::capacity`], but requests the callback whenever the queue is more than half full.
     #[must_use]
-    pub fn room_until_half_free(&self) -> Capacity {
+    pub fn capacity_and_notify_when_half_free(&self) -> SendCapacity {
         let mut outbox = self.inner.state.lock();
         let is_half_free = outbox.bytes <= STREAM_QUEUED_BYTES_MAX / 2
             && outbox.messages.len() <= STREAM_QUEUED_MESSAGES_MAX / 2;
-        outbox.starved |= !is_half_free;
-        outbox.room()
+        outbox.awaits_capacity |= !is_half_free;
+        outbox.capacity()
     }
 
     /// Whether the call was canceled, has expired or has lost its connection. Once true, it stays true.
@@ -292,12 +298,12 @@ impl std::fmt::Debug for StreamSink {
 }
 
 /// Receives the replies of a streaming call that does not belong to a connection.
-pub struct StreamOutput {
+pub struct StreamReplyReceiver {
     pub(super) state: Arc<StreamState>,
     batch: VecDeque<Completion>,
 }
 
-impl StreamOutput {
+impl StreamReplyReceiver {
     pub(super) fn new(deadline: Option<Instant>) -> Self {
         Self {
             state: StreamState::new(0, Arc::default(), deadline),
@@ -306,11 +312,11 @@ impl StreamOutput {
     }
 
     /// Returns the next reply, `Some(Err(_))` at the end of the stream, or `None` if the queue is empty.
-    pub fn take(&self) -> Option<Result<bytes::Bytes, Result<(), Status>>> {
-        match self.state.next() {
-            Next::Message(body) => Some(Ok(body.into_message())),
-            Next::Finish(result) => Some(Err(result)),
-            Next::Nothing => None,
+    pub fn try_recv(&self) -> Option<Result<bytes::Bytes, Result<(), Status>>> {
+        match self.state.pop_output() {
+            NextStreamOutput::Message(body) => Some(Ok(body.into_message())),
+            NextStreamOutput::Finish(result) => Some(Err(result)),
+            NextStreamOutput::Nothing => None,
         }
     }
 
@@ -319,7 +325,9 @@ impl StreamOutput {
     pub(super) fn poll_changed(&mut self, cx: &Context<'_>) -> bool {
         // The entries carry no data; any of them means that the stream has to be checked.
         self.batch.clear();
-        self.state.completions.take(&mut self.batch, cx.waker())
+        self.state
+            .completions
+            .drain_or_register_waker(&mut self.batch, cx.waker())
     }
 
     /// Closes the stream as if the client had disconnected.
@@ -329,7 +337,7 @@ impl StreamOutput {
     }
 }
 
-impl std::fmt::Debug for StreamOutput {
+impl std::fmt::Debug for StreamReplyReceiver {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
             .debug_struct("StreamReplyReceiver")

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::framing::MessageDecoder;
-use super::http2::Http2;
-use super::stream::{Next, StreamState};
+use super::http2::Http2Session;
+use super::stream::{NextStreamOutput, StreamState};
 use super::{Code, MethodKind, RequestStream, Status, Turn};
-use kvorum_metrics::{GrpcMetrics, Started};
+use kvorum_metrics::{CallStartTime, GrpcMetrics};
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum StreamCallProgress {
     Open,
-    Over,
+    Finished,
 }
 
 /// A streaming call. Dropping it notifies the service.
-pub(super) struct StreamCall {
+pub(super) struct Http2StreamingCall {
     stream: u32,
     index: usize,
     kind: MethodKind,
@@ -25,19 +25,19 @@ pub(super) struct StreamCall {
     handler: Box<dyn RequestStream>,
     decoder: MessageDecoder,
     /// Received bytes not yet returned to the receive window.
-    held: usize,
+    unreleased_bytes: usize,
     /// The client has sent everything.
     ended: bool,
     messages: u64,
-    told_finished: bool,
+    half_close_delivered: bool,
     /// Set when the transport fails the call before the service has finished it.
     failure: Option<Status>,
     metrics: Arc<GrpcMetrics>,
-    started: Started,
-    handled: Option<Code>,
+    started: CallStartTime,
+    final_code: Option<Code>,
 }
 
-pub(super) struct StreamParts {
+pub(super) struct StreamingCallParams {
     pub(super) stream: u32,
     pub(super) index: usize,
     pub(super) kind: MethodKind,
@@ -49,8 +49,8 @@ pub(super) struct StreamParts {
     pub(super) metrics: Arc<GrpcMetrics>,
 }
 
-impl StreamCall {
-    pub(super) fn new(parts: StreamParts) -> Self {
+impl Http2StreamingCall {
+    pub(super) fn new(parts: StreamingCallParams) -> Self {
         Self {
             stream: parts.stream,
             index: parts.index,
@@ -59,14 +59,14 @@ impl StreamCall {
             state: parts.state,
             handler: parts.handler,
             decoder: parts.decoder,
-            held: 0,
+            unreleased_bytes: 0,
             ended: parts.ended,
             messages: 0,
-            told_finished: false,
+            half_close_delivered: false,
             failure: None,
-            started: parts.metrics.started(parts.index),
+            started: parts.metrics.record_call_started(parts.index),
             metrics: parts.metrics,
-            handled: None,
+            final_code: None,
         }
     }
 
@@ -80,126 +80,144 @@ impl StreamCall {
         self.failure.get_or_insert(status);
     }
 
-    pub(super) fn take(&mut self, data: &[u8], ended: bool) {
-        self.held += data.len();
+    pub(super) fn receive_data(&mut self, data: &[u8], ended: bool) {
+        self.unreleased_bytes += data.len();
         self.ended |= ended;
-        if !self.has_its_request() {
+        if !self.received_sole_request() {
             self.decoder.push(data);
         }
     }
 
     /// Delivers pending requests and sends queued replies.
-    pub(super) fn poll<C>(&mut self, turn: &mut Turn, http2: &mut Http2<C>) -> Progress {
+    pub(super) fn poll<C>(
+        &mut self,
+        turn: &mut Turn,
+        http2: &mut Http2Session<C>,
+    ) -> StreamCallProgress {
         if self.failure.is_none()
-            && let Err(status) = self.read(turn, http2)
+            && let Err(status) = self.process_requests(turn, http2)
         {
             self.fail(status);
         }
-        match self.write(http2) {
-            None => Progress::Open,
+        match self.send_replies(http2) {
+            None => StreamCallProgress::Open,
             Some(code) => {
-                self.handled = Some(code);
-                Progress::Over
+                self.final_code = Some(code);
+                StreamCallProgress::Finished
             }
         }
     }
 
-    fn read<C>(&mut self, turn: &mut Turn, http2: &mut Http2<C>) -> Result<(), Status> {
-        self.hand_over(turn)?;
+    fn process_requests<C>(
+        &mut self,
+        turn: &mut Turn,
+        http2: &mut Http2Session<C>,
+    ) -> Result<(), Status> {
+        self.deliver_requests(turn)?;
         // Backpressure: keep the window closed until the service catches up.
-        if !self.state.takes_requests() {
+        if !self.state.can_accept_request() {
             return Ok(());
         }
-        self.release(http2);
+        self.release_window(http2);
         // A server-streaming call ignores everything after its request and does not wait for END_STREAM.
-        if self.ended || self.has_its_request() {
-            return self.tell_finished(turn);
+        if self.ended || self.received_sole_request() {
+            return self.deliver_half_close(turn);
         }
         Ok(())
     }
 
     /// Returns the received bytes to the client's windows. A call that ends must do so too, or the connection's window
     /// shrinks for good.
-    pub(super) fn release<C>(&mut self, http2: &mut Http2<C>) {
-        if self.held > 0 {
-            http2.release(self.stream, std::mem::take(&mut self.held));
+    pub(super) fn release_window<C>(&mut self, http2: &mut Http2Session<C>) {
+        if self.unreleased_bytes > 0 {
+            http2.release_window(self.stream, std::mem::take(&mut self.unreleased_bytes));
         }
     }
 
-    fn hand_over(&mut self, turn: &mut Turn) -> Result<(), Status> {
-        while self.state.takes_requests() && !self.has_its_request() {
+    fn deliver_requests(&mut self, turn: &mut Turn) -> Result<(), Status> {
+        while self.state.can_accept_request() && !self.received_sole_request() {
             let Some(message) = self.decoder.next()? else {
                 break;
             };
             self.messages += 1;
-            self.metrics.received(self.index, message.len());
-            self.handler.message(turn, message, self.state.credit());
+            self.metrics
+                .record_message_received(self.index, message.len());
+            self.handler
+                .on_message(turn, message, self.state.acquire_request_permit());
         }
-        if self.has_its_request() {
+        if self.received_sole_request() {
             self.decoder = MessageDecoder::new(0, false);
         }
         Ok(())
     }
 
-    fn has_its_request(&self) -> bool {
+    fn received_sole_request(&self) -> bool {
         self.kind == MethodKind::ServerStream && self.messages > 0
     }
 
-    fn tell_finished(&mut self, turn: &mut Turn) -> Result<(), Status> {
-        if std::mem::replace(&mut self.told_finished, true) {
+    fn deliver_half_close(&mut self, turn: &mut Turn) -> Result<(), Status> {
+        if std::mem::replace(&mut self.half_close_delivered, true) {
             return Ok(());
         }
-        if self.decoder.is_torn() {
+        if self.decoder.has_partial_message() {
             return Err(Status::new(Code::Internal, "unexpected EOF"));
         }
         if self.kind == MethodKind::ServerStream && self.messages == 0 {
-            return Err(Status::without_request());
+            return Err(Status::missing_request());
         }
-        self.handler.finished(turn);
+        self.handler.on_half_close(turn);
         Ok(())
     }
 
     /// Sends replies as far as flow control allows. Returns the final code if the call has ended.
-    fn write<C>(&mut self, http2: &mut Http2<C>) -> Option<Code> {
+    fn send_replies<C>(&mut self, http2: &mut Http2Session<C>) -> Option<Code> {
         if let Some(status) = self.failure.take() {
-            return Some(self.end(http2, Err(status)));
+            return Some(self.send_final_status(http2, Err(status)));
         }
         while http2.is_drained(self.stream) {
-            match self.state.next() {
-                Next::Message(body) => {
+            match self.state.pop_output() {
+                NextStreamOutput::Message(body) => {
                     if let Err(status) = body.check_size() {
-                        return Some(self.end(http2, Err(status)));
+                        return Some(self.send_final_status(http2, Err(status)));
                     }
-                    self.metrics.sent(self.index, body.written_bytes());
-                    http2.reply(self.stream, body);
+                    self.metrics
+                        .record_message_sent(self.index, body.wire_len());
+                    http2.send_stream_reply(self.stream, body);
                 }
-                Next::Finish(result) => return Some(self.end(http2, result)),
-                Next::Nothing => break,
+                NextStreamOutput::Finish(result) => {
+                    return Some(self.send_final_status(http2, result));
+                }
+                NextStreamOutput::Nothing => break,
             }
-            if self.state.take_room_returned() {
-                self.handler.room();
+            if self.state.take_capacity_notification() {
+                self.handler.on_send_capacity();
             }
         }
-        if self.state.take_room_returned() {
-            self.handler.room();
+        if self.state.take_capacity_notification() {
+            self.handler.on_send_capacity();
         }
         None
     }
 
-    fn end<C>(&mut self, http2: &mut Http2<C>, result: Result<(), Status>) -> Code {
+    fn send_final_status<C>(
+        &mut self,
+        http2: &mut Http2Session<C>,
+        result: Result<(), Status>,
+    ) -> Code {
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
-        drop(http2.finish(self.stream, result));
-        self.release(http2);
+        drop(http2.finish_stream(self.stream, result));
+        self.release_window(http2);
         code
     }
 }
 
-impl Drop for StreamCall {
+impl Drop for Http2StreamingCall {
     fn drop(&mut self) {
         self.state.close();
-        let code = self.handled.unwrap_or(Code::Canceled);
-        self.handler.ended_with(code);
-        self.handler.closed();
-        self.metrics.handled(self.index, code, self.started);
+        let code = self.final_code.unwrap_or(Code::Canceled);
+        self.handler.on_final_status(code);
+        self.handler.on_close();
+        self.metrics
+            .record_call_finished(self.index, code, self.started);
     }
 }

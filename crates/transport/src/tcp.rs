@@ -6,36 +6,36 @@ use std::time::Duration;
 
 use rustix::net::sockopt;
 
-use super::Side;
+use super::PortRole;
 
 /// Idle time before the first probe. Probes also keep NAT mappings alive.
 /// Source: etcd v3.7.1 `client/pkg/transport/keepalive_listener.go`.
-const CLIENT_ASKED_AFTER: Duration = Duration::from_secs(30);
+const CLIENT_KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 
 /// Interval between probes, and the number of unanswered probes that closes the connection.
 /// Source: Go 1.26 `net/tcpsock.go`, `KeepAliveConfig`.
-const CLIENT_ASKED_EVERY: Duration = Duration::from_secs(15);
-const CLIENT_QUESTIONS: u32 = 9;
+const CLIENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const CLIENT_KEEPALIVE_PROBES: u32 = 9;
 
 /// Both idle time and probe interval, for incoming and outgoing peer connections.
-const PEER_ASKED_AFTER: Duration = Duration::from_secs(3);
+const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long a peer's host may take to acknowledge data or probes.
-const PEER_SILENCE_MILLIS: u32 = 10_000;
+const PEER_USER_TIMEOUT_MILLIS: u32 = 10_000;
 
 /// Accepted connections inherit these options from their listening socket.
-pub(super) fn end_with_host(socket: impl AsFd, side: Side) -> io::Result<()> {
+pub(super) fn enable_tcp_keepalive(socket: impl AsFd, side: PortRole) -> io::Result<()> {
     match side {
-        Side::Client => {
-            sockopt::set_tcp_keepidle(&socket, CLIENT_ASKED_AFTER)?;
-            sockopt::set_tcp_keepintvl(&socket, CLIENT_ASKED_EVERY)?;
-            sockopt::set_tcp_keepcnt(&socket, CLIENT_QUESTIONS)?;
+        PortRole::Client => {
+            sockopt::set_tcp_keepidle(&socket, CLIENT_KEEPALIVE_IDLE)?;
+            sockopt::set_tcp_keepintvl(&socket, CLIENT_KEEPALIVE_INTERVAL)?;
+            sockopt::set_tcp_keepcnt(&socket, CLIENT_KEEPALIVE_PROBES)?;
         }
-        Side::Peer => {
-            sockopt::set_tcp_keepidle(&socket, PEER_ASKED_AFTER)?;
-            sockopt::set_tcp_keepintvl(&socket, PEER_ASKED_AFTER)?;
+        PortRole::Peer => {
+            sockopt::set_tcp_keepidle(&socket, PEER_KEEPALIVE_INTERVAL)?;
+            sockopt::set_tcp_keepintvl(&socket, PEER_KEEPALIVE_INTERVAL)?;
             // Not set for clients, because it would also disconnect one that stops reading for this long.
-            sockopt::set_tcp_user_timeout(&socket, PEER_SILENCE_MILLIS)?;
+            sockopt::set_tcp_user_timeout(&socket, PEER_USER_TIMEOUT_MILLIS)?;
         }
     }
     sockopt::set_socket_keepalive(&socket, true)?;

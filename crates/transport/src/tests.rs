@@ -16,28 +16,30 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 
-use super::{Address, Body, Code, Metadata, gzip};
+use super::{Code, Metadata, ReplyBody, SocketAddress, gzip};
 use client::{
-    HANG, collect, exchange, framed, next_message, run, start, start_at, trailers, wait_until,
+    TEST_TIMEOUT, block_on_with_timeout, next_message, read_response, read_trailers,
+    send_and_read_to_end, start_server, start_server_at, wait_until, with_grpc_prefix,
 };
 
 #[test]
-fn thousand_calls_at_once_are_answered_from_another_thread() {
-    run(async {
-        let server = start(|_| {});
+fn concurrent_calls_get_replies_from_another_thread() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
         let calls: Vec<_> = (0..1000)
             .map(|number| (number, format!("message {number}")))
             .collect();
         let mut pending = Vec::new();
         for (_, message) in &calls {
-            let (response, mut body) = client.begin("Thread", &[]).await.unwrap();
-            body.send_data(framed(message.as_bytes()), true).unwrap();
+            let (response, mut body) = client.start_call("Thread", &[]).await.unwrap();
+            body.send_data(with_grpc_prefix(message.as_bytes()), true)
+                .unwrap();
             pending.push(response);
         }
         for (response, (_, message)) in pending.into_iter().zip(&calls) {
             assert_eq!(
-                collect(response).await.unwrap().message(),
+                read_response(response).await.unwrap().message(),
                 message.as_bytes()
             );
         }
@@ -56,72 +58,77 @@ fn thousand_calls_at_once_are_answered_from_another_thread() {
 
 #[test]
 fn messages_of_every_size_pass_in_both_directions() {
-    run(async {
-        let server = start(|_| {});
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
         for length in [
             0, 1, 2_000, 2_048, 5_000, 16_384, 65_535, 100_000, 1_500_000,
         ] {
             let message: Vec<u8> = (0..length).map(|number| number as u8).collect();
-            let response = client.call("Echo", &message).await;
+            let response = client.call_unary("Echo", &message).await;
             assert!(response.message() == message, "{length} bytes");
-            let response = client.call("Large", length.to_string().as_bytes()).await;
+            let response = client
+                .call_unary("Large", length.to_string().as_bytes())
+                .await;
             assert_eq!(response.message().len(), length);
         }
     });
 }
 
 #[test]
-fn gzip_calls_get_compressed_replies_where_that_pays_off() {
-    run(async {
-        let server = start(|_| {});
+fn gzip_calls_compress_only_large_replies() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
         for (name, length, flag) in [("Echo", 10, 0), ("Echo", 500_000, 1), ("Bidi", 5_000, 1)] {
             let message = vec![7; length];
-            let mut request = framed(&gzip::compress(&message)).to_vec();
+            let mut request = with_grpc_prefix(&gzip::compress(&message)).to_vec();
             request[0] = 1;
-            let response = client.send(name, &[("grpc-encoding", "gzip")], request.into());
+            let response = client.call_raw(name, &[("grpc-encoding", "gzip")], request.into());
             let response = response.await.unwrap();
             assert_eq!(response.data[0], flag, "{name} {length}");
             match flag {
                 0 => assert_eq!(response.message(), message),
-                _ => assert_eq!(gzip::decompress(response.message(), length).unwrap(), message),
+                _ => assert_eq!(
+                    gzip::decompress(response.message(), length).unwrap(),
+                    message
+                ),
             }
         }
     });
 }
 
 #[test]
-fn request_may_come_byte_by_byte() {
-    run(async {
-        let server = start(|_| {});
+fn request_can_arrive_byte_by_byte() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
-        let (response, mut body) = client.begin("Echo", &[]).await.unwrap();
-        for byte in framed(b"slow") {
+        let (response, mut body) = client.start_call("Echo", &[]).await.unwrap();
+        for byte in with_grpc_prefix(b"slow") {
             body.send_data(Bytes::copy_from_slice(&[byte]), false)
                 .unwrap();
             client.assert_usable().await;
         }
         // The server replies without waiting for END_STREAM, so the stream may already be closed.
         let _ = body.send_data(Bytes::new(), true);
-        assert_eq!(collect(response).await.unwrap().message(), b"slow");
+        assert_eq!(read_response(response).await.unwrap().message(), b"slow");
     });
 }
 
 #[test]
-fn failures_carry_code_and_text_and_leave_the_connection_usable() {
-    run(async {
-        let server = start(|settings| settings.max_request_bytes = 1000);
+fn failed_calls_return_status_and_keep_connection_usable() {
+    block_on_with_timeout(async {
+        let server = start_server(|settings| settings.max_request_bytes = 1000);
         let client = server.connect().await;
-        let hello = framed(b"hello");
-        let large = framed(&[0; 525_289]);
-        type Case<'a> = (
+        let hello = with_grpc_prefix(b"hello");
+        let large = with_grpc_prefix(&[0; 525_289]);
+        type FailureCase<'a> = (
             &'a str,
             &'a [(&'a str, &'a str)],
             &'a Bytes,
             (&'a str, &'a str),
         );
-        let cases: &[Case<'_>] = &[
+        let cases: &[FailureCase<'_>] = &[
             (
                 "Echo",
                 &[("fail", "1")],
@@ -192,7 +199,12 @@ fn failures_carry_code_and_text_and_leave_the_connection_usable() {
                 &Bytes::from_static(b"\0\0\0\0\x01"),
                 ("13", "unexpected EOF"),
             ),
-            ("Bidi", &[], &framed(b"fail"), ("11", "told to fail")),
+            (
+                "Bidi",
+                &[],
+                &with_grpc_prefix(b"fail"),
+                ("11", "told to fail"),
+            ),
             (
                 "Bidi",
                 &[],
@@ -204,7 +216,10 @@ fn failures_carry_code_and_text_and_leave_the_connection_usable() {
             ),
         ];
         for (name, headers, data, expected) in cases {
-            let response = client.send(name, headers, (*data).clone()).await.unwrap();
+            let response = client
+                .call_raw(name, headers, (*data).clone())
+                .await
+                .unwrap();
             assert_eq!(
                 (response.http_status, response.status()),
                 (200, *expected),
@@ -213,7 +228,7 @@ fn failures_carry_code_and_text_and_leave_the_connection_usable() {
             client.assert_usable().await;
         }
         let response = client
-            .send("Echo", &[("content-type", "text/html")], hello.clone())
+            .call_raw("Echo", &[("content-type", "text/html")], hello.clone())
             .await
             .unwrap();
         assert_eq!((response.http_status, response.code.as_str()), (415, "3"));
@@ -222,29 +237,29 @@ fn failures_carry_code_and_text_and_leave_the_connection_usable() {
 }
 
 #[test]
-fn refused_requests_do_not_use_up_the_windows() {
-    run(async {
-        let server = start(|settings| settings.max_request_bytes = 2_000_000);
+fn rejected_requests_release_the_receive_window() {
+    block_on_with_timeout(async {
+        let server = start_server(|settings| settings.max_request_bytes = 2_000_000);
         let client = server.connect().await;
         // Together several times the receive window of the connection.
-        let large = framed(&vec![0; 3_000_000]);
+        let large = with_grpc_prefix(&vec![0; 3_000_000]);
         for _ in 0..5 {
-            let response = client.send("Echo", &[], large.clone()).await.unwrap();
+            let response = client.call_raw("Echo", &[], large.clone()).await.unwrap();
             assert_eq!(response.code, "8");
         }
-        let response = client.call("Echo", &vec![1; 2_000_000]).await;
+        let response = client.call_unary("Echo", &vec![1; 2_000_000]).await;
         assert_eq!(response.message().len(), 2_000_000);
     });
 }
 
 #[test]
-fn deadline_is_answered_by_the_transport() {
-    run(async {
-        let server = start(|_| {});
+fn transport_enforces_call_deadlines() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
         // Long enough for the calls to reach the service on a loaded machine.
         let late = async |name: &str| {
-            let request = client.send(name, &[("grpc-timeout", "3S")], framed(b"x"));
+            let request = client.call_raw(name, &[("grpc-timeout", "3S")], with_grpc_prefix(b"x"));
             let response = request.await.unwrap();
             assert_eq!(
                 response.status(),
@@ -255,32 +270,32 @@ fn deadline_is_answered_by_the_transport() {
         tokio::join!(late("Hold"), late("Greedy"), late("Flood"));
         for timeout in ["0S", "1n"] {
             let response = client
-                .send("Hold", &[("grpc-timeout", timeout)], framed(b"x"))
+                .call_raw("Hold", &[("grpc-timeout", timeout)], with_grpc_prefix(b"x"))
                 .await
                 .unwrap();
             assert_eq!(response.status(), ("4", "context deadline exceeded"));
         }
-        let mut held = std::mem::take(&mut *server.seen.held.lock().unwrap());
+        let mut held = std::mem::take(&mut *server.recorded.held.lock().unwrap());
         assert_eq!(held.len(), 1, "already expired calls must not run");
         let (call, sink) = held.pop().unwrap();
         assert!(call.deadline.is_some() && sink.deadline() == call.deadline);
         sink.closed().await;
         // A late reply is ignored.
-        sink.send(Ok(Body::from_encoded(Bytes::new())));
+        sink.send(Ok(ReplyBody::from_encoded(Bytes::new())));
         client.assert_usable().await;
-        assert_eq!(server.seen.closed.load(Ordering::SeqCst), 2);
+        assert_eq!(server.recorded.closed.load(Ordering::SeqCst), 2);
     });
 }
 
 #[test]
-fn cancelled_call_is_seen_by_the_service() {
-    run(async {
-        let server = start(|_| {});
+fn service_is_notified_of_canceled_call() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
-        let (response, mut body) = client.begin("Hold", &[]).await.unwrap();
-        body.send_data(framed(b"x"), true).unwrap();
+        let (response, mut body) = client.start_call("Hold", &[]).await.unwrap();
+        body.send_data(with_grpc_prefix(b"x"), true).unwrap();
         server.wait_for_held_call().await;
-        let (_, sink) = server.seen.held.lock().unwrap().pop().unwrap();
+        let (_, sink) = server.recorded.held.lock().unwrap().pop().unwrap();
         let mut closed = Box::pin(sink.closed());
         client.assert_usable().await;
         let still = std::future::poll_fn(|cx| Poll::Ready(closed.as_mut().poll(cx)));
@@ -301,53 +316,53 @@ fn cancelled_call_is_seen_by_the_service() {
 
 #[test]
 fn lost_connection_closes_its_calls() {
-    run(async {
-        let server = start(|_| {});
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
-        let (unary, mut body) = client.begin("Hold", &[]).await.unwrap();
-        body.send_data(framed(b"x"), true).unwrap();
-        let (stream, mut requests) = client.begin("Bidi", &[]).await.unwrap();
-        requests.send_data(framed(b"x"), false).unwrap();
+        let (unary, mut body) = client.start_call("Hold", &[]).await.unwrap();
+        body.send_data(with_grpc_prefix(b"x"), true).unwrap();
+        let (stream, mut requests) = client.start_call("Bidi", &[]).await.unwrap();
+        requests.send_data(with_grpc_prefix(b"x"), false).unwrap();
         let stream = stream.await.unwrap();
         server.wait_for_held_call().await;
-        client.ended.abort();
+        client.connection_task.abort();
         drop((unary, stream, client.sender));
-        let closed = server.seen.held.lock().unwrap()[0].1.closed();
+        let closed = server.recorded.held.lock().unwrap()[0].1.closed();
         closed.await;
-        wait_until(|| server.seen.closed.load(Ordering::SeqCst) == 1).await;
+        wait_until(|| server.recorded.closed.load(Ordering::SeqCst) == 1).await;
     });
 }
 
 #[test]
 fn bidi_stream_echoes_until_the_client_is_done() {
-    run(async {
-        let server = start(|_| {});
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
-        let (response, mut requests) = client.begin("Bidi", &[]).await.unwrap();
-        requests.send_data(framed(b"one"), false).unwrap();
+        let (response, mut requests) = client.start_call("Bidi", &[]).await.unwrap();
+        requests.send_data(with_grpc_prefix(b"one"), false).unwrap();
         let mut body = response.await.unwrap().into_body();
         let mut left = BytesMut::new();
         assert_eq!(next_message(&mut body, &mut left).await.unwrap(), "one");
-        let mut two = BytesMut::from(&framed(b"two")[..]);
-        two.extend_from_slice(&framed(b"three"));
+        let mut two = BytesMut::from(&with_grpc_prefix(b"two")[..]);
+        two.extend_from_slice(&with_grpc_prefix(b"three"));
         requests.send_data(two.freeze(), false).unwrap();
         assert_eq!(next_message(&mut body, &mut left).await.unwrap(), "two");
         assert_eq!(next_message(&mut body, &mut left).await.unwrap(), "three");
         requests.send_data(Bytes::new(), true).unwrap();
         assert_eq!(next_message(&mut body, &mut left).await, None);
-        assert_eq!(trailers(&mut body).await.unwrap()["grpc-status"], "0");
+        assert_eq!(read_trailers(&mut body).await.unwrap()["grpc-status"], "0");
         client.assert_usable().await;
-        assert_eq!(server.seen.finished.load(Ordering::SeqCst), 1);
-        assert_eq!(server.seen.closed.load(Ordering::SeqCst), 1);
+        assert_eq!(server.recorded.finished.load(Ordering::SeqCst), 1);
+        assert_eq!(server.recorded.closed.load(Ordering::SeqCst), 1);
     });
 }
 
 #[test]
-fn one_port_speaks_grpc_and_http1() {
-    run(async {
-        let server = start(|_| {});
+fn one_port_serves_grpc_and_http1() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let request = b"GET /health?x=1 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
-        let response = exchange(server.raw().await, request).await;
+        let response = send_and_read_to_end(server.connect_tcp().await, request).await;
         let response = String::from_utf8(response).unwrap().to_lowercase();
         assert!(
             response.starts_with("http/1.1 200 ok\r\n") && response.ends_with("\r\n\r\n/health"),
@@ -359,13 +374,14 @@ fn one_port_speaks_grpc_and_http1() {
 }
 
 #[test]
-fn unix_socket_replaces_a_stale_file_and_leaves_none() {
-    run(async {
-        let directory = std::env::temp_dir().join(format!("kvorum-transport-{}", std::process::id()));
+fn unix_listener_replaces_stale_file_and_cleans_up() {
+    block_on_with_timeout(async {
+        let directory =
+            std::env::temp_dir().join(format!("kvorum-transport-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
         let path = directory.join("localhost:20000");
         std::fs::write(&path, b"stale").unwrap();
-        let server = start_at(Address::Unix(path.clone()), |_| {});
+        let server = start_server_at(SocketAddress::Unix(path.clone()), |_| {});
         let mut socket = UnixStream::connect(&path).await.unwrap();
         socket.write_all(b"GET /x HTTP/1.0\r\n\r\n").await.unwrap();
         let mut response = String::new();
@@ -379,42 +395,42 @@ fn unix_socket_replaces_a_stale_file_and_leaves_none() {
 
 #[test]
 fn shutdown_drains_calls() {
-    run(async {
+    block_on_with_timeout(async {
         // The drain must not time out, even on a slow machine.
-        let server = start(|settings| settings.drain_timeout = HANG);
+        let server = start_server(|settings| settings.drain_timeout = TEST_TIMEOUT);
         let (finishing, idle) = (server.connect().await, server.connect().await);
-        let (finished, mut body) = finishing.begin("Hold", &[]).await.unwrap();
-        body.send_data(framed(b"x"), true).unwrap();
+        let (finished, mut body) = finishing.start_call("Hold", &[]).await.unwrap();
+        body.send_data(with_grpc_prefix(b"x"), true).unwrap();
         server.wait_for_held_call().await;
         idle.assert_usable().await;
         let stopping = tokio::spawn(server.server.shutdown());
         assert!(
-            idle.ended.await.unwrap().is_none(),
+            idle.connection_task.await.unwrap().is_none(),
             "an idle connection ends without an error"
         );
-        let (_, sink) = server.seen.held.lock().unwrap().remove(0);
-        sink.send(Ok(Body::from_encoded(Bytes::from_static(b"done"))));
-        assert_eq!(collect(finished).await.unwrap().message(), b"done");
+        let (_, sink) = server.recorded.held.lock().unwrap().remove(0);
+        sink.send(Ok(ReplyBody::from_encoded(Bytes::from_static(b"done"))));
+        assert_eq!(read_response(finished).await.unwrap().message(), b"done");
         stopping.await.unwrap();
     });
 }
 
 #[test]
-fn shutdown_cuts_calls_that_hang() {
-    run(async {
-        let server = start(|settings| settings.drain_timeout = Duration::from_millis(100));
+fn shutdown_aborts_calls_after_drain_timeout() {
+    block_on_with_timeout(async {
+        let server = start_server(|settings| settings.drain_timeout = Duration::from_millis(100));
         let hanging = server.connect().await;
-        let (hung, mut body) = hanging.begin("Hold", &[]).await.unwrap();
-        body.send_data(framed(b"y"), true).unwrap();
+        let (hung, mut body) = hanging.start_call("Hold", &[]).await.unwrap();
+        body.send_data(with_grpc_prefix(b"y"), true).unwrap();
         server.wait_for_held_call().await;
-        let mut http = server.raw().await;
+        let mut http = server.connect_tcp().await;
         http.write_all(b"GET /x HTTP/1.1\r\nHost: a\r\n\r\n")
             .await
             .unwrap();
         let mut first = [0; 4];
         http.read_exact(&mut first).await.unwrap();
         server.server.shutdown().await;
-        assert!(collect(hung).await.is_err());
+        assert!(read_response(hung).await.is_err());
         let mut rest = Vec::new();
         http.read_to_end(&mut rest).await.unwrap();
         // The port can be reused immediately.
@@ -424,11 +440,11 @@ fn shutdown_cuts_calls_that_hang() {
 
 #[test]
 fn connections_over_the_limit_wait() {
-    run(async {
-        let server = start(|settings| settings.max_connections = 1);
+    block_on_with_timeout(async {
+        let server = start_server(|settings| settings.max_connections = 1);
         let first = server.connect().await;
         first.assert_usable().await;
-        let mut second = server.raw().await;
+        let mut second = server.connect_tcp().await;
         second
             .write_all(b"GET /second HTTP/1.0\r\n\r\n")
             .await
@@ -449,13 +465,13 @@ fn connections_over_the_limit_wait() {
 fn metadata_is_read_as_text_bytes_and_base64() {
     let metadata =
         Metadata::from_pairs(&[("token", "abc"), ("id-bin", "AAE"), ("token", "second")]);
-    assert_eq!(metadata.text("token"), Some("abc"));
-    assert_eq!(metadata.binary("id-bin").unwrap(), &[0, 1][..]);
-    assert_eq!(metadata.bytes("absent"), None);
+    assert_eq!(metadata.get_str("token"), Some("abc"));
+    assert_eq!(metadata.get_base64_decoded("id-bin").unwrap(), &[0, 1][..]);
+    assert_eq!(metadata.get_bytes("absent"), None);
 }
 
 #[test]
-fn code_numbers_are_their_places() {
+fn status_codes_are_listed_in_numeric_order() {
     for (number, code) in Code::ALL.into_iter().enumerate() {
         assert_eq!(usize::from(code.number()), number);
     }

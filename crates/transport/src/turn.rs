@@ -9,12 +9,13 @@ pub struct Turn(Option<Box<dyn Any>>);
 
 impl Turn {
     /// Returns the service's data, created at the first call.
-    pub fn data<T: Default + 'static>(&mut self) -> &mut T {
+    pub fn data_or_default<T: Default + 'static>(&mut self) -> &mut T {
         // A thread may serve several services. Their data is empty between turns, so nothing is lost here.
         if !self.0.as_deref().is_some_and(<dyn Any>::is::<T>) {
             self.0 = Some(Box::<T>::default());
         }
-        self.existing_data().expect("turn data was initialized above")
+        self.existing_data()
+            .expect("turn data was initialized above")
     }
 
     /// Returns the service's data if there is any.

@@ -5,37 +5,37 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::completion::Observer;
+use super::completion::ReplyObserver;
 use super::framing::MessageDecoder;
-use super::head::Head;
+use super::head::ParsedHeaders;
 use super::{Code, Status};
-use kvorum_metrics::Started;
+use kvorum_metrics::CallStartTime;
 
 /// A call whose request is still arriving.
-pub(super) struct Gathering {
+pub(super) struct UnaryReceivingRequest {
     /// Always the `Call` variant.
-    pub(super) head: Arc<Head>,
+    pub(super) head: Arc<ParsedHeaders>,
     pub(super) index: usize,
     pub(super) deadline: Option<Instant>,
-    pub(super) started: Started,
+    pub(super) started: CallStartTime,
     /// Allocated only if the single-message fast path does not apply.
     decoder: Option<Box<MessageDecoder>>,
 }
 
 /// A call that the service is processing.
-pub(super) struct Answering {
+pub(super) struct UnaryAwaitingReply {
     pub(super) index: usize,
-    pub(super) started: Started,
+    pub(super) started: CallStartTime,
     pub(super) deadline: Option<Instant>,
-    pub(super) observers: Vec<Observer>,
+    pub(super) observers: Vec<ReplyObserver>,
 }
 
-impl Gathering {
+impl UnaryReceivingRequest {
     pub(super) fn new(
-        head: Arc<Head>,
+        head: Arc<ParsedHeaders>,
         index: usize,
         deadline: Option<Instant>,
-        started: Started,
+        started: CallStartTime,
     ) -> Self {
         Self {
             head,
@@ -47,14 +47,14 @@ impl Gathering {
     }
 
     /// Returns the request or an error, or `None` if more data is needed.
-    pub(super) fn take(
+    pub(super) fn receive_data(
         &mut self,
         data: &[u8],
         ended: bool,
         message_bytes_max: usize,
     ) -> Option<Result<Bytes, Status>> {
         if self.decoder.is_none()
-            && let Some(message) = MessageDecoder::only_message(data, message_bytes_max)
+            && let Some(message) = MessageDecoder::decode_single_message(data, message_bytes_max)
         {
             return Some(Ok(message));
         }
@@ -69,7 +69,7 @@ impl Gathering {
             Ok(None) if !ended => None,
             Ok(None) => {
                 // etcd passes on the raw I/O error here, which maps to `Unknown`.
-                let text = if decoder.is_torn() {
+                let text = if decoder.has_partial_message() {
                     "unexpected EOF"
                 } else {
                     "EOF"
@@ -79,8 +79,8 @@ impl Gathering {
         }
     }
 
-    pub(super) fn answering(&self) -> Answering {
-        Answering {
+    pub(super) fn to_awaiting_reply(&self) -> UnaryAwaitingReply {
+        UnaryAwaitingReply {
             index: self.index,
             started: self.started,
             deadline: self.deadline,

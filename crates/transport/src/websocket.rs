@@ -22,7 +22,9 @@ use tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tungstenite::{Error, Message};
 
 use super::http_body::WebSocketSession;
-use super::{AnswerBody, BodyPieces, HttpAnswer, HttpBody, HttpRequest, answers};
+use super::{
+    BodyChunkSource, HttpBody, HttpRequest, OutgoingHttpBody, StreamingHttpResponse, http_responses,
+};
 
 /// Longer messages are sent in fragments.
 const FRAGMENT_BYTES_MAX: usize = 1 << 20;
@@ -33,11 +35,11 @@ const READ_BUFFER_BYTES: usize = 4096;
 /// How long a client may take to confirm the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Socket = WebSocketStream<TokioIo<Upgraded>>;
+type UpgradedWebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Whether a request asks for a WebSocket.
 #[must_use]
-pub fn is_requested(request: &HttpRequest) -> bool {
+pub fn is_upgrade_request(request: &HttpRequest) -> bool {
     let lists = |name, token| {
         let mut items = request.header(name).unwrap_or("").split(',');
         items.any(|item| item.trim().eq_ignore_ascii_case(token))
@@ -46,28 +48,28 @@ pub fn is_requested(request: &HttpRequest) -> bool {
 }
 
 /// Answers a handshake. After the upgrade, `respond` gets the client's messages, each of at most `message_bytes_max`.
-pub fn accept<F: Future<Output = AnswerBody> + Send + 'static>(
+pub fn accept_upgrade<F: Future<Output = OutgoingHttpBody> + Send + 'static>(
     request: &HttpRequest,
     message_bytes_max: usize,
     respond: impl FnOnce(HttpBody) -> F + Send + 'static,
-) -> HttpAnswer {
+) -> StreamingHttpResponse {
     let version = request.header("sec-websocket-version");
     let (Some("13"), Some(key)) = (version, request.header("sec-websocket-key")) else {
         let text = "a WebSocket handshake needs Sec-WebSocket-Key and Sec-WebSocket-Version: 13";
-        let mut refusal = answers::error(400, text);
+        let mut refusal = http_responses::error(400, text);
         refusal
             .headers
             .push(("Sec-WebSocket-Version", "13".to_owned()));
         return refusal.into();
     };
-    HttpAnswer {
+    StreamingHttpResponse {
         status: 101,
         headers: vec![
             ("Connection", "Upgrade".to_owned()),
             ("Upgrade", "websocket".to_owned()),
             ("Sec-WebSocket-Accept", derive_accept_key(key.as_bytes())),
         ],
-        body: AnswerBody::WebSocket(WebSocketSession {
+        body: OutgoingHttpBody::WebSocket(WebSocketSession {
             message_bytes_max,
             respond: Box::new(|body| Box::pin(respond(body))),
         }),
@@ -75,7 +77,7 @@ pub fn accept<F: Future<Output = AnswerBody> + Send + 'static>(
 }
 
 /// Runs a session until its response ends or the client leaves.
-pub(super) async fn serve(io: Upgraded, session: WebSocketSession) {
+pub(super) async fn run_session(io: Upgraded, session: WebSocketSession) {
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
         .write_buffer_size(0)
@@ -83,15 +85,16 @@ pub(super) async fn serve(io: Upgraded, session: WebSocketSession) {
         .max_write_buffer_size(2 * FRAGMENT_BYTES_MAX)
         .max_message_size(Some(session.message_bytes_max))
         .max_frame_size(Some(session.message_bytes_max));
-    let socket = Socket::from_raw_socket(TokioIo::new(io), Role::Server, Some(config)).await;
+    let socket =
+        UpgradedWebSocket::from_raw_socket(TokioIo::new(io), Role::Server, Some(config)).await;
     let (sink, stream) = socket.split();
-    let mut writer = Writer {
+    let mut writer = WebSocketWriter {
         sink,
         is_mid_message: false,
     };
     let (sender, receiver) = mpsc::channel(1);
-    let response = (session.respond)(HttpBody::from_pieces(Messages(receiver)));
-    let mut reading = pin!(read(stream, sender));
+    let response = (session.respond)(HttpBody::from_chunks(ClientMessageBody(receiver)));
+    let mut reading = pin!(forward_client_messages(stream, sender));
     let (code, is_reading) = tokio::select! {
         code = &mut reading => (code, false),
         _ = async { writer.send_body(response.await).await } => (CloseCode::Normal, true),
@@ -108,7 +111,10 @@ pub(super) async fn serve(io: Upgraded, session: WebSocketSession) {
 }
 
 /// Forwards the client's messages and returns the reason why they ended. The library answers pings meanwhile.
-async fn read(mut stream: SplitStream<Socket>, body: mpsc::Sender<Bytes>) -> CloseCode {
+async fn forward_client_messages(
+    mut stream: SplitStream<UpgradedWebSocket>,
+    body: mpsc::Sender<Bytes>,
+) -> CloseCode {
     while let Some(message) = stream.next().await {
         match message {
             Ok(message @ (Message::Text(_) | Message::Binary(_))) if !message.is_empty() => {
@@ -123,39 +129,43 @@ async fn read(mut stream: SplitStream<Socket>, body: mpsc::Sender<Bytes>) -> Clo
     CloseCode::Normal
 }
 
-struct Messages(mpsc::Receiver<Bytes>);
+struct ClientMessageBody(mpsc::Receiver<Bytes>);
 
-impl BodyPieces for Messages {
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+impl BodyChunkSource for ClientMessageBody {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         self.0.poll_recv(cx)
     }
 }
 
-struct Writer {
-    sink: SplitSink<Socket, Message>,
+struct WebSocketWriter {
+    sink: SplitSink<UpgradedWebSocket, Message>,
     is_mid_message: bool,
 }
 
-impl Writer {
+impl WebSocketWriter {
     /// Sends a body in which line feeds occur only at the end of a chunk.
-    async fn send_body(&mut self, body: AnswerBody) -> Result<(), Error> {
+    async fn send_body(&mut self, body: OutgoingHttpBody) -> Result<(), Error> {
         match body {
-            AnswerBody::Whole(text) => self.send(text, true).await,
-            AnswerBody::Pieces(mut chunks) => {
-                while let Some(text) = poll_fn(|cx| chunks.poll_piece(cx)).await {
+            OutgoingHttpBody::Whole(text) => self.send_text_fragments(text, true).await,
+            OutgoingHttpBody::Chunked(mut chunks) => {
+                while let Some(text) = poll_fn(|cx| chunks.poll_chunk(cx)).await {
                     let ends_line = text.ends_with(b"\n");
-                    self.send(text, ends_line).await?;
+                    self.send_text_fragments(text, ends_line).await?;
                 }
                 if self.is_mid_message {
-                    self.send(Bytes::new(), true).await?;
+                    self.send_text_fragments(Bytes::new(), true).await?;
                 }
                 Ok(())
             }
-            AnswerBody::WebSocket(_) => Ok(()),
+            OutgoingHttpBody::WebSocket(_) => Ok(()),
         }
     }
 
-    async fn send(&mut self, mut text: Bytes, ends_message: bool) -> Result<(), Error> {
+    async fn send_text_fragments(
+        &mut self,
+        mut text: Bytes,
+        ends_message: bool,
+    ) -> Result<(), Error> {
         if text.ends_with(b"\n") {
             text.truncate(text.len() - 1);
         }

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::error::{Code, Error};
-use crate::node::{Action, Event, Node};
-use crate::tree::{Tree, find_with};
-use crate::write::Write;
+use crate::error::{Error, V2ErrorCode};
+use crate::node::{Action, V2Event, V2Node};
+use crate::tree::{V2Tree, find_node_with_lookup};
+use crate::write::V2Write;
 use crate::{layout, path};
 
 /// A batch takes no more writes once it has this many events, or bytes.
@@ -30,17 +30,17 @@ pub enum KeyChange {
 /// Writes on top of a tree, each of which sees the earlier ones.
 ///
 /// Invariant: no changed node is below a removed directory. So the batch changes no key twice.
-pub struct Batch<'a, T> {
+pub struct V2WriteBatch<'a, T> {
     tree: &'a T,
     index: u64,
     /// Changed nodes by key; `None` if removed.
-    nodes: BTreeMap<Bytes, Option<Node>>,
+    nodes: BTreeMap<Bytes, Option<V2Node>>,
     removed_directories: BTreeSet<Bytes>,
     events: Vec<KeyChange>,
     bytes: usize,
 }
 
-impl<'a, T: Tree> Batch<'a, T> {
+impl<'a, T: V2Tree> V2WriteBatch<'a, T> {
     /// An empty batch.
     pub fn new(tree: &'a T) -> Self {
         Self {
@@ -55,9 +55,11 @@ impl<'a, T: Tree> Batch<'a, T> {
 
     /// Runs a write whose path is clean. Returns `None` if it has to wait for the next batch, which never happens to
     /// the first write.
-    pub fn run(&mut self, write: &Write) -> Option<Result<Event, Error>> {
-        self.admits(write)
-            .then(|| self.execute(write).map_err(|error| error.at(self.index)))
+    pub fn try_write(&mut self, write: &V2Write) -> Option<Result<V2Event, Error>> {
+        self.can_accept(write).then(|| {
+            self.execute_write(write)
+                .map_err(|error| error.with_index(self.index))
+        })
     }
 
     /// Returns the keys to change; none if all writes failed. Events are in the order of their indexes.
@@ -68,47 +70,49 @@ impl<'a, T: Tree> Batch<'a, T> {
         }
         changes.push(KeyChange::Put(
             layout::INDEX.into(),
-            layout::number(self.index),
+            layout::encode_u64(self.index),
         ));
         changes.extend(self.nodes.into_iter().map(|(key, node)| match node {
             Some(node) => KeyChange::Put(key, node.encode_to_vec().into()),
             None => KeyChange::Delete(key),
         }));
         let directories = self.removed_directories.iter();
-        changes.extend(directories.map(|path| KeyChange::DeletePrefix(layout::descendants(path))));
+        changes.extend(
+            directories.map(|path| KeyChange::DeletePrefix(layout::descendants_prefix(path))),
+        );
         changes
     }
 
-    fn admits(&self, write: &Write) -> bool {
+    fn can_accept(&self, write: &V2Write) -> bool {
         let is_full = self.events.len() >= EVENTS_MAX || self.bytes >= BYTES_MAX;
         let mut directories = path::ancestors(&write.path).chain([&write.path[..]]);
         if is_full || directories.any(|path| self.removed_directories.contains(path)) {
             return false;
         }
-        if !write.action().removes() {
+        if !write.action().removes_node() {
             return true;
         }
-        let below = layout::descendants(&write.path);
-        let end = layout::end_of(&below);
+        let below = layout::descendants_prefix(&write.path);
+        let end = layout::prefix_end(&below);
         self.nodes.range(below..end).next().is_none()
     }
 
-    fn execute(&mut self, write: &Write) -> Result<Event, Error> {
+    fn execute_write(&mut self, write: &V2Write) -> Result<V2Event, Error> {
         let (action, index) = (write.action(), self.index + 1);
         let path: Bytes = match write.method.as_str() {
             "POST" => path::join(&write.path, format!("{index:020}").as_bytes()).into(),
             _ => write.path.clone(),
         };
         if path == path::KEYS && action != Action::CompareAndDelete {
-            return Err(Code::RootReadOnly.because("/"));
+            return Err(V2ErrorCode::RootReadOnly.with_cause("/"));
         }
-        let is_refresh = write.is_refresh && action != Action::Create && !action.removes();
+        let is_refresh = write.is_refresh && action != Action::Create && !action.removes_node();
         let creates = matches!(action, Action::Set | Action::Create);
-        let previous = match find_with(&path, |path| self.node(path)) {
-            Err(error) if error.code == Code::KeyNotFound && creates && !is_refresh => None,
+        let previous = match find_node_with_lookup(&path, |path| self.node(path)) {
+            Err(error) if error.code == V2ErrorCode::KeyNotFound && creates && !is_refresh => None,
             found => Some(found?),
         };
-        let mut node = Node {
+        let mut node = V2Node {
             created: index,
             modified: index,
             expiry: write.expiry,
@@ -116,7 +120,7 @@ impl<'a, T: Tree> Batch<'a, T> {
             value: Some(write.value.clone()),
         };
         if let Some(previous) = &previous {
-            self.check(write, &path, previous)?;
+            self.check_against_existing_node(write, &path, previous)?;
             if is_refresh {
                 node.value.clone_from(&previous.value);
             }
@@ -125,13 +129,13 @@ impl<'a, T: Tree> Batch<'a, T> {
                 node.is_directory = previous.is_directory;
             }
         }
-        if action.removes() {
+        if action.removes_node() {
             node.expiry = 0;
         }
-        if action.removes() || node.is_directory {
+        if action.removes_node() || node.is_directory {
             node.value = None;
         }
-        let event = Event {
+        let event = V2Event {
             action: action.into(),
             path,
             node,
@@ -139,35 +143,40 @@ impl<'a, T: Tree> Batch<'a, T> {
             is_refresh,
             time: write.time,
         };
-        self.record(&event);
+        self.record_event(&event);
         Ok(event)
     }
 
-    fn check(&self, write: &Write, path: &[u8], node: &Node) -> Result<(), Error> {
+    fn check_against_existing_node(
+        &self,
+        write: &V2Write,
+        path: &[u8],
+        node: &V2Node,
+    ) -> Result<(), Error> {
         let code = match (write.action(), node.is_directory) {
-            (Action::Create, _) => Code::NodeExists,
+            (Action::Create, _) => V2ErrorCode::NodeExists,
             (Action::Expire, _) if (1..=write.time).contains(&node.expiry) => return Ok(()),
-            (Action::Expire, _) => Code::CompareFailed,
-            (_, false) => return compare(write, node),
+            (Action::Expire, _) => V2ErrorCode::CompareFailed,
+            (_, false) => return check_prev_value_and_index(write, node),
             (Action::Update, true) if write.value.is_empty() => return Ok(()),
             (Action::Delete, true) if write.is_recursive => return Ok(()),
             (Action::Delete, true) if write.is_directory => {
                 if !self.tree.has_children(path) {
                     return Ok(());
                 }
-                Code::DirectoryNotEmpty
+                V2ErrorCode::DirectoryNotEmpty
             }
-            (_, true) => Code::NotFile,
+            (_, true) => V2ErrorCode::NotFile,
         };
-        Err(code.about(path))
+        Err(code.with_path(path))
     }
 
-    fn record(&mut self, event: &Event) {
+    fn record_event(&mut self, event: &V2Event) {
         self.index = event.index();
         if event.previous.is_none() {
             for ancestor in path::ancestors(&event.path) {
                 if self.node(ancestor).is_none() {
-                    self.set(ancestor, Some(Node::directory(self.index)));
+                    self.set_node(ancestor, Some(V2Node::directory(self.index)));
                 }
             }
         }
@@ -176,31 +185,36 @@ impl<'a, T: Tree> Batch<'a, T> {
             // In etcd, a new TTL does not change the stored index of a directory.
             node.modified = node.created;
         }
-        self.set(&event.path, (!event.action().removes()).then_some(node));
+        self.set_node(
+            &event.path,
+            (!event.action().removes_node()).then_some(node),
+        );
         if event.removes_directory() {
             self.removed_directories.insert(event.path.clone());
         }
         let encoded = event.encode_to_vec();
         self.bytes += encoded.len();
-        self.events
-            .push(KeyChange::Put(layout::event(self.index), encoded.into()));
+        self.events.push(KeyChange::Put(
+            layout::event_key(self.index),
+            encoded.into(),
+        ));
     }
 
-    fn node(&self, path: &[u8]) -> Option<Node> {
-        match self.nodes.get(&layout::node(path)) {
+    fn node(&self, path: &[u8]) -> Option<V2Node> {
+        match self.nodes.get(&layout::node_key(path)) {
             Some(changed) => changed.clone(),
             None => self.tree.node(path),
         }
     }
 
-    fn set(&mut self, path: &[u8], node: Option<Node>) {
-        let key = layout::node(path);
-        self.bytes += key.len() + node.as_ref().map_or(0, Node::encoded_len);
+    fn set_node(&mut self, path: &[u8], node: Option<V2Node>) {
+        let key = layout::node_key(path);
+        self.bytes += key.len() + node.as_ref().map_or(0, V2Node::encoded_len);
         self.nodes.insert(key, node);
     }
 }
 
-fn compare(write: &Write, file: &Node) -> Result<(), Error> {
+fn check_prev_value_and_index(write: &V2Write, file: &V2Node) -> Result<(), Error> {
     let mut failures = Vec::new();
     let value = file.value.as_deref().unwrap_or_default();
     if !write.previous_value.is_empty() && write.previous_value != value {
@@ -212,5 +226,5 @@ fn compare(write: &Write, file: &Node) -> Result<(), Error> {
     if failures.is_empty() {
         return Ok(());
     }
-    Err(Code::CompareFailed.because(failures.join(&b' ')))
+    Err(V2ErrorCode::CompareFailed.with_cause(failures.join(&b' ')))
 }

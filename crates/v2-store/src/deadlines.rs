@@ -6,27 +6,27 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::layout;
-use crate::node::{Event, Node};
-use crate::tree::Tree;
-use crate::write::Write;
+use crate::node::{V2Event, V2Node};
+use crate::tree::V2Tree;
+use crate::write::V2Write;
 
 /// Expiry times and paths. Entries of nodes that were removed with their directory stay until they are due.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Deadlines(BTreeSet<(i64, Bytes)>);
+pub struct NodeExpiries(BTreeSet<(i64, Bytes)>);
 
-impl Deadlines {
+impl NodeExpiries {
     /// Collects the expiry times of all nodes in a tree.
-    pub fn scan(tree: &impl Tree) -> Self {
+    pub fn from_tree(tree: &impl V2Tree) -> Self {
         let pairs = tree.scan(layout::NODES.into(), usize::MAX).into_iter();
         let deadlines = pairs.filter_map(|(key, value)| {
-            let expiry = Node::decode(value).ok()?.expiry;
-            (expiry != 0).then(|| (expiry, layout::path_of(&key)))
+            let expiry = V2Node::decode(value).ok()?.expiry;
+            (expiry != 0).then(|| (expiry, layout::path_from_key(&key)))
         });
         Self(deadlines.collect())
     }
 
     /// Updates the expiry times after a change.
-    pub fn observe(&mut self, event: &Event) {
+    pub fn apply_event(&mut self, event: &V2Event) {
         if let Some(previous) = &event.previous {
             self.0.remove(&(previous.expiry, event.path.clone()));
         }
@@ -39,16 +39,16 @@ impl Deadlines {
 
     /// Returns up to `limit` writes that remove the nodes due at `time`, oldest first. `tree` must contain all observed
     /// events.
-    pub fn due(&mut self, tree: &impl Tree, time: i64, limit: usize) -> Vec<Write> {
+    pub fn due_removals(&mut self, tree: &impl V2Tree, time: i64, limit: usize) -> Vec<V2Write> {
         let (mut writes, mut stale) = (Vec::new(), Vec::new());
         for (expiry, path) in &self.0 {
             if *expiry > time || writes.len() == limit {
                 break;
             }
             if tree.node(path).is_some_and(|node| node.expiry == *expiry) {
-                writes.push(Write {
+                writes.push(V2Write {
                     time,
-                    ..Write::new("SYNC", path.clone())
+                    ..V2Write::new("SYNC", path.clone())
                 });
             } else {
                 stale.push((*expiry, path.clone()));

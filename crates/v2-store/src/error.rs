@@ -3,7 +3,7 @@
 /// The `errorCode` of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // `message` describes each code.
-pub enum Code {
+pub enum V2ErrorCode {
     KeyNotFound = 100,
     CompareFailed = 101,
     NotFile = 102,
@@ -23,7 +23,7 @@ pub enum Code {
     HistoryCleared = 401,
 }
 
-impl Code {
+impl V2ErrorCode {
     /// etcd's text for the code.
     pub fn message(self) -> &'static str {
         match self {
@@ -48,7 +48,7 @@ impl Code {
     }
 
     /// An error with this code and no index.
-    pub fn because(self, cause: impl Into<Vec<u8>>) -> Error {
+    pub fn with_cause(self, cause: impl Into<Vec<u8>>) -> Error {
         Error {
             code: self,
             cause: cause.into(),
@@ -57,8 +57,8 @@ impl Code {
     }
 
     /// An error about the node at `path`.
-    pub(crate) fn about(self, path: &[u8]) -> Error {
-        self.because(crate::path::external(path))
+    pub(crate) fn with_path(self, path: &[u8]) -> Error {
+        self.with_cause(crate::path::to_client_path(path))
     }
 }
 
@@ -66,7 +66,7 @@ impl Code {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     /// The kind of error.
-    pub code: Code,
+    pub code: V2ErrorCode,
     /// The path or parameter at fault.
     pub cause: Vec<u8>,
     /// The index of the tree at that time; 0 if the request never reached it.
@@ -75,7 +75,7 @@ pub struct Error {
 
 impl Error {
     /// Sets the index.
-    pub fn at(self, index: u64) -> Self {
+    pub fn with_index(self, index: u64) -> Self {
         Self { index, ..self }
     }
 }

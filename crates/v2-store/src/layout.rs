@@ -11,53 +11,53 @@ pub const PREFIX: &[u8] = &[0xff; 16];
 pub const HISTORY_EVENTS: u64 = 1000;
 
 /// Holds the current index.
-pub const INDEX: &[u8] = &tagged(b'i');
+pub const INDEX: &[u8] = &reserved_key(b'i');
 /// The prefix of nodes.
-pub const NODES: &[u8] = &tagged(b'n');
+pub const NODES: &[u8] = &reserved_key(b'n');
 /// The prefix of events.
-pub const EVENTS: &[u8] = &tagged(b'e');
+pub const EVENTS: &[u8] = &reserved_key(b'e');
 /// The prefix of members' claims to the next write.
-pub const CLAIMS: &[u8] = &tagged(b'c');
+pub const CLAIMS: &[u8] = &reserved_key(b'c');
 /// Identifies the latest import. Sorts after the other reserved keys.
-pub const IMPORT: &[u8] = &tagged(b'z');
+pub const IMPORT: &[u8] = &reserved_key(b'z');
 
-const fn tagged(tag: u8) -> [u8; 17] {
+const fn reserved_key(tag: u8) -> [u8; 17] {
     let mut key = [0xff; 17];
     key[PREFIX.len()] = tag;
     key
 }
 
 /// The key of a node. The double slash keeps the children of a directory next to each other.
-pub fn node(path: &[u8]) -> Bytes {
+pub fn node_key(path: &[u8]) -> Bytes {
     let (parent, name) = path::split(path);
     [NODES, parent, b"//", name].concat().into()
 }
 
-/// The inverse of [`node`].
-pub(crate) fn path_of(key: &[u8]) -> Bytes {
+/// The inverse of [`node_key`].
+pub(crate) fn path_from_key(key: &[u8]) -> Bytes {
     let (parent, name) = path::split(&key[NODES.len()..]);
     [parent, name].concat().into()
 }
 
 /// The prefix of a directory's children.
-pub(crate) fn children(directory: &[u8]) -> Bytes {
+pub(crate) fn children_prefix(directory: &[u8]) -> Bytes {
     [NODES, directory, b"//"].concat().into()
 }
 
 /// The prefix of all nodes below a directory.
-pub fn descendants(directory: &[u8]) -> Bytes {
+pub fn descendants_prefix(directory: &[u8]) -> Bytes {
     [NODES, directory, b"/"].concat().into()
 }
 
 /// The key of an event. The keys form a ring, so old events need no delete.
-pub(crate) fn event(index: u64) -> Bytes {
+pub(crate) fn event_key(index: u64) -> Bytes {
     let slot = (index % HISTORY_EVENTS) as u16;
     [EVENTS, &slot.to_be_bytes()].concat().into()
 }
 
 /// The exclusive range end for a prefix from this module. These all end in ASCII, so the increment cannot
 /// overflow.
-pub fn end_of(prefix: &[u8]) -> Bytes {
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;
@@ -65,6 +65,6 @@ pub fn end_of(prefix: &[u8]) -> Bytes {
     end.into()
 }
 
-pub(crate) fn number(number: u64) -> Bytes {
+pub(crate) fn encode_u64(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::batch::{Batch, KeyChange};
-use crate::deadlines::Deadlines;
+use crate::batch::{KeyChange, V2WriteBatch};
+use crate::deadlines::NodeExpiries;
 use crate::node::NANOS_PER_SECOND;
-use crate::tree::Tree;
-use crate::write::Write;
+use crate::tree::V2Tree;
+use crate::write::V2Write;
 use crate::{layout, path};
 
 /// etcd treats an expiry before the year 2000 as an overflow and makes the node permanent.
@@ -21,13 +21,16 @@ const EXPIRY_MIN: i64 = 946_684_800 * NANOS_PER_SECOND;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LegacyStore {
     pairs: BTreeMap<Bytes, Bytes>,
-    deadlines: Deadlines,
+    deadlines: NodeExpiries,
 }
 
 impl Default for LegacyStore {
     /// The store before the first log entry.
     fn default() -> Self {
-        Self::from_pairs(BTreeMap::from([(layout::INDEX.into(), layout::number(0))]))
+        Self::from_pairs(BTreeMap::from([(
+            layout::INDEX.into(),
+            layout::encode_u64(0),
+        )]))
     }
 }
 
@@ -35,12 +38,12 @@ impl LegacyStore {
     /// The inverse of [`pairs`](Self::pairs).
     pub fn from_pairs(pairs: BTreeMap<Bytes, Bytes>) -> Self {
         Self {
-            deadlines: Deadlines::scan(&pairs),
+            deadlines: NodeExpiries::from_tree(&pairs),
             pairs,
         }
     }
 
-    /// The whole state. It can be read as a [`Tree`].
+    /// The whole state. It can be read as a [`V2Tree`].
     pub fn pairs(&self) -> &BTreeMap<Bytes, Bytes> {
         &self.pairs
     }
@@ -56,36 +59,36 @@ impl LegacyStore {
     }
 
     /// Applies a client's request from the log. One that fails has failed on the old members too.
-    pub fn apply(&mut self, mut write: Write) {
+    pub fn apply(&mut self, mut write: V2Write) {
         write.path = path::clean(&write.path).into();
         if write.expiry < EXPIRY_MIN {
             write.expiry = 0;
         }
-        let mut batch = Batch::new(&self.pairs);
-        if let Some(Ok(event)) = batch.run(&write) {
-            self.deadlines.observe(&event);
+        let mut batch = V2WriteBatch::new(&self.pairs);
+        if let Some(Ok(event)) = batch.try_write(&write) {
+            self.deadlines.apply_event(&event);
         }
         let changes = batch.into_changes();
-        change(&mut self.pairs, changes);
+        apply_key_changes(&mut self.pairs, changes);
     }
 
     /// Removes the nodes that have expired by `time`.
     pub fn expire(&mut self, time: i64) {
-        for write in self.deadlines.due(&self.pairs, time, usize::MAX) {
+        for write in self.deadlines.due_removals(&self.pairs, time, usize::MAX) {
             self.apply(write);
         }
     }
 
     /// Skips indexes that etcd spends on its membership records.
     pub fn skip_indexes(&mut self, count: u64) {
-        let index = layout::number(self.pairs.index() + count);
+        let index = layout::encode_u64(self.pairs.index() + count);
         self.pairs.insert(layout::INDEX.into(), index);
     }
 
     /// Freezes the store for import. `log_index` is the same on every member and identifies the import.
-    pub fn seal(&mut self, log_index: u64) {
+    pub fn seal_for_import(&mut self, log_index: u64) {
         self.pairs
-            .insert(layout::IMPORT.into(), layout::number(log_index));
+            .insert(layout::IMPORT.into(), layout::encode_u64(log_index));
     }
 
     /// The value for [`layout::IMPORT`], once the store is sealed.
@@ -94,19 +97,19 @@ impl LegacyStore {
     }
 
     /// Whether the import into `target` is complete. It writes its id first and the index last.
-    pub fn is_imported(&self, target: &impl Tree) -> bool {
+    pub fn is_imported(&self, target: &impl V2Tree) -> bool {
         let id = self.import_id();
         id.is_some() && target.value(layout::IMPORT) == id && target.value(layout::INDEX).is_some()
     }
 }
 
-fn change(pairs: &mut BTreeMap<Bytes, Bytes>, changes: Vec<KeyChange>) {
+fn apply_key_changes(pairs: &mut BTreeMap<Bytes, Bytes>, changes: Vec<KeyChange>) {
     for change in changes {
         match change {
             KeyChange::Put(key, value) => drop(pairs.insert(key, value)),
             KeyChange::Delete(key) => drop(pairs.remove(&key)),
             KeyChange::DeletePrefix(prefix) => {
-                for (key, _) in Tree::scan(pairs, prefix, usize::MAX) {
+                for (key, _) in V2Tree::scan(pairs, prefix, usize::MAX) {
                     pairs.remove(&key);
                 }
             }
@@ -114,13 +117,13 @@ fn change(pairs: &mut BTreeMap<Bytes, Bytes>, changes: Vec<KeyChange>) {
     }
 }
 
-impl Tree for BTreeMap<Bytes, Bytes> {
+impl V2Tree for BTreeMap<Bytes, Bytes> {
     fn value(&self, key: &[u8]) -> Option<Bytes> {
         self.get(key).cloned()
     }
 
     fn scan(&self, prefix: Bytes, limit: usize) -> Vec<(Bytes, Bytes)> {
-        let end = layout::end_of(&prefix);
+        let end = layout::prefix_end(&prefix);
         let pairs = self.range(prefix..end).take(limit);
         pairs
             .map(|(key, value)| (key.clone(), value.clone()))
@@ -133,19 +136,22 @@ mod tests {
     use super::*;
 
     /// Returns the results and the final state of `writes` in batches of at most `size`.
-    fn run(mut writes: &[&Write], size: usize) -> impl PartialEq + std::fmt::Debug + use<> {
+    fn run_in_batches(
+        mut writes: &[&V2Write],
+        size: usize,
+    ) -> impl PartialEq + std::fmt::Debug + use<> {
         let (mut pairs, mut results) = (BTreeMap::new(), Vec::new());
         while !writes.is_empty() {
-            let mut batch = Batch::new(&pairs);
+            let mut batch = V2WriteBatch::new(&pairs);
             let done: Vec<_> = writes
                 .iter()
                 .take(size)
-                .map_while(|write| batch.run(write))
+                .map_while(|write| batch.try_write(write))
                 .collect();
             writes = &writes[done.len()..];
             results.extend(done);
             let changes = batch.into_changes();
-            change(&mut pairs, changes);
+            apply_key_changes(&mut pairs, changes);
         }
         (results, pairs)
     }
@@ -154,15 +160,15 @@ mod tests {
     fn batching_does_not_change_any_sequence_of_four_writes() {
         let choices = ["/1/a", "/1/a/b", "/1/a/b/c"].map(|path| {
             [
-                Write::new("PUT", path),
-                Write::new("POST", path),
-                Write {
+                V2Write::new("PUT", path),
+                V2Write::new("POST", path),
+                V2Write {
                     is_directory: true,
-                    ..Write::new("DELETE", path)
+                    ..V2Write::new("DELETE", path)
                 },
-                Write {
+                V2Write {
                     is_recursive: true,
-                    ..Write::new("DELETE", path)
+                    ..V2Write::new("DELETE", path)
                 },
             ]
         });
@@ -170,7 +176,11 @@ mod tests {
         let count = choices.len();
         for number in 0..count.pow(4) {
             let writes = [0, 1, 2, 3].map(|digit| &choices[number / count.pow(digit) % count]);
-            assert_eq!(run(&writes, 4), run(&writes, 1), "{writes:?}");
+            assert_eq!(
+                run_in_batches(&writes, 4),
+                run_in_batches(&writes, 1),
+                "{writes:?}"
+            );
         }
     }
 }

@@ -8,7 +8,7 @@ pub const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// A file or directory.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Node {
+pub struct V2Node {
     /// The index at which it was created.
     #[prost(uint64, tag = "1")]
     pub created: u64,
@@ -26,7 +26,7 @@ pub struct Node {
     pub value: Option<Bytes>,
 }
 
-impl Node {
+impl V2Node {
     pub(crate) fn directory(index: u64) -> Self {
         Self {
             created: index,
@@ -83,14 +83,14 @@ impl Action {
     }
 
     /// Whether the node is gone afterwards.
-    pub fn removes(self) -> bool {
+    pub fn removes_node(self) -> bool {
         matches!(self, Self::Delete | Self::CompareAndDelete | Self::Expire)
     }
 }
 
 /// One change of the tree.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Event {
+pub struct V2Event {
     /// The kind of change.
     #[prost(enumeration = "Action", tag = "1")]
     pub action: i32,
@@ -99,10 +99,10 @@ pub struct Event {
     pub path: Bytes,
     /// The node after the change.
     #[prost(message, required, tag = "3")]
-    pub node: Node,
+    pub node: V2Node,
     /// The node before the change.
     #[prost(message, optional, tag = "4")]
-    pub previous: Option<Node>,
+    pub previous: Option<V2Node>,
     /// Whether only the TTL was renewed. Watchers do not get such events.
     #[prost(bool, tag = "5")]
     pub is_refresh: bool,
@@ -111,7 +111,7 @@ pub struct Event {
     pub time: i64,
 }
 
-impl Event {
+impl V2Event {
     /// The index of the change.
     pub fn index(&self) -> u64 {
         self.node.modified
@@ -119,7 +119,7 @@ impl Event {
 
     /// Whether a directory was removed, with all nodes below it.
     pub fn removes_directory(&self) -> bool {
-        self.node.is_directory && self.action().removes()
+        self.node.is_directory && self.action().removes_node()
     }
 }
 

@@ -49,6 +49,6 @@ pub fn is_below(path: &[u8], directory: &[u8]) -> bool {
 }
 
 /// Returns the path as clients see it.
-pub fn external(path: &[u8]) -> &[u8] {
+pub fn to_client_path(path: &[u8]) -> &[u8] {
     path.strip_prefix(KEYS).unwrap_or(path)
 }

@@ -11,8 +11,8 @@ use serde::de::Error as _;
 use serde_json::{Error, Map, Value, json};
 
 use crate::legacy::LegacyStore;
-use crate::node::{Action, Event, Node, format_time, parse_time};
-use crate::tree::Tree;
+use crate::node::{Action, V2Event, V2Node, format_time, parse_time};
+use crate::tree::V2Tree;
 use crate::{layout, path};
 
 /// The expiry time of a permanent node.
@@ -47,12 +47,12 @@ pub fn decode(json: &[u8]) -> Result<LegacyStore, Error> {
     let store: SavedStore = serde_json::from_slice(json)?;
     let mut pairs = BTreeMap::from([(
         Bytes::from(layout::INDEX),
-        layout::number(store.current_index),
+        layout::encode_u64(store.current_index),
     )]);
     let top = store.root.children.unwrap_or_default().into_values();
     let mut remaining: Vec<_> = top.filter(|node| node.path != MEMBERSHIP).collect();
     while let Some(saved) = remaining.pop() {
-        let node = Node {
+        let node = V2Node {
             created: saved.created_index,
             modified: saved.modified_index,
             expiry: parse_time(&saved.expire_time).map_err(Error::custom)?,
@@ -61,7 +61,7 @@ pub fn decode(json: &[u8]) -> Result<LegacyStore, Error> {
         };
         if saved.path.as_bytes() != path::KEYS {
             pairs.insert(
-                layout::node(saved.path.as_bytes()),
+                layout::node_key(saved.path.as_bytes()),
                 node.encode_to_vec().into(),
             );
         }
@@ -69,15 +69,18 @@ pub fn decode(json: &[u8]) -> Result<LegacyStore, Error> {
     }
     let events = store.watcher_hub["EventHistory"]["Queue"]["Events"].as_array();
     for event in events.into_iter().flatten().filter_map(decode_event) {
-        pairs.insert(layout::event(event.index()), event.encode_to_vec().into());
+        pairs.insert(
+            layout::event_key(event.index()),
+            event.encode_to_vec().into(),
+        );
     }
     Ok(LegacyStore::from_pairs(pairs))
 }
 
 /// Returns `None` for an empty slot and for an event about the membership.
-fn decode_event(saved: &Value) -> Option<Event> {
+fn decode_event(saved: &Value) -> Option<V2Event> {
     let node = |saved: &Value| {
-        Some(Node {
+        Some(V2Node {
             created: saved["createdIndex"].as_u64()?,
             modified: saved["modifiedIndex"].as_u64()?,
             expiry: parse_time(saved["expiration"].as_str().unwrap_or(NEVER)).ok()?,
@@ -91,7 +94,7 @@ fn decode_event(saved: &Value) -> Option<Event> {
     let action = Action::ALL
         .into_iter()
         .find(|action| saved["action"] == action.name())?;
-    Some(Event {
+    Some(V2Event {
         action: action.into(),
         path: path.to_owned().into(),
         node: node(&saved["node"])?,
@@ -102,7 +105,7 @@ fn decode_event(saved: &Value) -> Option<Event> {
 }
 
 /// Adds a tree to the JSON of a store that has only the membership.
-pub fn encode_into(store: &mut Value, tree: &impl Tree) {
+pub fn encode_into(store: &mut Value, tree: &impl V2Tree) {
     let top = &mut store["Root"]["Children"];
     top["1"]["Children"] = encode_children(tree, path::KEYS).into();
     for (name, node) in encode_children(tree, b"") {
@@ -122,7 +125,7 @@ pub fn encode_into(store: &mut Value, tree: &impl Tree) {
     });
 }
 
-fn encode_children(tree: &impl Tree, directory: &[u8]) -> Map<String, Value> {
+fn encode_children(tree: &impl V2Tree, directory: &[u8]) -> Map<String, Value> {
     let mut children = Map::new();
     for (name, node) in tree.children(directory) {
         let path = path::join(directory, &name);
@@ -135,31 +138,31 @@ fn encode_children(tree: &impl Tree, directory: &[u8]) -> Map<String, Value> {
     children
 }
 
-fn encode_node(path: &[u8], node: &Node) -> Value {
+fn encode_node(path: &[u8], node: &V2Node) -> Value {
     json!({
         "Path": String::from_utf8_lossy(path),
         "CreatedIndex": node.created,
         "ModifiedIndex": node.modified,
-        "ExpireTime": expiration(node).as_deref().unwrap_or(NEVER),
+        "ExpireTime": format_expiration(node).as_deref().unwrap_or(NEVER),
         "Value": String::from_utf8_lossy(node.value.as_deref().unwrap_or_default()),
         "Children": null,
     })
 }
 
-fn encode_event(tree: &impl Tree, index: u64) -> Value {
+fn encode_event(tree: &impl V2Tree, index: u64) -> Value {
     // etcd finds events by their position, so the history must not have gaps.
-    let filler = || Event {
+    let filler = || V2Event {
         path: MEMBERSHIP.into(),
-        node: Node::directory(index),
-        ..Event::default()
+        node: V2Node::directory(index),
+        ..V2Event::default()
     };
     let event = tree.event(index).unwrap_or_else(filler);
-    let node = |node: &Node| {
+    let node = |node: &V2Node| {
         json!({
             "key": String::from_utf8_lossy(&event.path),
             "value": node.value.as_deref().map(String::from_utf8_lossy),
             "dir": node.is_directory,
-            "expiration": expiration(node),
+            "expiration": format_expiration(node),
             "modifiedIndex": node.modified,
             "createdIndex": node.created,
         })
@@ -172,6 +175,6 @@ fn encode_event(tree: &impl Tree, index: u64) -> Value {
     })
 }
 
-fn expiration(node: &Node) -> Option<String> {
+fn format_expiration(node: &V2Node) -> Option<String> {
     (node.expiry != 0).then(|| format_time(node.expiry))
 }

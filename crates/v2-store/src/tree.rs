@@ -4,8 +4,8 @@ use bytes::{Buf as _, Bytes};
 use kvorum_mvcc::{Interval, View};
 use prost::Message as _;
 
-use crate::error::{Code, Error};
-use crate::node::{Event, Node};
+use crate::error::{Error, V2ErrorCode};
+use crate::node::{V2Event, V2Node};
 use crate::{layout, path};
 
 /// The index of a new etcd member. It cannot be 0, which clients use to mean "from now on".
@@ -14,7 +14,7 @@ const FIRST_INDEX: u64 = 3;
 /// Reads the tree from the reserved keys.
 ///
 /// Official members let v3 clients overwrite these keys, so a value that does not decode counts as missing.
-pub trait Tree {
+pub trait V2Tree {
     /// Returns the value of a key.
     fn value(&self, key: &[u8]) -> Option<Bytes>;
 
@@ -35,66 +35,73 @@ pub trait Tree {
     }
 
     /// Returns an event of the history. Indexes that etcd spent on membership changes have none.
-    fn event(&self, index: u64) -> Option<Event> {
-        let event = Event::decode(self.value(&layout::event(index))?).ok();
+    fn event(&self, index: u64) -> Option<V2Event> {
+        let event = V2Event::decode(self.value(&layout::event_key(index))?).ok();
         event.filter(|event| event.index() == index)
     }
 
     /// Returns the node at a clean path.
-    fn node(&self, path: &[u8]) -> Option<Node> {
+    fn node(&self, path: &[u8]) -> Option<V2Node> {
         if path == path::KEYS {
-            return Some(Node::directory(0));
+            return Some(V2Node::directory(0));
         }
-        Node::decode(self.value(&layout::node(path))?).ok()
+        V2Node::decode(self.value(&layout::node_key(path))?).ok()
     }
 
     /// Like [`node`](Self::node), with the error for a client.
     ///
     /// # Errors
     /// Names the topmost part of the path that is missing or is a file.
-    fn find(&self, path: &[u8]) -> Result<Node, Error> {
-        find_with(path, |path| self.node(path)).map_err(|error| error.at(self.index()))
+    fn find(&self, path: &[u8]) -> Result<V2Node, Error> {
+        find_node_with_lookup(path, |path| self.node(path))
+            .map_err(|error| error.with_index(self.index()))
     }
 
     /// Returns the names and nodes in a directory, sorted by name, hidden ones included.
-    fn children(&self, directory: &[u8]) -> Box<dyn Iterator<Item = (Bytes, Node)>> {
-        let prefix = layout::children(directory);
+    fn children(&self, directory: &[u8]) -> Box<dyn Iterator<Item = (Bytes, V2Node)>> {
+        let prefix = layout::children_prefix(directory);
         let name_start = prefix.len();
         let pairs = self.scan(prefix, usize::MAX).into_iter();
         Box::new(pairs.filter_map(move |(mut key, value)| {
             key.advance(name_start);
-            Some((key, Node::decode(value).ok()?))
+            Some((key, V2Node::decode(value).ok()?))
         }))
     }
 
     /// Whether a directory has any child.
     fn has_children(&self, directory: &[u8]) -> bool {
-        !self.scan(layout::children(directory), 1).is_empty()
+        !self.scan(layout::children_prefix(directory), 1).is_empty()
     }
 }
 
-pub(crate) fn find_with(path: &[u8], node: impl Fn(&[u8]) -> Option<Node>) -> Result<Node, Error> {
+pub(crate) fn find_node_with_lookup(
+    path: &[u8],
+    node: impl Fn(&[u8]) -> Option<V2Node>,
+) -> Result<V2Node, Error> {
     if let Some(node) = node(path) {
         return Ok(node);
     }
     for ancestor in path::ancestors(path) {
-        let found = node(ancestor).ok_or_else(|| Code::KeyNotFound.about(ancestor))?;
+        let found = node(ancestor).ok_or_else(|| V2ErrorCode::KeyNotFound.with_path(ancestor))?;
         if !found.is_directory {
-            return Err(Code::NotDirectory.about(ancestor));
+            return Err(V2ErrorCode::NotDirectory.with_path(ancestor));
         }
     }
-    Err(Code::KeyNotFound.about(path))
+    Err(V2ErrorCode::KeyNotFound.with_path(path))
 }
 
-impl Tree for View {
+impl V2Tree for View {
     fn value(&self, key: &[u8]) -> Option<Bytes> {
-        intact(self.get(key)).map(|record| record.value_bytes())
+        panic_if_corrupt(self.get(key)).map(|record| record.value_bytes())
     }
 
     fn scan(&self, prefix: Bytes, limit: usize) -> Vec<(Bytes, Bytes)> {
-        let end = layout::end_of(&prefix);
+        let end = layout::prefix_end(&prefix);
         let interval = Interval::from_wire(prefix, end);
-        let records = self.live(&interval).take(limit).map(intact);
+        let records = self
+            .live_records(&interval)
+            .take(limit)
+            .map(panic_if_corrupt);
         records
             .map(|record| (record.key_bytes(), record.value_bytes()))
             .collect()
@@ -102,6 +109,6 @@ impl Tree for View {
 }
 
 /// A damaged file stops the process, as it does on every other read.
-fn intact<T>(read: Result<T, impl std::fmt::Display>) -> T {
+fn panic_if_corrupt<T>(read: Result<T, impl std::fmt::Display>) -> T {
     read.unwrap_or_else(|damage| panic!("cannot read v2 data: {damage}"))
 }

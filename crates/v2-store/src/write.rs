@@ -9,7 +9,7 @@ use crate::node::Action;
 /// etcd 3.4 and 3.5 log it in this form. The generated `etcdserverpb::Request` cannot replace it, because its paths and
 /// values have to be UTF-8.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Write {
+pub struct V2Write {
     /// `PUT`, `POST` or `DELETE`; or `SYNC`, which removes a node that has expired by `time`.
     #[prost(string, tag = "2")]
     pub method: String,
@@ -45,7 +45,7 @@ pub struct Write {
     pub is_refresh: bool,
 }
 
-impl Write {
+impl V2Write {
     /// A request without options.
     pub fn new(method: &str, path: impl Into<Bytes>) -> Self {
         Self {

@@ -8,7 +8,7 @@ use kvorum_member::auth::Principal;
 use kvorum_member::quota::Quota;
 use kvorum_proto::etcdserverpb::CompactionRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
-use kvorum_runtime::Member;
+use kvorum_runtime::MemberHandle;
 use tracing::{info, warn};
 
 use crate::txn;
@@ -18,13 +18,13 @@ const RETENTION: Duration = Duration::from_secs(300);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs on followers too, because the leader may not serve v2.
-pub(crate) async fn run(member: Member) {
+pub(crate) async fn run_compaction_loop(member: MemberHandle) {
     let (mut marked_at, mut marked_revision) = (Instant::now(), member.current_revision());
-    let (mut compacted, mut bytes_after_compaction) = (member.view().compact_revision(), 0);
+    let (mut compacted, mut bytes_after_compaction) = (member.keys_view().compact_revision(), 0);
     while !member.is_stopping() {
         let recent_revision = member.current_revision();
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let view = member.view();
+        let view = member.keys_view();
         let bytes = view.sizes().in_use_bytes;
         if compacted != view.compact_revision() {
             (compacted, bytes_after_compaction) = (view.compact_revision(), bytes);
@@ -40,13 +40,13 @@ pub(crate) async fn run(member: Member) {
             marked_revision
         };
         (marked_at, marked_revision) = (Instant::now(), view.current_revision());
-        if revision.min(txn::last_write(&view)) > compacted.max(1) {
+        if revision.min(txn::last_write_revision(&view)) > compacted.max(1) {
             compact(&member, revision).await;
         }
     }
 }
 
-async fn compact(member: &Member, revision: i64) {
+async fn compact(member: &MemberHandle, revision: i64) {
     let request = CompactionRequest {
         revision,
         physical: false,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use kvorum_metrics::{Counter, Metrics};
 use kvorum_v2_store::Action;
 
-pub(crate) struct Outcomes {
+pub(crate) struct OutcomeCounters {
     /// Includes the failures, as in etcd.
     total: Arc<Counter>,
     failed: Arc<Counter>,
 }
 
-impl Outcomes {
-    pub(crate) fn count(&self, succeeded: bool) {
+impl OutcomeCounters {
+    pub(crate) fn record(&self, succeeded: bool) {
         self.total.increment();
         if !succeeded {
             self.failed.increment();
@@ -28,23 +28,23 @@ impl Outcomes {
     }
 }
 
-pub(crate) struct Counters {
-    reads: [Outcomes; 2],
-    writes: Vec<Outcomes>,
+pub(crate) struct V2StoreCounters {
+    reads: [OutcomeCounters; 2],
+    writes: Vec<OutcomeCounters>,
 }
 
-impl Counters {
+impl V2StoreCounters {
     pub(crate) fn new(metrics: &Metrics) -> Self {
-        let reads = ["get", "getRecursive"].map(|action| Outcomes {
-            total: metrics.store_reads.with(&[action]),
-            failed: metrics.store_reads_failed.with(&[action]),
+        let reads = ["get", "getRecursive"].map(|action| OutcomeCounters {
+            total: metrics.store_reads.with_labels(&[action]),
+            failed: metrics.store_reads_failed.with_labels(&[action]),
         });
         let actions = Action::ALL
             .into_iter()
             .filter(|action| *action != Action::Expire);
-        let writes = actions.map(|action| Outcomes {
-            total: metrics.store_writes.with(&[action.name()]),
-            failed: metrics.store_writes_failed.with(&[action.name()]),
+        let writes = actions.map(|action| OutcomeCounters {
+            total: metrics.store_writes.with_labels(&[action.name()]),
+            failed: metrics.store_writes_failed.with_labels(&[action.name()]),
         });
         Self {
             reads,
@@ -52,12 +52,12 @@ impl Counters {
         }
     }
 
-    pub(crate) fn reads(&self, is_recursive: bool) -> &Outcomes {
+    pub(crate) fn reads(&self, is_recursive: bool) -> &OutcomeCounters {
         &self.reads[usize::from(is_recursive)]
     }
 
     /// The counts for an action of clients. Expiries have a metric of their own.
-    pub(crate) fn writes(&self, action: Action) -> &Outcomes {
+    pub(crate) fn writes(&self, action: Action) -> &OutcomeCounters {
         &self.writes[action as usize]
     }
 }

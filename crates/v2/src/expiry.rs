@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use kvorum_v2_store::NANOS_PER_SECOND;
 
-use crate::state::State;
+use crate::state::V2State;
 use crate::{clock, writer};
 
-/// How often [`remove_due`] runs, as in etcd.
+/// How often [`remove_expired_nodes`] runs, as in etcd.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a follower waits for the leader, which may not serve v2, to remove an expired node.
 const FOLLOWER_DELAY_NANOS: i64 = 2 * NANOS_PER_SECOND;
 
 /// Returns when nothing is due, or nothing can be removed for now.
-pub(crate) async fn remove_due(state: &State) {
+pub(crate) async fn remove_expired_nodes(state: &V2State) {
     let delay = if state.member.is_leader() {
         0
     } else {
@@ -22,9 +22,10 @@ pub(crate) async fn remove_due(state: &State) {
     };
     let time = clock::now() - delay;
     loop {
-        let due = state
-            .deadlines()
-            .due(&state.member.view(), time, writer::WAITING_MAX);
+        let due =
+            state
+                .deadlines()
+                .due_removals(&state.member.keys_view(), time, writer::WAITING_MAX);
         let mut outcomes = Vec::new();
         for write in due {
             outcomes.push(state.writer.enqueue(write).await);

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use kvorum_transport::HttpRequest;
-use kvorum_v2_store::{Code, Error, NANOS_PER_SECOND, Write, path};
+use kvorum_v2_store::{Error, NANOS_PER_SECOND, V2ErrorCode, V2Write, path};
 
 use crate::clock;
 
@@ -15,7 +15,7 @@ const PATH_COST_MAX: usize = 4 << 20;
 
 pub(crate) struct KeyRequest {
     /// Reads use only its path and `is_recursive`.
-    pub(crate) write: Write,
+    pub(crate) write: V2Write,
     pub(crate) wait: bool,
     pub(crate) wait_index: u64,
     pub(crate) stream: bool,
@@ -26,15 +26,15 @@ pub(crate) struct KeyRequest {
 impl KeyRequest {
     pub(crate) fn parse(request: &HttpRequest, key: &[u8], body: &[u8]) -> Result<Self, Error> {
         if key.len() * path::ancestors(key).count() > PATH_COST_MAX {
-            return Err(Code::InvalidField.because("the key is nested too deeply"));
+            return Err(V2ErrorCode::InvalidField.with_cause("the key is nested too deeply"));
         }
-        let form = Form::parse(request, body)?;
-        let mut write = Write::new(&request.method, [path::KEYS, &path::clean(key)].concat());
+        let form = FormParams::parse(request, body)?;
+        let mut write = V2Write::new(&request.method, [path::KEYS, &path::clean(key)].concat());
         write.time = clock::now();
         write.value = form.bytes("value");
         write.previous_value = form.bytes("prevValue");
-        write.previous_index = form.number("prevIndex", Code::InvalidIndex)?;
-        let wait_index = form.number("waitIndex", Code::InvalidIndex)?;
+        write.previous_index = form.number("prevIndex", V2ErrorCode::InvalidIndex)?;
+        let wait_index = form.number("waitIndex", V2ErrorCode::InvalidIndex)?;
         write.is_recursive = form.flag("recursive")?;
         // Listings are always sorted.
         form.flag("sorted")?;
@@ -42,26 +42,30 @@ impl KeyRequest {
         write.is_directory = form.flag("dir")?;
         let (quorum, stream) = (form.flag("quorum")?, form.flag("stream")?);
         if wait && request.method != "GET" {
-            return Err(Code::InvalidField.because("\"wait\" can only be used with GET requests"));
+            return Err(
+                V2ErrorCode::InvalidField.with_cause("\"wait\" can only be used with GET requests")
+            );
         }
         if form.get("prevValue").is_some_and(<[u8]>::is_empty) {
-            return Err(Code::PrevValueRequired.because("\"prevValue\" cannot be empty"));
+            return Err(V2ErrorCode::PrevValueRequired.with_cause("\"prevValue\" cannot be empty"));
         }
         let no_value_on_success = form.flag("noValueOnSuccess")?;
         let has_ttl = form.get("ttl").is_some_and(|ttl| !ttl.is_empty());
         if has_ttl {
-            let ttl =
-                i128::from(form.number("ttl", Code::InvalidTtl)?) * i128::from(NANOS_PER_SECOND);
+            let ttl = i128::from(form.number("ttl", V2ErrorCode::InvalidTtl)?)
+                * i128::from(NANOS_PER_SECOND);
             // A time after the year 2262 means never.
             write.expiry = i64::try_from(i128::from(write.time) + ttl).unwrap_or(0);
         }
         write.previous_exists = form.optional_flag("prevExist")?;
         write.is_refresh = form.optional_flag("refresh")? == Some(true);
         if write.is_refresh && !write.value.is_empty() {
-            return Err(Code::RefreshWithValue.because("A value was provided on a refresh"));
+            return Err(
+                V2ErrorCode::RefreshWithValue.with_cause("A value was provided on a refresh")
+            );
         }
         if write.is_refresh && !has_ttl {
-            return Err(Code::RefreshWithoutTtl.because("No TTL value set"));
+            return Err(V2ErrorCode::RefreshWithoutTtl.with_cause("No TTL value set"));
         }
         Ok(Self {
             write,
@@ -74,12 +78,12 @@ impl KeyRequest {
     }
 }
 
-type Decoded<'a> = Cow<'a, [u8]>;
+type UnescapedBytes<'a> = Cow<'a, [u8]>;
 
 /// The first occurrence of a name wins, and the body takes precedence over the query.
-struct Form<'a>(Vec<(Decoded<'a>, Decoded<'a>)>);
+struct FormParams<'a>(Vec<(UnescapedBytes<'a>, UnescapedBytes<'a>)>);
 
-impl<'a> Form<'a> {
+impl<'a> FormParams<'a> {
     fn parse(request: &'a HttpRequest, body: &'a [u8]) -> Result<Self, Error> {
         const PARAMETERS_MAX: usize = 1000;
         let has_form = matches!(request.method.as_str(), "PUT" | "POST")
@@ -91,7 +95,7 @@ impl<'a> Form<'a> {
         let mut pairs = Vec::new();
         for pair in sources.flat_map(|source| source.split(|byte| *byte == b'&')) {
             if pairs.len() > PARAMETERS_MAX {
-                return Err(Code::InvalidForm.because("too many parameters"));
+                return Err(V2ErrorCode::InvalidForm.with_cause("too many parameters"));
             }
             let mut parts = pair.splitn(2, |byte| *byte == b'=');
             let mut next = || unescape(parts.next().unwrap_or_default(), b' ');
@@ -109,12 +113,12 @@ impl<'a> Form<'a> {
         Bytes::copy_from_slice(self.get(name).unwrap_or_default())
     }
 
-    fn number(&self, name: &str, code: Code) -> Result<u64, Error> {
+    fn number(&self, name: &str, code: V2ErrorCode) -> Result<u64, Error> {
         let text = str::from_utf8(self.get(name).unwrap_or(b"0")).ok();
         let number = text
             .filter(|text| !text.starts_with('+'))
             .and_then(|text| text.parse().ok());
-        number.ok_or_else(|| code.because(format!("invalid value for \"{name}\"")))
+        number.ok_or_else(|| code.with_cause(format!("invalid value for \"{name}\"")))
     }
 
     fn optional_flag(&self, name: &str) -> Result<Option<bool>, Error> {
@@ -122,13 +126,16 @@ impl<'a> Form<'a> {
             None => Ok(None),
             Some(b"1" | b"t" | b"T" | b"true" | b"True" | b"TRUE") => Ok(Some(true)),
             Some(b"0" | b"f" | b"F" | b"false" | b"False" | b"FALSE") => Ok(Some(false)),
-            Some(_) => Err(Code::InvalidField.because(format!("invalid value for {name}"))),
+            Some(_) => {
+                Err(V2ErrorCode::InvalidField.with_cause(format!("invalid value for {name}")))
+            }
         }
     }
 
     /// etcd quotes the names of these flags in errors, but not those of the optional ones.
     fn flag(&self, name: &str) -> Result<bool, Error> {
-        let invalid = |_| Code::InvalidField.because(format!("invalid value for \"{name}\""));
+        let invalid =
+            |_| V2ErrorCode::InvalidField.with_cause(format!("invalid value for \"{name}\""));
         Ok(self.optional_flag(name).map_err(invalid)? == Some(true))
     }
 }
@@ -140,7 +147,7 @@ pub(crate) fn media_type(request: &HttpRequest) -> &str {
 }
 
 /// Decodes `%XX`, and replaces `+` with `plus`.
-pub(crate) fn unescape(mut text: &[u8], plus: u8) -> Result<Decoded<'_>, Error> {
+pub(crate) fn unescape(mut text: &[u8], plus: u8) -> Result<UnescapedBytes<'_>, Error> {
     if !text.contains(&b'%') && !text.contains(&b'+') {
         return Ok(text.into());
     }
@@ -154,7 +161,9 @@ pub(crate) fn unescape(mut text: &[u8], plus: u8) -> Result<Decoded<'_>, Error> 
         let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
         let Some((high, low)) = digit(0).zip(digit(1)) else {
             let escape = String::from_utf8_lossy(&text[..text.len().min(3)]);
-            return Err(Code::InvalidForm.because(format!("invalid URL escape {escape:?}")));
+            return Err(
+                V2ErrorCode::InvalidForm.with_cause(format!("invalid URL escape {escape:?}"))
+            );
         };
         decoded.push((high * 16 + low) as u8);
         text = &rest[2..];

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use kvorum_member::apply::{ReadView, RequestError};
 use kvorum_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::{Compare, TxnRequest};
-use kvorum_runtime::Member;
-use kvorum_v2_store::{KeyChange, LegacyStore, Tree as _, layout};
+use kvorum_runtime::MemberHandle;
+use kvorum_v2_store::{KeyChange, LegacyStore, V2Tree as _, layout};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -30,20 +30,20 @@ pub(crate) fn has_old_members(view: &ReadView) -> bool {
 }
 
 /// Whether the reserved keys are not, or not yet, where the cluster keeps its v2 data.
-pub(crate) fn is_outstanding(view: &ReadView) -> bool {
+pub(crate) fn is_pending(view: &ReadView) -> bool {
     has_old_members(view) || view.unimported_v2().is_some()
 }
 
 /// Waits until the old members are gone and their data is imported.
-pub(crate) async fn complete(member: &Member) {
+pub(crate) async fn run_until_imported(member: &MemberHandle) {
     let mut sealed_since = None;
-    while member.look(is_outstanding) {
-        if let Some(store) = member.look(|view| view.unimported_v2().cloned())
+    while member.with_read_view(is_pending) {
+        if let Some(store) = member.with_read_view(|view| view.unimported_v2().cloned())
             && let Some(id) = store.import_id()
             && (member.is_leader()
                 || sealed_since.get_or_insert_with(Instant::now).elapsed() > RETRY_INTERVAL)
         {
-            match import(member, &store, id).await {
+            match import_store(member, &store, id).await {
                 Ok(()) => info!(index = store.pairs().index(), "imported v2 data"),
                 Err(error) => {
                     warn!(%error, "cannot import v2 data; trying again");
@@ -55,12 +55,20 @@ pub(crate) async fn complete(member: &Member) {
     }
 }
 
-async fn import(member: &Member, store: &LegacyStore, id: Bytes) -> Result<(), RequestError> {
-    txn::commit(member, begin(id)).await?;
+async fn import_store(
+    member: &MemberHandle,
+    store: &LegacyStore,
+    id: Bytes,
+) -> Result<(), RequestError> {
+    txn::commit(member, start_import_txn(id)).await?;
     let (mut chunk, mut bytes) = (Vec::new(), 0);
     for (key, value) in store.pairs() {
         if bytes >= CHUNK_BYTES {
-            txn::commit(member, txn::if_last_write(0, std::mem::take(&mut chunk))).await?;
+            txn::commit(
+                member,
+                txn::if_unchanged_since(0, std::mem::take(&mut chunk)),
+            )
+            .await?;
             bytes = 0;
         }
         if *key != layout::INDEX {
@@ -70,13 +78,13 @@ async fn import(member: &Member, store: &LegacyStore, id: Bytes) -> Result<(), R
     }
     let index = store.pairs().value(layout::INDEX);
     chunk.extend(index.map(|index| KeyChange::Put(layout::INDEX.into(), index)));
-    txn::commit(member, txn::if_last_write(0, chunk))
+    txn::commit(member, txn::if_unchanged_since(0, chunk))
         .await
         .map(drop)
 }
 
 /// Clears what an earlier export left behind, unless this import has begun already.
-fn begin(id: Bytes) -> TxnRequest {
+fn start_import_txn(id: Bytes) -> TxnRequest {
     let clear = [
         KeyChange::Delete(layout::INDEX.into()),
         KeyChange::DeletePrefix(layout::NODES.into()),
@@ -91,6 +99,6 @@ fn begin(id: Bytes) -> TxnRequest {
             ..Compare::default()
         }],
         success: Vec::new(),
-        failure: clear.map(txn::operation).into(),
+        failure: clear.map(txn::to_txn_op).into(),
     }
 }

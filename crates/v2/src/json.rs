@@ -4,25 +4,25 @@
 
 use bytes::Bytes;
 use kvorum_mvcc::View;
-use kvorum_transport::answers::json_string;
-use kvorum_v2_store::{Error, Event, NANOS_PER_SECOND, Node, Tree as _, format_time, path};
+use kvorum_transport::http_responses::json_string;
+use kvorum_v2_store::{Error, NANOS_PER_SECOND, V2Event, V2Node, V2Tree as _, format_time, path};
 
 use crate::clock;
 
 /// The response to a write or watch.
-pub(crate) fn event(event: &Event) -> Bytes {
+pub(crate) fn encode_event(event: &V2Event) -> Bytes {
     let now = if event.time == 0 {
         clock::now()
     } else {
         event.time
     };
-    let mut out = Output::for_action(event.action().name());
+    let mut out = JsonLineWriter::for_action(event.action().name());
     for (name, node) in [
         ("node", Some(&event.node)),
         ("prevNode", event.previous.as_ref()),
     ] {
         if let Some(node) = node {
-            out.field(name);
+            out.write_field_name(name);
             out.open_node(&event.path, node, now);
             out.close_node(node);
         }
@@ -31,22 +31,22 @@ pub(crate) fn event(event: &Event) -> Bytes {
 }
 
 /// The response to a write with `noValueOnSuccess`.
-pub(crate) fn action_only(event: &Event) -> Bytes {
-    Output::for_action(event.action().name()).finish()
+pub(crate) fn encode_action_only(event: &V2Event) -> Bytes {
+    JsonLineWriter::for_action(event.action().name()).finish()
 }
 
 /// The response to a read of `node`.
-pub(crate) fn listing(view: &View, path: &[u8], node: Node, is_recursive: bool) -> Bytes {
+pub(crate) fn encode_listing(view: &View, path: &[u8], node: V2Node, is_recursive: bool) -> Bytes {
     let now = clock::now();
-    let mut out = Output::for_action("get");
-    out.field("node");
+    let mut out = JsonLineWriter::for_action("get");
+    out.write_field_name("node");
     out.open_node(path, &node, now);
     if !node.is_directory {
         out.close_node(&node);
         return out.finish();
     }
     let mut path = path.to_vec();
-    let mut stack = vec![OpenDirectory::new(view, &path, node)];
+    let mut stack = vec![DirectoryCursor::new(view, &path, node)];
     while let Some(directory) = stack.last_mut() {
         let Some((name, child)) = directory.children.find(|(name, _)| !name.starts_with(b"_"))
         else {
@@ -58,13 +58,13 @@ pub(crate) fn listing(view: &View, path: &[u8], node: Node, is_recursive: bool) 
             continue;
         };
         let is_first = !std::mem::replace(&mut directory.has_listed_any, true);
-        out.raw(if is_first { ",\"nodes\":[" } else { "," });
+        out.write_raw(if is_first { ",\"nodes\":[" } else { "," });
         path.truncate(directory.path_length);
         path.push(b'/');
         path.extend_from_slice(&name);
         out.open_node(&path, &child, now);
         if child.is_directory && is_recursive {
-            stack.push(OpenDirectory::new(view, &path, child));
+            stack.push(DirectoryCursor::new(view, &path, child));
         } else {
             out.close_node(&child);
         }
@@ -72,15 +72,15 @@ pub(crate) fn listing(view: &View, path: &[u8], node: Node, is_recursive: bool) 
     out.finish()
 }
 
-struct OpenDirectory {
-    node: Node,
+struct DirectoryCursor {
+    node: V2Node,
     path_length: usize,
-    children: Box<dyn Iterator<Item = (Bytes, Node)>>,
+    children: Box<dyn Iterator<Item = (Bytes, V2Node)>>,
     has_listed_any: bool,
 }
 
-impl OpenDirectory {
-    fn new(view: &View, path: &[u8], node: Node) -> Self {
+impl DirectoryCursor {
+    fn new(view: &View, path: &[u8], node: V2Node) -> Self {
         Self {
             node,
             path_length: path.len(),
@@ -90,99 +90,99 @@ impl OpenDirectory {
     }
 }
 
-pub(crate) fn error(error: &Error) -> Bytes {
-    let mut out = Output::new();
-    out.literal("errorCode", error.code as u16);
-    out.string("message", error.code.message().as_bytes());
+pub(crate) fn encode_error(error: &Error) -> Bytes {
+    let mut out = JsonLineWriter::new();
+    out.write_literal_field("errorCode", error.code as u16);
+    out.write_string_field("message", error.code.message().as_bytes());
     if !error.cause.is_empty() {
-        out.string("cause", &error.cause);
+        out.write_string_field("cause", &error.cause);
     }
-    out.literal("index", error.index);
+    out.write_literal_field("index", error.index);
     out.finish()
 }
 
 /// One JSON object on a line. Writing to a `Vec` cannot fail.
-struct Output(Vec<u8>);
+struct JsonLineWriter(Vec<u8>);
 
-impl Output {
+impl JsonLineWriter {
     fn new() -> Self {
         const USUAL_BYTES: usize = 384;
         let mut out = Self(Vec::with_capacity(USUAL_BYTES));
-        out.raw("{");
+        out.write_raw("{");
         out
     }
 
     fn for_action(action: &str) -> Self {
         let mut out = Self::new();
-        out.string("action", action.as_bytes());
+        out.write_string_field("action", action.as_bytes());
         out
     }
 
     fn finish(mut self) -> Bytes {
-        self.raw("}\n");
+        self.write_raw("}\n");
         self.0.into()
     }
 
     /// Writes the fields that come before a directory's children.
-    fn open_node(&mut self, path: &[u8], node: &Node, now: i64) {
-        self.raw("{");
+    fn open_node(&mut self, path: &[u8], node: &V2Node, now: i64) {
+        self.write_raw("{");
         if path != path::KEYS {
-            self.string("key", path::external(path));
+            self.write_string_field("key", path::to_client_path(path));
         }
         if let Some(value) = &node.value {
-            self.string("value", value);
+            self.write_string_field("value", value);
         }
         if node.is_directory {
-            self.literal("dir", true);
+            self.write_literal_field("dir", true);
         }
         if node.expiry != 0 {
-            self.string("expiration", format_time(node.expiry).as_bytes());
+            self.write_string_field("expiration", format_time(node.expiry).as_bytes());
             let remaining = node.expiry.saturating_sub(now);
             let ttl = remaining / NANOS_PER_SECOND + i64::from(remaining % NANOS_PER_SECOND > 0);
             if ttl != 0 {
-                self.literal("ttl", ttl);
+                self.write_literal_field("ttl", ttl);
             }
         }
     }
 
-    fn close_node(&mut self, node: &Node) {
+    fn close_node(&mut self, node: &V2Node) {
         if node.modified != 0 {
-            self.literal("modifiedIndex", node.modified);
-            self.literal("createdIndex", node.created);
+            self.write_literal_field("modifiedIndex", node.modified);
+            self.write_literal_field("createdIndex", node.created);
         }
-        self.raw("}");
+        self.write_raw("}");
     }
 
-    fn raw(&mut self, text: &str) {
+    fn write_raw(&mut self, text: &str) {
         self.0.extend_from_slice(text.as_bytes());
     }
 
-    fn field(&mut self, name: &str) {
-        self.raw(if self.0.ends_with(b"{") { "\"" } else { ",\"" });
-        self.raw(name);
-        self.raw("\":");
+    fn write_field_name(&mut self, name: &str) {
+        self.write_raw(if self.0.ends_with(b"{") { "\"" } else { ",\"" });
+        self.write_raw(name);
+        self.write_raw("\":");
     }
 
-    fn literal(&mut self, name: &str, value: impl serde::Serialize) {
-        self.field(name);
+    fn write_literal_field(&mut self, name: &str, value: impl serde::Serialize) {
+        self.write_field_name(name);
         let _ = serde_json::to_writer(&mut self.0, &value);
     }
 
-    fn string(&mut self, name: &str, text: &[u8]) {
+    fn write_string_field(&mut self, name: &str, text: &[u8]) {
         let is_plain = |byte: &u8| {
             matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&')
         };
-        self.field(name);
-        self.raw("\"");
+        self.write_field_name(name);
+        self.write_raw("\"");
         if text.iter().all(is_plain) {
             self.0.extend_from_slice(text);
         } else {
             for chunk in text.utf8_chunks() {
                 let quoted = json_string(chunk.valid());
-                self.raw(&quoted[1..quoted.len() - 1]);
-                self.raw(&"\\ufffd".repeat(chunk.invalid().len()));
+                self.write_raw(&quoted[1..quoted.len() - 1]);
+                self.write_raw(&"\\ufffd".repeat(chunk.invalid().len()));
             }
         }
-        self.raw("\"");
+        self.write_raw("\"");
     }
 }

@@ -5,17 +5,17 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
 use kvorum_mvcc::{Interval, View};
-use kvorum_runtime::Member;
-use kvorum_transport::{AnswerBody, BodyPieces, HttpAnswer, HttpRequest};
-use kvorum_v2_store::{Code, Error, Tree as _, layout};
+use kvorum_runtime::MemberHandle;
+use kvorum_transport::{BodyChunkSource, HttpRequest, OutgoingHttpBody, StreamingHttpResponse};
+use kvorum_v2_store::{Error, V2ErrorCode, V2Tree as _, layout};
 use tokio::sync::Semaphore;
 
 use crate::auth::KeyAccess;
 use crate::form::KeyRequest;
 use crate::json;
-use crate::responses::{JSON, internal};
-use crate::state::State;
-use crate::watchers::{Interest, Subscription};
+use crate::responses::{JSON, internal_key_error};
+use crate::state::V2State;
+use crate::watchers::{Subscription, V2WatchFilter};
 
 /// A directory with more nodes below it is listed on another thread, so that it delays no other connection.
 const INLINE_NODES_MAX: i64 = 1000;
@@ -24,29 +24,36 @@ const INLINE_NODES_MAX: i64 = 1000;
 const LARGE_LISTINGS_MAX: usize = 4;
 
 /// `key` is the decoded path after `/v2/keys`.
-pub(crate) async fn answer(
-    state: &State,
+pub(crate) async fn handle_request(
+    state: &V2State,
     http: &HttpRequest,
     key: &[u8],
     body: &[u8],
-) -> Result<HttpAnswer, Error> {
+) -> Result<StreamingHttpResponse, Error> {
     let request = KeyRequest::parse(http, key, body)?;
-    state.tree_is_ready().await?;
+    state.wait_until_ready().await?;
     let is_read = matches!(http.method.as_str(), "GET" | "HEAD");
     if is_read && request.quorum {
-        state.member.confirm_read().await.map_err(internal)?;
+        state
+            .member
+            .wait_for_read_index()
+            .await
+            .map_err(internal_key_error)?;
     }
     let access = KeyAccess::check(&state.member, http, key, request.write.is_recursive).await?;
     if request.wait {
-        watch(state, request, access)
+        handle_watch(state, request, access)
     } else if is_read {
-        read(state, request.write.path, request.write.is_recursive).await
+        handle_read(state, request.write.path, request.write.is_recursive).await
     } else {
-        write(state, request).await
+        handle_write(state, request).await
     }
 }
 
-async fn write(state: &State, request: KeyRequest) -> Result<HttpAnswer, Error> {
+async fn handle_write(
+    state: &V2State,
+    request: KeyRequest,
+) -> Result<StreamingHttpResponse, Error> {
     let action = request.write.action();
     let event = state
         .writer
@@ -54,51 +61,66 @@ async fn write(state: &State, request: KeyRequest) -> Result<HttpAnswer, Error> 
         .await
         .inspect_err(|error| {
             // The feed counts the successes, for the whole cluster.
-            if error.code != Code::Internal {
-                state.counters.writes(action).count(false);
+            if error.code != V2ErrorCode::Internal {
+                state.counters.writes(action).record(false);
             }
         })?;
-    let body = match request.no_value_on_success && !action.removes() {
-        true => json::action_only(&event),
-        false => json::event(&event),
+    let body = match request.no_value_on_success && !action.removes_node() {
+        true => json::encode_action_only(&event),
+        false => json::encode_event(&event),
     };
     let status = if event.previous.is_none() { 201 } else { 200 };
-    Ok(success(
+    Ok(success_response(
         state,
         status,
         event.index(),
-        AnswerBody::Whole(body),
+        OutgoingHttpBody::Whole(body),
     ))
 }
 
-async fn read(state: &State, path: Bytes, is_recursive: bool) -> Result<HttpAnswer, Error> {
+async fn handle_read(
+    state: &V2State,
+    path: Bytes,
+    is_recursive: bool,
+) -> Result<StreamingHttpResponse, Error> {
     static LARGE_LISTINGS: Semaphore = Semaphore::const_new(LARGE_LISTINGS_MAX);
-    let view = state.member.view();
+    let view = state.member.keys_view();
     let found = view.find(&path);
-    state.counters.reads(is_recursive).count(found.is_ok());
+    state.counters.reads(is_recursive).record(found.is_ok());
     let (node, index) = (found?, view.index());
-    let body = if node.is_directory && is_large(&view, &path) {
+    let body = if node.is_directory && is_large_directory(&view, &path) {
         let permit = LARGE_LISTINGS.acquire().await;
         let listed = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            json::listing(&view, &path, node, is_recursive)
+            json::encode_listing(&view, &path, node, is_recursive)
         });
-        listed.await.map_err(|_| internal(RequestError::Stopped))?
+        listed
+            .await
+            .map_err(|_| internal_key_error(RequestError::Stopped))?
     } else {
-        json::listing(&view, &path, node, is_recursive)
+        json::encode_listing(&view, &path, node, is_recursive)
     };
-    Ok(success(state, 200, index, AnswerBody::Whole(body)))
+    Ok(success_response(
+        state,
+        200,
+        index,
+        OutgoingHttpBody::Whole(body),
+    ))
 }
 
-fn is_large(view: &View, directory: &[u8]) -> bool {
-    let prefix = layout::descendants(directory);
-    let interval = Interval::from_wire(prefix.clone(), layout::end_of(&prefix));
+fn is_large_directory(view: &View, directory: &[u8]) -> bool {
+    let prefix = layout::descendants_prefix(directory);
+    let interval = Interval::from_wire(prefix.clone(), layout::prefix_end(&prefix));
     view.count(&interval, 0)
         .is_ok_and(|nodes| nodes > INLINE_NODES_MAX)
 }
 
-fn watch(state: &State, request: KeyRequest, access: KeyAccess) -> Result<HttpAnswer, Error> {
-    let interest = Interest {
+fn handle_watch(
+    state: &V2State,
+    request: KeyRequest,
+    access: KeyAccess,
+) -> Result<StreamingHttpResponse, Error> {
+    let interest = V2WatchFilter {
         path: request.write.path,
         is_recursive: request.write.is_recursive,
         since: request.wait_index,
@@ -110,11 +132,11 @@ fn watch(state: &State, request: KeyRequest, access: KeyAccess) -> Result<HttpAn
         access,
         member: state.member.clone(),
     };
-    Ok(success(
+    Ok(success_response(
         state,
         200,
         index,
-        AnswerBody::Pieces(Box::new(body)),
+        OutgoingHttpBody::Chunked(Box::new(body)),
     ))
 }
 
@@ -123,11 +145,11 @@ struct WatchBody {
     subscription: Option<Subscription>,
     is_stream: bool,
     access: KeyAccess,
-    member: Member,
+    member: MemberHandle,
 }
 
-impl BodyPieces for WatchBody {
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+impl BodyChunkSource for WatchBody {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let Some(subscription) = &mut self.subscription else {
             return Poll::Ready(None);
         };
@@ -139,15 +161,22 @@ impl BodyPieces for WatchBody {
     }
 }
 
-fn success(state: &State, status: u16, index: u64, body: AnswerBody) -> HttpAnswer {
-    let (applied, term) = state.member.look(|view| (view.applied.0, view.term.0));
+fn success_response(
+    state: &V2State,
+    status: u16,
+    index: u64,
+    body: OutgoingHttpBody,
+) -> StreamingHttpResponse {
+    let (applied, term) = state
+        .member
+        .with_read_view(|view| (view.applied.0, view.term.0));
     let headers = vec![
         ("Content-Type", JSON.to_owned()),
         ("X-Etcd-Index", index.to_string()),
         ("X-Raft-Index", applied.to_string()),
         ("X-Raft-Term", term.to_string()),
     ];
-    HttpAnswer {
+    StreamingHttpResponse {
         status,
         headers,
         body,

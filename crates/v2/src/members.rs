@@ -3,16 +3,19 @@
 use kvorum_member::apply::RequestError;
 use kvorum_proto::etcdserverpb;
 use kvorum_proto::ids::MemberId;
-use kvorum_runtime::{Member, errors, reconfigure};
-use kvorum_transport::{HttpRequest, HttpResponse, answers};
+use kvorum_runtime::{MemberHandle, errors, reconfigure};
+use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
 use serde::{Deserialize, Serialize};
 
-use crate::responses::{JSON, Reply, allow, message, object, server_error, with_status};
-use crate::state::State;
+use crate::responses::{
+    HandlerResult, JSON, error_response, json_response, raw_json_response, require_method,
+    server_error,
+};
+use crate::state::V2State;
 use crate::{auth, form};
 
 #[derive(Serialize)]
-struct Listed {
+struct MemberJson {
     id: String,
     name: String,
     #[serde(rename = "peerURLs")]
@@ -21,7 +24,7 @@ struct Listed {
     client_urls: Vec<String>,
 }
 
-impl From<etcdserverpb::Member> for Listed {
+impl From<etcdserverpb::Member> for MemberJson {
     fn from(member: etcdserverpb::Member) -> Self {
         Self {
             id: MemberId(member.id).to_string(),
@@ -32,75 +35,86 @@ impl From<etcdserverpb::Member> for Listed {
     }
 }
 
-pub(crate) fn machines(member: &Member, request: &HttpRequest) -> Reply {
-    allow(request, "GET,HEAD")?;
-    let mut urls: Vec<String> = list(member)
+pub(crate) fn list_client_urls(member: &MemberHandle, request: &HttpRequest) -> HandlerResult {
+    require_method(request, "GET,HEAD")?;
+    let mut urls: Vec<String> = list_members(member)
         .into_iter()
         .flat_map(|member| member.client_urls)
         .collect();
     urls.sort();
-    Ok(answers::text(urls.join(", ")))
+    Ok(http_responses::ok_text(urls.join(", ")))
 }
 
 /// `name` is the path after `/v2/members/`.
-pub(crate) async fn answer(state: &State, request: &HttpRequest, name: &str, body: &[u8]) -> Reply {
-    allow(request, "GET,POST,DELETE,PUT")?;
+pub(crate) async fn handle_request(
+    state: &V2State,
+    request: &HttpRequest,
+    name: &str,
+    body: &[u8],
+) -> HandlerResult {
+    require_method(request, "GET,POST,DELETE,PUT")?;
     let member = &state.member;
     if request.method == "GET" {
-        return read(member, name);
+        return get_members_or_leader(member, name);
     }
     auth::require_root(state, request).await?;
     if request.method == "POST" {
-        let added = reconfigure::add(member, peer_urls(request, body)?, false).await;
-        return Ok(object(201, &Listed::from(added.map_err(refusal)?.0)));
+        let added = reconfigure::add_member(member, parse_peer_urls(request, body)?, false).await;
+        return Ok(json_response(
+            201,
+            &MemberJson::from(added.map_err(membership_error_response)?.0),
+        ));
     }
     if name.is_empty() {
-        return Err(answers::method_not_allowed("GET,POST"));
+        return Err(http_responses::method_not_allowed("GET,POST"));
     }
-    let unknown = || message(404, format!("No such member: {name}"));
+    let unknown = || error_response(404, format!("No such member: {name}"));
     let id = MemberId(u64::from_str_radix(name, 16).map_err(|_| unknown())?);
     let changed = if request.method == "PUT" {
-        reconfigure::update(member, id, peer_urls(request, body)?).await
-    } else if member.look(|view| view.cluster.roster.is_removed(id)) {
-        return Err(message(410, format!("Member permanently removed: {id}")));
+        reconfigure::update_peer_urls(member, id, parse_peer_urls(request, body)?).await
+    } else if member.with_read_view(|view| view.cluster.membership.is_removed(id)) {
+        return Err(error_response(
+            410,
+            format!("Member permanently removed: {id}"),
+        ));
     } else {
-        reconfigure::remove(member, id).await
+        reconfigure::remove_member(member, id).await
     };
     match changed {
-        Ok(_) => Ok(with_status(204, "")),
+        Ok(_) => Ok(raw_json_response(204, "")),
         Err(RequestError::MemberNotFound) => Err(unknown()),
-        Err(error) => Err(refusal(error)),
+        Err(error) => Err(membership_error_response(error)),
     }
 }
 
-fn list(member: &Member) -> Vec<Listed> {
-    let members = member.look(|view| view.cluster.roster.to_wire());
-    members.into_iter().map(Listed::from).collect()
+fn list_members(member: &MemberHandle) -> Vec<MemberJson> {
+    let members = member.with_read_view(|view| view.cluster.membership.to_wire());
+    members.into_iter().map(MemberJson::from).collect()
 }
 
-fn read(member: &Member, name: &str) -> Reply {
+fn get_members_or_leader(member: &MemberHandle, name: &str) -> HandlerResult {
     #[derive(Serialize)]
-    struct List {
-        members: Vec<Listed>,
+    struct MemberListJson {
+        members: Vec<MemberJson>,
     }
-    let members = list(member);
+    let members = list_members(member);
     match name {
-        "" => Ok(object(200, &List { members })),
+        "" => Ok(json_response(200, &MemberListJson { members })),
         "leader" => {
             let id = member.leader().to_string();
             let leader = members.iter().find(|member| member.id == id);
-            Ok(object(
+            Ok(json_response(
                 200,
-                leader.ok_or_else(|| message(503, "During election"))?,
+                leader.ok_or_else(|| error_response(503, "During election"))?,
             ))
         }
-        _ => Err(message(404, "Not found")),
+        _ => Err(error_response(404, "Not found")),
     }
 }
 
-fn peer_urls(request: &HttpRequest, body: &[u8]) -> Result<Vec<String>, HttpResponse> {
+fn parse_peer_urls(request: &HttpRequest, body: &[u8]) -> Result<Vec<String>, HttpResponse> {
     #[derive(Deserialize)]
-    struct Change {
+    struct PeerUrlsJson {
         #[serde(
             rename = "peerURLs",
             alias = "PeerURLs",
@@ -111,20 +125,21 @@ fn peer_urls(request: &HttpRequest, body: &[u8]) -> Result<Vec<String>, HttpResp
     }
     let media_type = form::media_type(request);
     if !media_type.eq_ignore_ascii_case(JSON) {
-        return Err(message(
+        return Err(error_response(
             415,
             format!("Bad Content-Type {media_type}, accept {JSON}"),
         ));
     }
-    let change: Change =
-        serde_json::from_slice(body).map_err(|error| message(400, error.to_string()))?;
-    reconfigure::check_urls(&change.peer_urls).map_err(|error| message(400, errors::text(error)))
+    let change: PeerUrlsJson =
+        serde_json::from_slice(body).map_err(|error| error_response(400, error.to_string()))?;
+    reconfigure::validate_and_normalize_urls(&change.peer_urls)
+        .map_err(|error| error_response(400, errors::error_message(error)))
 }
 
-fn refusal(error: RequestError) -> HttpResponse {
+fn membership_error_response(error: RequestError) -> HttpResponse {
     match error {
-        RequestError::MemberExist => message(409, "membership: ID exists"),
-        RequestError::PeerUrlExist => message(409, "membership: peerURL exists"),
+        RequestError::MemberExist => error_response(409, "membership: ID exists"),
+        RequestError::PeerUrlExist => error_response(409, "membership: peerURL exists"),
         _ => server_error(error),
     }
 }

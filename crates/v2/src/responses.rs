@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
 use kvorum_runtime::errors;
-use kvorum_transport::{HttpRequest, HttpResponse, answers};
-use kvorum_v2_store::{Code, Error};
+use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
+use kvorum_v2_store::{Error, V2ErrorCode};
 use serde::Serialize;
 
 use crate::json;
@@ -12,17 +12,17 @@ use crate::json;
 pub(crate) const JSON: &str = "application/json";
 
 /// Both sides are sent to the client; the split lets handlers use `?`.
-pub(crate) type Reply = Result<HttpResponse, HttpResponse>;
+pub(crate) type HandlerResult = Result<HttpResponse, HttpResponse>;
 
-pub(crate) fn with_status(status: u16, body: impl Into<Bytes>) -> HttpResponse {
+pub(crate) fn raw_json_response(status: u16, body: impl Into<Bytes>) -> HttpResponse {
     HttpResponse {
         status,
-        ..answers::ok(JSON, body)
+        ..http_responses::ok(JSON, body)
     }
 }
 
-pub(crate) fn object(status: u16, value: &impl Serialize) -> HttpResponse {
-    with_status(status, to_json(value) + "\n")
+pub(crate) fn json_response(status: u16, value: &impl Serialize) -> HttpResponse {
+    raw_json_response(status, to_json(value) + "\n")
 }
 
 pub(crate) fn to_json(value: &impl Serialize) -> String {
@@ -30,33 +30,36 @@ pub(crate) fn to_json(value: &impl Serialize) -> String {
 }
 
 /// An error outside the keys API.
-pub(crate) fn message(status: u16, text: impl AsRef<str>) -> HttpResponse {
-    with_status(
+pub(crate) fn error_response(status: u16, text: impl AsRef<str>) -> HttpResponse {
+    raw_json_response(
         status,
-        format!("{{\"message\":{}}}", answers::json_string(text.as_ref())),
+        format!(
+            "{{\"message\":{}}}",
+            http_responses::json_string(text.as_ref())
+        ),
     )
 }
 
 /// An error of the cluster outside the keys API.
 pub(crate) fn server_error(error: RequestError) -> HttpResponse {
-    message(500, errors::text(error))
+    error_response(500, errors::error_message(error))
 }
 
 /// An error of the cluster in the keys API.
-pub(crate) fn internal(error: RequestError) -> Error {
-    Code::Internal.because(errors::text(error))
+pub(crate) fn internal_key_error(error: RequestError) -> Error {
+    V2ErrorCode::Internal.with_cause(errors::error_message(error))
 }
 
-pub(crate) fn key_error(error: Error) -> HttpResponse {
+pub(crate) fn key_error_response(error: Error) -> HttpResponse {
     let status = match error.code {
-        Code::Unauthorized => 401,
-        Code::NotFile | Code::DirectoryNotEmpty => 403,
-        Code::KeyNotFound => 404,
-        Code::CompareFailed | Code::NodeExists => 412,
-        Code::Internal => 500,
+        V2ErrorCode::Unauthorized => 401,
+        V2ErrorCode::NotFile | V2ErrorCode::DirectoryNotEmpty => 403,
+        V2ErrorCode::KeyNotFound => 404,
+        V2ErrorCode::CompareFailed | V2ErrorCode::NodeExists => 412,
+        V2ErrorCode::Internal => 500,
         _ => 400,
     };
-    let mut response = with_status(status, json::error(&error));
+    let mut response = raw_json_response(status, json::encode_error(&error));
     response
         .headers
         .push(("X-Etcd-Index", error.index.to_string()));
@@ -64,9 +67,9 @@ pub(crate) fn key_error(error: Error) -> HttpResponse {
 }
 
 /// Checks the method against a comma-separated list.
-pub(crate) fn allow(request: &HttpRequest, methods: &str) -> Result<(), HttpResponse> {
+pub(crate) fn require_method(request: &HttpRequest, methods: &str) -> Result<(), HttpResponse> {
     if methods.split(',').any(|method| method == request.method) {
         return Ok(());
     }
-    Err(answers::method_not_allowed(methods))
+    Err(http_responses::method_not_allowed(methods))
 }

@@ -3,79 +3,88 @@
 use std::sync::Arc;
 
 use kvorum_config::Config;
-use kvorum_runtime::Member;
-use kvorum_transport::{BodyError, HttpAnswer, HttpBody, HttpRequest, HttpResponse, answers};
-use kvorum_v2_store::{Code, path};
+use kvorum_runtime::MemberHandle;
+use kvorum_transport::{
+    HttpBody, HttpRequest, HttpResponse, ReadBodyError, StreamingHttpResponse, http_responses,
+};
+use kvorum_v2_store::{V2ErrorCode, path};
 use tokio::time::sleep;
 
-use crate::feed::Feed;
-use crate::responses::{allow, key_error};
-use crate::state::{Phase, State};
+use crate::feed::V2EventFeed;
+use crate::responses::{key_error_response, require_method};
+use crate::state::{ServicePhase, V2State};
 use crate::stats::Stats;
 use crate::{auth, compaction, expiry, form, import, keys, members};
 
 /// The v2 API of one member.
 pub struct V2Service {
-    state: State,
+    state: V2State,
     stats: Stats,
     request_bytes_max: usize,
-    compacts: bool,
+    needs_own_compaction: bool,
 }
 
 impl V2Service {
-    /// Creates the service on the current tokio runtime. Requests wait until [`run`](Self::run) is called.
+    /// Creates the service on the current tokio runtime. Requests wait until [`run_background_tasks`](Self::run_background_tasks) is called.
     #[must_use]
-    pub fn new(member: Member, config: &Config) -> Self {
+    pub fn new(member: MemberHandle, config: &Config) -> Self {
         Self {
-            state: State::new(member),
+            state: V2State::new(member),
             stats: Stats::new(config.name.clone()),
             request_bytes_max: config.max_request_bytes as usize,
-            compacts: matches!(kvorum_config::auto_compaction_retention(config), Ok(None)),
+            needs_own_compaction: matches!(
+                kvorum_config::auto_compaction_retention(config),
+                Ok(None)
+            ),
         }
     }
 
     /// Whether a path belongs to this API.
     #[must_use]
-    pub fn serves(path: &str) -> bool {
+    pub fn is_v2_path(path: &str) -> bool {
         path.trim_start_matches('/').starts_with("v2/")
     }
 
     /// Serves until the member stops. Call it once the member has caught up with its cluster.
-    pub async fn run(self: Arc<Self>) {
+    pub async fn run_background_tasks(self: Arc<Self>) {
         let (state, member) = (&self.state, &self.state.member);
-        if self.compacts {
-            tokio::spawn(compaction::run(member.clone()));
+        if self.needs_own_compaction {
+            tokio::spawn(compaction::run_compaction_loop(member.clone()));
         }
-        state.phase.send_replace(Phase::Importing);
+        state.phase.send_replace(ServicePhase::Importing);
         while !member.is_stopping() {
-            import::complete(member).await;
-            let feed = Feed::open(state);
-            state.phase.send_replace(Phase::Serving);
+            import::run_until_imported(member).await;
+            let feed = V2EventFeed::open(state);
+            state.phase.send_replace(ServicePhase::Serving);
             tokio::select! {
-                () = feed.run() => {}
-                () = self.tick_until_downgrade() => {}
+                () = feed.forward_events() => {}
+                () = self.expire_nodes_until_downgrade() => {}
             }
-            state.phase.send_replace(Phase::Importing);
+            state.phase.send_replace(ServicePhase::Importing);
             state.watchers.close_all();
             // Avoids a busy loop if the watch keeps ending.
             sleep(expiry::INTERVAL).await;
         }
     }
 
-    async fn tick_until_downgrade(&self) {
-        while !self.state.member.look(import::is_outstanding) {
+    async fn expire_nodes_until_downgrade(&self) {
+        while !self.state.member.with_read_view(import::is_pending) {
             self.stats.observe_leader(&self.state.member);
-            expiry::remove_due(&self.state).await;
+            expiry::remove_expired_nodes(&self.state).await;
             sleep(expiry::INTERVAL).await;
         }
     }
 
     /// Handles a request under `/v2/`.
-    pub async fn answer(&self, request: &HttpRequest, body: HttpBody) -> HttpAnswer {
+    pub async fn handle_request(
+        &self,
+        request: &HttpRequest,
+        body: HttpBody,
+    ) -> StreamingHttpResponse {
         let mut answer = self
             .route(request, body)
             .await
-            .unwrap_or_else(HttpAnswer::from);
+            .unwrap_or_else(StreamingHttpResponse::from);
         let cluster = self.state.member.identity().cluster;
         answer
             .headers
@@ -87,41 +96,52 @@ impl V2Service {
         &self,
         request: &HttpRequest,
         body: HttpBody,
-    ) -> Result<HttpAnswer, HttpResponse> {
+    ) -> Result<StreamingHttpResponse, HttpResponse> {
         let state = &self.state;
         let body = body
-            .whole(self.request_bytes_max)
+            .read_to_end(self.request_bytes_max)
             .await
-            .map_err(unreadable_body)?;
-        let path = form::unescape(request.path.as_bytes(), b'+').map_err(key_error)?;
+            .map_err(body_error_response)?;
+        let path = form::unescape(request.path.as_bytes(), b'+').map_err(key_error_response)?;
         redirect_if_unclean(&path, &request.query)?;
-        state.reach(Phase::Importing).await.map_err(key_error)?;
+        state
+            .wait_for_phase(ServicePhase::Importing)
+            .await
+            .map_err(key_error_response)?;
         if let Some(key @ ([] | [b'/', ..])) = path.strip_prefix(b"/v2/keys") {
-            allow(request, "HEAD,GET,PUT,POST,DELETE")?;
-            return keys::answer(state, request, key, &body)
+            require_method(request, "HEAD,GET,PUT,POST,DELETE")?;
+            return keys::handle_request(state, request, key, &body)
                 .await
-                .map_err(key_error);
+                .map_err(key_error_response);
         }
         let path = String::from_utf8_lossy(&path);
         let names: Vec<&str> = path.split_terminator('/').skip(2).collect();
         // The rare requests are boxed to keep the future of the frequent ones small.
         let reply = match names.as_slice() {
-            ["machines"] => members::machines(&state.member, request),
+            ["machines"] => members::list_client_urls(&state.member, request),
             ["members", rest @ ..] => {
-                Box::pin(members::answer(state, request, &rest.join("/"), &body)).await
+                Box::pin(members::handle_request(
+                    state,
+                    request,
+                    &rest.join("/"),
+                    &body,
+                ))
+                .await
             }
-            ["stats", name] => self.stats.answer(state, request, name),
-            ["auth", rest @ ..] => Box::pin(auth::answer(state, request, rest, &body)).await,
-            _ => Err(answers::not_found()),
+            ["stats", name] => self.stats.handle_request(state, request, name),
+            ["auth", rest @ ..] => {
+                Box::pin(auth::handle_request(state, request, rest, &body)).await
+            }
+            _ => Err(http_responses::not_found()),
         };
-        reply.map(HttpAnswer::from)
+        reply.map(StreamingHttpResponse::from)
     }
 }
 
-fn unreadable_body(error: BodyError) -> HttpResponse {
-    key_error(Code::InvalidForm.because(match error {
-        BodyError::TooLong(_) => format!("{error} (--max-request-bytes)"),
-        BodyError::Broken(_) => error.to_string(),
+fn body_error_response(error: ReadBodyError) -> HttpResponse {
+    key_error_response(V2ErrorCode::InvalidForm.with_cause(match error {
+        ReadBodyError::TooLong(_) => format!("{error} (--max-request-bytes)"),
+        ReadBodyError::Broken(_) => error.to_string(),
     }))
 }
 
@@ -135,7 +155,7 @@ fn redirect_if_unclean(path: &[u8], query: &str) -> Result<(), HttpResponse> {
         return Ok(());
     }
     let separator = if query.is_empty() { "" } else { "?" };
-    let mut response = answers::error(301, "Moved Permanently");
+    let mut response = http_responses::error(301, "Moved Permanently");
     response.headers.push((
         "Location",
         format!("{}{separator}{query}", form::escape_path(&cleaned)),

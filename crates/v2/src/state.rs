@@ -4,19 +4,19 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kvorum_member::apply::RequestError;
 use kvorum_proto::etcdserverpb::AlarmType;
-use kvorum_runtime::Member;
-use kvorum_v2_store::{Code, Deadlines, Error};
+use kvorum_runtime::MemberHandle;
+use kvorum_v2_store::{Error, NodeExpiries, V2ErrorCode};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::counters::Counters;
+use crate::counters::V2StoreCounters;
 use crate::import;
-use crate::responses::internal;
-use crate::watchers::Watchers;
-use crate::writer::Writer;
+use crate::responses::internal_key_error;
+use crate::watchers::V2Watchers;
+use crate::writer::V2Writer;
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-pub(crate) enum Phase {
+pub(crate) enum ServicePhase {
     /// The member has not caught up with its cluster yet.
     Starting,
     /// Members and statistics are served; keys and users wait for the import.
@@ -24,35 +24,35 @@ pub(crate) enum Phase {
     Serving,
 }
 
-pub(crate) struct State {
-    pub(crate) member: Member,
-    pub(crate) writer: Writer,
-    pub(crate) watchers: Watchers,
-    pub(crate) counters: Counters,
-    pub(crate) phase: watch::Sender<Phase>,
-    deadlines: Mutex<Deadlines>,
+pub(crate) struct V2State {
+    pub(crate) member: MemberHandle,
+    pub(crate) writer: V2Writer,
+    pub(crate) watchers: V2Watchers,
+    pub(crate) counters: V2StoreCounters,
+    pub(crate) phase: watch::Sender<ServicePhase>,
+    deadlines: Mutex<NodeExpiries>,
 }
 
-impl State {
-    pub(crate) fn new(member: Member) -> Self {
+impl V2State {
+    pub(crate) fn new(member: MemberHandle) -> Self {
         Self {
-            writer: Writer::start(member.clone()),
-            watchers: Watchers::default(),
-            counters: Counters::new(member.metrics()),
-            phase: watch::Sender::new(Phase::Starting),
+            writer: V2Writer::start(member.clone()),
+            watchers: V2Watchers::default(),
+            counters: V2StoreCounters::new(member.metrics()),
+            phase: watch::Sender::new(ServicePhase::Starting),
             deadlines: Mutex::default(),
             member,
         }
     }
 
-    pub(crate) fn deadlines(&self) -> MutexGuard<'_, Deadlines> {
+    pub(crate) fn deadlines(&self) -> MutexGuard<'_, NodeExpiries> {
         self.deadlines
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for a phase, for at most the request timeout.
-    pub(crate) async fn reach(&self, wanted: Phase) -> Result<(), Error> {
+    pub(crate) async fn wait_for_phase(&self, wanted: ServicePhase) -> Result<(), Error> {
         if *self.phase.borrow() >= wanted {
             return Ok(());
         }
@@ -64,22 +64,22 @@ impl State {
         reached
             .await
             .map(drop)
-            .map_err(|_| internal(RequestError::Timeout))
+            .map_err(|_| internal_key_error(RequestError::Timeout))
     }
 
     /// Waits until the tree may be read and written.
-    pub(crate) async fn tree_is_ready(&self) -> Result<(), Error> {
-        self.member.look(|view| {
+    pub(crate) async fn wait_until_ready(&self) -> Result<(), Error> {
+        self.member.with_read_view(|view| {
             if self.member.has_diverged() || view.cluster.alarms.is_raised(AlarmType::Corrupt) {
-                return Err(internal(RequestError::Corrupt));
+                return Err(internal_key_error(RequestError::Corrupt));
             }
             if import::has_old_members(view) {
-                return Err(Code::Internal.because(
+                return Err(V2ErrorCode::Internal.with_cause(
                     "v2 data is unavailable on this member until no member of etcd 3.4 or 3.5 is left",
                 ));
             }
             Ok(())
         })?;
-        self.reach(Phase::Serving).await
+        self.wait_for_phase(ServicePhase::Serving).await
     }
 }

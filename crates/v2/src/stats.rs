@@ -3,16 +3,16 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use kvorum_config::Span;
+use kvorum_config::GoDuration;
 use kvorum_proto::ids::MemberId;
-use kvorum_runtime::Member;
-use kvorum_transport::{HttpRequest, answers};
+use kvorum_runtime::MemberHandle;
+use kvorum_transport::{HttpRequest, http_responses};
 use kvorum_v2_store::{Action, format_time};
 use serde_json::{Map, Value, json};
 
 use crate::clock;
-use crate::responses::{Reply, allow, message, object};
-use crate::state::State;
+use crate::responses::{HandlerResult, error_response, json_response, require_method};
+use crate::state::V2State;
 
 pub(crate) struct Stats {
     name: String,
@@ -31,7 +31,7 @@ impl Stats {
         }
     }
 
-    pub(crate) fn observe_leader(&self, member: &Member) -> (MemberId, i64) {
+    pub(crate) fn observe_leader(&self, member: &MemberHandle) -> (MemberId, i64) {
         let mut known = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         if known.0 != member.leader() {
             *known = (member.leader(), clock::now());
@@ -39,18 +39,25 @@ impl Stats {
         *known
     }
 
-    pub(crate) fn answer(&self, state: &State, request: &HttpRequest, name: &str) -> Reply {
-        allow(request, "GET")?;
+    pub(crate) fn handle_request(
+        &self,
+        state: &V2State,
+        request: &HttpRequest,
+        name: &str,
+    ) -> HandlerResult {
+        require_method(request, "GET")?;
         match name {
-            "self" => Ok(object(200, &self.own(&state.member))),
-            "store" => Ok(object(200, &store(state))),
-            "leader" if state.member.is_leader() => Ok(object(200, &leader(&state.member))),
-            "leader" => Err(message(403, "not current leader")),
-            _ => Err(answers::not_found()),
+            "self" => Ok(json_response(200, &self.self_stats(&state.member))),
+            "store" => Ok(json_response(200, &store_stats(state))),
+            "leader" if state.member.is_leader() => {
+                Ok(json_response(200, &leader_stats(&state.member)))
+            }
+            "leader" => Err(error_response(403, "not current leader")),
+            _ => Err(http_responses::not_found()),
         }
     }
 
-    fn own(&self, member: &Member) -> Value {
+    fn self_stats(&self, member: &MemberHandle) -> Value {
         let (leader, since) = self.observe_leader(member);
         let uptime = Duration::from_nanos(u64::try_from(clock::now() - since).unwrap_or(0));
         json!({
@@ -60,7 +67,7 @@ impl Stats {
             "startTime": format_time(self.started),
             "leaderInfo": {
                 "leader": leader.to_string(),
-                "uptime": Span::from(uptime).to_string(),
+                "uptime": GoDuration::from(uptime).to_string(),
                 "startTime": format_time(since),
             },
             "recvAppendRequestCnt": member.metrics().appends_received.value(),
@@ -69,12 +76,16 @@ impl Stats {
     }
 }
 
-fn leader(member: &Member) -> Value {
+fn leader_stats(member: &MemberHandle) -> Value {
     const MILLIS_PER_SECOND: f64 = 1000.0;
     let mut followers = Map::new();
-    for (id, appends) in member.latency().append_totals() {
+    for (id, appends) in member.leader_latency().append_totals() {
         let id = id.to_string();
-        let failures = member.metrics().peer_sent_failures.with(&[&id]).value();
+        let failures = member
+            .metrics()
+            .peer_sent_failures
+            .with_labels(&[&id])
+            .value();
         let follower = json!({
             "latency": {
                 "current": appends.last * MILLIS_PER_SECOND,
@@ -90,7 +101,7 @@ fn leader(member: &Member) -> Value {
     json!({ "leader": member.identity().member.to_string(), "followers": followers })
 }
 
-fn store(state: &State) -> Value {
+fn store_stats(state: &V2State) -> Value {
     let metrics = state.member.metrics();
     let (flat, recursive) = (state.counters.reads(false), state.counters.reads(true));
     let mut stats = json!({

@@ -1,23 +1,23 @@
 //! v3 transactions on the reserved keys.
 
-use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use kvorum_runtime::Member;
+use kvorum_runtime::MemberHandle;
 use kvorum_v2_store::{KeyChange, layout};
 
 /// The revision of the latest v2 write; 0 if there was none.
-pub(crate) fn last_write(view: &View) -> i64 {
-    view.change(layout::INDEX)
+pub(crate) fn last_write_revision(view: &View) -> i64 {
+    view.key_metadata(layout::INDEX)
         .map_or(0, |change| change.mod_revision().main)
 }
 
-/// A transaction that makes `changes` if [`last_write`] is still `revision`.
-pub(crate) fn if_last_write(revision: i64, changes: Vec<KeyChange>) -> TxnRequest {
+/// A transaction that makes `changes` if [`last_write_revision`] is still `revision`.
+pub(crate) fn if_unchanged_since(revision: i64, changes: Vec<KeyChange>) -> TxnRequest {
     TxnRequest {
         compare: vec![Compare {
             key: layout::INDEX.into(),
@@ -25,12 +25,12 @@ pub(crate) fn if_last_write(revision: i64, changes: Vec<KeyChange>) -> TxnReques
             target_union: Some(TargetUnion::ModRevision(revision)),
             ..Compare::default()
         }],
-        success: changes.into_iter().map(operation).collect(),
+        success: changes.into_iter().map(to_txn_op).collect(),
         failure: Vec::new(),
     }
 }
 
-pub(crate) fn operation(change: KeyChange) -> RequestOp {
+pub(crate) fn to_txn_op(change: KeyChange) -> RequestOp {
     let request = match change {
         KeyChange::Put(key, value) => Request::RequestPut(PutRequest {
             key,
@@ -42,7 +42,7 @@ pub(crate) fn operation(change: KeyChange) -> RequestOp {
             ..DeleteRangeRequest::default()
         }),
         KeyChange::DeletePrefix(key) => Request::RequestDeleteRange(DeleteRangeRequest {
-            range_end: layout::end_of(&key),
+            range_end: layout::prefix_end(&key),
             key,
             prev_kv: false,
         }),
@@ -54,9 +54,9 @@ pub(crate) fn operation(change: KeyChange) -> RequestOp {
 
 /// Proposes a transaction. The future yields whether its comparison held.
 pub(crate) fn commit(
-    member: &Member,
+    member: &MemberHandle,
     txn: TxnRequest,
 ) -> impl Future<Output = Result<bool, RequestError>> + use<> {
     let proposed = member.propose_as(Principal::SERVER, Payload::Txn(txn));
-    async move { Ok(matches!(proposed.await?, Response::Txn(txn) if txn.succeeded)) }
+    async move { Ok(matches!(proposed.await?, ApplyResponse::Txn(txn) if txn.succeeded)) }
 }

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use kvorum_runtime::Member;
-use kvorum_v2_store::{Code, Error, Event, Tree as _, path};
+use kvorum_runtime::MemberHandle;
+use kvorum_v2_store::{Error, V2ErrorCode, V2Event, V2Tree as _, path};
 use tokio::sync::mpsc;
 
 use crate::json;
@@ -16,15 +16,15 @@ const UNREAD_EVENTS_MAX: usize = 1000;
 
 /// Selects the events for a watcher.
 #[derive(Clone)]
-pub(crate) struct Interest {
+pub(crate) struct V2WatchFilter {
     pub(crate) path: Bytes,
     pub(crate) is_recursive: bool,
     /// The first index; 0 for the next change.
     pub(crate) since: u64,
 }
 
-impl Interest {
-    fn matches(&self, event: &Event) -> bool {
+impl V2WatchFilter {
+    fn matches(&self, event: &V2Event) -> bool {
         if event.is_refresh || event.index() < self.since {
             return false;
         }
@@ -41,25 +41,25 @@ impl Interest {
 
 /// Clones share the same watchers.
 #[derive(Clone, Default)]
-pub(crate) struct Watchers(Arc<Mutex<Table>>);
+pub(crate) struct V2Watchers(Arc<Mutex<WatcherTable>>);
 
 #[derive(Default)]
-struct Table {
-    by_path: BTreeMap<(Bytes, u64), (Interest, mpsc::Sender<Bytes>)>,
+struct WatcherTable {
+    by_path: BTreeMap<(Bytes, u64), (V2WatchFilter, mpsc::Sender<Bytes>)>,
     last_id: u64,
 }
 
-impl Watchers {
+impl V2Watchers {
     /// Starts a watch. Also returns the current index.
     pub(crate) fn subscribe(
         &self,
-        member: &Member,
-        interest: &Interest,
+        member: &MemberHandle,
+        interest: &V2WatchFilter,
     ) -> Result<(Subscription, u64), Error> {
         member.metrics().store_watch_requests.increment();
         let mut table = self.lock();
         // Taken under the lock, so every event is either in this view or still to be passed to `notify`.
-        let view = member.view();
+        let view = member.keys_view();
         let (oldest, index) = (view.oldest_index(), view.index());
         let since = if interest.since == 0 {
             index + 1
@@ -68,12 +68,14 @@ impl Watchers {
         };
         if since < oldest {
             let cause = format!("the requested history has been cleared [{oldest}/{since}]");
-            return Err(Code::HistoryCleared.because(cause).at(index));
+            return Err(V2ErrorCode::HistoryCleared
+                .with_cause(cause)
+                .with_index(index));
         }
         let (sender, live) = mpsc::channel(UNREAD_EVENTS_MAX);
         table.last_id += 1;
         let key = (interest.path.clone(), table.last_id);
-        let future = Interest {
+        let future = V2WatchFilter {
             since: since.max(index + 1),
             ..interest.clone()
         };
@@ -93,7 +95,7 @@ impl Watchers {
     }
 
     /// Delivers an event. The removal of a directory also reaches watchers of the nodes that `existed` below it.
-    pub(crate) fn notify(&self, event: &Event, existed: impl Fn(&[u8]) -> bool) {
+    pub(crate) fn notify(&self, event: &V2Event, existed: impl Fn(&[u8]) -> bool) {
         let by_path = &mut self.lock().by_path;
         if by_path.is_empty() {
             return;
@@ -113,7 +115,7 @@ impl Watchers {
         let (mut line, mut too_slow) = (None, Vec::new());
         for (key, (interest, sender)) in candidates {
             if interest.matches(event) {
-                let line = line.get_or_insert_with(|| json::event(event));
+                let line = line.get_or_insert_with(|| json::encode_event(event));
                 if sender.try_send(line.clone()).is_err() {
                     too_slow.push(key.clone());
                 }
@@ -129,25 +131,25 @@ impl Watchers {
         self.lock().by_path.clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, WatcherTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The events of one watcher, without gaps. Dropping it cancels the watch.
 pub(crate) struct Subscription {
-    history: VecDeque<Event>,
+    history: VecDeque<V2Event>,
     live: mpsc::Receiver<Bytes>,
     key: (Bytes, u64),
-    watchers: Watchers,
-    member: Member,
+    watchers: V2Watchers,
+    member: MemberHandle,
 }
 
 impl Subscription {
     /// Polls for the next event, as a line of JSON.
     pub(crate) fn poll_line(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         match self.history.pop_front() {
-            Some(event) => Poll::Ready(Some(json::event(&event))),
+            Some(event) => Poll::Ready(Some(json::encode_event(&event))),
             None => self.live.poll_recv(cx),
         }
     }

@@ -2,20 +2,20 @@
 //!
 //! Source: v3.7.1 `server/embed/serve.go`, `accessController`.
 
-use kvorum_transport::{HttpRequest, HttpResponse, answers};
+use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
 
 /// Checks the `Host` header against `--host-whitelist`.
 pub(super) fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<(), HttpResponse> {
     let host = request.host_name();
     // The whitelist protects against DNS rebinding, which certificates prevent on their own.
-    if request.is_secure || allows(whitelist, host) {
+    if request.is_secure || allowlist_matches(whitelist, host) {
         return Ok(());
     }
     tracing::warn!(
         host,
         "rejected an HTTP request whose host is not in the whitelist"
     );
-    Err(answers::error(421, &unknown_host(host)))
+    Err(http_responses::error(421, &host_not_allowed_message(host)))
 }
 
 /// Checks the origin of a WebSocket handshake against `--cors`, which browsers leave to the server.
@@ -33,7 +33,7 @@ pub(super) fn check_websocket_origin(
     if is_own || allows_origin(origins, origin) {
         return Ok(());
     }
-    Err(answers::error(
+    Err(http_responses::error(
         403,
         &format!("origin {origin:?} is not listed in --cors"),
     ))
@@ -45,7 +45,7 @@ pub(super) fn cors_headers(
     request: &HttpRequest,
 ) -> Vec<(&'static str, String)> {
     let mut headers = Vec::new();
-    let allowed = if allows(origins, "*") {
+    let allowed = if allowlist_matches(origins, "*") {
         Some("*")
     } else {
         headers.push(("Vary", "Origin".to_owned()));
@@ -77,14 +77,15 @@ fn allows_origin(origins: &[String], origin: &str) -> bool {
     } else {
         80
     };
-    allows(origins, origin) || allows(origins, &format!("{origin}:{default_port}"))
+    allowlist_matches(origins, origin)
+        || allowlist_matches(origins, &format!("{origin}:{default_port}"))
 }
 
-fn allows(list: &[String], name: &str) -> bool {
+fn allowlist_matches(list: &[String], name: &str) -> bool {
     list.is_empty() || list.iter().any(|entry| entry == "*" || entry == name)
 }
 
-fn unknown_host(host: &str) -> String {
+fn host_not_allowed_message(host: &str) -> String {
     format!(
         "The Host header of this request names a host that is not allowed.\n\n\
          This protects the member against DNS rebinding (CVE-2018-5702). To allow the host, do one of these:\n\

@@ -2,14 +2,14 @@
 //!
 //! Source: v3.7.1 `server/etcdserver/api/etcdhttp/health.go`.
 
-use super::facts::{ActiveAlarm, HealthFacts, ProbeRead, probe};
+use super::health_source::{ActiveAlarm, HealthSource, ProbeConsistency, run_probe_read};
 use super::query;
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpResponse;
-use kvorum_transport::answers;
+use kvorum_transport::http_responses;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Check {
+pub(super) enum HealthCheckKind {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
@@ -18,14 +18,14 @@ pub(super) enum Check {
 
 /// A group of checks under one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Group {
+pub(super) enum HealthCheckGroup {
     Live,
     Ready,
 }
 
-impl Group {
+impl HealthCheckGroup {
     /// Returns the group, and the single check if a subpath names one.
-    pub(super) fn at(path: &str) -> Option<(Self, Option<Check>)> {
+    pub(super) fn from_path(path: &str) -> Option<(Self, Option<HealthCheckKind>)> {
         for group in [Self::Live, Self::Ready] {
             let Some(rest) = path
                 .strip_prefix('/')
@@ -52,20 +52,20 @@ impl Group {
         }
     }
 
-    fn checks(self) -> &'static [Check] {
+    fn checks(self) -> &'static [HealthCheckKind] {
         match self {
-            Self::Live => &[Check::SerializableRead],
+            Self::Live => &[HealthCheckKind::SerializableRead],
             Self::Ready => &[
-                Check::DataCorruption,
-                Check::SerializableRead,
-                Check::LinearizableRead,
-                Check::NonLearner,
+                HealthCheckKind::DataCorruption,
+                HealthCheckKind::SerializableRead,
+                HealthCheckKind::LinearizableRead,
+                HealthCheckKind::NonLearner,
             ],
         }
     }
 }
 
-impl Check {
+impl HealthCheckKind {
     fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
@@ -75,28 +75,28 @@ impl Check {
         }
     }
 
-    async fn run(self, source: &dyn HealthFacts) -> Result<(), String> {
+    async fn run(self, source: &dyn HealthSource) -> Result<(), String> {
         match self {
             Self::DataCorruption if source.alarms().contains(&ActiveAlarm::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
             Self::NonLearner if source.is_learner() => Err("not supported for learner".to_owned()),
             Self::DataCorruption | Self::NonLearner => Ok(()),
-            Self::SerializableRead => probe(source, ProbeRead::Serializable).await,
-            Self::LinearizableRead => probe(source, ProbeRead::Linearizable).await,
+            Self::SerializableRead => run_probe_read(source, ProbeConsistency::Serializable).await,
+            Self::LinearizableRead => run_probe_read(source, ProbeConsistency::Linearizable).await,
         }
     }
 }
 
-pub(super) async fn answer(
-    source: &dyn HealthFacts,
+pub(super) async fn handle_livez_or_readyz(
+    source: &dyn HealthSource,
     metrics: &Metrics,
-    (group, only): (Group, Option<Check>),
+    (group, only): (HealthCheckGroup, Option<HealthCheckKind>),
     query: &str,
 ) -> HttpResponse {
     let checks = match only {
         Some(check) => vec![check],
-        None => included(group, &query::values(query, "exclude")),
+        None => checks_not_excluded(group, &query::non_empty_values(query, "exclude")),
     };
     let mut lines = String::new();
     let mut all_passed = true;
@@ -108,10 +108,10 @@ pub(super) async fn answer(
         } else {
             (0.0, "error")
         };
-        metrics.healthcheck.with(&[name, group]).set(value);
+        metrics.healthcheck.with_labels(&[name, group]).set(value);
         metrics
             .healthchecks
-            .with(&[name, status, group])
+            .with_labels(&[name, status, group])
             .increment();
         match outcome {
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
@@ -128,18 +128,18 @@ pub(super) async fn answer(
             "status-code" = 503,
             "Health check error"
         );
-        return answers::error(503, &lines);
+        return http_responses::error(503, &lines);
     }
-    let verbose = query::pairs(query).any(|(name, _)| name == "verbose");
+    let verbose = query::parse_pairs(query).any(|(name, _)| name == "verbose");
     let details = if verbose { lines.as_str() } else { "" };
-    let mut reply = answers::text(format!("{details}ok\n"));
+    let mut reply = http_responses::ok_text(format!("{details}ok\n"));
     reply
         .headers
         .push(("X-Content-Type-Options", "nosniff".to_owned()));
     reply
 }
 
-fn included(group: Group, excluded: &[String]) -> Vec<Check> {
+fn checks_not_excluded(group: HealthCheckGroup, excluded: &[String]) -> Vec<HealthCheckKind> {
     let known = |name: &str| group.checks().iter().any(|check| check.name() == name);
     for name in excluded.iter().filter(|name| !known(name)) {
         tracing::warn!(
@@ -148,6 +148,6 @@ fn included(group: Group, excluded: &[String]) -> Vec<Check> {
             "some health checks cannot be excluded: not known"
         );
     }
-    let wanted = |check: &Check| !excluded.iter().any(|name| name == check.name());
+    let wanted = |check: &HealthCheckKind| !excluded.iter().any(|name| name == check.name());
     group.checks().iter().copied().filter(wanted).collect()
 }

@@ -2,60 +2,62 @@
 
 use std::sync::Arc;
 
-use kvorum_gateway::Gateway;
-use kvorum_runtime::Member;
-use kvorum_transport::{HttpBody, HttpExchange, HttpHandler, HttpReply, HttpRequest, HttpResponse};
-use kvorum_transport::{answers, websocket};
+use kvorum_gateway::JsonGateway;
+use kvorum_runtime::MemberHandle;
+use kvorum_transport::{
+    HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, StreamingResponseFuture,
+};
+use kvorum_transport::{http_responses, websocket};
 
-use super::{HttpPort, access};
+use super::{StatusPagesHandler, access};
 
 /// Source: v3.7.1 `server/embed/serve.go`, `accessController.ServeHTTP`.
 const COMMON_NAME_IGNORED: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
 
 /// A client port with the JSON gateway.
-pub struct GatewayPort {
+pub struct GatewayHttpHandler {
     /// Handles all other requests.
-    pub pages: HttpPort,
+    pub pages: StatusPagesHandler,
     /// Handles requests under `/v3/`.
-    pub gateway: Arc<Gateway>,
+    pub gateway: Arc<JsonGateway>,
     /// Knows whether authentication is on.
-    pub member: Member,
+    pub member: MemberHandle,
     /// `--client-cert-auth`.
     pub client_cert_auth: bool,
 }
 
-impl GatewayPort {
-    fn admit(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
+impl GatewayHttpHandler {
+    fn check_request_allowed(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
         let options = self.pages.options();
         access::check_host(&options.host_whitelist, request)?;
-        if websocket::is_requested(request) {
+        if websocket::is_upgrade_request(request) {
             access::check_websocket_origin(&options.cors, request)?;
         }
         // Over gRPC this certificate would name a user. Tell the client that it does not here.
         let name = request.peer.certificate_name.as_deref().unwrap_or("");
         if self.client_cert_auth && !name.is_empty() && self.member.is_auth_enabled() {
-            return Err(answers::error(400, COMMON_NAME_IGNORED));
+            return Err(http_responses::error(400, COMMON_NAME_IGNORED));
         }
         Ok(())
     }
 }
 
-impl HttpHandler for GatewayPort {
-    fn handle(&self, request: HttpRequest) -> HttpReply {
+impl HttpHandler for GatewayHttpHandler {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
         self.pages.handle(request)
     }
 
-    fn exchange(&self, request: HttpRequest, body: HttpBody) -> HttpExchange {
-        if request.method == "OPTIONS" || !Gateway::serves(&request.path) {
-            return self.pages.exchange(request, body);
+    fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
+        if request.method == "OPTIONS" || !JsonGateway::serves_path(&request.path) {
+            return self.pages.handle_with_body(request, body);
         }
         let gateway = Arc::clone(&self.gateway);
-        if let Err(refusal) = self.admit(&request) {
-            return Box::pin(async move { gateway.answer_without_call(refusal, body).await });
+        if let Err(refusal) = self.check_request_allowed(&request) {
+            return Box::pin(async move { gateway.discard_body_and_respond(refusal, body).await });
         }
         let cors = access::cors_headers(&self.pages.options().cors, &request);
         Box::pin(async move {
-            let mut response = gateway.answer(&request, body).await;
+            let mut response = gateway.handle_request(&request, body).await;
             response.headers.extend(cors);
             response
         })

@@ -5,16 +5,16 @@
 use std::sync::Arc;
 
 use super::access;
-use super::checks::{self, Group};
-use super::facts::HealthFacts;
+use super::checks::{self, HealthCheckGroup};
+use super::health_source::HealthSource;
 use super::{health, profiles};
 use kvorum_metrics::{self as metrics, Metrics};
-use kvorum_transport::{HttpHandler, HttpReply, HttpRequest, HttpResponse};
-use kvorum_transport::{answers, gzip};
+use kvorum_transport::{HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture};
+use kvorum_transport::{gzip, http_responses};
 
 /// Determines which paths a port serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Paths {
+pub enum HttpPortKind {
     /// Everything, behind the host whitelist and with CORS headers: client ports.
     Client,
     /// Only health and metrics, without those checks: `--listen-metrics-urls`.
@@ -39,30 +39,30 @@ pub struct HttpOptions {
 }
 
 /// Serves the health, version, metrics and debug pages of one port.
-pub struct HttpPort {
-    inner: Arc<Inner>,
+pub struct StatusPagesHandler {
+    inner: Arc<StatusPagesRouter>,
 }
 
-struct Inner {
-    paths: Paths,
+struct StatusPagesRouter {
+    kind: HttpPortKind,
     options: HttpOptions,
-    facts: Arc<dyn HealthFacts>,
+    health: Arc<dyn HealthSource>,
     metrics: Arc<Metrics>,
 }
 
-impl HttpPort {
+impl StatusPagesHandler {
     /// A handler for the ports of one kind.
     #[must_use]
     pub fn new(
-        kind: Paths,
+        kind: HttpPortKind,
         options: HttpOptions,
-        health: Arc<dyn HealthFacts>,
+        health: Arc<dyn HealthSource>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let inner = Inner {
-            paths: kind,
+        let inner = StatusPagesRouter {
+            kind,
             options,
-            facts: health,
+            health,
             metrics,
         };
         Self {
@@ -75,16 +75,16 @@ impl HttpPort {
     }
 }
 
-impl HttpHandler for HttpPort {
-    fn handle(&self, request: HttpRequest) -> HttpReply {
+impl HttpHandler for StatusPagesHandler {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
         let inner = Arc::clone(&self.inner);
-        Box::pin(async move { inner.answer(&request).await })
+        Box::pin(async move { inner.check_access_and_route(&request).await })
     }
 }
 
-impl Inner {
-    async fn answer(&self, request: &HttpRequest) -> HttpResponse {
-        if self.paths != Paths::Client {
+impl StatusPagesRouter {
+    async fn check_access_and_route(&self, request: &HttpRequest) -> HttpResponse {
+        if self.kind != HttpPortKind::Client {
             return self.route(request).await;
         }
         if let Err(refusal) = access::check_host(&self.options.host_whitelist, request) {
@@ -107,61 +107,64 @@ impl Inner {
 
     async fn route(&self, request: &HttpRequest) -> HttpResponse {
         let path = request.path.as_str();
-        if self.paths == Paths::Peers && path != "/version" {
-            return answers::not_found();
+        if self.kind == HttpPortKind::Peers && path != "/version" {
+            return http_responses::not_found();
         }
-        let checks = Group::at(path);
-        let client = self.paths == Paths::Client;
+        let checks = HealthCheckGroup::from_path(path);
+        let client = self.kind == HttpPortKind::Client;
         let known = match path {
             "/metrics" => {
-                let page = answers::ok(metrics::CONTENT_TYPE, self.metrics.render());
-                return gzip::if_accepted(request, page);
+                let page = http_responses::ok(metrics::CONTENT_TYPE, self.metrics.render());
+                return gzip::compress_if_accepted(request, page);
             }
             "/health" => true,
-            "/version" => self.paths != Paths::Metrics,
+            "/version" => self.kind != HttpPortKind::Metrics,
             "/debug/vars" => client,
             _ if client && self.options.serves_profiles && path.starts_with("/debug/") => {
-                return profiles::answer(request).await;
+                return profiles::handle_pprof_request(request).await;
             }
             _ => checks.is_some(),
         };
         if !known {
-            return answers::not_found();
+            return http_responses::not_found();
         }
         if request.method != "GET" {
-            return answers::method_not_allowed("GET");
+            return http_responses::method_not_allowed("GET");
         }
         match (path, checks) {
-            ("/version", _) => answers::ok("application/json", self.version()),
-            ("/debug/vars", _) => answers::ok("application/json; charset=utf-8", self.variables()),
-            (_, Some(checks)) => {
-                checks::answer(&*self.facts, &self.metrics, checks, &request.query).await
+            ("/version", _) => http_responses::ok("application/json", self.version_json()),
+            ("/debug/vars", _) => {
+                http_responses::ok("application/json; charset=utf-8", self.debug_vars_json())
             }
-            _ => health::answer(&*self.facts, &self.metrics, &request.query).await,
+            (_, Some(checks)) => {
+                checks::handle_livez_or_readyz(&*self.health, &self.metrics, checks, &request.query)
+                    .await
+            }
+            _ => health::handle_health_request(&*self.health, &self.metrics, &request.query).await,
         }
     }
 
-    fn version(&self) -> String {
-        let cluster = self.facts.cluster_version();
-        let storage = self.facts.storage_version();
+    fn version_json(&self) -> String {
+        let cluster = self.health.cluster_version();
+        let storage = self.health.storage_version();
         format!(
             r#"{{"etcdserver":{},"etcdcluster":{},"storage":{},"kvorum":{}}}"#,
-            answers::json_string(self.options.server_version),
-            answers::json_string(cluster.as_deref().unwrap_or("not_decided")),
-            answers::json_string(storage.as_deref().unwrap_or("unknown")),
-            answers::json_string(self.options.kvorum_version),
+            http_responses::json_string(self.options.server_version),
+            http_responses::json_string(cluster.as_deref().unwrap_or("not_decided")),
+            http_responses::json_string(storage.as_deref().unwrap_or("unknown")),
+            http_responses::json_string(self.options.kvorum_version),
         )
     }
 
-    fn variables(&self) -> String {
+    fn debug_vars_json(&self) -> String {
         let arguments: Vec<String> = std::env::args()
-            .map(|argument| answers::json_string(&argument))
+            .map(|argument| http_responses::json_string(&argument))
             .collect();
         let limit = metrics::descriptor_limit().unwrap_or(0);
         format!(
             "{{\n\"cmdline\": [{}],\n\"file_descriptor_limit\": {limit},\n\"memstats\": {{}},\n\"raft.status\": {}\n}}\n",
             arguments.join(","),
-            self.facts.raft_status_json(),
+            self.health.raft_status_json(),
         )
     }
 }

@@ -2,58 +2,58 @@
 //!
 //! Source: v3.7.1 `server/etcdserver/api/etcdhttp/health.go`.
 
-use super::facts::{ActiveAlarm, HealthFacts, ProbeRead, probe};
+use super::health_source::{ActiveAlarm, HealthSource, ProbeConsistency, run_probe_read};
 use super::query;
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpResponse;
-use kvorum_transport::answers;
+use kvorum_transport::http_responses;
 
-pub(super) async fn answer(
-    source: &dyn HealthFacts,
+pub(super) async fn handle_health_request(
+    source: &dyn HealthSource,
     metrics: &Metrics,
     query: &str,
 ) -> HttpResponse {
-    let excluded = query::values(query, "exclude");
-    let serializable = query::pairs(query).find(|(name, _)| name == "serializable");
+    let excluded = query::non_empty_values(query, "exclude");
+    let serializable = query::parse_pairs(query).find(|(name, _)| name == "serializable");
     let serializable = serializable.is_some_and(|(_, value)| value == "true");
-    match examine(source, &excluded, serializable).await {
+    match check_health(source, &excluded, serializable).await {
         Ok(()) => {
             metrics.health_success.increment();
-            answers::text(r#"{"health":"true","reason":""}"#)
+            http_responses::ok_text(r#"{"health":"true","reason":""}"#)
         }
         Err(reason) => {
             metrics.health_failures.increment();
             let body = format!(
                 r#"{{"health":"false","reason":{}}}"#,
-                answers::json_string(&reason)
+                http_responses::json_string(&reason)
             );
             tracing::warn!(output = body, "status-code" = 503, "/health error");
-            answers::error(503, &body)
+            http_responses::error(503, &body)
         }
     }
 }
 
-async fn examine(
-    source: &dyn HealthFacts,
+async fn check_health(
+    source: &dyn HealthSource,
     excluded: &[String],
     serializable: bool,
 ) -> Result<(), String> {
-    if let Some(alarm) = worst_alarm(source, excluded) {
+    if let Some(alarm) = first_alarm_not_excluded(source, excluded) {
         return Err(format!("ALARM {}", alarm.name()));
     }
     if !serializable && !source.has_leader() {
         return Err("RAFT NO LEADER".to_owned());
     }
     let read = if serializable {
-        ProbeRead::Serializable
+        ProbeConsistency::Serializable
     } else {
-        ProbeRead::Linearizable
+        ProbeConsistency::Linearizable
     };
-    let outcome = probe(source, read).await;
+    let outcome = run_probe_read(source, read).await;
     outcome.map_err(|error| format!("RANGE ERROR:{error}"))
 }
 
-fn worst_alarm(source: &dyn HealthFacts, excluded: &[String]) -> Option<ActiveAlarm> {
+fn first_alarm_not_excluded(source: &dyn HealthSource, excluded: &[String]) -> Option<ActiveAlarm> {
     let mut alarms = source.alarms().into_iter();
     alarms.find(|alarm| !excluded.iter().any(|name| name == alarm.name()))
 }

@@ -2,17 +2,17 @@
 
 mod access;
 mod checks;
-mod facts;
 mod gateway;
 mod handler;
 mod health;
+mod health_source;
 mod profiles;
 mod query;
 #[cfg(test)]
 mod tests;
 mod v2;
 
-pub use facts::{ActiveAlarm, HealthFacts, ProbeRead, ProbeSink};
-pub use gateway::GatewayPort;
-pub use handler::{HttpOptions, HttpPort, Paths};
-pub use v2::V2Port;
+pub use gateway::GatewayHttpHandler;
+pub use handler::{HttpOptions, HttpPortKind, StatusPagesHandler};
+pub use health_source::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeResultSender};
+pub use v2::V2HttpHandler;

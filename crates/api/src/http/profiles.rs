@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use kvorum_transport::{HttpRequest, HttpResponse, answers, gzip};
+use kvorum_transport::{HttpRequest, HttpResponse, gzip, http_responses};
 
 use super::query;
 
@@ -30,31 +30,31 @@ const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool 
                      This server is not a Go program, so the pages about Go's runtime do not exist here.\n";
 
 /// Handles requests under `/debug/`.
-pub(super) async fn answer(request: &HttpRequest) -> HttpResponse {
+pub(super) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse {
     match request.path.trim_start_matches("/debug/") {
-        "pprof" | "pprof/" => answers::text(INDEX),
+        "pprof" | "pprof/" => http_responses::ok_text(INDEX),
         "pprof/profile" => cpu_profile(&request.query).await,
         "pprof/cmdline" => {
             let arguments: Vec<_> = std::env::args_os().map(OsStringExt::into_vec).collect();
-            answers::text(arguments.join(&0))
+            http_responses::ok_text(arguments.join(&0))
         }
         // Profiles carry their symbols, so there are none to look up.
-        "pprof/symbol" => answers::text("num_symbols: 0\n"),
-        "pprof/heap" | "pprof/allocs" => error(
+        "pprof/symbol" => http_responses::ok_text("num_symbols: 0\n"),
+        "pprof/heap" | "pprof/allocs" => pprof_error_response(
             404,
             "heap profiles come from Go's runtime and do not exist here; see process_resident_memory_bytes in /metrics",
         ),
         "pprof/goroutine" | "pprof/threadcreate" | "pprof/block" | "pprof/mutex"
-        | "pprof/trace" | "requests" | "events" => error(
+        | "pprof/trace" | "requests" | "events" => pprof_error_response(
             404,
             "this page describes Go's runtime and does not exist here; see /debug/pprof/",
         ),
-        _ => answers::not_found(),
+        _ => http_responses::not_found(),
     }
 }
 
 async fn cpu_profile(query: &str) -> HttpResponse {
-    let seconds = match query::values(query, "seconds")
+    let seconds = match query::non_empty_values(query, "seconds")
         .first()
         .map(|text| text.parse())
     {
@@ -62,7 +62,7 @@ async fn cpu_profile(query: &str) -> HttpResponse {
         Some(Ok(seconds @ ..=PROFILE_SECONDS_MAX)) => seconds,
         Some(_) => {
             let text = format!("seconds must be a whole number from 1 to {PROFILE_SECONDS_MAX}");
-            return error(400, &text);
+            return pprof_error_response(400, &text);
         }
     };
     // Dropped with this future, which stops the profiler early.
@@ -73,11 +73,13 @@ async fn cpu_profile(query: &str) -> HttpResponse {
             .blocklist(&UNSAMPLED_LIBRARIES)
             .build()?;
         let _ = canceled.recv_timeout(Duration::from_secs(seconds));
-        Ok(gzip::compress(&format::encode(&profiler.report().build()?)))
+        Ok(gzip::compress(&format::encode_pprof(
+            &profiler.report().build()?,
+        )))
     });
     let reason = match recording.await {
         Ok(Ok(profile)) => {
-            let mut response = answers::ok("application/octet-stream", profile);
+            let mut response = http_responses::ok("application/octet-stream", profile);
             let attachment = "attachment; filename=\"profile\"".to_owned();
             response.headers.push(("Content-Disposition", attachment));
             return response;
@@ -89,12 +91,12 @@ async fn cpu_profile(query: &str) -> HttpResponse {
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),
     };
-    error(500, &format!("Could not enable CPU profiling: {reason}"))
+    pprof_error_response(500, &format!("Could not enable CPU profiling: {reason}"))
 }
 
 /// An error whose text `go tool pprof` prints.
-fn error(status: u16, text: &str) -> HttpResponse {
-    let mut response = answers::error(status, text);
+fn pprof_error_response(status: u16, text: &str) -> HttpResponse {
+    let mut response = http_responses::error(status, text);
     response.headers.push(("X-Go-Pprof", "1".to_owned()));
     response
 }

@@ -1,21 +1,21 @@
 //! Parses URL query strings.
 
 /// Form-decodes a query such as `a=1&b&c=%20`. A name without a value gets an empty one.
-pub(super) fn pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
+pub(super) fn parse_pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
     let parts = query.split('&').filter(|part| !part.is_empty());
     parts.map(|part| {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
-        (decode(name), decode(value))
+        (percent_decode(name), percent_decode(value))
     })
 }
 
-pub(super) fn values(query: &str, name: &str) -> Vec<String> {
-    let found = pairs(query).filter(|(key, value)| key == name && !value.is_empty());
+pub(super) fn non_empty_values(query: &str, name: &str) -> Vec<String> {
+    let found = parse_pairs(query).filter(|(key, value)| key == name && !value.is_empty());
     found.map(|(_, value)| value).collect()
 }
 
 /// Decodes `+` and `%XX`. Invalid escapes are left unchanged.
-fn decode(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut decoded = Vec::with_capacity(bytes.len());
     let mut index = 0;
@@ -37,7 +37,7 @@ fn decode(text: &str) -> String {
 mod tests {
     #[test]
     fn queries_are_decoded() {
-        let pairs: Vec<_> = super::pairs("a=1&b&&c=%2Bx+y&d=%zz&%61=2&e=%").collect();
+        let pairs: Vec<_> = super::parse_pairs("a=1&b&&c=%2Bx+y&d=%zz&%61=2&e=%").collect();
         let expected = [
             ("a", "1"),
             ("b", ""),
@@ -50,6 +50,6 @@ mod tests {
             pairs,
             expected.map(|(name, value)| (name.to_owned(), value.to_owned()))
         );
-        assert_eq!(super::values("x=&x=1&x=2&y=3", "x"), ["1", "2"]);
+        assert_eq!(super::non_empty_values("x=&x=1&x=2&y=3", "x"), ["1", "2"]);
     }
 }

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
-use super::{ActiveAlarm, HealthFacts, HttpOptions, HttpPort, Paths, ProbeRead, ProbeSink};
+use super::{
+    ActiveAlarm, HealthSource, HttpOptions, HttpPortKind, ProbeConsistency, ProbeResultSender,
+    StatusPagesHandler,
+};
 use kvorum_metrics::Metrics;
 use kvorum_transport::{HttpHandler, HttpRequest, HttpResponse};
 
 /// Healthy by default.
-struct Member {
+struct FakeMember {
     alarms: Vec<ActiveAlarm>,
     leader: bool,
     learner: bool,
@@ -16,7 +19,7 @@ struct Member {
     cluster_version: Option<&'static str>,
 }
 
-impl Default for Member {
+impl Default for FakeMember {
     fn default() -> Self {
         Self {
             alarms: Vec::new(),
@@ -29,7 +32,7 @@ impl Default for Member {
     }
 }
 
-impl HealthFacts for Member {
+impl HealthSource for FakeMember {
     fn alarms(&self) -> Vec<ActiveAlarm> {
         self.alarms.clone()
     }
@@ -42,10 +45,10 @@ impl HealthFacts for Member {
         self.learner
     }
 
-    fn probe(&self, read: ProbeRead, done: ProbeSink) {
+    fn start_probe_read(&self, read: ProbeConsistency, done: ProbeResultSender) {
         let outcome = match read {
-            ProbeRead::Linearizable => self.linearizable,
-            ProbeRead::Serializable => self.serializable,
+            ProbeConsistency::Linearizable => self.linearizable,
+            ProbeConsistency::Serializable => self.serializable,
         };
         match outcome {
             // Simulates a member that stops without responding.
@@ -63,16 +66,16 @@ impl HealthFacts for Member {
     }
 }
 
-struct Setup {
-    paths: Paths,
+struct RequestSetup {
+    paths: HttpPortKind,
     cors: &'static [&'static str],
     whitelist: &'static [&'static str],
     headers: &'static [(&'static str, &'static str)],
     is_secure: bool,
 }
 
-const CLIENT: Setup = Setup {
-    paths: Paths::Client,
+const CLIENT: RequestSetup = RequestSetup {
+    paths: HttpPortKind::Client,
     cors: &["*"],
     whitelist: &["*"],
     headers: &[],
@@ -80,7 +83,7 @@ const CLIENT: Setup = Setup {
 };
 
 /// `request` has the form `METHOD target`.
-fn send(member: Member, setup: &Setup, request: &str) -> HttpResponse {
+fn send_request(member: FakeMember, setup: &RequestSetup, request: &str) -> HttpResponse {
     let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
     let options = HttpOptions {
         cors: texts(setup.cors),
@@ -89,7 +92,7 @@ fn send(member: Member, setup: &Setup, request: &str) -> HttpResponse {
         kvorum_version: "0.1.0",
         serves_profiles: false,
     };
-    let port = HttpPort::new(
+    let port = StatusPagesHandler::new(
         setup.paths,
         options,
         Arc::new(member),
@@ -115,8 +118,8 @@ fn send(member: Member, setup: &Setup, request: &str) -> HttpResponse {
 }
 
 /// Checks the status and body returned by a client port.
-fn check(member: Member, request: &str, status: u16, body: &str) {
-    let reply = send(member, &CLIENT, request);
+fn assert_response(member: FakeMember, request: &str, status: u16, body: &str) {
+    let reply = send_request(member, &CLIENT, request);
     assert_eq!(
         (reply.status, std::str::from_utf8(&reply.body).unwrap()),
         (status, body),
@@ -124,134 +127,144 @@ fn check(member: Member, request: &str, status: u16, body: &str) {
     );
 }
 
-fn alarmed(alarms: &[ActiveAlarm]) -> Member {
-    Member {
+fn member_with_alarms(alarms: &[ActiveAlarm]) -> FakeMember {
+    FakeMember {
         alarms: alarms.to_vec(),
-        ..Member::default()
+        ..FakeMember::default()
     }
 }
 
 const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
 
-fn sick(reason: &str) -> String {
+fn unhealthy_body(reason: &str) -> String {
     format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n")
 }
 
 #[test]
-fn health_names_the_first_reason() {
+fn health_reports_first_failure_reason() {
     use ActiveAlarm::{Corrupt, NoSpace};
-    check(Member::default(), "GET /health", 200, HEALTHY);
-    check(
-        alarmed(&[NoSpace]),
+    assert_response(FakeMember::default(), "GET /health", 200, HEALTHY);
+    assert_response(
+        member_with_alarms(&[NoSpace]),
         "GET /health",
         503,
-        &sick("ALARM NOSPACE"),
+        &unhealthy_body("ALARM NOSPACE"),
     );
-    check(
-        alarmed(&[Corrupt]),
+    assert_response(
+        member_with_alarms(&[Corrupt]),
         "GET /health",
         503,
-        &sick("ALARM CORRUPT"),
+        &unhealthy_body("ALARM CORRUPT"),
     );
-    check(
-        alarmed(&[NoSpace]),
+    assert_response(
+        member_with_alarms(&[NoSpace]),
         "GET /health?exclude=NOSPACE",
         200,
         HEALTHY,
     );
-    check(
-        alarmed(&[NoSpace]),
+    assert_response(
+        member_with_alarms(&[NoSpace]),
         "GET /health?exclude=nospace&exclude=",
         503,
-        &sick("ALARM NOSPACE"),
+        &unhealthy_body("ALARM NOSPACE"),
     );
-    let both = || alarmed(&[NoSpace, Corrupt]);
-    check(
+    let both = || member_with_alarms(&[NoSpace, Corrupt]);
+    assert_response(
         both(),
         "GET /health?exclude=NOSPACE",
         503,
-        &sick("ALARM CORRUPT"),
+        &unhealthy_body("ALARM CORRUPT"),
     );
-    check(
+    assert_response(
         both(),
         "GET /health?exclude=NOSPACE&exclude=CORRUPT",
         200,
         HEALTHY,
     );
-    let leaderless = || Member {
+    let leaderless = || FakeMember {
         leader: false,
         linearizable: Err("etcdserver: request timed out"),
-        ..Member::default()
+        ..FakeMember::default()
     };
-    check(leaderless(), "GET /health", 503, &sick("RAFT NO LEADER"));
-    check(leaderless(), "GET /health?serializable=true", 200, HEALTHY);
-    check(
+    assert_response(
+        leaderless(),
+        "GET /health",
+        503,
+        &unhealthy_body("RAFT NO LEADER"),
+    );
+    assert_response(leaderless(), "GET /health?serializable=true", 200, HEALTHY);
+    assert_response(
         leaderless(),
         "GET /health?serializable=TRUE",
         503,
-        &sick("RAFT NO LEADER"),
+        &unhealthy_body("RAFT NO LEADER"),
     );
-    let failing = Member {
+    let failing = FakeMember {
         linearizable: Err("etcdserver: \"timed out\""),
-        ..Member::default()
+        ..FakeMember::default()
     };
-    check(
+    assert_response(
         failing,
         "GET /health",
         503,
-        &sick("RANGE ERROR:etcdserver: \\\"timed out\\\""),
+        &unhealthy_body("RANGE ERROR:etcdserver: \\\"timed out\\\""),
     );
-    let stopped = Member {
+    let stopped = FakeMember {
         linearizable: Err(""),
-        ..Member::default()
+        ..FakeMember::default()
     };
-    check(
+    assert_response(
         stopped,
         "GET /health",
         503,
-        &sick("RANGE ERROR:etcdserver: server stopped"),
+        &unhealthy_body("RANGE ERROR:etcdserver: server stopped"),
     );
 }
 
 #[test]
 fn livez_and_readyz_run_their_checks() {
-    check(Member::default(), "GET /livez", 200, "ok\n");
-    check(
-        Member::default(),
+    assert_response(FakeMember::default(), "GET /livez", 200, "ok\n");
+    assert_response(
+        FakeMember::default(),
         "GET /livez?verbose",
         200,
         "[+]serializable_read ok\nok\n",
     );
-    check(Member::default(), "GET /readyz", 200, "ok\n");
+    assert_response(FakeMember::default(), "GET /readyz", 200, "ok\n");
     let all = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
-    check(Member::default(), "GET /readyz?verbose=0", 200, all);
-    check(alarmed(&[ActiveAlarm::NoSpace]), "GET /readyz", 200, "ok\n");
-    let corrupt = || alarmed(&[ActiveAlarm::Corrupt]);
+    assert_response(FakeMember::default(), "GET /readyz?verbose=0", 200, all);
+    assert_response(
+        member_with_alarms(&[ActiveAlarm::NoSpace]),
+        "GET /readyz",
+        200,
+        "ok\n",
+    );
+    let corrupt = || member_with_alarms(&[ActiveAlarm::Corrupt]);
     let failed = "[-]data_corruption failed: alarm activated: CORRUPT\n\n";
-    check(corrupt(), "GET /readyz/data_corruption", 503, failed);
-    check(
+    assert_response(corrupt(), "GET /readyz/data_corruption", 503, failed);
+    assert_response(
         corrupt(),
         "GET /readyz?exclude=data_corruption&exclude=nothing",
         200,
         "ok\n",
     );
-    check(
+    assert_response(
         corrupt(),
         "GET /readyz/serializable_read?exclude=data_corruption",
         200,
         "ok\n",
     );
-    check(corrupt(), "GET /livez", 200, "ok\n");
-    let learner = || Member {
+    assert_response(corrupt(), "GET /livez", 200, "ok\n");
+    let learner = || FakeMember {
         learner: true,
         linearizable: Err("etcdserver: rpc not supported for learner"),
-        ..Member::default()
+        ..FakeMember::default()
     };
     let failed = "[+]data_corruption ok\n[+]serializable_read ok\n[-]linearizable_read failed: etcdserver: rpc not \
                   supported for learner\n[-]non_learner failed: not supported for learner\n\n";
-    check(learner(), "GET /readyz", 503, failed);
-    check(learner(), "GET /livez/serializable_read", 200, "ok\n");
-    check(
+    assert_response(learner(), "GET /readyz", 503, failed);
+    assert_response(learner(), "GET /livez/serializable_read", 200, "ok\n");
+    assert_response(
         learner(),
         "GET /livez/linearizable_read",
         404,
@@ -260,16 +273,16 @@ fn livez_and_readyz_run_their_checks() {
 }
 
 #[test]
-fn other_paths_answer_as_official_ones() {
+fn version_debug_and_error_responses_match_etcd() {
     let version =
         r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0","kvorum":"0.1.0"}"#;
-    check(Member::default(), "GET /version", 200, version);
-    let undecided = Member {
+    assert_response(FakeMember::default(), "GET /version", 200, version);
+    let undecided = FakeMember {
         cluster_version: None,
-        ..Member::default()
+        ..FakeMember::default()
     };
     let version = r#"{"etcdserver":"3.7.1","etcdcluster":"not_decided","storage":"unknown","kvorum":"0.1.0"}"#;
-    check(undecided, "GET /version", 200, version);
+    assert_response(undecided, "GET /version", 200, version);
     for request in [
         "GET /",
         "GET /nothing",
@@ -278,7 +291,7 @@ fn other_paths_answer_as_official_ones() {
         "GET /livezz",
         "GET /health/",
     ] {
-        check(Member::default(), request, 404, "404 page not found\n");
+        assert_response(FakeMember::default(), request, 404, "404 page not found\n");
     }
     for request in [
         "POST /health",
@@ -286,7 +299,7 @@ fn other_paths_answer_as_official_ones() {
         "HEAD /livez",
         "DELETE /debug/vars",
     ] {
-        let reply = send(Member::default(), &CLIENT, request);
+        let reply = send_request(FakeMember::default(), &CLIENT, request);
         assert_eq!(
             (reply.status, &reply.body[..]),
             (405, &b"Method Not Allowed\n"[..]),
@@ -297,17 +310,17 @@ fn other_paths_answer_as_official_ones() {
             "{request}"
         );
     }
-    check(Member::default(), "OPTIONS /anything", 200, "");
-    let variables = send(Member::default(), &CLIENT, "GET /debug/vars");
+    assert_response(FakeMember::default(), "OPTIONS /anything", 200, "");
+    let variables = send_request(FakeMember::default(), &CLIENT, "GET /debug/vars");
     assert!(variables.body.starts_with(b"{\n\"cmdline\": [\""));
-    let metrics = send(Member::default(), &CLIENT, "GET /metrics");
+    let metrics = send_request(FakeMember::default(), &CLIENT, "GET /metrics");
     assert!(metrics.body.starts_with(b"# HELP "));
 }
 
 #[test]
-fn metrics_port_offers_health_and_metrics_alone() {
-    let setup = Setup {
-        paths: Paths::Metrics,
+fn metrics_port_serves_only_health_and_metrics() {
+    let setup = RequestSetup {
+        paths: HttpPortKind::Metrics,
         whitelist: &["nobody"],
         ..CLIENT
     };
@@ -318,7 +331,7 @@ fn metrics_port_offers_health_and_metrics_alone() {
         ("GET /version", 404),
     ];
     for (request, status) in cases {
-        let reply = send(Member::default(), &setup, request);
+        let reply = send_request(FakeMember::default(), &setup, request);
         assert_eq!(reply.status, status, "{request}");
         assert!(
             !reply
@@ -331,13 +344,13 @@ fn metrics_port_offers_health_and_metrics_alone() {
 }
 
 #[test]
-fn cors_headers_follow_the_list() {
-    type Case = (
+fn cors_headers_are_sent_only_for_allowed_origins() {
+    type CorsCase = (
         &'static [&'static str],
         &'static [(&'static str, &'static str)],
         Option<&'static str>,
     );
-    let cases: [Case; 5] = [
+    let cases: [CorsCase; 5] = [
         (&["*"], &[], Some("*")),
         (&[], &[("origin", "http://a")], Some("*")),
         (&["http://a"], &[("origin", "http://a")], Some("http://a")),
@@ -345,12 +358,12 @@ fn cors_headers_follow_the_list() {
         (&["http://a"], &[], None),
     ];
     for (cors, headers, expected) in cases {
-        let setup = Setup {
+        let setup = RequestSetup {
             cors,
             headers,
             ..CLIENT
         };
-        let reply = send(Member::default(), &setup, "GET /health");
+        let reply = send_request(FakeMember::default(), &setup, "GET /health");
         let origin = reply
             .headers
             .iter()
@@ -364,13 +377,13 @@ fn cors_headers_follow_the_list() {
 }
 
 #[test]
-fn unknown_hosts_are_misdirected() {
-    type Case = (
+fn host_outside_whitelist_gets_421_unless_tls() {
+    type WhitelistCase = (
         &'static [&'static str],
         &'static [(&'static str, &'static str)],
         u16,
     );
-    let cases: [Case; 6] = [
+    let cases: [WhitelistCase; 6] = [
         (&["*"], &[("host", "evil.example")], 200),
         (&["etcd.local"], &[("host", "etcd.local:2379")], 200),
         (&["etcd.local"], &[("host", "evil.example:2379")], 421),
@@ -379,18 +392,18 @@ fn unknown_hosts_are_misdirected() {
         (&["etcd.local"], &[], 421),
     ];
     for (whitelist, headers, status) in cases {
-        let setup = Setup {
+        let setup = RequestSetup {
             whitelist,
             headers,
             ..CLIENT
         };
-        let reply = send(Member::default(), &setup, "GET /health");
+        let reply = send_request(FakeMember::default(), &setup, "GET /health");
         assert_eq!(reply.status, status, "{whitelist:?} {headers:?}");
-        let secure = Setup {
+        let secure = RequestSetup {
             is_secure: true,
             ..setup
         };
-        let reply_to_secure = send(Member::default(), &secure, "GET /version");
+        let reply_to_secure = send_request(FakeMember::default(), &secure, "GET /version");
         assert_eq!(reply_to_secure.status, 200, "{whitelist:?} {headers:?}");
         let body = String::from_utf8_lossy(&reply.body);
         assert_eq!(

@@ -2,29 +2,31 @@
 
 use std::sync::Arc;
 
-use kvorum_transport::{HttpBody, HttpExchange, HttpHandler, HttpReply, HttpRequest};
+use kvorum_transport::{
+    HttpBody, HttpHandler, HttpRequest, HttpResponseFuture, StreamingResponseFuture,
+};
 use kvorum_v2::V2Service;
 
 use super::{HttpOptions, access};
 
 /// A client port with the v2 API.
-pub struct V2Port {
+pub struct V2HttpHandler {
     /// Handles requests under `/v2/`.
     pub service: Arc<V2Service>,
     /// Handles all other requests.
-    pub others: Arc<dyn HttpHandler>,
+    pub fallback: Arc<dyn HttpHandler>,
     /// Has the host whitelist and the CORS origins.
     pub options: HttpOptions,
 }
 
-impl HttpHandler for V2Port {
-    fn handle(&self, request: HttpRequest) -> HttpReply {
-        self.others.handle(request)
+impl HttpHandler for V2HttpHandler {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
+        self.fallback.handle(request)
     }
 
-    fn exchange(&self, request: HttpRequest, body: HttpBody) -> HttpExchange {
-        if request.method == "OPTIONS" || !V2Service::serves(&request.path) {
-            return self.others.exchange(request, body);
+    fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
+        if request.method == "OPTIONS" || !V2Service::is_v2_path(&request.path) {
+            return self.fallback.handle_with_body(request, body);
         }
         if let Err(refusal) = access::check_host(&self.options.host_whitelist, &request) {
             return Box::pin(async move { refusal.into() });
@@ -32,7 +34,7 @@ impl HttpHandler for V2Port {
         let service = Arc::clone(&self.service);
         let cors = access::cors_headers(&self.options.cors, &request);
         Box::pin(async move {
-            let mut response = service.answer(&request, body).await;
+            let mut response = service.handle_request(&request, body).await;
             response.headers.extend(cors);
             response
         })

@@ -5,31 +5,37 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use kvorum_auth::{SimpleTokens, TokenProvider};
-use kvorum_member::apply::{AuthAnswer, RequestError, Response};
+use kvorum_member::apply::{ApplyResponse, AuthResult, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_member::check;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
 };
-use kvorum_runtime::Member;
+use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, ReplySink, Status};
 use tracing::warn;
 
 use super::methods::AuthRpc;
-use super::{Api, access, body, decode, decode_or_answer, status};
+use super::{GrpcApi, access, decode, decode_or_reject, ok_response, to_grpc_status};
 
 /// The longest name of a user or role. Names are keys in etcd's database file, which allows no more.
 const NAME_BYTES_MAX: usize = 32_768;
 
 /// Handles every method except Authenticate. As in etcd, even the read-only ones go through the log.
-pub(super) fn manage(api: &Arc<Api>, rpc: AuthRpc, call: Call, message: Bytes, reply: ReplySink) {
+pub(super) fn handle_auth_management(
+    api: &Arc<GrpcApi>,
+    rpc: AuthRpc,
+    call: Call,
+    message: Bytes,
+    reply: ReplySink,
+) {
     let (member, bytes_max) = (api.member.clone(), api.limits.request_bytes_max);
-    api.answer_by_task(reply, async move {
+    api.respond_from_task(reply, async move {
         let request = decode_request(rpc, message)?;
-        check::proposal(request.encoded_len(), bytes_max).map_err(status)?;
-        let response = execute(&member, &call, request).await;
-        Ok(member.encode(&response.map_err(status)?))
+        check::proposal_size(request.encoded_len(), bytes_max).map_err(to_grpc_status)?;
+        let response = hash_password_and_propose(&member, &call, request).await;
+        Ok(member.encode_response(&response.map_err(to_grpc_status)?))
     });
 }
 
@@ -54,22 +60,22 @@ fn decode_request(rpc: AuthRpc, message: Bytes) -> Result<Payload, Status> {
     })
 }
 
-async fn execute(
-    member: &Member,
+async fn hash_password_and_propose(
+    member: &MemberHandle,
     call: &Call,
     mut request: Payload,
-) -> Result<Response, RequestError> {
+) -> Result<ApplyResponse, RequestError> {
     // Authorize before hashing, so that unauthorized callers cannot exhaust the CPU.
     let mut user = access::authorize_proposal(member, call, &request);
     if user.is_err() {
-        member.confirm_read().await?;
+        member.wait_for_read_index().await?;
         user = access::authorize_proposal(member, call, &request);
     }
     let user = user?;
     let passwords = &member.authenticator().passwords;
     match &mut request {
         Payload::AuthUserAdd(add) => {
-            check::proposal(add.name.len(), NAME_BYTES_MAX)?;
+            check::proposal_size(add.name.len(), NAME_BYTES_MAX)?;
             let password = std::mem::take(&mut add.password);
             if !add.options.is_some_and(|options| options.no_password) {
                 add.hashed_password = passwords.hash(password).await?;
@@ -79,38 +85,42 @@ async fn execute(
         Payload::AuthUserChangePassword(change) if !change.password.is_empty() => {
             change.hashed_password = passwords.hash(std::mem::take(&mut change.password)).await?;
         }
-        Payload::AuthRoleAdd(add) => check::proposal(add.name.len(), NAME_BYTES_MAX)?,
+        Payload::AuthRoleAdd(add) => check::proposal_size(add.name.len(), NAME_BYTES_MAX)?,
         _ => {}
     }
     member.propose_as(user.principal(), request).await
 }
 
-pub(super) fn authenticate(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
-    let request: AuthenticateRequest = decode_or_answer!(message, reply);
+pub(super) fn authenticate(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let request: AuthenticateRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    api.answer_by_task(reply, async move {
+    api.respond_from_task(reply, async move {
         let token = log_in(&member, &request).await;
         if let Err(error @ (RequestError::AuthFailed | RequestError::NoPasswordUser)) = token {
             // An unknown name may be a password that was typed into the wrong field.
-            let is_known = member.look(|view| view.cluster.auth.user(&request.name).is_some());
+            let is_known =
+                member.with_read_view(|view| view.cluster.auth.user(&request.name).is_some());
             let user = if is_known { &request.name } else { "(unknown)" };
             warn!(user, %error, "invalid authentication was requested");
         }
-        body(&AuthenticateResponse {
-            header: Some(member.header(member.current_revision())),
-            token: token.map_err(status)?,
+        ok_response(&AuthenticateResponse {
+            header: Some(member.response_header(member.current_revision())),
+            token: token.map_err(to_grpc_status)?,
         })
     });
 }
 
 /// Checks the password and returns a token. Starts over if the password was changed meanwhile.
-async fn log_in(member: &Member, request: &AuthenticateRequest) -> Result<String, RequestError> {
+async fn log_in(
+    member: &MemberHandle,
+    request: &AuthenticateRequest,
+) -> Result<String, RequestError> {
     let AuthenticateRequest { name, password } = request;
     let authenticator = member.authenticator();
-    let store = || member.look(|view| Arc::clone(&view.cluster.auth));
-    member.confirm_read().await?;
+    let store = || member.with_read_view(|view| Arc::clone(&view.cluster.auth));
+    member.wait_for_read_index().await?;
     loop {
-        let hash = store().login_hash(name)?;
+        let hash = store().password_hash_for_login(name)?;
         authenticator
             .passwords
             .verify(name, &hash, password.as_bytes())
@@ -122,14 +132,14 @@ async fn log_in(member: &Member, request: &AuthenticateRequest) -> Result<String
                 jwt.issue(name, store().status().revision, SystemTime::now())?
             }
         };
-        if store().login_hash(name)? == hash {
+        if store().password_hash_for_login(name)? == hash {
             return Ok(token);
         }
     }
 }
 
 /// Registers a new token on all members.
-async fn issue_simple_token(member: &Member, user: &str) -> Result<String, RequestError> {
+async fn issue_simple_token(member: &MemberHandle, user: &str) -> Result<String, RequestError> {
     let secret = SimpleTokens::new_secret();
     let login = Payload::Authenticate(InternalAuthenticateRequest {
         name: user.to_owned(),
@@ -137,8 +147,8 @@ async fn issue_simple_token(member: &Member, user: &str) -> Result<String, Reque
         simple_token: secret.clone(),
     });
     match member.propose_as(Principal::ANONYMOUS, login).await? {
-        Response::Auth {
-            answer: AuthAnswer::LoggedIn(index),
+        ApplyResponse::Auth {
+            result: AuthResult::LoggedIn(index),
             ..
         } => Ok(SimpleTokens::format(&secret, index)),
         _ => unreachable!("applying a login always returns its log index"),

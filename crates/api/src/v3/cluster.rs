@@ -10,18 +10,18 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::ids::MemberId;
 
-use super::{Api, access, body, decode_or_answer, status};
+use super::{GrpcApi, access, decode_or_reject, ok_response, to_grpc_status};
 use kvorum_runtime::reconfigure;
 use kvorum_transport::{Call, ReplySink, Turn};
 
-pub(super) fn member_list(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
-    let request: MemberListRequest = decode_or_answer!(message, reply);
+pub(super) fn member_list(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+    let request: MemberListRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
     let respond = move || {
-        body(&MemberListResponse {
+        ok_response(&MemberListResponse {
             // Headers of this service carry no revision.
-            header: Some(member.header(0)),
-            members: member.read_view().cluster.roster.to_wire(),
+            header: Some(member.response_header(0)),
+            members: member.read_view().cluster.membership.to_wire(),
         })
     };
     if !request.linearizable {
@@ -30,67 +30,68 @@ pub(super) fn member_list(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply
     api.member
         .read_index(turn, move |confirmed| match confirmed {
             Ok(()) => reply.send(respond()),
-            Err(error) => reply.send(Err(status(error))),
+            Err(error) => reply.send(Err(to_grpc_status(error))),
         });
 }
 
-pub(super) fn member_add(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
-    let request: MemberAddRequest = decode_or_answer!(message, reply);
-    let urls = match reconfigure::check_urls(&request.peer_ur_ls) {
+pub(super) fn member_add(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let request: MemberAddRequest = decode_or_reject!(message, reply);
+    let urls = match reconfigure::validate_and_normalize_urls(&request.peer_ur_ls) {
         Ok(urls) => urls,
-        Err(error) => return reply.send(Err(status(error))),
+        Err(error) => return reply.send(Err(to_grpc_status(error))),
     };
     let member = api.member.clone();
-    api.answer_by_task(reply, async move {
-        let outcome = reconfigure::add(&member, urls, request.is_learner).await;
-        let (added, members) = outcome.map_err(status)?;
-        body(&MemberAddResponse {
-            header: Some(member.header(0)),
+    api.respond_from_task(reply, async move {
+        let outcome = reconfigure::add_member(&member, urls, request.is_learner).await;
+        let (added, members) = outcome.map_err(to_grpc_status)?;
+        ok_response(&MemberAddResponse {
+            header: Some(member.response_header(0)),
             member: Some(added),
             members,
         })
     });
 }
 
-pub(super) fn member_remove(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
-    let request: MemberRemoveRequest = decode_or_answer!(message, reply);
+pub(super) fn member_remove(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let request: MemberRemoveRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    api.answer_by_task(reply, async move {
-        let outcome = reconfigure::remove(&member, MemberId(request.id)).await;
-        body(&MemberRemoveResponse {
-            header: Some(member.header(0)),
-            members: outcome.map_err(status)?,
+    api.respond_from_task(reply, async move {
+        let outcome = reconfigure::remove_member(&member, MemberId(request.id)).await;
+        ok_response(&MemberRemoveResponse {
+            header: Some(member.response_header(0)),
+            members: outcome.map_err(to_grpc_status)?,
         })
     });
 }
 
-pub(super) fn member_update(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
-    let request: MemberUpdateRequest = decode_or_answer!(message, reply);
+pub(super) fn member_update(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let request: MemberUpdateRequest = decode_or_reject!(message, reply);
     // etcd commits invalid URLs here, and its peers then crash on them.
-    let urls = match reconfigure::check_urls(&request.peer_ur_ls) {
+    let urls = match reconfigure::validate_and_normalize_urls(&request.peer_ur_ls) {
         Ok(urls) => urls,
-        Err(error) => return reply.send(Err(status(error))),
+        Err(error) => return reply.send(Err(to_grpc_status(error))),
     };
     let member = api.member.clone();
-    api.answer_by_task(reply, async move {
+    api.respond_from_task(reply, async move {
         let id = MemberId(request.id);
-        let outcome = reconfigure::update(&member, id, urls).await;
-        body(&MemberUpdateResponse {
-            header: Some(member.header(0)),
-            members: outcome.map_err(status)?,
+        let outcome = reconfigure::update_peer_urls(&member, id, urls).await;
+        ok_response(&MemberUpdateResponse {
+            header: Some(member.response_header(0)),
+            members: outcome.map_err(to_grpc_status)?,
         })
     });
 }
 
-pub(super) fn member_promote(api: &Arc<Api>, call: Call, message: Bytes, reply: ReplySink) {
-    let request: MemberPromoteRequest = decode_or_answer!(message, reply);
+pub(super) fn member_promote(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
+    let request: MemberPromoteRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    api.answer_by_task(reply, async move {
+    api.respond_from_task(reply, async move {
         let outcome =
-            reconfigure::promote(&member, MemberId(request.id), access::token(&call)).await;
-        body(&MemberPromoteResponse {
-            header: Some(member.header(0)),
-            members: outcome.map_err(status)?,
+            reconfigure::promote_learner(&member, MemberId(request.id), access::auth_token(&call))
+                .await;
+        ok_response(&MemberPromoteResponse {
+            header: Some(member.response_header(0)),
+            members: outcome.map_err(to_grpc_status)?,
         })
     });
 }

@@ -3,18 +3,18 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use kvorum_transport::{Call, Credit, RequestStream, StreamSink, Turn};
+use kvorum_transport::{Call, RequestPermit, RequestStream, StreamSink, Turn};
 
-use super::{Api, status};
+use super::{GrpcApi, to_grpc_status};
 
 /// Holds back the requests of a stream until its service has opened it.
 #[derive(Clone)]
-pub(super) struct DeferredStream(Arc<Mutex<Stage>>);
+pub(super) struct DeferredStream(Arc<Mutex<DeferredStreamState>>);
 
-enum Stage {
+enum DeferredStreamState {
     Waiting {
         /// Bounded by the transport, because their credits are held.
-        requests: Vec<(Bytes, Credit)>,
+        requests: Vec<(Bytes, RequestPermit)>,
         is_finished: bool,
     },
     Open(Box<dyn RequestStream>),
@@ -22,26 +22,32 @@ enum Stage {
 }
 
 impl DeferredStream {
-    pub(super) fn start(api: &Arc<Api>, call: Call, replies: StreamSink) -> Self {
-        let stream = Self(Arc::new(Mutex::new(Stage::Waiting {
+    pub(super) fn start(api: &Arc<GrpcApi>, call: Call, replies: StreamSink) -> Self {
+        let stream = Self(Arc::new(Mutex::new(DeferredStreamState::Waiting {
             requests: Vec::new(),
             is_finished: false,
         })));
         let (task, waiting) = (Arc::clone(api), stream.clone());
         api.runtime.spawn(async move {
-            match task.member.confirm_read().await {
-                Ok(()) => task
-                    .member
-                    .in_turn(|turn| waiting.open(&task, turn, call, replies)),
-                Err(error) => replies.finish(Err(status(error))),
+            match task.member.wait_for_read_index().await {
+                Ok(()) => task.member.run_in_new_turn(|turn| {
+                    waiting.open_and_replay_requests(&task, turn, call, replies)
+                }),
+                Err(error) => replies.finish(Err(to_grpc_status(error))),
             }
         });
         stream
     }
 
-    fn open(&self, api: &Arc<Api>, turn: &mut Turn, call: Call, replies: StreamSink) {
+    fn open_and_replay_requests(
+        &self,
+        api: &Arc<GrpcApi>,
+        turn: &mut Turn,
+        call: Call,
+        replies: StreamSink,
+    ) {
         let mut stage = self.lock();
-        let Stage::Waiting {
+        let DeferredStreamState::Waiting {
             requests,
             is_finished,
         } = &mut *stage
@@ -50,45 +56,47 @@ impl DeferredStream {
         };
         let mut stream = api.open_stream(call, replies);
         for (message, credit) in requests.drain(..) {
-            stream.message(turn, message, credit);
+            stream.on_message(turn, message, credit);
         }
         if *is_finished {
-            stream.finished(turn);
+            stream.on_half_close(turn);
         }
-        *stage = Stage::Open(stream);
+        *stage = DeferredStreamState::Open(stream);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Stage> {
+    fn lock(&self) -> MutexGuard<'_, DeferredStreamState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl RequestStream for DeferredStream {
-    fn message(&mut self, turn: &mut Turn, message: Bytes, credit: Credit) {
+    fn on_message(&mut self, turn: &mut Turn, message: Bytes, credit: RequestPermit) {
         match &mut *self.lock() {
-            Stage::Waiting { requests, .. } => requests.push((message, credit)),
-            Stage::Open(stream) => stream.message(turn, message, credit),
-            Stage::Closed => {}
+            DeferredStreamState::Waiting { requests, .. } => requests.push((message, credit)),
+            DeferredStreamState::Open(stream) => stream.on_message(turn, message, credit),
+            DeferredStreamState::Closed => {}
         }
     }
 
-    fn finished(&mut self, turn: &mut Turn) {
+    fn on_half_close(&mut self, turn: &mut Turn) {
         match &mut *self.lock() {
-            Stage::Waiting { is_finished, .. } => *is_finished = true,
-            Stage::Open(stream) => stream.finished(turn),
-            Stage::Closed => {}
+            DeferredStreamState::Waiting { is_finished, .. } => *is_finished = true,
+            DeferredStreamState::Open(stream) => stream.on_half_close(turn),
+            DeferredStreamState::Closed => {}
         }
     }
 
-    fn room(&mut self) {
-        if let Stage::Open(stream) = &mut *self.lock() {
-            stream.room();
+    fn on_send_capacity(&mut self) {
+        if let DeferredStreamState::Open(stream) = &mut *self.lock() {
+            stream.on_send_capacity();
         }
     }
 
-    fn closed(&mut self) {
-        if let Stage::Open(mut stream) = std::mem::replace(&mut *self.lock(), Stage::Closed) {
-            stream.closed();
+    fn on_close(&mut self) {
+        if let DeferredStreamState::Open(mut stream) =
+            std::mem::replace(&mut *self.lock(), DeferredStreamState::Closed)
+        {
+            stream.on_close();
         }
     }
 }

@@ -11,22 +11,24 @@ use kvorum_proto::health::health_check_response::ServingStatus;
 use kvorum_proto::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse};
 use tracing::info;
 
-use super::{body, decode, decode_or_answer};
-use kvorum_transport::{Body, Code, Credit, ReplySink, RequestStream, Status, StreamSink, Turn};
+use super::{decode, decode_or_reject, ok_response};
+use kvorum_transport::{
+    Code, ReplyBody, ReplySink, RequestPermit, RequestStream, Status, StreamSink, Turn,
+};
 
 /// The serving status and its watchers. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Health(Arc<Mutex<State>>);
+pub(super) struct GrpcHealthService(Arc<Mutex<GrpcHealthState>>);
 
 #[derive(Default)]
-struct State {
+struct GrpcHealthState {
     /// The number of [`NotServing`] guards.
     pauses: usize,
     watchers: HashMap<u64, StreamSink>,
     next_watcher: u64,
 }
 
-impl State {
+impl GrpcHealthState {
     fn status(&self) -> ServingStatus {
         match self.pauses {
             0 => ServingStatus::Serving,
@@ -34,7 +36,7 @@ impl State {
         }
     }
 
-    fn announce(&self) {
+    fn notify_watchers(&self) {
         let status = self.status();
         info!(
             service = "",
@@ -42,29 +44,29 @@ impl State {
             "grpc service status changed"
         );
         for watcher in self.watchers.values() {
-            if watcher.room().is_empty() {
+            if watcher.capacity().is_exhausted() {
                 let text = "the client does not read its health updates";
                 watcher.finish(Err(Status::new(Code::ResourceExhausted, text)));
             } else {
-                watcher.send(Body::from_message(&answer(status)));
+                watcher.send(ReplyBody::from_message(&health_response(status)));
             }
         }
     }
 }
 
-impl Health {
+impl GrpcHealthService {
     pub(super) fn check(&self, message: Bytes, reply: ReplySink) {
-        let request: HealthCheckRequest = decode_or_answer!(message, reply);
+        let request: HealthCheckRequest = decode_or_reject!(message, reply);
         if request.service.is_empty() {
-            reply.send(body(&answer(self.lock().status())));
+            reply.send(ok_response(&health_response(self.lock().status())));
         } else {
             reply.send(Err(Status::new(Code::NotFound, "unknown service")));
         }
     }
 
     pub(super) fn list(&self, reply: ReplySink) {
-        let statuses = HashMap::from([(String::new(), answer(self.lock().status()))]);
-        reply.send(body(&HealthListResponse { statuses }));
+        let statuses = HashMap::from([(String::new(), health_response(self.lock().status()))]);
+        reply.send(ok_response(&HealthListResponse { statuses }));
     }
 
     pub(super) fn watch(&self, replies: StreamSink) -> HealthWatch {
@@ -78,33 +80,33 @@ impl Health {
     }
 
     /// Reports `NOT_SERVING` until the guard is dropped.
-    pub(super) fn pause(&self) -> NotServing {
+    pub(super) fn mark_not_serving(&self) -> NotServingGuard {
         let mut state = self.lock();
         state.pauses += 1;
         if state.pauses == 1 {
-            state.announce();
+            state.notify_watchers();
         }
-        NotServing(self.clone())
+        NotServingGuard(self.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, GrpcHealthState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-pub(super) struct NotServing(Health);
+pub(super) struct NotServingGuard(GrpcHealthService);
 
-impl Drop for NotServing {
+impl Drop for NotServingGuard {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         state.pauses -= 1;
         if state.pauses == 0 {
-            state.announce();
+            state.notify_watchers();
         }
     }
 }
 
-fn answer(status: ServingStatus) -> HealthCheckResponse {
+fn health_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse {
         status: status as i32,
     }
@@ -112,13 +114,13 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
 
 /// Sends the current status and every change of it.
 pub(super) struct HealthWatch {
-    health: Health,
+    health: GrpcHealthService,
     id: u64,
     replies: StreamSink,
 }
 
 impl RequestStream for HealthWatch {
-    fn message(&mut self, _turn: &mut Turn, message: Bytes, _credit: Credit) {
+    fn on_message(&mut self, _turn: &mut Turn, message: Bytes, _credit: RequestPermit) {
         let request: Result<HealthCheckRequest, Status> = decode(message);
         let mut state = self.health.lock();
         let status = match request {
@@ -129,14 +131,15 @@ impl RequestStream for HealthWatch {
             Ok(_) => ServingStatus::ServiceUnknown,
             Err(malformed) => return self.replies.finish(Err(malformed)),
         };
-        self.replies.send(Body::from_message(&answer(status)));
+        self.replies
+            .send(ReplyBody::from_message(&health_response(status)));
     }
 
-    fn finished(&mut self, _turn: &mut Turn) {}
+    fn on_half_close(&mut self, _turn: &mut Turn) {}
 
-    fn room(&mut self) {}
+    fn on_send_capacity(&mut self) {}
 
-    fn closed(&mut self) {}
+    fn on_close(&mut self) {}
 }
 
 impl Drop for HealthWatch {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
-use kvorum_member::core::Input;
+use kvorum_member::core::CoreInput;
 use kvorum_member::{check, lease};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{
@@ -15,60 +15,69 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::ids::LeaseId;
 
-use super::{Api, access, body, decode, decode_or_answer, status};
-use kvorum_runtime::{LeaseAnswer, LeaseStream, LeaseWaiter, leader};
-use kvorum_transport::{Body, Call, Credit, ReplySink, RequestStream, Status, StreamSink, Turn};
+use super::{GrpcApi, access, decode, decode_or_reject, ok_response, to_grpc_status};
+use kvorum_runtime::{LeaseResult, LeaseResultSink, LeaseWaiter, lease_forwarding};
+use kvorum_transport::{
+    Call, ReplyBody, ReplySink, RequestPermit, RequestStream, Status, StreamSink, Turn,
+};
 
-pub(super) fn grant(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
-    let mut request: LeaseGrantRequest = decode_or_answer!(message, reply);
+pub(super) fn grant(
+    api: &Arc<GrpcApi>,
+    turn: &mut Turn,
+    call: Call,
+    message: Bytes,
+    reply: ReplySink,
+) {
+    let mut request: LeaseGrantRequest = decode_or_reject!(message, reply);
     if let Err(error) = check::lease_grant(&mut request, api.limits.election_timeout) {
-        return reply.send(Err(status(error)));
+        return reply.send(Err(to_grpc_status(error)));
     }
     if request.id == 0 {
         request.id = api.member.next_lease_id().0;
     }
     let payload = Payload::LeaseGrant(request);
-    access::propose(api, turn, call, (&payload, None), reply);
+    access::authorize_and_propose(api, turn, call, (&payload, None), reply);
 }
 
 pub(super) fn revoke(
-    api: &Arc<Api>,
+    api: &Arc<GrpcApi>,
     turn: &mut Turn,
     call: Call,
     message: Bytes,
     reply: ReplySink,
 ) {
-    let request: LeaseRevokeRequest = decode_or_answer!(message, reply);
+    let request: LeaseRevokeRequest = decode_or_reject!(message, reply);
     let payload = Payload::LeaseRevoke(request);
-    access::propose(api, turn, call, (&payload, None), reply);
+    access::authorize_and_propose(api, turn, call, (&payload, None), reply);
 }
 
 pub(super) fn time_to_live(
-    api: &Arc<Api>,
+    api: &Arc<GrpcApi>,
     turn: &mut Turn,
     call: Call,
     message: Bytes,
     reply: ReplySink,
 ) {
-    let request: LeaseTimeToLiveRequest = decode_or_answer!(message, reply);
+    let request: LeaseTimeToLiveRequest = decode_or_reject!(message, reply);
     let id = LeaseId(request.id);
     if !api.member.is_leader() {
-        return time_to_live_there(api, call, request, reply);
+        return forward_time_to_live_to_leader(api, call, request, reply);
     }
     let member = api.member.clone();
-    let respond = move |ttl: Result<lease::Output, RequestError>, keys: Vec<Bytes>| {
+    let respond = move |ttl: Result<lease::LeaseOutput, RequestError>, keys: Vec<Bytes>| {
         let (ttl, granted) = match ttl {
-            Ok(lease::Output::TimeToLive {
+            Ok(lease::LeaseOutput::TimeToLive {
                 ttl_seconds,
                 granted_seconds,
                 ..
             }) => (ttl_seconds, granted_seconds),
-            Ok(_) => return Err(status(RequestError::NotPrimary)),
-            Err(error) => return Err(status(error)),
+            Ok(_) => return Err(to_grpc_status(RequestError::NotPrimary)),
+            Err(error) => return Err(to_grpc_status(error)),
         };
-        access::authorize(&member, &call, |it| it.check_read_each(&keys)).map_err(status)?;
-        body(&LeaseTimeToLiveResponse {
-            header: Some(member.header(member.view().current_revision())),
+        access::authorize(&member, &call, |it| it.check_read_each(&keys))
+            .map_err(to_grpc_status)?;
+        ok_response(&LeaseTimeToLiveResponse {
+            header: Some(member.response_header(member.keys_view().current_revision())),
             id: id.0,
             ttl,
             granted_ttl: granted,
@@ -76,56 +85,65 @@ pub(super) fn time_to_live(
         })
     };
     let member = api.member.clone();
-    let make_input = |token, id| Input::TimeToLive { token, id };
+    let make_input = |token, id| CoreInput::TimeToLive { token, id };
     let callback = move |ttl| {
         if !request.keys {
-            return reply.run(move || respond(ttl, Vec::new()));
+            return reply.send_deferred(move || respond(ttl, Vec::new()));
         }
-        member.inspect(move |core, _| {
-            let grant = core.apply().grants().lease(id);
+        member.inspect_core(move |core, _| {
+            let grant = core.applied_state().grants().lease(id);
             let keys = grant
                 .map(|grant| grant.keys().cloned().collect())
                 .unwrap_or_default();
-            reply.run(move || respond(ttl, keys));
+            reply.send_deferred(move || respond(ttl, keys));
         });
     };
-    let waiter = LeaseWaiter::Other(Box::new(callback));
-    api.member.ask_lease_for(turn, id, make_input, waiter);
+    let waiter = LeaseWaiter::Callback(Box::new(callback));
+    api.member.queue_lease_request(turn, id, make_input, waiter);
 }
 
-fn time_to_live_there(
-    api: &Arc<Api>,
+fn forward_time_to_live_to_leader(
+    api: &Arc<GrpcApi>,
     call: Call,
     request: LeaseTimeToLiveRequest,
     reply: ReplySink,
 ) {
     let member = api.member.clone();
-    api.answer_by_task(reply, async move {
-        let mut response = leader::time_to_live(&member, request)
+    api.respond_from_task(reply, async move {
+        let mut response = lease_forwarding::time_to_live(&member, request)
             .await
-            .map_err(status)?;
-        access::authorize(&member, &call, |it| it.check_read_each(&response.keys)).map_err(status)?;
-        response.header = Some(member.header(member.view().current_revision()));
-        body(&response)
+            .map_err(to_grpc_status)?;
+        access::authorize(&member, &call, |it| it.check_read_each(&response.keys))
+            .map_err(to_grpc_status)?;
+        response.header = Some(member.response_header(member.keys_view().current_revision()));
+        ok_response(&response)
     });
 }
 
-pub(super) fn leases(api: &Arc<Api>, call: Call, message: Bytes, reply: ReplySink) {
-    let _request: LeaseLeasesRequest = decode_or_answer!(message, reply);
+pub(super) fn list_leases(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply: ReplySink) {
+    let _request: LeaseLeasesRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
     let user = access::authorize(&member, &call, |_| Ok(()));
-    api.member.inspect(move |core, _| {
-        let store = &core.apply().cluster().auth;
-        let keys = core.apply().grants().iter().flat_map(|(_, it)| it.keys());
-        if let Err(denied) = user.and_then(|it| store.access(it.principal()).check_read_each(keys))
-        {
-            return reply.send(Err(status(denied)));
+    api.member.inspect_core(move |core, _| {
+        let store = &core.applied_state().cluster().auth;
+        let keys = core
+            .applied_state()
+            .grants()
+            .iter()
+            .flat_map(|(_, it)| it.keys());
+        if let Err(denied) = user.and_then(|it| {
+            store
+                .permission_checker(it.principal())
+                .check_read_each(keys)
+        }) {
+            return reply.send(Err(to_grpc_status(denied)));
         }
-        let leases = core.leases().list();
-        let header = member.header(core.apply().read_view().keys.current_revision());
-        reply.run(move || {
+        let leases = core.leases().lease_ids_by_expiry();
+        let header =
+            member.response_header(core.applied_state().read_view().keys.current_revision());
+        reply.send_deferred(move || {
             let leases = leases.iter().map(|id| LeaseStatus { id: id.0 }).collect();
-            body(&LeaseLeasesResponse {
+            ok_response(&LeaseLeasesResponse {
                 header: Some(header),
                 leases,
             })
@@ -135,69 +153,69 @@ pub(super) fn leases(api: &Arc<Api>, call: Call, message: Bytes, reply: ReplySin
 
 /// Requests are pipelined, and responses are sent in request order.
 pub(super) struct KeepAliveStream {
-    shared: Arc<Renewer>,
+    shared: Arc<KeepAliveProcessor>,
 }
 
-struct Renewer {
-    api: Arc<Api>,
+struct KeepAliveProcessor {
+    api: Arc<GrpcApi>,
     call: Call,
     replies: StreamSink,
-    state: Mutex<State>,
+    state: Mutex<KeepAliveQueue>,
 }
 
 /// One request of a keep-alive stream.
-struct Renewal {
+struct PendingRenewal {
     id: LeaseId,
-    credit: Credit,
+    credit: RequestPermit,
     /// Its position in the stream.
     number: u64,
 }
 
 #[derive(Default)]
-struct State {
-    waiting: VecDeque<(LeaseId, Credit)>,
+struct KeepAliveQueue {
+    waiting: VecDeque<(LeaseId, RequestPermit)>,
     /// One slot per submitted request, in order. Holds results that arrived out of order.
-    asked: VecDeque<Option<LeaseAnswer>>,
+    in_flight: VecDeque<Option<LeaseResult>>,
     /// Sequence number of the first slot.
-    first: u64,
+    first_in_flight: u64,
     /// The client will send no more.
     finished: bool,
     /// The stream has ended with an error.
     failed: bool,
 }
 
-impl State {
+impl KeepAliveQueue {
     /// A follower forwards only one request at a time.
-    fn next(&mut self, is_leader: bool) -> Option<Renewal> {
-        if self.failed || !is_leader && !self.asked.is_empty() {
+    fn start_next_renewal(&mut self, is_leader: bool) -> Option<PendingRenewal> {
+        if self.failed || !is_leader && !self.in_flight.is_empty() {
             return None;
         }
         let (id, credit) = self.waiting.pop_front()?;
-        let number = self.first + self.asked.len() as u64;
-        self.asked.push_back(None);
-        Some(Renewal { id, credit, number })
+        let number = self.first_in_flight + self.in_flight.len() as u64;
+        self.in_flight.push_back(None);
+        Some(PendingRenewal { id, credit, number })
     }
 
-    fn keep(&mut self, number: u64, result: LeaseAnswer) {
-        let index = (number - self.first) as usize;
-        if let Some(slot) = self.asked.get_mut(index) {
+    fn store_result(&mut self, number: u64, result: LeaseResult) {
+        let index = (number - self.first_in_flight) as usize;
+        if let Some(slot) = self.in_flight.get_mut(index) {
             *slot = Some(result);
         }
     }
 
-    fn next_answer(&mut self) -> Option<LeaseAnswer> {
-        let result = self.asked.front_mut()?.take()?;
-        self.asked.pop_front();
-        self.first += 1;
+    fn pop_result_in_order(&mut self) -> Option<LeaseResult> {
+        let result = self.in_flight.front_mut()?.take()?;
+        self.in_flight.pop_front();
+        self.first_in_flight += 1;
         Some(result)
     }
 }
 
 impl KeepAliveStream {
-    pub(super) fn new(api: &Arc<Api>, call: Call, replies: StreamSink) -> Self {
+    pub(super) fn new(api: &Arc<GrpcApi>, call: Call, replies: StreamSink) -> Self {
         let state = Mutex::default();
         Self {
-            shared: Arc::new(Renewer {
+            shared: Arc::new(KeepAliveProcessor {
                 api: Arc::clone(api),
                 call,
                 replies,
@@ -207,19 +225,19 @@ impl KeepAliveStream {
     }
 }
 
-impl Renewer {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl KeepAliveProcessor {
+    fn lock(&self) -> MutexGuard<'_, KeepAliveQueue> {
         // Nothing that can panic runs under this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Also finishes the stream once the client is done and all responses are sent.
-    fn advance(self: &Arc<Self>, turn: &mut Turn) {
+    fn submit_waiting_renewals(self: &Arc<Self>, turn: &mut Turn) {
         let is_leader = self.api.member.is_leader();
         loop {
             let mut state = self.lock();
-            let next = state.next(is_leader);
-            let is_over = state.finished && !state.failed && state.asked.is_empty();
+            let next = state.start_next_renewal(is_leader);
+            let is_over = state.finished && !state.failed && state.in_flight.is_empty();
             drop(state);
             match next {
                 Some(renewal) => self.renew_if_allowed(turn, renewal),
@@ -230,7 +248,7 @@ impl Renewer {
     }
 
     /// Renews a lease if the caller is root or may write all its keys. Only the core thread knows those keys.
-    fn renew_if_allowed(self: &Arc<Self>, turn: &mut Turn, renewal: Renewal) {
+    fn renew_if_allowed(self: &Arc<Self>, turn: &mut Turn, renewal: PendingRenewal) {
         let member = &self.api.member;
         let mut is_root = false;
         let user = access::authorize(member, &self.call, |access| {
@@ -241,92 +259,110 @@ impl Renewer {
             return self.renew(turn, renewal);
         }
         let shared = Arc::clone(self);
-        member.inspect(move |core, _| {
+        member.inspect_core(move |core, _| {
             let allowed = user.and_then(|user| {
-                let access = core.apply().cluster().auth.access(user.principal());
-                access.check_lease(renewal.id, core.apply().grants())
+                let access = core
+                    .applied_state()
+                    .cluster()
+                    .auth
+                    .permission_checker(user.principal());
+                access.check_lease(renewal.id, core.applied_state().grants())
             });
             match allowed {
                 Ok(()) => shared
                     .api
                     .member
-                    .in_turn(|turn| shared.renew(turn, renewal)),
-                Err(denied) => shared.answer(renewal.number, Err(denied)),
+                    .run_in_new_turn(|turn| shared.renew(turn, renewal)),
+                Err(denied) => shared.on_lease_result(renewal.number, Err(denied)),
             }
         });
     }
 
-    fn renew(self: &Arc<Self>, turn: &mut Turn, Renewal { id, credit, number }: Renewal) {
+    fn renew(
+        self: &Arc<Self>,
+        turn: &mut Turn,
+        PendingRenewal { id, credit, number }: PendingRenewal,
+    ) {
         if !self.api.member.is_leader() {
-            return self.pass_on(id, credit, number);
+            return self.forward_renewal_to_leader(id, credit, number);
         }
-        let make_input = |token, id| Input::KeepAlive { token, id };
+        let make_input = |token, id| CoreInput::KeepAlive { token, id };
         let waiter = LeaseWaiter::Stream {
-            stream: Arc::clone(self) as Arc<dyn LeaseStream>,
+            stream: Arc::clone(self) as Arc<dyn LeaseResultSink>,
             number,
             credit,
         };
-        self.api.member.ask_lease_for(turn, id, make_input, waiter);
+        self.api
+            .member
+            .queue_lease_request(turn, id, make_input, waiter);
     }
 
-    fn pass_on(self: &Arc<Self>, id: LeaseId, credit: Credit, number: u64) {
+    fn forward_renewal_to_leader(
+        self: &Arc<Self>,
+        id: LeaseId,
+        credit: RequestPermit,
+        number: u64,
+    ) {
         let shared = Arc::clone(self);
         self.api.runtime.spawn(async move {
-            let result = leader::keep_alive(&shared.api.member, id).await;
+            let result = lease_forwarding::keep_alive(&shared.api.member, id).await;
             drop(credit);
-            let result = result.map(|ttl_seconds| lease::Output::KeptAlive {
-                token: lease::Token(0),
+            let result = result.map(|ttl_seconds| lease::LeaseOutput::KeptAlive {
+                token: lease::LeaseRequestToken(0),
                 id,
                 ttl_seconds,
             });
-            shared.answer(number, result);
+            shared.on_lease_result(number, result);
         });
     }
 
     /// Returns false if an error ended the stream.
-    fn send(&self, response: LeaseAnswer) -> bool {
+    fn send_response(&self, response: LeaseResult) -> bool {
         let member = &self.api.member;
         let failure = match response {
-            Ok(lease::Output::KeptAlive {
+            Ok(lease::LeaseOutput::KeptAlive {
                 id, ttl_seconds, ..
             }) => {
                 if ttl_seconds > 0 {
                     member.metrics().lease_renewed.increment();
                 }
                 let response = LeaseKeepAliveResponse {
-                    header: Some(member.header(member.current_revision())),
+                    header: Some(member.response_header(member.current_revision())),
                     id: id.0,
                     ttl: ttl_seconds,
                 };
-                self.replies.send(Body::answer_of(&response));
+                self.replies
+                    .send(ReplyBody::from_message_in_arena(&response));
                 return true;
             }
             Ok(_) => RequestError::NotPrimary,
             Err(error) => error,
         };
-        self.replies.finish(Err(status(failure)));
+        self.replies.finish(Err(to_grpc_status(failure)));
         false
     }
 }
 
-impl LeaseStream for Renewer {
-    fn answer(self: Arc<Self>, number: u64, result: LeaseAnswer) {
+impl LeaseResultSink for KeepAliveProcessor {
+    fn on_lease_result(self: Arc<Self>, number: u64, result: LeaseResult) {
         let mut state = self.lock();
-        state.keep(number, result);
+        state.store_result(number, result);
         // Send under the lock to keep the responses in order.
         while !state.failed
-            && let Some(result) = state.next_answer()
+            && let Some(result) = state.pop_result_in_order()
         {
-            state.failed = !self.send(result);
+            state.failed = !self.send_response(result);
         }
         drop(state);
         // This runs on the core thread or in a task, outside of any connection's turn.
-        self.api.member.in_turn(|turn| self.advance(turn));
+        self.api
+            .member
+            .run_in_new_turn(|turn| self.submit_waiting_renewals(turn));
     }
 }
 
 impl RequestStream for KeepAliveStream {
-    fn message(&mut self, turn: &mut Turn, message: Bytes, credit: Credit) {
+    fn on_message(&mut self, turn: &mut Turn, message: Bytes, credit: RequestPermit) {
         let request: Result<LeaseKeepAliveRequest, Status> = decode(message);
         match request {
             Ok(request) => {
@@ -334,20 +370,20 @@ impl RequestStream for KeepAliveStream {
                     .lock()
                     .waiting
                     .push_back((LeaseId(request.id), credit));
-                self.shared.advance(turn);
+                self.shared.submit_waiting_renewals(turn);
             }
             Err(malformed) => self.shared.replies.finish(Err(malformed)),
         }
     }
 
-    fn finished(&mut self, turn: &mut Turn) {
+    fn on_half_close(&mut self, turn: &mut Turn) {
         self.shared.lock().finished = true;
-        self.shared.advance(turn);
+        self.shared.submit_waiting_renewals(turn);
     }
 
-    fn room(&mut self) {}
+    fn on_send_capacity(&mut self) {}
 
-    fn closed(&mut self) {
+    fn on_close(&mut self) {
         self.shared.lock().waiting.clear();
     }
 }
@@ -356,17 +392,17 @@ impl RequestStream for KeepAliveStream {
 mod tests {
     use kvorum_member::apply::RequestError;
 
-    use super::State;
+    use super::KeepAliveQueue;
 
     #[test]
-    fn answers_leave_in_the_order_of_their_questions() {
-        let mut state = State::default();
-        state.asked.extend([None, None, None]);
-        state.keep(2, Err(RequestError::Timeout));
-        state.keep(1, Err(RequestError::NotPrimary));
-        assert_eq!(state.next_answer(), None);
-        state.keep(0, Err(RequestError::Stopped));
-        let sent: Vec<_> = std::iter::from_fn(|| state.next_answer()).collect();
+    fn keep_alive_responses_are_sent_in_request_order() {
+        let mut state = KeepAliveQueue::default();
+        state.in_flight.extend([None, None, None]);
+        state.store_result(2, Err(RequestError::Timeout));
+        state.store_result(1, Err(RequestError::NotPrimary));
+        assert_eq!(state.pop_result_in_order(), None);
+        state.store_result(0, Err(RequestError::Stopped));
+        let sent: Vec<_> = std::iter::from_fn(|| state.pop_result_in_order()).collect();
         assert_eq!(
             sent,
             [
@@ -375,6 +411,6 @@ mod tests {
                 Err(RequestError::Timeout)
             ]
         );
-        assert_eq!(state.first, 3);
+        assert_eq!(state.first_in_flight, 3);
     }
 }

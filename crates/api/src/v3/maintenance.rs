@@ -19,41 +19,49 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::membershippb::DowngradeInfoSetRequest;
 
-use super::{Api, access, body, decode_or_answer, status as to_status};
+use super::{GrpcApi, access, decode_or_reject, ok_response, to_grpc_status as to_status};
 use kvorum_config::version;
-use kvorum_runtime::handover;
+use kvorum_runtime::leader_transfer;
 use kvorum_transport::{Call, ReplySink, Turn};
 
-pub(super) fn alarm(api: &Arc<Api>, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
-    let request: AlarmRequest = decode_or_answer!(message, reply);
+pub(super) fn alarm(
+    api: &Arc<GrpcApi>,
+    turn: &mut Turn,
+    call: Call,
+    message: Bytes,
+    reply: ReplySink,
+) {
+    let request: AlarmRequest = decode_or_reject!(message, reply);
     if request.action != AlarmAction::Get as i32
         && let Err(denied) = access::authorize(&api.member, &call, |it| it.check_root())
     {
         return reply.send(Err(to_status(denied)));
     }
     match check::alarm(&request) {
-        Ok(()) => access::propose(api, turn, call, (&Payload::Alarm(request), None), reply),
+        Ok(()) => {
+            access::authorize_and_propose(api, turn, call, (&Payload::Alarm(request), None), reply)
+        }
         Err(error) => reply.send(Err(to_status(error))),
     }
 }
 
-pub(super) fn status(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
-    let _request: StatusRequest = decode_or_answer!(message, reply);
+pub(super) fn status(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let _request: StatusRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    api.member.inspect(move |_, consensus| {
+    api.member.inspect_core(move |_, consensus| {
         let view = member.read_view();
         let sizes = view.keys.sizes();
         let leader = consensus.leadership.leader;
-        let no_leader =
-            (leader == MemberId(0)).then(|| super::text(RequestError::NoLeader).to_owned());
+        let no_leader = (leader == MemberId(0))
+            .then(|| super::error_message(RequestError::NoLeader).to_owned());
         let alarms = view.cluster.alarms.list(AlarmType::None as i32);
         let alarms = alarms.iter().map(|alarm| {
             let kind =
                 AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
             format!("memberID:{} alarm:{kind}", alarm.member_id)
         });
-        reply.send(body(&StatusResponse {
-            header: Some(member.header(view.keys.current_revision())),
+        reply.send(ok_response(&StatusResponse {
+            header: Some(member.response_header(view.keys.current_revision())),
             version: version::ETCD.to_owned(),
             db_size: sizes.total_bytes as i64,
             leader: leader.0,
@@ -64,49 +72,49 @@ pub(super) fn status(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
             db_size_in_use: sizes.in_use_bytes as i64,
             is_learner: member.is_learner(),
             storage_version: storage_version(view.cluster.version).to_string(),
-            db_size_quota: member.quota().shown(),
+            db_size_quota: member.quota().reported_bytes(),
             downgrade_info: Some(view.cluster.downgrade.to_wire()),
         }));
     });
 }
 
-pub(super) fn defragment(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
-    let _request: DefragmentRequest = decode_or_answer!(message, reply);
+pub(super) fn defragment(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let _request: DefragmentRequest = decode_or_reject!(message, reply);
     let started = Instant::now();
     let member = api.member.clone();
     let pauses = member.settings().unhealthy_during_defrag;
-    let not_serving = pauses.then(|| api.health.pause());
+    let not_serving = pauses.then(|| api.health.mark_not_serving());
     api.member.defragment(move || {
         drop(not_serving);
         member
             .metrics()
             .backend_defrag
             .observe_duration(started.elapsed());
-        reply.send(body(&DefragmentResponse { header: None }));
+        reply.send(ok_response(&DefragmentResponse { header: None }));
     });
 }
 
-pub(super) fn hash(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
-    let _request: HashRequest = decode_or_answer!(message, reply);
+pub(super) fn hash(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let _request: HashRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    reply.run(move || {
+    reply.send_deferred(move || {
         let started = Instant::now();
-        let view = member.view();
+        let view = member.keys_view();
         let hash = view.hash_kv(0).map_err(|error| to_status(error.into()))?;
         member.metrics().hash.observe_duration(started.elapsed());
-        body(&HashResponse {
-            header: Some(member.header(view.current_revision())),
+        ok_response(&HashResponse {
+            header: Some(member.response_header(view.current_revision())),
             hash: hash.hash,
         })
     });
 }
 
-pub(super) fn hash_kv(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
-    let request: HashKvRequest = decode_or_answer!(message, reply);
+pub(super) fn hash_kv(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let request: HashKvRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    reply.run(move || {
+    reply.send_deferred(move || {
         let started = Instant::now();
-        let view = member.view();
+        let view = member.keys_view();
         let hash = view
             .hash_kv(request.revision)
             .map_err(|error| to_status(error.into()))?;
@@ -114,8 +122,8 @@ pub(super) fn hash_kv(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
             .metrics()
             .hash_revision
             .observe_duration(started.elapsed());
-        body(&HashKvResponse {
-            header: Some(member.header(view.current_revision())),
+        ok_response(&HashKvResponse {
+            header: Some(member.response_header(view.current_revision())),
             hash: hash.hash,
             compact_revision: hash.compact_revision,
             hash_revision: hash.revision,
@@ -123,30 +131,36 @@ pub(super) fn hash_kv(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
     });
 }
 
-pub(super) fn move_leader(api: &Arc<Api>, message: Bytes, reply: ReplySink) {
-    let request: MoveLeaderRequest = decode_or_answer!(message, reply);
+pub(super) fn move_leader(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
+    let request: MoveLeaderRequest = decode_or_reject!(message, reply);
     let member = &api.member;
-    let membership = &member.read_view().cluster.roster;
+    let membership = &member.read_view().cluster.membership;
     let local = member.identity().member;
-    match cluster::move_leader(membership, local, member.leader(), MemberId(request.target_id)) {
-        Ok(true) => reply.send(body(&MoveLeaderResponse { header: None })),
+    match cluster::check_move_leader(
+        membership,
+        local,
+        member.leader(),
+        MemberId(request.target_id),
+    ) {
+        Ok(true) => reply.send(ok_response(&MoveLeaderResponse { header: None })),
         Ok(false) => {
             let member = member.clone();
-            api.answer_by_task(reply, async move {
+            api.respond_from_task(reply, async move {
                 let limit = member.settings().request_timeout;
-                let moved = handover::transfer(&member, MemberId(request.target_id));
+                let moved =
+                    leader_transfer::transfer_leadership(&member, MemberId(request.target_id));
                 if tokio::time::timeout(limit, moved).await.is_err() {
                     return Err(to_status(RequestError::TimeoutLeaderTransfer));
                 }
-                body(&MoveLeaderResponse { header: None })
+                ok_response(&MoveLeaderResponse { header: None })
             });
         }
         Err(error) => reply.send(Err(to_status(error))),
     }
 }
 
-pub(super) fn downgrade(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
-    let request: DowngradeRequest = decode_or_answer!(message, reply);
+pub(super) fn downgrade(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, reply: ReplySink) {
+    let request: DowngradeRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
     let Ok(action) = DowngradeAction::try_from(request.action) else {
         return reply.send(Err(to_status(RequestError::UnknownMethod)));
@@ -156,7 +170,7 @@ pub(super) fn downgrade(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: 
         let checked = confirmed.and_then(|()| match action {
             DowngradeAction::Cancel => Ok(None),
             DowngradeAction::Validate | DowngradeAction::Enable => {
-                let target = cluster::downgrade_target(&request.version)?;
+                let target = cluster::parse_downgrade_target(&request.version)?;
                 let state = &view.cluster;
                 cluster::check_downgrade(state.version, &state.downgrade, target)?;
                 Ok(Some(target.to_string()))
@@ -169,13 +183,13 @@ pub(super) fn downgrade(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: 
         let version = view
             .cluster
             .version
-            .map(cluster::Version::short)
+            .map(cluster::Version::major_minor_string)
             .unwrap_or_default();
         let respond = {
             let member = member.clone();
             move || {
-                let header = Some(member.header(member.view().current_revision()));
-                body(&DowngradeResponse { header, version })
+                let header = Some(member.response_header(member.keys_view().current_revision()));
+                ok_response(&DowngradeResponse { header, version })
             }
         };
         if action == DowngradeAction::Validate {
@@ -185,7 +199,7 @@ pub(super) fn downgrade(api: &Arc<Api>, turn: &mut Turn, message: Bytes, reply: 
             enabled: action == DowngradeAction::Enable,
             ver: target.unwrap_or_default(),
         };
-        member.propose_inside(
+        member.propose_internal(
             Payload::DowngradeInfoSet(set),
             move |outcome| match outcome {
                 Ok(_) => reply.send(respond()),

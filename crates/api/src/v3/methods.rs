@@ -1,6 +1,6 @@
 //! The table of methods: every RPC of etcd 3.7.1, in one flat list.
 
-use kvorum_transport::{Method, MethodKind};
+use kvorum_transport::{GrpcMethod, MethodKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rpc {
@@ -65,7 +65,7 @@ pub(super) enum AuthRpc {
 }
 
 /// Who may call a method while authentication is enabled.
-pub(super) enum Callers {
+pub(super) enum AllowedCallers {
     Anyone,
     /// Any caller with a token or certificate. The service may require more.
     Identified,
@@ -75,10 +75,10 @@ pub(super) enum Callers {
 }
 
 impl Rpc {
-    pub(super) fn callers(self) -> Callers {
+    pub(super) fn allowed_callers(self) -> AllowedCallers {
         match self {
             Self::Authenticate | Self::HealthCheck | Self::HealthList | Self::HealthWatch => {
-                Callers::Anyone
+                AllowedCallers::Anyone
             }
             Self::LeaseGrant
             | Self::LeaseRevoke
@@ -86,7 +86,7 @@ impl Rpc {
             | Self::LeaseLeases
             | Self::MemberList
             | Self::Status
-            | Self::Alarm => Callers::Identified,
+            | Self::Alarm => AllowedCallers::Identified,
             Self::Compact
             | Self::MemberAdd
             | Self::MemberRemove
@@ -97,7 +97,7 @@ impl Rpc {
             | Self::HashKv
             | Self::Snapshot
             | Self::MoveLeader
-            | Self::Downgrade => Callers::Root,
+            | Self::Downgrade => AllowedCallers::Root,
             Self::Range
             | Self::RangeStream
             | Self::Put
@@ -112,7 +112,7 @@ impl Rpc {
             | Self::Proclaim
             | Self::Leader
             | Self::Observe
-            | Self::Resign => Callers::ByRequest,
+            | Self::Resign => AllowedCallers::ByRequest,
         }
     }
 }
@@ -120,8 +120,8 @@ impl Rpc {
 macro_rules! methods {
     ($($service:literal { $($method:literal $kind:ident $rpc:expr;)* })*) => {
         /// Every method, in the order of `RPCS`.
-        pub const METHODS: &[Method] = &[$($(
-            Method { path: concat!("/", $service, "/", $method), kind: MethodKind::$kind },
+        pub const METHODS: &[GrpcMethod] = &[$($(
+            GrpcMethod { path: concat!("/", $service, "/", $method), kind: MethodKind::$kind },
         )*)*];
         /// Indexed like [`METHODS`].
         pub(super) const RPCS: &[Rpc] = &[$($($rpc,)*)*];

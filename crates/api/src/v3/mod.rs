@@ -26,18 +26,18 @@ use tokio::sync::Semaphore;
 
 use deferred_stream::DeferredStream;
 use kvorum_metrics::{Counter, Metrics};
-use kvorum_runtime::Member;
-use kvorum_runtime::errors::{status, text};
+use kvorum_runtime::MemberHandle;
+use kvorum_runtime::errors::{error_message, to_grpc_status};
 use kvorum_transport::{
-    Body, Call, Code, Credit, Metadata, Method, ReplySink, RequestStream, Service, Status,
-    StreamSink, Turn,
+    Call, Code, GrpcMethod, Metadata, ReplyBody, ReplySink, RequestPermit, RequestStream, Service,
+    Status, StreamSink, Turn,
 };
 pub use methods::METHODS;
-use methods::{Callers, RPCS, Rpc};
+use methods::{AllowedCallers, RPCS, Rpc};
 
 /// Limits of the services, from the flags.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct RequestLimits {
     /// Largest proposal in bytes (`--max-request-bytes`).
     pub request_bytes_max: usize,
     /// Maximum number of operations in a transaction (`--max-txn-ops`).
@@ -47,36 +47,36 @@ pub struct Limits {
 }
 
 /// All services of one member.
-pub struct Api {
-    member: Member,
-    limits: Limits,
-    health: health::Health,
+pub struct GrpcApi {
+    member: MemberHandle,
+    limits: RequestLimits,
+    health: health::GrpcHealthService,
     metrics: Arc<Metrics>,
     runtime: tokio::runtime::Handle,
     /// Limits the number of concurrent snapshot streams.
     snapshots: Arc<Semaphore>,
     /// Caches the unary call counter for the first client API version seen, which covers nearly all calls. A
     /// label lookup would take a lock.
-    first_calls: OnceLock<(String, Arc<Counter>)>,
+    cached_call_counter: OnceLock<(String, Arc<Counter>)>,
 }
 
-impl Api {
+impl GrpcApi {
     /// The services of a member. Recipes (lock, election) and snapshots run on `runtime`.
     #[must_use]
     pub fn new(
-        member: Member,
-        limits: Limits,
+        member: MemberHandle,
+        limits: RequestLimits,
         metrics: Arc<Metrics>,
         runtime: tokio::runtime::Handle,
     ) -> Arc<Self> {
         Arc::new(Self {
             member,
             limits,
-            health: health::Health::default(),
+            health: health::GrpcHealthService::default(),
             metrics,
             runtime,
-            snapshots: Arc::new(Semaphore::new(snapshot::AT_ONCE_MAX)),
-            first_calls: OnceLock::new(),
+            snapshots: Arc::new(Semaphore::new(snapshot::CONCURRENT_SNAPSHOTS_MAX)),
+            cached_call_counter: OnceLock::new(),
         })
     }
 }
@@ -85,72 +85,72 @@ impl Api {
 struct IgnoresRequests;
 
 impl RequestStream for IgnoresRequests {
-    fn message(&mut self, _turn: &mut Turn, _message: Bytes, _credit: Credit) {}
-    fn finished(&mut self, _turn: &mut Turn) {}
-    fn room(&mut self) {}
-    fn closed(&mut self) {}
+    fn on_message(&mut self, _turn: &mut Turn, _message: Bytes, _credit: RequestPermit) {}
+    fn on_half_close(&mut self, _turn: &mut Turn) {}
+    fn on_send_capacity(&mut self) {}
+    fn on_close(&mut self) {}
 }
 
 /// The handle through which the transport reaches the services.
-pub struct Services(pub Arc<Api>);
+pub struct GrpcDispatcher(pub Arc<GrpcApi>);
 
 /// The metric label for unary calls.
 const UNARY: &str = "unary";
 
-impl Service for Services {
-    fn methods(&self) -> &[Method] {
+impl Service for GrpcDispatcher {
+    fn methods(&self) -> &[GrpcMethod] {
         METHODS
     }
 
-    fn unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
+    fn handle_unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
         let api = &self.0;
         let admitted = api
-            .admit(&call, UNARY)
-            .and_then(|()| api.admit_to_learner(RPCS[call.index], Some(&message)));
+            .check_call_preconditions(&call, UNARY)
+            .and_then(|()| api.check_allowed_on_learner(RPCS[call.index], Some(&message)));
         if let Err(refused) = admitted {
             return reply.send(Err(refused));
         }
-        if access::is_token_ahead(&api.member, &call) {
-            return access::after_catching_up(api, reply, |api, turn, reply| {
-                api.answer_unary(turn, call, message, reply);
+        if access::is_token_newer_than_applied(&api.member, &call) {
+            return access::resume_after_catching_up(api, reply, |api, turn, reply| {
+                api.dispatch_unary(turn, call, message, reply);
             });
         }
-        api.answer_unary(turn, call, message, reply);
+        api.dispatch_unary(turn, call, message, reply);
     }
 
     fn end_turn(&self, turn: &mut Turn) {
-        self.0.member.end_turn(turn);
+        self.0.member.submit_turn_commands(turn);
     }
 
-    fn stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
+    fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
         let api = &self.0;
         let admitted = api
-            .admit(&call, "stream")
-            .and_then(|()| api.admit_to_learner(RPCS[call.index], None));
+            .check_call_preconditions(&call, "stream")
+            .and_then(|()| api.check_allowed_on_learner(RPCS[call.index], None));
         if let Err(refused) = admitted {
             replies.finish(Err(refused));
             return Box::new(IgnoresRequests);
         }
-        if access::is_token_ahead(&api.member, &call) {
+        if access::is_token_newer_than_applied(&api.member, &call) {
             return Box::new(DeferredStream::start(api, call, replies));
         }
         api.open_stream(call, replies)
     }
 }
 
-impl Api {
-    fn answer_unary(
+impl GrpcApi {
+    fn dispatch_unary(
         self: &Arc<Self>,
         turn: &mut Turn,
         call: Call,
         message: Bytes,
         reply: ReplySink,
     ) {
-        if let Err(denied) = self.check_caller(&call) {
+        if let Err(denied) = self.check_method_permission(&call) {
             return reply.send(Err(denied));
         }
         let api = self;
-        let session = || recipes::Session::new(api, &call);
+        let session = || recipes::RecipeCallContext::new(api, &call);
         match RPCS[call.index] {
             Rpc::Range => kv::range(api, turn, call, message, reply),
             Rpc::Put => kv::put(api, turn, call, message, reply),
@@ -160,7 +160,7 @@ impl Api {
             Rpc::LeaseGrant => lease::grant(api, turn, call, message, reply),
             Rpc::LeaseRevoke => lease::revoke(api, turn, call, message, reply),
             Rpc::LeaseTimeToLive => lease::time_to_live(api, turn, call, message, reply),
-            Rpc::LeaseLeases => lease::leases(api, call, message, reply),
+            Rpc::LeaseLeases => lease::list_leases(api, call, message, reply),
             Rpc::MemberAdd => cluster::member_add(api, message, reply),
             Rpc::MemberRemove => cluster::member_remove(api, message, reply),
             Rpc::MemberUpdate => cluster::member_update(api, message, reply),
@@ -174,7 +174,7 @@ impl Api {
             Rpc::MoveLeader => maintenance::move_leader(api, message, reply),
             Rpc::Downgrade => maintenance::downgrade(api, turn, message, reply),
             Rpc::Authenticate => auth::authenticate(api, message, reply),
-            Rpc::Auth(rpc) => auth::manage(api, rpc, call, message, reply),
+            Rpc::Auth(rpc) => auth::handle_auth_management(api, rpc, call, message, reply),
             Rpc::Lock => recipes::lock(session(), message, reply),
             Rpc::Unlock => recipes::unlock(session(), message, reply),
             Rpc::Campaign => recipes::campaign(session(), message, reply),
@@ -198,7 +198,7 @@ impl Api {
     }
 
     fn open_stream(self: &Arc<Self>, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
-        if let Err(denied) = self.check_caller(&call) {
+        if let Err(denied) = self.check_method_permission(&call) {
             replies.finish(Err(denied));
             return Box::new(IgnoresRequests);
         }
@@ -208,8 +208,8 @@ impl Api {
             Rpc::Watch => Box::new(watch::WatchStream::new(api, call, replies)),
             Rpc::LeaseKeepAlive => Box::new(lease::KeepAliveStream::new(api, call, replies)),
             Rpc::Snapshot => Box::new(snapshot::SnapshotStream::new(api, replies)),
-            Rpc::Observe => Box::new(recipes::Observe::new(
-                recipes::Session::new(api, &call),
+            Rpc::Observe => Box::new(recipes::ObserveLeaderStream::new(
+                recipes::RecipeCallContext::new(api, &call),
                 replies,
             )),
             Rpc::HealthWatch => Box::new(api.health.watch(replies)),
@@ -222,38 +222,38 @@ impl Api {
     }
 
     /// The permission check that depends on the method alone.
-    fn check_caller(&self, call: &Call) -> Result<(), Status> {
-        let checked = match RPCS[call.index].callers() {
-            Callers::Anyone | Callers::ByRequest => return Ok(()),
-            Callers::Identified => {
+    fn check_method_permission(&self, call: &Call) -> Result<(), Status> {
+        let checked = match RPCS[call.index].allowed_callers() {
+            AllowedCallers::Anyone | AllowedCallers::ByRequest => return Ok(()),
+            AllowedCallers::Identified => {
                 access::authorize(&self.member, call, |it| it.check_identified())
             }
-            Callers::Root => access::authorize(&self.member, call, |it| it.check_root()),
+            AllowedCallers::Root => access::authorize(&self.member, call, |it| it.check_root()),
         };
-        checked.map(drop).map_err(status)
+        checked.map(drop).map_err(to_grpc_status)
     }
 
     /// Checks that apply to every call.
-    fn admit(&self, call: &Call, kind: &'static str) -> Result<(), Status> {
-        let version = match call.metadata.bytes("client-api-version") {
+    fn check_call_preconditions(&self, call: &Call, kind: &'static str) -> Result<(), Status> {
+        let version = match call.metadata.get_bytes("client-api-version") {
             None => "unknown",
-            Some(_) => call.metadata.text("client-api-version").ok_or_else(|| {
-                status(kvorum_member::apply::RequestError::InvalidClientApiVersion)
+            Some(_) => call.metadata.get_str("client-api-version").ok_or_else(|| {
+                to_grpc_status(kvorum_member::apply::RequestError::InvalidClientApiVersion)
             })?,
         };
         self.count_call(version, kind);
-        quarantine::admit(&self.member, call)?;
+        quarantine::reject_if_diverged(&self.member, call)?;
         if requires_leader(&call.metadata) && !self.member.has_leader() {
-            return Err(status(kvorum_member::apply::RequestError::NoLeader));
+            return Err(to_grpc_status(kvorum_member::apply::RequestError::NoLeader));
         }
         Ok(())
     }
 
     fn count_call(&self, version: &str, kind: &'static str) {
-        let look_up = || self.metrics.client_requests.with(&[version, kind]);
+        let look_up = || self.metrics.client_requests.with_labels(&[version, kind]);
         if kind == UNARY {
             let first = || (version.to_owned(), look_up());
-            let (first_version, counter) = self.first_calls.get_or_init(first);
+            let (first_version, counter) = self.cached_call_counter.get_or_init(first);
             if first_version == version {
                 return counter.increment();
             }
@@ -262,30 +262,30 @@ impl Api {
     }
 
     /// A learner serves only Status, Snapshot and serializable ranges.
-    fn admit_to_learner(&self, rpc: Rpc, message: Option<&Bytes>) -> Result<(), Status> {
+    fn check_allowed_on_learner(&self, rpc: Rpc, message: Option<&Bytes>) -> Result<(), Status> {
         if !self.member.is_learner() {
             return Ok(());
         }
         let allowed = match (rpc, message) {
             (Rpc::Status | Rpc::Snapshot, _) => true,
-            (Rpc::Range, Some(message)) => kv::is_serializable(message),
+            (Rpc::Range, Some(message)) => kv::is_serializable_range(message),
             _ => false,
         };
         if allowed {
             return Ok(());
         }
-        Err(status(
+        Err(to_grpc_status(
             kvorum_member::apply::RequestError::NotSupportedForLearner,
         ))
     }
 
     /// Computes the response in a task, which is canceled if the caller goes away.
-    fn answer_by_task(
+    fn respond_from_task(
         &self,
         reply: ReplySink,
-        response: impl Future<Output = Result<Body, Status>> + Send + 'static,
+        response: impl Future<Output = Result<ReplyBody, Status>> + Send + 'static,
     ) {
-        self.hand_over_by_task(reply, async move {
+        self.respond_from_task_unless_canceled(reply, async move {
             let body = response.await?;
             Ok(move || Ok(body))
         });
@@ -294,12 +294,12 @@ impl Api {
     /// Like `respond_from_task`, but the task yields a closure that builds the response. The closure runs
     /// only if the caller is still waiting. Otherwise it is dropped, which releases whatever it owns, such as
     /// a lock.
-    fn hand_over_by_task<H>(
+    fn respond_from_task_unless_canceled<H>(
         &self,
         reply: ReplySink,
         build_response: impl Future<Output = Result<H, Status>> + Send + 'static,
     ) where
-        H: FnOnce() -> Result<Body, Status> + Send + 'static,
+        H: FnOnce() -> Result<ReplyBody, Status> + Send + 'static,
     {
         let canceled = reply.closed();
         self.runtime.spawn(async move {
@@ -308,7 +308,7 @@ impl Api {
                 biased;
                 () = canceled => {}
                 result = build_response => match result {
-                    Ok(build_response) => reply.run(build_response),
+                    Ok(build_response) => reply.send_deferred(build_response),
                     Err(refused) => reply.send(Err(refused)),
                 },
             }
@@ -319,16 +319,16 @@ impl Api {
 /// Whether the caller wants the call to fail if the member has no leader.
 fn requires_leader(metadata: &Metadata) -> bool {
     metadata
-        .bytes("hasleader")
+        .get_bytes("hasleader")
         .is_some_and(|value| value == b"true")
 }
 
 /// Decodes a request, with the same error message as gRPC-Go.
 fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message).map_err(|error| malformed(&error))
+    M::decode(message).map_err(|error| decode_error_status(&error))
 }
 
-fn malformed(error: &prost::DecodeError) -> Status {
+fn decode_error_status(error: &prost::DecodeError) -> Status {
     Status::new(
         Code::Internal,
         format!("grpc: error unmarshalling request: {error}"),
@@ -336,7 +336,7 @@ fn malformed(error: &prost::DecodeError) -> Status {
 }
 
 /// Decodes the request, or replies with an error and returns.
-macro_rules! decode_or_answer {
+macro_rules! decode_or_reject {
     ($message:expr, $reply:expr) => {
         match $crate::v3::decode($message) {
             Ok(request) => request,
@@ -344,8 +344,8 @@ macro_rules! decode_or_answer {
         }
     };
 }
-use decode_or_answer;
+use decode_or_reject;
 
-fn body(message: &impl Message) -> Result<Body, Status> {
-    Ok(Body::from_message(message))
+fn ok_response(message: &impl Message) -> Result<ReplyBody, Status> {
+    Ok(ReplyBody::from_message(message))
 }

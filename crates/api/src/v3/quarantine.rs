@@ -1,6 +1,6 @@
 //! Restricts what a member serves after its state has diverged from the majority.
 
-use kvorum_runtime::Member;
+use kvorum_runtime::MemberHandle;
 use kvorum_transport::{Call, Code, Status};
 
 use super::methods::{METHODS, RPCS, Rpc};
@@ -13,7 +13,7 @@ const OPEN_SERVICES: [&str; 3] = [
 ];
 
 /// Refuses calls that would expose diverged data. `Unavailable` makes clients retry reads on another member.
-pub(super) fn admit(member: &Member, call: &Call) -> Result<(), Status> {
+pub(super) fn reject_if_diverged(member: &MemberHandle, call: &Call) -> Result<(), Status> {
     let is_open = || {
         let path = METHODS[call.index].path;
         RPCS[call.index] != Rpc::Snapshot && OPEN_SERVICES.iter().any(|it| path.starts_with(it))

@@ -16,19 +16,19 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use kvorum_member::apply::RequestError;
-use kvorum_member::backend::{Backend, BackendError, Encoding, Sizing};
+use kvorum_member::backend::{BackendEncoder, BackendError, BackendExport, BackendSizer};
 use kvorum_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use kvorum_storage::bolt::{Layout, WriteError};
+use kvorum_storage::bolt::{BoltWriteError, FileLayout};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::{info, warn};
 
-use super::{Api, decode, status};
+use super::{GrpcApi, decode, to_grpc_status};
 use kvorum_runtime::{YieldToWrites, lower_priority};
 use kvorum_transport::completion;
-use kvorum_transport::{Body, Code, Credit, RequestStream, Status, StreamSink, Turn};
+use kvorum_transport::{Code, ReplyBody, RequestPermit, RequestStream, Status, StreamSink, Turn};
 
 /// Payload size of each response except the last.
 ///
@@ -39,7 +39,7 @@ const CHUNK_BYTES: usize = 4 * BLOB_BYTES;
 /// Bytes encoded per step otherwise. Each chunk wakes the connection and the client once.
 const LARGE_CHUNK_BYTES: usize = 2 * CHUNK_BYTES;
 /// Chunks are hashed in batches to reduce thread wakeups. At most one batch is queued.
-const HASHED_TOGETHER_BYTES: usize = 4 * CHUNK_BYTES;
+const HASH_BATCH_BYTES: usize = 4 * CHUNK_BYTES;
 /// The field number of `blob` in [`SnapshotResponse`].
 const BLOB_FIELD: u32 = 3;
 /// Maximum size of a field's tag and length prefix.
@@ -52,67 +52,67 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 /// Time limit for the whole transfer, which pins data that has since been overwritten and compacted.
 const TRANSFER_MAX: Duration = Duration::from_secs(60 * 60);
 /// Used once the stream has stopped sending notifications.
-const SILENCE: Duration = Duration::from_millis(10);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Further requests are rejected.
-pub(super) const AT_ONCE_MAX: usize = 16;
+pub(super) const CONCURRENT_SNAPSHOTS_MAX: usize = 16;
 
 pub(super) struct SnapshotStream {
-    api: Arc<Api>,
+    api: Arc<GrpcApi>,
     replies: StreamSink,
     requested: bool,
     /// Signaled when the stream has capacity again or is closed. Buffers one signal.
-    bell: SyncSender<()>,
-    heard: Option<Receiver<()>>,
+    wake_sender: SyncSender<()>,
+    wake_receiver: Option<Receiver<()>>,
 }
 
 impl SnapshotStream {
-    pub(super) fn new(api: &Arc<Api>, replies: StreamSink) -> Self {
+    pub(super) fn new(api: &Arc<GrpcApi>, replies: StreamSink) -> Self {
         let (wake_sender, wake_receiver) = sync_channel(1);
         Self {
             api: Arc::clone(api),
             replies,
             requested: false,
-            bell: wake_sender,
-            heard: Some(wake_receiver),
+            wake_sender,
+            wake_receiver: Some(wake_receiver),
         }
     }
 
-    fn ring(&self) {
+    fn wake_encoder_thread(&self) {
         // If the channel is full, a wakeup is already pending.
-        let _ = self.bell.try_send(());
+        let _ = self.wake_sender.try_send(());
     }
 }
 
 impl RequestStream for SnapshotStream {
-    fn message(&mut self, _turn: &mut Turn, message: Bytes, _credit: Credit) {
+    fn on_message(&mut self, _turn: &mut Turn, message: Bytes, _credit: RequestPermit) {
         match decode::<SnapshotRequest>(message) {
             Ok(SnapshotRequest {}) => self.requested = true,
             Err(malformed) => self.replies.finish(Err(malformed)),
         }
     }
 
-    fn finished(&mut self, _turn: &mut Turn) {
+    fn on_half_close(&mut self, _turn: &mut Turn) {
         if !std::mem::take(&mut self.requested) {
             return;
         }
-        let Some(wake_receiver) = self.heard.take() else {
+        let Some(wake_receiver) = self.wake_receiver.take() else {
             return;
         };
         let Ok(permit) = Arc::clone(&self.api.snapshots).try_acquire_owned() else {
-            let refused = status(RequestError::TooManyRequests);
+            let refused = to_grpc_status(RequestError::TooManyRequests);
             return self.replies.finish(Err(refused));
         };
-        let reader = Reader {
+        let reader = SnapshotRecipient {
             replies: self.replies.clone(),
             wait: move |timeout: Duration| {
                 // The wakeup sender is dropped with the stream, slightly before the sink reports it as
                 // closed.
                 if wake_receiver.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected) {
-                    std::thread::sleep(timeout.min(SILENCE));
+                    std::thread::sleep(timeout.min(CLOSE_POLL_INTERVAL));
                 }
             },
             stall_max: STALL_MAX,
-            end: Instant::now() + TRANSFER_MAX,
+            deadline: Instant::now() + TRANSFER_MAX,
             throttle: YieldToWrites::new(&self.api.metrics),
         };
         let api = Arc::clone(&self.api);
@@ -120,55 +120,61 @@ impl RequestStream for SnapshotStream {
             .name("snapshot".to_owned())
             .spawn(move || {
                 lower_priority();
-                serve(&api, reader, permit);
+                capture_and_send_snapshot(&api, reader, permit);
             });
         if let Err(error) = started {
-            self.replies.finish(Err(no_thread(&error)));
+            self.replies.finish(Err(thread_spawn_error(&error)));
         }
     }
 
-    fn room(&mut self) {
-        self.ring();
+    fn on_send_capacity(&mut self) {
+        self.wake_encoder_thread();
     }
 
-    fn closed(&mut self) {
-        self.ring();
+    fn on_close(&mut self) {
+        self.wake_encoder_thread();
     }
 }
 
 #[derive(Debug)]
-enum Halt {
-    Gone,
+enum SnapshotSendError {
+    ClientDisconnected,
     /// The status is sent to the client.
     Failed(Status),
 }
 
-impl From<BackendError> for Halt {
+impl From<BackendError> for SnapshotSendError {
     fn from(error: BackendError) -> Self {
         match error {
             BackendError::Write(error) => error.into(),
-            BackendError::Damaged(damage) => Self::Failed(status(damage.into())),
+            BackendError::Damaged(damage) => Self::Failed(to_grpc_status(damage.into())),
         }
     }
 }
 
-impl From<WriteError> for Halt {
-    fn from(error: WriteError) -> Self {
+impl From<BoltWriteError> for SnapshotSendError {
+    fn from(error: BoltWriteError) -> Self {
         let text = format!("etcdserver: the state does not fit into a database file: {error}");
         Self::Failed(Status::new(Code::Internal, text))
     }
 }
 
-fn serve(api: &Api, mut reader: Reader<impl FnMut(Duration)>, permit: OwnedSemaphorePermit) {
+fn capture_and_send_snapshot(
+    api: &GrpcApi,
+    mut reader: SnapshotRecipient<impl FnMut(Duration)>,
+    permit: OwnedSemaphorePermit,
+) {
     let started = Instant::now();
     let (sender, receiver) = mpsc::channel();
-    api.member.inspect(move |core, _| {
+    api.member.inspect_core(move |core, _| {
         // The receiver may already be gone.
-        let _ = sender.send(Backend::new(core.apply()));
+        let _ = sender.send(BackendExport::new(core.applied_state()));
     });
     let sent = match receiver.recv() {
-        Ok(backend) => send(&backend.written_for_cluster(), &mut reader),
-        Err(_) => Err(Halt::Failed(status(RequestError::Stopped))),
+        Ok(backend) => send_database_and_hash(&backend.with_cluster_format_version(), &mut reader),
+        Err(_) => Err(SnapshotSendError::Failed(to_grpc_status(
+            RequestError::Stopped,
+        ))),
     };
     // Release before finishing the stream, so that the client can call again immediately.
     drop(permit);
@@ -179,10 +185,10 @@ fn serve(api: &Api, mut reader: Reader<impl FnMut(Duration)>, permit: OwnedSemap
             info!(total_bytes, took = %format_args!("{took:?}"), "successfully sent database snapshot to client");
             reader.replies.finish(Ok(()));
         }
-        Err(Halt::Gone) => {
+        Err(SnapshotSendError::ClientDisconnected) => {
             info!(took = %format_args!("{took:?}"), "the client disconnected before receiving the whole snapshot");
         }
-        Err(Halt::Failed(failure)) => {
+        Err(SnapshotSendError::Failed(failure)) => {
             warn!(took = %format_args!("{took:?}"), error = failure.message(), "failed to send database snapshot to client");
             reader.replies.finish(Err(failure));
         }
@@ -190,9 +196,12 @@ fn serve(api: &Api, mut reader: Reader<impl FnMut(Duration)>, permit: OwnedSemap
 }
 
 /// Returns the file's size in bytes.
-fn send(backend: &Backend, reader: &mut Reader<impl FnMut(Duration)>) -> Result<u64, Halt> {
-    let layout = measure(backend, reader)?;
-    let (total_bytes, version) = (layout.file_bytes(), backend.version());
+fn send_database_and_hash(
+    backend: &BackendExport,
+    reader: &mut SnapshotRecipient<impl FnMut(Duration)>,
+) -> Result<u64, SnapshotSendError> {
+    let layout = compute_file_layout(backend, reader)?;
+    let (total_bytes, version) = (layout.file_bytes(), backend.storage_version());
     info!(
         total_bytes,
         storage_version = version,
@@ -200,27 +209,27 @@ fn send(backend: &Backend, reader: &mut Reader<impl FnMut(Duration)>) -> Result<
         "sending database snapshot to client"
     );
     let mut remaining_bytes = total_bytes;
-    let mut hash = Hashing::start()?;
-    let buffers = Arc::new(Buffers::default());
-    let mut encoding = Encoding::new(backend, layout)?;
+    let mut hash = BackgroundHasher::start()?;
+    let buffers = Arc::new(ChunkBufferPool::default());
+    let mut encoding = BackendEncoder::new(backend, layout)?;
     let mut chunk_bytes = CHUNK_BYTES;
     loop {
-        reader.room()?;
-        let Some(chunk) = encoding.blob_for(chunk_bytes, buffers.take())? else {
+        reader.wait_for_capacity()?;
+        let Some(chunk) = encoding.next_chunk_with_buffer(chunk_bytes, buffers.take())? else {
             break;
         };
-        let mut chunk = buffers.lend(chunk);
+        let mut chunk = buffers.wrap_as_pooled_bytes(chunk);
         hash.update(&chunk);
-        completion::together(|| {
+        completion::with_deferred_wakeups(|| {
             while !chunk.is_empty() {
                 let blob = chunk.split_to(chunk.len().min(BLOB_BYTES));
                 remaining_bytes -= blob.len() as u64;
                 reader
                     .replies
-                    .send(message(remaining_bytes, &version, blob));
+                    .send(encode_snapshot_response(remaining_bytes, &version, blob));
             }
         });
-        let is_writing = reader.throttle.rest();
+        let is_writing = reader.throttle.sleep_if_writes_active();
         chunk_bytes = if is_writing {
             CHUNK_BYTES
         } else {
@@ -228,12 +237,14 @@ fn send(backend: &Backend, reader: &mut Reader<impl FnMut(Duration)>) -> Result<
         };
     }
     let trailer = Bytes::copy_from_slice(&hash.finish()?);
-    reader.replies.send(message(0, &version, trailer));
+    reader
+        .replies
+        .send(encode_snapshot_response(0, &version, trailer));
     Ok(total_bytes)
 }
 
 /// Encodes a [`SnapshotResponse`] with the blob last, so that it is sent without copying.
-fn message(remaining_bytes: u64, version: &str, blob: Bytes) -> Body {
+fn encode_snapshot_response(remaining_bytes: u64, version: &str, blob: Bytes) -> ReplyBody {
     let front = SnapshotResponse {
         header: None,
         remaining_bytes,
@@ -245,14 +256,14 @@ fn message(remaining_bytes: u64, version: &str, blob: Bytes) -> Body {
         encode_key(BLOB_FIELD, WireType::LengthDelimited, buffer);
         encode_varint(blob.len() as u64, buffer);
     };
-    Body::encode_before(front.encoded_len() + FIELD_HEAD_BYTES, write, blob.clone())
+    ReplyBody::encode_with_tail(front.encoded_len() + FIELD_HEAD_BYTES, write, blob.clone())
 }
 
 /// Reusing buffers avoids the page faults of a fresh allocation per chunk.
 #[derive(Default)]
-struct Buffers(Mutex<Vec<Vec<u8>>>);
+struct ChunkBufferPool(Mutex<Vec<Vec<u8>>>);
 
-impl Buffers {
+impl ChunkBufferPool {
     fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
         // Nothing that can panic runs under this lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -263,41 +274,41 @@ impl Buffers {
     }
 
     /// The buffer returns to the pool once it has been sent and hashed.
-    fn lend(self: &Arc<Self>, bytes: Vec<u8>) -> Bytes {
+    fn wrap_as_pooled_bytes(self: &Arc<Self>, bytes: Vec<u8>) -> Bytes {
         let pool = Arc::clone(self);
-        Bytes::from_owner(Lent { bytes, home: pool })
+        Bytes::from_owner(PooledChunkBuffer { bytes, pool })
     }
 }
 
-struct Lent {
+struct PooledChunkBuffer {
     bytes: Vec<u8>,
-    home: Arc<Buffers>,
+    pool: Arc<ChunkBufferPool>,
 }
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for PooledChunkBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledChunkBuffer {
     fn drop(&mut self) {
-        self.home.lock().push(std::mem::take(&mut self.bytes));
+        self.pool.lock().push(std::mem::take(&mut self.bytes));
     }
 }
 
 /// Hashes the file on a second thread, because hashing costs as much as everything else combined.
-struct Hashing {
+struct BackgroundHasher {
     /// Not yet sent to the thread.
     chunks: Vec<Bytes>,
-    give: SyncSender<Vec<Bytes>>,
-    thread: JoinHandle<Digest>,
+    sender: SyncSender<Vec<Bytes>>,
+    thread: JoinHandle<Sha256Digest>,
 }
 
-type Digest = [u8; 32];
+type Sha256Digest = [u8; 32];
 
-impl Hashing {
-    fn start() -> Result<Self, Halt> {
+impl BackgroundHasher {
+    fn start() -> Result<Self, SnapshotSendError> {
         let (sender, batches) = sync_channel::<Vec<Bytes>>(1);
         let thread = std::thread::Builder::new().name("snapshot-hash".to_owned());
         let thread = thread.spawn(move || {
@@ -310,95 +321,101 @@ impl Hashing {
         });
         Ok(Self {
             chunks: Vec::new(),
-            give: sender,
-            thread: thread.map_err(|error| Halt::Failed(no_thread(&error)))?,
+            sender,
+            thread: thread
+                .map_err(|error| SnapshotSendError::Failed(thread_spawn_error(&error)))?,
         })
     }
 
     /// Blocks while the thread is too far behind.
     fn update(&mut self, chunk: &Bytes) {
         self.chunks.push(chunk.clone());
-        if self.chunks.iter().map(Bytes::len).sum::<usize>() >= HASHED_TOGETHER_BYTES {
-            self.give();
+        if self.chunks.iter().map(Bytes::len).sum::<usize>() >= HASH_BATCH_BYTES {
+            self.flush_batch();
         }
     }
 
-    fn give(&mut self) {
+    fn flush_batch(&mut self) {
         // Fails only if the thread panicked, which ends the process.
-        let _ = self.give.send(std::mem::take(&mut self.chunks));
+        let _ = self.sender.send(std::mem::take(&mut self.chunks));
     }
 
-    fn finish(mut self) -> Result<Digest, Halt> {
-        self.give();
-        drop(self.give);
+    fn finish(mut self) -> Result<Sha256Digest, SnapshotSendError> {
+        self.flush_batch();
+        drop(self.sender);
         let lost = || {
             Status::new(
                 Code::Internal,
                 "etcdserver: failed to compute the snapshot hash".to_owned(),
             )
         };
-        self.thread.join().map_err(|_| Halt::Failed(lost()))
+        self.thread
+            .join()
+            .map_err(|_| SnapshotSendError::Failed(lost()))
     }
 }
 
-fn no_thread(error: &io::Error) -> Status {
+fn thread_spawn_error(error: &io::Error) -> Status {
     let text = format!("etcdserver: cannot start a thread for the snapshot: {error}");
     Status::new(Code::Unavailable, text)
 }
 
-fn measure(backend: &Backend, reader: &mut Reader<impl FnMut(Duration)>) -> Result<Layout, Halt> {
-    let mut sizing = Sizing::new(backend);
+fn compute_file_layout(
+    backend: &BackendExport,
+    reader: &mut SnapshotRecipient<impl FnMut(Duration)>,
+) -> Result<FileLayout, SnapshotSendError> {
+    let mut sizing = BackendSizer::new(backend);
     while sizing.step(SIZED_ITEMS_MAX)? {
         if reader.replies.is_closed() {
-            return Err(Halt::Gone);
+            return Err(SnapshotSendError::ClientDisconnected);
         }
-        reader.throttle.rest();
+        reader.throttle.sleep_if_writes_active();
     }
     Ok(sizing.finish()?)
 }
 
 /// The client's stream and its time limits.
-struct Reader<W> {
+struct SnapshotRecipient<W> {
     replies: StreamSink,
     /// Blocks until there may be capacity or the timeout expires. Earlier wakeups are not lost.
     wait: W,
     stall_max: Duration,
-    end: Instant,
+    deadline: Instant,
     throttle: YieldToWrites,
 }
 
-impl<W: FnMut(Duration)> Reader<W> {
-    fn room(&mut self) -> Result<(), Halt> {
+impl<W: FnMut(Duration)> SnapshotRecipient<W> {
+    fn wait_for_capacity(&mut self) -> Result<(), SnapshotSendError> {
         let stall_deadline = Instant::now() + self.stall_max;
         loop {
             if self.replies.is_closed() {
-                return Err(Halt::Gone);
+                return Err(SnapshotSendError::ClientDisconnected);
             }
             let now = Instant::now();
-            if now >= self.end {
-                return Err(too_slow("the whole snapshot", TRANSFER_MAX));
+            if now >= self.deadline {
+                return Err(slow_client_error("the whole snapshot", TRANSFER_MAX));
             }
-            if !self.replies.room().is_empty() {
+            if !self.replies.capacity().is_exhausted() {
                 return Ok(());
             }
             if now >= stall_deadline {
-                return Err(too_slow("the pending data", self.stall_max));
+                return Err(slow_client_error("the pending data", self.stall_max));
             }
-            (self.wait)(stall_deadline.min(self.end) - now);
+            (self.wait)(stall_deadline.min(self.deadline) - now);
         }
     }
 }
 
-fn too_slow(what: &str, limit: Duration) -> Halt {
+fn slow_client_error(what: &str, limit: Duration) -> SnapshotSendError {
     let seconds = limit.as_secs();
     let text =
         format!("etcdserver: snapshot aborted: the client did not read {what} in {seconds} s");
-    Halt::Failed(Status::new(Code::Unavailable, text))
+    SnapshotSendError::Failed(Status::new(Code::Unavailable, text))
 }
 
 #[cfg(test)]
 mod tests {
-    use kvorum_member::apply::{Apply, Input, Local};
+    use kvorum_member::apply::{Apply, ApplyInput, LocalIdentity};
     use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
     use kvorum_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
     use kvorum_proto::ids::{MemberId, RequestId};
@@ -406,25 +423,29 @@ mod tests {
 
     use super::*;
     use kvorum_metrics::Metrics;
-    use kvorum_transport::{STREAM_QUEUED_BYTES_MAX, StreamOutput};
+    use kvorum_transport::{STREAM_QUEUED_BYTES_MAX, StreamReplyReceiver};
 
     const VALUE_BYTES: usize = 100_000;
     const VALUES: usize = 50;
 
-    fn reader<W: FnMut(Duration)>(replies: StreamSink, stall_max: Duration, wait: W) -> Reader<W> {
-        Reader {
+    fn test_recipient<W: FnMut(Duration)>(
+        replies: StreamSink,
+        stall_max: Duration,
+        wait: W,
+    ) -> SnapshotRecipient<W> {
+        SnapshotRecipient {
             replies,
             wait,
             stall_max,
-            end: Instant::now() + TRANSFER_MAX,
+            deadline: Instant::now() + TRANSFER_MAX,
             throttle: YieldToWrites::new(&Arc::new(Metrics::new(false))),
         }
     }
 
-    fn nobody_reads(_: Duration) {}
+    fn wait_without_reading(_: Duration) {}
 
-    fn backend() -> Backend {
-        let mut apply = Apply::new(Local {
+    fn populated_backend() -> BackendExport {
+        let mut apply = Apply::new(LocalIdentity {
             member: MemberId(1),
             first_request: RequestId(1),
         });
@@ -444,13 +465,15 @@ mod tests {
             data: Some(data.clone()),
             ..raftpb::Entry::default()
         };
-        apply.input(Input::Committed((1..=VALUES as u64).map(entry).collect()));
-        Backend::new(&apply)
+        apply.input(ApplyInput::Committed(
+            (1..=VALUES as u64).map(entry).collect(),
+        ));
+        BackendExport::new(&apply)
     }
 
-    fn drain(output: &StreamOutput) -> usize {
+    fn drain_and_count_blob_bytes(output: &StreamReplyReceiver) -> usize {
         let mut bytes = 0;
-        while let Some(Ok(message)) = output.take() {
+        while let Some(Ok(message)) = output.try_recv() {
             let message = SnapshotResponse::decode(message).expect("valid response");
             bytes += message.blob.len();
         }
@@ -458,53 +481,60 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_made_than_the_stream_has_room_for() {
-        let (replies, output) = StreamSink::detached();
+    fn snapshot_encoding_respects_stream_backpressure() {
+        let (replies, output) = StreamSink::channel();
         let (mut read, mut waits) = (0, 0);
-        let mut reader = reader(replies, STALL_MAX, |_| {
-            let taken = drain(&output);
+        let mut reader = test_recipient(replies, STALL_MAX, |_| {
+            let taken = drain_and_count_blob_bytes(&output);
             assert!(taken <= STREAM_QUEUED_BYTES_MAX + LARGE_CHUNK_BYTES);
             read += taken;
             waits += 1;
         });
-        let length = send(&backend(), &mut reader).expect("send snapshot") as usize;
+        let length = send_database_and_hash(&populated_backend(), &mut reader)
+            .expect("send snapshot") as usize;
         drop(reader);
-        read += drain(&output);
+        read += drain_and_count_blob_bytes(&output);
         assert!(length > VALUES * VALUE_BYTES);
         assert_eq!(read, length + Sha256::output_size());
         assert!(waits >= VALUES * VALUE_BYTES / (STREAM_QUEUED_BYTES_MAX + LARGE_CHUNK_BYTES));
     }
 
     #[test]
-    fn a_reader_that_does_not_read_is_given_up() {
-        let (replies, output) = StreamSink::detached();
-        let mut reader = reader(replies, Duration::ZERO, nobody_reads);
-        let Err(Halt::Failed(failure)) = send(&backend(), &mut reader) else {
+    fn stalled_client_aborts_snapshot() {
+        let (replies, output) = StreamSink::channel();
+        let mut reader = test_recipient(replies, Duration::ZERO, wait_without_reading);
+        let Err(SnapshotSendError::Failed(failure)) =
+            send_database_and_hash(&populated_backend(), &mut reader)
+        else {
             panic!("snapshot was not aborted");
         };
         assert_eq!(failure.code(), Code::Unavailable);
         let text = "etcdserver: snapshot aborted: the client did not read the pending data in 0 s";
         assert_eq!(failure.message(), text);
-        assert!(drain(&output) >= STREAM_QUEUED_BYTES_MAX - 2 * LARGE_CHUNK_BYTES);
+        assert!(
+            drain_and_count_blob_bytes(&output) >= STREAM_QUEUED_BYTES_MAX - 2 * LARGE_CHUNK_BYTES
+        );
     }
 
     #[test]
-    fn a_reader_that_takes_too_long_for_all_of_it_is_given_up() {
-        let (replies, _output) = StreamSink::detached();
-        let mut reader = reader(replies, STALL_MAX, nobody_reads);
-        reader.end = Instant::now();
-        let result = send(&backend(), &mut reader);
-        let too_slow =
-            matches!(&result, Err(Halt::Failed(failure)) if failure.code() == Code::Unavailable);
+    fn snapshot_is_aborted_after_overall_deadline() {
+        let (replies, _output) = StreamSink::channel();
+        let mut reader = test_recipient(replies, STALL_MAX, wait_without_reading);
+        reader.deadline = Instant::now();
+        let result = send_database_and_hash(&populated_backend(), &mut reader);
+        let too_slow = matches!(&result, Err(SnapshotSendError::Failed(failure)) if failure.code() == Code::Unavailable);
         assert!(too_slow, "{result:?}");
     }
 
     #[test]
-    fn a_caller_that_went_away_ends_it() {
-        let (replies, output) = StreamSink::detached();
-        let mut reader = reader(replies, STALL_MAX, nobody_reads);
+    fn client_disconnect_aborts_snapshot() {
+        let (replies, output) = StreamSink::channel();
+        let mut reader = test_recipient(replies, STALL_MAX, wait_without_reading);
         output.close();
-        let result = send(&backend(), &mut reader);
-        assert!(matches!(result, Err(Halt::Gone)), "{result:?}");
+        let result = send_database_and_hash(&populated_backend(), &mut reader);
+        assert!(
+            matches!(result, Err(SnapshotSendError::ClientDisconnected)),
+            "{result:?}"
+        );
     }
 }

@@ -3,31 +3,31 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_mvcc::watch::{Input, StreamId};
+use kvorum_mvcc::watch::{StreamId, WatchHubInput};
 use kvorum_proto::etcdserverpb::WatchRequest;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 
-use super::{Api, access, decode, requires_leader, reserved};
-use kvorum_runtime::Target;
-use kvorum_transport::{Call, Credit, RequestStream, Status, StreamSink, Turn};
+use super::{GrpcApi, access, decode, requires_leader, reserved};
+use kvorum_runtime::WatchDestination;
+use kvorum_transport::{Call, RequestPermit, RequestStream, Status, StreamSink, Turn};
 
 /// If the client half-closes the stream, its watchers keep running until the call ends.
 pub(super) struct WatchStream {
-    api: Arc<Api>,
+    api: Arc<GrpcApi>,
     call: Call,
     replies: StreamSink,
     stream: StreamId,
 }
 
 impl WatchStream {
-    pub(super) fn new(api: &Arc<Api>, call: Call, replies: StreamSink) -> Self {
-        let target = Target::Client(replies.clone());
-        let stream = api
-            .member
-            .watch()
-            .open(target, requires_leader(&call.metadata), || {
-                api.member.view()
-            });
+    pub(super) fn new(api: &Arc<GrpcApi>, call: Call, replies: StreamSink) -> Self {
+        let target = WatchDestination::Client(replies.clone());
+        let stream =
+            api.member
+                .watch_handle()
+                .open_stream(target, requires_leader(&call.metadata), || {
+                    api.member.keys_view()
+                });
         Self {
             api: Arc::clone(api),
             call,
@@ -38,7 +38,7 @@ impl WatchStream {
 }
 
 impl RequestStream for WatchStream {
-    fn message(&mut self, _turn: &mut Turn, message: Bytes, credit: Credit) {
+    fn on_message(&mut self, _turn: &mut Turn, message: Bytes, credit: RequestPermit) {
         let request: Result<WatchRequest, Status> = decode(message);
         let union = match request {
             Ok(request) => request.request_union,
@@ -49,30 +49,40 @@ impl RequestStream for WatchStream {
             Some(RequestUnion::CreateRequest(mut request)) => {
                 let member = &self.api.member;
                 let user = access::authorize(member, &self.call, |_| {
-                    reserved::confine_watch(&mut request).map(drop)
+                    reserved::exclude_from_watch(&mut request).map(drop)
                 });
-                return member
-                    .watch()
-                    .create(stream, request, member.view(), user, Some(credit));
+                return member.watch_handle().create_watcher(
+                    stream,
+                    request,
+                    member.keys_view(),
+                    user,
+                    Some(credit),
+                );
             }
-            Some(RequestUnion::CancelRequest(request)) => Input::Cancel {
+            Some(RequestUnion::CancelRequest(request)) => WatchHubInput::Cancel {
                 stream,
                 watch_id: request.watch_id,
             },
-            Some(RequestUnion::ProgressRequest(_)) => Input::Progress { stream },
+            Some(RequestUnion::ProgressRequest(_)) => WatchHubInput::Progress { stream },
             // Like etcd, ignore request types added by newer clients.
             None => return,
         };
-        self.api.member.watch().input(input, Some(credit));
+        self.api
+            .member
+            .watch_handle()
+            .send_hub_input(input, Some(credit));
     }
 
-    fn finished(&mut self, _turn: &mut Turn) {}
+    fn on_half_close(&mut self, _turn: &mut Turn) {}
 
-    fn room(&mut self) {
-        self.api.member.watch().room(self.stream);
+    fn on_send_capacity(&mut self) {
+        self.api
+            .member
+            .watch_handle()
+            .notify_capacity_freed(self.stream);
     }
 
-    fn closed(&mut self) {
-        self.api.member.watch().close(self.stream);
+    fn on_close(&mut self) {
+        self.api.member.watch_handle().close_stream(self.stream);
     }
 }

@@ -41,7 +41,7 @@ impl KeyFiles {
 }
 
 /// A key that verifies tokens, and signs them unless it is only a public key.
-pub(super) enum Key {
+pub(super) enum JwtKey {
     Secret(Box<hmac::Key>),
     Pair(ParsedPublicKey, Option<Box<PrivateKey>>),
 }
@@ -54,13 +54,13 @@ pub(super) enum PrivateKey {
 
 /// An asymmetric signing method.
 #[derive(Clone, Copy)]
-enum Method {
+enum AsymmetricSigningMethod {
     Rsa(&'static dyn RsaEncoding, &'static RsaParameters),
     Ecdsa(&'static EcdsaSigningAlgorithm),
     Ed25519,
 }
 
-impl Key {
+impl JwtKey {
     pub(super) fn parse(name: &str, files: &KeyFiles) -> Result<Self, AuthConfigError> {
         use algorithms as a;
         let secret = |algorithm| match &files.private[..] {
@@ -71,16 +71,28 @@ impl Key {
             "HS256" => return secret(hmac::HMAC_SHA256),
             "HS384" => return secret(hmac::HMAC_SHA384),
             "HS512" => return secret(hmac::HMAC_SHA512),
-            "RS256" => Method::Rsa(&a::RSA_PKCS1_SHA256, &a::RSA_PKCS1_2048_8192_SHA256),
-            "RS384" => Method::Rsa(&a::RSA_PKCS1_SHA384, &a::RSA_PKCS1_2048_8192_SHA384),
-            "RS512" => Method::Rsa(&a::RSA_PKCS1_SHA512, &a::RSA_PKCS1_2048_8192_SHA512),
-            "PS256" => Method::Rsa(&a::RSA_PSS_SHA256, &a::RSA_PSS_2048_8192_SHA256),
-            "PS384" => Method::Rsa(&a::RSA_PSS_SHA384, &a::RSA_PSS_2048_8192_SHA384),
-            "PS512" => Method::Rsa(&a::RSA_PSS_SHA512, &a::RSA_PSS_2048_8192_SHA512),
-            "ES256" => Method::Ecdsa(&a::ECDSA_P256_SHA256_FIXED_SIGNING),
-            "ES384" => Method::Ecdsa(&a::ECDSA_P384_SHA384_FIXED_SIGNING),
-            "ES512" => Method::Ecdsa(&a::ECDSA_P521_SHA512_FIXED_SIGNING),
-            "EdDSA" => Method::Ed25519,
+            "RS256" => {
+                AsymmetricSigningMethod::Rsa(&a::RSA_PKCS1_SHA256, &a::RSA_PKCS1_2048_8192_SHA256)
+            }
+            "RS384" => {
+                AsymmetricSigningMethod::Rsa(&a::RSA_PKCS1_SHA384, &a::RSA_PKCS1_2048_8192_SHA384)
+            }
+            "RS512" => {
+                AsymmetricSigningMethod::Rsa(&a::RSA_PKCS1_SHA512, &a::RSA_PKCS1_2048_8192_SHA512)
+            }
+            "PS256" => {
+                AsymmetricSigningMethod::Rsa(&a::RSA_PSS_SHA256, &a::RSA_PSS_2048_8192_SHA256)
+            }
+            "PS384" => {
+                AsymmetricSigningMethod::Rsa(&a::RSA_PSS_SHA384, &a::RSA_PSS_2048_8192_SHA384)
+            }
+            "PS512" => {
+                AsymmetricSigningMethod::Rsa(&a::RSA_PSS_SHA512, &a::RSA_PSS_2048_8192_SHA512)
+            }
+            "ES256" => AsymmetricSigningMethod::Ecdsa(&a::ECDSA_P256_SHA256_FIXED_SIGNING),
+            "ES384" => AsymmetricSigningMethod::Ecdsa(&a::ECDSA_P384_SHA384_FIXED_SIGNING),
+            "ES512" => AsymmetricSigningMethod::Ecdsa(&a::ECDSA_P521_SHA512_FIXED_SIGNING),
+            "EdDSA" => AsymmetricSigningMethod::Ed25519,
             "none" => return Err(AuthConfigError::Unsigned),
             _ => {
                 return Err(AuthConfigError::Invalid(format!(
@@ -91,11 +103,15 @@ impl Key {
         Self::parse_pair(name, method, files)
     }
 
-    fn parse_pair(name: &str, method: Method, files: &KeyFiles) -> Result<Self, AuthConfigError> {
+    fn parse_pair(
+        name: &str,
+        method: AsymmetricSigningMethod,
+        files: &KeyFiles,
+    ) -> Result<Self, AuthConfigError> {
         let unusable = |option: &str| {
             let size = match method {
-                Method::Rsa(..) => " with 2048 to 8192 bits",
-                Method::Ecdsa(_) | Method::Ed25519 => "",
+                AsymmetricSigningMethod::Rsa(..) => " with 2048 to 8192 bits",
+                AsymmetricSigningMethod::Ecdsa(_) | AsymmetricSigningMethod::Ed25519 => "",
             };
             AuthConfigError::Invalid(format!(
                 "{option} is not an unencrypted PEM key for {name}{size}"
@@ -111,9 +127,9 @@ impl Key {
             (pem, _) => public_key_der(pem).ok_or_else(|| unusable("pub-key"))?,
         };
         let algorithm: &'static dyn VerificationAlgorithm = match method {
-            Method::Rsa(_, parameters) => parameters,
-            Method::Ecdsa(signing) => &**signing,
-            Method::Ed25519 => &algorithms::ED25519,
+            AsymmetricSigningMethod::Rsa(_, parameters) => parameters,
+            AsymmetricSigningMethod::Ecdsa(signing) => &**signing,
+            AsymmetricSigningMethod::Ed25519 => &algorithms::ED25519,
         };
         let public = ParsedPublicKey::new(algorithm, public).map_err(|_| unusable("pub-key"))?;
         let key = Self::Pair(public, private.map(Box::new));
@@ -142,18 +158,20 @@ impl Key {
 }
 
 impl PrivateKey {
-    fn parse(method: Method, pem: &[u8]) -> Option<Self> {
+    fn parse(method: AsymmetricSigningMethod, pem: &[u8]) -> Option<Self> {
         let der = PrivateKeyDer::from_pem_slice(pem).ok()?;
         let der = der.secret_der();
         Some(match method {
-            Method::Rsa(padding, _) => {
+            AsymmetricSigningMethod::Rsa(padding, _) => {
                 let pair = RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der));
                 Self::Rsa(pair.ok()?, padding)
             }
-            Method::Ecdsa(curve) => {
+            AsymmetricSigningMethod::Ecdsa(curve) => {
                 Self::Ecdsa(EcdsaKeyPair::from_private_key_der(curve, der).ok()?)
             }
-            Method::Ed25519 => Self::Ed25519(Ed25519KeyPair::from_pkcs8(der).ok()?),
+            AsymmetricSigningMethod::Ed25519 => {
+                Self::Ed25519(Ed25519KeyPair::from_pkcs8(der).ok()?)
+            }
         })
     }
 

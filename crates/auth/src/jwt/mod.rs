@@ -23,7 +23,7 @@ use tracing::{info, warn};
 
 use crate::options::{AuthConfigError, JwtOptions};
 use crate::user::CallUser;
-use key::{Key, KeyFiles};
+use key::{JwtKey, KeyFiles};
 
 /// Verified tokens that are remembered. A full cache is emptied.
 const CACHED_TOKENS_MAX: usize = 32_768;
@@ -34,21 +34,21 @@ const CACHE_SECONDS: f64 = 5.0;
 /// Signs and verifies JWTs.
 pub struct JwtTokens {
     options: JwtOptions,
-    keys: Mutex<Keys>,
+    keys: Mutex<JwtKeyRing>,
     /// The user of each token and until when it needs no new check. A signature check costs as much as ten puts.
     verified: RwLock<HashMap<Vec<u8>, (CallUser, f64)>>,
 }
 
-struct Keys {
+struct JwtKeyRing {
     /// The outcome of the last read, so that each change is handled and logged once.
     files: Result<KeyFiles, AuthConfigError>,
-    current: Arc<Key>,
+    current: Arc<JwtKey>,
     /// Replaced keys, each with the Unix time until which it verifies.
-    retired: Vec<(Arc<Key>, f64)>,
+    retired: Vec<(Arc<JwtKey>, f64)>,
 }
 
 #[derive(Deserialize)]
-struct Header {
+struct JwtHeader {
     alg: String,
 }
 
@@ -63,8 +63,8 @@ struct Claims {
 impl JwtTokens {
     pub(crate) fn open(options: JwtOptions) -> Result<Self, AuthConfigError> {
         let files = KeyFiles::read(&options)?;
-        let keys = Keys {
-            current: Arc::new(Key::parse(&options.method, &files)?),
+        let keys = JwtKeyRing {
+            current: Arc::new(JwtKey::parse(&options.method, &files)?),
             files: Ok(files),
             retired: Vec::new(),
         };
@@ -98,14 +98,14 @@ impl JwtTokens {
     }
 
     /// Returns the user of a valid token.
-    pub(crate) fn user(&self, token: &[u8], now: SystemTime) -> Option<CallUser> {
+    pub(crate) fn verify_token(&self, token: &[u8], now: SystemTime) -> Option<CallUser> {
         let seconds = unix_seconds(now);
         let cache = self.verified.read().unwrap_or_else(PoisonError::into_inner);
         if let Some((user, _)) = cache.get(token).filter(|(_, until)| seconds < *until) {
             return Some(user.clone());
         }
         drop(cache);
-        let claims = self.signed_claims(str::from_utf8(token).ok()?, now)?;
+        let claims = self.verify_signature_and_decode_claims(str::from_utf8(token).ok()?, now)?;
         let expiry = claims.exp.unwrap_or(f64::INFINITY);
         if !(claims.nbf.unwrap_or(0.0)..expiry).contains(&seconds) {
             return None;
@@ -126,14 +126,14 @@ impl JwtTokens {
     }
 
     /// Switches to the keys in the files if they have changed and can be used.
-    pub(crate) fn reload(&self, now: SystemTime) {
+    pub(crate) fn reload_keys(&self, now: SystemTime) {
         let mut keys = self.lock_keys();
         let files = KeyFiles::read(&self.options);
         if files == keys.files {
             return;
         }
         keys.files = files.clone();
-        match files.and_then(|files| Key::parse(&self.options.method, &files)) {
+        match files.and_then(|files| JwtKey::parse(&self.options.method, &files)) {
             Ok(key) => {
                 let old = std::mem::replace(&mut keys.current, Arc::new(key));
                 keys.retired
@@ -144,10 +144,10 @@ impl JwtTokens {
         }
     }
 
-    fn signed_claims(&self, token: &str, now: SystemTime) -> Option<Claims> {
+    fn verify_signature_and_decode_claims(&self, token: &str, now: SystemTime) -> Option<Claims> {
         let (message, signature) = token.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
-        if decode::<Header>(header)?.alg != self.options.method {
+        if decode_base64_json::<JwtHeader>(header)?.alg != self.options.method {
             return None;
         }
         let signature = BASE64.decode(signature).ok()?;
@@ -158,15 +158,15 @@ impl JwtTokens {
         };
         if !is_signed() {
             // Another member may have noticed new key files first.
-            self.reload(now);
+            self.reload_keys(now);
             if !is_signed() {
                 return None;
             }
         }
-        decode(claims)
+        decode_base64_json(claims)
     }
 
-    fn verifying_keys(&self, now: SystemTime) -> Vec<Arc<Key>> {
+    fn verifying_keys(&self, now: SystemTime) -> Vec<Arc<JwtKey>> {
         let mut keys = self.lock_keys();
         keys.retired.retain(|(_, until)| unix_seconds(now) < *until);
         let retired = keys.retired.iter().map(|(key, _)| key);
@@ -177,12 +177,12 @@ impl JwtTokens {
             .collect()
     }
 
-    fn lock_keys(&self) -> MutexGuard<'_, Keys> {
+    fn lock_keys(&self) -> MutexGuard<'_, JwtKeyRing> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
+fn decode_base64_json<T: DeserializeOwned>(part: &str) -> Option<T> {
     serde_json::from_slice(&BASE64.decode(part).ok()?).ok()
 }
 

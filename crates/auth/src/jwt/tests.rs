@@ -8,7 +8,7 @@ use super::*;
 
 const ANN: &str = r#""username":"ann","revision":3"#;
 
-fn open(secret: &str) -> (JwtTokens, NamedTempFile) {
+fn hs256_tokens_with_secret(secret: &str) -> (JwtTokens, NamedTempFile) {
     let file = NamedTempFile::new().unwrap();
     fs::write(&file, secret).unwrap();
     let options = JwtOptions {
@@ -20,11 +20,11 @@ fn open(secret: &str) -> (JwtTokens, NamedTempFile) {
     (JwtTokens::open(options).unwrap(), file)
 }
 
-fn at(seconds: u64) -> SystemTime {
+fn unix_time(seconds: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(seconds)
 }
 
-fn sign(secret: &str, algorithm: &str, claims: &str) -> Vec<u8> {
+fn build_signed_jwt(secret: &str, algorithm: &str, claims: &str) -> Vec<u8> {
     let parts = [
         format!(r#"{{"alg":"{algorithm}"}}"#),
         format!("{{{claims}}}"),
@@ -36,8 +36,8 @@ fn sign(secret: &str, algorithm: &str, claims: &str) -> Vec<u8> {
 }
 
 #[test]
-fn jwt_needs_the_right_key_method_claims_and_time() {
-    let (tokens, _file) = open("key");
+fn jwt_requires_valid_key_algorithm_claims_and_time() {
+    let (tokens, _file) = hs256_tokens_with_secret("key");
     for (secret, algorithm, claims, is_valid) in [
         ("key", "HS256", ANN, true),
         ("other", "HS256", ANN, false),
@@ -48,7 +48,7 @@ fn jwt_needs_the_right_key_method_claims_and_time() {
         ("key", "HS256", &format!(r#"{ANN},"exp":50"#), false),
         ("key", "HS256", &format!(r#"{ANN},"nbf":51"#), false),
     ] {
-        let user = tokens.user(&sign(secret, algorithm, claims), at(50));
+        let user = tokens.verify_token(&build_signed_jwt(secret, algorithm, claims), unix_time(50));
         let expected = is_valid.then(|| CallUser::new("ann".into(), 3));
         assert_eq!(user, expected, "{secret} {algorithm} {claims}");
     }
@@ -56,16 +56,28 @@ fn jwt_needs_the_right_key_method_claims_and_time() {
 
 #[test]
 fn cached_jwt_expires_on_time() {
-    let (tokens, _file) = open("key");
-    let token = tokens.issue("ann", 3, at(0)).unwrap();
-    assert!(tokens.user(token.as_bytes(), at(99)).is_some());
-    assert!(tokens.user(token.as_bytes(), at(100)).is_none());
+    let (tokens, _file) = hs256_tokens_with_secret("key");
+    let token = tokens.issue("ann", 3, unix_time(0)).unwrap();
+    assert!(
+        tokens
+            .verify_token(token.as_bytes(), unix_time(99))
+            .is_some()
+    );
+    assert!(
+        tokens
+            .verify_token(token.as_bytes(), unix_time(100))
+            .is_none()
+    );
 }
 
 #[test]
 fn replaced_jwt_key_verifies_for_one_more_ttl() {
-    let (tokens, file) = open("old");
-    let is_valid = |secret, time| tokens.user(&sign(secret, "HS256", ANN), at(time)).is_some();
+    let (tokens, file) = hs256_tokens_with_secret("old");
+    let is_valid = |secret, time| {
+        tokens
+            .verify_token(&build_signed_jwt(secret, "HS256", ANN), unix_time(time))
+            .is_some()
+    };
     fs::write(&file, "").unwrap();
     assert!(!is_valid("", 0) && is_valid("old", 500));
     fs::write(&file, "new").unwrap();

@@ -8,22 +8,22 @@
 //! and is recorded if the due time falls in the window. This avoids coordinated omission. Requests still
 //! unanswered after the drain timeout are reported.
 
-mod due;
-mod lane;
-mod waiting;
+mod in_flight;
+mod load_connection;
+mod schedule;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::endpoint::Endpoint;
-use crate::latency::Latencies;
-use crate::poller::{OnTime, Poller};
-use crate::tally::{Tally, Window};
-use crate::workload::Workload;
-use due::Due;
-use lane::Lane;
+use crate::endpoint::ServerEndpoint;
+use crate::latency::LatencyHistogram;
+use crate::poller::{Poller, PreciseTimerGuard};
+use crate::tally::{MeasurementWindow, RunStats};
+use crate::workload::BenchWorkload;
+use load_connection::LoadConnection;
+use schedule::SendSchedule;
 
 /// Time to wait for outstanding responses after the run, so that they do not affect the next one.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Pace {
+pub(crate) enum RequestPacing {
     /// Each response triggers a request.
     Closed,
     /// One request per interval, across all connections of the thread.
@@ -40,38 +40,38 @@ pub(crate) enum Pace {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Extent {
+pub(crate) enum StopCondition {
     /// At the end of a window.
-    Time(Window),
+    Time(MeasurementWindow),
     /// After this many requests, all of which must succeed.
     Count(u64),
 }
 
 /// The connections of one thread.
-pub(crate) struct Driver {
-    lanes: Vec<Lane>,
+pub(crate) struct LoadDriver {
+    connections: Vec<LoadConnection>,
     poller: Poller,
-    pace: Pace,
+    pace: RequestPacing,
     slice: Option<Duration>,
 }
 
-impl Driver {
+impl LoadDriver {
     /// Opens one connection per endpoint and workload pair, each with up to `in_flight` outstanding requests.
     pub(crate) fn open(
-        workloads: Vec<(&Endpoint, Box<dyn Workload>)>,
+        workloads: Vec<(&ServerEndpoint, Box<dyn BenchWorkload>)>,
         in_flight: usize,
-        pace: Pace,
+        pace: RequestPacing,
     ) -> Result<Self> {
         let poller = Poller::new()?;
         let mut connections = Vec::new();
         for (endpoint, workload) in workloads {
-            let connection = Lane::open(endpoint, workload, in_flight)?;
+            let connection = LoadConnection::open(endpoint, workload, in_flight)?;
             connection.register(&poller, connections.len())?;
             connections.push(connection);
         }
         ensure!(!connections.is_empty(), "at least one connection is needed");
         Ok(Self {
-            lanes: connections,
+            connections,
             poller,
             pace,
             slice: None,
@@ -79,135 +79,148 @@ impl Driver {
     }
 
     /// Also records latencies per time slice of this length.
-    pub(crate) fn slice(&mut self, length: Duration) -> Result<()> {
+    pub(crate) fn set_slice_length(&mut self, length: Duration) -> Result<()> {
         ensure!(!length.is_zero(), "slice length must be positive");
         self.slice = Some(length);
         Ok(())
     }
 
     /// Runs until the stop condition is met, adding completed operations to `progress`.
-    pub(crate) fn run(mut self, stop: Extent, progress: &AtomicU64) -> Result<Tally> {
+    pub(crate) fn run(mut self, stop: StopCondition, progress: &AtomicU64) -> Result<RunStats> {
         let _on_time = match self.pace {
-            Pace::Open(_) => Some(OnTime::begin()?),
-            Pace::Closed => None,
+            RequestPacing::Open(_) => Some(PreciseTimerGuard::new()?),
+            RequestPacing::Closed => None,
         };
-        let mut state = Turn::new(stop, self.pace);
+        let mut state = DriverState::new(stop, self.pace);
         state.slice = self.slice;
-        let mut due = Due::from(self.pace, Instant::now());
+        let mut due = SendSchedule::new(self.pace, Instant::now());
         let mut ready = Vec::new();
-        if matches!(self.pace, Pace::Closed) {
-            for connection in &mut self.lanes {
-                connection.want(connection.in_flight_max, state.now);
+        if matches!(self.pace, RequestPacing::Closed) {
+            for connection in &mut self.connections {
+                connection.queue_requests(connection.in_flight_max, state.now);
             }
         }
-        let all: Vec<usize> = (0..self.lanes.len()).collect();
-        self.send(&all, &mut state)?;
+        let all: Vec<usize> = (0..self.connections.len()).collect();
+        self.send_queued(&all, &mut state)?;
         while !self.is_done(&state) {
             self.poller
-                .wait(due.wait(state.now).min(WAIT_MAX), &mut ready)?;
+                .wait(due.time_until_next(state.now).min(WAIT_MAX), &mut ready)?;
             state.now = Instant::now();
-            state.answers = 0;
+            state.operations_completed = 0;
             for index in &ready {
-                self.lanes[*index].receive(&mut state)?;
+                self.connections[*index].receive_responses(&mut state)?;
             }
-            while let Some(since) = due.next(state.last_due()) {
-                let index = due.place(self.lanes.len());
-                self.lanes[index].want(1, since);
+            while let Some(since) = due.pop_due(state.send_cutoff()) {
+                let index = due.next_connection_index(self.connections.len());
+                self.connections[index].queue_requests(1, since);
                 ready.push(index);
             }
-            self.send(&ready, &mut state)?;
-            progress.fetch_add(state.answers, Ordering::Relaxed);
+            self.send_queued(&ready, &mut state)?;
+            progress.fetch_add(state.operations_completed, Ordering::Relaxed);
         }
-        let late = |connection: &Lane| if state.closed { 0 } else { connection.wanted() };
-        let waiting = |connection: &Lane| connection.waiting() + late(connection);
-        state.tally.unanswered = self.lanes.iter().map(|connection| waiting(connection) as u64).sum();
-        if let Extent::Count(count) = stop {
+        let late = |connection: &LoadConnection| {
+            if state.is_closed_loop {
+                0
+            } else {
+                connection.queued_count()
+            }
+        };
+        let waiting = |connection: &LoadConnection| connection.in_flight_count() + late(connection);
+        state.tally.unanswered = self
+            .connections
+            .iter()
+            .map(|connection| waiting(connection) as u64)
+            .sum();
+        if let StopCondition::Count(count) = stop {
             let tally = &state.tally;
             ensure!(
-                tally.latencies.total() == count,
+                tally.latencies.sample_count() == count,
                 "{} of {count} requests succeeded; refused: {:?}",
-                tally.latencies.total(),
+                tally.latencies.sample_count(),
                 tally.refusal
             );
         }
         Ok(state.tally)
     }
 
-    fn send(&mut self, indexes: &[usize], state: &mut Turn) -> Result<()> {
+    fn send_queued(&mut self, indexes: &[usize], state: &mut DriverState) -> Result<()> {
         for index in indexes {
-            self.lanes[*index].send(*index, &self.poller, state)?;
+            self.connections[*index].send_queued(*index, &self.poller, state)?;
         }
         Ok(())
     }
 
-    fn is_done(&self, state: &Turn) -> bool {
-        if state.more_wanted() {
+    fn is_done(&self, state: &DriverState) -> bool {
+        if state.should_send_more() {
             return false;
         }
-        let idle = |connection: &Lane| connection.waiting() == 0 && (connection.wanted() == 0 || state.closed);
-        match state.extent {
-            Extent::Time(window) if state.now >= window.until + DRAIN_TIMEOUT => true,
-            _ => self.lanes.iter().all(idle),
+        let idle = |connection: &LoadConnection| {
+            connection.in_flight_count() == 0
+                && (connection.queued_count() == 0 || state.is_closed_loop)
+        };
+        match state.stop {
+            StopCondition::Time(window) if state.now >= window.until + DRAIN_TIMEOUT => true,
+            _ => self.connections.iter().all(idle),
         }
     }
 }
 
 /// State shared by the connections of one thread.
-struct Turn {
+struct DriverState {
     now: Instant,
-    extent: Extent,
-    closed: bool,
+    stop: StopCondition,
+    is_closed_loop: bool,
     slice: Option<Duration>,
-    made: u64,
-    answers: u64,
-    tally: Tally,
+    operations_started: u64,
+    operations_completed: u64,
+    tally: RunStats,
 }
 
-impl Turn {
-    fn new(stop: Extent, pace: Pace) -> Self {
+impl DriverState {
+    fn new(stop: StopCondition, pace: RequestPacing) -> Self {
         Self {
             now: Instant::now(),
-            extent: stop,
-            closed: matches!(pace, Pace::Closed),
+            stop,
+            is_closed_loop: matches!(pace, RequestPacing::Closed),
             slice: None,
-            made: 0,
-            answers: 0,
-            tally: Tally::default(),
+            operations_started: 0,
+            operations_completed: 0,
+            tally: RunStats::default(),
         }
     }
 
-    fn more_wanted(&self) -> bool {
-        match self.extent {
-            Extent::Time(window) => self.now < window.until,
-            Extent::Count(count) => self.made < count,
+    fn should_send_more(&self) -> bool {
+        match self.stop {
+            StopCondition::Time(window) => self.now < window.until,
+            StopCondition::Count(count) => self.operations_started < count,
         }
     }
 
     /// Open-loop requests due by this time must be sent.
-    fn last_due(&self) -> Instant {
-        match self.extent {
-            Extent::Time(window) => self.now.min(window.until),
-            Extent::Count(_) => self.now,
+    fn send_cutoff(&self) -> Instant {
+        match self.stop {
+            StopCondition::Time(window) => self.now.min(window.until),
+            StopCondition::Count(_) => self.now,
         }
     }
 
-    fn answered(&mut self, since: Instant) {
-        self.answers += 1;
-        let Extent::Time(window) = self.extent else {
-            return self.tally.latencies.add(self.now - since);
+    fn record_completion(&mut self, since: Instant) {
+        self.operations_completed += 1;
+        let StopCondition::Time(window) = self.stop else {
+            return self.tally.latencies.record(self.now - since);
         };
-        let moment = if self.closed { self.now } else { since };
-        if !window.holds(moment) {
+        let moment = if self.is_closed_loop { self.now } else { since };
+        if !window.contains(moment) {
             return;
         }
-        self.tally.latencies.add(self.now - since);
+        self.tally.latencies.record(self.now - since);
         if let Some(length) = self.slice {
             let index = (moment - window.from).div_duration_f64(length) as usize;
             let slices = &mut self.tally.slices;
             if slices.len() <= index {
-                slices.resize_with(index + 1, Latencies::default);
+                slices.resize_with(index + 1, LatencyHistogram::default);
             }
-            slices[index].add(self.now - since);
+            slices[index].record(self.now - since);
         }
     }
 }
@@ -216,18 +229,18 @@ impl Turn {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::due::Due;
-    use super::{Extent, Pace, Turn};
-    use crate::tally::Window;
+    use super::schedule::SendSchedule;
+    use super::{DriverState, RequestPacing, StopCondition};
+    use crate::tally::MeasurementWindow;
 
     const SECOND: Duration = Duration::from_secs(1);
     const MILLISECOND: Duration = Duration::from_millis(1);
 
     /// Simulates one second with one request in flight. The server responds in 1 ms, but stalls from 300 to
     /// 700 ms.
-    fn a_second_with_a_stall(pace: Pace) -> Turn {
+    fn simulate_stalling_server(pace: RequestPacing) -> DriverState {
         let start = Instant::now();
-        let window = Window {
+        let window = MeasurementWindow {
             from: start,
             until: start + SECOND,
         };
@@ -241,36 +254,36 @@ mod tests {
                 answered
             }
         };
-        let mut state = Turn::new(Extent::Time(window), pace);
-        let mut due = Due::from(pace, start);
+        let mut state = DriverState::new(StopCondition::Time(window), pace);
+        let mut due = SendSchedule::new(pace, start);
         let mut free = start;
         loop {
             let since = match pace {
-                Pace::Closed => free,
-                Pace::Open(_) => due.next(window.until).unwrap(),
+                RequestPacing::Closed => free,
+                RequestPacing::Open(_) => due.pop_due(window.until).unwrap(),
             };
             if since >= window.until {
                 return state;
             }
             free = response(since.max(free));
             state.now = free;
-            state.answered(since);
+            state.record_completion(since);
         }
     }
 
     #[test]
-    fn an_open_loop_tells_of_every_request_that_was_due_in_a_stall() {
-        let found = a_second_with_a_stall(Pace::Open(2 * MILLISECOND)).tally;
+    fn open_loop_latency_includes_queueing_during_stall() {
+        let found = simulate_stalling_server(RequestPacing::Open(2 * MILLISECOND)).tally;
         // Of 500 requests, those due during the stall or while its backlog drained were delayed.
-        assert_eq!(found.latencies.total(), 500);
+        assert_eq!(found.latencies.sample_count(), 500);
         let found = found.latencies.percentiles();
         assert!(found.p50 > 50_000.0, "{found:?}");
         assert!(found.p99 > 380_000.0, "{found:?}");
     }
 
     #[test]
-    fn a_closed_loop_asks_less_while_the_server_stalls() {
-        let found = a_second_with_a_stall(Pace::Closed).tally;
+    fn closed_loop_sends_fewer_requests_during_stall() {
+        let found = simulate_stalling_server(RequestPacing::Closed).tally;
         let found = found.latencies.percentiles();
         assert!(found.p99 < 1_100.0, "{found:?}");
         assert!(found.max > 390_000.0, "{found:?}");

@@ -4,7 +4,7 @@
 //! counts as an operation, with latency measured from sending the put. A missing, duplicated or unexpected
 //! event fails the run.
 
-mod audience;
+mod background;
 mod stream;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,38 +12,48 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::http2::{Connection, Event};
-use crate::tally::{Tally, Window};
-use crate::target::Target;
-use crate::workload::{Put, Workload};
-pub(crate) use audience::Audience;
-use stream::{Answer, SILENCE_MAX, Streams, all_keys};
+use crate::http2::{ConnectionEvent, GrpcConnection};
+use crate::tally::{MeasurementWindow, RunStats};
+use crate::target::TargetServers;
+use crate::workload::{BenchWorkload, PutWorkload};
+pub(crate) use background::BackgroundWatchers;
+use stream::{IDLE_TIMEOUT, WatchConnections, WatchResponseSummary, all_keys};
 
 /// Streams with watchers, and a connection that puts.
-pub(crate) struct FanOut {
-    streams: Streams,
+pub(crate) struct WatchFanOut {
+    streams: WatchConnections,
     /// Number of the last put seen, by stream and watch ID.
     rounds: Vec<Vec<u64>>,
-    writer: Connection,
-    put: Put,
+    writer: GrpcConnection,
+    put: PutWorkload,
     /// Watchers of all streams.
     watchers: usize,
 }
 
-struct Round {
+struct PendingPut {
     number: u64,
     since: Instant,
     events: usize,
     put_answered: bool,
 }
 
-impl FanOut {
+impl WatchFanOut {
     /// Spreads `watchers` watchers evenly over `streams` connections.
-    pub(crate) fn open(target: &Target, streams: usize, watchers: usize, put: Put) -> Result<Self> {
-        let streams = Streams::open(target, streams, watchers, all_keys())?;
-        let writer = Connection::open(target.first()?, put.paths())?;
-        streams.poller.add(writer.socket(), streams.all.len())?;
-        let of_each = streams.all.iter().map(|stream| vec![0; stream.watchers()]);
+    pub(crate) fn open(
+        target: &TargetServers,
+        streams: usize,
+        watchers: usize,
+        put: PutWorkload,
+    ) -> Result<Self> {
+        let streams = WatchConnections::open(target, streams, watchers, all_keys())?;
+        let writer = GrpcConnection::open(target.first_endpoint()?, put.method_paths())?;
+        streams
+            .poller
+            .register(writer.socket(), streams.all.len())?;
+        let of_each = streams
+            .all
+            .iter()
+            .map(|stream| vec![0; stream.watcher_count()]);
         Ok(Self {
             rounds: of_each.collect(),
             streams,
@@ -54,15 +64,19 @@ impl FanOut {
     }
 
     /// Puts until the window ends. Returns one latency per event.
-    pub(crate) fn run(mut self, window: Window, progress: &AtomicU64) -> Result<Tally> {
-        let mut tally = Tally::default();
+    pub(crate) fn run(
+        mut self,
+        window: MeasurementWindow,
+        progress: &AtomicU64,
+    ) -> Result<RunStats> {
+        let mut tally = RunStats::default();
         let mut ready = Vec::new();
         let mut number = 0;
         while Instant::now() < window.until {
             number += 1;
-            let mut round = self.begin(number)?;
+            let mut round = self.send_put(number)?;
             while round.events < self.watchers || !round.put_answered {
-                self.streams.poller.wait(SILENCE_MAX, &mut ready)?;
+                self.streams.poller.wait(IDLE_TIMEOUT, &mut ready)?;
                 ensure!(
                     !ready.is_empty(),
                     "put {number}: timed out after receiving {} of {} events",
@@ -71,7 +85,7 @@ impl FanOut {
                 );
                 let before = round.events;
                 for index in &ready {
-                    self.receive(*index, &mut round, window, &mut tally)?;
+                    self.receive_on_connection(*index, &mut round, window, &mut tally)?;
                 }
                 progress.fetch_add((round.events - before) as u64, Ordering::Relaxed);
             }
@@ -79,12 +93,17 @@ impl FanOut {
         Ok(tally)
     }
 
-    fn begin(&mut self, number: u64) -> Result<Round> {
-        let request = self.put.next();
-        self.writer.outbox.call(request.path, request.message);
+    fn send_put(&mut self, number: u64) -> Result<PendingPut> {
+        let request = self.put.next_request();
+        self.writer
+            .outbox
+            .start_unary_call(request.path, request.message);
         let since = Instant::now();
-        ensure!(self.writer.flush()?, "cannot send a put: the socket buffer is full");
-        Ok(Round {
+        ensure!(
+            self.writer.flush()?,
+            "cannot send a put: the socket buffer is full"
+        );
+        Ok(PendingPut {
             number,
             since,
             events: 0,
@@ -92,24 +111,28 @@ impl FanOut {
         })
     }
 
-    fn receive(
+    fn receive_on_connection(
         &mut self,
         index: usize,
-        round: &mut Round,
-        window: Window,
-        tally: &mut Tally,
+        round: &mut PendingPut,
+        window: MeasurementWindow,
+        tally: &mut RunStats,
     ) -> Result<()> {
         let Some(stream) = self.streams.all.get_mut(index) else {
-            return self.receive_put(round);
+            return self.receive_put_response(round);
         };
         let now = Instant::now();
         let rounds = &mut self.rounds[index];
-        stream.connection.receive(|event, _| {
-            let response = Answer::read(event)?;
+        stream.connection.receive_events(|event, _| {
+            let response = WatchResponseSummary::parse(event)?;
             let last = rounds
                 .get_mut(response.watch)
                 .context("received an event for an unknown watcher")?;
-            ensure!(response.events == 1, "expected one event per put, got {}", response.events);
+            ensure!(
+                response.events == 1,
+                "expected one event per put, got {}",
+                response.events
+            );
             ensure!(
                 *last + 1 == round.number,
                 "watcher {} got the event of put {} after that of put {last}",
@@ -118,27 +141,27 @@ impl FanOut {
             );
             *last = round.number;
             round.events += 1;
-            if window.holds(now) {
-                tally.latencies.add(now - round.since);
+            if window.contains(now) {
+                tally.latencies.record(now - round.since);
             }
             Ok(())
         })?;
-        self.streams.write(index)
+        self.streams.flush_stream(index)
     }
 
-    fn receive_put(&mut self, round: &mut Round) -> Result<()> {
+    fn receive_put_response(&mut self, round: &mut PendingPut) -> Result<()> {
         let put = &mut self.put;
-        self.writer.receive(|event, _| match event {
-            Event::Message { message, .. } => {
-                put.check(0, message)?;
+        self.writer.receive_events(|event, _| match event {
+            ConnectionEvent::Message { message, .. } => {
+                put.check_response(0, message)?;
                 Ok(())
             }
-            Event::End { end, .. } if end.code != 0 => bail!("a put {end}"),
-            Event::End { .. } => {
+            ConnectionEvent::End { end, .. } if end.code != 0 => bail!("a put {end}"),
+            ConnectionEvent::End { .. } => {
                 round.put_answered = true;
                 Ok(())
             }
-            Event::Goodbye { .. } => bail!("the server sent GOAWAY"),
+            ConnectionEvent::GoAway { .. } => bail!("the server sent GOAWAY"),
         })?;
         // Sends ping acknowledgements and the remainder of a large put.
         self.writer.flush()?;

@@ -8,45 +8,45 @@ use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use prost::Message;
 
 use crate::api;
-use crate::fields::Fields;
-use crate::http2::{Connection, Event};
+use crate::fields::ProtobufFields;
+use crate::http2::{ConnectionEvent, GrpcConnection};
 use crate::keys;
 use crate::poller::Poller;
-use crate::target::Target;
+use crate::target::TargetServers;
 
 /// Maximum wait for the next create response or event.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Start key and exclusive end.
-pub(super) type KeyRange = (Vec<u8>, Vec<u8>);
+pub(super) type WatchedRange = (Vec<u8>, Vec<u8>);
 
 /// All keys of all loads.
-pub(super) fn all_keys() -> KeyRange {
+pub(super) fn all_keys() -> WatchedRange {
     (keys::PREFIX.as_bytes().to_vec(), keys::range_end())
 }
 
 /// A stream's index is also its poller token.
-pub(super) struct Streams {
+pub(super) struct WatchConnections {
     pub(super) poller: Poller,
-    pub(super) all: Vec<Stream>,
+    pub(super) all: Vec<WatchConnection>,
 }
 
-pub(super) struct Stream {
-    pub(super) connection: Connection,
+pub(super) struct WatchConnection {
+    pub(super) connection: GrpcConnection,
     /// Number of create requests sent.
-    asked: usize,
+    requested: usize,
     created: usize,
     wanted: usize,
-    writes: bool,
+    awaits_writable: bool,
 }
 
-impl Streams {
+impl WatchConnections {
     /// Spreads `watchers` watchers on `range` evenly over `streams` connections.
     pub(super) fn open(
-        target: &Target,
+        target: &TargetServers,
         streams: usize,
         watchers: usize,
-        range: KeyRange,
+        range: WatchedRange,
     ) -> Result<Self> {
         ensure!(
             streams > 0 && watchers >= streams,
@@ -55,15 +55,16 @@ impl Streams {
         let poller = Poller::new()?;
         let mut all = Vec::new();
         for index in 0..streams {
-            let mut connection = Connection::open(target.of(index)?, &[api::WATCH])?;
-            connection.outbox.begin_long_call();
-            poller.add(connection.socket(), index)?;
-            all.push(Stream {
+            let mut connection =
+                GrpcConnection::open(target.endpoint_for_connection(index)?, &[api::WATCH])?;
+            connection.outbox.start_streaming_call();
+            poller.register(connection.socket(), index)?;
+            all.push(WatchConnection {
                 connection,
-                asked: 0,
+                requested: 0,
                 created: 0,
                 wanted: watchers / streams + usize::from(index < watchers % streams),
-                writes: false,
+                awaits_writable: false,
             });
         }
         let mut opened = Self { poller, all };
@@ -71,7 +72,7 @@ impl Streams {
         Ok(opened)
     }
 
-    fn create_watchers(&mut self, (key, range_end): KeyRange) -> Result<()> {
+    fn create_watchers(&mut self, (key, range_end): WatchedRange) -> Result<()> {
         let create = WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
@@ -86,53 +87,53 @@ impl Streams {
         let mut last_activity = Instant::now();
         while missing > 0 {
             for index in &ready {
-                self.all[*index].create(&create);
-                self.write(*index)?;
+                self.all[*index].queue_create_requests(&create);
+                self.flush_stream(*index)?;
             }
-            self.poller.wait(SILENCE_MAX, &mut ready)?;
+            self.poller.wait(IDLE_TIMEOUT, &mut ready)?;
             let now = Instant::now();
             ensure!(
-                !ready.is_empty() || now < last_activity + SILENCE_MAX,
+                !ready.is_empty() || now < last_activity + IDLE_TIMEOUT,
                 "timed out creating watchers"
             );
             last_activity = now;
             for index in &ready {
-                missing -= self.all[*index].receive_created()?;
+                missing -= self.all[*index].receive_create_responses()?;
             }
         }
         Ok(())
     }
 
-    pub(super) fn write(&mut self, index: usize) -> Result<()> {
+    pub(super) fn flush_stream(&mut self, index: usize) -> Result<()> {
         let stream = &mut self.all[index];
         let blocked = !stream.connection.flush()?;
-        if blocked != stream.writes {
+        if blocked != stream.awaits_writable {
             let socket = stream.connection.socket();
-            self.poller.want_write(socket, index, blocked)?;
-            stream.writes = blocked;
+            self.poller.set_write_interest(socket, index, blocked)?;
+            stream.awaits_writable = blocked;
         }
         Ok(())
     }
 }
 
-impl Stream {
-    pub(super) fn watchers(&self) -> usize {
+impl WatchConnection {
+    pub(super) fn watcher_count(&self) -> usize {
         self.created
     }
 
     /// Queues as many as flow control allows.
-    fn create(&mut self, request: &[u8]) {
-        while self.asked < self.wanted && self.connection.outbox.has_room(request.len()) {
-            self.connection.outbox.send_long(request);
-            self.asked += 1;
+    fn queue_create_requests(&mut self, request: &[u8]) {
+        while self.requested < self.wanted && self.connection.outbox.can_send(request.len()) {
+            self.connection.outbox.send_stream_message(request);
+            self.requested += 1;
         }
     }
 
-    fn receive_created(&mut self) -> Result<usize> {
+    fn receive_create_responses(&mut self) -> Result<usize> {
         let before = self.created;
         let created = &mut self.created;
-        self.connection.receive(|event, _| {
-            let response = Answer::read(event)?;
+        self.connection.receive_events(|event, _| {
+            let response = WatchResponseSummary::parse(event)?;
             ensure!(response.created, "received a watch event before any put");
             ensure!(
                 response.watch == *created,
@@ -148,36 +149,40 @@ impl Stream {
 }
 
 #[derive(Default)]
-pub(super) struct Answer {
+pub(super) struct WatchResponseSummary {
     pub(super) watch: usize,
     pub(super) created: bool,
     canceled: bool,
     pub(super) events: usize,
 }
 
-impl Answer {
-    pub(super) fn read(event: Event<'_>) -> Result<Self> {
+impl WatchResponseSummary {
+    pub(super) fn parse(event: ConnectionEvent<'_>) -> Result<Self> {
         const WATCH_ID: u64 = 2;
         const CREATED: u64 = 3;
         const CANCELED: u64 = 4;
         const EVENTS: u64 = 11;
         let message = match event {
-            Event::Message { message, .. } => message,
-            Event::End { end, .. } => bail!("a watch stream {end}"),
-            Event::Goodbye { .. } => bail!("the server sent GOAWAY"),
+            ConnectionEvent::Message { message, .. } => message,
+            ConnectionEvent::End { end, .. } => bail!("a watch stream {end}"),
+            ConnectionEvent::GoAway { .. } => bail!("the server sent GOAWAY"),
         };
         let mut response = Self::default();
-        let mut fields = Fields(message);
+        let mut fields = ProtobufFields(message);
         while let Some((number, value)) = fields.next()? {
             match number {
-                WATCH_ID => response.watch = usize::try_from(value.number())?,
-                CREATED => response.created = value.number() != 0,
-                CANCELED => response.canceled = value.number() != 0,
+                WATCH_ID => response.watch = usize::try_from(value.as_number())?,
+                CREATED => response.created = value.as_number() != 0,
+                CANCELED => response.canceled = value.as_number() != 0,
                 EVENTS => response.events += 1,
                 _ => {}
             }
         }
-        ensure!(!response.canceled, "watcher {} was cancelled", response.watch);
+        ensure!(
+            !response.canceled,
+            "watcher {} was cancelled",
+            response.watch
+        );
         Ok(response)
     }
 }

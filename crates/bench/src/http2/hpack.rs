@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use anyhow::{Context, Result, ensure};
 
 use super::huffman;
-use crate::endpoint::Endpoint;
+use crate::endpoint::ServerEndpoint;
 
 /// Default size of a dynamic table.
 pub(super) const TABLE_BYTES: usize = 4096;
@@ -93,12 +93,12 @@ const STATIC_STATUS: std::ops::RangeInclusive<usize> = 8..=14;
 ///
 /// The first call adds its path and the shared headers to the server's dynamic table. The first call of each
 /// other method adds its path. Later calls use only indexes.
-pub(super) struct CallBlocks {
+pub(super) struct RequestHeaderEncoder {
     paths: Vec<String>,
     /// The `:scheme` header as a static table index.
     scheme: u8,
     /// Headers common to all calls, other than method and scheme.
-    shared: Vec<Header>,
+    shared: Vec<SharedHeader>,
     /// Indexes into `paths`, in the order they entered the table.
     added: Vec<usize>,
     /// The cached block for each path that is in the table.
@@ -114,7 +114,7 @@ const SCHEME_HTTPS: u8 = 0x87;
 const ADD_WITH_NAME: u8 = 0x40;
 const NAME_PATH: u8 = 4;
 
-struct Header {
+struct SharedHeader {
     name: HeaderName,
     value: String,
 }
@@ -122,12 +122,12 @@ struct Header {
 enum HeaderName {
     /// Index in the static table.
     Static(u8),
-    Spelled(&'static str),
+    Literal(&'static str),
 }
 
-impl CallBlocks {
-    pub(super) fn new(paths: &[&str], endpoint: &Endpoint) -> Self {
-        use HeaderName::{Spelled, Static};
+impl RequestHeaderEncoder {
+    pub(super) fn new(paths: &[&str], endpoint: &ServerEndpoint) -> Self {
+        use HeaderName::{Literal, Static};
         const NAME_AUTHORITY: u8 = 1;
         const NAME_CONTENT_TYPE: u8 = 31;
         const NAME_USER_AGENT: u8 = 58;
@@ -135,15 +135,15 @@ impl CallBlocks {
             (Static(NAME_AUTHORITY), endpoint.authority.as_str()),
             (Static(NAME_CONTENT_TYPE), "application/grpc"),
             (Static(NAME_USER_AGENT), USER_AGENT),
-            (Spelled("te"), "trailers"),
+            (Literal("te"), "trailers"),
         ];
         shared.extend(
             endpoint
                 .token
                 .as_deref()
-                .map(|token| (Spelled("token"), token)),
+                .map(|token| (Literal("token"), token)),
         );
-        let header = |(name, value): (HeaderName, &str)| Header {
+        let header = |(name, value): (HeaderName, &str)| SharedHeader {
             name,
             value: value.to_owned(),
         };
@@ -161,65 +161,67 @@ impl CallBlocks {
     }
 
     /// Appends the header block for `paths[path]`. Every block must be sent, in order.
-    pub(super) fn write(&mut self, path: usize, out: &mut Vec<u8>) {
+    pub(super) fn write_block(&mut self, path: usize, out: &mut Vec<u8>) {
         if let Some(block) = &self.blocks[path] {
             out.extend_from_slice(block);
             return;
         }
         out.extend_from_slice(&[METHOD_POST, self.scheme, ADD_WITH_NAME | NAME_PATH]);
-        plain_string(&self.paths[path], out);
+        write_string_literal(&self.paths[path], out);
         let is_first = self.added.is_empty();
         self.added.push(path);
         if is_first {
-            self.add_shared(out);
+            self.write_shared_literals(out);
         } else {
-            out.extend(self.shared());
+            out.extend(self.shared_header_indexes());
         }
         for index in 0..self.added.len() {
-            self.blocks[self.added[index]] = Some(self.later_block(index));
+            self.blocks[self.added[index]] = Some(self.indexed_block(index));
         }
     }
 
-    fn add_shared(&self, out: &mut Vec<u8>) {
+    fn write_shared_literals(&self, out: &mut Vec<u8>) {
         for header in &self.shared {
             match header.name {
                 HeaderName::Static(index) => out.push(ADD_WITH_NAME | index),
-                HeaderName::Spelled(name) => {
+                HeaderName::Literal(name) => {
                     out.push(ADD_WITH_NAME);
-                    plain_string(name, out);
+                    write_string_literal(name, out);
                 }
             }
-            plain_string(&header.value, out);
+            write_string_literal(&header.value, out);
         }
     }
 
     /// Oldest first.
-    fn shared(&self) -> impl Iterator<Item = u8> {
+    fn shared_header_indexes(&self) -> impl Iterator<Item = u8> {
         let newest = NEWEST + self.added.len() - 1;
-        (newest..newest + self.shared.len()).rev().map(pointer)
+        (newest..newest + self.shared.len())
+            .rev()
+            .map(encode_indexed_field)
     }
 
     /// Returns the fully indexed block for the path `added[index]`.
-    fn later_block(&self, index: usize) -> Vec<u8> {
+    fn indexed_block(&self, index: usize) -> Vec<u8> {
         let newer = self.added.len() - 1 - index;
         let path = match index {
             0 => NEWEST + newer + self.shared.len(),
             _ => NEWEST + newer,
         };
-        let mut block = vec![METHOD_POST, self.scheme, pointer(path)];
-        block.extend(self.shared());
+        let mut block = vec![METHOD_POST, self.scheme, encode_indexed_field(path)];
+        block.extend(self.shared_header_indexes());
         block
     }
 }
 
-fn pointer(index: usize) -> u8 {
+fn encode_indexed_field(index: usize) -> u8 {
     const INDEXED: u8 = 0x80;
     assert!(index < 127, "header index must fit in one byte");
     INDEXED | index as u8
 }
 
 /// Writes a length-prefixed string without Huffman coding.
-fn plain_string(text: &str, out: &mut Vec<u8>) {
+fn write_string_literal(text: &str, out: &mut Vec<u8>) {
     const PREFIX_MAX: usize = 127;
     if text.len() < PREFIX_MAX {
         out.push(text.len() as u8);
@@ -237,7 +239,7 @@ fn plain_string(text: &str, out: &mut Vec<u8>) {
 
 /// The status fields of a header block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct ResponseStatus {
     /// The HTTP status is not 200, which a gRPC server never sends.
     pub(super) http_error: bool,
     /// `grpc-status`, if present.
@@ -246,30 +248,30 @@ pub(super) struct Head {
     pub(super) grpc_message: String,
 }
 
-impl Head {
-    fn take(&mut self, name: Name, value: &str) -> Result<()> {
+impl ResponseStatus {
+    fn apply_header(&mut self, name: HeaderKind, value: &str) -> Result<()> {
         match name {
-            Name::HttpStatus => self.http_error = value != "200",
-            Name::GrpcStatus => {
+            HeaderKind::HttpStatus => self.http_error = value != "200",
+            HeaderKind::GrpcStatus => {
                 self.grpc_status = Some(value.parse().context("grpc-status is not a number")?);
             }
-            Name::GrpcMessage => value.clone_into(&mut self.grpc_message),
-            Name::Other => {}
+            HeaderKind::GrpcMessage => value.clone_into(&mut self.grpc_message),
+            HeaderKind::Other => {}
         }
         Ok(())
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Name {
+enum HeaderKind {
     HttpStatus,
     GrpcStatus,
     GrpcMessage,
     Other,
 }
 
-impl Name {
-    fn of(text: &str) -> Self {
+impl HeaderKind {
+    fn from_name(text: &str) -> Self {
         match text {
             ":status" => Self::HttpStatus,
             "grpc-status" => Self::GrpcStatus,
@@ -279,27 +281,27 @@ impl Name {
     }
 }
 
-struct Entry {
-    name: Name,
+struct DynamicTableEntry {
+    name: HeaderKind,
     name_bytes: usize,
     value: String,
 }
 
-impl Entry {
-    fn bytes(&self) -> usize {
+impl DynamicTableEntry {
+    fn size_bytes(&self) -> usize {
         self.name_bytes + self.value.len() + ENTRY_OVERHEAD_BYTES
     }
 }
 
 /// Blocks must be decoded in order, because each may change the dynamic table.
-pub(super) struct Decoder {
+pub(super) struct ResponseHeaderDecoder {
     /// Newest first.
-    table: VecDeque<Entry>,
+    table: VecDeque<DynamicTableEntry>,
     table_bytes: usize,
     table_bytes_max: usize,
 }
 
-impl Default for Decoder {
+impl Default for ResponseHeaderDecoder {
     fn default() -> Self {
         Self {
             table: VecDeque::new(),
@@ -309,20 +311,20 @@ impl Default for Decoder {
     }
 }
 
-impl Decoder {
-    pub(super) fn decode(&mut self, block: &[u8]) -> Result<Head> {
-        let mut head = Head::default();
+impl ResponseHeaderDecoder {
+    pub(super) fn decode(&mut self, block: &[u8]) -> Result<ResponseStatus> {
+        let mut head = ResponseStatus::default();
         let mut rest = block;
         while let Some(first) = rest.first().copied() {
             if first & 0x80 != 0 {
-                let index = integer(&mut rest, 7)?;
-                self.indexed(index, &mut head)?;
+                let index = read_integer(&mut rest, 7)?;
+                self.decode_indexed(index, &mut head)?;
             } else if first & 0x40 != 0 {
-                let entry = self.literal(&mut rest, 6)?;
-                head.take(entry.name, &entry.value)?;
-                self.add(entry);
+                let entry = self.decode_literal(&mut rest, 6)?;
+                head.apply_header(entry.name, &entry.value)?;
+                self.insert_entry(entry);
             } else if first & 0x20 != 0 {
-                let size = integer(&mut rest, 5)?;
+                let size = read_integer(&mut rest, 5)?;
                 ensure!(
                     size <= TABLE_BYTES,
                     "header table size {size} exceeds {TABLE_BYTES} bytes"
@@ -330,20 +332,20 @@ impl Decoder {
                 self.table_bytes_max = size;
                 self.evict();
             } else {
-                let entry = self.literal(&mut rest, 4)?;
-                head.take(entry.name, &entry.value)?;
+                let entry = self.decode_literal(&mut rest, 4)?;
+                head.apply_header(entry.name, &entry.value)?;
             }
         }
         Ok(head)
     }
 
-    fn indexed(&self, index: usize, head: &mut Head) -> Result<()> {
+    fn decode_indexed(&self, index: usize, head: &mut ResponseStatus) -> Result<()> {
         if let Some(place) = index.checked_sub(STATIC_NAMES.len() + 1) {
             let entry = self
                 .table
                 .get(place)
                 .context("header index is out of range")?;
-            return head.take(entry.name, &entry.value);
+            return head.apply_header(entry.name, &entry.value);
         }
         ensure!(index > 0, "header index 0 is invalid");
         if STATIC_STATUS.contains(&index) {
@@ -352,11 +354,11 @@ impl Decoder {
         Ok(())
     }
 
-    fn literal(&self, rest: &mut &[u8], prefix_bits: u32) -> Result<Entry> {
-        let index = integer(rest, prefix_bits)?;
+    fn decode_literal(&self, rest: &mut &[u8], prefix_bits: u32) -> Result<DynamicTableEntry> {
+        let index = read_integer(rest, prefix_bits)?;
         let (name, name_bytes) = if index == 0 {
-            let name = string(rest)?;
-            (Name::of(&name), name.len())
+            let name = read_string(rest)?;
+            (HeaderKind::from_name(&name), name.len())
         } else if let Some(place) = index.checked_sub(STATIC_NAMES.len() + 1) {
             let entry = self
                 .table
@@ -365,18 +367,18 @@ impl Decoder {
             (entry.name, entry.name_bytes)
         } else {
             let name = STATIC_NAMES[index - 1];
-            (Name::of(name), name.len())
+            (HeaderKind::from_name(name), name.len())
         };
-        let value = string(rest)?;
-        Ok(Entry {
+        let value = read_string(rest)?;
+        Ok(DynamicTableEntry {
             name,
             name_bytes,
             value,
         })
     }
 
-    fn add(&mut self, entry: Entry) {
-        self.table_bytes += entry.bytes();
+    fn insert_entry(&mut self, entry: DynamicTableEntry) {
+        self.table_bytes += entry.size_bytes();
         self.table.push_front(entry);
         self.evict();
     }
@@ -385,13 +387,13 @@ impl Decoder {
         while self.table_bytes > self.table_bytes_max
             && let Some(oldest) = self.table.pop_back()
         {
-            self.table_bytes -= oldest.bytes();
+            self.table_bytes -= oldest.size_bytes();
         }
     }
 }
 
 /// Reads an HPACK integer with a prefix of `prefix_bits` bits.
-fn integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
+fn read_integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
     /// Enough for any valid response.
     const CONTINUATION_BYTES_MAX: u32 = 4;
     let cut = "header block has a truncated integer";
@@ -413,9 +415,9 @@ fn integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
     anyhow::bail!("header block has an oversized integer")
 }
 
-fn string(rest: &mut &[u8]) -> Result<String> {
+fn read_string(rest: &mut &[u8]) -> Result<String> {
     let is_huffman = rest.first().is_some_and(|byte| byte & 0x80 != 0);
-    let bytes = integer(rest, 7)?;
+    let bytes = read_integer(rest, 7)?;
     let (text, after) = rest
         .split_at_checked(bytes)
         .context("header block has a truncated string")?;
@@ -431,18 +433,21 @@ fn string(rest: &mut &[u8]) -> Result<String> {
 mod tests {
     use std::net::SocketAddr;
 
-    use super::{CallBlocks, Decoder, Endpoint, Head, NEWEST, USER_AGENT};
+    use super::{
+        NEWEST, RequestHeaderEncoder, ResponseHeaderDecoder, ResponseStatus, ServerEndpoint,
+        USER_AGENT,
+    };
 
     #[test]
-    fn status_is_found_in_literals_and_later_in_the_table() {
-        let mut decoder = Decoder::default();
+    fn decodes_literal_and_indexed_grpc_status() {
+        let mut decoder = ResponseHeaderDecoder::default();
         // grpc-status: 0 as a literal with indexing.
         let mut block = vec![0x88, 0x40, 11];
         block.extend_from_slice(b"grpc-status");
         block.extend_from_slice(&[1, b'0']);
-        let ok = Head {
+        let ok = ResponseStatus {
             grpc_status: Some(0),
-            ..Head::default()
+            ..ResponseStatus::default()
         };
         assert_eq!(decoder.decode(&block).unwrap(), ok);
         assert_eq!(decoder.decode(&[0xbe]).unwrap(), ok);
@@ -453,14 +458,24 @@ mod tests {
     }
 
     #[test]
-    fn http_error_is_seen() {
-        assert!(Decoder::default().decode(&[0x8d]).unwrap().http_error);
-        assert!(!Decoder::default().decode(&[0x88]).unwrap().http_error);
+    fn detects_http_error_status() {
+        assert!(
+            ResponseHeaderDecoder::default()
+                .decode(&[0x8d])
+                .unwrap()
+                .http_error
+        );
+        assert!(
+            !ResponseHeaderDecoder::default()
+                .decode(&[0x88])
+                .unwrap()
+                .http_error
+        );
     }
 
     #[test]
-    fn shrinking_the_table_forgets() {
-        let mut decoder = Decoder::default();
+    fn shrinking_the_table_evicts_entries() {
+        let mut decoder = ResponseHeaderDecoder::default();
         decoder.decode(&[0x40, 1, b'a', 1, b'b']).unwrap();
         decoder.decode(&[0xbe]).unwrap();
         decoder.decode(&[0x20]).unwrap();
@@ -468,21 +483,23 @@ mod tests {
     }
 
     #[test]
-    fn torn_blocks_are_errors() {
+    fn truncated_blocks_are_errors() {
         let whole = [0x40, 1, b'a', 1, b'b'];
         for end in 1..whole.len() {
             assert!(
-                Decoder::default().decode(&whole[..end]).is_err(),
+                ResponseHeaderDecoder::default()
+                    .decode(&whole[..end])
+                    .is_err(),
                 "{end} bytes"
             );
         }
     }
 
     #[test]
-    fn later_calls_point_to_what_the_first_added() {
+    fn repeated_calls_use_indexed_headers() {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let mut endpoint = Endpoint::from(address);
-        later_calls_point(
+        let mut endpoint = ServerEndpoint::from(address);
+        assert_repeated_calls_are_indexed(
             &endpoint,
             &["127.0.0.1:1", "application/grpc", USER_AGENT, "trailers"],
         );
@@ -496,12 +513,12 @@ mod tests {
             "trailers",
             &token,
         ];
-        later_calls_point(&endpoint, &shared);
+        assert_repeated_calls_are_indexed(&endpoint, &shared);
     }
 
-    fn later_calls_point(endpoint: &Endpoint, shared: &[&str]) {
-        let mut blocks = CallBlocks::new(&["/p", "/q", "/r"], endpoint);
-        let mut decoder = Decoder::default();
+    fn assert_repeated_calls_are_indexed(endpoint: &ServerEndpoint, shared: &[&str]) {
+        let mut blocks = RequestHeaderEncoder::new(&["/p", "/q", "/r"], endpoint);
+        let mut decoder = ResponseHeaderDecoder::default();
         let mut lengths = Vec::new();
         for (path, name) in [
             (1, "/q"),
@@ -512,7 +529,7 @@ mod tests {
             (0, "/p"),
         ] {
             let mut block = Vec::new();
-            blocks.write(path, &mut block);
+            blocks.write_block(path, &mut block);
             decoder.decode(&block).unwrap();
             lengths.push(block.len());
             // Indexes must resolve to the path and the shared headers.

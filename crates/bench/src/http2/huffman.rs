@@ -30,7 +30,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<String> {
             bits = (bits << 8) | u64::from(*byte);
             held += 8;
         }
-        let Some((length, character)) = first_character(bits, held) else {
+        let Some((length, character)) = decode_next_character(bits, held) else {
             // The remaining bits must be padding: fewer than eight, all ones.
             let padding = (1_u64 << held.min(63)) - 1;
             return (held < 8 && bits & padding == padding).then_some(text);
@@ -42,7 +42,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<String> {
 }
 
 /// Decodes the top of the `held` buffered bits. Returns the code length and the character.
-fn first_character(bits: u64, held: u32) -> Option<(u32, u8)> {
+fn decode_next_character(bits: u64, held: u32) -> Option<(u32, u8)> {
     let mut first_code: u64 = 0;
     let mut length_before = 0;
     for (length, characters) in BY_LENGTH {

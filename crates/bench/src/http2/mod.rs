@@ -5,15 +5,15 @@
 //!
 //! Padding, CONTINUATION frames and server push are not supported.
 //!
-//! The server's flow-control windows are respected ([`Outbox::has_room`]). Ours are as large as possible, so
+//! The server's flow-control windows are respected ([`FrameWriter::can_send`]). Ours are as large as possible, so
 //! that the client never slows the server down.
 
 mod frame;
 mod hpack;
 mod huffman;
-mod inbox;
-mod outbox;
-mod wire;
+mod reader;
+mod socket;
+mod writer;
 
 use std::io;
 use std::net::TcpStream;
@@ -21,40 +21,42 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::endpoint::Endpoint;
-pub(crate) use inbox::{CallEnd, Event};
-pub(crate) use outbox::Outbox;
-use wire::Wire;
+use crate::endpoint::ServerEndpoint;
+pub(crate) use reader::{CallStatus, ConnectionEvent};
+use socket::MaybeTlsSocket;
+pub(crate) use writer::FrameWriter;
 
 /// How long a server may take to accept a connection and to send its settings.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection that calls a fixed set of methods.
-pub(crate) struct Connection {
-    wire: Wire,
-    inbox: inbox::Inbox,
-    pub(crate) outbox: Outbox,
+pub(crate) struct GrpcConnection {
+    wire: MaybeTlsSocket,
+    inbox: reader::FrameReader,
+    pub(crate) outbox: FrameWriter,
 }
 
-impl Connection {
+impl GrpcConnection {
     /// Connects and waits for the server's settings. Calls select a method by its index in `paths`.
-    pub(crate) fn open(endpoint: &Endpoint, paths: &[&str]) -> Result<Self> {
+    pub(crate) fn open(endpoint: &ServerEndpoint, paths: &[&str]) -> Result<Self> {
         let address = endpoint.address;
         let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)
             .with_context(|| format!("connect to {address}"))?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
-        let wire = Wire::open(socket, endpoint.greeting()?)
+        let wire = MaybeTlsSocket::open(socket, endpoint.new_tls_session()?)
             .with_context(|| format!("connect to {address}"))?;
         let mut connection = Self {
             wire,
-            inbox: inbox::Inbox::default(),
-            outbox: Outbox::new(paths, endpoint),
+            inbox: reader::FrameReader::default(),
+            outbox: FrameWriter::new(paths, endpoint),
         };
         connection.flush()?;
         while !connection.inbox.has_settings() {
             connection
-                .receive(|event, _| anyhow::bail!("received {event:?} before any call was made"))
+                .receive_events(|event, _| {
+                    anyhow::bail!("received {event:?} before any call was made")
+                })
                 .with_context(|| format!("HTTP/2 handshake with {address}"))?;
         }
         connection.flush()?;
@@ -63,14 +65,14 @@ impl Connection {
     }
 
     /// Makes one blocking call on a new connection.
-    pub(crate) fn ask(
-        endpoint: &Endpoint,
+    pub(crate) fn call_unary(
+        endpoint: &ServerEndpoint,
         path: &str,
         message: &[u8],
         timeout: Duration,
     ) -> Result<Vec<u8>> {
         let mut response = None;
-        Self::ask_stream(endpoint, path, message, timeout, |message| {
+        Self::call_server_streaming(endpoint, path, message, timeout, |message| {
             response = Some(message.to_vec());
             Ok(())
         })?;
@@ -78,8 +80,8 @@ impl Connection {
     }
 
     /// Makes one blocking call on a new connection. `timeout` applies to each message.
-    pub(crate) fn ask_stream(
-        endpoint: &Endpoint,
+    pub(crate) fn call_server_streaming(
+        endpoint: &ServerEndpoint,
         path: &str,
         message: &[u8],
         timeout: Duration,
@@ -88,19 +90,19 @@ impl Connection {
         let mut connection = Self::open(endpoint, &[path])?;
         connection.wire.socket.set_nonblocking(false)?;
         connection.wire.socket.set_read_timeout(Some(timeout))?;
-        connection.outbox.begin_long_answer(message);
+        connection.outbox.start_server_streaming_call(message);
         connection.flush()?;
-        let mut end: Option<CallEnd> = None;
+        let mut end: Option<CallStatus> = None;
         let mut last_message_at = Instant::now();
         while end.is_none() {
-            let read = connection.receive(|event, _| {
+            let read = connection.receive_events(|event, _| {
                 match event {
-                    Event::Message { message, .. } => {
+                    ConnectionEvent::Message { message, .. } => {
                         last_message_at = Instant::now();
                         on_message(message)?;
                     }
-                    Event::End { end: last, .. } => end = Some(last),
-                    Event::Goodbye { .. } => {}
+                    ConnectionEvent::End { end: last, .. } => end = Some(last),
+                    ConnectionEvent::GoAway { .. } => {}
                 }
                 Ok(())
             });
@@ -126,16 +128,16 @@ impl Connection {
     /// Writes buffered data. Returns false if the socket would block.
     pub(crate) fn flush(&mut self) -> io::Result<bool> {
         loop {
-            let unsent = self.outbox.unsent();
+            let unsent = self.outbox.unsent_bytes();
             let written = if unsent.is_empty() {
-                self.wire.push().map(|()| None)
+                self.wire.flush_tls().map(|()| None)
             } else {
                 self.wire.write(unsent).map(Some)
             };
             match written {
                 Ok(None) => return Ok(true),
                 Ok(Some(0)) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(Some(written)) => self.outbox.sent(written),
+                Ok(Some(written)) => self.outbox.mark_sent(written),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -144,14 +146,14 @@ impl Connection {
     }
 
     /// Reads available data and passes each event to `on_event`, which may make further calls.
-    pub(crate) fn receive(
+    pub(crate) fn receive_events(
         &mut self,
-        mut on_event: impl FnMut(Event<'_>, &mut Outbox) -> Result<()>,
+        mut on_event: impl FnMut(ConnectionEvent<'_>, &mut FrameWriter) -> Result<()>,
     ) -> Result<()> {
         loop {
-            match self.wire.read(self.inbox.space()) {
+            match self.wire.read(self.inbox.free_space()) {
                 Ok(0) => anyhow::bail!("the server closed the connection"),
-                Ok(read) => self.inbox.filled(read),
+                Ok(read) => self.inbox.mark_filled(read),
                 Err(error)
                     if matches!(
                         error.kind(),
@@ -162,8 +164,8 @@ impl Connection {
                 }
                 Err(error) => return Err(error).context("read from the server"),
             }
-            self.inbox.parse(&mut self.outbox, &mut on_event)?;
-            if !self.wire.has_unread() {
+            self.inbox.process_frames(&mut self.outbox, &mut on_event)?;
+            if !self.wire.has_buffered_plaintext() {
                 return Ok(());
             }
         }

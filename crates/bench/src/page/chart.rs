@@ -8,13 +8,13 @@ const COLOURS: [&str; 6] = [
     "#1f77b4", "#d62728", "#2ca02c", "#9467bd", "#ff7f0e", "#7f7f7f",
 ];
 
-pub(super) struct Bar {
+pub(super) struct RatioBar {
     pub(super) label: String,
     pub(super) ratio: f64,
 }
 
 /// A labelled time series.
-pub(super) struct Line {
+pub(super) struct ChartLine {
     pub(super) label: String,
     /// A metric has the same colour for both servers.
     pub(super) colour: usize,
@@ -24,7 +24,7 @@ pub(super) struct Line {
 }
 
 /// Bars start at 1 and extend left or right on a logarithmic scale.
-pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
+pub(super) fn render_bar_chart(title: &str, bars: &[RatioBar]) -> String {
     const LABELS: f64 = 470.0;
     const ROW: f64 = 20.0;
     const TOP: f64 = 60.0;
@@ -37,36 +37,41 @@ pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
     let from = if least < 0.0 { -scale } else { 0.0 };
     let x = |ratio: f64| left + (ratio.ln() - from) / (scale - from) * (right - left);
     let height = TOP + bars.len() as f64 * ROW + 10.0;
-    let mut drawing = Drawing::new(title, height);
+    let mut drawing = SvgBuilder::new(title, height);
     for tick in [
         0.01, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 1000.0_f64,
     ] {
         if tick.ln() >= from - 1e-9 && tick.ln() <= scale + 1e-9 {
-            drawing.grid(x(tick), TOP - 6.0, x(tick), height - 8.0);
-            drawing.text(x(tick), TOP - 12.0, "middle", &format!("{tick}"));
+            drawing.add_grid_line(x(tick), TOP - 6.0, x(tick), height - 8.0);
+            drawing.add_text(x(tick), TOP - 12.0, "middle", &format!("{tick}"));
         }
     }
     for (index, bar) in bars.iter().enumerate() {
         let y = TOP + index as f64 * ROW;
         let (start, end) = (x(1.0).min(x(bar.ratio)), x(1.0).max(x(bar.ratio)));
         let colour = COLOURS[usize::from(bar.ratio < 1.0)];
-        drawing.text(LABELS, y + 11.0, "end", &bar.label);
-        drawing.add(&format!(
+        drawing.add_text(LABELS, y + 11.0, "end", &bar.label);
+        drawing.add_element(&format!(
             "<rect x=\"{start:.1}\" y=\"{y:.1}\" width=\"{:.1}\" height=\"14\" fill=\"{colour}\"/>",
             end - start
         ));
-        drawing.text(
+        drawing.add_text(
             end + 4.0,
             y + 11.0,
             "start",
-            &super::table::short(bar.ratio),
+            &super::table::format_number(bar.ratio),
         );
     }
-    drawing.end()
+    drawing.finish()
 }
 
 /// The x axis is in seconds.
-pub(super) fn lines(title: &str, unit: &str, lines: &[Line], is_logarithmic: bool) -> String {
+pub(super) fn render_line_chart(
+    title: &str,
+    unit: &str,
+    lines: &[ChartLine],
+    is_logarithmic: bool,
+) -> String {
     const LEFT: f64 = 80.0;
     const TOP: f64 = 60.0;
     const PLOT: f64 = 300.0;
@@ -98,7 +103,7 @@ pub(super) fn lines(title: &str, unit: &str, lines: &[Line], is_logarithmic: boo
         bottom - part * PLOT
     };
     let height = bottom + 40.0 + lines.len() as f64 * LEGEND_ROW;
-    let mut drawing = Drawing::new(title, height);
+    let mut drawing = SvgBuilder::new(title, height);
     let ticks: Vec<f64> = if is_logarithmic {
         (low as i32..=high as i32)
             .map(|power| 10_f64.powi(power))
@@ -109,14 +114,19 @@ pub(super) fn lines(title: &str, unit: &str, lines: &[Line], is_logarithmic: boo
             .collect()
     };
     for tick in ticks {
-        drawing.grid(LEFT, y(tick), right, y(tick));
-        drawing.text(LEFT - 6.0, y(tick) + 4.0, "end", &super::table::short(tick));
+        drawing.add_grid_line(LEFT, y(tick), right, y(tick));
+        drawing.add_text(
+            LEFT - 6.0,
+            y(tick) + 4.0,
+            "end",
+            &super::table::format_number(tick),
+        );
     }
     for quarter in 0..=4 {
         let at = seconds * f64::from(quarter) / 4.0;
-        drawing.text(x(at), bottom + 16.0, "middle", &format!("{at:.1} s"));
+        drawing.add_text(x(at), bottom + 16.0, "middle", &format!("{at:.1} s"));
     }
-    drawing.text(LEFT - 6.0, TOP - 14.0, "end", unit);
+    drawing.add_text(LEFT - 6.0, TOP - 14.0, "end", unit);
     for (index, line) in lines.iter().enumerate() {
         let colour = COLOURS[line.colour % COLOURS.len()];
         let dashes = match line.is_dashed {
@@ -128,70 +138,70 @@ pub(super) fn lines(title: &str, unit: &str, lines: &[Line], is_logarithmic: boo
             // Writing to a string does not fail.
             let _ = write!(path, "{:.1},{:.1} ", x(*at), y(*number));
         }
-        drawing.add(&format!(
+        drawing.add_element(&format!(
             "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\"{dashes}/>",
             path.trim_end()
         ));
         let legend = bottom + 36.0 + index as f64 * LEGEND_ROW;
-        drawing.add(&format!(
+        drawing.add_element(&format!(
             "<line x1=\"{LEFT}\" y1=\"{:.1}\" x2=\"{:.1}\" y2=\"{:.1}\" stroke=\"{colour}\" stroke-width=\"2\"{dashes}/>",
             legend - 4.0,
             LEFT + 18.0,
             legend - 4.0
         ));
-        drawing.text(LEFT + 22.0, legend, "start", &line.label);
+        drawing.add_text(LEFT + 22.0, legend, "start", &line.label);
     }
-    drawing.end()
+    drawing.finish()
 }
 
-struct Drawing(String);
+struct SvgBuilder(String);
 
-impl Drawing {
+impl SvgBuilder {
     fn new(title: &str, height: f64) -> Self {
         let mut drawing = Self(format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height:.0}\" width=\"{WIDTH}\" \
              height=\"{height:.0}\">\n"
         ));
-        drawing.add("<rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>");
-        drawing.text(WIDTH / 2.0, 20.0, "middle", title);
+        drawing.add_element("<rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>");
+        drawing.add_text(WIDTH / 2.0, 20.0, "middle", title);
         drawing
     }
 
-    fn add(&mut self, element: &str) {
+    fn add_element(&mut self, element: &str) {
         self.0.push_str(element);
         self.0.push('\n');
     }
 
-    fn grid(&mut self, x1: f64, y1: f64, x2: f64, y2: f64) {
-        self.add(&format!(
+    fn add_grid_line(&mut self, x1: f64, y1: f64, x2: f64, y2: f64) {
+        self.add_element(&format!(
             "<line x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\" stroke=\"#dddddd\"/>"
         ));
     }
 
-    fn text(&mut self, x: f64, y: f64, anchor: &str, text: &str) {
+    fn add_text(&mut self, x: f64, y: f64, anchor: &str, text: &str) {
         let text = text.replace('&', "&amp;").replace('<', "&lt;");
-        self.add(&format!(
+        self.add_element(&format!(
             "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\" {TEXT}>{text}</text>"
         ));
     }
 
-    fn end(mut self) -> String {
-        self.add("</svg>");
+    fn finish(mut self) -> String {
+        self.add_element("</svg>");
         self.0
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Bar, Line, bars, lines};
+    use super::{ChartLine, RatioBar, render_bar_chart, render_line_chart};
 
     #[test]
-    fn bars_grow_to_both_sides_of_one() {
-        let bar = |label: &str, ratio| Bar {
+    fn reciprocal_ratios_have_equally_long_bars() {
+        let bar = |label: &str, ratio| RatioBar {
             label: label.to_owned(),
             ratio,
         };
-        let drawing = bars("ratios", &[bar("a < b", 4.0), bar("c", 0.25)]);
+        let drawing = render_bar_chart("ratios", &[bar("a < b", 4.0), bar("c", 0.25)]);
         let width = |colour: &str| {
             let rect = drawing.lines().find(|line| line.contains(colour)).unwrap();
             let (_, rest) = rect.split_once("width=\"").unwrap();
@@ -207,14 +217,15 @@ mod tests {
 
     #[test]
     fn lines_stay_within_the_plot() {
-        let line = Line {
+        let line = ChartLine {
             label: "p99".to_owned(),
             colour: 0,
             is_dashed: true,
             points: vec![(0.0, 100.0), (1.0, 0.0), (2.0, 90_000.0)],
         };
         for is_logarithmic in [false, true] {
-            let drawing = lines("time", "us", std::slice::from_ref(&line), is_logarithmic);
+            let drawing =
+                render_line_chart("time", "us", std::slice::from_ref(&line), is_logarithmic);
             let polyline = drawing
                 .lines()
                 .find(|line| line.starts_with("<polyline"))

@@ -1,8 +1,8 @@
 //! Selects the charts for a report.
 
-use super::chart::{Bar, Line, bars, lines};
-use crate::measure::Run;
-use crate::results::Results;
+use super::chart::{ChartLine, RatioBar, render_bar_chart, render_line_chart};
+use crate::measure::RunResult;
+use crate::results::BenchmarkResults;
 
 /// An SVG file stored next to the report.
 pub(crate) struct Chart {
@@ -11,11 +11,11 @@ pub(crate) struct Chart {
     pub(crate) svg: String,
 }
 
-pub(crate) fn all(results: &Results) -> Vec<Chart> {
+pub(crate) fn all_charts(results: &BenchmarkResults) -> Vec<Chart> {
     let mut charts = Vec::new();
     if results.sides.len() == 2 {
-        let speeds = ratios(results, |run| Some(run.per_second), |a, b| a / b);
-        let cpu = ratios(
+        let speeds = ratio_bars(results, |run| Some(run.per_second), |a, b| a / b);
+        let cpu = ratio_bars(
             results,
             |run| run.server.map(|server| server.cpu_us),
             |a, b| b / a,
@@ -29,30 +29,32 @@ pub(crate) fn all(results: &Results) -> Vec<Chart> {
             ),
             (
                 "cpu",
-                format!("{a} vs. {b}: ratio of operations per server CPU second (higher is better)"),
+                format!(
+                    "{a} vs. {b}: ratio of operations per server CPU second (higher is better)"
+                ),
                 cpu,
             ),
         ] {
             if !found.is_empty() {
                 charts.push(Chart {
                     file: format!("{}-{what}.svg", results.name),
-                    svg: bars(&title, &found),
+                    svg: render_bar_chart(&title, &found),
                     title,
                 });
             }
         }
     }
-    charts.extend(timelines(results));
-    charts.extend(series(results));
+    charts.extend(p99_timeline_charts(results));
+    charts.extend(time_series_charts(results));
     charts
 }
 
 /// Skips open loops, where both servers run at the same rate.
-fn ratios(
-    results: &Results,
-    metric: impl Fn(&Run) -> Option<f64>,
+fn ratio_bars(
+    results: &BenchmarkResults,
+    metric: impl Fn(&RunResult) -> Option<f64>,
     ratio: impl Fn(f64, f64) -> f64,
-) -> Vec<Bar> {
+) -> Vec<RatioBar> {
     let mut found = Vec::new();
     for scenario in &results.scenarios {
         if scenario
@@ -63,14 +65,14 @@ fn ratios(
             continue;
         }
         let median = |side| {
-            let metric = |run: &Run| metric(run).unwrap_or_default();
-            results.median(&scenario.name, "", side, metric)
+            let metric = |run: &RunResult| metric(run).unwrap_or_default();
+            results.median_over_rounds(&scenario.name, "", side, metric)
         };
         if let (Some(a), Some(b)) = (median('a'), median('b'))
             && a > 0.0
             && b > 0.0
         {
-            found.push(Bar {
+            found.push(RatioBar {
                 label: scenario.what.clone(),
                 ratio: ratio(a, b),
             });
@@ -80,13 +82,13 @@ fn ratios(
 }
 
 /// Plots all phases of each server's first round.
-fn timelines(results: &Results) -> Vec<Chart> {
+fn p99_timeline_charts(results: &BenchmarkResults) -> Vec<Chart> {
     let mut charts = Vec::new();
     for scenario in &results.scenarios {
         let mut found = Vec::new();
-        for (colour, phase) in results.phases(&scenario.name).into_iter().enumerate() {
-            for (side, letter) in results.sides.iter().zip(results.letters()) {
-                let turn = results.turns(&scenario.name, *letter).next();
+        for (colour, phase) in results.phase_names(&scenario.name).into_iter().enumerate() {
+            for (side, letter) in results.sides.iter().zip(results.side_letters()) {
+                let turn = results.round_outcomes(&scenario.name, *letter).next();
                 let phases = turn.into_iter().flat_map(|turn| &turn.phases);
                 let Some(one) = phases.into_iter().find(|one| one.name == phase) else {
                     continue;
@@ -98,7 +100,7 @@ fn timelines(results: &Results) -> Vec<Chart> {
                     .collect();
                 if !points.is_empty() {
                     let label = format!("{} {phase}", side.name);
-                    found.push(Line {
+                    found.push(ChartLine {
                         label,
                         colour,
                         is_dashed: *letter == 'b',
@@ -111,7 +113,7 @@ fn timelines(results: &Results) -> Vec<Chart> {
             let title = format!("{}: p99 of puts over time", scenario.what);
             charts.push(Chart {
                 file: format!("{}-{}-p99.svg", results.name, scenario.name),
-                svg: lines(&title, "µs", &found, true),
+                svg: render_line_chart(&title, "µs", &found, true),
                 title,
             });
         }
@@ -120,13 +122,13 @@ fn timelines(results: &Results) -> Vec<Chart> {
 }
 
 /// Plots each server's first round.
-fn series(results: &Results) -> Vec<Chart> {
+fn time_series_charts(results: &BenchmarkResults) -> Vec<Chart> {
     let mut charts = Vec::new();
     for scenario in &results.scenarios {
         let mut found = Vec::new();
         let mut unit = "";
-        for (side, letter) in results.sides.iter().zip(results.letters()) {
-            let turn = results.turns(&scenario.name, *letter).next();
+        for (side, letter) in results.sides.iter().zip(results.side_letters()) {
+            let turn = results.round_outcomes(&scenario.name, *letter).next();
             // Series with only a few points are not worth plotting.
             let all = turn.into_iter().flat_map(|turn| &turn.series);
             for (colour, series) in all.enumerate() {
@@ -134,7 +136,7 @@ fn series(results: &Results) -> Vec<Chart> {
                     continue;
                 }
                 unit = &series.unit;
-                found.push(Line {
+                found.push(ChartLine {
                     label: format!("{}: {}", side.name, series.name),
                     colour,
                     is_dashed: *letter == 'b',
@@ -145,7 +147,7 @@ fn series(results: &Results) -> Vec<Chart> {
         if !found.is_empty() {
             charts.push(Chart {
                 file: format!("{}-{}.svg", results.name, scenario.name),
-                svg: lines(&scenario.what, unit, &found, false),
+                svg: render_line_chart(&scenario.what, unit, &found, false),
                 title: scenario.what.clone(),
             });
         }

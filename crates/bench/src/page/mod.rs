@@ -4,8 +4,8 @@ mod chart;
 mod charts;
 mod table;
 
-pub(crate) use charts::all as charts;
-pub(crate) use table::{results as markdown, run};
+pub(crate) use charts::all_charts as charts;
+pub(crate) use table::{format_run_summary, render_report as markdown};
 
 #[cfg(test)]
 mod tests;

@@ -4,12 +4,15 @@ use std::path::Path;
 
 use super::{charts, markdown};
 use crate::latency::Percentiles;
-use crate::load::{Kind, Load};
-use crate::measure::{Run, ServerUse, Slice, Stolen};
-use crate::results::{Figure, Outcome, Results, Scenario, Series, Side, Turn};
-use crate::usage::{Machine, Memory};
+use crate::load::{LoadConfig, LoadKind};
+use crate::measure::{CpuSteal, RunResult, ServerUsage, TimeSlice};
+use crate::results::{
+    BenchmarkResults, ComparedServer, FigureInfo, RoundOutcome, RoundRecord, ScenarioInfo,
+    TimeSeries,
+};
+use crate::usage::{MachineInfo, MemoryUsage};
 
-fn latency(p50: f64) -> Percentiles {
+fn sample_percentiles(p50: f64) -> Percentiles {
     Percentiles {
         p50,
         p90: p50 * 2.0,
@@ -19,27 +22,27 @@ fn latency(p50: f64) -> Percentiles {
     }
 }
 
-fn run(per_second: f64) -> Run {
-    Run {
+fn sample_run(per_second: f64) -> RunResult {
+    RunResult {
         seconds: 2.0,
         operations: (per_second * 2.0) as u64,
         per_second,
-        latency_us: latency(1e6 / per_second),
+        latency_us: sample_percentiles(1e6 / per_second),
         refused: BTreeMap::from([(8, 1)]),
         refusal: Some("too many".to_owned()),
         unanswered: 2,
         conflicts: 3,
         events_per_second: 4.0,
-        timeline: vec![Slice {
+        timeline: vec![TimeSlice {
             until: 1.0,
             operations: 5,
-            latency_us: latency(6.0),
+            latency_us: sample_percentiles(6.0),
         }],
-        server: Some(ServerUse {
+        server: Some(ServerUsage {
             cpu_us: 1e5 / per_second,
             cpu_system_us: 1.0,
             cores: 1.5,
-            memory: Memory {
+            memory: MemoryUsage {
                 resident_bytes: 3_000_000,
                 anonymous_bytes: 2_000_000,
                 mapped_bytes: 1_000_000,
@@ -53,19 +56,19 @@ fn run(per_second: f64) -> Run {
 }
 
 #[test]
-fn pieces_of_the_same_servers_are_joined() {
-    let whole = results();
+fn merges_only_results_from_the_same_setup() {
+    let whole = sample_results();
     let part = |name: &str| {
         let mut part = whole.clone();
         part.scenarios.retain(|scenario| scenario.name == name);
         part.turns.retain(|turn| turn.scenario == name);
         part
     };
-    let parts = || -> Vec<Results> {
+    let parts = || -> Vec<BenchmarkResults> {
         let names = whole.scenarios.iter().map(|scenario| part(&scenario.name));
         names.collect()
     };
-    let mut joined = Results::join(parts()).unwrap();
+    let mut joined = BenchmarkResults::merge(parts()).unwrap();
     assert_eq!(
         joined.command,
         [whole.command.as_str(); 2].join("\n"),
@@ -76,51 +79,52 @@ fn pieces_of_the_same_servers_are_joined() {
     assert_eq!(joined, whole);
     let mut others = parts();
     others[1].commit.push('x');
-    assert!(Results::join(others).is_err(), "another commit");
-    assert!(Results::join(Vec::new()).is_err());
+    assert!(BenchmarkResults::merge(others).is_err(), "another commit");
+    assert!(BenchmarkResults::merge(Vec::new()).is_err());
 }
 
 /// Two scenarios, two sides, two rounds; the second round of B failed.
-fn results() -> Results {
-    let scenario = |name: &str, load| Scenario {
+fn sample_results() -> BenchmarkResults {
+    let scenario = |name: &str, load| ScenarioInfo {
         name: name.to_owned(),
         what: format!("what {name} does"),
         members: 1,
         is_fresh: true,
         written_before: "nothing".to_owned(),
         load,
-        figures: vec![Figure {
+        figures: vec![FigureInfo {
             name: "end".to_owned(),
             what: "until its end".to_owned(),
             unit: "s".to_owned(),
         }],
     };
-    let turn = |scenario: &str, side, round, outcome| Turn {
+    let turn = |scenario: &str, side, round, outcome| RoundRecord {
         scenario: scenario.to_owned(),
         side,
         round,
         outcome,
     };
-    let mut with_series = Outcome::of(run(50.0)).phase("busy", run(25.0));
-    with_series.series.push(Series {
+    let mut with_series =
+        RoundOutcome::from_run(sample_run(50.0)).with_phase("busy", sample_run(25.0));
+    with_series.series.push(TimeSeries {
         name: "size".to_owned(),
         unit: "MB".to_owned(),
         points: (0..9).map(|at| (f64::from(at), 1.5)).collect(),
     });
-    let failed = Outcome {
+    let failed = RoundOutcome {
         failure: Some("it\nended".to_owned()),
-        ..Outcome::default()
+        ..RoundOutcome::default()
     };
-    let both = |number| Outcome::of(run(1000.0)).figure("end", number);
-    Results {
+    let both = |number| RoundOutcome::from_run(sample_run(1000.0)).with_figure("end", number);
+    BenchmarkResults {
         name: "2026-11-21-test".to_owned(),
         title: "A test".to_owned(),
         notes: vec!["A remark.".to_owned()],
         command: "bench suite lone".to_owned(),
         commit: "abcdef".to_owned(),
-        machine: Machine::default(),
+        machine: MachineInfo::default(),
         sides: ["ours", "theirs"]
-            .map(|name| Side {
+            .map(|name| ComparedServer {
                 name: name.to_owned(),
                 version: vec!["1".to_owned(), "2".to_owned()],
             })
@@ -130,12 +134,17 @@ fn results() -> Results {
         warm_up_seconds: 0.5,
         seconds: 2.0,
         scenarios: vec![
-            scenario("put", Some(Load::new(Kind::Put))),
+            scenario("put", Some(LoadConfig::new(LoadKind::Put))),
             scenario("churn", None),
         ],
         turns: vec![
             turn("put", 'a', 1, both(1.0)),
-            turn("put", 'b', 1, Outcome::of(run(250.0)).figure("end", 4.0)),
+            turn(
+                "put",
+                'b',
+                1,
+                RoundOutcome::from_run(sample_run(250.0)).with_figure("end", 4.0),
+            ),
             turn("put", 'a', 2, both(3.0)),
             turn("put", 'b', 2, failed),
             turn("churn", 'a', 1, with_series),
@@ -144,15 +153,15 @@ fn results() -> Results {
 }
 
 #[test]
-fn results_read_as_written() {
-    let written = serde_json::to_string_pretty(&results()).unwrap();
-    let read: Results = serde_json::from_str(&written).unwrap();
-    assert_eq!(read, results());
+fn results_round_trip_through_json() {
+    let written = serde_json::to_string_pretty(&sample_results()).unwrap();
+    let read: BenchmarkResults = serde_json::from_str(&written).unwrap();
+    assert_eq!(read, sample_results());
 }
 
 #[test]
-fn tables_have_medians_ratios_and_gaps() {
-    let page = markdown(&results());
+fn tables_show_medians_ratios_and_missing_values() {
+    let page = markdown(&sample_results());
     for line in [
         "| what put does | 1000 | 250 | 4.00 | 100 | 400 | 0.25 | 1.00 | 1.00 | 1.50 | 1.50 | 0.50 | 0.50 |",
         "| what churn does: *busy* | 25.0 | - | - |",
@@ -169,10 +178,10 @@ fn tables_have_medians_ratios_and_gaps() {
 }
 
 #[test]
-fn bursts_of_stolen_time_are_named() {
-    let mut some = results();
+fn report_lists_large_cpu_steal_bursts() {
+    let mut some = sample_results();
     assert!(!markdown(&some).contains("CPU steal time"));
-    let stolen = |burst_ms| Stolen {
+    let stolen = |burst_ms| CpuSteal {
         total_ms: 90,
         burst_ms,
         burst_at: 1.25,
@@ -181,17 +190,18 @@ fn bursts_of_stolen_time_are_named() {
     some.turns[4].outcome.phases[1].run.stolen = Some(stolen(70));
     let page = markdown(&some);
     assert!(
-        page.contains(
-            "- churn (busy), A, round 1: 90 ms in total, largest burst 70 ms at 1.2 s"
-        ),
+        page.contains("- churn (busy), A, round 1: 90 ms in total, largest burst 70 ms at 1.2 s"),
         "{page}"
     );
-    assert!(!page.contains("- put, B, round 1"), "small bursts are omitted\n{page}");
+    assert!(
+        !page.contains("- put, B, round 1"),
+        "small bursts are omitted\n{page}"
+    );
 }
 
 #[test]
-fn one_side_alone_has_no_ratios() {
-    let mut one = results();
+fn single_server_report_has_no_ratios() {
+    let mut one = sample_results();
     one.sides.pop();
     one.turns.retain(|turn| turn.side == 'a');
     let page = markdown(&one);
@@ -204,7 +214,7 @@ fn one_side_alone_has_no_ratios() {
 
 #[test]
 fn charts_are_named_after_the_results() {
-    let charts = charts(&results());
+    let charts = charts(&sample_results());
     let files: Vec<_> = charts.iter().map(|chart| chart.file.as_str()).collect();
     let expected = [
         "2026-11-21-test-speed.svg",
@@ -218,14 +228,14 @@ fn charts_are_named_after_the_results() {
 }
 
 #[test]
-fn committed_pages_are_made_from_the_raw_results_beside_them() {
+fn committed_reports_match_their_raw_results() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/benchmarks");
     for file in fs::read_dir(&folder).unwrap() {
         let raw = file.unwrap().path();
         if raw.extension().is_none_or(|end| end != "json") {
             continue;
         }
-        let results: Results = serde_json::from_slice(&fs::read(&raw).unwrap()).unwrap();
+        let results: BenchmarkResults = serde_json::from_slice(&fs::read(&raw).unwrap()).unwrap();
         let stem = raw.file_stem().unwrap().to_string_lossy().into_owned();
         assert_eq!(results.name, stem, "the name must match the file name");
         let hint = format!("run: bench table {}", raw.display());

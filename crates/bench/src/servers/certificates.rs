@@ -8,7 +8,7 @@ use kvorum_client::{Tls, TlsOptions};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 /// Writes a CA and one certificate for both sides into `folder`. Returns the servers' flags and the client's settings.
-pub(super) fn create(folder: &Path) -> Result<(Vec<String>, Tls)> {
+pub(super) fn create_certificates(folder: &Path) -> Result<(Vec<String>, Tls)> {
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(DnType::CommonName, "bench CA");

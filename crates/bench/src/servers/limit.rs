@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 /// Mount point, identifying file and limit file of cgroup v2 and v1.
-const HOMES: [(&str, &str, &str); 2] = [
+const CGROUP_LAYOUTS: [(&str, &str, &str); 2] = [
     ("/sys/fs/cgroup", "cgroup.controllers", "memory.max"),
     (
         "/sys/fs/cgroup/memory",
@@ -17,15 +17,15 @@ const HOMES: [(&str, &str, &str); 2] = [
 ];
 
 /// Removed on drop if its processes have exited.
-pub(super) struct MemoryGroup(PathBuf);
+pub(super) struct MemoryCgroup(PathBuf);
 
-impl MemoryGroup {
+impl MemoryCgroup {
     /// Creates a cgroup limited to `bytes`.
     ///
     /// # Errors
     /// If cgroups are unavailable or not writable.
     pub(super) fn new(name: &str, bytes: u64) -> Result<Self> {
-        let home = HOMES
+        let home = CGROUP_LAYOUTS
             .iter()
             .find(|(home, sign, _)| Path::new(home).join(sign).exists());
         let (home, _, limit) = home.context("no memory cgroup controller found")?;
@@ -37,7 +37,7 @@ impl MemoryGroup {
     }
 
     /// Returns a shell command that joins the cgroup and then execs `binary`.
-    pub(super) fn command(&self, binary: &Path) -> Command {
+    pub(super) fn command_in_cgroup(&self, binary: &Path) -> Command {
         let mut command = Command::new("sh");
         command
             .args(["-c", "echo $$ > \"$0\" && exec \"$@\""])
@@ -47,7 +47,7 @@ impl MemoryGroup {
     }
 }
 
-impl Drop for MemoryGroup {
+impl Drop for MemoryCgroup {
     fn drop(&mut self) {
         // Fails harmlessly if the cgroup still has processes.
         let _ = fs::remove_dir(&self.0);

@@ -10,10 +10,10 @@ use anyhow::{Context, Result, bail};
 use kvorum_client::Tls;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::Setup;
-use super::limit::MemoryGroup;
+use super::LocalClusterConfig;
+use super::limit::MemoryCgroup;
 use crate::api;
-use crate::endpoint::Endpoint;
+use crate::endpoint::ServerEndpoint;
 
 /// Generous, because a server may have to load a large store before it serves reads.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(600);
@@ -22,22 +22,22 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Poll interval while a process starts or exits.
 const POLL: Duration = Duration::from_millis(2);
 
-pub(super) struct Member {
+pub(super) struct ServerProcess {
     name: String,
     folder: PathBuf,
-    pub(super) client: Endpoint,
+    pub(super) client: ServerEndpoint,
     peer: SocketAddr,
     process: Option<Child>,
 }
 
-impl Member {
+impl ServerProcess {
     pub(super) fn new(parent: &Path, name: &str, tls: Option<&Tls>) -> Result<Self> {
         let folder = parent.join(name);
         fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
         Ok(Self {
             name: name.to_owned(),
             folder,
-            client: Endpoint::parse(&free_address()?.to_string(), tls)?,
+            client: ServerEndpoint::parse(&free_address()?.to_string(), tls)?,
             peer: free_address()?,
             process: None,
         })
@@ -47,11 +47,11 @@ impl Member {
         format!("http://{}", self.peer)
     }
 
-    pub(super) fn initial(&self) -> String {
+    pub(super) fn initial_cluster_entry(&self) -> String {
         format!("{}={}", self.name, self.peer_url())
     }
 
-    pub(super) fn data(&self) -> PathBuf {
+    pub(super) fn data_directory(&self) -> PathBuf {
         self.folder.join("data")
     }
 
@@ -61,15 +61,15 @@ impl Member {
 
     pub(super) fn spawn(
         &mut self,
-        setup: &Setup,
+        setup: &LocalClusterConfig,
         cluster: &str,
         state: &str,
-        group: Option<&MemoryGroup>,
+        group: Option<&MemoryCgroup>,
     ) -> Result<()> {
         let log = fs::OpenOptions::new()
             .create(true)
             .append(true)
-            .open(self.log())?;
+            .open(self.log_path())?;
         let scheme = if self.client.is_secure() {
             "https"
         } else {
@@ -77,12 +77,12 @@ impl Member {
         };
         let client_url = format!("{scheme}://{}", self.client.address);
         let mut command = match group {
-            Some(group) => group.command(&setup.binary),
+            Some(group) => group.command_in_cgroup(&setup.binary),
             None => Command::new(&setup.binary),
         };
         command
             .arg(format!("--name={}", self.name))
-            .arg(format!("--data-dir={}", self.data().display()))
+            .arg(format!("--data-dir={}", self.data_directory().display()))
             .arg(format!("--listen-client-urls={client_url}"))
             .arg(format!("--advertise-client-urls={client_url}"))
             .arg(format!("--listen-peer-urls={}", self.peer_url()))
@@ -100,26 +100,29 @@ impl Member {
         Ok(())
     }
 
-    fn log(&self) -> PathBuf {
+    fn log_path(&self) -> PathBuf {
         self.folder.join("log")
     }
 
     /// Waits for a successful read. A serializable one needs no leader.
-    pub(super) fn wait_until_it_serves(
+    pub(super) fn wait_until_serving(
         &mut self,
         serializable: bool,
         timeout: Duration,
     ) -> Result<()> {
         let started = Instant::now();
         loop {
-            let response = api::read_any(&self.client, serializable, timeout);
+            let response = api::probe_read(&self.client, serializable, timeout);
             let Err(error) = response else {
                 return Ok(());
             };
-            let process = self.process.as_mut().context("the server was not started")?;
+            let process = self
+                .process
+                .as_mut()
+                .context("the server was not started")?;
             if let Some(status) = process.try_wait()? {
-                let log = fs::read_to_string(self.log()).unwrap_or_default();
-                bail!("the server exited with {status}:\n{}", tail(&log));
+                let log = fs::read_to_string(self.log_path()).unwrap_or_default();
+                bail!("the server exited with {status}:\n{}", last_log_lines(&log));
             }
             if started.elapsed() > timeout {
                 return Err(error.context("timed out waiting for the server to serve reads"));
@@ -136,14 +139,14 @@ impl Member {
         Ok(())
     }
 
-    pub(super) fn ask_to_end(&self) -> Result<()> {
+    pub(super) fn send_sigterm(&self) -> Result<()> {
         if let Some(process) = &self.process {
             kill_process(Pid::from_child(process), Signal::TERM)?;
         }
         Ok(())
     }
 
-    pub(super) fn end(&mut self) -> Result<()> {
+    pub(super) fn stop_gracefully(&mut self) -> Result<()> {
         let Some(mut process) = self.process.take() else {
             return Ok(());
         };
@@ -163,7 +166,7 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         if let Some(process) = &mut self.process {
             let _ = process.kill();
@@ -172,7 +175,7 @@ impl Drop for Member {
     }
 }
 
-fn tail(log: &str) -> String {
+fn last_log_lines(log: &str) -> String {
     const LINES: usize = 12;
     let lines: Vec<&str> = log.lines().collect();
     lines[lines.len().saturating_sub(LINES)..].join("\n")

@@ -14,10 +14,10 @@ use anyhow::{Context, Result, bail, ensure};
 use kvorum_client::Tls;
 
 use crate::api;
-use crate::target::Target;
-use limit::MemoryGroup;
-use member::Member;
+use crate::target::TargetServers;
+use limit::MemoryCgroup;
 use member::START_TIMEOUT;
+use member::ServerProcess;
 
 /// How long a cluster may take to agree on a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ const JOIN_POLL: Duration = Duration::from_millis(250);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Setup {
+pub(crate) struct LocalClusterConfig {
     pub(crate) binary: PathBuf,
     /// Parent of the data directories.
     pub(crate) parent: PathBuf,
@@ -44,19 +44,19 @@ pub(crate) struct Setup {
 }
 
 /// Dropping it kills the members and removes their data.
-pub(crate) struct Servers {
-    setup: Setup,
+pub(crate) struct LocalCluster {
+    setup: LocalClusterConfig,
     folder: PathBuf,
-    members: Vec<Member>,
-    group: Option<MemoryGroup>,
+    members: Vec<ServerProcess>,
+    group: Option<MemoryCgroup>,
     tls: Option<Tls>,
     /// Used to generate unique names.
-    named: usize,
+    members_created: usize,
 }
 
-impl Servers {
+impl LocalCluster {
     /// Starts all members with empty data directories and waits until each of them serves.
-    pub(crate) fn start(setup: Setup) -> Result<Self> {
+    pub(crate) fn start(setup: LocalClusterConfig) -> Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         ensure!(setup.members > 0, "a cluster needs at least one member");
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -64,17 +64,17 @@ impl Servers {
         let folder = setup.parent.join(&name);
         fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
         let group = setup.memory_bytes;
-        let group = group.map(|bytes| MemoryGroup::new(&name, bytes));
+        let group = group.map(|bytes| MemoryCgroup::new(&name, bytes));
         let mut servers = Self {
             members: Vec::new(),
             group: group.transpose()?,
             tls: None,
-            named: 0,
+            members_created: 0,
             folder,
             setup,
         };
         if servers.setup.has_tls {
-            let (flags, tls) = certificates::create(&servers.folder)?;
+            let (flags, tls) = certificates::create_certificates(&servers.folder)?;
             servers.setup.flags.extend(flags);
             servers.tls = Some(tls);
         }
@@ -87,43 +87,50 @@ impl Servers {
             member.spawn(&servers.setup, &cluster, "new", servers.group.as_ref())?;
         }
         for member in &mut servers.members {
-            member.wait_until_it_serves(false, START_TIMEOUT)?;
+            member.wait_until_serving(false, START_TIMEOUT)?;
         }
         Ok(servers)
     }
 
-    fn new_member(&mut self) -> Result<Member> {
-        self.named += 1;
-        Member::new(&self.folder, &format!("m{}", self.named), self.tls.as_ref())
+    fn new_member(&mut self) -> Result<ServerProcess> {
+        self.members_created += 1;
+        ServerProcess::new(
+            &self.folder,
+            &format!("m{}", self.members_created),
+            self.tls.as_ref(),
+        )
     }
 
     fn initial_cluster(&self) -> String {
-        let all = self.members.iter().map(Member::initial);
+        let all = self
+            .members
+            .iter()
+            .map(ServerProcess::initial_cluster_entry);
         all.collect::<Vec<_>>().join(",")
     }
 
     /// Spreads connections over the running members.
-    pub(crate) fn target(&self) -> Target {
+    pub(crate) fn target_all_members(&self) -> TargetServers {
         let running = self.members.iter().filter(|member| member.pid().is_some());
-        Target {
+        TargetServers {
             endpoints: running
                 .clone()
                 .map(|member| member.client.clone())
                 .collect(),
-            pids: running.filter_map(Member::pid).collect(),
+            pids: running.filter_map(ServerProcess::pid).collect(),
         }
     }
 
     /// Connects to one member, but still measures the CPU and memory of all.
-    pub(crate) fn only(&self, index: usize) -> Target {
-        Target {
+    pub(crate) fn target_member(&self, index: usize) -> TargetServers {
+        TargetServers {
             endpoints: vec![self.members[index].client.clone()],
-            ..self.target()
+            ..self.target_all_members()
         }
     }
 
     /// Returns the index of the member that reports itself as leader.
-    pub(crate) fn leader(&self) -> Result<usize> {
+    pub(crate) fn wait_for_leader(&self) -> Result<usize> {
         let started = Instant::now();
         while started.elapsed() < ELECTION_TIMEOUT {
             for (index, member) in self.members.iter().enumerate() {
@@ -143,15 +150,15 @@ impl Servers {
         bail!("no leader within {ELECTION_TIMEOUT:?}")
     }
 
-    pub(crate) fn follower(&self) -> Result<usize> {
-        let leader = self.leader()?;
+    pub(crate) fn find_follower(&self) -> Result<usize> {
+        let leader = self.wait_for_leader()?;
         let mut others = (0..self.members.len()).filter(|index| *index != leader);
         let runs = |index: &usize| self.members[*index].pid().is_some();
         others.find(runs).context("no follower is running")
     }
 
-    pub(crate) fn data(&self, index: usize) -> PathBuf {
-        self.members[index].data()
+    pub(crate) fn data_directory(&self, index: usize) -> PathBuf {
+        self.members[index].data_directory()
     }
 
     /// Sends SIGKILL and waits for the exit.
@@ -160,13 +167,13 @@ impl Servers {
     }
 
     /// Sends SIGTERM to a member and does not wait.
-    pub(crate) fn ask_to_end(&self, index: usize) -> Result<()> {
-        self.members[index].ask_to_end()
+    pub(crate) fn send_sigterm(&self, index: usize) -> Result<()> {
+        self.members[index].send_sigterm()
     }
 
     /// Sends SIGTERM and waits for the exit.
-    pub(crate) fn end(&mut self, index: usize) -> Result<()> {
-        self.members[index].end()
+    pub(crate) fn stop_gracefully(&mut self, index: usize) -> Result<()> {
+        self.members[index].stop_gracefully()
     }
 
     /// Restarts a stopped member and returns the time until its first linearizable read.
@@ -175,13 +182,13 @@ impl Servers {
         let started = Instant::now();
         let member = &mut self.members[index];
         member.spawn(&self.setup, &cluster, "existing", self.group.as_ref())?;
-        member.wait_until_it_serves(false, START_TIMEOUT)?;
+        member.wait_until_serving(false, START_TIMEOUT)?;
         Ok(started.elapsed())
     }
 
     /// Adds and starts a member. Returns its index and the time it took to catch up.
-    pub(crate) fn join(&mut self) -> Result<(usize, Duration)> {
-        let leader = self.members[self.leader()?].client.clone();
+    pub(crate) fn add_member(&mut self) -> Result<(usize, Duration)> {
+        let leader = self.members[self.wait_for_leader()?].client.clone();
         let member = self.new_member()?;
         let first_attempt = Instant::now();
         // A cluster rejects new members until the existing ones have been connected for a few seconds.
@@ -196,7 +203,7 @@ impl Servers {
         let committed = api::status(&leader, START_TIMEOUT)?.raft_index;
         let member = &mut self.members[index];
         member.spawn(&self.setup, &cluster, "existing", self.group.as_ref())?;
-        member.wait_until_it_serves(true, CATCH_UP_TIMEOUT)?;
+        member.wait_until_serving(true, CATCH_UP_TIMEOUT)?;
         loop {
             let applied = api::status(&member.client, START_TIMEOUT)?.raft_applied_index;
             if applied >= committed {
@@ -211,7 +218,7 @@ impl Servers {
         Ok((index, started.elapsed()))
     }
 
-    pub(crate) fn leave(&mut self) -> Result<()> {
+    pub(crate) fn remove_newest_member(&mut self) -> Result<()> {
         let index = self.members.len() - 1;
         let status = api::status(&self.members[index].client, START_TIMEOUT)?;
         let id = status.header.unwrap_or_default().member_id;
@@ -224,7 +231,7 @@ impl Servers {
     }
 }
 
-impl Drop for Servers {
+impl Drop for LocalCluster {
     fn drop(&mut self) {
         // Kill the members: a graceful shutdown takes seconds, and the data is discarded anyway.
         self.members.clear();
@@ -234,7 +241,7 @@ impl Drop for Servers {
 }
 
 /// Returns the lines printed by `binary --version`.
-pub(crate) fn version(binary: &Path) -> Result<Vec<String>> {
+pub(crate) fn version_output(binary: &Path) -> Result<Vec<String>> {
     let output = Command::new(binary)
         .arg("--version")
         .output()

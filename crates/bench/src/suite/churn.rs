@@ -5,14 +5,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::{Fixture, Group, Size, Spec, Stage, steady_puts};
+use super::{
+    ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, fixed_rate_puts,
+};
 use crate::api;
-use crate::endpoint::Endpoint;
+use crate::endpoint::ServerEndpoint;
 use crate::keys::KeySpace;
-use crate::load::{self, Kind, Load};
-use crate::measure::{self, Times};
-use crate::results::{Outcome, Series, median};
-use crate::usage::{Memory, disk_bytes, file_disk_bytes};
+use crate::load::{self, LoadConfig, LoadKind};
+use crate::measure::{self, RunDurations};
+use crate::results::{RoundOutcome, TimeSeries, median};
+use crate::usage::{MemoryUsage, directory_disk_bytes, file_disk_bytes};
 
 const MEGABYTE: f64 = 1e6;
 
@@ -22,9 +24,9 @@ const OVERWRITES: f64 = 0.9;
 /// Kvorum's fixed-size reserve file for full disks. It holds no data, so it is not counted.
 const RESERVE: &str = "reserve";
 
-pub(super) fn group(size: Size) -> Group {
-    let short = Plan {
-        keys: KeySpace::short(size.pick(100, 20_000, 20_000), 1024),
+pub(super) fn scenario_group(size: SuiteSize) -> ScenarioGroup {
+    let short = ChurnConfig {
+        keys: KeySpace::with_short_keys(size.pick(100, 20_000, 20_000), 1024),
         rate: size.pick(200.0, 2500.0, 2000.0),
         length: Duration::from_secs(size.pick(1, 30, 600)),
         compact_every: Duration::from_millis(size.pick(300, 3000, 10_000)),
@@ -32,24 +34,24 @@ pub(super) fn group(size: Size) -> Group {
         retained: size.pick(50, 10_000, 20_000),
     };
     // A lower rate, because new keys already add 190 MB of live data in an hour.
-    let hour = Plan {
+    let hour = ChurnConfig {
         rate: 500.0,
         length: Duration::from_secs(3600),
         sample_every: Duration::from_secs(10),
         ..short
     };
-    let mut scenarios = vec![short.scenario("churn")];
-    if size == Size::Full {
-        scenarios.push(hour.scenario("churn-hour"));
+    let mut scenarios = vec![short.into_scenario("churn")];
+    if size == SuiteSize::Full {
+        scenarios.push(hour.into_scenario("churn-hour"));
     }
-    Group {
-        fixture: Fixture::fresh(1).large(),
+    ScenarioGroup {
+        fixture: ServerFixture::empty_each_round(1).with_large_quota(),
         scenarios,
     }
 }
 
 #[derive(Clone, Copy)]
-struct Plan {
+struct ChurnConfig {
     keys: KeySpace,
     rate: f64,
     length: Duration,
@@ -61,7 +63,7 @@ struct Plan {
 
 /// Sizes in megabytes at one point in time.
 #[derive(Default)]
-struct Sample {
+struct ChurnSample {
     seconds: f64,
     /// Disk usage without the WAL and the reserve.
     disk: f64,
@@ -73,92 +75,92 @@ struct Sample {
     resident: f64,
 }
 
-impl Plan {
-    fn scenario(self, name: &str) -> Spec {
+impl ChurnConfig {
+    fn into_scenario(self, name: &str) -> ScenarioSpec {
         let seconds = self.length.as_secs();
         let description = format!(
             "{} puts per second for {seconds} s, 90% overwrites",
             self.rate
         );
-        Spec::new(name, &description, move |context| self.play(context))
-            .written(&format!("{}, once", self.keys.in_words()))
-            .figure(
+        ScenarioSpec::new(name, &description, move |context| self.run_round(context))
+            .with_preload_description(&format!("{}, once", self.keys.describe()))
+            .with_figure(
                 "ratio",
                 "disk usage (without reserve) / live and retained data, median of second half",
                 "",
             )
-            .figure("ratio_max", "same ratio, maximum", "")
-            .figure("resident", "final resident memory", "MB")
-            .figure("refused", "puts refused", "")
-            .long()
+            .with_figure("ratio_max", "same ratio, maximum", "")
+            .with_figure("resident", "final resident memory", "MB")
+            .with_figure("refused", "puts refused", "")
+            .single_round()
     }
 
-    fn play(self, context: &mut Stage<'_>) -> Result<Outcome> {
-        let target = context.servers.target();
-        let data = context.servers.data(0).join("member");
-        load::fill(self.keys, self.keys.count, &target)?;
-        let puts = Load {
-            kind: Kind::Churn,
+    fn run_round(self, context: &mut ScenarioContext<'_>) -> Result<RoundOutcome> {
+        let target = context.servers.target_all_members();
+        let data = context.servers.data_directory(0).join("member");
+        load::preload_keys(self.keys, self.keys.count, &target)?;
+        let puts = LoadConfig {
+            kind: LoadKind::Churn,
             slice_seconds: Some(self.sample_every.as_secs_f64() * 2.0),
-            ..steady_puts(self.keys, self.rate)
+            ..fixed_rate_puts(self.keys, self.rate)
         };
-        let times = Times {
+        let times = RunDurations {
             window: self.length,
             ..context.times
         };
-        let (endpoint, pids) = (target.first()?, target.pids.clone());
-        let (run, samples) = measure::run_during(&puts, &target, times, move |window| {
+        let (endpoint, pids) = (target.first_endpoint()?, target.pids.clone());
+        let (run, samples) = measure::measure_load_during(&puts, &target, times, move |window| {
             let (mut samples, mut compacted) = (Vec::new(), 0);
             let mut last_compaction = Instant::now();
             while Instant::now() < window.until {
                 // The sampling interval.
                 std::thread::sleep(self.sample_every);
-                let (live, revision) = api::count(endpoint)?;
+                let (live, revision) = api::key_count_and_revision(endpoint)?;
                 if last_compaction.elapsed() >= self.compact_every {
                     last_compaction = Instant::now();
                     compacted = revision - self.retained;
                     api::compact(endpoint, compacted, false)?;
                 }
-                let mut sample = see(endpoint, &pids, &data)?;
+                let mut sample = take_sample(endpoint, &pids, &data)?;
                 let at = Instant::now().saturating_duration_since(window.from);
                 sample.seconds = at.as_secs_f64();
-                sample.kept = self.kept(live, revision - compacted);
+                sample.kept = self.retained_megabytes(live, revision - compacted);
                 samples.push(sample);
             }
             Ok(samples)
         })?;
         // Disk usage is still meaningful if the server refused some puts.
         let refused: u64 = run.refused.values().sum();
-        let outcome = Outcome::default()
-            .phase("", run)
-            .figure("refused", refused as f64);
-        summary(outcome, &samples)
+        let outcome = RoundOutcome::default()
+            .with_phase("", run)
+            .with_figure("refused", refused as f64);
+        summarize_samples(outcome, &samples)
     }
 
     /// Estimates the readable data: live pairs plus versions overwritten since the last compaction.
-    fn kept(self, live: u64, revisions: i64) -> f64 {
+    fn retained_megabytes(self, live: u64, revisions: i64) -> f64 {
         let overwritten = revisions as f64 * OVERWRITES;
         let pair = (self.keys.key_bytes + self.keys.value_bytes) as f64;
         (live as f64 + overwritten) * pair / MEGABYTE
     }
 }
 
-fn see(endpoint: &Endpoint, pids: &[u32], data: &Path) -> Result<Sample> {
+fn take_sample(endpoint: &ServerEndpoint, pids: &[u32], data: &Path) -> Result<ChurnSample> {
     const TIMEOUT: Duration = Duration::from_secs(10);
     let status = api::status(endpoint, TIMEOUT)?;
     let state = data.join("state");
-    let disk =
-        disk_bytes(&data.join("snap")) + disk_bytes(&state) - file_disk_bytes(&state.join(RESERVE));
-    Ok(Sample {
+    let disk = directory_disk_bytes(&data.join("snap")) + directory_disk_bytes(&state)
+        - file_disk_bytes(&state.join(RESERVE));
+    Ok(ChurnSample {
         disk: disk as f64 / MEGABYTE,
         size: status.db_size as f64 / MEGABYTE,
         in_use: status.db_size_in_use as f64 / MEGABYTE,
-        resident: Memory::of(pids)?.resident_bytes as f64 / MEGABYTE,
-        ..Sample::default()
+        resident: MemoryUsage::for_processes(pids)?.resident_bytes as f64 / MEGABYTE,
+        ..ChurnSample::default()
     })
 }
 
-fn summary(outcome: Outcome, samples: &[Sample]) -> Result<Outcome> {
+fn summarize_samples(outcome: RoundOutcome, samples: &[ChurnSample]) -> Result<RoundOutcome> {
     let second_half = &samples[samples.len() / 2..];
     let ratios: Vec<f64> = second_half
         .iter()
@@ -168,7 +170,7 @@ fn summary(outcome: Outcome, samples: &[Sample]) -> Result<Outcome> {
     let last = samples
         .last()
         .context("the churn was too short for a sample")?;
-    let series = |name: &str, number: fn(&Sample) -> f64| Series {
+    let series = |name: &str, number: fn(&ChurnSample) -> f64| TimeSeries {
         name: name.to_owned(),
         unit: "MB".to_owned(),
         points: samples
@@ -177,9 +179,9 @@ fn summary(outcome: Outcome, samples: &[Sample]) -> Result<Outcome> {
             .collect(),
     };
     let mut outcome = outcome
-        .figure("ratio", median(ratios).unwrap_or_default())
-        .figure("ratio_max", most)
-        .figure("resident", last.resident);
+        .with_figure("ratio", median(ratios).unwrap_or_default())
+        .with_figure("ratio_max", most)
+        .with_figure("resident", last.resident);
     outcome.series = vec![
         series("data on disk", |sample| sample.disk),
         series("reported size", |sample| sample.size),

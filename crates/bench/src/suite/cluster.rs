@@ -2,136 +2,159 @@
 
 use std::time::Duration;
 
-use super::{Fixture, Group, Size, Spec, Stage, accept, failover, steady_puts};
-use crate::endpoint::Endpoint;
+use super::{
+    ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, ensure_no_failed_calls,
+    failover, fixed_rate_puts,
+};
+use crate::endpoint::ServerEndpoint;
 use crate::keys::KeySpace;
-use crate::load::{Kind, Load};
+use crate::load::{LoadConfig, LoadKind};
 use crate::measure;
-use crate::results::{Outcome, Series, median};
-use crate::usage::Memory;
+use crate::results::{RoundOutcome, TimeSeries, median};
+use crate::usage::MemoryUsage;
 
 const MEMBERS: usize = 3;
 
-pub(super) fn groups(size: Size) -> Vec<Group> {
+pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
     vec![
-        Group {
-            fixture: Fixture::fresh(MEMBERS),
-            scenarios: loads(size),
+        ScenarioGroup {
+            fixture: ServerFixture::empty_each_round(MEMBERS),
+            scenarios: load_scenarios(size),
         },
-        Group {
-            fixture: Fixture::filled(MEMBERS, KeySpace::short(100, 256)),
-            scenarios: vec![kills(size), terminations(size)],
+        ScenarioGroup {
+            fixture: ServerFixture::preloaded(MEMBERS, KeySpace::with_short_keys(100, 256)),
+            scenarios: vec![leader_kill_scenario(size), leader_sigterm_scenario(size)],
         },
-        joining(
+        member_join_group(
             "member-join",
             size.pick(100, 60_000, 250_000),
             size.pick(100.0, 200.0, 500.0),
         ),
-        joining("member-join-gb", size.pick(100, 250_000, 250_000), 200.0),
+        member_join_group("member-join-gb", size.pick(100, 250_000, 250_000), 200.0),
     ]
 }
 
-fn loads(size: Size) -> Vec<Spec> {
-    let small = |load: Load| Load {
+fn load_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
+    let small = |load: LoadConfig| LoadConfig {
         connections: load.connections.min(size.pick(4, usize::MAX, usize::MAX)),
-        keys: KeySpace::short(size.pick(100, 10_000, 10_000), 256),
+        keys: KeySpace::with_short_keys(size.pick(100, 10_000, 10_000), 256),
         ..load
     };
-    let leader = |context: &Stage<'_>| Ok(context.servers.only(context.servers.leader()?));
-    let follower = |context: &Stage<'_>| Ok(context.servers.only(context.servers.follower()?));
+    let leader = |context: &ScenarioContext<'_>| {
+        Ok(context
+            .servers
+            .target_member(context.servers.wait_for_leader()?))
+    };
+    let follower = |context: &ScenarioContext<'_>| {
+        Ok(context
+            .servers
+            .target_member(context.servers.find_follower()?))
+    };
     vec![
-        Spec::load_on(
+        ScenarioSpec::from_load_with_target(
             "cluster-put",
             "3 members: put through the leader, 100 × 10",
-            small(Load::new(Kind::Put)),
+            small(LoadConfig::new(LoadKind::Put)),
             leader,
         ),
-        Spec::load_on(
+        ScenarioSpec::from_load_with_target(
             "cluster-put-sequential",
             "3 members: put through the leader, sequential",
-            small(Load::sequential(Kind::Put)),
+            small(LoadConfig::sequential(LoadKind::Put)),
             leader,
         ),
-        Spec::load(
+        ScenarioSpec::from_load(
             "cluster-put-all",
             "3 members: put through all members, 100 × 10",
-            small(Load::new(Kind::Put)),
+            small(LoadConfig::new(LoadKind::Put)),
         ),
-        Spec::load_on(
+        ScenarioSpec::from_load_with_target(
             "cluster-range-sequential",
             "3 members: linearizable range through a follower, sequential",
-            small(Load::sequential(Kind::Range)),
+            small(LoadConfig::sequential(LoadKind::Range)),
             follower,
         ),
-        Spec::load_on(
+        ScenarioSpec::from_load_with_target(
             "cluster-range",
             "3 members: linearizable range through a follower, 100 × 10",
-            small(Load::new(Kind::Range)),
+            small(LoadConfig::new(LoadKind::Range)),
             follower,
         ),
     ]
 }
 
-fn kills(size: Size) -> Spec {
+fn leader_kill_scenario(size: SuiteSize) -> ScenarioSpec {
     let times = size.pick(1, 5, 20);
-    let run_round = move |context: &mut Stage<'_>| {
+    let run_round = move |context: &mut ScenarioContext<'_>| {
         let mut gaps = Vec::new();
         for _ in 0..times {
-            let leader = context.servers.leader()?;
-            let survivors = context.servers.target().endpoints;
-            let dead = context.servers.only(leader).first()?.address;
-            let lives = |one: &Endpoint| one.address != dead;
+            let leader = context.servers.wait_for_leader()?;
+            let survivors = context.servers.target_all_members().endpoints;
+            let dead = context
+                .servers
+                .target_member(leader)
+                .first_endpoint()?
+                .address;
+            let lives = |one: &ServerEndpoint| one.address != dead;
             let survivors: Vec<_> = survivors.into_iter().filter(lives).collect();
-            let probe = failover::Probe::open(&survivors)?;
+            let probe = failover::RecoveryProbe::open(&survivors)?;
             context.servers.kill(leader)?;
-            gaps.push(probe.until_first_put()?.as_secs_f64() * 1e3);
+            gaps.push(probe.time_to_first_put()?.as_secs_f64() * 1e3);
             context.servers.restart(leader)?;
         }
-        Ok(spread(Outcome::default(), "gap", &gaps))
+        Ok(with_distribution(RoundOutcome::default(), "gap", &gaps))
     };
     let description = format!("leader SIGKILL to the first acknowledged put, {times} times");
-    Spec::new("leader-kill", &description, run_round)
-        .figure("gap", "median", "ms")
-        .figure("gap_max", "longest", "ms")
-        .long()
+    ScenarioSpec::new("leader-kill", &description, run_round)
+        .with_figure("gap", "median", "ms")
+        .with_figure("gap_max", "longest", "ms")
+        .single_round()
 }
 
-fn terminations(size: Size) -> Spec {
+fn leader_sigterm_scenario(size: SuiteSize) -> ScenarioSpec {
     let times = size.pick(1, 5, 20);
-    let run_round = move |context: &mut Stage<'_>| {
+    let run_round = move |context: &mut ScenarioContext<'_>| {
         let (mut gaps, mut errors) = (Vec::new(), 0);
         for _ in 0..times {
-            let leader = context.servers.leader()?;
-            let own = context.servers.only(leader).first()?.clone();
-            let mut endpoints = context.servers.target().endpoints;
+            let leader = context.servers.wait_for_leader()?;
+            let own = context
+                .servers
+                .target_member(leader)
+                .first_endpoint()?
+                .clone();
+            let mut endpoints = context.servers.target_all_members().endpoints;
             endpoints.retain(|one| one.address != own.address);
             endpoints.insert(0, own);
-            let client = failover::User::open(&endpoints)?;
-            let impact = client.through(|| context.servers.ask_to_end(leader))?;
+            let client = failover::FailoverClient::open(&endpoints)?;
+            let impact = client.measure_disruption(|| context.servers.send_sigterm(leader))?;
             gaps.push(impact.longest_gap.as_secs_f64() * 1e3);
             errors += impact.errors;
-            context.servers.end(leader)?;
+            context.servers.stop_gracefully(leader)?;
             context.servers.restart(leader)?;
         }
-        let outcome = spread(Outcome::default(), "gap", &gaps);
-        Ok(outcome.figure("errors", errors as f64))
+        let outcome = with_distribution(RoundOutcome::default(), "gap", &gaps);
+        Ok(outcome.with_figure("errors", errors as f64))
     };
     let description = format!("leader SIGTERM with a put every 2 ms, {times} times");
-    Spec::new("leader-term", &description, run_round)
-        .figure(
+    ScenarioSpec::new("leader-term", &description, run_round)
+        .with_figure(
             "gap",
             "longest time without an acknowledged put, median",
             "ms",
         )
-        .figure("gap_max", "longest time without an acknowledged put, maximum", "ms")
-        .figure("errors", "total client-visible errors", "")
-        .long()
+        .with_figure(
+            "gap_max",
+            "longest time without an acknowledged put, maximum",
+            "ms",
+        )
+        .with_figure("errors", "total client-visible errors", "")
+        .single_round()
 }
 
 /// Adds the median, the maximum and the individual values.
-fn spread(mut outcome: Outcome, name: &str, numbers: &[f64]) -> Outcome {
+fn with_distribution(mut outcome: RoundOutcome, name: &str, numbers: &[f64]) -> RoundOutcome {
     let points = numbers.iter().enumerate();
-    outcome.series.push(Series {
+    outcome.series.push(TimeSeries {
         name: name.to_owned(),
         unit: "ms".to_owned(),
         points: points
@@ -139,22 +162,24 @@ fn spread(mut outcome: Outcome, name: &str, numbers: &[f64]) -> Outcome {
             .collect(),
     });
     outcome
-        .figure(name, median(numbers.to_vec()).unwrap_or_default())
-        .figure(
+        .with_figure(name, median(numbers.to_vec()).unwrap_or_default())
+        .with_figure(
             &format!("{name}_max"),
             numbers.iter().copied().fold(0.0, f64::max),
         )
 }
 
 /// Adds a member to a cluster with `keys` keys under `rate` puts per second.
-fn joining(name: &str, keys: u64, rate: f64) -> Group {
-    let keys = KeySpace::short(keys, 4096);
+fn member_join_group(name: &str, keys: u64, rate: f64) -> ScenarioGroup {
+    let keys = KeySpace::with_short_keys(keys, 4096);
     let megabytes = keys.count * keys.value_bytes as u64 / 1_000_000;
-    let run_round = move |context: &mut Stage<'_>| {
-        let leader = context.servers.only(context.servers.leader()?);
-        let puts = Load {
+    let run_round = move |context: &mut ScenarioContext<'_>| {
+        let leader = context
+            .servers
+            .target_member(context.servers.wait_for_leader()?);
+        let puts = LoadConfig {
             slice_seconds: Some(0.1),
-            ..steady_puts(keys, rate)
+            ..fixed_rate_puts(keys, rate)
         };
         // Use equal windows, so that a machine stall is equally likely in both phases.
         let window = context.times.window.max(context.size.pick(
@@ -162,39 +187,35 @@ fn joining(name: &str, keys: u64, rate: f64) -> Group {
             Duration::from_secs(10),
             Duration::from_secs(30),
         ));
-        let times = measure::Times {
+        let times = measure::RunDurations {
             window,
             ..context.times
         };
-        let quiet = accept(measure::run(&puts, &leader, times)?)?;
+        let quiet = ensure_no_failed_calls(measure::measure_load(&puts, &leader, times)?)?;
         let servers = &mut *context.servers;
-        let (run, took) = measure::run_during(&puts, &leader, times, move |_| {
-            let (index, took) = servers.join()?;
-            let memory = Memory::of(&servers.only(index).pids)?;
+        let (run, took) = measure::measure_load_during(&puts, &leader, times, move |_| {
+            let (index, took) = servers.add_member()?;
+            let memory = MemoryUsage::for_processes(&servers.target_member(index).pids)?;
             Ok((took, memory))
         })?;
-        context.servers.leave()?;
-        Ok(Outcome::default()
-            .phase("quiet", quiet)
-            .phase("a member joins", accept(run)?)
-            .figure("took", took.0.as_secs_f64())
-            .figure("peak", took.1.peak_bytes as f64 / 1e6))
+        context.servers.remove_newest_member()?;
+        Ok(RoundOutcome::default()
+            .with_phase("quiet", quiet)
+            .with_phase("a member joins", ensure_no_failed_calls(run)?)
+            .with_figure("took", took.0.as_secs_f64())
+            .with_figure("peak", took.1.peak_bytes as f64 / 1e6))
     };
     let description =
         format!("a fourth member joins a cluster with {megabytes} MB; put, {rate} per second");
-    Group {
+    ScenarioGroup {
         // Makes the new member receive a snapshot instead of the whole log.
-        fixture: Fixture::filled(MEMBERS, keys)
-            .large()
-            .flag("--snapshot-count=10000"),
+        fixture: ServerFixture::preloaded(MEMBERS, keys)
+            .with_large_quota()
+            .with_flag("--snapshot-count=10000"),
         scenarios: vec![
-            Spec::new(name, &description, run_round)
-                .figure(
-                    "took",
-                    "time from process start until caught up",
-                    "s",
-                )
-                .figure(
+            ScenarioSpec::new(name, &description, run_round)
+                .with_figure("took", "time from process start until caught up", "s")
+                .with_figure(
                     "peak",
                     "peak resident memory, summed over all members",
                     "MB",

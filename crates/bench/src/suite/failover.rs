@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::endpoint::Endpoint;
-use crate::http2::{CallEnd, Connection, Event};
+use crate::endpoint::ServerEndpoint;
+use crate::http2::{CallStatus, ConnectionEvent, GrpcConnection};
 use crate::keys::KeySpace;
 use crate::poller::Poller;
-use crate::workload::{Put, Workload};
+use crate::workload::{BenchWorkload, PutWorkload};
 
 /// Time limit for one measurement.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,10 +24,10 @@ const BEFORE: Duration = Duration::from_millis(500);
 const AFTER: Duration = Duration::from_secs(4);
 
 /// A connection and its outstanding puts.
-struct Lane {
+struct PutConnection {
     address: SocketAddr,
     /// `None` after the connection has failed.
-    connection: Option<Connection>,
+    connection: Option<GrpcConnection>,
     /// Send times by stream ID.
     waiting: BTreeMap<u32, Instant>,
     /// The server sent GOAWAY.
@@ -35,20 +35,20 @@ struct Lane {
 }
 
 #[derive(Default)]
-struct News {
+struct PutOutcomes {
     /// Send times of the newly acknowledged puts.
     acknowledged: Vec<Instant>,
     /// Puts that failed or have an unknown outcome.
     errors: Vec<String>,
     /// Puts the server did not process, which are safe to retry elsewhere.
-    again: usize,
+    retryable: usize,
 }
 
-impl Lane {
-    fn open(endpoint: &Endpoint, put: &Put) -> Result<Self> {
+impl PutConnection {
+    fn open(endpoint: &ServerEndpoint, put: &PutWorkload) -> Result<Self> {
         Ok(Self {
             address: endpoint.address,
-            connection: Some(Connection::open(endpoint, put.paths())?),
+            connection: Some(GrpcConnection::open(endpoint, put.method_paths())?),
             waiting: BTreeMap::new(),
             is_closing: false,
         })
@@ -58,41 +58,43 @@ impl Lane {
         self.connection.is_some() && !self.is_closing
     }
 
-    fn put(&mut self, put: &mut Put, since: Instant) {
+    fn send_put(&mut self, put: &mut PutWorkload, since: Instant) {
         let Some(connection) = &mut self.connection else {
             return;
         };
-        let request = put.next();
-        let stream = connection.outbox.call(request.path, request.message);
+        let request = put.next_request();
+        let stream = connection
+            .outbox
+            .start_unary_call(request.path, request.message);
         self.waiting.insert(stream, since);
         // The next read detects a broken connection.
         let _ = connection.flush();
     }
 
-    fn receive(&mut self, put: &mut Put) -> Result<News> {
-        let mut outcomes = News::default();
+    fn receive_outcomes(&mut self, put: &mut PutWorkload) -> Result<PutOutcomes> {
+        let mut outcomes = PutOutcomes::default();
         let Some(connection) = &mut self.connection else {
             return Ok(outcomes);
         };
         let (waiting, is_closing) = (&mut self.waiting, &mut self.is_closing);
         let mut invalid = None;
-        let received = connection.receive(|event, _| {
+        let received = connection.receive_events(|event, _| {
             match event {
-                Event::Message { message, .. } => {
-                    invalid = put.check(0, message).err();
+                ConnectionEvent::Message { message, .. } => {
+                    invalid = put.check_response(0, message).err();
                 }
-                Event::End { stream, end } => {
+                ConnectionEvent::End { stream, end } => {
                     let since = waiting.remove(&stream);
                     match end {
-                        CallEnd { code: 0, .. } => outcomes.acknowledged.extend(since),
+                        CallStatus { code: 0, .. } => outcomes.acknowledged.extend(since),
                         failed => outcomes.errors.push(failed.to_string()),
                     }
                 }
-                Event::Goodbye { last_stream } => {
+                ConnectionEvent::GoAway { last_stream } => {
                     *is_closing = true;
                     // A graceful shutdown sends two GOAWAYs. The second identifies the unprocessed calls.
                     let unseen = waiting.split_off(&last_stream.saturating_add(1));
-                    outcomes.again += unseen.len();
+                    outcomes.retryable += unseen.len();
                 }
             }
             Ok(())
@@ -110,56 +112,65 @@ impl Lane {
     }
 }
 
-fn put() -> Put {
-    Put::random(KeySpace::short(100, 256), 1)
+fn put_workload() -> PutWorkload {
+    PutWorkload::random_keys(KeySpace::with_short_keys(100, 256), 1)
 }
 
 /// Measures how soon any surviving member accepts a put.
-pub(super) struct Probe {
-    lanes: Vec<Lane>,
+pub(super) struct RecoveryProbe {
+    connections: Vec<PutConnection>,
     poller: Poller,
-    put: Put,
+    put: PutWorkload,
 }
 
-impl Probe {
+impl RecoveryProbe {
     /// Connects before the failure, as real clients would have.
-    pub(super) fn open(survivors: &[Endpoint]) -> Result<Self> {
-        let (put, poller) = (put(), Poller::new()?);
+    pub(super) fn open(survivors: &[ServerEndpoint]) -> Result<Self> {
+        let (put, poller) = (put_workload(), Poller::new()?);
         let mut connections = Vec::new();
         for endpoint in survivors {
-            let lane = Lane::open(endpoint, &put)?;
+            let lane = PutConnection::open(endpoint, &put)?;
             if let Some(connection) = &lane.connection {
-                poller.add(connection.socket(), connections.len())?;
+                poller.register(connection.socket(), connections.len())?;
             }
             connections.push(lane);
         }
-        Ok(Self { lanes: connections, poller, put })
+        Ok(Self {
+            connections,
+            poller,
+            put,
+        })
     }
 
     /// Sends puts on every connection until one is acknowledged. Failed and stuck puts are ignored.
-    pub(super) fn until_first_put(mut self) -> Result<Duration> {
+    pub(super) fn time_to_first_put(mut self) -> Result<Duration> {
         let started = Instant::now();
         let mut due = started;
         let mut ready = Vec::new();
         loop {
             let now = Instant::now();
-            ensure!(now < started + TIMEOUT, "no put was acknowledged within {TIMEOUT:?}");
+            ensure!(
+                now < started + TIMEOUT,
+                "no put was acknowledged within {TIMEOUT:?}"
+            );
             if now >= due {
                 due = now + PROBE_EVERY;
-                for lane in &mut self.lanes {
-                    lane.put(&mut self.put, now);
+                for lane in &mut self.connections {
+                    lane.send_put(&mut self.put, now);
                 }
             }
             self.poller
                 .wait(due.saturating_duration_since(now), &mut ready)?;
             for index in &ready {
-                let outcomes = self.lanes[*index].receive(&mut self.put)?;
+                let outcomes = self.connections[*index].receive_outcomes(&mut self.put)?;
                 if !outcomes.acknowledged.is_empty() {
                     return Ok(started.elapsed());
                 }
             }
             ensure!(
-                self.lanes.iter().any(|lane| lane.connection.is_some()),
+                self.connections
+                    .iter()
+                    .any(|lane| lane.connection.is_some()),
                 "all connections broke"
             );
         }
@@ -168,43 +179,49 @@ impl Probe {
 
 /// Writes steadily and fails over to the next endpoint. Like etcd's client, it only retries puts that no
 /// server has processed.
-pub(super) struct User {
-    lanes: Vec<Lane>,
-    put: Put,
+pub(super) struct FailoverClient {
+    connections: Vec<PutConnection>,
+    put: PutWorkload,
 }
 
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct FailoverImpact {
     /// Longest time between two acknowledged puts.
     pub(super) longest_gap: Duration,
     /// Puts that failed or whose outcome is not known.
     pub(super) errors: usize,
 }
 
-impl User {
+impl FailoverClient {
     /// The first endpoint must be the member that will be stopped.
-    pub(super) fn open(endpoints: &[Endpoint]) -> Result<Self> {
-        let put = put();
-        let connections = endpoints.iter().map(|one| Lane::open(one, &put));
+    pub(super) fn open(endpoints: &[ServerEndpoint]) -> Result<Self> {
+        let put = put_workload();
+        let connections = endpoints.iter().map(|one| PutConnection::open(one, &put));
         Ok(Self {
-            lanes: connections.collect::<Result<_>>()?,
+            connections: connections.collect::<Result<_>>()?,
             put,
         })
     }
 
     /// Keeps writing before and after calling `disrupt`.
-    pub(super) fn through(mut self, disrupt: impl FnOnce() -> Result<()>) -> Result<Seen> {
+    pub(super) fn measure_disruption(
+        mut self,
+        disrupt: impl FnOnce() -> Result<()>,
+    ) -> Result<FailoverImpact> {
         let started = Instant::now();
         let mut disrupt = Some(disrupt);
         let (mut due, mut last) = (started, started);
-        let mut impact = Seen {
+        let mut impact = FailoverImpact {
             longest_gap: Duration::ZERO,
             errors: 0,
         };
         let mut to_send = 0;
         while last < started + BEFORE + AFTER {
             let now = Instant::now();
-            ensure!(now < started + TIMEOUT, "timed out waiting for puts to resume: {impact:?}");
+            ensure!(
+                now < started + TIMEOUT,
+                "timed out waiting for puts to resume: {impact:?}"
+            );
             if now >= started + BEFORE
                 && let Some(disrupt) = disrupt.take()
             {
@@ -215,11 +232,11 @@ impl User {
                 to_send += 1;
             }
             for _ in 0..std::mem::take(&mut to_send) {
-                self.put_somewhere(now)?;
+                self.put_on_first_usable_connection(now)?;
             }
-            for lane in &mut self.lanes {
-                let outcomes = lane.receive(&mut self.put)?;
-                to_send += outcomes.again;
+            for lane in &mut self.connections {
+                let outcomes = lane.receive_outcomes(&mut self.put)?;
+                to_send += outcomes.retryable;
                 impact.errors += outcomes.errors.len();
                 if !outcomes.acknowledged.is_empty() {
                     let now = Instant::now();
@@ -233,13 +250,13 @@ impl User {
         Ok(impact)
     }
 
-    fn put_somewhere(&mut self, now: Instant) -> Result<()> {
-        let usable = self.lanes.iter_mut().find(|lane| lane.is_usable());
+    fn put_on_first_usable_connection(&mut self, now: Instant) -> Result<()> {
+        let usable = self.connections.iter_mut().find(|lane| lane.is_usable());
         let Some(lane) = usable else {
-            let tried: Vec<_> = self.lanes.iter().map(|lane| lane.address).collect();
+            let tried: Vec<_> = self.connections.iter().map(|lane| lane.address).collect();
             anyhow::bail!("no usable connection to any of {tried:?}");
         };
-        lane.put(&mut self.put, now);
+        lane.send_put(&mut self.put, now);
         Ok(())
     }
 }

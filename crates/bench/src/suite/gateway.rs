@@ -1,34 +1,34 @@
 //! One member, called through the JSON gateway.
 
-use super::{Fixture, Group, Size, Spec};
+use super::{ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize};
 use crate::keys::KeySpace;
-use crate::load::{Kind, Load};
+use crate::load::{LoadConfig, LoadKind};
 
-pub(super) fn groups(size: Size) -> Vec<Group> {
-    let load = |kind, connections| Load {
+pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
+    let load = |kind, connections| LoadConfig {
         connections,
-        keys: KeySpace::short(size.pick(200, 10_000, 10_000), 256),
+        keys: KeySpace::with_short_keys(size.pick(200, 10_000, 10_000), 256),
         is_json: true,
-        ..Load::sequential(kind)
+        ..LoadConfig::sequential(kind)
     };
     let many = size.pick(4, 100, 100);
-    vec![Group {
-        fixture: Fixture::fresh(1),
+    vec![ScenarioGroup {
+        fixture: ServerFixture::empty_each_round(1),
         scenarios: vec![
-            Spec::load(
+            ScenarioSpec::from_load(
                 "json-put",
                 "put as JSON, 100 HTTP/1.1 connections",
-                load(Kind::Put, many),
+                load(LoadKind::Put, many),
             ),
-            Spec::load(
+            ScenarioSpec::from_load(
                 "json-range",
                 "range of one key as JSON, 100 HTTP/1.1 connections",
-                load(Kind::Range, many),
+                load(LoadKind::Range, many),
             ),
-            Spec::load(
+            ScenarioSpec::from_load(
                 "json-list",
                 "list of 10,000 keys as JSON, sequential",
-                load(Kind::List, 1),
+                load(LoadKind::List, 1),
             ),
         ],
     }]

@@ -7,16 +7,16 @@ use anyhow::{Context, Result, ensure};
 use kvorum_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use prost::Message;
 
-use super::{Size, Spec, Stage, accept, steady_puts};
+use super::{ScenarioContext, ScenarioSpec, SuiteSize, ensure_no_failed_calls, fixed_rate_puts};
 use crate::api;
-use crate::drive::{Driver, Extent, Pace};
-use crate::endpoint::Endpoint;
-use crate::fan_out::Audience;
+use crate::drive::{LoadDriver, RequestPacing, StopCondition};
+use crate::endpoint::ServerEndpoint;
+use crate::fan_out::BackgroundWatchers;
 use crate::keys::{KEY_BYTES_MIN, KeySpace};
-use crate::measure::{self, Times};
-use crate::results::Outcome;
-use crate::target::Target;
-use crate::workload::{Request, Step, Workload};
+use crate::measure::{self, RunDurations};
+use crate::results::RoundOutcome;
+use crate::target::TargetServers;
+use crate::workload::{BenchWorkload, EncodedRequest, OperationProgress};
 
 /// Leased keys are padded, so that a watcher can select only them.
 const KEY_BYTES: usize = KEY_BYTES_MIN + 5;
@@ -25,22 +25,29 @@ const IN_FLIGHT: usize = 100;
 /// Time limit for deleting all keys after their leases expire.
 const GONE_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(super) fn mass_expiry(size: Size) -> Spec {
+pub(super) fn mass_expiry_scenario(size: SuiteSize) -> ScenarioSpec {
     let leases = size.pick(50, 10_000, 100_000);
     let what =
         format!("{leases} leases with one key each expire within a second; 500 puts per second");
-    let run_round = move |context: &mut Stage<'_>| {
-        let (target, lead) = (context.servers.target(), lead(context.size));
-        expire(&target, leases, lead, 500.0, context.times)
+    let run_round = move |context: &mut ScenarioContext<'_>| {
+        let (target, lead) = (
+            context.servers.target_all_members(),
+            time_until_expiry(context.size),
+        );
+        measure_mass_expiry(&target, leases, lead, 500.0, context.times)
     };
-    Spec::new("mass-expiry", &what, run_round)
-        .figure("gone", "time from the last expiry until all keys are deleted", "s")
-        .written(&format!("{leases} leases with a key each"))
-        .long()
+    ScenarioSpec::new("mass-expiry", &what, run_round)
+        .with_figure(
+            "gone",
+            "time from the last expiry until all keys are deleted",
+            "s",
+        )
+        .with_preload_description(&format!("{leases} leases with a key each"))
+        .single_round()
 }
 
 /// Counted from the first grant.
-fn lead(size: Size) -> Duration {
+fn time_until_expiry(size: SuiteSize) -> Duration {
     size.pick(
         Duration::from_secs(10),
         Duration::from_secs(10),
@@ -49,28 +56,32 @@ fn lead(size: Size) -> Duration {
 }
 
 /// Runs `rate` puts per second, first alone and then during the expiry. All grants must finish within `lead`.
-pub(crate) fn expire(
-    target: &Target,
+pub(crate) fn measure_mass_expiry(
+    target: &TargetServers,
     leases: u64,
     lead: Duration,
     rate: f64,
-    times: Times,
-) -> Result<Outcome> {
-    let puts = steady_puts(KeySpace::short(1000, 256), rate);
-    let quiet = accept(measure::run(&puts, target, times)?)?;
+    times: RunDurations,
+) -> Result<RoundOutcome> {
+    let puts = fixed_rate_puts(KeySpace::with_short_keys(1000, 256), rate);
+    let quiet = ensure_no_failed_calls(measure::measure_load(&puts, target, times)?)?;
     let due = Instant::now() + lead;
-    grant(target.first()?, leases, due)?;
-    let mut watchers =
-        Audience::of_range(target, 1, 1, (b"/bench/k".to_vec(), b"/bench/l".to_vec()))?;
+    grant_leases_with_keys(target.first_endpoint()?, leases, due)?;
+    let mut watchers = BackgroundWatchers::open_for_range(
+        target,
+        1,
+        1,
+        (b"/bench/k".to_vec(), b"/bench/l".to_vec()),
+    )?;
     let left = due.checked_duration_since(Instant::now());
-    let times = Times {
+    let times = RunDurations {
         warm_up: left.context("granting the leases took longer than their TTL")?,
         window: times.window.max(Duration::from_secs(1)),
     };
-    let (run, gone) = measure::run_during(&puts, target, times, move |_| {
+    let (run, gone) = measure::measure_load_during(&puts, target, times, move |_| {
         let mut events = 0;
         while events < leases {
-            events += watchers.take()?;
+            events += watchers.poll_events()?;
             ensure!(
                 Instant::now() < due + GONE_TIMEOUT,
                 "timed out: only {events} of {leases} leased keys were deleted"
@@ -79,47 +90,47 @@ pub(crate) fn expire(
         // TTLs are whole seconds, so the leases expire within the second before `due`.
         Ok(Instant::now().saturating_duration_since(due))
     })?;
-    Ok(Outcome::default()
-        .phase("quiet", quiet)
-        .phase("leases expire", accept(run)?)
-        .figure("gone", gone.as_secs_f64()))
+    Ok(RoundOutcome::default()
+        .with_phase("quiet", quiet)
+        .with_phase("leases expire", ensure_no_failed_calls(run)?)
+        .with_figure("gone", gone.as_secs_f64()))
 }
 
-fn grant(endpoint: &Endpoint, leases: u64, due: Instant) -> Result<()> {
-    for step in [What::Grant, What::Attach] {
-        let workload = Prepare {
+fn grant_leases_with_keys(endpoint: &ServerEndpoint, leases: u64, due: Instant) -> Result<()> {
+    for step in [LeaseSetupStep::Grant, LeaseSetupStep::Attach] {
+        let workload = LeaseSetupWorkload {
             due,
-            what: step,
+            step,
             next: 0,
             message: Vec::new(),
         };
-        let connection: (&Endpoint, Box<dyn Workload>) = (endpoint, Box::new(workload));
-        let driver = Driver::open(vec![connection], IN_FLIGHT, Pace::Closed)?;
-        driver.run(Extent::Count(leases), &AtomicU64::new(0))?;
+        let connection: (&ServerEndpoint, Box<dyn BenchWorkload>) = (endpoint, Box::new(workload));
+        let driver = LoadDriver::open(vec![connection], IN_FLIGHT, RequestPacing::Closed)?;
+        driver.run(StopCondition::Count(leases), &AtomicU64::new(0))?;
     }
     Ok(())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum What {
+enum LeaseSetupStep {
     Grant,
     Attach,
 }
 
 /// Grants leases with a common deadline, or attaches their keys. Not measured, so requests are encoded on
 /// demand.
-struct Prepare {
+struct LeaseSetupWorkload {
     due: Instant,
-    what: What,
+    step: LeaseSetupStep,
     next: u64,
     message: Vec<u8>,
 }
 
-impl Workload for Prepare {
-    fn paths(&self) -> &'static [&'static str] {
-        match self.what {
-            What::Grant => &[api::LEASE_GRANT],
-            What::Attach => &[api::PUT],
+impl BenchWorkload for LeaseSetupWorkload {
+    fn method_paths(&self) -> &'static [&'static str] {
+        match self.step {
+            LeaseSetupStep::Grant => &[api::LEASE_GRANT],
+            LeaseSetupStep::Attach => &[api::PUT],
         }
     }
 
@@ -127,20 +138,20 @@ impl Workload for Prepare {
         2 * KEY_BYTES
     }
 
-    fn next(&mut self) -> Request<'_> {
+    fn next_request(&mut self) -> EncodedRequest<'_> {
         self.next += 1;
         let id = self.next as i64;
         let left = self.due.saturating_duration_since(Instant::now());
-        self.message = match self.what {
-            What::Grant => LeaseGrantRequest {
+        self.message = match self.step {
+            LeaseSetupStep::Grant => LeaseGrantRequest {
                 id,
                 ttl: left.as_secs() as i64,
             }
             .encode_to_vec(),
-            What::Attach => {
+            LeaseSetupStep::Attach => {
                 let keys = KeySpace {
                     key_bytes: KEY_BYTES,
-                    ..KeySpace::short(1, 1)
+                    ..KeySpace::with_short_keys(1, 1)
                 };
                 PutRequest {
                     key: keys.key(self.next).into(),
@@ -150,14 +161,14 @@ impl Workload for Prepare {
                 .encode_to_vec()
             }
         };
-        Request {
+        EncodedRequest {
             path: 0,
             number: self.next,
             message: &self.message,
         }
     }
 
-    fn check(&mut self, _number: u64, _answer: &[u8]) -> Result<Step> {
-        Ok(Step::Done)
+    fn check_response(&mut self, _number: u64, _answer: &[u8]) -> Result<OperationProgress> {
+        Ok(OperationProgress::Done)
     }
 }

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use super::{Fixture, Group, Size, Spec, Stage, accept};
+use super::{
+    ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, ensure_no_failed_calls,
+};
 use crate::keys::KeySpace;
-use crate::load::{Kind, Load};
-use crate::measure::{self, Times};
-use crate::results::Outcome;
+use crate::load::{LoadConfig, LoadKind};
+use crate::measure::{self, RunDurations};
+use crate::results::RoundOutcome;
 
 const READ_PERCENTS: [u64; 3] = [2, 50, 98];
 
@@ -25,56 +27,63 @@ const SIZES: [(usize, &str); 4] = [
     (1 << 20, "1 MB"),
 ];
 
-pub(super) fn groups(size: Size) -> Vec<Group> {
+pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
     let connections: &[usize] = size.pick(&[1, 3], &[1, 16, 256, 2048], &[1, 16, 256, 2048]);
     let group = |(value_bytes, label): &(usize, &str)| {
         // Keeps preloading shorter than the measurement.
         const FILL_BYTES: u64 = 64 << 20;
         let count = FILL_BYTES / *value_bytes as u64;
-        let keys = KeySpace::short(count.clamp(16, size.pick(50, 10_000, 10_000)), *value_bytes);
+        let keys =
+            KeySpace::with_short_keys(count.clamp(16, size.pick(50, 10_000, 10_000)), *value_bytes);
         let mut scenarios = Vec::new();
         for connections in connections {
             for read_percent in READ_PERCENTS {
-                let load = Load {
+                let load = LoadConfig {
                     connections: *connections,
                     in_flight: 1,
                     keys,
                     read_percent,
-                    ..Load::new(Kind::Mixed)
+                    ..LoadConfig::new(LoadKind::Mixed)
                 };
                 let name = format!("matrix-{connections}-{value_bytes}-{read_percent}");
-                let description = format!("{connections} connections, {label}, {read_percent} % reads");
+                let description =
+                    format!("{connections} connections, {label}, {read_percent} % reads");
                 let is_overload = load.connections * value_bytes > OVERLOAD_BYTES;
-                let mut cell = cell(&name, &description, load, is_overload);
-                cell.is_long = is_overload && size == Size::Quick;
+                let mut cell = matrix_cell_scenario(&name, &description, load, is_overload);
+                cell.is_single_round = is_overload && size == SuiteSize::Quick;
                 scenarios.push(cell);
             }
         }
-        let mut fixture = Fixture::filled(1, keys).large();
+        let mut fixture = ServerFixture::preloaded(1, keys).with_large_quota();
         fixture.is_fresh = *value_bytes >= FRESH_BYTES;
-        Group { fixture, scenarios }
+        ScenarioGroup { fixture, scenarios }
     };
     SIZES.iter().map(group).collect()
 }
 
-fn cell(name: &str, description: &str, load: Load, is_overload: bool) -> Spec {
+fn matrix_cell_scenario(
+    name: &str,
+    description: &str,
+    load: LoadConfig,
+    is_overload: bool,
+) -> ScenarioSpec {
     let own = load.clone();
-    let spec = Spec::new(name, description, move |context| {
-        let target = context.servers.target();
-        let times = times(context, own.connections * own.keys.value_bytes);
-        let run = measure::run(&own, &target, times)?;
+    let spec = ScenarioSpec::new(name, description, move |context| {
+        let target = context.servers.target_all_members();
+        let times = cell_durations(context, own.connections * own.keys.value_bytes);
+        let run = measure::measure_load(&own, &target, times)?;
         if !is_overload {
-            return Ok(Outcome::of(accept(run)?));
+            return Ok(RoundOutcome::from_run(ensure_no_failed_calls(run)?));
         }
         let refused = run.refused.values().sum::<u64>() as f64;
-        Ok(Outcome::of(run).figure("refused", refused))
+        Ok(RoundOutcome::from_run(run).with_figure("refused", refused))
     });
-    let spec = Spec {
+    let spec = ScenarioSpec {
         load: Some(load),
         ..spec
     };
     if is_overload {
-        return spec.figure("refused", "calls refused or timed out", "");
+        return spec.with_figure("refused", "calls refused or timed out", "");
     }
     spec
 }
@@ -82,7 +91,7 @@ fn cell(name: &str, description: &str, load: Load, is_overload: bool) -> Spec {
 /// Quick runs are halved because there are many cells. Durations grow with the bytes in flight, so that each
 /// connection gets responses even from a slow disk. Under overload, the warm-up also covers first-touch page
 /// faults.
-fn times(context: &Stage<'_>, bytes_in_flight: usize) -> Times {
+fn cell_durations(context: &ScenarioContext<'_>, bytes_in_flight: usize) -> RunDurations {
     const SLOW_BYTES_PER_SECOND: f64 = 100e6;
     const ROUND_SECONDS_MAX: f64 = 12.0;
     let round = bytes_in_flight as f64 / SLOW_BYTES_PER_SECOND;
@@ -93,7 +102,7 @@ fn times(context: &Stage<'_>, bytes_in_flight: usize) -> Times {
     } else {
         round / 2
     };
-    Times {
+    RunDurations {
         warm_up: context.times.warm_up.mul_f64(short) + settles,
         window: context.times.window.mul_f64(short).max(round * 2),
     }
@@ -101,12 +110,12 @@ fn times(context: &Stage<'_>, bytes_in_flight: usize) -> Times {
 
 #[cfg(test)]
 mod tests {
-    use super::{FRESH_BYTES, Size, groups};
+    use super::{FRESH_BYTES, SuiteSize, scenario_groups};
 
     #[test]
-    fn servers_with_large_values_are_never_kept_side_by_side() {
-        for size in [Size::Smoke, Size::Quick, Size::Full] {
-            for group in groups(size) {
+    fn large_values_get_new_servers_each_round() {
+        for size in [SuiteSize::Smoke, SuiteSize::Quick, SuiteSize::Full] {
+            for group in scenario_groups(size) {
                 let bytes = group.fixture.keys.map_or(0, |keys| keys.value_bytes);
                 assert_eq!(group.fixture.is_fresh, bytes >= FRESH_BYTES, "{bytes}");
             }

@@ -9,8 +9,8 @@ mod cluster;
 mod failover;
 mod gateway;
 pub(crate) mod lease;
-mod lone;
 mod matrix;
+mod single_member;
 mod store;
 mod v2;
 
@@ -20,11 +20,11 @@ use anyhow::{Result, bail};
 use clap::ValueEnum;
 
 use crate::keys::KeySpace;
-use crate::load::{self, Kind, Load};
-use crate::measure::{self, Run, Times};
-use crate::results::{Figure, Outcome};
-use crate::servers::Servers;
-use crate::target::Target;
+use crate::load::{self, LoadConfig, LoadKind};
+use crate::measure::{self, RunDurations, RunResult};
+use crate::results::{FigureInfo, RoundOutcome};
+use crate::servers::LocalCluster;
+use crate::target::TargetServers;
 
 /// A named set of scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -45,7 +45,7 @@ pub(crate) enum Suite {
 
 /// Scales the duration and data volume of scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Size {
+pub(crate) enum SuiteSize {
     /// Seconds per suite; only for testing this tool
     Smoke,
     /// Minutes per suite
@@ -54,7 +54,7 @@ pub(crate) enum Size {
     Full,
 }
 
-impl Size {
+impl SuiteSize {
     /// Returns the argument that corresponds to this size.
     pub(crate) fn pick<T>(self, smoke: T, quick: T, full: T) -> T {
         match self {
@@ -64,28 +64,28 @@ impl Size {
         }
     }
 
-    pub(crate) fn times(self) -> Times {
+    pub(crate) fn default_durations(self) -> RunDurations {
         let (warm_up, window) = self.pick((50, 200), (500, 2000), (2000, 10_000));
-        Times {
+        RunDurations {
             warm_up: Duration::from_millis(warm_up),
             window: Duration::from_millis(window),
         }
     }
 
-    pub(crate) fn rounds(self) -> usize {
+    pub(crate) fn default_rounds(self) -> usize {
         self.pick(1, 2, 5)
     }
 }
 
 /// Scenarios that share a fixture.
-pub(crate) struct Group {
-    pub(crate) fixture: Fixture,
-    pub(crate) scenarios: Vec<Spec>,
+pub(crate) struct ScenarioGroup {
+    pub(crate) fixture: ServerFixture,
+    pub(crate) scenarios: Vec<ScenarioSpec>,
 }
 
 /// The servers and data a scenario starts with.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Fixture {
+pub(crate) struct ServerFixture {
     pub(crate) members: usize,
     /// Whether each round gets new servers, instead of reusing them for the whole group.
     pub(crate) is_fresh: bool,
@@ -99,28 +99,28 @@ pub(crate) struct Fixture {
     pub(crate) has_tls: bool,
 }
 
-pub(crate) struct Spec {
+pub(crate) struct ScenarioSpec {
     pub(crate) name: String,
-    pub(crate) what: String,
-    pub(crate) load: Option<Load>,
+    pub(crate) description: String,
+    pub(crate) load: Option<LoadConfig>,
     /// Describes the data the scenario itself preloads.
     pub(crate) written_before: String,
-    pub(crate) figures: Vec<Figure>,
+    pub(crate) figures: Vec<FigureInfo>,
     /// Set for scenarios that take too long to repeat.
-    pub(crate) is_long: bool,
-    pub(crate) play: Play,
+    pub(crate) is_single_round: bool,
+    pub(crate) run_round: RunRoundFn,
 }
 
-type Play = Box<dyn Fn(&mut Stage<'_>) -> Result<Outcome>>;
+type RunRoundFn = Box<dyn Fn(&mut ScenarioContext<'_>) -> Result<RoundOutcome>>;
 
-pub(crate) struct Stage<'a> {
-    pub(crate) servers: &'a mut Servers,
-    pub(crate) times: Times,
-    pub(crate) size: Size,
+pub(crate) struct ScenarioContext<'a> {
+    pub(crate) servers: &'a mut LocalCluster,
+    pub(crate) times: RunDurations,
+    pub(crate) size: SuiteSize,
 }
 
-impl Fixture {
-    fn fresh(members: usize) -> Self {
+impl ServerFixture {
+    fn empty_each_round(members: usize) -> Self {
         Self {
             members,
             is_fresh: true,
@@ -129,7 +129,7 @@ impl Fixture {
     }
 
     /// The servers are reused for all scenarios of the group.
-    fn filled(members: usize, keys: KeySpace) -> Self {
+    fn preloaded(members: usize, keys: KeySpace) -> Self {
         Self {
             members,
             keys: Some(keys),
@@ -137,67 +137,69 @@ impl Fixture {
         }
     }
 
-    fn flag(mut self, flag: &str) -> Self {
+    fn with_flag(mut self, flag: &str) -> Self {
         self.flags.push(flag.to_owned());
         self
     }
 
     /// Raises the default quota of 2 GiB.
-    fn large(self) -> Self {
-        self.flag("--quota-backend-bytes=107374182400")
+    fn with_large_quota(self) -> Self {
+        self.with_flag("--quota-backend-bytes=107374182400")
     }
 }
 
-impl Spec {
+impl ScenarioSpec {
     fn new(
         name: &str,
         description: &str,
-        run_round: impl Fn(&mut Stage<'_>) -> Result<Outcome> + 'static,
+        run_round: impl Fn(&mut ScenarioContext<'_>) -> Result<RoundOutcome> + 'static,
     ) -> Self {
         Self {
             name: name.to_owned(),
-            what: description.to_owned(),
+            description: description.to_owned(),
             load: None,
             written_before: String::new(),
             figures: Vec::new(),
-            is_long: false,
-            play: Box::new(run_round),
+            is_single_round: false,
+            run_round: Box::new(run_round),
         }
     }
 
     /// Runs a load on all members, preloading keys if needed.
-    fn load(name: &str, description: &str, load: Load) -> Self {
-        Self::load_on(name, description, load, |context| Ok(context.servers.target()))
+    fn from_load(name: &str, description: &str, load: LoadConfig) -> Self {
+        Self::from_load_with_target(name, description, load, |context| {
+            Ok(context.servers.target_all_members())
+        })
     }
 
     /// Like `from_load`, on the members that `target` selects.
-    fn load_on(
+    fn from_load_with_target(
         name: &str,
         description: &str,
-        load: Load,
-        target: impl Fn(&Stage<'_>) -> Result<Target> + 'static,
+        load: LoadConfig,
+        target: impl Fn(&ScenarioContext<'_>) -> Result<TargetServers> + 'static,
     ) -> Self {
         let own = load.clone();
         let spec = Self::new(name, description, move |context| {
             let target = target(context)?;
-            if own.needs_keys() {
-                load::fill(own.keys, own.keys.count, &target)?;
+            if own.needs_preloaded_keys() {
+                load::preload_keys(own.keys, own.keys.count, &target)?;
             }
-            Ok(Outcome::of(context.run(&own, &target)?))
+            Ok(RoundOutcome::from_run(context.measure_load(&own, &target)?))
         });
         Self {
-            written_before: load.written_before(),
+            written_before: load.describe_preload(),
             load: Some(load),
             ..spec
         }
     }
 
     /// Uses the keys that the fixture preloaded.
-    fn load_on_fixture(name: &str, description: &str, load: Load) -> Self {
+    fn from_load_without_preload(name: &str, description: &str, load: LoadConfig) -> Self {
         let own = load.clone();
         let spec = Self::new(name, description, move |context| {
-            let target = context.servers.target();
-            Ok(Outcome::of(context.run(&own, &target)?))
+            let target = context.servers.target_all_members();
+            Ok(RoundOutcome::from_run(context.measure_load(&own, &target)?))
         });
         Self {
             load: Some(load),
@@ -205,8 +207,8 @@ impl Spec {
         }
     }
 
-    fn figure(mut self, name: &str, description: &str, unit: &str) -> Self {
-        self.figures.push(Figure {
+    fn with_figure(mut self, name: &str, description: &str, unit: &str) -> Self {
+        self.figures.push(FigureInfo {
             name: name.to_owned(),
             what: description.to_owned(),
             unit: unit.to_owned(),
@@ -214,25 +216,29 @@ impl Spec {
         self
     }
 
-    fn long(mut self) -> Self {
-        self.is_long = true;
+    fn single_round(mut self) -> Self {
+        self.is_single_round = true;
         self
     }
 
-    fn written(mut self, description: &str) -> Self {
+    fn with_preload_description(mut self, description: &str) -> Self {
         description.clone_into(&mut self.written_before);
         self
     }
 }
 
-impl Stage<'_> {
+impl ScenarioContext<'_> {
     /// Fails if any call fails.
-    pub(crate) fn run(&self, load: &Load, target: &Target) -> Result<Run> {
-        accept(measure::run(load, target, self.times)?)
+    pub(crate) fn measure_load(
+        &self,
+        load: &LoadConfig,
+        target: &TargetServers,
+    ) -> Result<RunResult> {
+        ensure_no_failed_calls(measure::measure_load(load, target, self.times)?)
     }
 }
 
-pub(crate) fn accept(run: Run) -> Result<Run> {
+pub(crate) fn ensure_no_failed_calls(run: RunResult) -> Result<RunResult> {
     if !run.refused.is_empty() {
         bail!("calls failed: {:?} {:?}", run.refused, run.refusal);
     }
@@ -240,32 +246,32 @@ pub(crate) fn accept(run: Run) -> Result<Run> {
 }
 
 /// A fixed rate puts the same load on both servers, regardless of their capacity.
-fn steady_puts(keys: KeySpace, per_second: f64) -> Load {
-    Load {
+fn fixed_rate_puts(keys: KeySpace, per_second: f64) -> LoadConfig {
+    LoadConfig {
         connections: 10,
         in_flight: 1000,
         keys,
         rate: Some(per_second),
-        ..Load::new(Kind::Put)
+        ..LoadConfig::new(LoadKind::Put)
     }
 }
 
-pub(crate) fn groups(suite: Suite, size: Size) -> Vec<Group> {
+pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGroup> {
     match suite {
-        Suite::Lone => lone::groups(size),
-        Suite::Store => store::groups(size),
-        Suite::Cluster => cluster::groups(size),
-        Suite::Matrix => matrix::groups(size),
-        Suite::V2 => v2::groups(size),
-        Suite::Gateway => gateway::groups(size),
+        Suite::Lone => single_member::scenario_groups(size),
+        Suite::Store => store::scenario_groups(size),
+        Suite::Cluster => cluster::scenario_groups(size),
+        Suite::Matrix => matrix::scenario_groups(size),
+        Suite::V2 => v2::scenario_groups(size),
+        Suite::Gateway => gateway::scenario_groups(size),
     }
 }
 
 /// Selects scenarios from all suites by name or prefix (`matrix-2048-*`).
-pub(crate) fn chosen(names: &[String], size: Size) -> Result<Vec<Group>> {
-    let mut all: Vec<Group> = Suite::value_variants()
+pub(crate) fn select_scenarios(names: &[String], size: SuiteSize) -> Result<Vec<ScenarioGroup>> {
+    let mut all: Vec<ScenarioGroup> = Suite::value_variants()
         .iter()
-        .flat_map(|suite| groups(*suite, size))
+        .flat_map(|suite| scenario_groups(*suite, size))
         .collect();
     let known: Vec<String> = all
         .iter()
@@ -277,7 +283,10 @@ pub(crate) fn chosen(names: &[String], size: Size) -> Result<Vec<Group>> {
     };
     let is_unknown = |name: &&String| !known.iter().any(|known| is_match(name, known));
     if let Some(unknown) = names.iter().find(is_unknown) {
-        bail!("unknown scenario {unknown}; available: {}", known.join(", "));
+        bail!(
+            "unknown scenario {unknown}; available: {}",
+            known.join(", ")
+        );
     }
     for group in &mut all {
         let scenarios = &mut group.scenarios;
@@ -293,28 +302,32 @@ mod tests {
 
     use clap::ValueEnum;
 
-    use super::{Size, Suite, chosen, groups};
+    use super::{Suite, SuiteSize, scenario_groups, select_scenarios};
 
     #[test]
-    fn scenarios_have_names_of_their_own() {
-        for size in Size::value_variants() {
+    fn scenario_names_are_unique() {
+        for size in SuiteSize::value_variants() {
             let mut seen = BTreeSet::new();
             for suite in Suite::value_variants() {
-                for spec in groups(*suite, *size)
+                for spec in scenario_groups(*suite, *size)
                     .iter()
                     .flat_map(|group| &group.scenarios)
                 {
-                    assert!(seen.insert(spec.name.clone()), "duplicate scenario name {}", spec.name);
+                    assert!(
+                        seen.insert(spec.name.clone()),
+                        "duplicate scenario name {}",
+                        spec.name
+                    );
                 }
             }
         }
     }
 
     #[test]
-    fn scenarios_are_chosen_with_their_groups() {
+    fn selects_scenarios_by_name_or_prefix() {
         let count = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            let groups = chosen(&names, Size::Quick).unwrap();
+            let groups = select_scenarios(&names, SuiteSize::Quick).unwrap();
             groups
                 .iter()
                 .map(|group| group.scenarios.len())
@@ -323,7 +336,7 @@ mod tests {
         assert_eq!(count(&["range", "put"]), 2);
         assert_eq!(count(&["matrix-*"]), 48, "every cell");
         assert_eq!(count(&["matrix-2048-*", "range"]), 13);
-        let unknown = chosen(&["pot".to_owned()], Size::Quick).map(|_| ());
+        let unknown = select_scenarios(&["pot".to_owned()], SuiteSize::Quick).map(|_| ());
         assert!(
             unknown
                 .unwrap_err()

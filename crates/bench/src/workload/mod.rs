@@ -11,15 +11,15 @@ mod txn;
 
 use anyhow::Result;
 
-pub(crate) use lease::{Grant, KeepAlive};
-pub(crate) use mixed::Mixed;
-pub(crate) use put::Put;
-pub(crate) use range::{List, Page, Range};
-pub(crate) use stm::Stm;
-pub(crate) use txn::CompareAndPut;
+pub(crate) use lease::{KeepAliveWorkload, LeaseGrantWorkload};
+pub(crate) use mixed::MixedWorkload;
+pub(crate) use put::PutWorkload;
+pub(crate) use range::{ListWorkload, PaginatedListWorkload, PointReadWorkload};
+pub(crate) use stm::StmWorkload;
+pub(crate) use txn::CompareAndPutWorkload;
 
-pub(crate) struct Request<'a> {
-    /// Index into [`Workload::paths`].
+pub(crate) struct EncodedRequest<'a> {
+    /// Index into [`BenchWorkload::method_paths`].
     pub(crate) path: usize,
     /// Passed back to the workload together with the response.
     pub(crate) number: u64,
@@ -28,18 +28,18 @@ pub(crate) struct Request<'a> {
 
 /// The state of an operation after a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum OperationProgress {
     Done,
-    /// The operation continues with [`Workload::follow`].
-    Further,
+    /// The operation continues with [`BenchWorkload::follow_up_request`].
+    Continue,
     /// Like `Continue`, but the operation restarts after a conflict.
-    Again,
+    Retry,
 }
 
 /// The requests of one connection.
-pub(crate) trait Workload: Send {
+pub(crate) trait BenchWorkload: Send {
     /// The methods, such as `/etcdserverpb.KV/Put`.
-    fn paths(&self) -> &'static [&'static str];
+    fn method_paths(&self) -> &'static [&'static str];
 
     /// Whether requests are sent on one streaming call instead of as unary calls.
     fn is_stream(&self) -> bool {
@@ -50,17 +50,17 @@ pub(crate) trait Workload: Send {
     fn request_bytes_max(&self) -> usize;
 
     /// The first request of the next operation.
-    fn next(&mut self) -> Request<'_>;
+    fn next_request(&mut self) -> EncodedRequest<'_>;
 
     /// Validates the response to request `number`.
     ///
     /// # Errors
     ///
     /// If the response is invalid.
-    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step>;
+    fn check_response(&mut self, number: u64, response: &[u8]) -> Result<OperationProgress>;
 
     /// Returns the next request of an unfinished operation.
-    fn follow(&mut self, _number: u64) -> Request<'_> {
-        self.next()
+    fn follow_up_request(&mut self, _number: u64) -> EncodedRequest<'_> {
+        self.next_request()
     }
 }

@@ -7,56 +7,56 @@ use anyhow::{Result, ensure};
 use kvorum_proto::etcdserverpb::PutRequest;
 use prost::Message;
 
-use super::{Request, Step, Workload};
+use super::{BenchWorkload, EncodedRequest, OperationProgress};
 use crate::api;
-use crate::fields::{Fields, header_revision};
-use crate::keys::{Dice, KeySpace, Template};
+use crate::fields::{ProtobufFields, header_revision};
+use crate::keys::{KeySpace, MessageTemplate, XorshiftRng};
 
 /// Puts the same value under varying keys.
-pub(crate) struct Put {
-    template: Template,
+pub(crate) struct PutWorkload {
+    template: MessageTemplate,
     keys: u64,
-    order: Order,
+    order: KeyOrder,
 }
 
-enum Order {
-    Random(Dice),
+enum KeyOrder {
+    Random(XorshiftRng),
     /// A counter shared by all connections.
     Ascending(Arc<AtomicU64>),
     /// One put in ten creates key `new`, which then advances by `step`.
     Growing {
-        dice: Dice,
+        rng: XorshiftRng,
         new: u64,
         step: u64,
     },
 }
 
-impl Put {
-    pub(crate) fn random(keys: KeySpace, seed: u64) -> Self {
-        Self::new(keys, Order::Random(Dice::new(seed)))
+impl PutWorkload {
+    pub(crate) fn random_keys(keys: KeySpace, seed: u64) -> Self {
+        Self::new(keys, KeyOrder::Random(XorshiftRng::new(seed)))
     }
 
     /// Cycles through the keys. Connections that share `put_count` split the work.
-    pub(crate) fn in_order(keys: KeySpace, put_count: Arc<AtomicU64>) -> Self {
-        Self::new(keys, Order::Ascending(put_count))
+    pub(crate) fn sequential_keys(keys: KeySpace, put_count: Arc<AtomicU64>) -> Self {
+        Self::new(keys, KeyOrder::Ascending(put_count))
     }
 
     /// Overwrites a key nine times in ten, and otherwise creates `new`, `new + step`, and so on.
     pub(crate) fn churn(keys: KeySpace, seed: u64, new: u64, step: u64) -> Self {
-        let rng = Dice::new(seed);
-        Self::new(keys, Order::Growing { dice: rng, new, step })
+        let rng = XorshiftRng::new(seed);
+        Self::new(keys, KeyOrder::Growing { rng, new, step })
     }
 
-    fn new(keys: KeySpace, order: Order) -> Self {
+    fn new(keys: KeySpace, order: KeyOrder) -> Self {
         Self {
-            template: Template::new(request(keys).encode_to_vec(), keys),
+            template: MessageTemplate::new(first_key_put_request(keys).encode_to_vec(), keys),
             keys: keys.count,
             order,
         }
     }
 }
 
-pub(super) fn request(keys: KeySpace) -> PutRequest {
+pub(super) fn first_key_put_request(keys: KeySpace) -> PutRequest {
     PutRequest {
         key: keys.key(0).into(),
         value: keys.value().into(),
@@ -64,8 +64,8 @@ pub(super) fn request(keys: KeySpace) -> PutRequest {
     }
 }
 
-impl Workload for Put {
-    fn paths(&self) -> &'static [&'static str] {
+impl BenchWorkload for PutWorkload {
+    fn method_paths(&self) -> &'static [&'static str] {
         &[api::PUT]
     }
 
@@ -73,11 +73,11 @@ impl Workload for Put {
         self.template.len()
     }
 
-    fn next(&mut self) -> Request<'_> {
+    fn next_request(&mut self) -> EncodedRequest<'_> {
         let number = match &mut self.order {
-            Order::Random(rng) => rng.below(self.keys),
-            Order::Ascending(put_count) => put_count.fetch_add(1, Ordering::Relaxed) % self.keys,
-            Order::Growing { dice: rng, new, step } => {
+            KeyOrder::Random(rng) => rng.below(self.keys),
+            KeyOrder::Ascending(put_count) => put_count.fetch_add(1, Ordering::Relaxed) % self.keys,
+            KeyOrder::Growing { rng, new, step } => {
                 if rng.below(10) == 0 {
                     *new += *step;
                     *new - *step
@@ -86,22 +86,22 @@ impl Workload for Put {
                 }
             }
         };
-        Request {
+        EncodedRequest {
             path: 0,
             number,
-            message: self.template.with(number),
+            message: self.template.with_key_number(number),
         }
     }
 
-    fn check(&mut self, _number: u64, response: &[u8]) -> Result<Step> {
+    fn check_response(&mut self, _number: u64, response: &[u8]) -> Result<OperationProgress> {
         let mut revision = 0;
-        let mut fields = Fields(response);
+        let mut fields = ProtobufFields(response);
         while let Some((number, value)) = fields.next()? {
             if number == 1 {
                 revision = header_revision(value)?;
             }
         }
         ensure!(revision > 1, "put response has invalid revision {revision}");
-        Ok(Step::Done)
+        Ok(OperationProgress::Done)
     }
 }

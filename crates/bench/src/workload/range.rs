@@ -4,20 +4,20 @@ use anyhow::{Result, ensure};
 use kvorum_proto::etcdserverpb::RangeRequest;
 use prost::Message;
 
-use super::{Request, Step, Workload};
+use super::{BenchWorkload, EncodedRequest, OperationProgress};
 use crate::api;
-use crate::fields::Fields;
-use crate::keys::{self, Dice, KeySpace, Template};
+use crate::fields::ProtobufFields;
+use crate::keys::{self, KeySpace, MessageTemplate, XorshiftRng};
 
 /// Reads single random keys.
-pub(crate) struct Range {
-    template: Template,
-    expected: Template,
-    dice: Dice,
+pub(crate) struct PointReadWorkload {
+    template: MessageTemplate,
+    expected: MessageTemplate,
+    rng: XorshiftRng,
     keys: KeySpace,
 }
 
-impl Range {
+impl PointReadWorkload {
     /// The keys must be preloaded.
     pub(crate) fn new(keys: KeySpace, serializable: bool, seed: u64) -> Self {
         let request = RangeRequest {
@@ -26,16 +26,16 @@ impl Range {
             ..RangeRequest::default()
         };
         Self {
-            template: Template::new(request.encode_to_vec(), keys),
-            expected: Template::new(keys.key(0), keys),
-            dice: Dice::new(seed),
+            template: MessageTemplate::new(request.encode_to_vec(), keys),
+            expected: MessageTemplate::new(keys.key(0), keys),
+            rng: XorshiftRng::new(seed),
             keys,
         }
     }
 }
 
-impl Workload for Range {
-    fn paths(&self) -> &'static [&'static str] {
+impl BenchWorkload for PointReadWorkload {
+    fn method_paths(&self) -> &'static [&'static str] {
         &[api::RANGE]
     }
 
@@ -43,25 +43,25 @@ impl Workload for Range {
         self.template.len()
     }
 
-    fn next(&mut self) -> Request<'_> {
-        let number = self.dice.below(self.keys.count);
-        Request {
+    fn next_request(&mut self) -> EncodedRequest<'_> {
+        let number = self.rng.below(self.keys.count);
+        EncodedRequest {
             path: 0,
             number,
-            message: self.template.with(number),
+            message: self.template.with_key_number(number),
         }
     }
 
-    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step> {
-        let found = Found::read(response)?;
+    fn check_response(&mut self, number: u64, response: &[u8]) -> Result<OperationProgress> {
+        let found = RangeResponseSummary::parse(response)?;
         ensure!(
             found.listed == 1 && found.count == 1,
             "expected one key, got {} with count {}",
             found.listed,
             found.count
         );
-        let (key, value_bytes) = key_and_value(found.last)?;
-        let expected_key = self.expected.with(number);
+        let (key, value_bytes) = parse_key_and_value_length(found.last)?;
+        let expected_key = self.expected.with_key_number(number);
         ensure!(
             key == expected_key && value_bytes == self.keys.value_bytes,
             "expected key {} with a value of {} bytes, got {} with {value_bytes}",
@@ -69,18 +69,18 @@ impl Workload for Range {
             self.keys.value_bytes,
             String::from_utf8_lossy(key)
         );
-        Ok(Step::Done)
+        Ok(OperationProgress::Done)
     }
 }
 
 /// Reads the first keys of the key space in one request.
-pub(crate) struct List {
+pub(crate) struct ListWorkload {
     request: Vec<u8>,
     listed: u64,
     count: u64,
 }
 
-impl List {
+impl ListWorkload {
     /// A `limit` of 0 lists all keys.
     pub(crate) fn new(keys: KeySpace, limit: u64, serializable: bool) -> Self {
         let request = RangeRequest {
@@ -103,8 +103,8 @@ impl List {
     }
 }
 
-impl Workload for List {
-    fn paths(&self) -> &'static [&'static str] {
+impl BenchWorkload for ListWorkload {
+    fn method_paths(&self) -> &'static [&'static str] {
         &[api::RANGE]
     }
 
@@ -112,29 +112,29 @@ impl Workload for List {
         self.request.len()
     }
 
-    fn next(&mut self) -> Request<'_> {
-        Request {
+    fn next_request(&mut self) -> EncodedRequest<'_> {
+        EncodedRequest {
             path: 0,
             number: 0,
             message: &self.request,
         }
     }
 
-    fn check(&mut self, _number: u64, response: &[u8]) -> Result<Step> {
-        Found::read(response)?.must_be(self.listed, self.count)?;
-        Ok(Step::Done)
+    fn check_response(&mut self, _number: u64, response: &[u8]) -> Result<OperationProgress> {
+        RangeResponseSummary::parse(response)?.ensure_counts(self.listed, self.count)?;
+        Ok(OperationProgress::Done)
     }
 }
 
 /// Reads all keys page by page. Each response also counts the remaining keys.
-pub(crate) struct Page {
-    template: Template,
+pub(crate) struct PaginatedListWorkload {
+    template: MessageTemplate,
     keys: u64,
     limit: u64,
     next: u64,
 }
 
-impl Page {
+impl PaginatedListWorkload {
     /// Starts at page `first`, with `limit` keys per page.
     pub(crate) fn new(keys: KeySpace, limit: u64, serializable: bool, first: u64) -> Self {
         let limit = limit.clamp(1, keys.count.max(1));
@@ -146,7 +146,7 @@ impl Page {
             ..RangeRequest::default()
         };
         Self {
-            template: Template::new(request.encode_to_vec(), keys),
+            template: MessageTemplate::new(request.encode_to_vec(), keys),
             keys: keys.count,
             limit,
             next: first * limit % keys.count.max(1),
@@ -154,8 +154,8 @@ impl Page {
     }
 }
 
-impl Workload for Page {
-    fn paths(&self) -> &'static [&'static str] {
+impl BenchWorkload for PaginatedListWorkload {
+    fn method_paths(&self) -> &'static [&'static str] {
         &[api::RANGE]
     }
 
@@ -163,50 +163,50 @@ impl Workload for Page {
         self.template.len()
     }
 
-    fn next(&mut self) -> Request<'_> {
+    fn next_request(&mut self) -> EncodedRequest<'_> {
         let number = self.next;
         self.next += self.limit;
         if self.next >= self.keys {
             self.next = 0;
         }
-        Request {
+        EncodedRequest {
             path: 0,
             number,
-            message: self.template.with(number),
+            message: self.template.with_key_number(number),
         }
     }
 
-    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step> {
+    fn check_response(&mut self, number: u64, response: &[u8]) -> Result<OperationProgress> {
         let left = self.keys - number;
-        Found::read(response)?.must_be(self.limit.min(left), left)?;
-        Ok(Step::Done)
+        RangeResponseSummary::parse(response)?.ensure_counts(self.limit.min(left), left)?;
+        Ok(OperationProgress::Done)
     }
 }
 
-fn key_and_value(pair: &[u8]) -> Result<(&[u8], usize)> {
+fn parse_key_and_value_length(pair: &[u8]) -> Result<(&[u8], usize)> {
     const KEY: u64 = 1;
     const VALUE: u64 = 5;
     let (mut key, mut value_bytes) = (&[][..], 0);
-    let mut fields = Fields(pair);
+    let mut fields = ProtobufFields(pair);
     while let Some((field, value)) = fields.next()? {
         match field {
-            KEY => key = value.bytes(),
-            VALUE => value_bytes = value.bytes().len(),
+            KEY => key = value.as_bytes(),
+            VALUE => value_bytes = value.as_bytes().len(),
             _ => {}
         }
     }
     Ok((key, value_bytes))
 }
 
-pub(super) struct Found<'a> {
+pub(super) struct RangeResponseSummary<'a> {
     listed: u64,
     count: u64,
     /// The last `KeyValue`, still encoded.
     pub(super) last: &'a [u8],
 }
 
-impl<'a> Found<'a> {
-    fn must_be(&self, listed: u64, count: u64) -> Result<()> {
+impl<'a> RangeResponseSummary<'a> {
+    fn ensure_counts(&self, listed: u64, count: u64) -> Result<()> {
         ensure!(
             self.listed == listed && self.count == count,
             "list returned {} of {} keys, expected {listed} of {count}",
@@ -216,7 +216,7 @@ impl<'a> Found<'a> {
         Ok(())
     }
 
-    pub(super) fn read(response: &'a [u8]) -> Result<Self> {
+    pub(super) fn parse(response: &'a [u8]) -> Result<Self> {
         const KVS: u64 = 2;
         const COUNT: u64 = 4;
         let mut found = Self {
@@ -224,14 +224,14 @@ impl<'a> Found<'a> {
             count: 0,
             last: &[],
         };
-        let mut fields = Fields(response);
+        let mut fields = ProtobufFields(response);
         while let Some((number, value)) = fields.next()? {
             match number {
                 KVS => {
                     found.listed += 1;
-                    found.last = value.bytes();
+                    found.last = value.as_bytes();
                 }
-                COUNT => found.count = value.number(),
+                COUNT => found.count = value.as_number(),
                 _ => {}
             }
         }
@@ -245,13 +245,17 @@ mod tests {
     use kvorum_proto::mvccpb::KeyValue;
     use prost::Message;
 
-    use super::super::Workload;
-    use super::{List, Page, Range};
+    use super::super::BenchWorkload;
+    use super::{ListWorkload, PaginatedListWorkload, PointReadWorkload};
     use crate::keys::KeySpace;
 
-    fn answer(numbers: std::ops::Range<u64>, count: i64, value_bytes: usize) -> Vec<u8> {
+    fn encoded_range_response(
+        numbers: std::ops::Range<u64>,
+        count: i64,
+        value_bytes: usize,
+    ) -> Vec<u8> {
         let kvs = numbers.map(|number| KeyValue {
-            key: KeySpace::short(1, 1).key(number).into(),
+            key: KeySpace::with_short_keys(1, 1).key(number).into(),
             value: vec![0; value_bytes].into(),
             ..KeyValue::default()
         });
@@ -264,34 +268,82 @@ mod tests {
     }
 
     #[test]
-    fn range_wants_the_key_it_asked_for() {
-        let mut range = Range::new(KeySpace::short(10, 3), false, 1);
-        assert!(range.check(4, &answer(4..5, 1, 3)).is_ok());
-        assert!(range.check(4, &answer(4..5, 1, 2)).is_err());
-        assert!(range.check(4, &answer(5..6, 1, 3)).is_err());
-        assert!(range.check(4, &answer(4..6, 2, 3)).is_err());
-        assert!(range.check(4, &answer(4..4, 0, 3)).is_err());
+    fn point_read_rejects_wrong_key_value_or_count() {
+        let mut range = PointReadWorkload::new(KeySpace::with_short_keys(10, 3), false, 1);
+        assert!(
+            range
+                .check_response(4, &encoded_range_response(4..5, 1, 3))
+                .is_ok()
+        );
+        assert!(
+            range
+                .check_response(4, &encoded_range_response(4..5, 1, 2))
+                .is_err()
+        );
+        assert!(
+            range
+                .check_response(4, &encoded_range_response(5..6, 1, 3))
+                .is_err()
+        );
+        assert!(
+            range
+                .check_response(4, &encoded_range_response(4..6, 2, 3))
+                .is_err()
+        );
+        assert!(
+            range
+                .check_response(4, &encoded_range_response(4..4, 0, 3))
+                .is_err()
+        );
     }
 
     #[test]
-    fn list_wants_exact_numbers() {
-        let keys = KeySpace::short(5, 1);
-        let mut list = List::new(keys, 3, false);
-        assert!(list.check(0, &answer(0..3, 5, 1)).is_ok());
-        assert!(list.check(0, &answer(0..2, 5, 1)).is_err());
-        assert!(list.check(0, &answer(0..3, 3, 1)).is_err());
-        let mut all = List::new(keys, 0, false);
-        assert!(all.check(0, &answer(0..5, 5, 1)).is_ok());
+    fn list_rejects_wrong_key_counts() {
+        let keys = KeySpace::with_short_keys(5, 1);
+        let mut list = ListWorkload::new(keys, 3, false);
+        assert!(
+            list.check_response(0, &encoded_range_response(0..3, 5, 1))
+                .is_ok()
+        );
+        assert!(
+            list.check_response(0, &encoded_range_response(0..2, 5, 1))
+                .is_err()
+        );
+        assert!(
+            list.check_response(0, &encoded_range_response(0..3, 3, 1))
+                .is_err()
+        );
+        let mut all = ListWorkload::new(keys, 0, false);
+        assert!(
+            all.check_response(0, &encoded_range_response(0..5, 5, 1))
+                .is_ok()
+        );
     }
 
     #[test]
-    fn pages_go_through_all_keys_and_start_again() {
-        let mut pages = Page::new(KeySpace::short(5, 1), 2, false, 1);
-        let starts: Vec<u64> = (0..4).map(|_| pages.next().number).collect();
+    fn pagination_covers_all_keys_and_wraps_around() {
+        let mut pages = PaginatedListWorkload::new(KeySpace::with_short_keys(5, 1), 2, false, 1);
+        let starts: Vec<u64> = (0..4).map(|_| pages.next_request().number).collect();
         assert_eq!(starts, [2, 4, 0, 2]);
-        assert!(pages.check(2, &answer(2..4, 3, 1)).is_ok());
-        assert!(pages.check(4, &answer(4..5, 1, 1)).is_ok());
-        assert!(pages.check(2, &answer(2..4, 5, 1)).is_err());
-        assert!(pages.check(2, &answer(2..3, 3, 1)).is_err());
+        assert!(
+            pages
+                .check_response(2, &encoded_range_response(2..4, 3, 1))
+                .is_ok()
+        );
+        assert!(
+            pages
+                .check_response(4, &encoded_range_response(4..5, 1, 1))
+                .is_ok()
+        );
+        assert!(
+            pages
+                .check_response(2, &encoded_range_response(2..4, 5, 1))
+                .is_err()
+        );
+        assert!(
+            pages
+                .check_response(2, &encoded_range_response(2..3, 3, 1))
+                .is_err()
+        );
     }
 }

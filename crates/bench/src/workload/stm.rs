@@ -6,11 +6,11 @@ use kvorum_proto::etcdserverpb::request_op;
 use kvorum_proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
 use prost::Message;
 
-use super::range::Found;
-use super::{Request, Step, Workload, put, txn};
+use super::range::RangeResponseSummary;
+use super::{BenchWorkload, EncodedRequest, OperationProgress, put, txn};
 use crate::api;
-use crate::fields::Fields;
-use crate::keys::{Dice, KeySpace};
+use crate::fields::ProtobufFields;
+use crate::keys::{KeySpace, XorshiftRng};
 
 const RANGE: usize = 0;
 const TXN: usize = 1;
@@ -18,27 +18,29 @@ const TXN: usize = 1;
 /// An operation reads and writes, retrying on conflict. Request numbers are indexes into `open`.
 ///
 /// The write depends on the revision that was read, so requests cannot be pre-encoded.
-pub(crate) struct Stm {
+pub(crate) struct StmWorkload {
     keys: KeySpace,
-    dice: Dice,
-    open: Vec<Attempt>,
+    rng: XorshiftRng,
+    open: Vec<StmAttempt>,
     free: Vec<usize>,
     txn: TxnRequest,
     message: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Attempt {
+struct StmAttempt {
     key: u64,
     /// The key's mod revision, or 0 if it has yet to be read.
     revision: u64,
 }
 
-impl Stm {
+impl StmWorkload {
     /// The keys must be preloaded. Fewer keys and more concurrency cause more conflicts.
     pub(crate) fn new(keys: KeySpace, seed: u64) -> Self {
         let put = RequestOp {
-            request: Some(request_op::Request::RequestPut(put::request(keys))),
+            request: Some(request_op::Request::RequestPut(put::first_key_put_request(
+                keys,
+            ))),
         };
         let compare = Compare {
             result: CompareResult::Equal.into(),
@@ -47,7 +49,7 @@ impl Stm {
         };
         Self {
             keys,
-            dice: Dice::new(seed),
+            rng: XorshiftRng::new(seed),
             open: Vec::new(),
             free: Vec::new(),
             txn: TxnRequest {
@@ -59,8 +61,8 @@ impl Stm {
         }
     }
 
-    fn request(&mut self, index: usize) -> Request<'_> {
-        let Attempt { key, revision } = self.open[index];
+    fn encode_request(&mut self, index: usize) -> EncodedRequest<'_> {
+        let StmAttempt { key, revision } = self.open[index];
         self.message.clear();
         let key = self.keys.key(key);
         let path = if revision == 0 {
@@ -84,7 +86,7 @@ impl Stm {
             self.message.extend(self.txn.encode_to_vec());
             TXN
         };
-        Request {
+        EncodedRequest {
             path,
             number: index as u64,
             message: &self.message,
@@ -92,8 +94,8 @@ impl Stm {
     }
 }
 
-impl Workload for Stm {
-    fn paths(&self) -> &'static [&'static str] {
+impl BenchWorkload for StmWorkload {
+    fn method_paths(&self) -> &'static [&'static str] {
         &[api::RANGE, api::TXN]
     }
 
@@ -102,48 +104,54 @@ impl Workload for Stm {
         self.txn.encoded_len() + self.keys.key_bytes + REVISION_BYTES_MAX
     }
 
-    fn next(&mut self) -> Request<'_> {
+    fn next_request(&mut self) -> EncodedRequest<'_> {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.open.push(Attempt::default());
+            self.open.push(StmAttempt::default());
             self.open.len() - 1
         });
-        self.open[index] = Attempt {
-            key: self.dice.below(self.keys.count),
+        self.open[index] = StmAttempt {
+            key: self.rng.below(self.keys.count),
             revision: 0,
         };
-        self.request(index)
+        self.encode_request(index)
     }
 
-    fn check(&mut self, number: u64, response: &[u8]) -> Result<Step> {
+    fn check_response(&mut self, number: u64, response: &[u8]) -> Result<OperationProgress> {
         const MOD_REVISION: u64 = 3;
         let index = number as usize;
-        let attempt = self.open.get_mut(index).context("received a response for an unknown STM attempt")?;
+        let attempt = self
+            .open
+            .get_mut(index)
+            .context("received a response for an unknown STM attempt")?;
         if attempt.revision == 0 {
-            let mut fields = Fields(Found::read(response)?.last);
+            let mut fields = ProtobufFields(RangeResponseSummary::parse(response)?.last);
             while let Some((field, value)) = fields.next()? {
                 if field == MOD_REVISION {
-                    attempt.revision = value.number();
+                    attempt.revision = value.as_number();
                 }
             }
             ensure!(attempt.revision > 0, "key {} does not exist", attempt.key);
-            return Ok(Step::Further);
+            return Ok(OperationProgress::Continue);
         }
         attempt.revision = 0;
-        let (succeeded, responses) = txn::outcome(response)?;
+        let (succeeded, responses) = txn::parse_txn_response(response)?;
         if !succeeded {
             ensure!(
                 responses == 0,
                 "failed transaction returned {responses} responses, expected 0"
             );
-            return Ok(Step::Again);
+            return Ok(OperationProgress::Retry);
         }
-        ensure!(responses == 1, "successful transaction returned {responses} responses, expected 1");
+        ensure!(
+            responses == 1,
+            "successful transaction returned {responses} responses, expected 1"
+        );
         self.free.push(index);
-        Ok(Step::Done)
+        Ok(OperationProgress::Done)
     }
 
-    fn follow(&mut self, number: u64) -> Request<'_> {
-        self.request(number as usize)
+    fn follow_up_request(&mut self, number: u64) -> EncodedRequest<'_> {
+        self.encode_request(number as usize)
     }
 }
 
@@ -153,13 +161,13 @@ mod tests {
     use kvorum_proto::mvccpb::KeyValue;
     use prost::Message;
 
-    use super::super::{Step, Workload};
-    use super::{RANGE, Stm, TXN};
+    use super::super::{BenchWorkload, OperationProgress};
+    use super::{RANGE, StmWorkload, TXN};
     use crate::keys::KeySpace;
 
     #[test]
-    fn a_conflict_reads_again_and_success_ends() {
-        let mut stm = Stm::new(KeySpace::short(1, 5), 1);
+    fn stm_retries_from_the_read_after_a_conflict() {
+        let mut stm = StmWorkload::new(KeySpace::with_short_keys(1, 5), 1);
         let found = RangeResponse {
             kvs: vec![KeyValue {
                 mod_revision: 300,
@@ -174,29 +182,32 @@ mod tests {
             responses: vec![ResponseOp::default()],
             ..TxnResponse::default()
         };
-        let number = stm.next().number;
+        let number = stm.next_request().number;
         assert_eq!(
-            stm.check(number, &found.encode_to_vec()).unwrap(),
-            Step::Further
+            stm.check_response(number, &found.encode_to_vec()).unwrap(),
+            OperationProgress::Continue
         );
-        let request = stm.follow(number);
+        let request = stm.follow_up_request(number);
         assert_eq!(request.path, TXN);
         let sent = TxnRequest::decode(request.message).unwrap();
         assert_eq!(sent.compare[0].key, sent_key(&sent));
         assert_eq!(
-            stm.check(number, &lost.encode_to_vec()).unwrap(),
-            Step::Again
+            stm.check_response(number, &lost.encode_to_vec()).unwrap(),
+            OperationProgress::Retry
         );
-        assert_eq!(stm.follow(number).path, RANGE);
+        assert_eq!(stm.follow_up_request(number).path, RANGE);
         assert_eq!(
-            stm.check(number, &found.encode_to_vec()).unwrap(),
-            Step::Further
+            stm.check_response(number, &found.encode_to_vec()).unwrap(),
+            OperationProgress::Continue
         );
-        assert_eq!(stm.check(number, &won.encode_to_vec()).unwrap(), Step::Done);
+        assert_eq!(
+            stm.check_response(number, &won.encode_to_vec()).unwrap(),
+            OperationProgress::Done
+        );
         // The slot is reused.
-        assert_eq!(stm.next().number, number);
+        assert_eq!(stm.next_request().number, number);
         assert!(
-            stm.check(number, &RangeResponse::default().encode_to_vec())
+            stm.check_response(number, &RangeResponse::default().encode_to_vec())
                 .is_err()
         );
     }

@@ -6,19 +6,19 @@ use kvorum_proto::etcdserverpb::request_op;
 use kvorum_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use prost::Message;
 
-use super::{Request, Step, Workload, put};
+use super::{BenchWorkload, EncodedRequest, OperationProgress, put};
 use crate::api;
-use crate::fields::Fields;
-use crate::keys::{Dice, KeySpace, Template};
+use crate::fields::ProtobufFields;
+use crate::keys::{KeySpace, MessageTemplate, XorshiftRng};
 
 /// Puts a key if it exists. All keys are preloaded, so every transaction must succeed.
-pub(crate) struct CompareAndPut {
-    template: Template,
-    dice: Dice,
+pub(crate) struct CompareAndPutWorkload {
+    template: MessageTemplate,
+    rng: XorshiftRng,
     keys: u64,
 }
 
-impl CompareAndPut {
+impl CompareAndPutWorkload {
     pub(crate) fn new(keys: KeySpace, seed: u64) -> Self {
         let compare = Compare {
             result: CompareResult::Greater.into(),
@@ -28,7 +28,9 @@ impl CompareAndPut {
             ..Compare::default()
         };
         let put = RequestOp {
-            request: Some(request_op::Request::RequestPut(put::request(keys))),
+            request: Some(request_op::Request::RequestPut(put::first_key_put_request(
+                keys,
+            ))),
         };
         let request = TxnRequest {
             compare: vec![compare],
@@ -36,15 +38,15 @@ impl CompareAndPut {
             failure: Vec::new(),
         };
         Self {
-            template: Template::new(request.encode_to_vec(), keys),
-            dice: Dice::new(seed),
+            template: MessageTemplate::new(request.encode_to_vec(), keys),
+            rng: XorshiftRng::new(seed),
             keys: keys.count,
         }
     }
 }
 
-impl Workload for CompareAndPut {
-    fn paths(&self) -> &'static [&'static str] {
+impl BenchWorkload for CompareAndPutWorkload {
+    fn method_paths(&self) -> &'static [&'static str] {
         &[api::TXN]
     }
 
@@ -52,34 +54,34 @@ impl Workload for CompareAndPut {
         self.template.len()
     }
 
-    fn next(&mut self) -> Request<'_> {
-        let number = self.dice.below(self.keys);
-        Request {
+    fn next_request(&mut self) -> EncodedRequest<'_> {
+        let number = self.rng.below(self.keys);
+        EncodedRequest {
             path: 0,
             number,
-            message: self.template.with(number),
+            message: self.template.with_key_number(number),
         }
     }
 
-    fn check(&mut self, _number: u64, response: &[u8]) -> Result<Step> {
-        let (succeeded, responses) = outcome(response)?;
+    fn check_response(&mut self, _number: u64, response: &[u8]) -> Result<OperationProgress> {
+        let (succeeded, responses) = parse_txn_response(response)?;
         ensure!(
             succeeded && responses == 1,
             "unexpected transaction result: succeeded {succeeded}, {responses} responses"
         );
-        Ok(Step::Done)
+        Ok(OperationProgress::Done)
     }
 }
 
 /// Returns whether the transaction succeeded, and its number of responses.
-pub(super) fn outcome(response: &[u8]) -> Result<(bool, usize)> {
+pub(super) fn parse_txn_response(response: &[u8]) -> Result<(bool, usize)> {
     const SUCCEEDED: u64 = 2;
     const RESPONSES: u64 = 3;
     let (mut succeeded, mut responses) = (false, 0);
-    let mut fields = Fields(response);
+    let mut fields = ProtobufFields(response);
     while let Some((number, value)) = fields.next()? {
         match number {
-            SUCCEEDED => succeeded = value.number() != 0,
+            SUCCEEDED => succeeded = value.as_number() != 0,
             RESPONSES => responses += 1,
             _ => {}
         }

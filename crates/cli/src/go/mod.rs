@@ -4,12 +4,12 @@ mod number;
 mod quote;
 mod time;
 
-pub use number::{bytes_short, parse_bool, parse_int, parse_uint};
+pub use number::{humanize_bytes, parse_bool, parse_int, parse_uint};
 pub use quote::{backquote, json_string, quote, scan_quoted};
-pub use time::{duration, parse_duration, timestamp};
+pub use time::{format_duration, format_timestamp, parse_duration};
 
 /// Formats an I/O error like Go: lowercase and without the errno.
-pub fn os_error(error: &std::io::Error) -> String {
+pub fn format_os_error(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error ").next().unwrap_or_default();
     let mut letters = text.chars();
@@ -20,13 +20,13 @@ pub fn os_error(error: &std::io::Error) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn errors_of_files_are_in_lower_case_without_numbers() {
+    fn os_errors_are_lowercase_without_errno() {
         for (number, text) in [
             (2, "no such file or directory"),
             (28, "no space left on device"),
         ] {
             let error = std::io::Error::from_raw_os_error(number);
-            assert_eq!(super::os_error(&error), text);
+            assert_eq!(super::format_os_error(&error), text);
         }
     }
 }

@@ -14,9 +14,9 @@ pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, String> {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] | digits => (false, digits),
     };
-    let magnitude = magnitude(digits, base).map_err(|error| fail(error.text()))?;
+    let magnitude = parse_magnitude(digits, base).map_err(|error| fail(error.text()))?;
     let value = i128::from(magnitude) * if negative { -1 } else { 1 };
-    i64::try_from(value).map_err(|_| fail(Bad::Range.text()))
+    i64::try_from(value).map_err(|_| fail(ParseNumberError::Range.text()))
 }
 
 /// `strconv.ParseUint` for 64 bits.
@@ -25,28 +25,28 @@ pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, String> {
 /// Invalid input. The message matches Go's.
 pub fn parse_uint(text: impl AsRef<[u8]>, base: u32) -> Result<u64, String> {
     let text = text.as_ref();
-    magnitude(text, base).map_err(|error| {
+    parse_magnitude(text, base).map_err(|error| {
         let (text, error) = (super::quote(text), error.text());
         format!("strconv.ParseUint: parsing {text}: {error}")
     })
 }
 
-enum Bad {
+enum ParseNumberError {
     Syntax,
     Range,
 }
 
-impl Bad {
+impl ParseNumberError {
     fn text(&self) -> &'static str {
         match self {
-            Bad::Syntax => "invalid syntax",
-            Bad::Range => "value out of range",
+            ParseNumberError::Syntax => "invalid syntax",
+            ParseNumberError::Range => "value out of range",
         }
     }
 }
 
-fn magnitude(digits: &[u8], base: u32) -> Result<u64, Bad> {
-    let lower = str::from_utf8(digits).map_err(|_| Bad::Syntax)?;
+fn parse_magnitude(digits: &[u8], base: u32) -> Result<u64, ParseNumberError> {
+    let lower = str::from_utf8(digits).map_err(|_| ParseNumberError::Syntax)?;
     let lower = lower.to_ascii_lowercase();
     let (digits, base) = match (base, lower.as_bytes()) {
         (0, [b'0', b'x', ..]) => (&lower[2..], 16),
@@ -57,9 +57,9 @@ fn magnitude(digits: &[u8], base: u32) -> Result<u64, Bad> {
         _ => (&lower[..], base),
     };
     if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(base)) {
-        return Err(Bad::Syntax);
+        return Err(ParseNumberError::Syntax);
     }
-    u64::from_str_radix(digits, base).map_err(|_| Bad::Range)
+    u64::from_str_radix(digits, base).map_err(|_| ParseNumberError::Range)
 }
 
 /// `strconv.ParseBool`.
@@ -78,7 +78,7 @@ pub fn parse_bool(text: impl AsRef<[u8]>) -> Result<bool, String> {
 }
 
 /// A size with two significant digits and a decimal unit, like `20 kB` or `4.3 MB`.
-pub fn bytes_short(bytes: u64) -> String {
+pub fn humanize_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_read_as_go_reads_them() {
+    fn parse_int_matches_go() {
         for (text, base, value) in [
             ("5", 10, Ok(5)),
             ("-5", 10, Ok(-5)),
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_have_two_digits() {
+    fn byte_sizes_are_rounded_to_decimal_units() {
         for (bytes, text) in [
             (0, "0 B"),
             (9, "9 B"),
@@ -129,7 +129,7 @@ mod tests {
             (4_300_000, "4.3 MB"),
             (2_147_483_648, "2.1 GB"),
         ] {
-            assert_eq!(bytes_short(bytes), text);
+            assert_eq!(humanize_bytes(bytes), text);
         }
     }
 }

@@ -69,10 +69,10 @@ pub fn scan_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut rest = text.strip_prefix(b"\"")?;
     let mut bytes = Vec::new();
     loop {
-        match next(&mut rest)? {
+        match take_byte(&mut rest)? {
             b'"' => return Some((bytes, rest)),
             b'\n' => return None,
-            b'\\' => match next(&mut rest)? {
+            b'\\' => match take_byte(&mut rest)? {
                 b'a' => bytes.push(7),
                 b'b' => bytes.push(8),
                 b'f' => bytes.push(12),
@@ -82,12 +82,12 @@ pub fn scan_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
                 b'v' => bytes.push(11),
                 b'\\' => bytes.push(b'\\'),
                 b'"' => bytes.push(b'"'),
-                b'x' => bytes.push(u8::try_from(digits(&mut rest, 2, 16)?).ok()?),
-                b'u' => push(&mut bytes, digits(&mut rest, 4, 16)?)?,
-                b'U' => push(&mut bytes, digits(&mut rest, 8, 16)?)?,
+                b'x' => bytes.push(u8::try_from(take_digits(&mut rest, 2, 16)?).ok()?),
+                b'u' => push_code_point(&mut bytes, take_digits(&mut rest, 4, 16)?)?,
+                b'U' => push_code_point(&mut bytes, take_digits(&mut rest, 8, 16)?)?,
                 first @ b'0'..=b'7' => {
                     let high = u32::from(first - b'0');
-                    bytes.push(u8::try_from(high * 64 + digits(&mut rest, 2, 8)?).ok()?);
+                    bytes.push(u8::try_from(high * 64 + take_digits(&mut rest, 2, 8)?).ok()?);
                 }
                 _ => return None,
             },
@@ -96,21 +96,21 @@ pub fn scan_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-fn next(rest: &mut &[u8]) -> Option<u8> {
+fn take_byte(rest: &mut &[u8]) -> Option<u8> {
     let (first, after) = rest.split_first()?;
     *rest = after;
     Some(*first)
 }
 
-fn push(bytes: &mut Vec<u8>, number: u32) -> Option<()> {
+fn push_code_point(bytes: &mut Vec<u8>, number: u32) -> Option<()> {
     let character = char::from_u32(number)?;
     bytes.extend(character.encode_utf8(&mut [0; 4]).bytes());
     Some(())
 }
 
-fn digits(rest: &mut &[u8], count: u32, base: u32) -> Option<u32> {
+fn take_digits(rest: &mut &[u8], count: u32, base: u32) -> Option<u32> {
     (0..count).try_fold(0, |value: u32, _| {
-        let digit = char::from(next(rest)?).to_digit(base)?;
+        let digit = char::from(take_byte(rest)?).to_digit(base)?;
         value.checked_mul(base)?.checked_add(digit)
     })
 }
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_printed_is_escaped() {
+    fn quote_escapes_non_printable_characters() {
         for (bytes, text) in [
             (&b"plain 'text'"[..], r#""plain 'text'""#),
             ("ключ e\u{301}".as_bytes(), "\"ключ e\u{301}\""),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn backquotes_hold_what_has_none_and_can_be_printed() {
+    fn backquote_falls_back_to_double_quotes() {
         for (bytes, text) in [
             (&b"a \"b\""[..], r#"`a "b"`"#),
             (b"a`b", r#""a`b""#),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quoted_string_ends_at_its_quote_or_is_none() {
+    fn scan_quoted_returns_remainder_and_rejects_bad_input() {
         let check = |text: &[u8], bytes: &[u8], rest: &[u8]| {
             assert_eq!(scan_quoted(text), Some((bytes.to_vec(), rest)));
         };

@@ -9,7 +9,7 @@ const MINUTE: u128 = 60 * SECOND;
 const HOUR: u128 = 60 * MINUTE;
 
 /// `time.Duration.String`: the largest fitting unit, as many digits as needed.
-pub fn duration(duration: Duration) -> String {
+pub fn format_duration(duration: Duration) -> String {
     let nanoseconds = duration.as_nanos();
     let fraction = |value: u128, unit: u128| {
         let width = unit.ilog10() as usize;
@@ -109,7 +109,7 @@ pub fn parse_duration(text: impl AsRef<[u8]>) -> Result<Duration, String> {
 }
 
 /// The time in UTC with microseconds, as in etcd's logs.
-pub fn timestamp(now: SystemTime) -> String {
+pub fn format_timestamp(now: SystemTime) -> String {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (days, second) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
     // Uses 400-year eras and years that start in March, so that the leap day comes last.
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_written_and_read_as_go_does() {
+    fn duration_formatting_and_parsing_match_go() {
         for (nanoseconds, text) in [
             (0, "0s"),
             (7, "7ns"),
@@ -150,7 +150,7 @@ mod tests {
             (65_000_000_000, "1m5s"),
             (3_600_000_000_000, "1h0m0s"),
         ] {
-            assert_eq!(duration(Duration::from_nanos(nanoseconds)), text);
+            assert_eq!(format_duration(Duration::from_nanos(nanoseconds)), text);
             assert_eq!(parse_duration(text), Ok(Duration::from_nanos(nanoseconds)));
         }
         assert_eq!(parse_duration("1.5h"), Ok(Duration::from_secs(5400)));
@@ -165,13 +165,16 @@ mod tests {
     }
 
     #[test]
-    fn times_follow_the_calendar() {
+    fn timestamps_have_correct_calendar_dates() {
         for (seconds, text) in [
             (0, "1970-01-01T00:00:00.000000Z"),
             (951_782_400, "2000-02-29T00:00:00.000000Z"),
             (1_794_886_548, "2026-11-17T03:35:48.000000Z"),
         ] {
-            assert_eq!(timestamp(UNIX_EPOCH + Duration::from_secs(seconds)), text);
+            assert_eq!(
+                format_timestamp(UNIX_EPOCH + Duration::from_secs(seconds)),
+                text
+            );
         }
     }
 }

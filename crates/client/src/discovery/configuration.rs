@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-const HOST_NAME: &str = "/proc/sys/kernel/hostname";
+const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 const DNS_PORT: u16 = 53;
 /// Additional name servers are ignored, as in other resolvers.
 const SERVERS_MAX: usize = 3;
@@ -15,7 +15,7 @@ const NDOTS_MAX: usize = 15;
 const NAME_BYTES_MAX: usize = 254;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Configuration {
+pub(super) struct ResolverConfig {
     /// Never empty.
     pub(super) servers: Vec<SocketAddr>,
     /// Search domains, without trailing dots.
@@ -31,12 +31,12 @@ pub(super) struct Configuration {
     pub(super) tcp_only: bool,
 }
 
-impl Configuration {
+impl ResolverConfig {
     /// Falls back to a name server on localhost if the file is missing.
-    pub(super) fn of_system() -> Self {
+    pub(super) fn from_system() -> Self {
         // These files are tiny, so blocking reads are fine.
         let text = std::fs::read(RESOLV_CONF).unwrap_or_default();
-        let host = std::fs::read_to_string(HOST_NAME).unwrap_or_default();
+        let host = std::fs::read_to_string(HOSTNAME_FILE).unwrap_or_default();
         Self::parse(&String::from_utf8_lossy(&text), host.trim())
     }
 
@@ -55,15 +55,16 @@ impl Configuration {
             let mut words = line.split_ascii_whitespace();
             match words.next() {
                 Some("nameserver") if this.servers.len() < SERVERS_MAX => {
-                    this.servers.extend(words.next().and_then(server));
+                    this.servers
+                        .extend(words.next().and_then(parse_name_server));
                 }
                 // The last `domain` or `search` line wins.
                 Some("domain") => {
                     if let Some(domain) = words.next() {
-                        this.search = domains([domain]);
+                        this.search = normalize_domains([domain]);
                     }
                 }
-                Some("search") => this.search = domains(words),
+                Some("search") => this.search = normalize_domains(words),
                 Some("options") => words.for_each(|word| this.set_option(word)),
                 _ => {}
             }
@@ -73,18 +74,18 @@ impl Configuration {
             this.servers = local.map(|it| SocketAddr::new(it, DNS_PORT)).to_vec();
         }
         if this.search.is_empty() {
-            this.search = domains(host.split_once('.').map(|(_, domain)| domain));
+            this.search = normalize_domains(host.split_once('.').map(|(_, domain)| domain));
         }
         this
     }
 
     fn set_option(&mut self, word: &str) {
         match word.split_once(':') {
-            Some(("ndots", value)) => self.ndots = number(value).min(NDOTS_MAX),
+            Some(("ndots", value)) => self.ndots = parse_leading_digits(value).min(NDOTS_MAX),
             Some(("timeout", value)) => {
-                self.timeout = Duration::from_secs(number(value).max(1) as u64);
+                self.timeout = Duration::from_secs(parse_leading_digits(value).max(1) as u64);
             }
-            Some(("attempts", value)) => self.attempts = number(value).max(1),
+            Some(("attempts", value)) => self.attempts = parse_leading_digits(value).max(1),
             None if word == "rotate" => self.rotate = true,
             None if matches!(word, "use-vc" | "usevc" | "tcp") => self.tcp_only = true,
             _ => {}
@@ -92,7 +93,7 @@ impl Configuration {
     }
 
     /// Returns the fully qualified names to query for `name`, in order.
-    pub(super) fn names(&self, name: &str) -> Vec<String> {
+    pub(super) fn candidate_names(&self, name: &str) -> Vec<String> {
         let mut names = Vec::new();
         if name.ends_with('.') {
             names.push(name.to_owned());
@@ -110,7 +111,7 @@ impl Configuration {
 }
 
 /// Returns 0 if there are no leading digits, like Go.
-fn number(text: &str) -> usize {
+fn parse_leading_digits(text: &str) -> usize {
     let end = text.find(|letter: char| !letter.is_ascii_digit());
     let digits = &text[..end.unwrap_or(text.len())];
     match digits.parse::<u32>() {
@@ -120,7 +121,7 @@ fn number(text: &str) -> usize {
     }
 }
 
-fn domains<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+fn normalize_domains<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let bare = words.into_iter().map(|word| word.trim_end_matches('.'));
     bare.filter(|it| !it.is_empty())
         .map(str::to_owned)
@@ -128,7 +129,7 @@ fn domains<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<String> {
 }
 
 /// Link-local addresses include their interface: `fe80::1%eth0`.
-fn server(word: &str) -> Option<SocketAddr> {
+fn parse_name_server(word: &str) -> Option<SocketAddr> {
     let Some((address, zone)) = word.split_once('%') else {
         return Some(SocketAddr::new(word.parse().ok()?, DNS_PORT));
     };
@@ -148,16 +149,16 @@ fn server(word: &str) -> Option<SocketAddr> {
 mod tests {
     use super::*;
 
-    fn addresses(texts: &[&str]) -> Vec<SocketAddr> {
+    fn parse_addresses(texts: &[&str]) -> Vec<SocketAddr> {
         let parse = |text: &&str| text.parse().expect("valid address");
         texts.iter().map(parse).collect()
     }
 
     #[test]
-    fn defaults_hold_without_a_file() {
-        let read = Configuration::parse("", "db-0.example.com");
-        let expected = Configuration {
-            servers: addresses(&["127.0.0.1:53", "[::1]:53"]),
+    fn empty_resolv_conf_uses_defaults() {
+        let read = ResolverConfig::parse("", "db-0.example.com");
+        let expected = ResolverConfig {
+            servers: parse_addresses(&["127.0.0.1:53", "[::1]:53"]),
             search: vec!["example.com".to_owned()],
             ndots: 1,
             timeout: Duration::from_secs(5),
@@ -166,19 +167,19 @@ mod tests {
             tcp_only: false,
         };
         assert_eq!(read, expected);
-        assert!(Configuration::parse("", "db-0").search.is_empty());
-        assert!(Configuration::parse("", "db-0.").search.is_empty());
+        assert!(ResolverConfig::parse("", "db-0").search.is_empty());
+        assert!(ResolverConfig::parse("", "db-0.").search.is_empty());
     }
 
     #[test]
-    fn odd_lines_are_read_like_go_reads_them() {
+    fn unusual_resolv_conf_lines_parse_as_in_go() {
         let text = "# nameserver 10.9.9.9\n;search nobody\n\n  nameserver\t10.0.0.1  # the first\r\n\
             nameserver fe80::1%7\nnameserver ?\nnameserver\nbogus words\n\
             search first.example\ndomain one.example two.example\nsearch\t. b.example.  c.example\n\
             options  ndots:99 timeout:0 attempts:3x\noptions rotate use-vc edns0 ndots\n\
             nameserver 2001:db8::1\nnameserver 10.0.0.4\n";
-        let expected = Configuration {
-            servers: addresses(&["10.0.0.1:53", "[fe80::1%7]:53", "[2001:db8::1]:53"]),
+        let expected = ResolverConfig {
+            servers: parse_addresses(&["10.0.0.1:53", "[fe80::1%7]:53", "[2001:db8::1]:53"]),
             search: vec!["b.example".to_owned(), "c.example".to_owned()],
             ndots: 15,
             timeout: Duration::from_secs(1),
@@ -186,19 +187,19 @@ mod tests {
             rotate: true,
             tcp_only: true,
         };
-        assert_eq!(Configuration::parse(text, "host.elsewhere"), expected);
+        assert_eq!(ResolverConfig::parse(text, "host.elsewhere"), expected);
         let text = "search a\ndomain b\noptions ndots:-3 attempts:99999999999";
-        let read = Configuration::parse(text, "");
+        let read = ResolverConfig::parse(text, "");
         assert_eq!((read.search, read.ndots), (vec!["b".to_owned()], 0));
         assert_eq!(read.attempts, u32::MAX as usize);
     }
 
     #[test]
-    fn incomplete_names_are_searched_in_order() {
+    fn relative_names_try_search_domains_in_order() {
         let text = "search default.svc.cluster.local svc.cluster.local\noptions ndots:5";
-        let kubernetes = Configuration::parse(text, "");
+        let kubernetes = ResolverConfig::parse(text, "");
         assert_eq!(
-            kubernetes.names("_etcd-server._tcp.etcd"),
+            kubernetes.candidate_names("_etcd-server._tcp.etcd"),
             [
                 "_etcd-server._tcp.etcd.default.svc.cluster.local.",
                 "_etcd-server._tcp.etcd.svc.cluster.local.",
@@ -207,15 +208,20 @@ mod tests {
         );
         let whole = "_etcd-server._tcp.etcd.default.svc";
         assert_eq!(
-            kubernetes.names(whole)[0],
+            kubernetes.candidate_names(whole)[0],
             format!("{whole}.default.svc.cluster.local.")
         );
         let whole = "_etcd-server._tcp.etcd.default.svc.cluster.local";
-        assert_eq!(kubernetes.names(whole)[0], format!("{whole}."));
-        assert_eq!(kubernetes.names(whole).len(), 3);
-        assert_eq!(kubernetes.names("a.b."), ["a.b."]);
-        assert!(kubernetes.names("a.onion.").is_empty());
-        assert_eq!(kubernetes.names(&"a.".repeat(119)).len(), 1);
-        assert_eq!(kubernetes.names(&format!("{}a", "a.".repeat(119))).len(), 1);
+        assert_eq!(kubernetes.candidate_names(whole)[0], format!("{whole}."));
+        assert_eq!(kubernetes.candidate_names(whole).len(), 3);
+        assert_eq!(kubernetes.candidate_names("a.b."), ["a.b."]);
+        assert!(kubernetes.candidate_names("a.onion.").is_empty());
+        assert_eq!(kubernetes.candidate_names(&"a.".repeat(119)).len(), 1);
+        assert_eq!(
+            kubernetes
+                .candidate_names(&format!("{}a", "a.".repeat(119)))
+                .len(),
+            1
+        );
     }
 }

@@ -11,23 +11,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::configuration::Configuration;
-use super::message::{Question, Refusal, UDP_BYTES_MAX, is_truncated, records};
+use super::configuration::ResolverConfig;
+use super::message::{DnsError, DnsQuery, UDP_BYTES_MAX, is_truncated, parse_records};
 
 /// Round-robin counter for the `rotate` option.
-static ROTATED: AtomicUsize = AtomicUsize::new(0);
+static NEXT_SERVER: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns the records of type `kind`. `read` parses one record, given the response and the offset of its
 /// data. Errors name the last server tried.
-pub(super) async fn look_up<T>(
-    configuration: &Configuration,
+pub(super) async fn look_up_records<T>(
+    configuration: &ResolverConfig,
     name: &str,
     kind: u16,
     read: impl Fn(&[u8], usize) -> Option<T>,
 ) -> Result<Vec<T>, String> {
     let mut failure = ": no such host".to_owned();
-    for fqdn in configuration.names(name) {
-        match look_up_whole(configuration, &fqdn, kind, &read).await {
+    for fqdn in configuration.candidate_names(name) {
+        match look_up_fqdn(configuration, &fqdn, kind, &read).await {
             Ok(records) => return Ok(records),
             // Even after a server failure, the next candidate may resolve.
             Err(reason) => failure = reason,
@@ -36,14 +36,14 @@ pub(super) async fn look_up<T>(
     Err(format!("lookup {name}{failure}"))
 }
 
-async fn look_up_whole<T>(
-    configuration: &Configuration,
+async fn look_up_fqdn<T>(
+    configuration: &ResolverConfig,
     name: &str,
     kind: u16,
     read: impl Fn(&[u8], usize) -> Option<T>,
 ) -> Result<Vec<T>, String> {
     let first = match configuration.rotate {
-        true => ROTATED.fetch_add(1, Ordering::Relaxed),
+        true => NEXT_SERVER.fetch_add(1, Ordering::Relaxed),
         false => 0,
     };
     let mut failure = ": no such host".to_owned();
@@ -53,43 +53,43 @@ async fn look_up_whole<T>(
     for number in 0..servers.len() * configuration.attempts {
         let server = servers[(first + number) % servers.len()];
         let id = secret.hash_one(number) as u16;
-        let Some(query) = Question::new(id, name, kind) else {
+        let Some(query) = DnsQuery::new(id, name, kind) else {
             break;
         };
-        let lookup_error = match ask(configuration, server, &query).await {
-            Ok(response) => match records(&response, kind, &read) {
+        let lookup_error = match query_server(configuration, server, &query).await {
+            Ok(response) => match parse_records(&response, kind, &read) {
                 Ok(records) => return Ok(records),
                 Err(lookup_error) => lookup_error,
             },
-            Err(error) => Refusal::Other(error.to_string()),
+            Err(error) => DnsError::Other(error.to_string()),
         };
         match lookup_error {
-            Refusal::NoSuchHost => return Err(format!(" on {server}: no such host")),
-            Refusal::Other(reason) => failure = format!(" on {server}: {reason}"),
+            DnsError::NoSuchHost => return Err(format!(" on {server}: no such host")),
+            DnsError::Other(reason) => failure = format!(" on {server}: {reason}"),
         }
     }
     Err(failure)
 }
 
 /// UDP and TCP each get the full timeout.
-async fn ask(
-    configuration: &Configuration,
+async fn query_server(
+    configuration: &ResolverConfig,
     server: SocketAddr,
-    query: &Question,
+    query: &DnsQuery,
 ) -> io::Result<Vec<u8>> {
     let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "i/o timeout");
     if !configuration.tcp_only {
-        let response = timeout(configuration.timeout, ask_by_udp(server, query)).await;
+        let response = timeout(configuration.timeout, query_over_udp(server, query)).await;
         let response = response.map_err(timed_out)??;
         if !is_truncated(&response) {
             return Ok(response);
         }
     }
-    let response = timeout(configuration.timeout, ask_by_tcp(server, query)).await;
+    let response = timeout(configuration.timeout, query_over_tcp(server, query)).await;
     response.map_err(timed_out)?
 }
 
-async fn ask_by_udp(server: SocketAddr, query: &Question) -> io::Result<Vec<u8>> {
+async fn query_over_udp(server: SocketAddr, query: &DnsQuery) -> io::Result<Vec<u8>> {
     let local: IpAddr = match server {
         SocketAddr::V4(_) => [0, 0, 0, 0].into(),
         SocketAddr::V6(_) => [0u16; 8].into(),
@@ -109,7 +109,7 @@ async fn ask_by_udp(server: SocketAddr, query: &Question) -> io::Result<Vec<u8>>
     }
 }
 
-async fn ask_by_tcp(server: SocketAddr, query: &Question) -> io::Result<Vec<u8>> {
+async fn query_over_tcp(server: SocketAddr, query: &DnsQuery) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let bytes = query.bytes();
     let length = (bytes.len() as u16).to_be_bytes();

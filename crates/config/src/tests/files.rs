@@ -2,19 +2,19 @@
 
 use std::ffi::OsStr;
 
-use super::{parse, refusal, texts};
+use super::{parse, to_strings, validation_error};
 use crate::settings::Config;
-use crate::{Exit, Parsed, STATUS_FAILED};
+use crate::{EarlyExit, ParsedConfig, STATUS_FAILED};
 use tempfile::TempDir;
 
-fn parse_file(bytes: impl AsRef<[u8]>) -> Result<Parsed, Exit> {
+fn parse_file(bytes: impl AsRef<[u8]>) -> Result<ParsedConfig, EarlyExit> {
     let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("etcd.yaml").display().to_string();
     std::fs::write(&path, bytes).expect("write configuration file");
     parse(&["--config-file", &path], &[])
 }
 
-fn config_of_file(text: impl AsRef<[u8]>) -> Config {
+fn parse_valid_file(text: impl AsRef<[u8]>) -> Config {
     let parsed = parse_file(text.as_ref());
     let shown = String::from_utf8_lossy(text.as_ref());
     parsed
@@ -22,14 +22,14 @@ fn config_of_file(text: impl AsRef<[u8]>) -> Config {
         .config
 }
 
-fn check_refused(bytes: impl AsRef<[u8]>, error: &str) {
+fn assert_file_error(bytes: impl AsRef<[u8]>, error: &str) {
     let exit = parse_file(bytes.as_ref()).expect_err("the file should be rejected");
     let shown = String::from_utf8_lossy(bytes.as_ref());
-    assert_eq!(refusal(&exit), error, "{shown}");
+    assert_eq!(validation_error(&exit), error, "{shown}");
 }
 
 #[test]
-fn a_file_wins_completely() {
+fn config_file_replaces_flags_and_variables() {
     let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("etcd.yaml").display().to_string();
     std::fs::write(&path, "name: filed\n").expect("write configuration file");
@@ -38,7 +38,7 @@ fn a_file_wins_completely() {
     let parsed = parse(&arguments, &variables).expect("valid configuration");
     assert_eq!(parsed.config.name, "filed");
     assert_eq!(parsed.config.max_txn_ops, 128);
-    assert!(parsed.early.is_empty());
+    assert!(parsed.early_lines.is_empty());
     assert!(
         parsed.notices[0]
             .message()
@@ -49,8 +49,8 @@ fn a_file_wins_completely() {
 }
 
 #[test]
-fn a_file_has_forms_of_its_own() {
-    let config = config_of_file(
+fn file_supports_nested_keys_lists_and_nanosecond_durations() {
+    let config = parse_valid_file(
         "name: a\n\
          listen-client-urls: http://127.0.0.1:2,http://127.0.0.1:1\n\
          auto-compaction-retention: 0\n\
@@ -67,7 +67,7 @@ fn a_file_has_forms_of_its_own() {
          wal-dir:\n",
     );
     let urls = ["http://127.0.0.1:1", "http://127.0.0.1:2"];
-    assert_eq!(texts(&config.listen_client_urls), urls);
+    assert_eq!(to_strings(&config.listen_client_urls), urls);
     assert_eq!(config.grpc_keepalive_timeout.to_string(), "10m0s");
     assert_eq!(config.heartbeat_interval_ms, 50);
     assert!(config.socket_reuse_port);
@@ -77,21 +77,21 @@ fn a_file_has_forms_of_its_own() {
 }
 
 #[test]
-fn case_does_not_count_in_keys() {
-    let config = config_of_file(
+fn file_keys_are_case_insensitive() {
+    let config = parse_valid_file(
         "Data-Dir: /a\nNAME: b\nPeer-Transport-Security: {Allowed-CN: [c], ALLOWED-cn: [d]}\n",
     );
     assert_eq!((&*config.data_dir, &*config.name), (OsStr::new("/a"), "b"));
     // Uppercase sorts first, and the last key wins.
     assert_eq!(config.peer_tls.allowed_cns, ["c"]);
-    assert_eq!(config_of_file("name: a\nName: b").name, "a");
+    assert_eq!(parse_valid_file("name: a\nName: b").name, "a");
 }
 
 #[test]
-fn unknown_keys_are_refused_with_the_one_that_was_meant() {
+fn unknown_keys_are_rejected_with_a_suggestion() {
     let check = |text: &str, line: u32, key: &str, hint: &str| {
         let error = format!("configuration file: line {line}: unknown key {key:?}{hint}");
-        check_refused(text, &error);
+        assert_file_error(text, &error);
     };
     for (key, suggestion) in [
         ("data_dir", "data-dir"),
@@ -135,7 +135,7 @@ fn unknown_keys_are_refused_with_the_one_that_was_meant() {
 }
 
 #[test]
-fn keys_that_set_nothing_may_stand_in_a_file() {
+fn null_extension_and_legacy_keys_are_ignored() {
     let parsed = parse_file(
         "name: a\n\
          data_dir:\n\
@@ -153,7 +153,7 @@ fn keys_that_set_nothing_may_stand_in_a_file() {
         .notices
         .iter()
         .filter(|line| line.message() == "ignoring a setting that was removed from etcd");
-    let keys = ignored.filter_map(|line| line.value("key")?.as_str());
+    let keys = ignored.filter_map(|line| line.field_value("key")?.as_str());
     assert_eq!(
         keys.collect::<Vec<_>>(),
         [
@@ -166,13 +166,13 @@ fn keys_that_set_nothing_may_stand_in_a_file() {
 }
 
 #[test]
-fn settings_of_older_releases_that_matter_are_refused() {
-    check_refused(
+fn removed_proxy_and_ca_file_keys_are_rejected() {
+    assert_file_error(
         "proxy: on",
         "configuration file: line 1: unknown key \"proxy\": the v2 proxy was removed; use etcd \
          gateway or grpc-proxy",
     );
-    check_refused(
+    assert_file_error(
         "peer-transport-security: {ca-file: f}",
         "configuration file: line 1: unknown key \"peer-transport-security.ca-file\": use \
          trusted-ca-file and client-cert-auth",
@@ -180,8 +180,8 @@ fn settings_of_older_releases_that_matter_are_refused() {
 }
 
 #[test]
-fn maps_are_merged() {
-    let config = config_of_file(
+fn yaml_merge_keys_are_supported() {
+    let config = parse_valid_file(
         "x-tls: &tls\n  cert-file: c\n  key-file: k\n\
          x-names: &names {allowed-cn: [n], key-file: other}\n\
          peer-transport-security:\n  <<: [*tls, *names]\n  cert-file: own\n",
@@ -192,7 +192,7 @@ fn maps_are_merged() {
         (OsStr::new("own"), OsStr::new("k"))
     );
     assert_eq!(tls.allowed_cns, ["n"]);
-    check_refused(
+    assert_file_error(
         "socket-options: {<<: 1}",
         "error converting YAML to JSON: yaml: line 1: map merge requires map or sequence of maps \
          as the value",
@@ -200,7 +200,7 @@ fn maps_are_merged() {
 }
 
 #[test]
-fn booleans_and_numbers_have_the_forms_of_yaml_1_1() {
+fn booleans_and_numbers_follow_yaml_1_1() {
     for (text, value) in [
         ("yes", true),
         ("On", true),
@@ -210,7 +210,7 @@ fn booleans_and_numbers_have_the_forms_of_yaml_1_1() {
         ("'yes'", true),
         ("\"false\"", false),
     ] {
-        let config = config_of_file(format!("unsafe-no-fsync: {text}\npre-vote: {text}"));
+        let config = parse_valid_file(format!("unsafe-no-fsync: {text}\npre-vote: {text}"));
         assert_eq!(
             (config.unsafe_no_fsync, config.pre_vote),
             (value, value),
@@ -231,25 +231,25 @@ fn booleans_and_numbers_have_the_forms_of_yaml_1_1() {
         ("'5'", 5),
         ("\" 5 \"", 5),
     ] {
-        let config = config_of_file(format!("snapshot-count: {text}"));
+        let config = parse_valid_file(format!("snapshot-count: {text}"));
         assert_eq!(config.snapshot_count, number, "{text}");
     }
     for text in [
         "1.5", "'x'", "-1", "1e30", "12:30:45", "ten", "yes", "[5]", ".inf", "0xg",
     ] {
         let exit = parse_file(format!("snapshot-count: {text}")).expect_err(text);
-        let error = refusal(&exit);
+        let error = validation_error(&exit);
         let start = "configuration file: key \"snapshot-count\": expected a non-negative integer";
         assert!(error.starts_with(start), "{error}");
     }
-    check_refused(
+    assert_file_error(
         "pre-vote: 'maybe'",
         "configuration file: key \"pre-vote\": expected a boolean, found the string \"maybe\"",
     );
 }
 
 #[test]
-fn texts_stay_as_they_were_written() {
+fn string_settings_keep_number_like_values_verbatim() {
     for text in [
         "1.10",
         "007",
@@ -266,29 +266,29 @@ fn texts_stay_as_they_were_written() {
         "True",
         "1.0",
     ] {
-        let config = config_of_file(format!("name: {text}\ninitial-cluster-token: {text}"));
+        let config = parse_valid_file(format!("name: {text}\ninitial-cluster-token: {text}"));
         let read = (&*config.name, &*config.initial_cluster_token);
         assert_eq!(read, (text, text));
-        let config = config_of_file(format!("data-dir: {text}\nlog-outputs: [{text}]"));
+        let config = parse_valid_file(format!("data-dir: {text}\nlog-outputs: [{text}]"));
         assert_eq!(config.data_dir, text);
         assert!(config.log.outputs.contains(OsStr::new(text)), "{text}");
     }
 }
 
 #[test]
-fn a_file_may_be_json_or_have_several_documents_with_one_in_use() {
+fn json_and_empty_extra_documents_are_accepted() {
     assert_eq!(
-        config_of_file("{\"name\": \"a\", \"max-wals\": 7}").max_wals,
+        parse_valid_file("{\"name\": \"a\", \"max-wals\": 7}").max_wals,
         7
     );
-    assert_eq!(config_of_file("{}").name, "default");
-    assert_eq!(config_of_file("---\nname: a\n---\n").name, "a");
+    assert_eq!(parse_valid_file("{}").name, "default");
+    assert_eq!(parse_valid_file("---\nname: a\n---\n").name, "a");
     assert_eq!(
-        config_of_file("# of a template\n---\n---\nname: a\n...\n").name,
+        parse_valid_file("# of a template\n---\n---\nname: a\n...\n").name,
         "a"
     );
-    assert_eq!(config_of_file("name: a\nname: b\n").name, "b");
-    check_refused(
+    assert_eq!(parse_valid_file("name: a\nname: b\n").name, "b");
+    assert_file_error(
         "name: a\n---\ndata-dir: b\n",
         "error converting YAML to JSON: yaml: line 2: a second document begins; only one can be \
          used",
@@ -296,7 +296,7 @@ fn a_file_may_be_json_or_have_several_documents_with_one_in_use() {
 }
 
 #[test]
-fn windows_and_its_editors_write_the_same_file() {
+fn crlf_bom_and_utf16_files_are_accepted() {
     let text = "# caf\u{e9}\r\nname: caf\u{e9}\r\ndata-dir: /d\r\n";
     let units = |to_bytes: fn(u16) -> [u8; 2], mark: &str| -> Vec<u8> {
         let marked = format!("{mark}{text}");
@@ -310,7 +310,7 @@ fn windows_and_its_editors_write_the_same_file() {
         units(u16::to_le_bytes, ""),
         units(u16::to_be_bytes, ""),
     ] {
-        let config = config_of_file(&bytes);
+        let config = parse_valid_file(&bytes);
         assert_eq!(
             (&*config.name, &*config.data_dir),
             ("caf\u{e9}", OsStr::new("/d"))
@@ -319,15 +319,15 @@ fn windows_and_its_editors_write_the_same_file() {
 }
 
 #[test]
-fn files_that_hold_no_settings_are_refused() {
+fn empty_or_non_map_files_are_rejected() {
     let empty = "the configuration file is empty; write {} to start with the defaults";
     for text in ["", "\n", "# Managed by a tool\n", "---\n", "~", "\u{feff}"] {
-        check_refused(text, empty);
+        assert_file_error(text, empty);
     }
     for text in ["[]", "- name: a", "name", "42"] {
-        check_refused(text, "the configuration file is not a YAML or JSON map");
+        assert_file_error(text, "the configuration file is not a YAML or JSON map");
     }
-    check_refused(
+    assert_file_error(
         "ETCD_NAME=a\nETCD_DATA_DIR=/b\n",
         "the configuration file is not a YAML or JSON map; it looks like an environment file; load it \
          with systemd's EnvironmentFile= or Docker's --env-file",
@@ -335,68 +335,71 @@ fn files_that_hold_no_settings_are_refused() {
 }
 
 #[test]
-fn damaged_files_are_refused_with_the_line() {
-    check_refused(
+fn yaml_syntax_errors_include_the_line_number() {
+    assert_file_error(
         b"name: a\ndata-dir: /caf\xe9\n",
         "error converting YAML to JSON: yaml: line 2 is not valid UTF-8: \"data-dir: /caf\u{fffd}\"",
     );
-    check_refused(
+    assert_file_error(
         "name: a\n\0\0\0\0",
         "error converting YAML to JSON: yaml: line 2: control characters are not allowed",
     );
-    check_refused(
+    assert_file_error(
         "name: a\ndata-dir:\u{a0}/b\nwal-dir: c\n",
         "error converting YAML to JSON: yaml: line 3: simple key expect ':'; line 2 has the \
          invisible character U+00A0",
     );
     let exit = parse_file("name: a\nwal-dir: [b\n").expect_err("unterminated list");
-    let error = refusal(&exit);
+    let error = validation_error(&exit);
     assert!(
         error.starts_with("error converting YAML to JSON: yaml: line "),
         "{error}"
     );
     for level in ["[", "- "] {
         let exit = parse_file(level.repeat(100_000)).expect_err("nesting is too deep");
-        assert!(refusal(&exit).contains("yaml: line 1: "), "{exit:?}");
+        assert!(
+            validation_error(&exit).contains("yaml: line 1: "),
+            "{exit:?}"
+        );
     }
 }
 
 #[test]
-fn wrong_files_are_refused_with_the_key() {
-    check_refused(
+fn invalid_value_errors_name_the_key() {
+    assert_file_error(
         "grpc-keepalive-timeout: 10m",
         "configuration file: key \"grpc-keepalive-timeout\": expected a number of nanoseconds, \
          found the string \"10m\"",
     );
-    check_refused(
+    assert_file_error(
         "log-outputs: stderr",
         "configuration file: key \"log-outputs\": expected a list of strings, found the string \
          \"stderr\"",
     );
-    check_refused(
+    assert_file_error(
         "socket-options: 1",
         "configuration file: key \"socket-options\": expected a map, found the number 1",
     );
-    check_refused(
+    assert_file_error(
         "initial-cluster-state: old",
         "unexpected clusterState \"old\"",
     );
-    check_refused(
+    assert_file_error(
         "feature-gates: X=true",
         "configuration file: key \"feature-gates\": unrecognized feature gate: X",
     );
-    check_refused(
+    assert_file_error(
         "discovery-config: {token: x, client: {endpoints: [a, '']}}",
         "--discovery-endpoints must not contain empty endpoints",
     );
-    super::check_refused(
+    super::assert_validation_error(
         &["--config-file=/no/such/file"],
         "open /no/such/file: No such file or directory (os error 2)",
     );
 }
 
 #[test]
-fn a_bad_url_in_a_file_is_named_on_standard_error() {
+fn invalid_url_in_file_is_reported_on_stderr() {
     let exit = parse_file("listen-peer-urls: http://a\n").expect_err("a bad URL");
     assert_eq!(exit.status, STATUS_FAILED);
     assert_eq!(

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kvorum_mvcc::Record;
+use kvorum_mvcc::KvRecord;
 use kvorum_proto::ids::LeaseId;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,9 +15,9 @@ pub(super) const EXCERPT_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Default, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct Binary(pub(super) Vec<u8>);
+pub(super) struct Base64Bytes(pub(super) Vec<u8>);
 
-impl TryFrom<String> for Binary {
+impl TryFrom<String> for Base64Bytes {
     type Error = base64::DecodeError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -25,12 +25,12 @@ impl TryFrom<String> for Binary {
     }
 }
 
-pub(super) fn encode(bytes: impl AsRef<[u8]>) -> String {
+pub(super) fn to_base64(bytes: impl AsRef<[u8]>) -> String {
     STANDARD.encode(bytes)
 }
 
 /// A lease ID in signed hexadecimal, as `etcdctl` reads it and as it appears in the keys of locks.
-pub(super) fn lease_text(id: LeaseId) -> String {
+pub(super) fn format_lease_id(id: LeaseId) -> String {
     format!(
         "{}{:x}",
         if id.0 < 0 { "-" } else { "" },
@@ -39,15 +39,15 @@ pub(super) fn lease_text(id: LeaseId) -> String {
 }
 
 /// A put or delete, with its value truncated to `bytes_max`.
-pub(super) fn pair(record: &Record, bytes_max: usize) -> Value {
+pub(super) fn record_to_json(record: &KvRecord, bytes_max: usize) -> Value {
     let value = record.value();
     json!({
-        "key": encode(record.key()),
-        "value": encode(&value[..value.len().min(bytes_max)]),
+        "key": to_base64(record.key()),
+        "value": to_base64(&value[..value.len().min(bytes_max)]),
         "size": value.len(),
         "created": record.create_revision(),
         "modified": record.mod_revision().main,
         "version": record.version(),
-        "lease": (record.lease().0 != 0).then(|| lease_text(record.lease())),
+        "lease": (record.lease().0 != 0).then(|| format_lease_id(record.lease())),
     })
 }

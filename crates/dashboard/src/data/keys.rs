@@ -12,10 +12,10 @@ use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::encoding::{Binary, LIST_BYTES_MAX, encode};
+use super::encoding::{Base64Bytes, LIST_BYTES_MAX, to_base64};
 use super::workers::SCAN_STEP;
-use crate::span::{Span, Spans};
-use crate::viewer::{Viewer, refusal};
+use crate::span::{KeySpan, KeySpanSet};
+use crate::viewer::{Viewer, to_dashboard_status};
 
 const PAGE_CHILDREN_MAX: usize = 200;
 
@@ -28,15 +28,15 @@ const SAMPLED_VALUES_MAX: usize = 16;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Query {
-    prefix: Binary,
+pub(crate) struct KeyListQuery {
+    prefix: Base64Bytes,
     /// Empty for a flat list.
-    separator: Binary,
-    from: Binary,
-    contains: Binary,
+    separator: Base64Bytes,
+    from: Base64Bytes,
+    contains: Base64Bytes,
 }
 
-struct Child {
+struct KeyTreeChild {
     key: Bytes,
     is_folder: bool,
     /// For a folder, that of its first key.
@@ -44,12 +44,12 @@ struct Child {
 }
 
 #[derive(Default)]
-struct Page {
+struct KeyListPage {
     children: Vec<Value>,
     bytes: usize,
 }
 
-impl Page {
+impl KeyListPage {
     fn is_full(&self) -> bool {
         self.children.len() >= PAGE_CHILDREN_MAX || self.bytes >= LIST_BYTES_MAX
     }
@@ -57,73 +57,79 @@ impl Page {
     fn push(&mut self, key: &[u8], field: &str, number: i64) {
         self.bytes += key.len();
         self.children
-            .push(json!({ "key": encode(key), field: number }));
+            .push(json!({ "key": to_base64(key), field: number }));
     }
 
-    fn finish(self, view: &View, spans: &Spans, next: Option<&[u8]>) -> Value {
+    fn into_json(self, view: &View, spans: &KeySpanSet, next: Option<&[u8]>) -> Value {
         json!({
             "children": self.children,
-            "next": next.map(encode),
-            "total": count(view, spans),
-            "remaining": next.map_or(0, |next| count(view, &spans.within(&Span::starting_at(next)))),
+            "next": next.map(to_base64),
+            "total": count_keys(view, spans),
+            "remaining": next.map_or(0, |next| count_keys(view, &spans.intersect(&KeySpan::starting_at(next)))),
         })
     }
 }
 
 /// One page of a folder.
-pub(crate) fn list(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
+pub(crate) fn list_folder(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
-        viewer.readable(&Span::prefix(&query.prefix.0))?,
+        viewer.readable_key_spans(&KeySpan::prefix(&query.prefix.0))?,
     );
-    let rest = spans.within(&Span::starting_at(&query.from.0));
-    let mut page = Page::default();
-    for child in children(view, rest, query.prefix.0.len(), &query.separator.0) {
+    let rest = spans.intersect(&KeySpan::starting_at(&query.from.0));
+    let mut page = KeyListPage::default();
+    for child in folder_children(view, rest, query.prefix.0.len(), &query.separator.0) {
         if page.is_full() {
-            return Ok(page.finish(view, &spans, Some(&child.key)));
+            return Ok(page.into_json(view, &spans, Some(&child.key)));
         }
         if child.is_folder {
             page.push(
                 &child.key,
                 "count",
-                count(view, &spans.within(&Span::prefix(&child.key))),
+                count_keys(view, &spans.intersect(&KeySpan::prefix(&child.key))),
             );
         } else {
             page.push(&child.key, "modified", child.modified);
         }
     }
-    Ok(page.finish(view, &spans, None))
+    Ok(page.into_json(view, &spans, None))
 }
 
 /// One step of a search for keys that contain a text.
-pub(crate) fn search(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
+pub(crate) fn search(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
-        viewer.readable(&Span::prefix(&query.prefix.0))?,
+        viewer.readable_key_spans(&KeySpan::prefix(&query.prefix.0))?,
     );
-    let (mut page, started) = (Page::default(), Instant::now());
-    for span in spans.within(&Span::starting_at(&query.from.0)).ranges() {
-        for (key, change) in view.live_changes(&span.interval()) {
+    let (mut page, started) = (KeyListPage::default(), Instant::now());
+    for span in spans
+        .intersect(&KeySpan::starting_at(&query.from.0))
+        .ranges()
+    {
+        for (key, change) in view.live_keys(&span.interval()) {
             let key = key.to_slice();
             if page.is_full() || started.elapsed() > SCAN_STEP {
-                return Ok(page.finish(view, &spans, Some(&key)));
+                return Ok(page.into_json(view, &spans, Some(&key)));
             }
-            if find(&key, &query.contains.0).is_some() {
+            if find_subslice(&key, &query.contains.0).is_some() {
                 page.push(&key, "modified", change.mod_revision().main);
             }
         }
     }
-    Ok(page.finish(view, &spans, None))
+    Ok(page.into_json(view, &spans, None))
 }
 
 /// The largest folders at the first level where the tree branches, such as below `/registry/`.
-pub(crate) fn largest(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
-    let (view, spans) = (&viewer.view.keys, viewer.readable(&Span::prefix(b""))?);
+pub(crate) fn largest_folders(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
+    let (view, spans) = (
+        &viewer.view.keys,
+        viewer.readable_key_spans(&KeySpan::prefix(b""))?,
+    );
     let started = Instant::now();
     let folders_in = |prefix: &[u8]| -> Vec<Bytes> {
-        children(
+        folder_children(
             view,
-            spans.within(&Span::prefix(prefix)),
+            spans.intersect(&KeySpan::prefix(prefix)),
             prefix.len(),
             &query.separator.0,
         )
@@ -142,8 +148,8 @@ pub(crate) fn largest(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
     }
     let mut sized = Vec::new();
     for folder in folders {
-        let inside = spans.within(&Span::prefix(&folder));
-        let keys = count(view, &inside);
+        let inside = spans.intersect(&KeySpan::prefix(&folder));
+        let keys = count_keys(view, &inside);
         sized.push((
             Reverse(keys * mean_pair_bytes(view, &inside)?),
             keys,
@@ -154,43 +160,43 @@ pub(crate) fn largest(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
     let rows = sized
         .iter()
         .take(LARGEST_FOLDERS_MAX)
-        .map(|(size, keys, key)| json!({ "key": encode(key), "count": keys, "size": size.0 }));
+        .map(|(size, keys, key)| json!({ "key": to_base64(key), "count": keys, "size": size.0 }));
     Ok(json!({ "folders": rows.collect::<Value>() }))
 }
 
-fn mean_pair_bytes(view: &View, spans: &Spans) -> Result<i64, Status> {
+fn mean_pair_bytes(view: &View, spans: &KeySpanSet) -> Result<i64, Status> {
     let (mut pairs, mut bytes) = (0, 0);
-    for child in children(view, spans.clone(), 0, b"").take(SAMPLED_VALUES_MAX) {
-        let record = view.get_at(&child.key, 0).map_err(refusal)?;
+    for child in folder_children(view, spans.clone(), 0, b"").take(SAMPLED_VALUES_MAX) {
+        let record = view.get_at(&child.key, 0).map_err(to_dashboard_status)?;
         pairs += 1;
-        bytes += record.map_or(0, |record| record.stored().len() as i64);
+        bytes += record.map_or(0, |record| record.storage_encoding().len() as i64);
     }
     Ok(bytes / pairs.max(1))
 }
 
 /// The keys in `rest`, grouped by the first separator after their common prefix.
-fn children(
+fn folder_children(
     view: &View,
-    mut rest: Spans,
+    mut rest: KeySpanSet,
     prefix_bytes: usize,
     separator: &[u8],
-) -> impl Iterator<Item = Child> {
+) -> impl Iterator<Item = KeyTreeChild> {
     std::iter::from_fn(move || {
         let (mut key, change) = rest.ranges().iter().find_map(|span| {
             let interval = span.interval();
-            view.live_changes(&interval)
+            view.live_keys(&interval)
                 .next()
                 .map(|(key, change)| (key.to_bytes(), change))
         })?;
-        let position = find(&key[prefix_bytes..], separator);
+        let position = find_subslice(&key[prefix_bytes..], separator);
         let covered = if let Some(position) = position {
             key.truncate(prefix_bytes + position + separator.len());
-            Span::prefix(&key)
+            KeySpan::prefix(&key)
         } else {
-            Span::key(&key)
+            KeySpan::single_key(&key)
         };
-        rest = rest.within(&Span::starting_at(&covered.end));
-        Some(Child {
+        rest = rest.intersect(&KeySpan::starting_at(&covered.end));
+        Some(KeyTreeChild {
             key,
             is_folder: position.is_some(),
             modified: change.mod_revision().main,
@@ -198,7 +204,7 @@ fn children(
     })
 }
 
-fn count(view: &View, spans: &Spans) -> i64 {
+fn count_keys(view: &View, spans: &KeySpanSet) -> i64 {
     // Counting at the newest revision cannot fail.
     spans
         .ranges()
@@ -208,7 +214,7 @@ fn count(view: &View, spans: &Spans) -> i64 {
 }
 
 /// An empty needle is never found.
-fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
+fn find_subslice(haystack: &[u8], needle: &[u8]) -> Option<usize> {
     haystack
         .windows(needle.len().max(1))
         .position(|window| window == needle)

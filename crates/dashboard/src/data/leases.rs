@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kvorum_member::lease::Grants;
+use kvorum_member::lease::LeaseTable;
 use kvorum_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
@@ -15,10 +15,10 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::encoding::{Binary, EXCERPT_BYTES_MAX, encode, lease_text, pair};
-use super::workers::Worker;
-use crate::span::Span;
-use crate::viewer::{LEADER_TIMEOUT, Viewer, refusal};
+use super::encoding::{Base64Bytes, EXCERPT_BYTES_MAX, format_lease_id, record_to_json, to_base64};
+use super::workers::SerialReadWorker;
+use crate::span::KeySpan;
+use crate::viewer::{LEADER_TIMEOUT, Viewer, to_dashboard_status};
 
 const PAGE_LEASES_MAX: usize = 100;
 
@@ -33,15 +33,15 @@ const LOCK_QUEUE_MAX: usize = 20;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Query {
+pub(crate) struct LeaseQuery {
     offset: usize,
     /// The lock to look for; empty for all.
-    name: Binary,
+    name: Base64Bytes,
 }
 
-pub(crate) async fn list(viewer: &Viewer, query: Query) -> Result<Value, Status> {
+pub(crate) async fn list(viewer: &Viewer, query: LeaseQuery) -> Result<Value, Status> {
     let all: LeaseLeasesResponse = viewer
-        .call("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {})
+        .call_grpc("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {})
         .await?;
     // By ID, so that renewals do not move rows between pages.
     let mut ids: Vec<LeaseId> = all.leases.iter().map(|lease| LeaseId(lease.id)).collect();
@@ -51,8 +51,8 @@ pub(crate) async fn list(viewer: &Viewer, query: Query) -> Result<Value, Status>
         .skip(query.offset)
         .take(PAGE_LEASES_MAX)
         .collect();
-    let remaining = remaining_seconds(viewer, page.clone()).await;
-    let grants: Vec<_> = inspect(viewer, move |grants| {
+    let remaining = fetch_remaining_ttls(viewer, page.clone()).await;
+    let grants: Vec<_> = read_grants_on_core_thread(viewer, move |grants| {
         let found = page.into_iter().filter_map(|id| {
             let grant = grants.lease(id)?;
             let keys: Vec<Bytes> = grant.keys().take(LEASE_KEYS_MAX + 1).cloned().collect();
@@ -61,14 +61,14 @@ pub(crate) async fn list(viewer: &Viewer, query: Query) -> Result<Value, Status>
         found.collect()
     })
     .await?;
-    let readable = viewer.readable(&Span::prefix(b"")).ok();
+    let readable = viewer.readable_key_spans(&KeySpan::prefix(b"")).ok();
     let rows = grants.into_iter().map(|(id, granted, mut keys)| {
         keys.retain(|key| readable.as_ref().is_some_and(|spans| spans.contains(key)));
         json!({
-            "id": lease_text(id),
+            "id": format_lease_id(id),
             "granted": granted,
             "remaining": remaining.get(&id),
-            "keys": keys.iter().take(LEASE_KEYS_MAX).map(encode).collect::<Value>(),
+            "keys": keys.iter().take(LEASE_KEYS_MAX).map(to_base64).collect::<Value>(),
             "hasMoreKeys": keys.len() > LEASE_KEYS_MAX,
         })
     });
@@ -78,11 +78,15 @@ pub(crate) async fn list(viewer: &Viewer, query: Query) -> Result<Value, Status>
 }
 
 /// Finds locks by their keys, `NAME/LEASE`. The oldest key holds the lock and the others wait.
-pub(crate) async fn locks(viewer: &Viewer, worker: &Worker, query: Query) -> Result<Value, Status> {
+pub(crate) async fn list_locks(
+    viewer: &Viewer,
+    worker: &SerialReadWorker,
+    query: LeaseQuery,
+) -> Result<Value, Status> {
     viewer.check_identified()?;
     let name = &query.name.0[..];
     let prefixes = if name.is_empty() {
-        let leased = inspect(viewer, leased_keys).await?;
+        let leased = read_grants_on_core_thread(viewer, leased_keys).await?;
         leased
             .iter()
             .filter_map(|(lease, key)| lock_prefix(key, *lease))
@@ -92,9 +96,9 @@ pub(crate) async fn locks(viewer: &Viewer, worker: &Worker, query: Query) -> Res
         // People type a name with or without the slash that clients append.
         BTreeSet::from([name.to_vec(), [name, b"/"].concat()])
     };
-    let locks = worker.run(queues, viewer, prefixes).await?;
+    let locks = worker.run(read_lock_queues, viewer, prefixes).await?;
     let holders = locks.iter().map(|(lease, _)| *lease).collect();
-    let remaining = remaining_seconds(viewer, holders).await;
+    let remaining = fetch_remaining_ttls(viewer, holders).await;
     let rows = locks.into_iter().map(|(lease, mut lock)| {
         lock["remaining"] = json!(remaining.get(&lease));
         lock
@@ -102,7 +106,7 @@ pub(crate) async fn locks(viewer: &Viewer, worker: &Worker, query: Query) -> Res
     Ok(json!({ "locks": rows.collect::<Value>() }))
 }
 
-fn leased_keys(grants: &Grants) -> Vec<(LeaseId, Bytes)> {
+fn leased_keys(grants: &LeaseTable) -> Vec<(LeaseId, Bytes)> {
     grants
         .iter()
         .take(LOCK_SEARCH_MAX)
@@ -116,22 +120,28 @@ fn leased_keys(grants: &Grants) -> Vec<(LeaseId, Bytes)> {
 }
 
 fn lock_prefix(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
-    key.strip_suffix(lease_text(lease).as_bytes())
+    key.strip_suffix(format_lease_id(lease).as_bytes())
         .filter(|prefix| lease.0 != 0 && prefix.ends_with(b"/"))
 }
 
 /// Each lock with the lease of its holder.
-fn queues(viewer: &Viewer, prefixes: &BTreeSet<Vec<u8>>) -> Result<Vec<(LeaseId, Value)>, Status> {
-    let (view, readable) = (&viewer.view.keys, viewer.readable(&Span::prefix(b""))?);
+fn read_lock_queues(
+    viewer: &Viewer,
+    prefixes: &BTreeSet<Vec<u8>>,
+) -> Result<Vec<(LeaseId, Value)>, Status> {
+    let (view, readable) = (
+        &viewer.view.keys,
+        viewer.readable_key_spans(&KeySpan::prefix(b""))?,
+    );
     // A partially readable queue could show the wrong holder.
     let spans = prefixes
         .iter()
-        .map(|prefix| Span::prefix(prefix))
-        .filter(|span| readable.within(span).ranges().first() == Some(span));
+        .map(|prefix| KeySpan::prefix(prefix))
+        .filter(|span| readable.intersect(span).ranges().first() == Some(span));
     let mut locks = Vec::new();
     for span in spans.take(LOCKS_MAX) {
         let interval = span.interval();
-        let mut keys = view.live_changes(&interval);
+        let mut keys = view.live_keys(&interval);
         let mut queue: Vec<_> = keys
             .by_ref()
             .take(LOCK_SEARCH_MAX)
@@ -145,10 +155,12 @@ fn queues(viewer: &Viewer, prefixes: &BTreeSet<Vec<u8>>) -> Result<Vec<(LeaseId,
         };
         let mut shown = Vec::new();
         for (key, _) in queue.iter().take(LOCK_QUEUE_MAX) {
-            let record = view.get_at(&key.to_slice(), 0).map_err(refusal)?;
-            shown.extend(record.map(|record| pair(&record, EXCERPT_BYTES_MAX)));
+            let record = view
+                .get_at(&key.to_slice(), 0)
+                .map_err(to_dashboard_status)?;
+            shown.extend(record.map(|record| record_to_json(&record, EXCERPT_BYTES_MAX)));
         }
-        let name = encode(&span.start[..span.start.len() - 1]);
+        let name = to_base64(&span.start[..span.start.len() - 1]);
         locks.push((
             holder.lease(),
             json!({ "name": name, "queue": shown, "waiters": queue.len() - 1 }),
@@ -158,7 +170,7 @@ fn queues(viewer: &Viewer, prefixes: &BTreeSet<Vec<u8>>) -> Result<Vec<(LeaseId,
 }
 
 /// Only the leader knows the remaining TTLs. Leases whose request times out are omitted.
-async fn remaining_seconds(viewer: &Viewer, leases: Vec<LeaseId>) -> BTreeMap<LeaseId, i64> {
+async fn fetch_remaining_ttls(viewer: &Viewer, leases: Vec<LeaseId>) -> BTreeMap<LeaseId, i64> {
     if !viewer.member.has_leader() {
         return BTreeMap::new();
     }
@@ -170,7 +182,7 @@ async fn remaining_seconds(viewer: &Viewer, leases: Vec<LeaseId>) -> BTreeMap<Le
                 id: id.0,
                 keys: false,
             };
-            let call = viewer.call("/etcdserverpb.Lease/LeaseTimeToLive", request);
+            let call = viewer.call_grpc("/etcdserverpb.Lease/LeaseTimeToLive", request);
             let reply: LeaseTimeToLiveResponse = timeout(LEADER_TIMEOUT, call).await.ok()?.ok()?;
             Some((id, reply.ttl.max(0)))
         });
@@ -183,13 +195,13 @@ async fn remaining_seconds(viewer: &Viewer, leases: Vec<LeaseId>) -> BTreeMap<Le
 }
 
 /// Views have no leases, so `read` runs on the core thread and must be short.
-async fn inspect<T: Send + 'static>(
+async fn read_grants_on_core_thread<T: Send + 'static>(
     viewer: &Viewer,
-    read: impl FnOnce(&Grants) -> T + Send + 'static,
+    read: impl FnOnce(&LeaseTable) -> T + Send + 'static,
 ) -> Result<T, Status> {
     let (sender, receiver) = oneshot::channel();
     viewer
         .member
-        .inspect(move |core, _| _ = sender.send(read(core.apply().grants())));
+        .inspect_core(move |core, _| _ = sender.send(read(core.applied_state().grants())));
     receiver.await.map_err(|_| Status::canceled())
 }

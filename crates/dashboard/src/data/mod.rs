@@ -7,4 +7,4 @@ pub(crate) mod users;
 pub(crate) mod values;
 mod workers;
 
-pub(crate) use workers::Workers;
+pub(crate) use workers::ReadWorkers;

@@ -7,21 +7,21 @@ use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::encoding::encode;
+use super::encoding::to_base64;
 use crate::viewer::{Viewer, readable_by};
 
 #[derive(Deserialize)]
-pub(crate) struct Login {
+pub(crate) struct LoginRequest {
     name: String,
     password: String,
 }
 
 pub(crate) async fn log_in(
     viewer: &Viewer,
-    Login { name, password }: Login,
+    LoginRequest { name, password }: LoginRequest,
 ) -> Result<Value, Status> {
     let reply: AuthenticateResponse = viewer
-        .call(
+        .call_grpc(
             "/etcdserverpb.Auth/Authenticate",
             AuthenticateRequest { name, password },
         )
@@ -30,7 +30,7 @@ pub(crate) async fn log_in(
 }
 
 /// Reads the view, because the RPCs for users and roles write a log entry each and need a quorum.
-pub(crate) fn list(viewer: &Viewer) -> Result<Value, Status> {
+pub(crate) fn list_users_and_roles(viewer: &Viewer) -> Result<Value, Status> {
     viewer.check_root()?;
     let store = &viewer.view.cluster.auth;
     let user = |name: Bytes| {
@@ -39,21 +39,20 @@ pub(crate) fn list(viewer: &Viewer) -> Result<Value, Status> {
             .user(&text)
             .into_iter()
             .flat_map(|user| &user.roles)
-            .map(encode)
+            .map(to_base64)
             .collect();
-        let readable = readable_by(store, Principal::lasting(&text));
-        let ranges = readable
-            .ranges()
-            .iter()
-            .map(|span| json!({ "key": encode(&span.start), "end": encode(span.range_end()) }));
-        json!({ "name": encode(&name), "roles": roles, "readable": ranges.collect::<Value>() })
+        let readable = readable_by(store, Principal::valid_at_any_revision(&text));
+        let ranges = readable.ranges().iter().map(
+            |span| json!({ "key": to_base64(&span.start), "end": to_base64(span.range_end()) }),
+        );
+        json!({ "name": to_base64(&name), "roles": roles, "readable": ranges.collect::<Value>() })
     };
     let role = |name: Bytes| {
         let permissions = store
             .permissions(&String::from_utf8_lossy(&name))
             .unwrap_or_default();
-        let ranges = permissions.iter().map(|it| json!({ "key": encode(&it.key), "end": encode(&it.range_end), "type": it.perm_type }));
-        json!({ "name": encode(&name), "permissions": ranges.collect::<Value>() })
+        let ranges = permissions.iter().map(|it| json!({ "key": to_base64(&it.key), "end": to_base64(&it.range_end), "type": it.perm_type }));
+        json!({ "name": to_base64(&name), "permissions": ranges.collect::<Value>() })
     };
     Ok(json!({
         "users": store.user_names().into_iter().map(user).collect::<Value>(),

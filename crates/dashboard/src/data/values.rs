@@ -3,15 +3,15 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use kvorum_mvcc::{HistoryBounds, ReadError};
+use kvorum_mvcc::{HistoryPageLimits, StoreReadError};
 use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::encoding::{Binary, EXCERPT_BYTES_MAX, LIST_BYTES_MAX, pair};
+use super::encoding::{Base64Bytes, EXCERPT_BYTES_MAX, LIST_BYTES_MAX, record_to_json};
 use super::workers::SCAN_STEP;
-use crate::span::Span;
-use crate::viewer::{Viewer, refusal};
+use crate::span::KeySpan;
+use crate::viewer::{Viewer, to_dashboard_status};
 
 /// Larger values are complete only in a download.
 const PREVIEW_BYTES_MAX: usize = 64 << 10;
@@ -21,46 +21,48 @@ const PAGE_CHANGES_MAX: usize = 50;
 /// Per poll. The page polls twice a second.
 const WATCH_EVENTS_MAX: usize = 50;
 
-const HISTORY_BATCH: HistoryBounds = HistoryBounds {
+const HISTORY_BATCH: HistoryPageLimits = HistoryPageLimits {
     revisions_max: 1000,
     bytes_max: 1 << 20,
 };
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Query {
+pub(crate) struct ValueQuery {
     /// For a watch, a prefix.
-    key: Binary,
+    key: Base64Bytes,
     /// 0 means now.
     revision: i64,
     whole: bool,
 }
 
-pub(crate) fn value(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
-    viewer.readable(&Span::key(&query.key.0))?;
+pub(crate) fn read_value(viewer: &Viewer, query: &ValueQuery) -> Result<Value, Status> {
+    viewer.readable_key_spans(&KeySpan::single_key(&query.key.0))?;
     let (view, key) = (&viewer.view.keys, &query.key.0);
     // A compaction keeps the value that was current then, although the revision that wrote it can no longer be read.
     let compacted = view.compact_revision();
     let is_kept = view
-        .changes_of(key, compacted)
+        .key_changes_newest_first(key, compacted)
         .any(|kept| (kept.mod_revision().main..compacted).contains(&query.revision));
     let record = view
         .get_at(key, if is_kept { compacted } else { query.revision })
-        .map_err(refusal)?;
+        .map_err(to_dashboard_status)?;
     let bytes_max = if query.whole {
         usize::MAX
     } else {
         PREVIEW_BYTES_MAX
     };
-    Ok(json!({ "pair": record.map(|record| pair(&record, bytes_max)) }))
+    Ok(json!({ "pair": record.map(|record| record_to_json(&record, bytes_max)) }))
 }
 
 /// One page of a key's changes, from a revision backwards.
-pub(crate) fn history(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
-    viewer.readable(&Span::key(&query.key.0))?;
+pub(crate) fn key_history(viewer: &Viewer, query: &ValueQuery) -> Result<Value, Status> {
+    viewer.readable_key_spans(&KeySpan::single_key(&query.key.0))?;
     let view = &viewer.view.keys;
-    let up_to = view.readable(query.revision).map_err(refusal)?;
-    let mut changes = view.changes_of(&query.key.0, up_to);
+    let up_to = view
+        .resolve_read_revision(query.revision)
+        .map_err(to_dashboard_status)?;
+    let mut changes = view.key_changes_newest_first(&query.key.0, up_to);
     let page: Value = changes
         .by_ref()
         .take(PAGE_CHANGES_MAX)
@@ -78,10 +80,10 @@ pub(crate) fn history(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
 ///
 /// The browser keeps the cursor and polls. Unlike a stream, this leaves no state on the member, checks permissions every
 /// time, and does not occupy one of the six connections that a browser opens to a host.
-pub(crate) fn watch(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
+pub(crate) fn poll_events(viewer: &Viewer, query: &ValueQuery) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
-        viewer.readable(&Span::prefix(&query.key.0))?,
+        viewer.readable_key_spans(&KeySpan::prefix(&query.key.0))?,
     );
     let mut next = if query.revision > 0 {
         query.revision
@@ -90,7 +92,9 @@ pub(crate) fn watch(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
     };
     let (mut newest, mut count, started) = (VecDeque::new(), 0_u64, Instant::now());
     while next <= view.current_revision() && started.elapsed() < SCAN_STEP {
-        let history = view.history(next, HISTORY_BATCH).map_err(refusal)?;
+        let history = view
+            .history_page(next, HISTORY_BATCH)
+            .map_err(to_dashboard_status)?;
         next = history.next_revision;
         let events = history.batches.iter().flat_map(|batch| batch.events.iter());
         for event in events.filter(|event| spans.contains(event.record.key())) {
@@ -102,11 +106,11 @@ pub(crate) fn watch(viewer: &Viewer, query: &Query) -> Result<Value, Status> {
     let (mut events, mut bytes) = (Vec::new(), 0);
     for event in &newest {
         let previous = view
-            .previous(event)
-            .map_err(|damage| refusal(ReadError::from(damage)))?;
+            .previous_pair(event)
+            .map_err(|damage| to_dashboard_status(StoreReadError::from(damage)))?;
         events.push(json!({
-            "pair": pair(&event.record, EXCERPT_BYTES_MAX),
-            "previous": previous.map(|record| pair(&record, EXCERPT_BYTES_MAX)),
+            "pair": record_to_json(&event.record, EXCERPT_BYTES_MAX),
+            "previous": previous.map(|record| record_to_json(&record, EXCERPT_BYTES_MAX)),
         }));
         bytes += event.record.key().len();
         if bytes >= LIST_BYTES_MAX {

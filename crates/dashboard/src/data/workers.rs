@@ -13,15 +13,15 @@ pub(super) const SCAN_STEP: Duration = Duration::from_millis(100);
 
 /// However many pages are open, a member runs one lookup and one scan at a time.
 #[derive(Clone, Default)]
-pub(crate) struct Workers {
-    pub(crate) lookups: Worker,
-    pub(crate) scans: Worker,
+pub(crate) struct ReadWorkers {
+    pub(crate) lookups: SerialReadWorker,
+    pub(crate) scans: SerialReadWorker,
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Worker(Arc<Mutex<()>>);
+pub(crate) struct SerialReadWorker(Arc<Mutex<()>>);
 
-impl Worker {
+impl SerialReadWorker {
     pub(crate) async fn run<Q: Send + 'static, R: Send + 'static>(
         &self,
         read: fn(&Viewer, &Q) -> Result<R, Status>,

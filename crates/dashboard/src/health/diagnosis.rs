@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use super::report::{Id, Live};
-use super::survey::Reason;
+use super::report::{HexMemberId, MemberStatusReport};
+use super::report_collector::FetchFailureReason;
 
 const UNREACHABLE_SECONDS: f32 = 5.0;
 const UNSTABLE_CHANGES: usize = 4;
@@ -13,30 +13,30 @@ const LOW_SPACE_SHARE: f64 = 0.8;
 const LOW_SPACE_SECONDS: f64 = 24.0 * 3600.0;
 
 /// A follower that answers heartbeats within this time counts towards the quorum, even if this member cannot reach it.
-const HEARD_SECONDS: f32 = 1.0;
+const RESPONSIVE_SECONDS: f32 = 1.0;
 
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Observed {
-    pub(super) id: Id,
+pub(super) struct ObservedMemberStatus {
+    pub(super) id: HexMemberId,
     pub(super) is_learner: bool,
-    pub(super) live: Option<Live>,
-    pub(super) failure: Option<Failure>,
+    pub(super) live: Option<MemberStatusReport>,
+    pub(super) failure: Option<MemberContactFailure>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Failure {
-    pub(super) reason: Reason,
+pub(super) struct MemberContactFailure {
+    pub(super) reason: FetchFailureReason,
     pub(super) age: f32,
 }
 
 #[derive(Default)]
-pub(super) struct Facts {
-    pub(super) own: Live,
-    pub(super) members: Vec<Observed>,
+pub(super) struct ClusterObservations {
+    pub(super) own: MemberStatusReport,
+    pub(super) members: Vec<ObservedMemberStatus>,
     /// The members with each alarm.
-    pub(super) corrupt: Vec<Id>,
-    pub(super) no_space: Vec<Id>,
+    pub(super) corrupt: Vec<HexMemberId>,
+    pub(super) no_space: Vec<HexMemberId>,
 }
 
 /// Worst first. `spare` is the number of further voters that may fail.
@@ -52,37 +52,37 @@ pub(super) enum Diagnosis {
         age: f32,
     },
     Corrupt {
-        member: Id,
+        member: HexMemberId,
     },
     NoSpace,
     Unreachable {
-        member: Id,
+        member: HexMemberId,
         spare: usize,
     },
     Unstable,
     SlowDisk {
-        member: Id,
+        member: HexMemberId,
     },
     SlowNetwork {
-        member: Id,
+        member: HexMemberId,
     },
     LowSpace {
         used: f64,
         lasts: Option<f64>,
     },
     Healthy {
-        member: Id,
+        member: HexMemberId,
         age: f32,
         write: Option<f32>,
     },
 }
 
-impl Facts {
+impl ClusterObservations {
     /// Backdates failures using link and heartbeat data from before a page was opened, and adds followers
     /// that only the leader cannot reach.
     pub(super) fn add_raft_failures(&mut self) {
         let silences = self
-            .leader()
+            .leader_report()
             .map(|live| live.silences.clone())
             .unwrap_or_default();
         for member in &mut self.members {
@@ -91,8 +91,8 @@ impl Facts {
             if let Some(failure) = &mut member.failure {
                 failure.age = failure.age.max(silence).max(disconnected);
             } else if silence >= UNREACHABLE_SECONDS {
-                member.failure = Some(Failure {
-                    reason: Reason::TimedOut,
+                member.failure = Some(MemberContactFailure {
+                    reason: FetchFailureReason::TimedOut,
                     age: silence,
                 });
             }
@@ -103,9 +103,9 @@ impl Facts {
         let voters = self.voters().count();
         let needed = voters / 2 + 1;
         let responds_to_leader = |id| {
-            self.leader()
+            self.leader_report()
                 .and_then(|live| live.silences.get(&id))
-                .is_some_and(|age| *age < HEARD_SECONDS)
+                .is_some_and(|age| *age < RESPONSIVE_SECONDS)
         };
         let reached = self
             .voters()
@@ -130,7 +130,7 @@ impl Facts {
         if !self.no_space.is_empty() {
             return Diagnosis::NoSpace;
         }
-        let is_lost = |member: &&Observed| {
+        let is_lost = |member: &&ObservedMemberStatus| {
             member
                 .failure
                 .is_some_and(|it| it.age >= UNREACHABLE_SECONDS)
@@ -146,7 +146,7 @@ impl Facts {
                 spare: reached.saturating_sub(needed),
             };
         }
-        let recent_changes = |live: &Live| {
+        let recent_changes = |live: &MemberStatusReport| {
             live.changes
                 .iter()
                 .filter(|it| it.age <= UNSTABLE_SECONDS)
@@ -158,19 +158,19 @@ impl Facts {
         {
             return Diagnosis::Unstable;
         }
-        self.slowness(needed)
-            .or_else(|| self.low_space())
+        self.diagnose_slow_writes(needed)
+            .or_else(|| self.diagnose_low_space())
             .unwrap_or_else(|| Diagnosis::Healthy {
                 member: leader,
-                age: self.leader().unwrap_or(&self.own).leader_age,
-                write: self.leader().and_then(|live| live.latency.commit),
+                age: self.leader_report().unwrap_or(&self.own).leader_age,
+                write: self.leader_report().and_then(|live| live.latency.commit),
             })
     }
 
     /// Writes wait for the slowest member of the fastest majority.
-    fn slowness(&self, needed: usize) -> Option<Diagnosis> {
+    fn diagnose_slow_writes(&self, needed: usize) -> Option<Diagnosis> {
         let leader = &self
-            .leader()
+            .leader_report()
             .filter(|live| live.slow_for >= SLOW_SECONDS)?
             .latency;
         let follower = |id| leader.followers.iter().find(|it| it.id == id);
@@ -179,7 +179,7 @@ impl Facts {
                 .map_or(leader.disk, |it| it.append)
                 .unwrap_or(f32::MAX)
         };
-        let mut voters: Vec<&Observed> = self.voters().collect();
+        let mut voters: Vec<&ObservedMemberStatus> = self.voters().collect();
         voters.sort_by(|a, b| wait(a.id).total_cmp(&wait(b.id)));
         let slowest = voters.get(needed - 1)?;
         let member = slowest.id;
@@ -195,7 +195,7 @@ impl Facts {
         })
     }
 
-    fn low_space(&self) -> Option<Diagnosis> {
+    fn diagnose_low_space(&self) -> Option<Diagnosis> {
         let spaces = || self.reports().map(|live| &live.space);
         let used = spaces()
             .filter(|it| it.quota > 0.0)
@@ -206,17 +206,17 @@ impl Facts {
         is_low.then_some(Diagnosis::LowSpace { used, lasts })
     }
 
-    fn voters(&self) -> impl Iterator<Item = &Observed> {
+    fn voters(&self) -> impl Iterator<Item = &ObservedMemberStatus> {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
-    fn reports(&self) -> impl Iterator<Item = &Live> {
+    fn reports(&self) -> impl Iterator<Item = &MemberStatusReport> {
         self.members
             .iter()
             .filter_map(|member| member.live.as_ref())
     }
 
-    fn leader(&self) -> Option<&Live> {
+    fn leader_report(&self) -> Option<&MemberStatusReport> {
         self.members
             .iter()
             .find(|member| Some(member.id) == self.own.leader)?
@@ -229,28 +229,28 @@ impl Facts {
 mod tests {
     use kvorum_proto::ids::MemberId;
 
-    use super::super::report::{Change, Follower};
+    use super::super::report::{FollowerLatencyReport, LeaderChangeReport};
     use super::*;
 
-    fn live(facts: &mut Facts, index: usize) -> &mut Live {
+    fn member_report_mut(facts: &mut ClusterObservations, index: usize) -> &mut MemberStatusReport {
         facts.members[index].live.get_or_insert_default()
     }
 
     #[test]
-    fn each_fault_outranks_the_milder_ones() {
-        let ids = [1, 2, 3].map(|id| Id(MemberId(id)));
-        let mut facts = Facts {
+    fn diagnosis_reports_the_most_severe_problem() {
+        let ids = [1, 2, 3].map(|id| HexMemberId(MemberId(id)));
+        let mut facts = ClusterObservations {
             members: ids
-                .map(|id| Observed {
+                .map(|id| ObservedMemberStatus {
                     id,
-                    ..Observed::default()
+                    ..ObservedMemberStatus::default()
                 })
                 .into(),
-            ..Facts::default()
+            ..ClusterObservations::default()
         };
         facts.own.leader = Some(ids[0]);
         assert!(matches!(facts.diagnose(), Diagnosis::Healthy { .. }));
-        live(&mut facts, 1).space.lasts = Some(9.0);
+        member_report_mut(&mut facts, 1).space.lasts = Some(9.0);
         assert_eq!(
             facts.diagnose(),
             Diagnosis::LowSpace {
@@ -259,23 +259,27 @@ mod tests {
             }
         );
 
-        let follower = |id, append| Follower {
+        let follower = |id, append| FollowerLatencyReport {
             id,
             append: Some(append),
             heartbeat: Some(0.001),
         };
-        let leader = live(&mut facts, 0);
+        let leader = member_report_mut(&mut facts, 0);
         leader.slow_for = 30.0;
         leader.latency.disk = Some(0.001);
         leader.latency.followers = vec![follower(ids[1], 0.9), follower(ids[2], 0.3)];
         assert_eq!(facts.diagnose(), Diagnosis::SlowDisk { member: ids[2] });
-        live(&mut facts, 2).latency.disk = Some(0.001);
-        live(&mut facts, 0).changes = vec![Change::default(); 3];
+        member_report_mut(&mut facts, 2).latency.disk = Some(0.001);
+        member_report_mut(&mut facts, 0).changes = vec![LeaderChangeReport::default(); 3];
         assert_eq!(facts.diagnose(), Diagnosis::SlowNetwork { member: ids[2] });
-        live(&mut facts, 0).changes.push(Change::default());
+        member_report_mut(&mut facts, 0)
+            .changes
+            .push(LeaderChangeReport::default());
         assert_eq!(facts.diagnose(), Diagnosis::Unstable);
 
-        live(&mut facts, 0).silences.insert(ids[2], 5.0);
+        member_report_mut(&mut facts, 0)
+            .silences
+            .insert(ids[2], 5.0);
         facts.add_raft_failures();
         assert_eq!(
             facts.diagnose(),

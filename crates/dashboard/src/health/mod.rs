@@ -2,8 +2,8 @@
 
 mod diagnosis;
 pub(crate) mod report;
+mod report_collector;
 mod sampler;
-mod survey;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use kvorum_config::{Config, version};
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::ids::MemberId;
-use kvorum_runtime::Member;
+use kvorum_runtime::MemberHandle;
 use kvorum_transport::Status;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,10 +20,10 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::viewer::Viewer;
-use diagnosis::{Facts, Failure, Observed};
-use report::{History, Id, Live, SlowRequest, Versions};
+use diagnosis::{ClusterObservations, MemberContactFailure, ObservedMemberStatus};
+use report::{HexMemberId, LatencyHistory, MemberStatusReport, SlowRequest, VersionReport};
+use report_collector::{MemberReportResult, PeerReportCollector};
 use sampler::Sampler;
-use survey::{Answer, Survey};
 
 /// A little less than the intervals at which a page asks for the overview and the chart.
 const SHORT_INTERVAL: Duration = Duration::from_millis(800);
@@ -32,38 +32,38 @@ const LONG_INTERVAL: Duration = Duration::from_millis(4500);
 /// A report leaves out the number of leases if the core thread is busy for longer.
 const CORE_TIMEOUT: Duration = Duration::from_millis(200);
 
-pub(crate) struct Health {
-    member: Member,
+pub(crate) struct ClusterHealthMonitor {
+    member: MemberHandle,
     config: Config,
     sampler: Mutex<Sampler>,
-    live: Survey<Live>,
-    versions: Survey<Versions>,
-    history: Survey<History>,
-    slow: Survey<Vec<SlowRequest>>,
-    flags: Survey<BTreeMap<String, String>>,
+    live: PeerReportCollector<MemberStatusReport>,
+    versions: PeerReportCollector<VersionReport>,
+    history: PeerReportCollector<LatencyHistory>,
+    slow: PeerReportCollector<Vec<SlowRequest>>,
+    flags: PeerReportCollector<BTreeMap<String, String>>,
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Period {
+pub(crate) struct LatencyPeriodQuery {
     seconds: f32,
 }
 
-impl Health {
-    pub(crate) fn start(config: &Config, member: &Member) -> Arc<Self> {
+impl ClusterHealthMonitor {
+    pub(crate) fn start(config: &Config, member: &MemberHandle) -> Arc<Self> {
         let health = Arc::new(Self {
             member: member.clone(),
             config: config.clone(),
             sampler: Mutex::default(),
-            live: Survey::new(report::LIVE_PATH, SHORT_INTERVAL),
-            versions: Survey::new("/version", LONG_INTERVAL),
-            history: Survey::new(report::HISTORY_PATH, LONG_INTERVAL),
-            slow: Survey::new(report::SLOW_PATH, SHORT_INTERVAL),
-            flags: Survey::new(report::FLAGS_PATH, SHORT_INTERVAL),
+            live: PeerReportCollector::new(report::LIVE_PATH, SHORT_INTERVAL),
+            versions: PeerReportCollector::new("/version", LONG_INTERVAL),
+            history: PeerReportCollector::new(report::HISTORY_PATH, LONG_INTERVAL),
+            slow: PeerReportCollector::new(report::SLOW_PATH, SHORT_INTERVAL),
+            flags: PeerReportCollector::new(report::FLAGS_PATH, SHORT_INTERVAL),
         });
         let task = Arc::clone(&health);
         tokio::spawn(async move {
             while !task.member.is_stopping() {
-                task.sampler().tick(&task.member);
+                task.sampler().sample_metrics(&task.member);
                 sleep(sampler::TICK).await;
             }
         });
@@ -71,11 +71,11 @@ impl Health {
     }
 
     /// This member's report for a path of the peer port.
-    pub(crate) async fn report(&self, path: &str) -> Option<Vec<u8>> {
+    pub(crate) async fn local_report_json(&self, path: &str) -> Option<Vec<u8>> {
         let json = match path {
-            report::LIVE_PATH => serde_json::to_vec(&self.own_live().await),
-            report::HISTORY_PATH => serde_json::to_vec(&self.own_history()),
-            report::SLOW_PATH => serde_json::to_vec(&self.own_slow_requests()),
+            report::LIVE_PATH => serde_json::to_vec(&self.local_status_report().await),
+            report::HISTORY_PATH => serde_json::to_vec(&self.local_latency_history()),
+            report::SLOW_PATH => serde_json::to_vec(&self.local_slow_requests()),
             report::FLAGS_PATH => serde_json::to_vec(&self.config.changed_flags()),
             _ => return None,
         };
@@ -83,18 +83,28 @@ impl Health {
     }
 
     pub(crate) async fn overview(&self, viewer: &Viewer) -> Value {
-        let own = Versions {
+        let own = VersionReport {
             etcdserver: version::ETCD.to_owned(),
             kvorum: Some(version::KVORUM.to_owned()),
         };
-        let (facts, versions) =
-            tokio::join!(self.facts(), self.versions.collect(&self.member, own));
+        let (facts, versions) = tokio::join!(
+            self.collect_observations(),
+            self.versions.collect_reports(&self.member, own)
+        );
         let cluster = &viewer.view.cluster;
         let shows_names = viewer.check_identified().is_ok();
         let members = facts.members.iter().map(|observed| {
             let mut row = json!(observed);
-            row["versions"] = json!(versions.get(&observed.id).and_then(Answer::current));
-            if let Some(listed) = cluster.roster.member(observed.id.0).filter(|_| shows_names) {
+            row["versions"] = json!(
+                versions
+                    .get(&observed.id)
+                    .and_then(MemberReportResult::report_if_reachable)
+            );
+            if let Some(listed) = cluster
+                .membership
+                .member(observed.id.0)
+                .filter(|_| shows_names)
+            {
                 row["name"] = json!(listed.name);
                 row["peerUrls"] = json!(listed.peer_urls);
                 row["clientUrls"] = json!(listed.client_urls);
@@ -103,7 +113,7 @@ impl Health {
         });
         json!({
             "diagnosis": facts.diagnose(),
-            "local": Id(self.member.identity().member),
+            "local": HexMemberId(self.member.identity().member),
             "own": facts.own,
             "members": members.collect::<Value>(),
             "alarms": { "CORRUPT": facts.corrupt, "NOSPACE": facts.no_space },
@@ -113,9 +123,13 @@ impl Health {
     }
 
     /// Combines all members' samples, because each only measures while it is the leader.
-    pub(crate) async fn latency(&self, period: Period) -> Value {
+    pub(crate) async fn latency_history(&self, period: LatencyPeriodQuery) -> Value {
         let mut samples = Vec::new();
-        for (id, result) in self.history.collect(&self.member, self.own_history()).await {
+        for (id, result) in self
+            .history
+            .collect_reports(&self.member, self.local_latency_history())
+            .await
+        {
             let Some((history, fetched)) = result.report else {
                 continue;
             };
@@ -134,31 +148,31 @@ impl Health {
         viewer.check_root()?;
         let results = self
             .slow
-            .collect(&self.member, self.own_slow_requests())
+            .collect_reports(&self.member, self.local_slow_requests())
             .await;
         let threshold = self.config.warning_unary_request_duration.to_duration();
-        Ok(json!({ "members": current(&results), "threshold": threshold.as_secs_f64() }))
+        Ok(json!({ "members": current_reports(&results), "threshold": threshold.as_secs_f64() }))
     }
 
-    pub(crate) async fn configuration(&self, viewer: &Viewer) -> Result<Value, Status> {
+    pub(crate) async fn changed_flags_by_member(&self, viewer: &Viewer) -> Result<Value, Status> {
         viewer.check_root()?;
         let results = self
             .flags
-            .collect(&self.member, self.config.changed_flags())
+            .collect_reports(&self.member, self.config.changed_flags())
             .await;
-        Ok(json!({ "members": current(&results) }))
+        Ok(json!({ "members": current_reports(&results) }))
     }
 
-    async fn facts(&self) -> Facts {
-        let own = self.own_live().await;
-        let results = self.live.collect(&self.member, own.clone()).await;
+    async fn collect_observations(&self) -> ClusterObservations {
+        let own = self.local_status_report().await;
+        let results = self.live.collect_reports(&self.member, own.clone()).await;
         let cluster = self.member.read_view().cluster;
         let members = results.iter().filter_map(|(id, result)| {
-            Some(Observed {
+            Some(ObservedMemberStatus {
                 id: *id,
-                is_learner: cluster.roster.member(id.0)?.is_learner,
-                live: result.current().cloned(),
-                failure: result.failure.map(|(reason, since)| Failure {
+                is_learner: cluster.membership.member(id.0)?.is_learner,
+                live: result.report_if_reachable().cloned(),
+                failure: result.failure.map(|(reason, since)| MemberContactFailure {
                     reason,
                     age: since.elapsed().as_secs_f32(),
                 }),
@@ -169,10 +183,10 @@ impl Health {
                 .alarms
                 .list(kind as i32)
                 .iter()
-                .map(|alarm| Id(MemberId(alarm.member_id)))
+                .map(|alarm| HexMemberId(MemberId(alarm.member_id)))
                 .collect()
         };
-        let mut facts = Facts {
+        let mut facts = ClusterObservations {
             own,
             members: members.collect(),
             corrupt: alarmed(AlarmType::Corrupt),
@@ -182,33 +196,33 @@ impl Health {
         facts
     }
 
-    async fn own_live(&self) -> Live {
+    async fn local_status_report(&self) -> MemberStatusReport {
         let (sender, receiver) = oneshot::channel();
         self.member
-            .inspect(move |core, _| _ = sender.send(core.apply().grants().len()));
+            .inspect_core(move |core, _| _ = sender.send(core.applied_state().grants().len()));
         let leases = timeout(CORE_TIMEOUT, receiver)
             .await
             .ok()
             .and_then(Result::ok);
-        Live {
+        MemberStatusReport {
             leases,
             heartbeat_interval: self.config.heartbeat_interval_ms as f32 / 1000.0,
             election_timeout: self.config.election_timeout_ms as f32 / 1000.0,
-            ..self.sampler().live(&self.member)
+            ..self.sampler().status_report(&self.member)
         }
     }
 
-    fn own_history(&self) -> History {
+    fn local_latency_history(&self) -> LatencyHistory {
         self.sampler().history()
     }
 
-    fn own_slow_requests(&self) -> Vec<SlowRequest> {
+    fn local_slow_requests(&self) -> Vec<SlowRequest> {
         let calls = self.member.metrics().slow_calls.list();
         calls
             .iter()
             .map(|call| SlowRequest {
                 age: call.at.elapsed().as_secs_f64(),
-                method: call.method.names().1.to_owned(),
+                method: call.method.service_and_method_name().1.to_owned(),
                 duration: call.duration.as_secs_f32(),
                 size: call.response_bytes,
                 code: call.code.name().to_owned(),
@@ -221,9 +235,11 @@ impl Health {
     }
 }
 
-fn current<T>(results: &BTreeMap<Id, Answer<T>>) -> BTreeMap<Id, Option<&T>> {
+fn current_reports<T>(
+    results: &BTreeMap<HexMemberId, MemberReportResult<T>>,
+) -> BTreeMap<HexMemberId, Option<&T>> {
     results
         .iter()
-        .map(|(id, result)| (*id, result.current()))
+        .map(|(id, result)| (*id, result.report_if_reachable()))
         .collect()
 }

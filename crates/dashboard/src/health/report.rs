@@ -16,15 +16,15 @@ pub(super) const FLAGS_PATH: &str = "/kvorum/live/flags";
 /// A member ID in hexadecimal; JavaScript would round the number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub(super) struct Id(pub(super) MemberId);
+pub(super) struct HexMemberId(pub(super) MemberId);
 
-impl From<Id> for String {
-    fn from(id: Id) -> Self {
+impl From<HexMemberId> for String {
+    fn from(id: HexMemberId) -> Self {
         id.0.to_string()
     }
 }
 
-impl TryFrom<String> for Id {
+impl TryFrom<String> for HexMemberId {
     type Error = std::num::ParseIntError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -35,20 +35,20 @@ impl TryFrom<String> for Id {
 /// A member's current state. It is shown without a login, so it must not contain names, URLs or keys.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Live {
-    pub(super) leader: Option<Id>,
+pub(super) struct MemberStatusReport {
+    pub(super) leader: Option<HexMemberId>,
     /// How long the member has had this leader, or none.
     pub(super) leader_age: f32,
     pub(super) term: u64,
-    pub(super) vote: Option<Id>,
-    pub(super) changes: Vec<Change>,
+    pub(super) vote: Option<HexMemberId>,
+    pub(super) changes: Vec<LeaderChangeReport>,
     pub(super) applied: u64,
     pub(super) revision: i64,
     /// The peers without a working link, and for how long.
-    pub(super) disconnected: BTreeMap<Id, f32>,
+    pub(super) disconnected: BTreeMap<HexMemberId, f32>,
     /// On the leader: how long each follower has left a heartbeat unanswered.
-    pub(super) silences: BTreeMap<Id, f32>,
-    pub(super) latency: Latency,
+    pub(super) silences: BTreeMap<HexMemberId, f32>,
+    pub(super) latency: LatencyReport,
     /// How long the 99th percentile of commits has been above the heartbeat interval.
     pub(super) slow_for: f32,
     pub(super) heartbeat_interval: f32,
@@ -57,23 +57,23 @@ pub(super) struct Live {
     pub(super) keys: u64,
     pub(super) watchers: u64,
     pub(super) leases: Option<usize>,
-    pub(super) space: Space,
+    pub(super) space: StorageUsageReport,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Change {
+pub(super) struct LeaderChangeReport {
     pub(super) age: f32,
-    pub(super) leader: Id,
+    pub(super) leader: HexMemberId,
     pub(super) term: u64,
 }
 
 /// Means over five seconds; `None` without samples.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Latency {
+pub(super) struct LatencyReport {
     pub(super) commit: Option<f32>,
-    pub(super) followers: Vec<Follower>,
+    pub(super) followers: Vec<FollowerLatencyReport>,
     /// A durable write to this member's log.
     pub(super) disk: Option<f32>,
     /// A probe from this member to the leader.
@@ -82,19 +82,19 @@ pub(super) struct Latency {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Follower {
-    pub(super) id: Id,
+pub(super) struct FollowerLatencyReport {
+    pub(super) id: HexMemberId,
     pub(super) append: Option<f32>,
     pub(super) heartbeat: Option<f32>,
 }
 
 /// Latencies with their ages, oldest first.
-pub(super) type History = Vec<(f32, Latency)>;
+pub(super) type LatencyHistory = Vec<(f32, LatencyReport)>;
 
 /// Sizes in bytes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Space {
+pub(super) struct StorageUsageReport {
     pub(super) size: f64,
     pub(super) in_use: f64,
     /// 0 for none.
@@ -120,7 +120,7 @@ pub(super) struct SlowRequest {
 /// The response of `/version`, which etcd members also serve.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Versions {
+pub(super) struct VersionReport {
     pub(super) etcdserver: String,
     pub(super) kvorum: Option<String>,
 }

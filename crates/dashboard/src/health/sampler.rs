@@ -5,10 +5,13 @@ use std::time::{Duration, Instant};
 
 use kvorum_metrics::Histogram;
 use kvorum_proto::ids::MemberId;
-use kvorum_runtime::Member;
-use kvorum_runtime::latency::{Summary, Window};
+use kvorum_runtime::MemberHandle;
+use kvorum_runtime::latency::{LatencySummary, LatencyWindow};
 
-use super::report::{Change, Follower, History, Id, Latency, Live, Space};
+use super::report::{
+    FollowerLatencyReport, HexMemberId, LatencyHistory, LatencyReport, LeaderChangeReport,
+    MemberStatusReport, StorageUsageReport,
+};
 
 pub(super) const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_SAMPLE: usize = 5;
@@ -22,89 +25,93 @@ const FORECAST_SAMPLES_MIN: usize = 120;
 pub(super) struct Sampler {
     tick_count: usize,
     /// The last five seconds, plus one earlier tick as the baseline for totals.
-    ticks: VecDeque<Tick>,
-    samples: VecDeque<Sample>,
+    ticks: VecDeque<PerSecondSample>,
+    samples: VecDeque<HistorySample>,
     slow_since: Option<Instant>,
     disconnected_since: BTreeMap<MemberId, Instant>,
 }
 
-struct Tick {
+struct PerSecondSample {
     at: Instant,
     leader: MemberId,
-    window: Window,
+    window: LatencyWindow,
     requests: u64,
-    syncs: Total,
-    probes: Total,
+    syncs: HistogramTotals,
+    probes: HistogramTotals,
 }
 
-struct Sample {
+struct HistorySample {
     at: Instant,
-    latency: Latency,
+    latency: LatencyReport,
     stored_bytes: f64,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Total {
+struct HistogramTotals {
     count: u64,
     sum: f64,
 }
 
 impl Sampler {
-    pub(super) fn tick(&mut self, member: &Member) {
+    pub(super) fn sample_metrics(&mut self, member: &MemberHandle) {
         let (now, metrics, leader) = (Instant::now(), member.metrics(), member.leader());
         if self.ticks.len() > TICKS_PER_SAMPLE {
             self.ticks.pop_front();
         }
-        let probes = member
-            .reaches(leader)
-            .then(|| Total::of(&metrics.peer_round_trip.with(&[&leader.to_string()])));
-        self.ticks.push_back(Tick {
+        let probes = member.is_peer_reachable(leader).then(|| {
+            HistogramTotals::from_histogram(
+                &metrics.peer_round_trip.with_labels(&[&leader.to_string()]),
+            )
+        });
+        self.ticks.push_back(PerSecondSample {
             at: now,
             leader,
-            window: member.latency().take_window(now),
+            window: member.leader_latency().take_window(now),
             requests: metrics.requests_received(),
-            syncs: Total::of(&metrics.wal_fsync),
+            syncs: HistogramTotals::from_histogram(&metrics.wal_fsync),
             probes: probes.unwrap_or_default(),
         });
-        let commits = self.summary(|window| Some(&window.commit));
+        let commits = self.summarize_recent_windows(|window| Some(&window.commit));
         let is_slow = commits.slow_count * 100 > commits.count;
         self.slow_since = is_slow.then_some(self.slow_since.unwrap_or(now));
         let cluster = member.read_view().cluster;
         self.disconnected_since = cluster
-            .roster
+            .membership
             .members()
             .map(|peer| peer.id())
-            .filter(|id| *id != member.identity().member && !member.reaches(*id))
+            .filter(|id| *id != member.identity().member && !member.is_peer_reachable(*id))
             .map(|id| (id, *self.disconnected_since.get(&id).unwrap_or(&now)))
             .collect();
         self.tick_count += 1;
         if self.tick_count.is_multiple_of(TICKS_PER_SAMPLE) {
-            self.keep(Sample {
+            self.append_to_history(HistorySample {
                 at: now,
-                latency: self.latency(),
+                latency: self.recent_latency(),
                 stored_bytes: metrics.total_size.value(),
             });
         }
     }
 
     /// The report, except for settings and leases.
-    pub(super) fn live(&self, member: &Member) -> Live {
+    pub(super) fn status_report(&self, member: &MemberHandle) -> MemberStatusReport {
         let (metrics, view, elections) = (member.metrics(), member.read_view(), member.elections());
-        let silences = member.latency().silences(Instant::now());
-        let rate = |(first, last): (&Tick, &Tick)| {
+        let silences = member
+            .leader_latency()
+            .unanswered_heartbeat_ages(Instant::now());
+        let rate = |(first, last): (&PerSecondSample, &PerSecondSample)| {
             (last.requests - first.requests) as f32 / (last.at - first.at).max(TICK).as_secs_f32()
         };
-        Live {
-            leader: Some(Id(member.leader())).filter(|id| *id != Id::default()),
-            leader_age: age(elections.since),
-            term: member.header(0).raft_term,
-            vote: elections.vote.map(Id),
+        MemberStatusReport {
+            leader: Some(HexMemberId(member.leader())).filter(|id| *id != HexMemberId::default()),
+            leader_age: seconds_since(elections.since),
+            term: member.response_header(0).raft_term,
+            vote: elections.vote.map(HexMemberId),
             changes: elections
                 .changes
                 .iter()
-                .map(|it| Change {
-                    age: age(it.at),
-                    leader: Id(it.leader),
+                .map(|it| LeaderChangeReport {
+                    age: seconds_since(it.at),
+                    leader: HexMemberId(it.leader),
                     term: it.term.0,
                 })
                 .collect(),
@@ -113,31 +120,31 @@ impl Sampler {
             disconnected: self
                 .disconnected_since
                 .iter()
-                .map(|(id, since)| (Id(*id), age(*since)))
+                .map(|(id, since)| (HexMemberId(*id), seconds_since(*since)))
                 .collect(),
             silences: silences
                 .iter()
-                .map(|(id, time)| (Id(*id), time.as_secs_f32()))
+                .map(|(id, time)| (HexMemberId(*id), time.as_secs_f32()))
                 .collect(),
-            latency: self.latency(),
-            slow_for: self.slow_since.map_or(0.0, age),
+            latency: self.recent_latency(),
+            slow_for: self.slow_since.map_or(0.0, seconds_since),
             requests_per_second: self.ticks.front().zip(self.ticks.back()).map_or(0.0, rate),
             keys: metrics.keys.value() as u64,
             watchers: metrics.watchers.value() as u64,
-            space: self.space(member),
-            ..Live::default()
+            space: self.storage_usage(member),
+            ..MemberStatusReport::default()
         }
     }
 
-    pub(super) fn history(&self) -> History {
+    pub(super) fn history(&self) -> LatencyHistory {
         self.samples
             .iter()
-            .map(|sample| (age(sample.at), sample.latency.clone()))
+            .map(|sample| (seconds_since(sample.at), sample.latency.clone()))
             .collect()
     }
 
-    fn keep(&mut self, sample: Sample) {
-        let bytes = size_of::<Sample>() + size_of_val(&sample.latency.followers[..]);
+    fn append_to_history(&mut self, sample: HistorySample) {
+        let bytes = size_of::<HistorySample>() + size_of_val(&sample.latency.followers[..]);
         let capacity = (HISTORY_BYTES_MAX / bytes).clamp(1, HISTORY_SAMPLES_MAX);
         while self.samples.len() >= capacity {
             self.samples.pop_front();
@@ -145,26 +152,33 @@ impl Sampler {
         self.samples.push_back(sample);
     }
 
-    fn summary(&self, pick: impl Fn(&Window) -> Option<&Summary>) -> Summary {
+    fn summarize_recent_windows(
+        &self,
+        pick: impl Fn(&LatencyWindow) -> Option<&LatencySummary>,
+    ) -> LatencySummary {
         let recent = self.ticks.iter().skip(1);
         recent
             .filter_map(|tick| pick(&tick.window))
             .copied()
-            .fold(Summary::default(), Summary::merge)
+            .fold(LatencySummary::default(), LatencySummary::merge)
     }
 
-    fn latency(&self) -> Latency {
+    fn recent_latency(&self) -> LatencyReport {
         let Some((first, last)) = self.ticks.front().zip(self.ticks.back()) else {
-            return Latency::default();
+            return LatencyReport::default();
         };
-        let mean = |summary: Summary| summary.mean().map(|mean| mean as f32);
-        let followers = last.window.heartbeats.keys().map(|id| Follower {
-            id: Id(*id),
-            append: mean(self.summary(|window| window.appends.get(id))),
-            heartbeat: mean(self.summary(|window| window.heartbeats.get(id))),
-        });
-        Latency {
-            commit: mean(self.summary(|window| Some(&window.commit))),
+        let mean = |summary: LatencySummary| summary.mean().map(|mean| mean as f32);
+        let followers = last
+            .window
+            .heartbeats
+            .keys()
+            .map(|id| FollowerLatencyReport {
+                id: HexMemberId(*id),
+                append: mean(self.summarize_recent_windows(|window| window.appends.get(id))),
+                heartbeat: mean(self.summarize_recent_windows(|window| window.heartbeats.get(id))),
+            });
+        LatencyReport {
+            commit: mean(self.summarize_recent_windows(|window| Some(&window.commit))),
             followers: followers.collect(),
             disk: last.syncs.mean_since(first.syncs),
             probe: last
@@ -174,7 +188,7 @@ impl Sampler {
         }
     }
 
-    fn space(&self, member: &Member) -> Space {
+    fn storage_usage(&self, member: &MemberHandle) -> StorageUsageReport {
         let metrics = member.metrics();
         let (size, quota, disk_free) = (
             metrics.total_size.value(),
@@ -186,35 +200,40 @@ impl Sampler {
         } else {
             disk_free
         };
-        Space {
+        StorageUsageReport {
             size,
             in_use: metrics.size_in_use.value(),
             quota,
             disk_free,
-            lasts: self.growth().map(|growth| free.max(0.0) / growth),
-            compacted: member.view().compact_revision(),
+            lasts: self
+                .storage_growth_rate()
+                .map(|growth| free.max(0.0) / growth),
+            compacted: member.keys_view().compact_revision(),
             compacted_at: metrics.compaction_last.value(),
         }
     }
 
     /// Bytes per second in the slower half of the history, so that one bulk load does not look like a trend.
-    fn growth(&self) -> Option<f64> {
+    fn storage_growth_rate(&self) -> Option<f64> {
         let count = self.samples.len();
         if count < FORECAST_SAMPLES_MIN {
             return None;
         }
         let [first, middle, last] = [0, count / 2, count - 1].map(|index| &self.samples[index]);
-        let rate = |from: &Sample, to: &Sample| {
+        let rate = |from: &HistorySample, to: &HistorySample| {
             (to.stored_bytes - from.stored_bytes) / (to.at - from.at).as_secs_f64()
         };
         Some(rate(first, middle).min(rate(middle, last))).filter(|rate| *rate > 0.0)
     }
 }
 
-impl Total {
-    fn of(histogram: &Histogram) -> Self {
+impl HistogramTotals {
+    fn from_histogram(histogram: &Histogram) -> Self {
         Self {
-            count: histogram.cumulative().last().map_or(0, |(_, count)| *count),
+            count: histogram
+                .cumulative_counts()
+                .last()
+                .map_or(0, |(_, count)| *count),
             sum: histogram.sum(),
         }
     }
@@ -225,7 +244,7 @@ impl Total {
     }
 }
 
-fn age(since: Instant) -> f32 {
+fn seconds_since(since: Instant) -> f32 {
     since.elapsed().as_secs_f32()
 }
 
@@ -233,12 +252,12 @@ fn age(since: Instant) -> f32 {
 mod tests {
     use super::*;
 
-    fn sampled(seconds: u32, size_at: fn(u32) -> u32) -> Sampler {
+    fn sampler_with_history(seconds: u32, size_at: fn(u32) -> u32) -> Sampler {
         let (mut sampler, start) = (Sampler::default(), Instant::now());
         for second in (0..seconds).step_by(TICKS_PER_SAMPLE) {
-            sampler.keep(Sample {
+            sampler.append_to_history(HistorySample {
                 at: start + second * TICK,
-                latency: Latency::default(),
+                latency: LatencyReport::default(),
                 stored_bytes: size_at(second).into(),
             });
         }
@@ -247,13 +266,22 @@ mod tests {
 
     #[test]
     fn only_steady_growth_is_forecast() {
-        assert_eq!(sampled(1000, |second| 3 * second).growth(), Some(3.0));
-        assert_eq!(sampled(60, |second| 3 * second).growth(), None);
-        assert_eq!(sampled(1000, |second| second.min(100)).growth(), None);
+        assert_eq!(
+            sampler_with_history(1000, |second| 3 * second).storage_growth_rate(),
+            Some(3.0)
+        );
+        assert_eq!(
+            sampler_with_history(60, |second| 3 * second).storage_growth_rate(),
+            None
+        );
+        assert_eq!(
+            sampler_with_history(1000, |second| second.min(100)).storage_growth_rate(),
+            None
+        );
     }
 
     #[test]
-    fn history_ends_after_an_hour() {
-        assert_eq!(sampled(10_000, |_| 0).history().len(), 720);
+    fn history_is_limited_to_one_hour() {
+        assert_eq!(sampler_with_history(10_000, |_| 0).history().len(), 720);
     }
 }

@@ -10,8 +10,8 @@ use kvorum_proto::etcdserverpb::{
     RequestOp, TxnRequest,
 };
 
-use super::Step;
-use crate::dice::Dice;
+use super::HistoryRequest;
+use crate::rng::TestRng;
 
 /// Adjacent keys, including the bytes that are special at range boundaries.
 const KEYS: [&[u8]; 12] = [
@@ -36,72 +36,74 @@ const TTL: i64 = 100_000;
 const TOO_MANY_OPERATIONS: usize = 129;
 
 /// A history of `length` steps. The same seed gives the same history.
-pub fn history(seed: u64, length: usize) -> Vec<Step> {
-    let mut generator = Generator {
-        dice: Dice::new(seed),
-        changes: 1,
+pub fn generate_history(seed: u64, length: usize) -> Vec<HistoryRequest> {
+    let mut generator = RequestGenerator {
+        rng: TestRng::new(seed),
+        estimated_revision: 1,
         compacted: 0,
     };
-    (0..length).map(|_| generator.step()).collect()
+    (0..length).map(|_| generator.random_step()).collect()
 }
 
-struct Generator {
-    dice: Dice,
-    changes: u64,
+struct RequestGenerator {
+    rng: TestRng,
+    estimated_revision: u64,
     /// The last requested compaction revision, an edge case for reads.
     compacted: i64,
 }
 
-impl Generator {
-    fn step(&mut self) -> Step {
-        match self.dice.below(100) {
+impl RequestGenerator {
+    fn random_step(&mut self) -> HistoryRequest {
+        match self.rng.random_below(100) {
             0..30 => {
-                self.changes += 1;
-                Step::Put(self.put())
+                self.estimated_revision += 1;
+                HistoryRequest::Put(self.random_put())
             }
             30..38 => {
-                self.changes += self.dice.below(2);
-                Step::Delete(self.delete())
+                self.estimated_revision += self.rng.random_below(2);
+                HistoryRequest::Delete(self.random_delete())
             }
             38..58 => {
-                self.changes += self.dice.below(2);
-                Step::Txn(self.transaction(2))
+                self.estimated_revision += self.rng.random_below(2);
+                HistoryRequest::Txn(self.random_txn(2))
             }
-            58..78 => Step::Range(self.range()),
-            78..82 => Step::RangeStream(self.streamed_range()),
+            58..78 => HistoryRequest::Range(self.random_range()),
+            78..82 => HistoryRequest::RangeStream(self.random_streamed_range()),
             82..84 => {
-                self.compacted = self.revision();
-                Step::Compact(CompactionRequest {
+                self.compacted = self.random_revision();
+                HistoryRequest::Compact(CompactionRequest {
                     revision: self.compacted,
-                    physical: self.dice.once_in(2),
+                    physical: self.rng.once_in(2),
                 })
             }
-            84..88 => Step::Grant(self.grant()),
+            84..88 => HistoryRequest::Grant(self.random_lease_grant()),
             88..90 => {
-                self.changes += 1;
-                Step::Revoke(LeaseRevokeRequest { id: self.lease() })
+                self.estimated_revision += 1;
+                HistoryRequest::Revoke(LeaseRevokeRequest {
+                    id: self.random_lease_id(),
+                })
             }
-            90..94 => Step::TimeToLive(LeaseTimeToLiveRequest {
-                id: self.lease(),
-                keys: self.dice.once_in(2),
+            90..94 => HistoryRequest::TimeToLive(LeaseTimeToLiveRequest {
+                id: self.random_lease_id(),
+                keys: self.rng.once_in(2),
             }),
-            94..95 => Step::Leases(LeaseLeasesRequest::default()),
-            _ => Step::HashKv(HashKvRequest {
-                revision: self.revision(),
+            94..95 => HistoryRequest::Leases(LeaseLeasesRequest::default()),
+            _ => HistoryRequest::HashKv(HashKvRequest {
+                revision: self.random_revision(),
             }),
         }
     }
 
-    fn key(&mut self) -> Bytes {
-        if self.dice.once_in(60) {
+    fn random_key(&mut self) -> Bytes {
+        if self.rng.once_in(60) {
             return Bytes::new();
         }
-        Bytes::from_static(self.dice.pick(&KEYS))
+        Bytes::from_static(self.rng.pick(&KEYS))
     }
 
     /// A single key, unbounded, a prefix, or any other key, even a smaller one.
-    fn range_end(&mut self, key: &Bytes) -> Bytes {
-        match self.dice.below(8) {
+    fn random_range_end(&mut self, key: &Bytes) -> Bytes {
+        match self.rng.random_below(8) {
             0..4 => Bytes::new(),
             4 => Bytes::from_static(b"\0"),
             5 => {
@@ -111,108 +113,111 @@ impl Generator {
                 }
                 end.into()
             }
-            _ => Bytes::from_static(self.dice.pick(&KEYS)),
+            _ => Bytes::from_static(self.rng.pick(&KEYS)),
         }
     }
 
     /// The current, a past, a future or the compacted revision, or a negative number.
-    fn revision(&mut self) -> i64 {
-        match self.dice.below(20) {
+    fn random_revision(&mut self) -> i64 {
+        match self.rng.random_below(20) {
             0..8 => 0,
             8 => self.compacted,
             9 => -1,
             // Prefer recent revisions: compacted ones all give the same error.
-            10..18 => (self.changes - self.dice.below(self.changes.min(40))) as i64,
-            _ => self.dice.below(self.changes + 2) as i64,
+            10..18 => {
+                (self.estimated_revision - self.rng.random_below(self.estimated_revision.min(40)))
+                    as i64
+            }
+            _ => self.rng.random_below(self.estimated_revision + 2) as i64,
         }
     }
 
-    fn lease(&mut self) -> i64 {
-        if self.dice.once_in(12) {
+    fn random_lease_id(&mut self) -> i64 {
+        if self.rng.once_in(12) {
             404
         } else {
-            self.dice.pick(&LEASES)
+            self.rng.pick(&LEASES)
         }
     }
 
-    fn value(&mut self) -> Bytes {
-        let length = if self.dice.once_in(50) {
+    fn random_value(&mut self) -> Bytes {
+        let length = if self.rng.once_in(50) {
             3000
         } else {
-            self.dice.below(6)
+            self.rng.random_below(6)
         };
         (0..length)
-            .map(|_| b'a' + self.dice.below(3) as u8)
+            .map(|_| b'a' + self.rng.random_below(3) as u8)
             .collect()
     }
 
-    fn put(&mut self) -> PutRequest {
-        let ignore_value = self.dice.once_in(10);
-        let ignore_lease = self.dice.once_in(10);
-        let is_valid = !self.dice.once_in(4);
+    fn random_put(&mut self) -> PutRequest {
+        let ignore_value = self.rng.once_in(10);
+        let ignore_lease = self.rng.once_in(10);
+        let is_valid = !self.rng.once_in(4);
         PutRequest {
-            key: self.key(),
+            key: self.random_key(),
             value: if ignore_value && is_valid {
                 Bytes::new()
             } else {
-                self.value()
+                self.random_value()
             },
-            lease: if ignore_lease && is_valid || !self.dice.once_in(4) {
+            lease: if ignore_lease && is_valid || !self.rng.once_in(4) {
                 0
             } else {
-                self.lease()
+                self.random_lease_id()
             },
-            prev_kv: self.dice.once_in(3),
+            prev_kv: self.rng.once_in(3),
             ignore_value,
             ignore_lease,
         }
     }
 
-    fn delete(&mut self) -> DeleteRangeRequest {
-        let key = self.key();
-        let range_end = if self.dice.once_in(3) {
-            self.range_end(&key)
+    fn random_delete(&mut self) -> DeleteRangeRequest {
+        let key = self.random_key();
+        let range_end = if self.rng.once_in(3) {
+            self.random_range_end(&key)
         } else {
             Bytes::new()
         };
         DeleteRangeRequest {
             key,
             range_end,
-            prev_kv: self.dice.once_in(2),
+            prev_kv: self.rng.once_in(2),
         }
     }
 
-    fn bound(&mut self) -> i64 {
-        if self.dice.once_in(6) {
-            self.dice.below(self.changes + 2) as i64
+    fn random_revision_filter(&mut self) -> i64 {
+        if self.rng.once_in(6) {
+            self.rng.random_below(self.estimated_revision + 2) as i64
         } else {
             0
         }
     }
 
-    fn range(&mut self) -> RangeRequest {
-        let key = self.key();
+    fn random_range(&mut self) -> RangeRequest {
+        let key = self.random_key();
         RangeRequest {
-            range_end: self.range_end(&key),
+            range_end: self.random_range_end(&key),
             key,
-            limit: self.dice.pick(&[0, 0, 0, 1, 2, 5, -1]),
-            revision: self.revision(),
-            sort_order: self.number(3),
-            sort_target: self.number(5),
-            serializable: self.dice.once_in(2),
-            keys_only: self.dice.once_in(5),
-            count_only: self.dice.once_in(8),
-            min_mod_revision: self.bound(),
-            max_mod_revision: self.bound(),
-            min_create_revision: self.bound(),
-            max_create_revision: self.bound(),
+            limit: self.rng.pick(&[0, 0, 0, 1, 2, 5, -1]),
+            revision: self.random_revision(),
+            sort_order: self.random_enum_value(3),
+            sort_target: self.random_enum_value(5),
+            serializable: self.rng.once_in(2),
+            keys_only: self.rng.once_in(5),
+            count_only: self.rng.once_in(8),
+            min_mod_revision: self.random_revision_filter(),
+            max_mod_revision: self.random_revision_filter(),
+            min_create_revision: self.random_revision_filter(),
+            max_create_revision: self.random_revision_filter(),
         }
     }
 
     /// Usually valid for streaming: in key order and without revision filters.
-    fn streamed_range(&mut self) -> RangeRequest {
-        let range = self.range();
-        if self.dice.once_in(4) {
+    fn random_streamed_range(&mut self) -> RangeRequest {
+        let range = self.random_range();
+        if self.rng.once_in(4) {
             return range;
         }
         RangeRequest {
@@ -227,29 +232,29 @@ impl Generator {
     }
 
     /// Usually below `known`, occasionally out of range.
-    fn number(&mut self, known: u64) -> i32 {
-        if self.dice.once_in(60) {
+    fn random_enum_value(&mut self, known: u64) -> i32 {
+        if self.rng.once_in(60) {
             42
         } else {
-            self.dice.below(known) as i32
+            self.rng.random_below(known) as i32
         }
     }
 
-    fn grant(&mut self) -> LeaseGrantRequest {
+    fn random_lease_grant(&mut self) -> LeaseGrantRequest {
         let ttl = self
-            .dice
+            .rng
             .pick(&[TTL, TTL, TTL, TTL, 9_000_000_000, 9_000_000_001]);
         LeaseGrantRequest {
             ttl,
-            id: self.dice.pick(&LEASES),
+            id: self.rng.pick(&LEASES),
         }
     }
 
-    fn transaction(&mut self, depth: u32) -> TxnRequest {
-        let compares = self.dice.below(3);
-        let compare = (0..compares).map(|_| self.compare()).collect();
-        let success = self.operations(depth);
-        let failure = self.operations(depth);
+    fn random_txn(&mut self, depth: u32) -> TxnRequest {
+        let compares = self.rng.random_below(3);
+        let compare = (0..compares).map(|_| self.random_compare()).collect();
+        let success = self.random_operations(depth);
+        let failure = self.random_operations(depth);
         TxnRequest {
             compare,
             success,
@@ -257,57 +262,57 @@ impl Generator {
         }
     }
 
-    fn operations(&mut self, depth: u32) -> Vec<RequestOp> {
-        if self.dice.once_in(200) {
+    fn random_operations(&mut self, depth: u32) -> Vec<RequestOp> {
+        if self.rng.once_in(200) {
             return (0..TOO_MANY_OPERATIONS)
-                .map(|_| self.operation(0))
+                .map(|_| self.random_operation(0))
                 .collect();
         }
-        let count = self.dice.below(4);
-        (0..count).map(|_| self.operation(depth)).collect()
+        let count = self.rng.random_below(4);
+        (0..count).map(|_| self.random_operation(depth)).collect()
     }
 
-    fn operation(&mut self, depth: u32) -> RequestOp {
-        if self.dice.once_in(100) {
+    fn random_operation(&mut self, depth: u32) -> RequestOp {
+        if self.rng.once_in(100) {
             return RequestOp { request: None };
         }
-        let request = match self.dice.below(10) {
-            0..3 => Request::RequestRange(self.range()),
-            3..6 => Request::RequestPut(self.put()),
-            6..8 => Request::RequestDeleteRange(self.delete()),
-            _ if depth > 0 => Request::RequestTxn(self.transaction(depth - 1)),
-            _ => Request::RequestRange(self.range()),
+        let request = match self.rng.random_below(10) {
+            0..3 => Request::RequestRange(self.random_range()),
+            3..6 => Request::RequestPut(self.random_put()),
+            6..8 => Request::RequestDeleteRange(self.random_delete()),
+            _ if depth > 0 => Request::RequestTxn(self.random_txn(depth - 1)),
+            _ => Request::RequestRange(self.random_range()),
         };
         RequestOp {
             request: Some(request),
         }
     }
 
-    fn compare(&mut self) -> Compare {
-        let key = self.key();
-        let target = self.number(5);
-        let kind = if self.dice.once_in(20) {
-            self.dice.below(6) as i32
+    fn random_compare(&mut self) -> Compare {
+        let key = self.random_key();
+        let target = self.random_enum_value(5);
+        let kind = if self.rng.once_in(20) {
+            self.rng.random_below(6) as i32
         } else {
             target
         };
-        let small = self.dice.below(4) as i64;
-        let near = self.dice.below(self.changes + 2) as i64;
+        let small = self.rng.random_below(4) as i64;
+        let near = self.rng.random_below(self.estimated_revision + 2) as i64;
         let target_union = match kind {
             0 => Some(TargetUnion::Version(small)),
             1 => Some(TargetUnion::CreateRevision(near)),
             2 => Some(TargetUnion::ModRevision(near)),
-            3 => Some(TargetUnion::Value(self.value())),
-            4 => Some(TargetUnion::Lease(self.dice.pick(&[0, 1, 2]))),
+            3 => Some(TargetUnion::Value(self.random_value())),
+            4 => Some(TargetUnion::Lease(self.rng.pick(&[0, 1, 2]))),
             _ => None,
         };
-        let range_end = if self.dice.once_in(4) {
-            self.range_end(&key)
+        let range_end = if self.rng.once_in(4) {
+            self.random_range_end(&key)
         } else {
             Bytes::new()
         };
         Compare {
-            result: self.number(4),
+            result: self.random_enum_value(4),
             target,
             key,
             range_end,
@@ -318,11 +323,11 @@ impl Generator {
 
 #[cfg(test)]
 mod tests {
-    use super::history;
+    use super::generate_history;
 
     #[test]
     fn same_seed_gives_same_history() {
-        let text = |seed| format!("{:?}", history(seed, 300));
+        let text = |seed| format!("{:?}", generate_history(seed, 300));
         assert_eq!(text(1), text(1));
         assert_ne!(text(1), text(2));
     }

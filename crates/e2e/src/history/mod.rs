@@ -1,11 +1,11 @@
 //! Differential testing: runs random request histories on two servers and compares the results.
 //!
-//! A history is a list of [`Step`]s generated from a seed. Responses must match byte for byte, except for the
+//! A history is a list of [`HistoryRequest`]s generated from a seed. Responses must match byte for byte, except for the
 //! cluster ID, member ID and Raft term in the header. So must errors, the store's hash and all events since
 //! the compacted revision. A failing history is shrunk before it is reported.
 
 mod generate;
-mod seen;
+mod responses;
 
 use std::fmt;
 
@@ -16,19 +16,19 @@ use kvorum_proto::etcdserverpb::{
 };
 use prost::Message as _;
 
-use crate::grpc::{Connection, block_on};
-use crate::peers::Subject;
-use crate::server::Server;
+use crate::grpc::{RawGrpcConnection, block_on};
+use crate::peers::ServerUnderTest;
+use crate::server::SingleMemberServer;
 
-pub use generate::history;
-use seen::events;
+pub use generate::generate_history;
+use responses::read_all_events;
 
 const SHRINK_RUNS_MAX: usize = 60;
 
 /// One request.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "variants are named after their requests")]
-pub enum Step {
+pub enum HistoryRequest {
     Range(RangeRequest),
     RangeStream(RangeRequest),
     Put(PutRequest),
@@ -42,50 +42,52 @@ pub enum Step {
     HashKv(HashKvRequest),
 }
 
-impl Step {
-    fn method(&self) -> &'static str {
+impl HistoryRequest {
+    fn grpc_method(&self) -> &'static str {
         match self {
-            Step::Range(_) => "etcdserverpb.KV/Range",
-            Step::RangeStream(_) => "etcdserverpb.KV/RangeStream",
-            Step::Put(_) => "etcdserverpb.KV/Put",
-            Step::Delete(_) => "etcdserverpb.KV/DeleteRange",
-            Step::Txn(_) => "etcdserverpb.KV/Txn",
-            Step::Compact(_) => "etcdserverpb.KV/Compact",
-            Step::Grant(_) => "etcdserverpb.Lease/LeaseGrant",
-            Step::Revoke(_) => "etcdserverpb.Lease/LeaseRevoke",
-            Step::TimeToLive(_) => "etcdserverpb.Lease/LeaseTimeToLive",
-            Step::Leases(_) => "etcdserverpb.Lease/LeaseLeases",
-            Step::HashKv(_) => "etcdserverpb.Maintenance/HashKV",
+            HistoryRequest::Range(_) => "etcdserverpb.KV/Range",
+            HistoryRequest::RangeStream(_) => "etcdserverpb.KV/RangeStream",
+            HistoryRequest::Put(_) => "etcdserverpb.KV/Put",
+            HistoryRequest::Delete(_) => "etcdserverpb.KV/DeleteRange",
+            HistoryRequest::Txn(_) => "etcdserverpb.KV/Txn",
+            HistoryRequest::Compact(_) => "etcdserverpb.KV/Compact",
+            HistoryRequest::Grant(_) => "etcdserverpb.Lease/LeaseGrant",
+            HistoryRequest::Revoke(_) => "etcdserverpb.Lease/LeaseRevoke",
+            HistoryRequest::TimeToLive(_) => "etcdserverpb.Lease/LeaseTimeToLive",
+            HistoryRequest::Leases(_) => "etcdserverpb.Lease/LeaseLeases",
+            HistoryRequest::HashKv(_) => "etcdserverpb.Maintenance/HashKV",
         }
     }
 
-    fn request(&self) -> Vec<u8> {
+    fn encode_request(&self) -> Vec<u8> {
         match self {
-            Step::Range(request) | Step::RangeStream(request) => request.encode_to_vec(),
-            Step::Put(request) => request.encode_to_vec(),
-            Step::Delete(request) => request.encode_to_vec(),
-            Step::Txn(request) => request.encode_to_vec(),
-            Step::Compact(request) => request.encode_to_vec(),
-            Step::Grant(request) => request.encode_to_vec(),
-            Step::Revoke(request) => request.encode_to_vec(),
-            Step::TimeToLive(request) => request.encode_to_vec(),
-            Step::Leases(request) => request.encode_to_vec(),
-            Step::HashKv(request) => request.encode_to_vec(),
+            HistoryRequest::Range(request) | HistoryRequest::RangeStream(request) => {
+                request.encode_to_vec()
+            }
+            HistoryRequest::Put(request) => request.encode_to_vec(),
+            HistoryRequest::Delete(request) => request.encode_to_vec(),
+            HistoryRequest::Txn(request) => request.encode_to_vec(),
+            HistoryRequest::Compact(request) => request.encode_to_vec(),
+            HistoryRequest::Grant(request) => request.encode_to_vec(),
+            HistoryRequest::Revoke(request) => request.encode_to_vec(),
+            HistoryRequest::TimeToLive(request) => request.encode_to_vec(),
+            HistoryRequest::Leases(request) => request.encode_to_vec(),
+            HistoryRequest::HashKv(request) => request.encode_to_vec(),
         }
     }
 }
 
 /// A case in which the two servers responded differently.
-pub struct Difference {
+pub struct ResponseMismatch {
     /// The history up to and including the differing step.
-    pub steps: Vec<Step>,
+    pub steps: Vec<HistoryRequest>,
     /// The first server's response.
     pub first: String,
     /// The second server's response.
     pub second: String,
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for ResponseMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for step in &self.steps {
             writeln!(f, "  {step:?}")?;
@@ -96,16 +98,16 @@ impl fmt::Display for Difference {
 
 /// One of the two servers to compare. It always starts with an empty data directory.
 #[derive(Clone, Copy)]
-pub struct Side<'a> {
+pub struct ServerToCompare<'a> {
     /// Which server.
-    pub subject: Subject,
+    pub subject: ServerUnderTest,
     /// Additional flags.
     pub flags: &'a [&'a str],
 }
 
-impl Side<'_> {
-    fn start(&self) -> Option<Server> {
-        Server::start(self.subject, &[&["--unsafe-no-fsync"], self.flags].concat())
+impl ServerToCompare<'_> {
+    fn start(&self) -> Option<SingleMemberServer> {
+        SingleMemberServer::start(self.subject, &[&["--unsafe-no-fsync"], self.flags].concat())
     }
 }
 
@@ -114,18 +116,24 @@ impl Side<'_> {
 ///
 /// # Errors
 /// A server is unreachable.
-pub fn compare(sides: [Side<'_>; 2], steps: &[Step]) -> Result<Option<Option<Difference>>> {
-    let Some(first) = run(sides, steps)? else {
+pub fn find_minimal_mismatch(
+    sides: [ServerToCompare<'_>; 2],
+    steps: &[HistoryRequest],
+) -> Result<Option<Option<ResponseMismatch>>> {
+    let Some(first) = compare_on_fresh_servers(sides, steps)? else {
         return Ok(None);
     };
     let Some(difference) = first else {
         return Ok(Some(None));
     };
-    shrink(sides, difference).map(|shortest| Some(Some(shortest)))
+    shrink_history(sides, difference).map(|shortest| Some(Some(shortest)))
 }
 
 /// Removes ever smaller runs of steps while the servers still differ.
-fn shrink(sides: [Side<'_>; 2], mut found: Difference) -> Result<Difference> {
+fn shrink_history(
+    sides: [ServerToCompare<'_>; 2],
+    mut found: ResponseMismatch,
+) -> Result<ResponseMismatch> {
     let mut runs = 0;
     let mut part = found.steps.len() / 2;
     while part > 0 {
@@ -134,7 +142,7 @@ fn shrink(sides: [Side<'_>; 2], mut found: Difference) -> Result<Difference> {
             let mut fewer = found.steps.clone();
             fewer.drain(start..start + part);
             runs += 1;
-            match run(sides, &fewer)? {
+            match compare_on_fresh_servers(sides, &fewer)? {
                 Some(Some(shorter)) => found = shorter,
                 _ => start += part,
             }
@@ -144,31 +152,40 @@ fn shrink(sides: [Side<'_>; 2], mut found: Difference) -> Result<Difference> {
     Ok(found)
 }
 
-fn run(sides: [Side<'_>; 2], steps: &[Step]) -> Result<Option<Option<Difference>>> {
+fn compare_on_fresh_servers(
+    sides: [ServerToCompare<'_>; 2],
+    steps: &[HistoryRequest],
+) -> Result<Option<Option<ResponseMismatch>>> {
     let [Some(first), Some(second)] = sides.map(|side| side.start()) else {
         return Ok(None);
     };
-    block_on(run_on(first.port(), second.port(), steps)).map(Some)
+    block_on(compare_on_ports(first.port(), second.port(), steps)).map(Some)
 }
 
-async fn run_on(first: u16, second: u16, steps: &[Step]) -> Result<Option<Difference>> {
-    let first = Connection::open(first).await?;
-    let second = Connection::open(second).await?;
+async fn compare_on_ports(
+    first: u16,
+    second: u16,
+    steps: &[HistoryRequest],
+) -> Result<Option<ResponseMismatch>> {
+    let first = RawGrpcConnection::open(first).await?;
+    let second = RawGrpcConnection::open(second).await?;
     for (number, step) in steps.iter().enumerate() {
-        let left = seen::answer(&first, step).await;
-        let right = seen::answer(&second, step).await;
+        let left = responses::execute_step(&first, step).await;
+        let right = responses::execute_step(&second, step).await;
         if left != right {
             let [left, right] = [left, right].map(|seen| seen.to_string());
             let steps = steps[..=number].to_vec();
-            return Ok(Some(Difference {
+            return Ok(Some(ResponseMismatch {
                 steps,
                 first: left,
                 second: right,
             }));
         }
     }
-    let left = events(&first).await.context("events of the first server")?;
-    let right = events(&second)
+    let left = read_all_events(&first)
+        .await
+        .context("events of the first server")?;
+    let right = read_all_events(&second)
         .await
         .context("events of the second server")?;
     let differs = left
@@ -176,7 +193,7 @@ async fn run_on(first: u16, second: u16, steps: &[Step]) -> Result<Option<Differ
         .zip(&right)
         .position(|(left, right)| left != right);
     let at = differs.or_else(|| (left.len() != right.len()).then(|| left.len().min(right.len())));
-    Ok(at.map(|at| Difference {
+    Ok(at.map(|at| ResponseMismatch {
         steps: steps.to_vec(),
         first: format!("event {at} of {}: {:?}", left.len(), left.get(at)),
         second: format!("event {at} of {}: {:?}", right.len(), right.get(at)),

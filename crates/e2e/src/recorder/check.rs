@@ -3,37 +3,44 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lease_check;
-use super::{Change, Condition, Event, Evidence, Held, Note};
+use super::{
+    CasCondition, PutOrDelete, RecordedEvent, RecordedHistory, RecordedOperation, ValueAndLease,
+};
 
 /// Revision of the empty store.
 const FIRST_REVISION: i64 = 1;
 
 /// Returns one line per violation, prefixed with the name of the violated property.
-pub fn violations(evidence: &Evidence) -> Vec<String> {
+pub fn find_violations(evidence: &RecordedHistory) -> Vec<String> {
     let mut found: Vec<String> = evidence
-        .troubles
+        .errors
         .iter()
         .map(|text| format!("trouble: {text}"))
         .collect();
-    let history = by_revision(&evidence.events);
-    found.extend(not_once(&evidence.events));
-    found.extend(not_alike(evidence));
-    found.extend(not_kept(evidence, &history));
-    let unsent = unsent(evidence, &history);
-    found.extend(lease_check::violations(evidence, &history, &unsent));
+    let history = group_by_revision(&evidence.events);
+    found.extend(find_event_gaps_and_duplicates(&evidence.events));
+    found.extend(find_watcher_disagreements(evidence));
+    found.extend(find_lost_writes(evidence, &history));
+    let unsent = find_unexplained_revisions(evidence, &history);
+    found.extend(lease_check::find_lease_violations(
+        evidence, &history, &unsent,
+    ));
     for (worker, operations) in evidence.workers.iter().enumerate() {
-        found.extend(not_forward(operations).map(|text| format!("forward: worker {worker}: {text}")));
+        found.extend(
+            find_revision_regressions(operations)
+                .map(|text| format!("forward: worker {worker}: {text}")),
+        );
     }
-    found.extend(evidence.notes().filter_map(not_fresh));
-    found.extend(not_state(evidence));
-    found.extend(wrong_conditions(evidence));
+    found.extend(evidence.all_operations().filter_map(find_stale_response));
+    found.extend(find_reads_contradicting_history(evidence));
+    found.extend(find_wrong_cas_outcomes(evidence));
     found
 }
 
-pub(super) type History<'a> = BTreeMap<i64, BTreeSet<&'a Change>>;
+pub(super) type ChangesByRevision<'a> = BTreeMap<i64, BTreeSet<&'a PutOrDelete>>;
 
-fn by_revision(events: &[Event]) -> History<'_> {
-    let mut revisions = History::new();
+fn group_by_revision(events: &[RecordedEvent]) -> ChangesByRevision<'_> {
+    let mut revisions = ChangesByRevision::new();
     for event in events {
         let changes = revisions.entry(event.revision).or_default();
         changes.insert(&event.change);
@@ -41,11 +48,11 @@ fn by_revision(events: &[Event]) -> History<'_> {
     revisions
 }
 
-fn not_once(events: &[Event]) -> Vec<String> {
+fn find_event_gaps_and_duplicates(events: &[RecordedEvent]) -> Vec<String> {
     let mut found = Vec::new();
     let mut last = FIRST_REVISION;
     let mut keys = BTreeSet::new();
-    for Event {
+    for RecordedEvent {
         revision, change, ..
     } in events
     {
@@ -62,12 +69,12 @@ fn not_once(events: &[Event]) -> Vec<String> {
     found
 }
 
-fn not_alike(evidence: &Evidence) -> Vec<String> {
-    let bare = |event: &Event| (event.revision, event.change.clone());
+fn find_watcher_disagreements(evidence: &RecordedHistory) -> Vec<String> {
+    let bare = |event: &RecordedEvent| (event.revision, event.change.clone());
     let mut found = Vec::new();
-    for (number, other) in evidence.others.iter().enumerate() {
+    for (number, other) in evidence.other_watchers.iter().enumerate() {
         let pairs = evidence.events.iter().zip(other);
-        let differ = |(one, two): &(&Event, &Event)| bare(one) != bare(two);
+        let differ = |(one, two): &(&RecordedEvent, &RecordedEvent)| bare(one) != bare(two);
         if let Some((one, two)) = pairs.clone().find(differ) {
             found.push(format!(
                 "alike: another watcher ({number}) saw {two:?}, the first {one:?}"
@@ -83,18 +90,18 @@ fn not_alike(evidence: &Evidence) -> Vec<String> {
 }
 
 /// Reports a response older than a revision that was observed before the request was sent.
-fn not_fresh(operation: &Note) -> Option<String> {
+fn find_stale_response(operation: &RecordedOperation) -> Option<String> {
     let (what, revision, least) = match operation {
         // A write creates a new revision.
-        Note::Write {
+        RecordedOperation::Write {
             revision: Some(revision),
             floor,
             ..
         } => ("write", *revision, *floor + 1),
-        Note::Refused {
+        RecordedOperation::FailedCas {
             revision, floor, ..
         } => ("failed compare-and-swap", *revision, *floor),
-        Note::Read {
+        RecordedOperation::Read {
             revision,
             floor: Some(floor),
             ..
@@ -105,30 +112,30 @@ fn not_fresh(operation: &Note) -> Option<String> {
         .then(|| format!("fresh: {what} returned revision {revision}, expected at least {least}"))
 }
 
-fn wrong_conditions(evidence: &Evidence) -> Vec<String> {
+fn find_wrong_cas_outcomes(evidence: &RecordedHistory) -> Vec<String> {
     let mut changed: BTreeMap<&str, BTreeMap<i64, bool>> = BTreeMap::new();
-    for Event {
+    for RecordedEvent {
         revision, change, ..
     } in &evidence.events
     {
         let times = changed.entry(&change.key).or_default();
         times.insert(*revision, change.value.is_some());
     }
-    let holds = |condition: &Condition, up_to: i64| {
+    let holds = |condition: &CasCondition, up_to: i64| {
         let times = changed.get(condition.key.as_str());
         let last = times.and_then(|times| times.range(..=up_to).next_back());
         let found = last.map_or(0, |(revision, is_there)| revision * i64::from(*is_there));
         found == condition.changed_at
     };
-    let wrong = |operation: &Note| match operation {
-        Note::Write {
+    let wrong = |operation: &RecordedOperation| match operation {
+        RecordedOperation::Write {
             condition: Some(condition),
             revision: Some(revision),
             ..
         } if !holds(condition, revision - 1) => Some(format!(
             "condition: compare-and-swap wrongly succeeded at revision {revision}: {condition:?}"
         )),
-        Note::Refused {
+        RecordedOperation::FailedCas {
             condition,
             revision,
             ..
@@ -137,13 +144,13 @@ fn wrong_conditions(evidence: &Evidence) -> Vec<String> {
         )),
         _ => None,
     };
-    evidence.notes().filter_map(wrong).collect()
+    evidence.all_operations().filter_map(wrong).collect()
 }
 
-fn not_kept(evidence: &Evidence, history: &History<'_>) -> Vec<String> {
+fn find_lost_writes(evidence: &RecordedHistory, history: &ChangesByRevision<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for operation in evidence.notes() {
-        let Note::Write {
+    for operation in evidence.all_operations() {
+        let RecordedOperation::Write {
             changes,
             revision: Some(revision),
             ..
@@ -163,10 +170,13 @@ fn not_kept(evidence: &Evidence, history: &History<'_>) -> Vec<String> {
 
 /// Returns the revisions that match no worker's write. An unacknowledged write may have been applied, but
 /// only atomically.
-fn unsent(evidence: &Evidence, history: &History<'_>) -> BTreeSet<i64> {
-    let mut sent: BTreeMap<BTreeSet<&Change>, u32> = BTreeMap::new();
-    for operation in evidence.notes() {
-        if let Note::Write { changes, .. } = operation {
+fn find_unexplained_revisions(
+    evidence: &RecordedHistory,
+    history: &ChangesByRevision<'_>,
+) -> BTreeSet<i64> {
+    let mut sent: BTreeMap<BTreeSet<&PutOrDelete>, u32> = BTreeMap::new();
+    for operation in evidence.all_operations() {
+        if let RecordedOperation::Write { changes, .. } = operation {
             *sent.entry(changes.iter().collect()).or_default() += 1;
         }
     }
@@ -182,23 +192,23 @@ fn unsent(evidence: &Evidence, history: &History<'_>) -> BTreeSet<i64> {
     unsent
 }
 
-fn not_forward(operations: &[Note]) -> impl Iterator<Item = String> {
+fn find_revision_regressions(operations: &[RecordedOperation]) -> impl Iterator<Item = String> {
     let mut last = FIRST_REVISION;
     operations.iter().filter_map(move |operation| {
         let (revision, least) = match operation {
             // A write creates a new revision.
-            Note::Write {
+            RecordedOperation::Write {
                 revision: Some(revision),
                 ..
             } => (*revision, last + 1),
             // Revoking a lease without keys creates no revision.
-            Note::Read {
+            RecordedOperation::Read {
                 revision,
                 floor: Some(_),
                 ..
             }
-            | Note::Refused { revision, .. }
-            | Note::Revoke {
+            | RecordedOperation::FailedCas { revision, .. }
+            | RecordedOperation::Revoke {
                 revision: Some(revision),
                 ..
             } => (*revision, last),
@@ -211,10 +221,10 @@ fn not_forward(operations: &[Note]) -> impl Iterator<Item = String> {
     })
 }
 
-fn not_state(evidence: &Evidence) -> Vec<String> {
-    let mut reads: BTreeMap<i64, Vec<&BTreeMap<String, Held>>> = BTreeMap::new();
-    for operation in evidence.notes() {
-        if let Note::Read {
+fn find_reads_contradicting_history(evidence: &RecordedHistory) -> Vec<String> {
+    let mut reads: BTreeMap<i64, Vec<&BTreeMap<String, ValueAndLease>>> = BTreeMap::new();
+    for operation in evidence.all_operations() {
+        if let RecordedOperation::Read {
             revision, state, ..
         } = operation
         {
@@ -233,7 +243,7 @@ fn not_state(evidence: &Evidence) -> Vec<String> {
             ));
         }
         while let Some(event) = events.next_if(|event| event.revision <= revision) {
-            let Change { key, value, lease } = event.change.clone();
+            let PutOrDelete { key, value, lease } = event.change.clone();
             match value {
                 Some(value) => state.insert(key, (value, lease)),
                 None => state.remove(&key),

@@ -3,55 +3,57 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::check::History;
-use super::{Change, Evidence, LATE, Note, Renewal};
+use super::check::ChangesByRevision;
+use super::{
+    KeepAliveOutcome, LEASE_EXPIRY_GRACE, PutOrDelete, RecordedHistory, RecordedOperation,
+};
 
 /// The workers' combined observations of one lease.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct ObservedLease {
     granted: bool,
     ttl: Duration,
     /// The lease must not expire before this time.
     lives_until: Duration,
     /// The latest time at which it may have been renewed.
-    last_begun: Duration,
+    last_possible_renewal: Duration,
     revoke_sent: bool,
     revoked_at: Option<i64>,
     /// A keep-alive succeeded after the revoke was acknowledged.
     alive_after_revoke: bool,
     /// When the server first reported the lease missing, if no revoke had been sent.
-    gone: Option<Duration>,
+    first_missing_at: Option<Duration>,
 }
 
 /// Also reports revisions in `unsent` that no lease expiry or revoke explains.
-pub(super) fn violations(
-    evidence: &Evidence,
-    history: &History<'_>,
+pub(super) fn find_lease_violations(
+    evidence: &RecordedHistory,
+    history: &ChangesByRevision<'_>,
     unsent: &BTreeSet<i64>,
 ) -> Vec<String> {
-    let known = known(evidence);
+    let known = summarize_leases(evidence);
     let mut found = Vec::new();
     for (lease, known) in &known {
         if known.alive_after_revoke {
             found.push(format!("revoked: {lease} was kept alive after its revoke"));
         }
-        if let Some(at) = known.gone.filter(|at| *at < known.lives_until) {
+        if let Some(at) = known.first_missing_at.filter(|at| *at < known.lives_until) {
             let until = known.lives_until;
             found.push(format!(
                 "early: {lease} was gone at {at:?} and should live until {until:?}"
             ));
         }
     }
-    let attached = replay(evidence, history, unsent, &known, &mut found);
-    found.extend(wrong_at_the_end(evidence, &known, &attached));
+    let attached = check_lease_events(evidence, history, unsent, &known, &mut found);
+    found.extend(check_final_leases(evidence, &known, &attached));
     found
 }
 
-fn known(evidence: &Evidence) -> BTreeMap<i64, Known> {
-    let mut leases: BTreeMap<i64, Known> = BTreeMap::new();
-    for operation in evidence.notes() {
+fn summarize_leases(evidence: &RecordedHistory) -> BTreeMap<i64, ObservedLease> {
+    let mut leases: BTreeMap<i64, ObservedLease> = BTreeMap::new();
+    for operation in evidence.all_operations() {
         match operation {
-            Note::Grant { lease, sent, ttl } => {
+            RecordedOperation::Grant { lease, sent, ttl } => {
                 let known = leases.entry(*lease).or_default();
                 if let Some(ttl) = ttl {
                     known.granted = true;
@@ -59,49 +61,53 @@ fn known(evidence: &Evidence) -> BTreeMap<i64, Known> {
                     known.lives_until = *sent + *ttl;
                 }
             }
-            Note::Renew {
+            RecordedOperation::Renew {
                 lease,
                 sent,
-                got,
-                answer,
+                completed: got,
+                outcome: answer,
             } => {
                 let known = leases.entry(*lease).or_default();
-                known.last_begun = known.last_begun.max(*got);
+                known.last_possible_renewal = known.last_possible_renewal.max(*got);
                 match answer {
-                    Renewal::Alive(_) if known.revoked_at.is_some() => {
+                    KeepAliveOutcome::Alive(_) if known.revoked_at.is_some() => {
                         known.alive_after_revoke = true;
                     }
-                    Renewal::Alive(ttl) => known.lives_until = known.lives_until.max(*sent + *ttl),
-                    Renewal::Gone if !known.revoke_sent => {
-                        known.gone.get_or_insert(*got);
+                    KeepAliveOutcome::Alive(ttl) => {
+                        known.lives_until = known.lives_until.max(*sent + *ttl)
                     }
-                    Renewal::Gone | Renewal::Unknown => {}
+                    KeepAliveOutcome::Gone if !known.revoke_sent => {
+                        known.first_missing_at.get_or_insert(*got);
+                    }
+                    KeepAliveOutcome::Gone | KeepAliveOutcome::Unknown => {}
                 }
             }
-            Note::Revoke { lease, revision } => {
+            RecordedOperation::Revoke { lease, revision } => {
                 let known = leases.entry(*lease).or_default();
                 known.revoke_sent = true;
                 known.revoked_at = known.revoked_at.or(*revision);
             }
-            Note::Write { .. } | Note::Refused { .. } | Note::Read { .. } => {}
+            RecordedOperation::Write { .. }
+            | RecordedOperation::FailedCas { .. }
+            | RecordedOperation::Read { .. } => {}
         }
     }
     leases
 }
 
 /// Returns the keys attached to each lease at the end of the history.
-fn replay(
-    evidence: &Evidence,
-    history: &History<'_>,
+fn check_lease_events(
+    evidence: &RecordedHistory,
+    history: &ChangesByRevision<'_>,
     unsent: &BTreeSet<i64>,
-    known: &BTreeMap<i64, Known>,
+    known: &BTreeMap<i64, ObservedLease>,
     found: &mut Vec<String>,
 ) -> BTreeMap<i64, BTreeSet<String>> {
     let mut arrived = BTreeMap::new();
     for event in evidence
         .events
         .iter()
-        .chain(evidence.others.iter().flatten())
+        .chain(evidence.other_watchers.iter().flatten())
     {
         let at = arrived.entry(event.revision).or_insert(event.at);
         // The earliest arrival is the tightest upper bound on when it happened.
@@ -111,12 +117,12 @@ fn replay(
     for (lease, known) in known {
         revokes.extend(known.revoked_at.map(|at| (at, *lease)));
     }
-    let mut attachments = Tied::default();
+    let mut attachments = AttachedKeyIndex::default();
     let mut ended = BTreeSet::new();
     for (revision, changes) in history {
-        attachments.expect_revoked(&mut revokes, *revision, found);
+        attachments.check_revoked_keys_deleted(&mut revokes, *revision, found);
         if unsent.contains(revision) {
-            let Some(lease) = attachments.lease_with_exactly(changes) else {
+            let Some(lease) = attachments.lease_ended_by(changes) else {
                 found.push(format!(
                     "sent: no worker sent {changes:?} at revision {revision}"
                 ));
@@ -133,7 +139,7 @@ fn replay(
             }
         }
         for change in changes {
-            attachments.apply(change);
+            attachments.apply_change(change);
             let revoked = known.get(&change.lease).and_then(|known| known.revoked_at);
             if ended.contains(&change.lease) || revoked.is_some_and(|at| at < *revision) {
                 found.push(format!(
@@ -142,35 +148,35 @@ fn replay(
             }
         }
     }
-    attachments.expect_revoked(&mut revokes, i64::MAX, found);
-    attachments.keys_of
+    attachments.check_revoked_keys_deleted(&mut revokes, i64::MAX, found);
+    attachments.keys_by_lease
 }
 
 #[derive(Default)]
-struct Tied {
-    lease_of: BTreeMap<String, i64>,
-    keys_of: BTreeMap<i64, BTreeSet<String>>,
+struct AttachedKeyIndex {
+    lease_by_key: BTreeMap<String, i64>,
+    keys_by_lease: BTreeMap<i64, BTreeSet<String>>,
 }
 
-impl Tied {
-    fn apply(&mut self, change: &Change) {
-        if let Some(before) = self.lease_of.remove(&change.key) {
-            let keys = self.keys_of.entry(before).or_default();
+impl AttachedKeyIndex {
+    fn apply_change(&mut self, change: &PutOrDelete) {
+        if let Some(before) = self.lease_by_key.remove(&change.key) {
+            let keys = self.keys_by_lease.entry(before).or_default();
             keys.remove(&change.key);
             if keys.is_empty() {
-                self.keys_of.remove(&before);
+                self.keys_by_lease.remove(&before);
             }
         }
         if change.value.is_some() && change.lease != 0 {
-            self.lease_of.insert(change.key.clone(), change.lease);
-            let keys = self.keys_of.entry(change.lease).or_default();
+            self.lease_by_key.insert(change.key.clone(), change.lease);
+            let keys = self.keys_by_lease.entry(change.lease).or_default();
             keys.insert(change.key.clone());
         }
     }
 
     /// An acknowledged revoke must have deleted all keys by its revision. Checks and removes the `(revision,
     /// lease)` entries that precede `revision`.
-    fn expect_revoked(
+    fn check_revoked_keys_deleted(
         &self,
         revokes: &mut BTreeSet<(i64, i64)>,
         revision: i64,
@@ -178,7 +184,7 @@ impl Tied {
     ) {
         while let Some((at, lease)) = revokes.first().copied().filter(|(at, _)| *at < revision) {
             revokes.pop_first();
-            if let Some(keys) = self.keys_of.get(&lease) {
+            if let Some(keys) = self.keys_by_lease.get(&lease) {
                 found.push(format!(
                     "revoked: {keys:?} outlive the revoke of {lease} at revision {at}"
                 ));
@@ -187,20 +193,20 @@ impl Tied {
     }
 
     /// Returns the lease if `changes` delete exactly its keys.
-    fn lease_with_exactly(&self, changes: &BTreeSet<&Change>) -> Option<i64> {
-        let lease = *self.lease_of.get(&changes.first()?.key)?;
+    fn lease_ended_by(&self, changes: &BTreeSet<&PutOrDelete>) -> Option<i64> {
+        let lease = *self.lease_by_key.get(&changes.first()?.key)?;
         let all_deleted = changes.iter().all(|change| change.value.is_none());
         let keys: BTreeSet<String> = changes.iter().map(|change| change.key.clone()).collect();
-        (all_deleted && self.keys_of.get(&lease) == Some(&keys)).then_some(lease)
+        (all_deleted && self.keys_by_lease.get(&lease) == Some(&keys)).then_some(lease)
     }
 }
 
-fn wrong_at_the_end(
-    evidence: &Evidence,
-    known: &BTreeMap<i64, Known>,
+fn check_final_leases(
+    evidence: &RecordedHistory,
+    known: &BTreeMap<i64, ObservedLease>,
     attached: &BTreeMap<i64, BTreeSet<String>>,
 ) -> Vec<String> {
-    let ending = &evidence.ending;
+    let ending = &evidence.final_state;
     let mut found = Vec::new();
     for (lease, known) in known {
         let exists = ending.leases.contains_key(lease);
@@ -213,8 +219,8 @@ fn wrong_at_the_end(
         if known.revoked_at.is_some() && exists {
             found.push(format!("revoked: lease {lease} still exists at the end"));
         }
-        let renewed = known.last_begun.max(ending.last_start);
-        let limit = known.lives_until.max(renewed + known.ttl) + LATE;
+        let renewed = known.last_possible_renewal.max(ending.last_start);
+        let limit = known.lives_until.max(renewed + known.ttl) + LEASE_EXPIRY_GRACE;
         if known.granted && exists && limit < ending.at {
             found.push(format!(
                 "late: lease {lease} still exists at {:?} but should have expired by {limit:?}",

@@ -15,31 +15,34 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::mvccpb::event::EventType;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
-use super::worker::{self, SHORT_TTL, Worker};
-use super::{Change, Ending, Event, Evidence, LATE, Note};
-use crate::grpc::{self, Connection, Failure, block_on};
+use super::worker::{self, RecordingWorker, SHORT_TTL};
+use super::{
+    FinalLeaseState, LEASE_EXPIRY_GRACE, PutOrDelete, RecordedEvent, RecordedHistory,
+    RecordedOperation,
+};
+use crate::grpc::{self, RawGrpcConnection, RawGrpcError, block_on};
 
 /// Workers that write small values to a single-member cluster.
 const WORKERS: u64 = 4;
 /// Workers that write small values to a multi-member cluster.
 const CLUSTER_WORKERS: u64 = 8;
 /// Minimum interval between a worker's requests, so that the workload does not saturate the machine.
-const CLUSTER_BEAT: Duration = Duration::from_millis(12);
+const CLUSTER_REQUEST_INTERVAL: Duration = Duration::from_millis(12);
 /// After this timeout a worker switches to another member.
-const CLUSTER_PATIENCE: Duration = Duration::from_secs(1);
+const CLUSTER_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// gRPC status code.
 const UNAVAILABLE: u32 = 14;
 /// Timeout for the final read and for each watcher to catch up.
 const END_LIMIT: Duration = Duration::from_secs(120);
 /// Additional workers for medium or large values.
 const LARGE_WORKERS: u64 = 3;
-const RETRY: Duration = Duration::from_millis(5);
+const RECONNECT_DELAY: Duration = Duration::from_millis(5);
 /// For lease expiry and watcher completion.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The size of the values written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Size {
+pub enum WorkloadValueSize {
     /// A few bytes each.
     Small,
     /// Additional workers write 32 KiB values, so that segment files are created.
@@ -49,15 +52,15 @@ pub enum Size {
 }
 
 /// State shared by workers, watchers and the test.
-pub(super) struct Shared {
+pub(super) struct SharedWorkloadState {
     started: Instant,
     /// Client addresses of the members to use.
     members: Mutex<Vec<SocketAddr>>,
     /// How many workers write small values.
     pub(super) workers: u64,
-    pub(super) patience: Duration,
+    pub(super) request_timeout: Duration,
     /// Minimum interval between a worker's requests.
-    beat: Duration,
+    request_interval: Duration,
     /// Workers ignore `request_interval` while the average rate is below this. 0 disables that.
     writes_per_second: u64,
     pub(super) stop: AtomicBool,
@@ -70,24 +73,24 @@ pub(super) struct Shared {
     acknowledged_at: AtomicU64,
     longest_gap: AtomicU64,
     /// The highest revision in any response or event.
-    known: AtomicI64,
+    highest_revision: AtomicI64,
     /// The last revision received by each watcher.
     watched: Vec<AtomicI64>,
     /// Keys deleted by lease expiry.
     expired: AtomicU64,
     /// Revision at which the watchers stop; 0 until it is known.
-    last: AtomicI64,
+    final_revision: AtomicI64,
 }
 
-impl Shared {
+impl SharedWorkloadState {
     /// Uses the defaults for a multi-member cluster.
     fn new(members: &[SocketAddr]) -> Self {
         Self {
             started: Instant::now(),
             members: Mutex::new(members.to_vec()),
             workers: CLUSTER_WORKERS,
-            patience: CLUSTER_PATIENCE,
-            beat: CLUSTER_BEAT,
+            request_timeout: CLUSTER_REQUEST_TIMEOUT,
+            request_interval: CLUSTER_REQUEST_INTERVAL,
             writes_per_second: 0,
             stop: AtomicBool::new(false),
             uses_leases: AtomicBool::new(true),
@@ -95,89 +98,93 @@ impl Shared {
             acknowledged: AtomicU64::new(0),
             acknowledged_at: AtomicU64::new(0),
             longest_gap: AtomicU64::new(0),
-            known: AtomicI64::new(0),
+            highest_revision: AtomicI64::new(0),
             watched: members.iter().map(|_| AtomicI64::new(0)).collect(),
             expired: AtomicU64::new(0),
-            last: AtomicI64::new(0),
+            final_revision: AtomicI64::new(0),
         }
     }
 
-    pub(super) fn now(&self) -> Duration {
+    pub(super) fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
-    pub(super) fn acknowledge(&self) {
-        let now = self.now().as_millis() as u64;
+    pub(super) fn record_acknowledged_write(&self) {
+        let now = self.elapsed().as_millis() as u64;
         let before = self.acknowledged_at.swap(now, Ordering::Relaxed);
         let gap = now.saturating_sub(before);
         self.longest_gap.fetch_max(gap, Ordering::Relaxed);
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn known(&self) -> i64 {
-        self.known.load(Ordering::Relaxed)
+    pub(super) fn highest_revision(&self) -> i64 {
+        self.highest_revision.load(Ordering::Relaxed)
     }
 
-    pub(super) fn learn(&self, revision: i64) {
-        self.known.fetch_max(revision, Ordering::Relaxed);
+    pub(super) fn observe_revision(&self, revision: i64) {
+        self.highest_revision.fetch_max(revision, Ordering::Relaxed);
     }
 
-    pub(super) fn watched(&self) -> i64 {
+    pub(super) fn slowest_watcher_revision(&self) -> i64 {
         let all = self.watched.iter().map(|one| one.load(Ordering::Relaxed));
         all.min().unwrap_or_default()
     }
 
     pub(super) fn is_behind_rate(&self) -> bool {
-        let due = self.writes_per_second * self.now().as_millis() as u64 / 1000;
+        let due = self.writes_per_second * self.elapsed().as_millis() as u64 / 1000;
         self.acknowledged.load(Ordering::Relaxed) < due
     }
 
-    pub(super) fn beat(&self) -> Interval {
-        let mut ticker = interval(self.beat);
+    pub(super) fn request_ticker(&self) -> Interval {
+        let mut ticker = interval(self.request_interval);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticker
     }
 
-    fn member(&self, index: usize) -> SocketAddr {
+    fn member_address(&self, index: usize) -> SocketAddr {
         let members = self.members.lock().expect("mutex poisoned");
         members[index % members.len()]
     }
 }
 
 /// A running workload that records its requests and events.
-pub struct Load {
-    shared: Arc<Shared>,
-    thread: JoinHandle<Evidence>,
+pub struct RecordingWorkload {
+    shared: Arc<SharedWorkloadState>,
+    thread: JoinHandle<RecordedHistory>,
 }
 
-impl Load {
+impl RecordingWorkload {
     /// Starts workers and a watcher against the server on `port`. The seed determines the requests but not
     /// their interleaving.
-    pub fn start(port: u16, seed: u64, size: Size) -> Self {
-        let shared = Shared {
+    pub fn start(port: u16, seed: u64, size: WorkloadValueSize) -> Self {
+        let shared = SharedWorkloadState {
             workers: WORKERS,
             // Let the call's own timeout fire first.
-            patience: 2 * grpc::LIMIT,
-            beat: Duration::from_nanos(1),
-            ..Shared::new(&[(Ipv4Addr::LOCALHOST, port).into()])
+            request_timeout: 2 * grpc::LIMIT,
+            request_interval: Duration::from_nanos(1),
+            ..SharedWorkloadState::new(&[(Ipv4Addr::LOCALHOST, port).into()])
         };
-        Self::start_with(shared, seed, size)
+        Self::spawn_workload_thread(shared, seed, size)
     }
 
     /// Starts the workload against a cluster, with one watcher per member.
-    pub fn start_on(members: &[SocketAddr], seed: u64) -> Self {
-        Self::start_with(Shared::new(members), seed, Size::Small)
+    pub fn start_on_cluster(members: &[SocketAddr], seed: u64) -> Self {
+        Self::spawn_workload_thread(
+            SharedWorkloadState::new(members),
+            seed,
+            WorkloadValueSize::Small,
+        )
     }
 
     /// Starts the workload against a cluster. Workers skip their pauses while the average is below
     /// `writes_per_second`, and send puts instead of lease requests until [`use_leases`](Self::use_leases).
     pub fn start_at_rate(members: &[SocketAddr], seed: u64, writes_per_second: u64) -> Self {
-        let shared = Shared {
+        let shared = SharedWorkloadState {
             writes_per_second,
             uses_leases: AtomicBool::new(false),
-            ..Shared::new(members)
+            ..SharedWorkloadState::new(members)
         };
-        Self::start_with(shared, seed, Size::Small)
+        Self::spawn_workload_thread(shared, seed, WorkloadValueSize::Small)
     }
 
     /// Lets the workers grant, renew and revoke leases from now on.
@@ -185,40 +192,44 @@ impl Load {
         self.shared.uses_leases.store(true, Ordering::Relaxed);
     }
 
-    fn start_with(shared: Shared, seed: u64, size: Size) -> Self {
+    fn spawn_workload_thread(
+        shared: SharedWorkloadState,
+        seed: u64,
+        size: WorkloadValueSize,
+    ) -> Self {
         let shared = Arc::new(shared);
         let own = Arc::clone(&shared);
-        let thread = thread::spawn(move || block_on(run(seed, size, own)));
+        let thread = thread::spawn(move || block_on(run_workload(seed, size, own)));
         Self { shared, thread }
     }
 
     /// Sets the members for new connections. Existing connections are used until they fail.
-    pub fn turn_to(&self, members: &[SocketAddr]) {
+    pub fn set_target_members(&self, members: &[SocketAddr]) {
         *self.shared.members.lock().expect("mutex poisoned") = members.to_vec();
     }
 
     /// Returns the longest interval without an acknowledged write since the last call.
-    pub fn take_longest_gap(&self) -> Duration {
+    pub fn take_longest_write_gap(&self) -> Duration {
         Duration::from_millis(self.shared.longest_gap.swap(0, Ordering::Relaxed))
     }
 
     /// Requests answered so far, of any kind.
-    pub fn answered(&self) -> u64 {
+    pub fn completed_requests(&self) -> u64 {
         self.shared.answered.load(Ordering::Relaxed)
     }
 
     /// Writes acknowledged so far.
-    pub fn acknowledged(&self) -> u64 {
+    pub fn acknowledged_writes(&self) -> u64 {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
     /// The highest revision in any response or event.
-    pub fn known(&self) -> i64 {
-        self.shared.known()
+    pub fn highest_revision(&self) -> i64 {
+        self.shared.highest_revision()
     }
 
     /// The number of keys deleted by lease expiry so far.
-    pub fn expired(&self) -> u64 {
+    pub fn expired_key_count(&self) -> u64 {
         self.shared.expired.load(Ordering::Relaxed)
     }
 
@@ -227,100 +238,117 @@ impl Load {
     ///
     /// # Panics
     /// If the workload panicked.
-    pub fn finish(self) -> Evidence {
+    pub fn stop_and_collect(self) -> RecordedHistory {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("workload thread panicked")
     }
 }
 
-async fn run(seed: u64, size: Size, shared: Arc<Shared>) -> Evidence {
+async fn run_workload(
+    seed: u64,
+    size: WorkloadValueSize,
+    shared: Arc<SharedWorkloadState>,
+) -> RecordedHistory {
     let large = match size {
-        Size::Small => 0,
-        Size::Medium | Size::Large => LARGE_WORKERS,
+        WorkloadValueSize::Small => 0,
+        WorkloadValueSize::Medium | WorkloadValueSize::Large => LARGE_WORKERS,
     };
     let watchers: Vec<_> = (0..shared.watched.len())
-        .map(|number| tokio::spawn(watch(number, Arc::clone(&shared))))
+        .map(|number| tokio::spawn(record_all_events(number, Arc::clone(&shared))))
         .collect();
     let workers: Vec<_> = (0..shared.workers + large)
-        .map(|id| tokio::spawn(Worker::new(id, seed, size, Arc::clone(&shared)).run()))
+        .map(|id| {
+            tokio::spawn(
+                RecordingWorker::new(id, seed, size, Arc::clone(&shared)).run_until_stopped(),
+            )
+        })
         .collect();
-    let mut evidence = Evidence::default();
+    let mut evidence = RecordedHistory::default();
     for worker in workers {
         evidence
             .workers
             .push(worker.await.expect("worker panicked"));
     }
-    let last_start = shared.now();
-    match ending(&shared).await {
+    let last_start = shared.elapsed();
+    match read_final_state(&shared).await {
         Ok((read, leases)) => {
-            if let Note::Read { revision, .. } = read {
-                shared.last.store(revision, Ordering::Relaxed);
+            if let RecordedOperation::Read { revision, .. } = read {
+                shared.final_revision.store(revision, Ordering::Relaxed);
             }
             evidence.workers.push(vec![read]);
-            evidence.ending = Ending {
+            evidence.final_state = FinalLeaseState {
                 leases,
-                at: shared.now(),
+                at: shared.elapsed(),
                 last_start,
             };
         }
         Err(failure) => {
-            evidence.troubles.push(format!("final read failed: {failure}"));
+            evidence
+                .errors
+                .push(format!("final read failed: {failure}"));
             // The final revision is unknown, so let the watchers stop now.
-            shared.last.store(1, Ordering::Relaxed);
+            shared.final_revision.store(1, Ordering::Relaxed);
         }
     }
     for (number, watcher) in watchers.into_iter().enumerate() {
         let watched = timeout(END_LIMIT, watcher).await;
         let Ok(watched) = watched else {
             let trouble = format!("watcher {number} did not reach the final revision");
-            evidence.troubles.push(trouble);
+            evidence.errors.push(trouble);
             continue;
         };
         let (events, troubles) = watched.expect("watcher panicked");
         match number {
             0 => evidence.events = events,
-            _ => evidence.others.push(events),
+            _ => evidence.other_watchers.push(events),
         }
-        evidence.troubles.extend(troubles);
+        evidence.errors.extend(troubles);
     }
     evidence
 }
 
-type Leases = BTreeMap<i64, BTreeSet<String>>;
+type KeysByLease = BTreeMap<i64, BTreeSet<String>>;
 
 /// Waits until all short leases have expired or are overdue, then reads all keys and leases.
-async fn ending(shared: &Shared) -> Result<(Note, Leases), Failure> {
-    let limit = shared.now() + END_LIMIT;
+async fn read_final_state(
+    shared: &SharedWorkloadState,
+) -> Result<(RecordedOperation, KeysByLease), RawGrpcError> {
+    let limit = shared.elapsed() + END_LIMIT;
     let mut index = 0;
     loop {
-        match ending_at(shared.member(index), shared).await {
-            Err(_) if shared.now() < limit => index += 1,
+        match read_final_state_from(shared.member_address(index), shared).await {
+            Err(_) if shared.elapsed() < limit => index += 1,
             ended => return ended,
         }
-        sleep(RETRY).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
-async fn ending_at(member: SocketAddr, shared: &Shared) -> Result<(Note, Leases), Failure> {
-    let connection = Connection::open_at(member).await?;
-    let limit = shared.now() + SHORT_TTL + LATE + LATE;
+async fn read_final_state_from(
+    member: SocketAddr,
+    shared: &SharedWorkloadState,
+) -> Result<(RecordedOperation, KeysByLease), RawGrpcError> {
+    let connection = RawGrpcConnection::open_at(member).await?;
+    let limit = shared.elapsed() + SHORT_TTL + LEASE_EXPIRY_GRACE + LEASE_EXPIRY_GRACE;
     loop {
-        let (leases, short_left) = leases(&connection).await?;
-        if !short_left || shared.now() > limit {
-            let floor = Some(shared.known());
-            return Ok((worker::read_all(&connection, floor).await?, leases));
+        let (leases, short_left) = list_leases_with_keys(&connection).await?;
+        if !short_left || shared.elapsed() > limit {
+            let floor = Some(shared.highest_revision());
+            return Ok((worker::read_all_keys(&connection, floor).await?, leases));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Also returns whether a short lease remains.
-async fn leases(connection: &Connection) -> Result<(Leases, bool), Failure> {
+async fn list_leases_with_keys(
+    connection: &RawGrpcConnection,
+) -> Result<(KeysByLease, bool), RawGrpcError> {
     let request = LeaseLeasesRequest::default();
     let list: LeaseLeasesResponse = connection
         .call("etcdserverpb.Lease/LeaseLeases", &request)
         .await?;
-    let mut leases = Leases::new();
+    let mut leases = KeysByLease::new();
     let mut short_left = false;
     for lease in list.leases {
         let request = LeaseTimeToLiveRequest {
@@ -333,7 +361,10 @@ async fn leases(connection: &Connection) -> Result<(Leases, bool), Failure> {
         // -1 means that the lease expired after it was listed.
         if one.ttl >= 0 {
             short_left |= one.granted_ttl < 2 * SHORT_TTL.as_secs() as i64;
-            leases.insert(lease.id, one.keys.iter().map(worker::text).collect());
+            leases.insert(
+                lease.id,
+                one.keys.iter().map(worker::strip_padding).collect(),
+            );
         } else {
             short_left = true;
         }
@@ -342,34 +373,49 @@ async fn leases(connection: &Connection) -> Result<(Leases, bool), Failure> {
 }
 
 /// Returns `None` once the workload is stopping.
-pub(super) async fn connect(index: &mut usize, shared: &Shared) -> Option<Connection> {
+pub(super) async fn connect_to_any_member(
+    index: &mut usize,
+    shared: &SharedWorkloadState,
+) -> Option<RawGrpcConnection> {
     while !shared.stop.load(Ordering::Relaxed) {
-        let opened = timeout(shared.patience, Connection::open_at(shared.member(*index))).await;
+        let opened = timeout(
+            shared.request_timeout,
+            RawGrpcConnection::open_at(shared.member_address(*index)),
+        )
+        .await;
         if let Ok(Ok(connection)) = opened {
             return Some(connection);
         }
         *index += 1;
-        sleep(RETRY).await;
+        sleep(RECONNECT_DELAY).await;
     }
     None
 }
 
 /// Watches from the first to the final revision, reconnecting after faults. Returns events and errors.
-async fn watch(number: usize, shared: Arc<Shared>) -> (Vec<Event>, Vec<String>) {
+async fn record_all_events(
+    number: usize,
+    shared: Arc<SharedWorkloadState>,
+) -> (Vec<RecordedEvent>, Vec<String>) {
     let mut events = Vec::new();
     let mut errors = Vec::new();
     let mut index = number;
     // 1 is the empty store.
     let mut seen = 1;
-    while shared.last.load(Ordering::Relaxed) == 0 || seen < shared.last.load(Ordering::Relaxed) {
-        match follow(index, &shared, number, &mut seen, &mut events).await {
-            Ok(()) | Err(Failure::Transport(_)) => sleep(RETRY).await,
+    while shared.final_revision.load(Ordering::Relaxed) == 0
+        || seen < shared.final_revision.load(Ordering::Relaxed)
+    {
+        match record_events_from_member(index, &shared, number, &mut seen, &mut events).await {
+            Ok(()) | Err(RawGrpcError::Transport(_)) => sleep(RECONNECT_DELAY).await,
             // The member is shutting down.
-            Err(Failure::Status {
+            Err(RawGrpcError::Status {
                 code: UNAVAILABLE, ..
-            }) => sleep(RETRY).await,
+            }) => sleep(RECONNECT_DELAY).await,
             Err(failure) => {
-                errors.push(format!("watch from revision {} failed: {failure}", seen + 1));
+                errors.push(format!(
+                    "watch from revision {} failed: {failure}",
+                    seen + 1
+                ));
                 break;
             }
         }
@@ -379,13 +425,13 @@ async fn watch(number: usize, shared: Arc<Shared>) -> (Vec<Event>, Vec<String>) 
 }
 
 /// Watches from `seen + 1` until the connection breaks or the final revision arrives.
-async fn follow(
+async fn record_events_from_member(
     index: usize,
-    shared: &Shared,
+    shared: &SharedWorkloadState,
     number: usize,
     seen: &mut i64,
-    events: &mut Vec<Event>,
-) -> Result<(), Failure> {
+    events: &mut Vec<RecordedEvent>,
+) -> Result<(), RawGrpcError> {
     let create = WatchCreateRequest {
         key: worker::EVERYTHING,
         range_end: worker::EVERYTHING,
@@ -395,51 +441,51 @@ async fn follow(
     let request = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
-    let connection = Connection::open_at(shared.member(index)).await?;
+    let connection = RawGrpcConnection::open_at(shared.member_address(index)).await?;
     let mut stream = connection
         .open_stream("etcdserverpb.Watch/Watch", &request)
         .await?;
-    let mut last_response_at = shared.now();
+    let mut last_response_at = shared.elapsed();
     loop {
-        let last = shared.last.load(Ordering::Relaxed);
+        let last = shared.final_revision.load(Ordering::Relaxed);
         if last != 0 && *seen >= last {
             return Ok(());
         }
         // Poll, because no event wakes a watcher that has already caught up.
-        let Ok(response) = timeout(LOOK, stream.next::<WatchResponse>()).await else {
-            if shared.now() > last_response_at + grpc::LIMIT {
-                return Err(Failure::Transport("watch timed out".to_owned()));
+        let Ok(response) = timeout(POLL_INTERVAL, stream.next::<WatchResponse>()).await else {
+            if shared.elapsed() > last_response_at + grpc::LIMIT {
+                return Err(RawGrpcError::Transport("watch timed out".to_owned()));
             }
             continue;
         };
         let Some(response) = response? else {
             return Ok(());
         };
-        let at = shared.now();
+        let at = shared.elapsed();
         last_response_at = at;
         if response.canceled {
             let message = format!("cancelled: {}", response.cancel_reason);
-            return Err(Failure::Status { code: 0, message });
+            return Err(RawGrpcError::Status { code: 0, message });
         }
         for event in &response.events {
             let pair = event.kv.clone().unwrap_or_default();
             let put = event.r#type() == EventType::Put;
-            let change = Change {
-                key: worker::text(&pair.key),
-                value: put.then(|| worker::text(&pair.value)),
+            let change = PutOrDelete {
+                key: worker::strip_padding(&pair.key),
+                value: put.then(|| worker::strip_padding(&pair.value)),
                 lease: pair.lease,
             };
-            if !put && number == 0 && worker::is_of_short_lease(&change.key) {
+            if !put && number == 0 && worker::is_short_lease_key(&change.key) {
                 shared.expired.fetch_add(1, Ordering::Relaxed);
             }
-            events.push(Event {
+            events.push(RecordedEvent {
                 revision: pair.mod_revision,
                 at,
                 change,
             });
             *seen = pair.mod_revision;
         }
-        shared.learn(*seen);
+        shared.observe_revision(*seen);
         shared.watched[number].store(*seen, Ordering::Relaxed);
     }
 }

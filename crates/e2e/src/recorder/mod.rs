@@ -34,18 +34,18 @@ mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub use check::violations;
-pub use load::{Load, Size};
+pub use check::find_violations;
+pub use load::{RecordingWorkload, WorkloadValueSize};
 
 /// Default number of kills per crash scenario.
 pub const KILLS: u32 = 8;
 /// How long a lease may outlive its TTL. Covers the election timeout that a new leader adds, the 500 ms
 /// expiry scan and a busy machine.
-pub const LATE: Duration = Duration::from_secs(10);
+pub const LEASE_EXPIRY_GRACE: Duration = Duration::from_secs(10);
 
 /// The condition of a compare-and-swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
+pub struct CasCondition {
     /// The key.
     pub key: String,
     /// Expected mod revision; 0 if the key must not exist.
@@ -54,7 +54,7 @@ pub struct Condition {
 
 /// A put or delete of one key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Change {
+pub struct PutOrDelete {
     /// The key.
     pub key: String,
     /// The new value, or none for a delete.
@@ -64,26 +64,26 @@ pub struct Change {
 }
 
 /// A value and the lease of its key, or 0.
-pub type Held = (String, i64);
+pub type ValueAndLease = (String, i64);
 
 /// A request and its outcome. Times are relative to the start of the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum RecordedOperation {
     /// A put or a transaction.
     Write {
         /// The condition, if this is a compare-and-swap.
-        condition: Option<Condition>,
+        condition: Option<CasCondition>,
         /// The puts and deletes.
-        changes: Vec<Change>,
+        changes: Vec<PutOrDelete>,
         /// The highest revision observed by any client before the request was sent, or 0.
         floor: i64,
         /// The response's revision, or `None` if there was no response.
         revision: Option<i64>,
     },
     /// A compare-and-swap whose condition did not hold.
-    Refused {
+    FailedCas {
         /// The failed condition.
-        condition: Condition,
+        condition: CasCondition,
         /// The highest revision observed before the request was sent.
         floor: i64,
         /// The response's revision.
@@ -97,7 +97,7 @@ pub enum Note {
         /// may be stale.
         floor: Option<i64>,
         /// The keys returned.
-        state: BTreeMap<String, Held>,
+        state: BTreeMap<String, ValueAndLease>,
     },
     /// A lease grant.
     Grant {
@@ -115,9 +115,9 @@ pub enum Note {
         /// When the request was sent.
         sent: Duration,
         /// When the response arrived or the request failed.
-        got: Duration,
+        completed: Duration,
         /// The result.
-        answer: Renewal,
+        outcome: KeepAliveOutcome,
     },
     /// A revoke.
     Revoke {
@@ -130,7 +130,7 @@ pub enum Note {
 
 /// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renewal {
+pub enum KeepAliveOutcome {
     /// Renewed with this TTL.
     Alive(Duration),
     /// There is no such lease.
@@ -141,18 +141,18 @@ pub enum Renewal {
 
 /// A watch event with its arrival time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct RecordedEvent {
     /// Revision of the change.
     pub revision: i64,
     /// When it arrived.
     pub at: Duration,
     /// What changed. A delete has no lease.
-    pub change: Change,
+    pub change: PutOrDelete,
 }
 
 /// The leases that exist at the end of the workload.
 #[derive(Clone, Debug, Default)]
-pub struct Ending {
+pub struct FinalLeaseState {
     /// Each lease and its keys.
     pub leases: BTreeMap<i64, BTreeSet<String>>,
     /// When they were listed.
@@ -163,21 +163,21 @@ pub struct Ending {
 
 /// Everything recorded during a workload.
 #[derive(Clone, Debug, Default)]
-pub struct Evidence {
+pub struct RecordedHistory {
     /// Each worker's operations, in request order.
-    pub workers: Vec<Vec<Note>>,
+    pub workers: Vec<Vec<RecordedOperation>>,
     /// The first watcher's events, in arrival order.
-    pub events: Vec<Event>,
+    pub events: Vec<RecordedEvent>,
     /// The events of each other watcher.
-    pub others: Vec<Vec<Event>>,
+    pub other_watchers: Vec<Vec<RecordedEvent>>,
     /// The leases at the end.
-    pub ending: Ending,
+    pub final_state: FinalLeaseState,
     /// Errors that kept the workload from completing.
-    pub troubles: Vec<String>,
+    pub errors: Vec<String>,
 }
 
-impl Evidence {
-    fn notes(&self) -> impl Iterator<Item = &Note> {
+impl RecordedHistory {
+    fn all_operations(&self) -> impl Iterator<Item = &RecordedOperation> {
         self.workers.iter().flatten()
     }
 }

@@ -17,10 +17,10 @@ use kvorum_proto::etcdserverpb::{
 };
 use tokio::time::timeout;
 
-use super::load::{Shared, Size, connect};
-use super::{Change, Condition, Note, Renewal};
-use crate::dice::Dice;
-use crate::grpc::{Connection, Failure};
+use super::load::{SharedWorkloadState, WorkloadValueSize, connect_to_any_member};
+use super::{CasCondition, KeepAliveOutcome, PutOrDelete, RecordedOperation};
+use crate::grpc::{RawGrpcConnection, RawGrpcError};
+use crate::rng::TestRng;
 
 /// Private keys per worker. Two more are shared.
 const KEYS: u64 = 6;
@@ -39,7 +39,7 @@ pub(super) const SHORT_TTL: Duration = Duration::from_secs(2);
 /// How far behind the watcher compaction stays, in revisions.
 const KEPT_REVISIONS: i64 = 100;
 /// Padded value size by key suffix.
-const FILLED: [(&str, usize); 2] = [("/medium", 32 << 10), ("/large", 1 << 20)];
+const PADDED_SIZES: [(&str, usize); 2] = [("/medium", 32 << 10), ("/large", 1 << 20)];
 /// Separates a value from its padding.
 const FILL_MARK: char = '|';
 const FILL: u8 = b'.';
@@ -48,107 +48,120 @@ const LEASE_NOT_FOUND: &str = "requested lease not found";
 pub(super) const EVERYTHING: Bytes = Bytes::from_static(b"\0");
 
 #[derive(Clone, Copy, PartialEq)]
-struct Lease {
+struct GrantedLease {
     id: i64,
     short: bool,
 }
 
-pub(super) struct Worker {
+pub(super) struct RecordingWorker {
     id: u64,
-    dice: Dice,
+    rng: TestRng,
     /// Only used by workers that write large values.
-    size: Size,
-    shared: Arc<Shared>,
-    notes: Vec<Note>,
-    leases: Vec<Lease>,
+    size: WorkloadValueSize,
+    shared: Arc<SharedWorkloadState>,
+    operations: Vec<RecordedOperation>,
+    leases: Vec<GrantedLease>,
     /// The last mod revision that this worker saw for each shared key.
     changed_at: BTreeMap<String, i64>,
     /// Request counter, which makes values and lease IDs unique.
     count: u64,
 }
 
-impl Worker {
-    /// The first [`Shared::workers`] workers send a mix of requests; the rest write large values.
-    pub(super) fn new(id: u64, seed: u64, size: Size, shared: Arc<Shared>) -> Self {
-        let dice = Dice::new(seed.wrapping_mul(1_000) + id);
+impl RecordingWorker {
+    /// The first [`SharedWorkloadState::workers`] workers send a mix of requests; the rest write large values.
+    pub(super) fn new(
+        id: u64,
+        seed: u64,
+        size: WorkloadValueSize,
+        shared: Arc<SharedWorkloadState>,
+    ) -> Self {
+        let dice = TestRng::new(seed.wrapping_mul(1_000) + id);
         Self {
             id,
-            dice,
+            rng: dice,
             size,
             shared,
-            notes: Vec::new(),
+            operations: Vec::new(),
             leases: Vec::new(),
             changed_at: BTreeMap::new(),
             count: 0,
         }
     }
 
-    pub(super) async fn run(mut self) -> Vec<Note> {
+    pub(super) async fn run_until_stopped(mut self) -> Vec<RecordedOperation> {
         let shared = Arc::clone(&self.shared);
         let mut index = self.id as usize;
-        while let Some(connection) = connect(&mut index, &shared).await {
-            let mut ticker = shared.beat();
+        while let Some(connection) = connect_to_any_member(&mut index, &shared).await {
+            let mut ticker = shared.request_ticker();
             while !shared.stop.load(Ordering::Relaxed) {
                 if !shared.is_behind_rate() {
                     ticker.tick().await;
                 }
                 // The outcome stays unknown. Continue on the next member.
-                let Ok(Ok(())) = timeout(shared.patience, self.request(&connection)).await else {
+                let Ok(Ok(())) = timeout(
+                    shared.request_timeout,
+                    self.send_random_request(&connection),
+                )
+                .await
+                else {
                     index += 1;
                     break;
                 };
                 shared.answered.fetch_add(1, Ordering::Relaxed);
             }
         }
-        self.notes
+        self.operations
     }
 
-    async fn request(&mut self, connection: &Connection) -> Result<(), Failure> {
+    async fn send_random_request(
+        &mut self,
+        connection: &RawGrpcConnection,
+    ) -> Result<(), RawGrpcError> {
         self.count += 1;
         if self.id >= self.shared.workers {
-            return self.large(connection).await;
+            return self.write_large_value(connection).await;
         }
-        match self.dice.below(24) {
+        match self.rng.random_below(24) {
             19..23 if self.shared.uses_leases.load(Ordering::Relaxed) => {
-                self.tend(connection).await
+                self.send_random_lease_request(connection).await
             }
             0..12 | 19..23 => {
-                let change = self.change();
-                self.put(connection, change).await.map(|_| ())
+                let change = self.random_change();
+                self.send_put(connection, change).await.map(|_| ())
             }
-            12..14 => self.transaction(connection).await,
-            14..16 => self.swap(connection).await,
+            12..14 => self.send_put_and_delete_txns(connection).await,
+            14..16 => self.send_compare_and_swap(connection).await,
             16..19 => {
-                let linearizable = !self.dice.once_in(3);
-                let floor = linearizable.then(|| self.shared.known());
-                let read = read_all(connection, floor).await?;
-                if let Note::Read { revision, .. } = read {
-                    self.shared.learn(revision);
+                let linearizable = !self.rng.once_in(3);
+                let floor = linearizable.then(|| self.shared.highest_revision());
+                let read = read_all_keys(connection, floor).await?;
+                if let RecordedOperation::Read { revision, .. } = read {
+                    self.shared.observe_revision(revision);
                 }
-                self.notes.push(read);
+                self.operations.push(read);
                 Ok(())
             }
-            _ => self.compact(connection).await,
+            _ => self.compact_watched_history(connection).await,
         }
     }
 
-    fn value(&self) -> String {
+    fn unique_value(&self) -> String {
         format!("{}-{}", self.id, self.count)
     }
 
     /// Puts a unique value to a private, shared or leased key.
-    fn change(&mut self) -> Change {
-        let value = Some(self.value());
-        if let Some(lease) = self.pick_lease().filter(|_| self.dice.once_in(3)) {
-            return self.leased(lease, value);
+    fn random_change(&mut self) -> PutOrDelete {
+        let value = Some(self.unique_value());
+        if let Some(lease) = self.pick_lease().filter(|_| self.rng.once_in(3)) {
+            return self.random_leased_change(lease, value);
         }
-        let number = self.dice.below(KEYS + 2);
+        let number = self.rng.random_below(KEYS + 2);
         let owner = if number < KEYS {
             self.id
         } else {
             self.shared.workers
         };
-        Change {
+        PutOrDelete {
             key: format!("{owner}/{number}"),
             value,
             lease: 0,
@@ -157,27 +170,31 @@ impl Worker {
 
     /// Short leases have dedicated keys, which would otherwise be reassigned before they expire. Keys of long
     /// leases move between leases and are sometimes detached.
-    fn leased(&mut self, lease: Lease, value: Option<String>) -> Change {
-        let number = self.dice.below(LEASED_KEYS);
-        let Lease { id, short } = lease;
+    fn random_leased_change(&mut self, lease: GrantedLease, value: Option<String>) -> PutOrDelete {
+        let number = self.rng.random_below(LEASED_KEYS);
+        let GrantedLease { id, short } = lease;
         let (key, lease) = match short {
             true => (format!("{}{SHORT_KEYS}{id}-{number}", self.id), id),
             false => {
-                let detached = self.dice.once_in(5);
+                let detached = self.rng.once_in(5);
                 let lease = if detached { 0 } else { id };
                 (format!("{}/long-{number}", self.id), lease)
             }
         };
-        Change { key, value, lease }
+        PutOrDelete { key, value, lease }
     }
 
-    fn pick_lease(&mut self) -> Option<Lease> {
-        (!self.leases.is_empty()).then(|| self.dice.pick(&self.leases))
+    fn pick_lease(&mut self) -> Option<GrantedLease> {
+        (!self.leases.is_empty()).then(|| self.rng.pick(&self.leases))
     }
 
-    async fn put(&mut self, connection: &Connection, change: Change) -> Result<bool, Failure> {
+    async fn send_put(
+        &mut self,
+        connection: &RawGrpcConnection,
+        change: PutOrDelete,
+    ) -> Result<bool, RawGrpcError> {
         let request = put_request(&change);
-        self.write(None, vec![change], async {
+        self.send_and_record_write(None, vec![change], async {
             let response: PutResponse = connection.call("etcdserverpb.KV/Put", &request).await?;
             Ok(response.header)
         })
@@ -186,95 +203,101 @@ impl Worker {
 
     /// Records the write before sending it, in case no response arrives. Returns `false` if it was rejected
     /// because its lease no longer exists.
-    async fn write(
+    async fn send_and_record_write(
         &mut self,
-        condition: Option<Condition>,
-        changes: Vec<Change>,
-        call: impl Future<Output = Result<Option<ResponseHeader>, Failure>>,
-    ) -> Result<bool, Failure> {
-        let at = self.notes.len();
-        let sent = self.shared.now();
-        let floor = self.shared.known();
-        self.notes.push(Note::Write {
+        condition: Option<CasCondition>,
+        changes: Vec<PutOrDelete>,
+        call: impl Future<Output = Result<Option<ResponseHeader>, RawGrpcError>>,
+    ) -> Result<bool, RawGrpcError> {
+        let at = self.operations.len();
+        let sent = self.shared.elapsed();
+        let floor = self.shared.highest_revision();
+        self.operations.push(RecordedOperation::Write {
             condition: condition.clone(),
             changes: changes.clone(),
             floor,
             revision: None,
         });
         let header = match call.await {
-            Err(Failure::Status { message, .. }) if message.contains(LEASE_NOT_FOUND) => {
+            Err(RawGrpcError::Status { message, .. }) if message.contains(LEASE_NOT_FOUND) => {
                 let lease = changes.iter().find(|change| change.lease != 0);
-                self.lease_is_gone(lease.map_or(0, |change| change.lease), sent);
+                self.record_lease_not_found(lease.map_or(0, |change| change.lease), sent);
                 return Ok(false);
             }
             response => response?,
         };
         let revision = header.map(|header| header.revision);
-        self.shared.learn(revision.unwrap_or_default());
-        self.notes[at] = Note::Write {
+        self.shared.observe_revision(revision.unwrap_or_default());
+        self.operations[at] = RecordedOperation::Write {
             condition,
             changes,
             floor,
             revision,
         };
-        self.shared.acknowledge();
+        self.shared.record_acknowledged_write();
         Ok(true)
     }
 
     /// Sends a transaction with two puts, then one that deletes the second key. That key is unique, because
     /// deleting a missing key produces no event and an earlier unacknowledged transaction may still be
     /// applied.
-    async fn transaction(&mut self, connection: &Connection) -> Result<(), Failure> {
-        let first = self.change();
-        let pair = Change {
+    async fn send_put_and_delete_txns(
+        &mut self,
+        connection: &RawGrpcConnection,
+    ) -> Result<(), RawGrpcError> {
+        let first = self.random_change();
+        let pair = PutOrDelete {
             key: format!("{}/pair-{}", self.id, self.count),
             value: first.value.clone(),
             lease: 0,
         };
-        if self.commit(connection, vec![first, pair.clone()]).await? {
+        if self.send_txn(connection, vec![first, pair.clone()]).await? {
             self.count += 1;
-            let changes = vec![self.change(), deleted(&pair)];
-            self.commit(connection, changes).await?;
+            let changes = vec![self.random_change(), delete_same_key(&pair)];
+            self.send_txn(connection, changes).await?;
         }
         Ok(())
     }
 
     /// Updates a shared key if it is unchanged since this worker last saw it.
-    async fn swap(&mut self, connection: &Connection) -> Result<(), Failure> {
-        let number = KEYS + self.dice.below(2);
+    async fn send_compare_and_swap(
+        &mut self,
+        connection: &RawGrpcConnection,
+    ) -> Result<(), RawGrpcError> {
+        let number = KEYS + self.rng.random_below(2);
         let key = format!("{}/{number}", self.shared.workers);
         let changed_at = self.changed_at.get(&key).copied().unwrap_or_default();
-        let change = Change {
+        let change = PutOrDelete {
             key: key.clone(),
-            value: Some(self.value()),
+            value: Some(self.unique_value()),
             lease: 0,
         };
-        let condition = Condition {
+        let condition = CasCondition {
             key: key.clone(),
             changed_at,
         };
-        let request = swap_request(&change, changed_at);
-        let floor = self.shared.known();
-        let at = self.notes.len();
+        let request = compare_and_swap_request(&change, changed_at);
+        let floor = self.shared.highest_revision();
+        let at = self.operations.len();
         let mut found = None;
         let call = async {
             let response: TxnResponse = connection.call("etcdserverpb.KV/Txn", &request).await?;
             if !response.succeeded {
-                found = Some(changed_at_of(&response));
+                found = Some(mod_revision_from_failed_cas(&response));
             }
             Ok(response.header)
         };
-        self.write(Some(condition.clone()), vec![change], call)
+        self.send_and_record_write(Some(condition.clone()), vec![change], call)
             .await?;
-        let Note::Write {
+        let RecordedOperation::Write {
             revision: Some(revision),
             ..
-        } = self.notes[at]
+        } = self.operations[at]
         else {
             return Ok(());
         };
         if found.is_some() {
-            self.notes[at] = Note::Refused {
+            self.operations[at] = RecordedOperation::FailedCas {
                 condition,
                 floor,
                 revision,
@@ -284,12 +307,12 @@ impl Worker {
         Ok(())
     }
 
-    async fn commit(
+    async fn send_txn(
         &mut self,
-        connection: &Connection,
-        changes: Vec<Change>,
-    ) -> Result<bool, Failure> {
-        let operation = |change: &Change| match change.value {
+        connection: &RawGrpcConnection,
+        changes: Vec<PutOrDelete>,
+    ) -> Result<bool, RawGrpcError> {
+        let operation = |change: &PutOrDelete| match change.value {
             Some(_) => Request::RequestPut(put_request(change)),
             None => Request::RequestDeleteRange(DeleteRangeRequest {
                 key: change.key.clone().into(),
@@ -303,66 +326,72 @@ impl Worker {
             success: operations.collect(),
             ..TxnRequest::default()
         };
-        self.write(None, changes, async {
+        self.send_and_record_write(None, changes, async {
             let response: TxnResponse = connection.call("etcdserverpb.KV/Txn", &request).await?;
             Ok(response.header)
         })
         .await
     }
 
-    fn kind(&self) -> &'static str {
+    fn large_key_suffix(&self) -> &'static str {
         match self.size {
-            Size::Small | Size::Medium => "medium",
-            Size::Large => "large",
+            WorkloadValueSize::Small | WorkloadValueSize::Medium => "medium",
+            WorkloadValueSize::Large => "large",
         }
     }
 
     /// Overwrites the worker's large value, and sometimes deletes it in a transaction with a small put.
-    async fn large(&mut self, connection: &Connection) -> Result<(), Failure> {
-        let large = Change {
-            key: format!("{}/{}", self.id, self.kind()),
-            value: Some(self.value()),
+    async fn write_large_value(
+        &mut self,
+        connection: &RawGrpcConnection,
+    ) -> Result<(), RawGrpcError> {
+        let large = PutOrDelete {
+            key: format!("{}/{}", self.id, self.large_key_suffix()),
+            value: Some(self.unique_value()),
             lease: 0,
         };
-        self.put(connection, large.clone()).await?;
-        if self.dice.once_in(4) {
+        self.send_put(connection, large.clone()).await?;
+        if self.rng.once_in(4) {
             self.count += 1;
-            let changes = vec![self.change(), deleted(&large)];
-            self.commit(connection, changes).await?;
+            let changes = vec![self.random_change(), delete_same_key(&large)];
+            self.send_txn(connection, changes).await?;
         }
         Ok(())
     }
 
     /// Grants, renews or abandons a lease. Abandoned short leases expire; long ones are revoked.
-    async fn tend(&mut self, connection: &Connection) -> Result<(), Failure> {
+    async fn send_random_lease_request(
+        &mut self,
+        connection: &RawGrpcConnection,
+    ) -> Result<(), RawGrpcError> {
         let Some(lease) = self.pick_lease() else {
-            return self.grant(connection).await;
+            return self.grant_lease(connection).await;
         };
-        match self.dice.below(KEEP_ALIVES_PER_END) {
+        match self.rng.random_below(KEEP_ALIVES_PER_END) {
             0 => {
                 self.leases.retain(|other| *other != lease);
                 if lease.short {
                     return Ok(());
                 }
-                self.revoke(connection, lease.id).await
+                self.revoke_lease(connection, lease.id).await
             }
-            1..4 if self.leases.len() < LEASES_MAX => self.grant(connection).await,
-            _ => self.keep_alive(connection, lease.id).await,
+            1..4 if self.leases.len() < LEASES_MAX => self.grant_lease(connection).await,
+            _ => self.renew_lease(connection, lease.id).await,
         }
     }
 
-    async fn grant(&mut self, connection: &Connection) -> Result<(), Failure> {
+    async fn grant_lease(&mut self, connection: &RawGrpcConnection) -> Result<(), RawGrpcError> {
         let lease = (self.id + 1 + self.count * self.shared.workers) as i64;
-        let short = self.dice.once_in(2);
+        let short = self.rng.once_in(2);
         let ttl = if short { SHORT_TTL } else { LONG_TTL };
-        let at = self.notes.len();
-        let sent = self.shared.now();
-        let ttl_unknown = Note::Grant {
+        let at = self.operations.len();
+        let sent = self.shared.elapsed();
+        let ttl_unknown = RecordedOperation::Grant {
             lease,
             sent,
             ttl: None,
         };
-        self.notes.push(ttl_unknown);
+        self.operations.push(ttl_unknown);
         let request = LeaseGrantRequest {
             ttl: ttl.as_secs() as i64,
             id: lease,
@@ -370,46 +399,55 @@ impl Worker {
         let response: LeaseGrantResponse = connection
             .call("etcdserverpb.Lease/LeaseGrant", &request)
             .await?;
-        self.leases.push(Lease { id: lease, short });
+        self.leases.push(GrantedLease { id: lease, short });
         let ttl = Some(Duration::from_secs(response.ttl as u64));
-        self.notes[at] = Note::Grant { lease, sent, ttl };
+        self.operations[at] = RecordedOperation::Grant { lease, sent, ttl };
         Ok(())
     }
 
-    async fn keep_alive(&mut self, connection: &Connection, lease: i64) -> Result<(), Failure> {
-        let at = self.notes.len();
-        let sent = self.shared.now();
-        let renewal = |got, answer| Note::Renew {
+    async fn renew_lease(
+        &mut self,
+        connection: &RawGrpcConnection,
+        lease: i64,
+    ) -> Result<(), RawGrpcError> {
+        let at = self.operations.len();
+        let sent = self.shared.elapsed();
+        let renewal = |got, answer| RecordedOperation::Renew {
             lease,
             sent,
-            got,
-            answer,
+            completed: got,
+            outcome: answer,
         };
-        self.notes.push(renewal(sent, Renewal::Unknown));
-        let answer = keep_alive(connection, lease).await;
-        let result = *answer.as_ref().unwrap_or(&Renewal::Unknown);
-        self.notes[at] = renewal(self.shared.now(), result);
-        if result == Renewal::Gone {
+        self.operations
+            .push(renewal(sent, KeepAliveOutcome::Unknown));
+        let answer = send_keep_alive(connection, lease).await;
+        let result = *answer.as_ref().unwrap_or(&KeepAliveOutcome::Unknown);
+        self.operations[at] = renewal(self.shared.elapsed(), result);
+        if result == KeepAliveOutcome::Gone {
             self.leases.retain(|other| other.id != lease);
         }
         answer.map(|_| ())
     }
 
     /// The checker decides whether the lease was allowed to be gone.
-    fn lease_is_gone(&mut self, lease: i64, sent: Duration) {
+    fn record_lease_not_found(&mut self, lease: i64, sent: Duration) {
         self.leases.retain(|other| other.id != lease);
-        self.notes.push(Note::Renew {
+        self.operations.push(RecordedOperation::Renew {
             lease,
             sent,
-            got: self.shared.now(),
-            answer: Renewal::Gone,
+            completed: self.shared.elapsed(),
+            outcome: KeepAliveOutcome::Gone,
         });
     }
 
     /// Sometimes follows up with a keep-alive, which must fail.
-    async fn revoke(&mut self, connection: &Connection, lease: i64) -> Result<(), Failure> {
-        let at = self.notes.len();
-        self.notes.push(Note::Revoke {
+    async fn revoke_lease(
+        &mut self,
+        connection: &RawGrpcConnection,
+        lease: i64,
+    ) -> Result<(), RawGrpcError> {
+        let at = self.operations.len();
+        self.operations.push(RecordedOperation::Revoke {
             lease,
             revision: None,
         });
@@ -418,60 +456,68 @@ impl Worker {
             .call("etcdserverpb.Lease/LeaseRevoke", &request)
             .await?;
         let revision = response.header.map(|header| header.revision);
-        self.notes[at] = Note::Revoke { lease, revision };
-        if self.dice.once_in(3) {
-            self.keep_alive(connection, lease).await?;
+        self.operations[at] = RecordedOperation::Revoke { lease, revision };
+        if self.rng.once_in(3) {
+            self.renew_lease(connection, lease).await?;
         }
         Ok(())
     }
 
     /// Error statuses are ignored, because another worker may have compacted first.
-    async fn compact(&mut self, connection: &Connection) -> Result<(), Failure> {
-        let revision = self.shared.watched() - KEPT_REVISIONS;
+    async fn compact_watched_history(
+        &mut self,
+        connection: &RawGrpcConnection,
+    ) -> Result<(), RawGrpcError> {
+        let revision = self.shared.slowest_watcher_revision() - KEPT_REVISIONS;
         let request = CompactionRequest {
             revision,
-            physical: self.dice.once_in(2),
+            physical: self.rng.once_in(2),
         };
-        let response: Result<CompactionResponse, Failure> =
+        let response: Result<CompactionResponse, RawGrpcError> =
             connection.call("etcdserverpb.KV/Compact", &request).await;
         match response {
-            Err(Failure::Transport(text)) => Err(Failure::Transport(text)),
+            Err(RawGrpcError::Transport(text)) => Err(RawGrpcError::Transport(text)),
             _ => Ok(()),
         }
     }
 }
 
-async fn keep_alive(connection: &Connection, lease: i64) -> Result<Renewal, Failure> {
+async fn send_keep_alive(
+    connection: &RawGrpcConnection,
+    lease: i64,
+) -> Result<KeepAliveOutcome, RawGrpcError> {
     let request = LeaseKeepAliveRequest { id: lease };
     let mut stream = connection
         .open_stream("etcdserverpb.Lease/LeaseKeepAlive", &request)
         .await?;
     let response = stream.next::<LeaseKeepAliveResponse>().await?;
-    let none = || Failure::Transport("keep-alive stream closed without a response".to_owned());
+    let none = || RawGrpcError::Transport("keep-alive stream closed without a response".to_owned());
     let ttl = response.ok_or_else(none)?.ttl;
-    stream.finish()?;
+    stream.close_send()?;
     Ok(match u64::try_from(ttl) {
-        Ok(ttl) if ttl > 0 => Renewal::Alive(Duration::from_secs(ttl)),
-        _ => Renewal::Gone,
+        Ok(ttl) if ttl > 0 => KeepAliveOutcome::Alive(Duration::from_secs(ttl)),
+        _ => KeepAliveOutcome::Gone,
     })
 }
 
 /// Whether only the expiry of a lease deletes this key.
-pub(super) fn is_of_short_lease(key: &str) -> bool {
+pub(super) fn is_short_lease_key(key: &str) -> bool {
     key.contains(SHORT_KEYS)
 }
 
-fn deleted(change: &Change) -> Change {
-    Change {
+fn delete_same_key(change: &PutOrDelete) -> PutOrDelete {
+    PutOrDelete {
         key: change.key.clone(),
         value: None,
         lease: 0,
     }
 }
 
-fn put_request(change: &Change) -> PutRequest {
+fn put_request(change: &PutOrDelete) -> PutRequest {
     let mut value = change.value.clone().unwrap_or_default().into_bytes();
-    let filled = FILLED.iter().find(|(end, _)| change.key.ends_with(end));
+    let filled = PADDED_SIZES
+        .iter()
+        .find(|(end, _)| change.key.ends_with(end));
     if let Some((_, bytes)) = filled {
         value.push(FILL_MARK as u8);
         value.resize(*bytes, FILL);
@@ -485,12 +531,14 @@ fn put_request(change: &Change) -> PutRequest {
 }
 
 /// Converts a key or value to its recorded form. Damaged padding yields a value that matches no write.
-pub(super) fn text(bytes: &Bytes) -> String {
+pub(super) fn strip_padding(bytes: &Bytes) -> String {
     let text = String::from_utf8_lossy(bytes);
     match text.split_once(FILL_MARK) {
         None => text.into_owned(),
         Some((value, filling))
-            if FILLED.iter().any(|(_, length)| *length == bytes.len())
+            if PADDED_SIZES
+                .iter()
+                .any(|(_, length)| *length == bytes.len())
                 && filling.bytes().all(|byte| byte == FILL) =>
         {
             value.to_owned()
@@ -500,7 +548,10 @@ pub(super) fn text(bytes: &Bytes) -> String {
 }
 
 /// The read is serializable if `floor` is `None`.
-pub(super) async fn read_all(connection: &Connection, floor: Option<i64>) -> Result<Note, Failure> {
+pub(super) async fn read_all_keys(
+    connection: &RawGrpcConnection,
+    floor: Option<i64>,
+) -> Result<RecordedOperation, RawGrpcError> {
     let all = RangeRequest {
         key: EVERYTHING,
         range_end: EVERYTHING,
@@ -508,13 +559,15 @@ pub(super) async fn read_all(connection: &Connection, floor: Option<i64>) -> Res
         ..RangeRequest::default()
     };
     let response: RangeResponse = connection.call("etcdserverpb.KV/Range", &all).await?;
-    let pairs = response
-        .kvs
-        .iter()
-        .map(|pair| (text(&pair.key), (text(&pair.value), pair.lease)));
+    let pairs = response.kvs.iter().map(|pair| {
+        (
+            strip_padding(&pair.key),
+            (strip_padding(&pair.value), pair.lease),
+        )
+    });
     let state: BTreeMap<_, _> = pairs.collect();
     let revision = response.header.map_or(0, |header| header.revision);
-    Ok(Note::Read {
+    Ok(RecordedOperation::Read {
         revision,
         floor,
         state,
@@ -522,7 +575,7 @@ pub(super) async fn read_all(connection: &Connection, floor: Option<i64>) -> Res
 }
 
 /// Puts the key if its mod revision is `changed_at`, and reads it otherwise.
-fn swap_request(change: &Change, changed_at: i64) -> TxnRequest {
+fn compare_and_swap_request(change: &PutOrDelete, changed_at: i64) -> TxnRequest {
     let compare = Compare {
         key: change.key.clone().into(),
         target: CompareTarget::Mod.into(),
@@ -545,7 +598,7 @@ fn swap_request(change: &Change, changed_at: i64) -> TxnRequest {
 }
 
 /// Returns 0 if the key does not exist.
-fn changed_at_of(response: &TxnResponse) -> i64 {
+fn mod_revision_from_failed_cas(response: &TxnResponse) -> i64 {
     let read = response
         .responses
         .first()

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use kvorum_client::{Tls, TlsOptions};
-use kvorum_e2e::grpc::{Connection, Failure, Stream, frame};
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, frame};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::authpb::permission::Type;
 use kvorum_proto::etcdserverpb::{AuthenticateResponse, WatchResponse};
 use prost::Message;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio_rustls::TlsConnector;
 
-use crate::requests::{self, Request, rpc};
+use crate::requests::{self, EncodedRequest, rpc};
 
 pub(crate) const OK: &str = "ok";
 pub(crate) const DENIED: &str = "code 7: etcdserver: permission denied";
@@ -30,8 +30,8 @@ pub(crate) const FAST_HASHES: &str = "--bcrypt-cost=4";
 pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
 
 #[derive(Clone)]
-pub(crate) struct Client {
-    connection: Connection,
+pub(crate) struct AuthClient {
+    connection: RawGrpcConnection,
     /// Metadata key that carries the token.
     pub(crate) header: &'static str,
     /// Empty for an anonymous client.
@@ -39,14 +39,17 @@ pub(crate) struct Client {
 }
 
 /// Starts a server with authentication, and logs in as root.
-pub(crate) fn start(subject: Subject, flags: &[&str]) -> Option<(Server, Client)> {
-    let server = Server::start(subject, &[&[FAST_HASHES], flags].concat())?;
-    let root = Client::connect(server.port()).enable_authentication();
+pub(crate) fn start_with_auth(
+    subject: ServerUnderTest,
+    flags: &[&str],
+) -> Option<(SingleMemberServer, AuthClient)> {
+    let server = SingleMemberServer::start(subject, &[&[FAST_HASHES], flags].concat())?;
+    let root = AuthClient::connect(server.port()).enable_authentication();
     Some((server, root))
 }
 
-impl Client {
-    pub(crate) fn new(connection: Result<Connection, Failure>) -> Self {
+impl AuthClient {
+    pub(crate) fn new(connection: Result<RawGrpcConnection, RawGrpcError>) -> Self {
         Self {
             connection: connection.expect("the server accepts connections"),
             header: "token",
@@ -55,7 +58,7 @@ impl Client {
     }
 
     pub(crate) fn connect(port: u16) -> Self {
-        Self::new(RUNTIME.block_on(Connection::open(port)))
+        Self::new(RUNTIME.block_on(RawGrpcConnection::open(port)))
     }
 
     /// Connects with the certificate `NAME.pem` from `folder`.
@@ -74,7 +77,7 @@ impl Client {
                 .expect("the server accepts connections");
             socket.set_nodelay(true).expect("a TCP socket");
             let secured = TlsConnector::from(tls.config()).connect(host, socket).await;
-            Connection::over_tls(secured.expect("a handshake")).await
+            RawGrpcConnection::over_tls(secured.expect("a handshake")).await
         }))
     }
 
@@ -87,32 +90,32 @@ impl Client {
 
     #[track_caller]
     pub(crate) fn login(&self, user: &str) -> Self {
-        let response: AuthenticateResponse = self.ask(requests::login(user, PASSWORD));
+        let response: AuthenticateResponse = self.expect_response(requests::login(user, PASSWORD));
         self.with_token(&response.token)
     }
 
     /// Creates root, enables authentication and logs in.
     pub(crate) fn enable_authentication(&self) -> Self {
         self.add_user("root", &[]);
-        self.must(rpc("Auth/AuthEnable", ()));
+        self.assert_ok(rpc("Auth/AuthEnable", ()));
         self.login("root")
     }
 
     /// Adds a user with a role of the same name.
     pub(crate) fn add_user(&self, name: &str, permissions: &[(Type, &str, &str)]) {
-        self.must(requests::add_user(name, Some(PASSWORD)));
-        self.must(requests::named("RoleAdd", name));
-        self.must(requests::grant_role(name, name));
+        self.assert_ok(requests::add_user(name, Some(PASSWORD)));
+        self.assert_ok(requests::auth_rpc_with_name("RoleAdd", name));
+        self.assert_ok(requests::grant_role(name, name));
         for (kind, key, end) in permissions {
-            self.must(requests::grant(name, *kind, key, end));
+            self.assert_ok(requests::grant_permission(name, *kind, key, end));
         }
     }
 
-    pub(crate) async fn send(&self, request: &Request) -> Stream {
+    pub(crate) async fn send(&self, request: &EncodedRequest) -> RawGrpcStream {
         let token = (!self.token.is_empty()).then_some((self.header, self.token.as_str()));
         let stream = self
             .connection
-            .start(&request.method, token.as_slice())
+            .start_call(&request.method, token.as_slice())
             .await;
         let mut stream = stream.expect("a new stream");
         let stays_open = ["Watch/Watch", "KeepAlive"]
@@ -124,36 +127,38 @@ impl Client {
     }
 
     /// Sends a request without waiting for the response.
-    pub(crate) fn begin(&self, request: &Request) -> Stream {
+    pub(crate) fn start_call(&self, request: &EncodedRequest) -> RawGrpcStream {
         RUNTIME.block_on(self.send(request))
     }
 
     /// Returns the first response. Panics if the call fails.
     #[track_caller]
-    pub(crate) fn ask<A: Message + Default>(&self, request: Request) -> A {
-        next(&mut self.begin(&request)).expect(&request.description)
+    pub(crate) fn expect_response<A: Message + Default>(&self, request: EncodedRequest) -> A {
+        next_response(&mut self.start_call(&request)).expect(&request.description)
     }
 
     #[track_caller]
-    pub(crate) fn must(&self, request: Request) {
-        assert_eq!(self.outcome(&request), OK, "{}", request.description);
+    pub(crate) fn assert_ok(&self, request: EncodedRequest) {
+        assert_eq!(self.call_status(&request), OK, "{}", request.description);
     }
 
     /// Returns [`OK`], the code and text of the error, or the reason why a watcher was refused.
-    pub(crate) fn outcome(&self, request: &Request) -> String {
-        outcome(request, &mut self.begin(request))
+    pub(crate) fn call_status(&self, request: &EncodedRequest) -> String {
+        read_call_status(request, &mut self.start_call(request))
     }
 }
 
-pub(crate) fn outcome(request: &Request, stream: &mut Stream) -> String {
+pub(crate) fn read_call_status(request: &EncodedRequest, stream: &mut RawGrpcStream) -> String {
     let refusal = match request.method.ends_with("Watch/Watch") {
-        true => next(stream).map(|it: WatchResponse| it.canceled.then_some(it.cancel_reason)),
-        false => next(stream).map(|()| None),
+        true => {
+            next_response(stream).map(|it: WatchResponse| it.canceled.then_some(it.cancel_reason))
+        }
+        false => next_response(stream).map(|()| None),
     };
     refusal.unwrap_or_else(Some).unwrap_or(OK.to_owned())
 }
 
-pub(crate) fn next<A: Message + Default>(stream: &mut Stream) -> Result<A, String> {
+pub(crate) fn next_response<A: Message + Default>(stream: &mut RawGrpcStream) -> Result<A, String> {
     let response = RUNTIME
         .block_on(stream.next())
         .map_err(|failure| failure.to_string())?;

@@ -2,32 +2,33 @@
 
 use std::fs;
 
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_e2e::{http, on_each_server};
 use kvorum_proto::authpb::permission::Type::{Readwrite, Write};
 use kvorum_proto::etcdserverpb::StatusResponse;
 use kvorum_proto::etcdserverpb::request_op::Request as Operation;
 
-use crate::client::{self, Client, DENIED, NO_USER, OK, PASSWORD, WATCH_DENIED};
+use crate::client::{self, AuthClient, DENIED, NO_USER, OK, PASSWORD, WATCH_DENIED};
 use crate::requests::*;
 
 on_each_server!(
-    keys_cannot_be_reached_through_leases_transactions_or_watches,
-    cluster_calls_need_an_identity_and_health_pages_do_not,
-    authentication_needs_root_and_permissions_need_keys,
+    leases_txns_and_watches_cannot_bypass_key_permissions,
+    cluster_rpcs_require_login_unlike_health_pages,
+    auth_enable_and_grant_permission_check_preconditions,
 );
 
-fn keys_cannot_be_reached_through_leases_transactions_or_watches(subject: Subject) {
-    let Some((_server, root)) = client::start(subject, &[]) else {
+fn leases_txns_and_watches_cannot_bypass_key_permissions(subject: ServerUnderTest) {
+    let Some((_server, root)) = client::start_with_auth(subject, &[]) else {
         return;
     };
     root.add_user("ann", &[(Readwrite, "mine", ""), (Write, "dropbox", "")]);
-    root.must(grant_lease(1, 3600));
-    root.must(put_with_lease("secret", 1));
-    let put =
-        |key, lease, prev_kv| otherwise(Operation::RequestPut(put_request(key, lease, prev_kv)));
-    let nested = |txn| otherwise(Operation::RequestTxn(txn));
+    root.assert_ok(grant_lease(1, 3600));
+    root.assert_ok(put_with_lease("secret", 1));
+    let put = |key, lease, prev_kv| {
+        txn_with_failure_op(Operation::RequestPut(put_request(key, lease, prev_kv)))
+    };
+    let nested = |txn| txn_with_failure_op(Operation::RequestTxn(txn));
     let ann = root.login("ann");
     for (request, expected) in [
         (time_to_live(1, false), OK),
@@ -45,19 +46,24 @@ fn keys_cannot_be_reached_through_leases_transactions_or_watches(subject: Subjec
         (watch("mine", ""), OK),
         (watch("mine", "\0"), WATCH_DENIED),
     ] {
-        assert_eq!(ann.outcome(&request), expected, "{}", request.description);
+        assert_eq!(
+            ann.call_status(&request),
+            expected,
+            "{}",
+            request.description
+        );
     }
 }
 
-fn cluster_calls_need_an_identity_and_health_pages_do_not(subject: Subject) {
-    let Some((server, root)) = client::start(subject, &[]) else {
+fn cluster_rpcs_require_login_unlike_health_pages(subject: ServerUnderTest) {
+    let Some((server, root)) = client::start_with_auth(subject, &[]) else {
         return;
     };
     let methods = "Cluster/MemberList Maintenance/Alarm Maintenance/Status KV/Compact Lease/LeaseGrant \
         Lease/LeaseRevoke Lease/LeaseKeepAlive Lease/LeaseTimeToLive Lease/LeaseLeases";
     for method in methods.split(' ') {
         assert_eq!(
-            root.with_token("").outcome(&rpc(method, ())),
+            root.with_token("").call_status(&rpc(method, ())),
             NO_USER,
             "{method}"
         );
@@ -67,16 +73,16 @@ fn cluster_calls_need_an_identity_and_health_pages_do_not(subject: Subject) {
         assert_eq!(page(path).status, 200, "{path}");
     }
     assert_eq!(
-        http::samples(&page("/metrics").body)["etcd_debugging_auth_revision"],
+        http::parse_metric_samples(&page("/metrics").body)["etcd_debugging_auth_revision"],
         4.0
     );
 }
 
-fn authentication_needs_root_and_permissions_need_keys(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn auth_enable_and_grant_permission_check_preconditions(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let client = Client::connect(server.port());
+    let client = AuthClient::connect(server.port());
     let invalid = "code 3: etcdserver: invalid auth management";
     for (request, expected) in [
         (
@@ -89,13 +95,13 @@ fn authentication_needs_root_and_permissions_need_keys(subject: Subject) {
             rpc("Auth/AuthEnable", ()),
             "code 9: etcdserver: root user does not have root role",
         ),
-        (named("RoleAdd", "red"), OK),
-        (grant("red", Write, "", "\0"), invalid),
-        (grant("red", Write, "b", "b"), invalid),
-        (grant("red", Write, "b", "a"), invalid),
+        (auth_rpc_with_name("RoleAdd", "red"), OK),
+        (grant_permission("red", Write, "", "\0"), invalid),
+        (grant_permission("red", Write, "b", "b"), invalid),
+        (grant_permission("red", Write, "b", "a"), invalid),
     ] {
         assert_eq!(
-            client.outcome(&request),
+            client.call_status(&request),
             expected,
             "{}",
             request.description
@@ -106,51 +112,56 @@ fn authentication_needs_root_and_permissions_need_keys(subject: Subject) {
 #[test]
 fn denied_and_oversized_requests_stay_out_of_the_log() {
     let (_server, root) =
-        client::start(Subject::Kvorum, &["--quota-backend-bytes=1"]).expect("Kvorum is built");
+        client::start_with_auth(ServerUnderTest::Kvorum, &["--quota-backend-bytes=1"])
+            .expect("Kvorum is built");
     let index = || {
-        root.ask::<StatusResponse>(rpc("Maintenance/Status", ()))
+        root.expect_response::<StatusResponse>(rpc("Maintenance/Status", ()))
             .raft_index
     };
     let before = index();
     for request in [put("key"), add_user("eve", Some(PASSWORD))] {
-        assert_eq!(root.with_token("").outcome(&request), NO_USER);
+        assert_eq!(root.with_token("").call_status(&request), NO_USER);
     }
     let name = "n".repeat(32_769);
-    for request in [add_user(&name, None), named("RoleAdd", &name)] {
+    for request in [add_user(&name, None), auth_rpc_with_name("RoleAdd", &name)] {
         assert_eq!(
-            root.outcome(&request),
+            root.call_status(&request),
             "code 3: etcdserver: request is too large"
         );
     }
     assert_eq!(index(), before);
     root.add_user(&name[1..], &[]);
-    root.must(rpc("Maintenance/Snapshot", ()));
+    root.assert_ok(rpc("Maintenance/Snapshot", ()));
 }
 
 #[test]
-fn passwords_and_tokens_reach_no_log_or_page() {
+fn logs_and_pages_leak_no_passwords_or_tokens() {
     let verbose = [
         "--log-level=debug",
         "--metrics=extensive",
         "--warning-unary-request-duration=1ns",
         "--warning-apply-duration=1ns",
     ];
-    let (mut server, root) = client::start(Subject::Kvorum, &verbose).expect("Kvorum is built");
+    let (mut server, root) =
+        client::start_with_auth(ServerUnderTest::Kvorum, &verbose).expect("Kvorum is built");
     root.add_user("ann", &[]);
     let ann = root.login("ann");
-    root.must(change_password("ann", PASSWORD, ""));
+    root.assert_ok(change_password("ann", PASSWORD, ""));
     for request in [
         put("key"),
         watch("key", ""),
         login("ann", &PASSWORD.repeat(2)),
         login(PASSWORD, "ann"),
     ] {
-        assert_ne!(ann.outcome(&request), OK);
+        assert_ne!(ann.call_status(&request), OK);
     }
-    let pages = ["/metrics", "/debug/vars"]
-        .map(|path| http::get(server.port(), path).expect("an HTTP response").body);
+    let pages = ["/metrics", "/debug/vars"].map(|path| {
+        http::get(server.port(), path)
+            .expect("an HTTP response")
+            .body
+    });
     server.terminate();
-    let output = server.log().concat() + &pages.concat();
+    let output = server.log_lines().concat() + &pages.concat();
     assert!(output.contains("token-fingerprint") && output.contains("Auth/UserAdd"));
     for secret in [PASSWORD, "$2a$", &root.token[..16], &ann.token[..16]] {
         assert!(!output.contains(secret), "{secret} was written");

@@ -4,18 +4,18 @@ use std::fs;
 use std::path::PathBuf;
 
 use kvorum_e2e::grpc::LIMIT;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::{Server, new_folder};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 use kvorum_e2e::{http, on_each_server};
 use kvorum_proto::etcdserverpb::RangeResponse;
 use rcgen::KeyPair;
 
-use crate::client::{self, Client, INVALID_TOKEN, PASSWORD};
+use crate::client::{self, AuthClient, INVALID_TOKEN, PASSWORD};
 use crate::requests::*;
 
 on_each_server!(
-    jwt_is_outdated_by_any_change_to_users,
-    unusable_token_options_stop_the_start
+    any_auth_change_invalidates_jwts,
+    invalid_token_options_fail_startup
 );
 
 const OLD_REVISION: &str = "code 3: etcdserver: revision of auth store is old";
@@ -23,22 +23,22 @@ const OLD_REVISION: &str = "code 3: etcdserver: revision of auth store is old";
 const QUICK_START: [&str; 2] = ["--heartbeat-interval=10", "--election-timeout=100"];
 
 /// A folder with the files `priv-key` and `pub-key`.
-struct Keys {
+struct JwtKeyFiles {
     method: &'static str,
     folder: PathBuf,
 }
 
-impl Keys {
+impl JwtKeyFiles {
     fn new(method: &'static str) -> Self {
         let keys = Self {
             method,
-            folder: new_folder(),
+            folder: create_temp_dir(),
         };
-        keys.replace(&keys.generate(), &["priv-key", "pub-key"]);
+        keys.write_key_files(&keys.generate_key_pair(), &["priv-key", "pub-key"]);
         keys
     }
 
-    fn generate(&self) -> KeyPair {
+    fn generate_key_pair(&self) -> KeyPair {
         let algorithm = match self.method {
             "ES256" => &rcgen::PKCS_ECDSA_P256_SHA256,
             "ES384" => &rcgen::PKCS_ECDSA_P384_SHA384,
@@ -49,7 +49,7 @@ impl Keys {
         KeyPair::generate_for(algorithm).expect("a key")
     }
 
-    fn replace(&self, pair: &KeyPair, files: &[&str]) {
+    fn write_key_files(&self, pair: &KeyPair, files: &[&str]) {
         for file in files {
             let pem = if *file == "pub-key" {
                 pair.public_key_pem()
@@ -60,7 +60,7 @@ impl Keys {
         }
     }
 
-    fn flag(&self, files: &[&str]) -> String {
+    fn auth_token_flag(&self, files: &[&str]) -> String {
         let files = files
             .iter()
             .map(|file| format!(",{file}={}", self.folder.join(file).display()));
@@ -71,80 +71,91 @@ impl Keys {
         )
     }
 
-    fn start(&self, subject: Subject, files: &[&str]) -> Option<(Server, Client)> {
-        client::start(
+    fn start_server(
+        &self,
+        subject: ServerUnderTest,
+        files: &[&str],
+    ) -> Option<(SingleMemberServer, AuthClient)> {
+        client::start_with_auth(
             subject,
-            &[&self.flag(files), QUICK_START[0], QUICK_START[1]],
+            &[&self.auth_token_flag(files), QUICK_START[0], QUICK_START[1]],
         )
     }
 
     /// Starts our server with only the public key.
-    fn start_verifier(&self) -> (Server, Client) {
-        let server = Server::start(Subject::Kvorum, &[&self.flag(&["pub-key"])]).expect("Kvorum is built");
-        let client = Client::connect(server.port());
+    fn start_verifier(&self) -> (SingleMemberServer, AuthClient) {
+        let server = SingleMemberServer::start(
+            ServerUnderTest::Kvorum,
+            &[&self.auth_token_flag(&["pub-key"])],
+        )
+        .expect("Kvorum is built");
+        let client = AuthClient::connect(server.port());
         client.add_user("root", &[]);
-        client.must(rpc("Auth/AuthEnable", ()));
+        client.assert_ok(rpc("Auth/AuthEnable", ()));
         (server, client)
     }
 }
 
-impl Drop for Keys {
+impl Drop for JwtKeyFiles {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.folder);
     }
 }
 
 #[test]
-fn jwts_of_every_signing_method_are_exchanged_with_etcd() {
+fn jwts_of_every_signing_method_interoperate_with_etcd() {
     let methods = "RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 ES512 HS256 HS384 HS512 EdDSA";
     for (number, method) in methods.split(' ').enumerate() {
-        let keys = Keys::new(method);
+        let keys = JwtKeyFiles::new(method);
         let files = &["priv-key", "pub-key"][..2 - number % 2];
-        let Some((_official, theirs)) = keys.start(Subject::Official371, files) else {
+        let Some((_official, theirs)) = keys.start_server(ServerUnderTest::Official371, files)
+        else {
             return;
         };
-        let (_server, ours) = keys.start(Subject::Kvorum, files).expect("Kvorum is built");
-        ours.with_token(&theirs.token).must(put(method));
-        theirs.with_token(&ours.token).must(put(method));
+        let (_server, ours) = keys
+            .start_server(ServerUnderTest::Kvorum, files)
+            .expect("Kvorum is built");
+        ours.with_token(&theirs.token).assert_ok(put(method));
+        theirs.with_token(&ours.token).assert_ok(put(method));
         // A new auth revision changes the claims, so the old signature must not verify.
-        ours.must(named("RoleAdd", "red"));
+        ours.assert_ok(auth_rpc_with_name("RoleAdd", "red"));
         let newer = ours.login("root").token;
         let [old, new] = [&ours.token, &newer].map(|token| token.rsplit_once('.').expect("a JWT"));
         let forged = ours.with_token(&format!("{}.{}", new.0, old.1));
-        assert_eq!(forged.outcome(&put("key")), INVALID_TOKEN, "{method}");
+        assert_eq!(forged.call_status(&put("key")), INVALID_TOKEN, "{method}");
     }
 }
 
-fn jwt_is_outdated_by_any_change_to_users(subject: Subject) {
-    let keys = Keys::new("HS256");
-    let Some((_server, root)) = keys.start(subject, &["priv-key"]) else {
+fn any_auth_change_invalidates_jwts(subject: ServerUnderTest) {
+    let keys = JwtKeyFiles::new("HS256");
+    let Some((_server, root)) = keys.start_server(subject, &["priv-key"]) else {
         return;
     };
-    root.must(named("RoleAdd", "red"));
+    root.assert_ok(auth_rpc_with_name("RoleAdd", "red"));
     for request in [
         put("key"),
         range("key", ""),
         watch("key", ""),
         lock("name", 0),
     ] {
-        let outcome = root.outcome(&request);
+        let outcome = root.call_status(&request);
         assert!(
             outcome.ends_with("revision of auth store is old"),
             "{outcome}"
         );
     }
-    root.must(named("UserList", ""));
+    root.assert_ok(auth_rpc_with_name("UserList", ""));
     let (_behind, client) = keys
-        .start(subject, &["priv-key"])
+        .start_server(subject, &["priv-key"])
         .expect("the binary is installed");
     let from_the_future = client.with_token(&root.login("root").token);
-    assert_eq!(from_the_future.outcome(&range("key", "")), OLD_REVISION);
-    from_the_future.must(put("key"));
+    assert_eq!(from_the_future.call_status(&range("key", "")), OLD_REVISION);
+    from_the_future.assert_ok(put("key"));
 }
 
-fn unusable_token_options_stop_the_start(subject: Subject) {
-    let keys = Keys::new("ES256");
-    keys.replace(&keys.generate(), &["pub-key"]);
+fn invalid_token_options_fail_startup(subject: ServerUnderTest) {
+    let keys = JwtKeyFiles::new("ES256");
+    keys.write_key_files(&keys.generate_key_pair(), &["pub-key"]);
     let invalid = "auth: invalid auth options";
     for (flag, error) in [
         ("--auth-token=fancy", invalid),
@@ -163,62 +174,72 @@ fn unusable_token_options_stop_the_start(subject: Subject) {
             "--auth-token=jwt,sign-method=none",
             "unsupported signing method",
         ),
-        (&keys.flag(&[]), "auth: missing key data"),
+        (&keys.auth_token_flag(&[]), "auth: missing key data"),
         (
-            &keys.flag(&["priv-key", "pub-key"]),
+            &keys.auth_token_flag(&["priv-key", "pub-key"]),
             "auth: public and private keys don't match",
         ),
     ] {
-        let Some(mut server) = Server::prepare(subject, &[flag]) else {
+        let Some(mut server) = SingleMemberServer::new_unstarted(subject, &[flag]) else {
             return;
         };
         server.launch();
-        assert!(server.logs(error, LIMIT), "{flag}");
+        assert!(server.wait_for_log_line(error, LIMIT), "{flag}");
         assert_eq!(server.wait_exit().0.code(), Some(1), "{flag}");
     }
 }
 
 #[test]
-fn member_with_only_a_public_key_is_healthy_and_expires_leases() {
-    let keys = Keys::new("ES256");
-    let (_issuer, issued) = keys.start(Subject::Kvorum, &["priv-key"]).expect("Kvorum is built");
+fn verify_only_member_is_healthy_and_expires_leases() {
+    let keys = JwtKeyFiles::new("ES256");
+    let (_issuer, issued) = keys
+        .start_server(ServerUnderTest::Kvorum, &["priv-key"])
+        .expect("Kvorum is built");
     let (server, client) = keys.start_verifier();
-    let refusal = client.outcome(&login("root", PASSWORD));
+    let refusal = client.call_status(&login("root", PASSWORD));
     assert_eq!(
         refusal,
         "code 2: auth: token signing attempted with verify-only key"
     );
     assert_eq!(
-        http::get(server.port(), "/readyz").expect("an HTTP response").status,
+        http::get(server.port(), "/readyz")
+            .expect("an HTTP response")
+            .status,
         200
     );
     let root = client.with_token(&issued.token);
-    root.must(grant_lease(1, 4));
-    root.must(put_with_lease("key", 1));
-    server.wait("expiry", || {
-        (root.ask::<RangeResponse>(range("key", "")).count == 0).then_some(())
+    root.assert_ok(grant_lease(1, 4));
+    root.assert_ok(put_with_lease("key", 1));
+    server.poll_until("expiry", || {
+        (root
+            .expect_response::<RangeResponse>(range("key", ""))
+            .count
+            == 0)
+            .then_some(())
     });
 }
 
 #[test]
-fn jwt_keys_are_replaced_without_a_failed_request() {
-    let keys = Keys::new("ES256");
+fn jwt_key_rotation_fails_no_requests() {
+    let keys = JwtKeyFiles::new("ES256");
     let (server, old) = keys
-        .start(Subject::Kvorum, &["priv-key", "pub-key"])
+        .start_server(ServerUnderTest::Kvorum, &["priv-key", "pub-key"])
         .expect("Kvorum is built");
-    let pair = keys.generate();
-    keys.replace(&pair, &["priv-key"]);
-    assert!(server.logs("cannot load changed JWT keys", LIMIT));
-    old.login("root").must(put("halfway"));
-    keys.replace(&pair, &["pub-key"]);
-    assert!(server.logs("loaded changed JWT keys", LIMIT));
+    let pair = keys.generate_key_pair();
+    keys.write_key_files(&pair, &["priv-key"]);
+    assert!(server.wait_for_log_line("cannot load changed JWT keys", LIMIT));
+    old.login("root").assert_ok(put("halfway"));
+    keys.write_key_files(&pair, &["pub-key"]);
+    assert!(server.wait_for_log_line("loaded changed JWT keys", LIMIT));
     let new = old.login("root");
-    old.must(put("old"));
-    new.must(put("new"));
+    old.assert_ok(put("old"));
+    new.assert_ok(put("new"));
     let (_verifier, knows_only_new) = keys.start_verifier();
-    knows_only_new.with_token(&new.token).must(put("new"));
+    knows_only_new.with_token(&new.token).assert_ok(put("new"));
     assert_eq!(
-        knows_only_new.with_token(&old.token).outcome(&put("old")),
+        knows_only_new
+            .with_token(&old.token)
+            .call_status(&put("old")),
         INVALID_TOKEN
     );
 }

@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use kvorum_e2e::certificates::Authority;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::{Server, new_folder};
+use kvorum_e2e::certificates::TestCa;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 use kvorum_proto::authpb::permission::Type::{self, Read, Readwrite, Write};
 use kvorum_proto::etcdserverpb::request_op::Request as Operation;
 use kvorum_proto::{etcdserverpb as pb, v3electionpb as election};
 
-use crate::client::{Client, FAST_HASHES, PASSWORD};
+use crate::client::{AuthClient, FAST_HASHES, PASSWORD};
 use crate::requests::*;
 
 /// The RPCs of etcd 3.7.1, with those for locks, elections and health.
 const METHODS: usize = 52;
 
-type Permissions = &'static [(Type, &'static str, &'static str)];
+type PermissionList = &'static [(Type, &'static str, &'static str)];
 
-const USERS: [(&str, Permissions); 5] = [
+const USERS: [(&str, PermissionList); 5] = [
     ("powerless", &[]),
     ("reader", &[(Read, "\0", "\0")]),
     ("writer", &[(Write, "\0", "\0")]),
@@ -37,37 +37,42 @@ const USERS: [(&str, Permissions); 5] = [
 const LEASES: [i64; 3] = [1, 2, 3];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Credentials {
+enum CredentialKind {
     SimpleToken,
     Jwt,
     Certificate,
 }
 
 #[test]
-fn every_rpc_is_authorized_as_in_etcd_by_simple_token() {
-    compare(Credentials::SimpleToken);
+fn simple_token_authorization_matches_etcd_for_every_rpc() {
+    compare_authorization_with_etcd(CredentialKind::SimpleToken);
 }
 
 #[test]
-fn every_rpc_is_authorized_as_in_etcd_by_jwt() {
-    compare(Credentials::Jwt);
+fn jwt_authorization_matches_etcd_for_every_rpc() {
+    compare_authorization_with_etcd(CredentialKind::Jwt);
 }
 
 #[test]
-fn every_rpc_is_authorized_as_in_etcd_by_certificate() {
-    compare(Credentials::Certificate);
+fn certificate_authorization_matches_etcd_for_every_rpc() {
+    compare_authorization_with_etcd(CredentialKind::Certificate);
 }
 
-fn compare(credentials: Credentials) {
-    let methods: BTreeSet<_> = requests("").into_iter().map(|it| it.method).collect();
+fn compare_authorization_with_etcd(credentials: CredentialKind) {
+    let methods: BTreeSet<_> = requests_for_every_rpc("")
+        .into_iter()
+        .map(|it| it.method)
+        .collect();
     assert_eq!(methods.len(), METHODS);
-    let Some(official) = outcomes(Subject::Official371, credentials) else {
+    let Some(official) = call_every_rpc_as_every_user(ServerUnderTest::Official371, credentials)
+    else {
         return;
     };
-    let ours = outcomes(Subject::Kvorum, credentials).expect("Kvorum is built");
+    let ours = call_every_rpc_as_every_user(ServerUnderTest::Kvorum, credentials)
+        .expect("Kvorum is built");
     let differences: Vec<_> = std::iter::zip(official, ours)
         .filter(|((call, official), (_, ours))| {
-            official != ours && !is_intended(call, official, ours)
+            official != ours && !is_intended_difference(call, official, ours)
         })
         .map(|((call, official), (_, ours))| {
             format!("{call}\n  official: {official}\n  ours: {ours}")
@@ -77,17 +82,20 @@ fn compare(credentials: Credentials) {
 }
 
 /// The differences that COMPAT.md lists.
-fn is_intended(call: &str, official: &str, ours: &str) -> bool {
+fn is_intended_difference(call: &str, official: &str, ours: &str) -> bool {
     call.contains("Election/Observe")
         && official == "ended without a response"
         && ours.starts_with("code 2: etcdserver: ")
 }
 
 /// Returns each call with its outcome.
-fn outcomes(subject: Subject, credentials: Credentials) -> Option<Vec<(String, String)>> {
-    let folder = new_folder();
-    let (ca, path) = (Authority::new(&folder, "ca"), folder.display());
-    ca.issue("server", "server", &["127.0.0.1"]);
+fn call_every_rpc_as_every_user(
+    subject: ServerUnderTest,
+    credentials: CredentialKind,
+) -> Option<Vec<(String, String)>> {
+    let folder = create_temp_dir();
+    let (ca, path) = (TestCa::new(&folder, "ca"), folder.display());
+    ca.issue_certificate("server", "server", &["127.0.0.1"]);
     fs::write(folder.join("secret"), "secret").expect("a file");
     let jwt = format!("--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key={path}/secret");
     let flags = [
@@ -96,15 +104,15 @@ fn outcomes(subject: Subject, credentials: Credentials) -> Option<Vec<(String, S
         &format!("--key-file={path}/server.key"),
         &format!("--trusted-ca-file={path}/ca.pem"),
         match credentials {
-            Credentials::SimpleToken => "--auth-token=simple",
-            Credentials::Jwt => &jwt,
-            Credentials::Certificate => "--client-cert-auth",
+            CredentialKind::SimpleToken => "--auth-token=simple",
+            CredentialKind::Jwt => &jwt,
+            CredentialKind::Certificate => "--client-cert-auth",
         },
     ];
-    let server = Server::start_secure(subject, &flags)?;
+    let server = SingleMemberServer::start_with_tls(subject, &flags)?;
     let connect = |name: &str| {
-        ca.issue("client", name, &[]);
-        Client::connect_with_certificate(server.port(), &folder, "client")
+        ca.issue_certificate("client", name, &[]);
+        AuthClient::connect_with_certificate(server.port(), &folder, "client")
     };
     // Without --client-cert-auth this certificate must grant nothing.
     let base = connect("root");
@@ -114,7 +122,7 @@ fn outcomes(subject: Subject, credentials: Credentials) -> Option<Vec<(String, S
     let root = base.enable_authentication();
     let mut callers = vec![("invalid token", base.with_token("made.1"))];
     let names = USERS.iter().map(|(name, _)| *name).chain(["root"]);
-    if credentials == Credentials::Certificate {
+    if credentials == CredentialKind::Certificate {
         let names = ["", "stranger"].into_iter().chain(names);
         callers.extend(names.map(|name| (name, connect(name))));
     } else {
@@ -124,10 +132,10 @@ fn outcomes(subject: Subject, credentials: Credentials) -> Option<Vec<(String, S
     let mut outcomes = Vec::new();
     for (name, client) in callers {
         reset_keys(&root);
-        for request in requests(name) {
+        for request in requests_for_every_rpc(name) {
             outcomes.push((
                 format!("{name:?}: {}", request.description),
-                client.outcome(&request),
+                client.call_status(&request),
             ));
         }
     }
@@ -135,22 +143,22 @@ fn outcomes(subject: Subject, credentials: Credentials) -> Option<Vec<(String, S
     Some(outcomes)
 }
 
-fn reset_keys(root: &Client) {
-    root.must(rpc("KV/DeleteRange", delete_request("\0", "\0", false)));
+fn reset_keys(root: &AuthClient) {
+    root.assert_ok(rpc("KV/DeleteRange", delete_request("\0", "\0", false)));
     for lease in LEASES {
         // Fails if the last caller was not allowed to revoke it.
-        root.outcome(&grant_lease(lease, 3600));
+        root.call_status(&grant_lease(lease, 3600));
     }
-    root.must(put_with_lease("/app/leased", LEASES[0]));
-    root.must(put_with_lease("/other/leased", LEASES[1]));
-    root.must(put("/app/election/1"));
+    root.assert_ok(put_with_lease("/app/leased", LEASES[0]));
+    root.assert_ok(put_with_lease("/other/leased", LEASES[1]));
+    root.assert_ok(put("/app/election/1"));
 }
 
 /// Only the last of these requests changes users or members, so tokens stay valid.
-fn requests(caller: &str) -> Vec<Request> {
+fn requests_for_every_rpc(caller: &str) -> Vec<EncodedRequest> {
     [
         key_requests(),
-        recipe_requests(),
+        lock_and_election_requests(),
         lease_requests(),
         cluster_requests(),
         auth_requests(caller),
@@ -160,9 +168,9 @@ fn requests(caller: &str) -> Vec<Request> {
     .collect()
 }
 
-fn key_requests() -> Vec<Request> {
+fn key_requests() -> Vec<EncodedRequest> {
     let mut all = vec![put(""), range("", ""), watch("", "")];
-    let in_txn = |operation| rpc("KV/Txn", otherwise(operation));
+    let in_txn = |operation| rpc("KV/Txn", txn_with_failure_op(operation));
     for (key, end) in [
         ("/app/a", ""),
         ("/app/b", "/app/j"),
@@ -208,9 +216,9 @@ fn key_requests() -> Vec<Request> {
     ] {
         let put = put_request(key, lease, prev_kv);
         all.extend([
-            in_txn(Operation::RequestTxn(otherwise(Operation::RequestPut(
-                put.clone(),
-            )))),
+            in_txn(Operation::RequestTxn(txn_with_failure_op(
+                Operation::RequestPut(put.clone()),
+            ))),
             rpc("KV/Put", put),
             rpc("KV/DeleteRange", delete_request(key, "", prev_kv)),
         ]);
@@ -218,7 +226,7 @@ fn key_requests() -> Vec<Request> {
     all
 }
 
-fn recipe_requests() -> Vec<Request> {
+fn lock_and_election_requests() -> Vec<EncodedRequest> {
     let lease = LEASES[2];
     let leader = Some(election::LeaderKey {
         name: bytes("/app/x"),
@@ -255,7 +263,7 @@ fn recipe_requests() -> Vec<Request> {
     ]
 }
 
-fn lease_requests() -> Vec<Request> {
+fn lease_requests() -> Vec<EncodedRequest> {
     let mut all = vec![grant_lease(0, 3600), rpc("Lease/LeaseLeases", ())];
     for id in LEASES.into_iter().chain([404]) {
         all.extend([
@@ -268,7 +276,7 @@ fn lease_requests() -> Vec<Request> {
     all
 }
 
-fn cluster_requests() -> Vec<Request> {
+fn cluster_requests() -> Vec<EncodedRequest> {
     // The URL that the member advertises, so it cannot be added again.
     let peer_ur_ls = vec!["http://localhost:2380".to_owned()];
     let disarm = pb::AlarmRequest {
@@ -317,20 +325,21 @@ fn cluster_requests() -> Vec<Request> {
     all
 }
 
-fn auth_requests(caller: &str) -> Vec<Request> {
+fn auth_requests(caller: &str) -> Vec<EncodedRequest> {
     let mut all = vec![
         login("reader", PASSWORD),
         add_user("reader", Some(PASSWORD)),
         change_password("unknown", PASSWORD, ""),
         grant_role("reader", "unknown"),
         revoke_role("root", "root"),
-        grant("unknown", Read, "k", ""),
-        revoke("reader", "k", ""),
-        named("UserGet", caller),
-        named("RoleGet", caller),
+        grant_permission("unknown", Read, "k", ""),
+        revoke_permission("reader", "k", ""),
+        auth_rpc_with_name("UserGet", caller),
+        auth_rpc_with_name("RoleGet", caller),
     ];
     all.extend(
-        ["UserGet", "RoleGet", "UserDelete", "RoleAdd", "RoleDelete"].map(|it| named(it, "root")),
+        ["UserGet", "RoleGet", "UserDelete", "RoleAdd", "RoleDelete"]
+            .map(|it| auth_rpc_with_name(it, "root")),
     );
     all.extend(
         [
@@ -340,7 +349,7 @@ fn auth_requests(caller: &str) -> Vec<Request> {
             "AuthEnable",
             "AuthDisable",
         ]
-        .map(|it| named(it, "")),
+        .map(|it| auth_rpc_with_name(it, "")),
     );
     all
 }

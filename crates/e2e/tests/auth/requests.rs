@@ -10,7 +10,7 @@ use kvorum_proto::v3lockpb::LockRequest;
 use prost::Message;
 
 /// A method and its encoded request.
-pub(crate) struct Request {
+pub(crate) struct EncodedRequest {
     pub(crate) method: String,
     pub(crate) message: Vec<u8>,
     /// For failure messages.
@@ -18,13 +18,13 @@ pub(crate) struct Request {
 }
 
 /// `method` is either fully qualified or relative to `etcdserverpb`, like `KV/Put`.
-pub(crate) fn rpc(method: &str, message: impl Message + std::fmt::Debug) -> Request {
+pub(crate) fn rpc(method: &str, message: impl Message + std::fmt::Debug) -> EncodedRequest {
     let package = if method.contains('.') {
         ""
     } else {
         "etcdserverpb."
     };
-    Request {
+    EncodedRequest {
         method: format!("{package}{method}"),
         message: message.encode_to_vec(),
         description: format!("{method} {message:?}"),
@@ -61,7 +61,7 @@ pub(crate) fn delete_request(key: &str, end: &str, prev_kv: bool) -> pb::DeleteR
 }
 
 /// A transaction with one operation, in the branch that does not run.
-pub(crate) fn otherwise(operation: Operation) -> pb::TxnRequest {
+pub(crate) fn txn_with_failure_op(operation: Operation) -> pb::TxnRequest {
     pb::TxnRequest {
         failure: vec![pb::RequestOp {
             request: Some(operation),
@@ -70,15 +70,15 @@ pub(crate) fn otherwise(operation: Operation) -> pb::TxnRequest {
     }
 }
 
-pub(crate) fn put(key: &str) -> Request {
+pub(crate) fn put(key: &str) -> EncodedRequest {
     put_with_lease(key, 0)
 }
 
-pub(crate) fn put_with_lease(key: &str, lease: i64) -> Request {
+pub(crate) fn put_with_lease(key: &str, lease: i64) -> EncodedRequest {
     rpc("KV/Put", put_request(key, lease, false))
 }
 
-pub(crate) fn range(key: &str, end: &str) -> Request {
+pub(crate) fn range(key: &str, end: &str) -> EncodedRequest {
     rpc("KV/Range", range_request(key, end))
 }
 
@@ -93,30 +93,30 @@ pub(crate) fn watch_request(key: &str, end: &str) -> pb::WatchRequest {
     }
 }
 
-pub(crate) fn watch(key: &str, end: &str) -> Request {
+pub(crate) fn watch(key: &str, end: &str) -> EncodedRequest {
     rpc("Watch/Watch", watch_request(key, end))
 }
 
-pub(crate) fn grant_lease(id: i64, ttl: i64) -> Request {
+pub(crate) fn grant_lease(id: i64, ttl: i64) -> EncodedRequest {
     rpc("Lease/LeaseGrant", pb::LeaseGrantRequest { id, ttl })
 }
 
-pub(crate) fn revoke_lease(id: i64) -> Request {
+pub(crate) fn revoke_lease(id: i64) -> EncodedRequest {
     rpc("Lease/LeaseRevoke", pb::LeaseRevokeRequest { id })
 }
 
-pub(crate) fn keep_alive(id: i64) -> Request {
+pub(crate) fn keep_alive(id: i64) -> EncodedRequest {
     rpc("Lease/LeaseKeepAlive", pb::LeaseKeepAliveRequest { id })
 }
 
-pub(crate) fn time_to_live(id: i64, keys: bool) -> Request {
+pub(crate) fn time_to_live(id: i64, keys: bool) -> EncodedRequest {
     rpc(
         "Lease/LeaseTimeToLive",
         pb::LeaseTimeToLiveRequest { id, keys },
     )
 }
 
-pub(crate) fn lock(name: &str, lease: i64) -> Request {
+pub(crate) fn lock(name: &str, lease: i64) -> EncodedRequest {
     rpc(
         "v3lockpb.Lock/Lock",
         LockRequest {
@@ -127,11 +127,11 @@ pub(crate) fn lock(name: &str, lease: i64) -> Request {
 }
 
 /// A method of the Auth service whose request is only a name, in field 1.
-pub(crate) fn named(method: &str, name: &str) -> Request {
+pub(crate) fn auth_rpc_with_name(method: &str, name: &str) -> EncodedRequest {
     rpc(&format!("Auth/{method}"), name.to_owned())
 }
 
-pub(crate) fn login(name: &str, password: &str) -> Request {
+pub(crate) fn login(name: &str, password: &str) -> EncodedRequest {
     let (name, password) = (name.to_owned(), password.to_owned());
     rpc(
         "Auth/Authenticate",
@@ -139,7 +139,7 @@ pub(crate) fn login(name: &str, password: &str) -> Request {
     )
 }
 
-pub(crate) fn add_user(name: &str, password: Option<&str>) -> Request {
+pub(crate) fn add_user(name: &str, password: Option<&str>) -> EncodedRequest {
     let request = pb::AuthUserAddRequest {
         name: name.to_owned(),
         password: password.unwrap_or_default().to_owned(),
@@ -151,7 +151,7 @@ pub(crate) fn add_user(name: &str, password: Option<&str>) -> Request {
     rpc("Auth/UserAdd", request)
 }
 
-pub(crate) fn change_password(name: &str, password: &str, hash: &str) -> Request {
+pub(crate) fn change_password(name: &str, password: &str, hash: &str) -> EncodedRequest {
     let [name, password, hashed_password] = [name, password, hash].map(str::to_owned);
     rpc(
         "Auth/UserChangePassword",
@@ -163,7 +163,7 @@ pub(crate) fn change_password(name: &str, password: &str, hash: &str) -> Request
     )
 }
 
-pub(crate) fn grant_role(user: &str, role: &str) -> Request {
+pub(crate) fn grant_role(user: &str, role: &str) -> EncodedRequest {
     let (user, role) = (user.to_owned(), role.to_owned());
     rpc(
         "Auth/UserGrantRole",
@@ -171,7 +171,7 @@ pub(crate) fn grant_role(user: &str, role: &str) -> Request {
     )
 }
 
-pub(crate) fn revoke_role(user: &str, role: &str) -> Request {
+pub(crate) fn revoke_role(user: &str, role: &str) -> EncodedRequest {
     let (name, role) = (user.to_owned(), role.to_owned());
     rpc(
         "Auth/UserRevokeRole",
@@ -179,7 +179,7 @@ pub(crate) fn revoke_role(user: &str, role: &str) -> Request {
     )
 }
 
-pub(crate) fn grant(role: &str, kind: Type, key: &str, end: &str) -> Request {
+pub(crate) fn grant_permission(role: &str, kind: Type, key: &str, end: &str) -> EncodedRequest {
     let perm = Some(Permission {
         perm_type: kind as i32,
         key: bytes(key),
@@ -192,7 +192,7 @@ pub(crate) fn grant(role: &str, kind: Type, key: &str, end: &str) -> Request {
     )
 }
 
-pub(crate) fn revoke(role: &str, key: &str, end: &str) -> Request {
+pub(crate) fn revoke_permission(role: &str, key: &str, end: &str) -> EncodedRequest {
     let (role, key, range_end) = (role.to_owned(), bytes(key), bytes(end));
     rpc(
         "Auth/RoleRevokePermission",

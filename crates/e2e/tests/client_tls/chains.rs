@@ -7,18 +7,19 @@ use std::sync::Arc;
 use kvorum_client::trust;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{self, Subject};
-use kvorum_e2e::server::new_folder;
+use kvorum_e2e::peers::{self, ServerUnderTest};
+use kvorum_e2e::server::create_temp_dir;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::{
-    CLIENT_AUTH, LIMIT, TestClient, connect, etcdctl, health_over_http2, openssl, start, stdout,
+    CLIENT_AUTH, TIMEOUT, TlsTestClient, connect_tls, expect_success, health_over_http2,
+    run_etcdctl, run_openssl, start_tls_server,
 };
 
-on_each_server!(chains_are_judged_as_in_go);
+on_each_server!(certificate_chain_validation_matches_go);
 
 pub(crate) const RSA: &str = "rsa:2048";
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
@@ -26,8 +27,14 @@ pub(crate) const CA: &str = "basicConstraints=critical,CA:TRUE";
 const LEAF: &str = "basicConstraints=CA:FALSE";
 
 /// Creates `NAME.pem` and `NAME.key`. Without extensions, OpenSSL before 3.2 issues X.509 version 1.
-pub(crate) fn issue(folder: &Path, name: &str, issuer: &str, key: &str, extensions: &str) {
-    openssl(
+pub(crate) fn issue_certificate(
+    folder: &Path,
+    name: &str,
+    issuer: &str,
+    key: &str,
+    extensions: &str,
+) {
+    run_openssl(
         folder,
         &format!("req -new -nodes -newkey {key} -subj /CN={name} -keyout {name}.key -out request"),
     );
@@ -41,11 +48,11 @@ pub(crate) fn issue(folder: &Path, name: &str, issuer: &str, key: &str, extensio
         fs::write(folder.join("extensions"), extensions).expect("a file");
         line += " -extfile extensions";
     }
-    openssl(folder, &line);
+    run_openssl(folder, &line);
 }
 
 /// Whether the server answers a client that presents `chain` and signs with the key of `signer`.
-fn is_served(folder: &Path, port: u16, chain: &[&str], signer: &str) -> bool {
+fn server_accepts_chain(folder: &Path, port: u16, chain: &[&str], signer: &str) -> bool {
     let read =
         |name| trust::certificates(&folder.join(format!("{name}.pem"))).expect("a certificate");
     let key = PrivateKeyDer::from_pem_file(folder.join(format!("{signer}.key"))).expect("a key");
@@ -54,26 +61,26 @@ fn is_served(folder: &Path, port: u16, chain: &[&str], signer: &str) -> bool {
         .load_private_key(key)
         .expect("a supported key");
     let pair = CertifiedKey::new(chain.iter().flat_map(read).collect(), key);
-    let mut config = TestClient {
+    let mut config = TlsTestClient {
         folder,
         certificate: None,
         alpn: &["h2"],
     }
-    .config();
+    .tls_config();
     config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair));
     block_on(async {
-        health_over_http2(connect(config, port).await.ok()?)
+        health_over_http2(connect_tls(config, port).await.ok()?)
             .await
             .ok()
     })
     .is_some()
 }
 
-fn chains_are_judged_as_in_go(subject: Subject) {
-    let folder = new_folder();
-    issue(&folder, "ca", "ca", RSA, CA);
-    issue(&folder, "stranger", "stranger", P256, CA);
-    issue(&folder, "server", "ca", P256, "subjectAltName=IP:127.0.0.1");
+fn certificate_chain_validation_matches_go(subject: ServerUnderTest) {
+    let folder = create_temp_dir();
+    issue_certificate(&folder, "ca", "ca", RSA, CA);
+    issue_certificate(&folder, "stranger", "stranger", P256, CA);
+    issue_certificate(&folder, "server", "ca", P256, "subjectAltName=IP:127.0.0.1");
     // Name, issuer, key, extensions, and whether it is accepted.
     let cases = [
         ("v1", "ca", P256, "", true),
@@ -117,29 +124,34 @@ fn chains_are_judged_as_in_go(subject: Subject) {
         ),
     ];
     for (name, issuer, key, extensions, _) in cases {
-        issue(&folder, name, issuer, key, extensions);
+        issue_certificate(&folder, name, issuer, key, extensions);
     }
     let trusted = ["ca.pem", "pinned.pem", "pinned-self-signed.pem"];
     let trusted = trusted.map(|name| fs::read(folder.join(name)).expect("a certificate"));
     fs::write(folder.join("ca.pem"), trusted.concat()).expect("a file");
     for version in ["--tls-max-version=TLS1.2", "--tls-min-version=TLS1.3"] {
-        let Some(server) = start(subject, &folder, &[CLIENT_AUTH[1], version]) else {
+        let Some(server) = start_tls_server(subject, &folder, &[CLIENT_AUTH[1], version]) else {
             return;
         };
         for (name, issuer, .., expected) in cases {
-            let served = is_served(&folder, server.port(), &[name, issuer], name);
+            let served = server_accepts_chain(&folder, server.port(), &[name, issuer], name);
             assert_eq!(served, expected, "{name} {version}");
         }
-        assert!(server.logs(
+        assert!(server.wait_for_log_line(
             "x509: certificate specifies an incompatible key usage",
-            LIMIT
+            TIMEOUT
         ));
         assert!(
-            !is_served(&folder, server.port(), &["v1"], "pinned"),
+            !server_accepts_chain(&folder, server.port(), &["v1"], "pinned"),
             "signed with another key"
         );
         let put = "--cacert=ca.pem --cert=v1.pem --key=v1.key put k v";
-        stdout(etcdctl(&peers::etcdctl(), &folder, &server.endpoint(), put));
+        expect_success(run_etcdctl(
+            &peers::kvorum_etcdctl_binary(),
+            &folder,
+            &server.endpoint(),
+            put,
+        ));
     }
     fs::remove_dir_all(folder).expect("the directory exists");
 }

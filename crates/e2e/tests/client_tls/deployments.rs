@@ -4,21 +4,21 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::Process;
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::free_port;
 use kvorum_e2e::{http, on_each_server};
 
-use super::chains::{CA, RSA, issue};
-use super::{LIMIT, command, openssl, strs, words};
+use super::chains::{CA, RSA, issue_certificate};
+use super::{TIMEOUT, as_strs, command_in_dir, run_openssl, split_command_line};
 
 on_each_server!(
     kubeadm_starts_a_member_and_joins_a_learner,
     systemd_units_start_three_members
 );
 
-const FOR_BOTH_SIDES: &str = "keyUsage=critical,digitalSignature,keyEncipherment\n\
+const SERVER_AND_CLIENT_EXTENSIONS: &str = "keyUsage=critical,digitalSignature,keyEncipherment\n\
     extendedKeyUsage=serverAuth,clientAuth\n\
     basicConstraints=critical,CA:FALSE\n\
     subjectAltName=DNS:localhost,IP:127.0.0.1,IP:::1";
@@ -27,21 +27,21 @@ const FOR_BOTH_SIDES: &str = "keyUsage=critical,digitalSignature,keyEncipherment
 fn create_kubeadm_certificates(folder: &Path) {
     for (name, extensions) in [
         ("ca", CA),
-        ("server", FOR_BOTH_SIDES),
-        ("peer", FOR_BOTH_SIDES),
+        ("server", SERVER_AND_CLIENT_EXTENSIONS),
+        ("peer", SERVER_AND_CLIENT_EXTENSIONS),
         ("healthcheck-client", "extendedKeyUsage=clientAuth"),
     ] {
-        issue(folder, name, "ca", RSA, extensions);
-        openssl(
+        issue_certificate(folder, name, "ca", RSA, extensions);
+        run_openssl(
             folder,
             &format!("rsa -traditional -in {name}.key -out {name}.key"),
         );
-        openssl(folder, &format!("x509 -in {name}.pem -out {name}.crt"));
+        run_openssl(folder, &format!("x509 -in {name}.pem -out {name}.crt"));
     }
 }
 
 /// Starts a member with kubeadm's flags and returns its metrics port. `Cluster` adds name, data directory and the other URLs.
-fn start_like_kubeadm(cluster: &mut Cluster, member: usize) -> u16 {
+fn start_like_kubeadm(cluster: &mut TestCluster, member: usize) -> u16 {
     let metrics = free_port();
     let urls = format!(
         "--listen-client-urls=https://127.0.0.1:{},{} --listen-metrics-urls=http://127.0.0.1:{metrics}",
@@ -53,7 +53,10 @@ fn start_like_kubeadm(cluster: &mut Cluster, member: usize) -> u16 {
         --peer-cert-file={}/peer.crt --peer-key-file={}/peer.key --peer-trusted-ca-file={}/ca.crt
         --peer-client-cert-auth=true --snapshot-count=10000 --watch-progress-notify-interval=5s
         --feature-gates=InitialCorruptCheck=true";
-    cluster.add_flags(member, &strs(&words(cluster.folder(), &flags)));
+    cluster.add_flags(
+        member,
+        &as_strs(&split_command_line(cluster.folder(), &flags)),
+    );
     cluster.launch(member);
     for line in [
         "starting with client TLS",
@@ -62,28 +65,30 @@ fn start_like_kubeadm(cluster: &mut Cluster, member: usize) -> u16 {
         "ready to serve client requests",
         "serving client traffic securely",
     ] {
-        assert!(cluster.logs(member, line, LIMIT), "{line}");
+        assert!(cluster.wait_for_log_line(member, line, TIMEOUT), "{line}");
     }
     metrics
 }
 
-fn kubeadm_starts_a_member_and_joins_a_learner(subject: Subject) {
-    let Some(mut cluster) = Cluster::prepare(&[subject], &[]) else {
+fn kubeadm_starts_a_member_and_joins_a_learner(subject: ServerUnderTest) {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[subject], &[]) else {
         return;
     };
     create_kubeadm_certificates(cluster.folder());
-    cluster.secure_peers();
+    cluster.enable_peer_tls();
     let client =
         "--cacert={}/ca.crt --cert={}/healthcheck-client.crt --key={}/healthcheck-client.key";
-    cluster.secure_clients(words(cluster.folder(), client));
+    cluster.enable_client_tls(split_command_line(cluster.folder(), client));
     let first = start_like_kubeadm(&mut cluster, 0);
     cluster.put("/registry/k", "v");
-    let learner = cluster.add(subject, true).expect("the binary exists");
+    let learner = cluster
+        .add_member(subject, true)
+        .expect("the binary exists");
     let second = start_like_kubeadm(&mut cluster, learner);
-    cluster.change(&["member", "promote", &cluster.id(learner)]);
+    cluster.change_membership(&["member", "promote", &cluster.member_id_hex(learner)]);
     for port in [first, second] {
         for probe in ["/livez", "/readyz", "/health?serializable=true"] {
-            cluster.wait(probe, || {
+            cluster.poll_until(probe, || {
                 http::get(port, probe)
                     .ok()
                     .filter(|page| page.status == 200)
@@ -91,7 +96,7 @@ fn kubeadm_starts_a_member_and_joins_a_learner(subject: Subject) {
         }
     }
     assert_eq!(
-        cluster.must_on(learner, &["get", "/registry/k"]),
+        cluster.etcdctl_ok_on(learner, &["get", "/registry/k"]),
         "/registry/k\nv\n"
     );
 }
@@ -110,28 +115,30 @@ const REPEATED_VARIABLES: &str = "
     --initial-advertise-peer-urls=${ETCD_INITIAL_ADVERTISE_PEER_URLS} --initial-cluster=${ETCD_INITIAL_CLUSTER}
     --initial-cluster-token=${ETCD_INITIAL_CLUSTER} --initial-cluster-state=new";
 
-fn systemd_units_start_three_members(subject: Subject) {
-    check_units(subject, EXEC_START);
+fn systemd_units_start_three_members(subject: ServerUnderTest) {
+    check_systemd_units(subject, EXEC_START);
 }
 
 #[test]
 fn systemd_units_may_repeat_their_variables_as_flags() {
-    check_units(
-        Subject::Kvorum,
+    check_systemd_units(
+        ServerUnderTest::Kvorum,
         &format!("{REPEATED_VARIABLES} {EXEC_START}"),
     );
 }
 
-fn check_units(subject: Subject, exec_start: &str) {
-    let (Some(etcd), Some(mut cluster)) = (subject.etcd(), Cluster::prepare(&[subject; 3], &[]))
-    else {
+fn check_systemd_units(subject: ServerUnderTest, exec_start: &str) {
+    let (Some(etcd), Some(mut cluster)) = (
+        subject.etcd_binary(),
+        TestCluster::new_unstarted(&[subject; 3], &[]),
+    ) else {
         return;
     };
     let folder = cluster.folder().to_owned();
-    issue(&folder, "ca", "ca", RSA, CA);
-    issue(&folder, "server", "ca", RSA, FOR_BOTH_SIDES);
-    cluster.secure_peers();
-    cluster.secure_clients(words(
+    issue_certificate(&folder, "ca", "ca", RSA, CA);
+    issue_certificate(&folder, "server", "ca", RSA, SERVER_AND_CLIENT_EXTENSIONS);
+    cluster.enable_peer_tls();
+    cluster.enable_client_tls(split_command_line(
         &folder,
         "--cacert={}/ca.pem --cert={}/server.pem --key={}/server.key",
     ));
@@ -139,7 +146,7 @@ fn check_units(subject: Subject, exec_start: &str) {
         let (client, peer, list) = (
             cluster.endpoint(member),
             cluster.peer_url(member),
-            cluster.list(),
+            cluster.initial_cluster_flag(),
         );
         let local = free_port();
         let environment = format!(
@@ -154,31 +161,34 @@ fn check_units(subject: Subject, exec_start: &str) {
              ETCD_INITIAL_CLUSTER_STATE=new
              NOTIFY_SOCKET={{}}/notify{member}"
         );
-        let environment = words(&folder, &environment);
+        let environment = split_command_line(&folder, &environment);
         fs::create_dir(cluster.data_directory(member)).expect("a state directory");
         let socket = UnixDatagram::bind(folder.join(format!("notify{member}"))).expect("a socket");
-        socket.set_nonblocking(true).expect("the blocking mode is set");
+        socket
+            .set_nonblocking(true)
+            .expect("the blocking mode is set");
         let variables = environment.iter().filter_map(|line| line.split_once('='));
         let expanded = variables
             .clone()
             .fold(exec_start.to_owned(), |line, (name, value)| {
                 line.replace(&format!("${{{name}}}"), value)
             });
-        let mut unit = command(&etcd, &folder, &expanded);
+        let mut unit = command_in_dir(&etcd, &folder, &expanded);
         unit.env_clear().envs(variables);
-        (Process::spawn(&mut unit), socket)
+        (BackgroundProcess::spawn(&mut unit), socket)
     });
     for (member, (process, socket)) in units.iter().enumerate() {
-        let notified = process.wait_for("successfully notified init daemon", 0, LIMIT);
-        assert!(notified.is_some(), "{}", process.lines().join("\n"));
+        let notified =
+            process.wait_for_output_line("successfully notified init daemon", 0, TIMEOUT);
+        assert!(notified.is_some(), "{}", process.output_lines().join("\n"));
         let mut message = [0; 64];
         let length = socket.recv(&mut message).expect("a notification");
         assert_eq!(message[..length].trim_ascii_end(), b"READY=1");
-        cluster.must_on(member, &["put", "k", "v"]);
+        cluster.etcdctl_ok_on(member, &["put", "k", "v"]);
     }
     assert_eq!(
         cluster
-            .must_on(0, &["member", "list"])
+            .etcdctl_ok_on(0, &["member", "list"])
             .matches(", started,")
             .count(),
         3

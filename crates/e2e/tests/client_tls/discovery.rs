@@ -3,20 +3,21 @@
 use std::fs;
 
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{self, Subject};
-use kvorum_e2e::process::Process;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{self, ServerUnderTest};
+use kvorum_e2e::process::BackgroundProcess;
+use kvorum_e2e::server::SingleMemberServer;
 
 use super::{
-    CLIENT, CLIENT_AUTH, ENABLE_AUTH, LIMIT, etcdctl, new_authority, start, stdout, strs, words,
+    CLIENT_AUTH, CLIENT_FLAGS, ENABLE_AUTH, TIMEOUT, as_strs, create_ca_and_certificates,
+    expect_success, run_etcdctl, split_command_line, start_tls_server,
 };
 
 on_each_server!(discovery_uses_tls_and_logs_no_password);
 
 /// `subject` is the discovery service; the new members are ours.
-fn discovery_uses_tls_and_logs_no_password(subject: Subject) {
-    let (folder, _ca) = new_authority();
-    let Some(service) = start(subject, &folder, &CLIENT_AUTH) else {
+fn discovery_uses_tls_and_logs_no_password(subject: ServerUnderTest) {
+    let (folder, _ca) = create_ca_and_certificates();
+    let Some(service) = start_tls_server(subject, &folder, &CLIENT_AUTH) else {
         return;
     };
     let url = service.endpoint();
@@ -24,11 +25,11 @@ fn discovery_uses_tls_and_logs_no_password(subject: Subject) {
         .iter()
         .chain(&ENABLE_AUTH)
     {
-        stdout(etcdctl(
-            &peers::etcdctl(),
+        expect_success(run_etcdctl(
+            &peers::kvorum_etcdctl_binary(),
             &folder,
             &url,
-            &format!("{CLIENT} {line}"),
+            &format!("{CLIENT_FLAGS} {line}"),
         ));
     }
     let (bare, plain) = (url.replace("https://", ""), url.replace("https", "http"));
@@ -70,9 +71,12 @@ fn discovery_uses_tls_and_logs_no_password(subject: Subject) {
             "--discovery-token=t --discovery-endpoints={endpoint} {trust} {login} --discovery-request-timeout=2s
              --discovery-cert={{}}/client.pem --discovery-key={{}}/client.key"
         );
-        let member =
-            Server::prepare(Subject::Kvorum, &strs(&words(&folder, &flags))).expect("Kvorum is built");
-        let mut command = member.command(member.port());
+        let member = SingleMemberServer::new_unstarted(
+            ServerUnderTest::Kvorum,
+            &as_strs(&split_command_line(&folder, &flags)),
+        )
+        .expect("Kvorum is built");
+        let mut command = member.launch_command(member.port());
         if login.is_empty() {
             command.envs([
                 ("ETCD_DISCOVERY_USER", "app"),
@@ -80,9 +84,9 @@ fn discovery_uses_tls_and_logs_no_password(subject: Subject) {
                 ("ETCD_ROOT_PASSWORD", "secret"),
             ]);
         }
-        let process = Process::spawn(&mut command);
-        let found = process.wait_for(expected, 0, LIMIT);
-        let log = process.lines().join("\n");
+        let process = BackgroundProcess::spawn(&mut command);
+        let found = process.wait_for_output_line(expected, 0, TIMEOUT);
+        let log = process.output_lines().join("\n");
         assert!(found.is_some() && !log.contains("secret"), "{flags}: {log}");
     }
     fs::remove_dir_all(folder).expect("the directory exists");

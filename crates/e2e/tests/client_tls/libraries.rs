@@ -5,69 +5,91 @@
 
 use std::path::Path;
 
-use kvorum_e2e::certificates::Authority;
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::peers::{Subject, clients, etcdctl, peer};
-use kvorum_e2e::process::{Process, run};
+use kvorum_e2e::certificates::TestCa;
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::{
+    ServerUnderTest, client_sources_dir, kvorum_etcdctl_binary, third_party_file,
+};
+use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
 
-use super::{CLIENT_AUTH, ENABLE_AUTH, LIMIT, SERVER, command, stdout, strs, words};
+use super::{
+    CLIENT_AUTH, ENABLE_AUTH, SERVER_FLAGS, TIMEOUT, as_strs, command_in_dir, expect_success,
+    split_command_line,
+};
 
 const ROOT: &str = "--cacert={}/ca.pem --cert={}/root.pem --key={}/root.key";
 
-fn start_programs(folder: &Path, endpoints: &[String]) -> Option<[(&'static str, Process); 4]> {
-    let go = command(peer("client-go", "failover")?, folder, "");
-    let rust = command(peer("client-rust", "client")?, folder, "failover");
-    let mut python = command(peer("client-python-etcd3", "bin/python")?, folder, "-u");
-    python.arg(clients().join("python/failover.py"));
-    let mut node = command("node", folder, "");
-    node.arg(clients().join("node/failover.js"));
-    node.env("NODE_PATH", peer("client-node", "node_modules")?);
+fn start_client_programs(
+    folder: &Path,
+    endpoints: &[String],
+) -> Option<[(&'static str, BackgroundProcess); 4]> {
+    let go = command_in_dir(third_party_file("client-go", "failover")?, folder, "");
+    let rust = command_in_dir(
+        third_party_file("client-rust", "client")?,
+        folder,
+        "failover",
+    );
+    let mut python = command_in_dir(
+        third_party_file("client-python-etcd3", "bin/python")?,
+        folder,
+        "-u",
+    );
+    python.arg(client_sources_dir().join("python/failover.py"));
+    let mut node = command_in_dir("node", folder, "");
+    node.arg(client_sources_dir().join("node/failover.js"));
+    node.env(
+        "NODE_PATH",
+        third_party_file("client-node", "node_modules")?,
+    );
     let all = [
         ("Go", go),
         ("Rust", rust),
         ("Python", python),
         ("Node", node),
     ];
-    Some(all.map(|(name, mut program)| (name, Process::spawn(program.args(endpoints)))))
+    Some(all.map(|(name, mut program)| (name, BackgroundProcess::spawn(program.args(endpoints)))))
 }
 
 #[test]
-fn libraries_keep_watch_lease_and_lock_through_new_tokens_and_failovers() {
-    let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &[]) else {
+fn client_libraries_survive_token_invalidation_and_failover() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &[]) else {
         return;
     };
     let folder = cluster.folder().to_owned();
-    let ca = Authority::new(&folder, "ca");
+    let ca = TestCa::new(&folder, "ca");
     for name in ["server", "client", "root"] {
-        ca.issue(name, name, &["127.0.0.1"]);
+        ca.issue_certificate(name, name, &["127.0.0.1"]);
     }
-    cluster.secure_clients(words(&folder, ROOT));
-    let flags = words(&folder, &format!("{SERVER} {}", CLIENT_AUTH.join(" ")));
+    cluster.enable_client_tls(split_command_line(&folder, ROOT));
+    let flags = split_command_line(
+        &folder,
+        &format!("{SERVER_FLAGS} {}", CLIENT_AUTH.join(" ")),
+    );
     for member in 0..3 {
-        cluster.add_flags(member, &strs(&flags));
+        cluster.add_flags(member, &as_strs(&flags));
     }
     cluster.launch_all();
     for line in ENABLE_AUTH {
-        cluster.must(&strs(&words(&folder, line)));
+        cluster.etcdctl_ok(&as_strs(&split_command_line(&folder, line)));
     }
     // After a linearizable read, a member knows that authentication is on.
     for member in 0..3 {
-        cluster.must_on(member, &["get", "/events"]);
+        cluster.etcdctl_ok_on(member, &["get", "/events"]);
     }
-    let Some(programs) = start_programs(&folder, &cluster.endpoints()) else {
+    let Some(programs) = start_client_programs(&folder, &cluster.endpoints()) else {
         return;
     };
     let expect = |line: &str| {
         for (name, program) in &programs {
-            let found = program.wait_for(line, 0, 2 * LIMIT);
+            let found = program.wait_for_output_line(line, 0, 2 * TIMEOUT);
             assert!(
                 found.is_some(),
                 "{name}: no {line:?} in {:#?}",
-                program.lines()
+                program.output_lines()
             );
         }
     };
-    let announce = |cluster: &Cluster, event: &str| {
+    let announce = |cluster: &TestCluster, event: &str| {
         cluster.put("/events", event);
         expect(&format!("{event}: ttl 600, lock held true"));
     };
@@ -78,17 +100,17 @@ fn libraries_keep_watch_lease_and_lock_through_new_tokens_and_failovers() {
         "--endpoints={} --command-timeout=30s {ROOT} user passwd app --interactive=false",
         cluster.endpoint(0)
     );
-    stdout(run(
-        &mut command(etcdctl(), &folder, &line),
+    expect_success(run_to_completion(
+        &mut command_in_dir(kvorum_etcdctl_binary(), &folder, &line),
         "secret\n",
-        LIMIT,
+        TIMEOUT,
     ));
     announce(&cluster, "new token");
     // Every member dies once as the leader, so every client loses its connection.
     for member in 0..3 {
-        cluster.have_lead(member);
+        cluster.move_leader_to(member);
         cluster.kill(member);
-        cluster.leader();
+        cluster.wait_for_leader();
         announce(&cluster, &format!("failover {member}"));
         cluster.restart(member);
     }

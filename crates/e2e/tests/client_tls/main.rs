@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_client::trust;
-use kvorum_e2e::certificates::Authority;
+use kvorum_e2e::certificates::TestCa;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::{Outcome, run};
-use kvorum_e2e::server::{Server, free_port, new_folder};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::{ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -40,19 +40,20 @@ on_each_server!(
 );
 
 /// Timeout for a log line to appear.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client with the certificate `NAME.pem` from `folder`, or without one. It trusts `ca.pem`.
-struct TestClient<'a> {
+struct TlsTestClient<'a> {
     folder: &'a Path,
     certificate: Option<&'a str>,
     alpn: &'a [&'a str],
 }
 
-impl TestClient<'_> {
-    fn config(&self) -> ClientConfig {
+impl TlsTestClient<'_> {
+    fn tls_config(&self) -> ClientConfig {
         let mut roots = RootCertStore::empty();
-        let ca = CertificateDer::from_pem_file(self.folder.join("ca.pem")).expect("a valid CA certificate");
+        let ca = CertificateDer::from_pem_file(self.folder.join("ca.pem"))
+            .expect("a valid CA certificate");
         roots.add(ca).expect("a valid CA certificate");
         let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
@@ -80,7 +81,7 @@ impl TestClient<'_> {
     /// response.
     async fn get_health(&self, port: u16) -> String {
         let closed = "closed".to_owned();
-        let Ok(mut stream) = connect(self.config(), port).await else {
+        let Ok(mut stream) = connect_tls(self.tls_config(), port).await else {
             return closed;
         };
         let alpn = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
@@ -107,7 +108,7 @@ impl TestClient<'_> {
     }
 }
 
-async fn connect(config: ClientConfig, port: u16) -> std::io::Result<TlsStream<TcpStream>> {
+async fn connect_tls(config: ClientConfig, port: u16) -> std::io::Result<TlsStream<TcpStream>> {
     let socket = TcpStream::connect(("127.0.0.1", port)).await?;
     let name = ServerName::try_from("127.0.0.1").expect("a name");
     TlsConnector::from(Arc::new(config))
@@ -132,53 +133,63 @@ async fn health_over_http2(stream: TlsStream<TcpStream>) -> Result<String, h2::E
 }
 
 /// Creates a folder with the CA `ca.pem` and the certificates `server.pem` and `client.pem`, signed by it.
-fn new_authority() -> (PathBuf, Authority) {
-    let folder = new_folder();
-    let ca = Authority::new(&folder, "ca");
-    ca.issue("server", "server", &["127.0.0.1"]);
-    ca.issue("client", "client", &[]);
+fn create_ca_and_certificates() -> (PathBuf, TestCa) {
+    let folder = create_temp_dir();
+    let ca = TestCa::new(&folder, "ca");
+    ca.issue_certificate("server", "server", &["127.0.0.1"]);
+    ca.issue_certificate("client", "client", &[]);
     (folder, ca)
 }
 
 /// Starts a server with `server.pem` from `folder`. In `flags`, `{}` stands for the folder.
-fn start(subject: Subject, folder: &Path, flags: &[&str]) -> Option<Server> {
-    let flags = words(folder, &format!("{SERVER} {}", flags.join(" ")));
-    Server::start_secure(subject, &strs(&flags))
+fn start_tls_server(
+    subject: ServerUnderTest,
+    folder: &Path,
+    flags: &[&str],
+) -> Option<SingleMemberServer> {
+    let flags = split_command_line(folder, &format!("{SERVER_FLAGS} {}", flags.join(" ")));
+    SingleMemberServer::start_with_tls(subject, &as_strs(&flags))
 }
 
 /// Splits a command line at white space. `{}` stands for the folder.
-fn words(folder: &Path, line: &str) -> Vec<String> {
+fn split_command_line(folder: &Path, line: &str) -> Vec<String> {
     let folder = folder.display().to_string();
     line.split_whitespace()
         .map(|word| word.replace("{}", &folder))
         .collect()
 }
 
-fn strs(words: &[String]) -> Vec<&str> {
+fn as_strs(words: &[String]) -> Vec<&str> {
     words.iter().map(String::as_str).collect()
 }
 
-fn command(program: impl AsRef<Path>, folder: &Path, line: &str) -> Command {
+fn command_in_dir(program: impl AsRef<Path>, folder: &Path, line: &str) -> Command {
     let mut command = Command::new(program.as_ref());
-    command.current_dir(folder).args(words(folder, line));
+    command
+        .current_dir(folder)
+        .args(split_command_line(folder, line));
     command
 }
 
 /// Runs an etcdctl in `folder`, with timeouts for a busy machine.
-fn etcdctl(tool: &Path, folder: &Path, endpoint: &str, line: &str) -> Outcome {
+fn run_etcdctl(tool: &Path, folder: &Path, endpoint: &str, line: &str) -> ProcessOutput {
     let line = format!("--endpoints={endpoint} --dial-timeout=30s --command-timeout=30s {line}");
-    run(&mut command(tool, folder, &line), "", LIMIT)
+    run_to_completion(&mut command_in_dir(tool, folder, &line), "", TIMEOUT)
 }
 
 /// Returns the standard output of a program that must have succeeded.
 #[track_caller]
-fn stdout(outcome: Outcome) -> String {
+fn expect_success(outcome: ProcessOutput) -> String {
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     outcome.stdout
 }
 
-fn openssl(folder: &Path, line: &str) {
-    stdout(run(&mut command("openssl", folder, line), "", LIMIT));
+fn run_openssl(folder: &Path, line: &str) {
+    expect_success(run_to_completion(
+        &mut command_in_dir("openssl", folder, line),
+        "",
+        TIMEOUT,
+    ));
 }
 
 /// etcdctl commands that create `root:secret` and `app:secret`. `app` may access keys under `/`.
@@ -192,19 +203,19 @@ const ENABLE_AUTH: [&str; 6] = [
 ];
 
 /// The server's certificate. Cheap password hashes keep the tests fast.
-const SERVER: &str = "--cert-file={}/server.pem --key-file={}/server.key --bcrypt-cost=4";
+const SERVER_FLAGS: &str = "--cert-file={}/server.pem --key-file={}/server.key --bcrypt-cost=4";
 
 /// The flags of etcdctl for `client.pem`.
-const CLIENT: &str = "--cacert={}/ca.pem --cert={}/client.pem --key={}/client.key";
+const CLIENT_FLAGS: &str = "--cacert={}/ca.pem --cert={}/client.pem --key={}/client.key";
 
 /// Flags that demand client certificates signed by `ca.pem`.
 const CLIENT_AUTH: [&str; 2] = ["--client-cert-auth", "--trusted-ca-file={}/ca.pem"];
 
 /// The result of a successful request over HTTP/1.
-const SERVED: &str = "none HTTP/1.1 200 OK";
+const HTTP1_OK: &str = "none HTTP/1.1 200 OK";
 
 fn get_health(folder: &Path, certificate: Option<&str>, port: u16) -> String {
-    let client = TestClient {
+    let client = TlsTestClient {
         folder,
         certificate,
         alpn: &["http/1.1"],
@@ -212,18 +223,18 @@ fn get_health(folder: &Path, certificate: Option<&str>, port: u16) -> String {
     block_on(client.get_health(port))
 }
 
-fn client_certificates_and_alpn_are_checked(subject: Subject) {
-    let (folder, _ca) = new_authority();
-    Authority::new(&folder, "other-ca").issue("other", "other", &[]);
-    let Some(server) = start(subject, &folder, &CLIENT_AUTH) else {
+fn client_certificates_and_alpn_are_checked(subject: ServerUnderTest) {
+    let (folder, _ca) = create_ca_and_certificates();
+    TestCa::new(&folder, "other-ca").issue_certificate("other", "other", &[]);
+    let Some(server) = start_tls_server(subject, &folder, &CLIENT_AUTH) else {
         return;
     };
     let health = "h2 200 OK Some(\"text/plain; charset=utf-8\") 29";
     let cases: [(Option<&str>, &[&str], &str, &str); 7] = [
         (Some("client"), &["h2"], health, ""),
         (Some("client"), &["h2", "http/1.1"], health, ""),
-        (Some("client"), &["http/1.1"], SERVED, ""),
-        (Some("client"), &[], SERVED, ""),
+        (Some("client"), &["http/1.1"], HTTP1_OK, ""),
+        (Some("client"), &[], HTTP1_OK, ""),
         (
             Some("client"),
             &["spdy/3"],
@@ -244,7 +255,7 @@ fn client_certificates_and_alpn_are_checked(subject: Subject) {
         ),
     ];
     for (certificate, alpn, expected, logged) in cases {
-        let client = TestClient {
+        let client = TlsTestClient {
             folder: &folder,
             certificate,
             alpn,
@@ -253,24 +264,24 @@ fn client_certificates_and_alpn_are_checked(subject: Subject) {
         assert_eq!(result, expected, "{certificate:?} {alpn:?}");
         if !logged.is_empty() {
             assert!(
-                server.logs(logged, LIMIT),
+                server.wait_for_log_line(logged, TIMEOUT),
                 "{logged}: {}",
-                server.log().join("\n")
+                server.log_lines().join("\n")
             );
         }
     }
-    assert!(server.logs("rejected connection on client endpoint", LIMIT));
+    assert!(server.wait_for_log_line("rejected connection on client endpoint", TIMEOUT));
     fs::remove_dir_all(folder).expect("the directory exists");
 }
 
-fn one_port_accepts_http_and_https(subject: Subject) {
-    let (folder, _ca) = new_authority();
+fn one_port_accepts_http_and_https(subject: ServerUnderTest) {
+    let (folder, _ca) = create_ca_and_certificates();
     let port = free_port();
     let urls = format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}");
-    let Some(server) = start(subject, &folder, &[&urls]) else {
+    let Some(server) = start_tls_server(subject, &folder, &[&urls]) else {
         return;
     };
-    let client = TestClient {
+    let client = TlsTestClient {
         folder: &folder,
         certificate: None,
         alpn: &["h2"],
@@ -282,43 +293,44 @@ fn one_port_accepts_http_and_https(subject: Subject) {
         "serving client traffic securely",
         "serving client traffic insecurely",
     ] {
-        assert!(server.logs(line, LIMIT), "{line}");
+        assert!(server.wait_for_log_line(line, TIMEOUT), "{line}");
     }
     fs::remove_dir_all(folder).expect("the directory exists");
 }
 
-fn revoked_and_unlisted_clients_are_rejected(subject: Subject) {
-    let (folder, ca) = new_authority();
-    ca.issue("good", "good", &["good.example"]);
-    ca.issue_marked("marked", "marked", &["good.example"]);
-    ca.issue("revoked", "revoked", &["good.example"]);
-    ca.issue("stranger", "stranger", &["bad.example"]);
-    ca.revoke("crl", &["revoked"]);
+fn revoked_and_unlisted_clients_are_rejected(subject: ServerUnderTest) {
+    let (folder, ca) = create_ca_and_certificates();
+    ca.issue_certificate("good", "good", &["good.example"]);
+    ca.issue_leaf_with_ca_flag("marked", "marked", &["good.example"]);
+    ca.issue_certificate("revoked", "revoked", &["good.example"]);
+    ca.issue_certificate("stranger", "stranger", &["bad.example"]);
+    ca.write_revocation_list("crl", &["revoked"]);
     let more = [
         "--client-crl-file={}/crl",
         "--client-cert-allowed-hostname=good.example",
     ];
-    let Some(server) = start(subject, &folder, &[&CLIENT_AUTH[..], &more].concat()) else {
+    let Some(server) = start_tls_server(subject, &folder, &[&CLIENT_AUTH[..], &more].concat())
+    else {
         return;
     };
     let get = |name| get_health(&folder, Some(name), server.port());
-    assert_eq!(get("good"), SERVED);
-    assert_eq!(get("marked"), SERVED, "CA:TRUE is accepted");
+    assert_eq!(get("good"), HTTP1_OK);
+    assert_eq!(get("marked"), HTTP1_OK, "CA:TRUE is accepted");
     assert_eq!(get("revoked"), "closed");
-    assert!(server.logs("revoked", LIMIT));
+    assert!(server.wait_for_log_line("revoked", TIMEOUT));
     assert_eq!(get("stranger"), "closed");
-    assert!(server.logs("client certificate authentication failed", LIMIT));
-    ca.revoke("crl", &["good"]);
+    assert!(server.wait_for_log_line("client certificate authentication failed", TIMEOUT));
+    ca.write_revocation_list("crl", &["good"]);
     assert_eq!(get("good"), "closed");
-    assert_eq!(get("revoked"), SERVED);
+    assert_eq!(get("revoked"), HTTP1_OK);
     fs::remove_dir_all(folder).expect("the directory exists");
 }
 
-fn auto_tls_creates_a_certificate(subject: Subject) {
-    let Some(server) = Server::start_secure(subject, &["--auto-tls"]) else {
+fn auto_tls_creates_a_certificate(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start_with_tls(subject, &["--auto-tls"]) else {
         return;
     };
-    assert!(server.logs("serving client traffic securely", LIMIT));
+    assert!(server.wait_for_log_line("serving client traffic securely", TIMEOUT));
     let created = server.data_directory().join("fixtures/client/cert.pem");
     let created = CertificateDer::from_pem_file(created).expect("a certificate");
     let provider = Arc::new(default_provider());
@@ -328,37 +340,37 @@ fn auto_tls_creates_a_certificate(subject: Subject) {
         .dangerous()
         .with_custom_certificate_verifier(trust::any_server(provider))
         .with_no_client_auth();
-    let stream = block_on(connect(config, server.port())).expect("a handshake");
+    let stream = block_on(connect_tls(config, server.port())).expect("a handshake");
     let presented = stream.get_ref().1.peer_certificates();
     assert_eq!(presented, Some(&[created][..]));
 }
 
-fn metrics_port_checks_the_clients_address(subject: Subject) {
-    let (folder, ca) = new_authority();
-    ca.issue("elsewhere", "elsewhere", &["node.elsewhere.example"]);
+fn metrics_port_checks_the_clients_address(subject: ServerUnderTest) {
+    let (folder, ca) = create_ca_and_certificates();
+    ca.issue_certificate("elsewhere", "elsewhere", &["node.elsewhere.example"]);
     let port = free_port();
     let url = format!("--listen-metrics-urls=https://127.0.0.1:{port}");
     let flags = [&CLIENT_AUTH[..], &[&url]].concat();
-    let Some(server) = start(subject, &folder, &flags) else {
+    let Some(server) = start_tls_server(subject, &folder, &flags) else {
         return;
     };
-    assert_eq!(get_health(&folder, Some("server"), port), SERVED);
+    assert_eq!(get_health(&folder, Some("server"), port), HTTP1_OK);
     assert_eq!(
         get_health(&folder, Some("elsewhere"), server.port()),
-        SERVED
+        HTTP1_OK
     );
     assert_eq!(get_health(&folder, Some("elsewhere"), port), "closed");
     fs::remove_dir_all(folder).expect("the directory exists");
 }
 
-fn http_only_port_supports_tls(subject: Subject) {
-    let (folder, _ca) = new_authority();
+fn http_only_port_supports_tls(subject: ServerUnderTest) {
+    let (folder, _ca) = create_ca_and_certificates();
     let port = free_port();
     let url = format!("--listen-client-http-urls=https://127.0.0.1:{port}");
-    let Some(_server) = start(subject, &folder, &[&url]) else {
+    let Some(_server) = start_tls_server(subject, &folder, &[&url]) else {
         return;
     };
-    let client = TestClient {
+    let client = TlsTestClient {
         folder: &folder,
         certificate: None,
         alpn: &["h2", "http/1.1"],

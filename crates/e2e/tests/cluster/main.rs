@@ -1,14 +1,14 @@
 //! Multi-member clusters: elections, replication and membership changes.
 
 mod discovery;
-mod liar;
+mod disk_space;
+mod failover;
+mod faulty_peer;
 mod membership;
 mod mixed;
-mod no_room;
 mod oversized;
-mod port;
+mod peer_port;
+mod peer_tls;
 mod rescue;
-mod running;
-mod secure;
+mod shared_state;
 mod snapshots;
-mod wide;

@@ -1,8 +1,8 @@
 //! Clusters that mix official etcd and Kvorum members.
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::peers::Subject::{Kvorum, Official371};
-use kvorum_e2e::recorder::{Load, violations};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371};
+use kvorum_e2e::recorder::{RecordingWorkload, find_violations};
 use serde_json::Value;
 
 /// Requests to complete between leader changes.
@@ -10,51 +10,57 @@ const REQUESTS: u64 = 200;
 
 #[test]
 fn official_members_and_ours_elect_replicate_and_agree() {
-    let Some(mut cluster) = Cluster::start(&[Official371, Kvorum, Kvorum], &[]) else {
+    let Some(mut cluster) = TestCluster::start(&[Official371, Kvorum, Kvorum], &[]) else {
         return;
     };
     // Write through every member under every leader.
     for leader in [0, 1, 2, 0] {
-        cluster.have_lead(leader);
+        cluster.move_leader_to(leader);
         for member in 0..3 {
             let key = format!("leader{leader}by{member}");
             for value in ["a", "b"] {
-                cluster.must_on(member, &["put", &key, value]);
+                cluster.etcdctl_ok_on(member, &["put", &key, value]);
             }
-            let read = cluster.must_on((member + 1) % 3, &["get", &key, "--print-value-only"]);
+            let read =
+                cluster.etcdctl_ok_on((member + 1) % 3, &["get", &key, "--print-value-only"]);
             assert_eq!(read, "b\n");
         }
-        cluster.same_hash();
+        cluster.wait_for_equal_hashes();
     }
     // Grant a lease through a Kvorum follower of an official leader.
-    let granted = cluster.must_on(1, &["lease", "grant", "300"]);
+    let granted = cluster.etcdctl_ok_on(1, &["lease", "grant", "300"]);
     let id = granted.split_whitespace().nth(1).expect("an ID").to_owned();
     for member in 0..3 {
-        let kept = cluster.must_on(member, &["lease", "keep-alive", "--once", &id]);
-        assert!(kept.contains("keepalived with TTL(300)"), "{member}: {kept}");
+        let kept = cluster.etcdctl_ok_on(member, &["lease", "keep-alive", "--once", &id]);
+        assert!(
+            kept.contains("keepalived with TTL(300)"),
+            "{member}: {kept}"
+        );
     }
     // Kill the leader repeatedly.
     for _ in 0..3 {
-        let leader = cluster.leader();
+        let leader = cluster.wait_for_leader();
         cluster.kill(leader);
         cluster.put("after", "death");
         cluster.restart(leader);
-        cluster.same_hash();
+        cluster.wait_for_equal_hashes();
     }
-    let health = cluster.must(&["endpoint", "health", "--cluster"]);
+    let health = cluster.etcdctl_ok(&["endpoint", "health", "--cluster"]);
     assert_eq!(health.matches("is healthy").count(), 3, "{health}");
 }
 
 /// Compares all members' hashes at one revision while writes continue.
-fn agree_in_motion(cluster: &Cluster) {
-    cluster.wait("hashes of one revision", || {
-        let revision = cluster.standing(0)?.revision.to_string();
+fn assert_hashes_match_under_load(cluster: &TestCluster) {
+    cluster.poll_until("hashes of one revision", || {
+        let revision = cluster.endpoint_status(0)?.revision.to_string();
         let output = cluster.etcdctl(&["endpoint", "hashkv", "--rev", &revision, "-w", "json"]);
         // A member fails the request if it has not reached the revision or has already compacted it.
         let output: Value = serde_json::from_str(&output.stdout).ok()?;
         let output: Vec<&Value> = output.as_array()?.iter().map(|it| &it["HashKV"]).collect();
         let compacted = |it: &Value| it["compact_revision"].as_i64();
-        let comparable = output.iter().all(|it| compacted(it) == compacted(output[0]));
+        let comparable = output
+            .iter()
+            .all(|it| compacted(it) == compacted(output[0]));
         if output.len() < cluster.size() || !comparable {
             return None;
         }
@@ -70,18 +76,22 @@ fn agree_in_motion(cluster: &Cluster) {
 
 #[test]
 fn official_members_and_ours_agree_under_load() {
-    let Some(cluster) = Cluster::start(&[Official371, Kvorum, Kvorum], &[]) else {
+    let Some(cluster) = TestCluster::start(&[Official371, Kvorum, Kvorum], &[]) else {
         return;
     };
-    let addresses: Vec<_> = (0..3).map(|member| cluster.client_address(member)).collect();
-    let load = Load::start_on(&addresses, 1);
+    let addresses: Vec<_> = (0..3)
+        .map(|member| cluster.client_address(member))
+        .collect();
+    let load = RecordingWorkload::start_on_cluster(&addresses, 1);
     for leader in [0, 1, 2, 0] {
-        cluster.have_lead(leader);
-        let goal = load.answered() + REQUESTS;
-        cluster.wait("responses", || (load.answered() >= goal).then_some(()));
-        agree_in_motion(&cluster);
+        cluster.move_leader_to(leader);
+        let goal = load.completed_requests() + REQUESTS;
+        cluster.poll_until("responses", || {
+            (load.completed_requests() >= goal).then_some(())
+        });
+        assert_hashes_match_under_load(&cluster);
     }
-    let found = violations(&load.finish());
+    let found = find_violations(&load.stop_and_collect());
     assert!(found.is_empty(), "{}", found.join("\n"));
-    cluster.same_hash();
+    cluster.wait_for_equal_hashes();
 }

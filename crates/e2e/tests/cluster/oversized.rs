@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
+use kvorum_e2e::peers::ServerUnderTest;
 
-use crate::port::{answered, ask, ids};
+use crate::peer_port::{cluster_and_member_id, read_http_response, send_http_request};
 
-on_each_server!(frames_that_are_too_long_bring_no_member_down);
+on_each_server!(oversized_frames_do_not_crash_members);
 
 /// Size limits of a stream message and of the message that precedes a snapshot.
 const MESSAGE_BYTES_MAX: u64 = 512 << 20;
@@ -23,76 +23,81 @@ const HEAD_BYTES_MAX: u64 = 64 << 20;
 /// Allowed growth of a member's peak memory. Less than the announced size of one frame.
 const MEMORY_KIB_MAX: u64 = 128 << 10;
 
-fn memory_peak(pid: u32) -> u64 {
+fn peak_memory_kib(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let number = line.and_then(|line| line.split_whitespace().next());
     number.and_then(|it| it.parse().ok()).expect("a number")
 }
 
-fn length(bytes: u64) -> Vec<u8> {
+fn length_prefix(bytes: u64) -> Vec<u8> {
     bytes.to_be_bytes().to_vec()
 }
 
-fn messages() -> Vec<Vec<u8>> {
+fn oversized_message_frames() -> Vec<Vec<u8>> {
     vec![
-        length(u64::MAX),
-        length(1 << 40),
-        length(MESSAGE_BYTES_MAX + 1),
-        [length(MESSAGE_BYTES_MAX).as_slice(), b"abc"].concat(),
+        length_prefix(u64::MAX),
+        length_prefix(1 << 40),
+        length_prefix(MESSAGE_BYTES_MAX + 1),
+        [length_prefix(MESSAGE_BYTES_MAX).as_slice(), b"abc"].concat(),
     ]
 }
 
 /// Official members trust any length on the append stream and crash allocating it, so they only get a link
 /// heartbeat.
-fn appends(subject: Subject) -> Vec<Vec<u8>> {
-    if subject != Subject::Kvorum {
+fn oversized_append_frames(subject: ServerUnderTest) -> Vec<Vec<u8>> {
+    if subject != ServerUnderTest::Kvorum {
         return vec![vec![0]];
     }
-    let whole = messages().into_iter().map(|it| [&[2][..], &it].concat());
-    let entries = |count, rest: &[u8]| [&[1][..], &length(count), rest].concat();
+    let whole = oversized_message_frames()
+        .into_iter()
+        .map(|it| [&[2][..], &it].concat());
+    let entries = |count, rest: &[u8]| [&[1][..], &length_prefix(count), rest].concat();
     let short = [
         entries(u64::MAX, b""),
-        entries(1, &length(u64::MAX)),
-        entries(1, &length(MESSAGE_BYTES_MAX + 1)),
-        entries(1, &[length(MESSAGE_BYTES_MAX).as_slice(), b"abc"].concat()),
+        entries(1, &length_prefix(u64::MAX)),
+        entries(1, &length_prefix(MESSAGE_BYTES_MAX + 1)),
+        entries(
+            1,
+            &[length_prefix(MESSAGE_BYTES_MAX).as_slice(), b"abc"].concat(),
+        ),
         entries(1 << 20, b"abc"),
     ];
     whole.chain(short).collect()
 }
 
 /// A fake peer that serves oversized frames on its streams. Dropping it frees the port.
-struct Boaster {
+struct OversizedFramePeer {
     port: u16,
-    state: Arc<State>,
+    state: Arc<OversizedFramePeerState>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct State {
+struct OversizedFramePeerState {
     messages: Vec<Vec<u8>>,
     appends: Vec<Vec<u8>>,
     /// Counts for the message stream and the append stream.
-    told: [AtomicUsize; 2],
-    is_over: AtomicBool,
+    frames_sent: [AtomicUsize; 2],
+    is_stopped: AtomicBool,
 }
 
-impl Boaster {
-    fn listen(port: u16, subject: Subject) -> Self {
+impl OversizedFramePeer {
+    fn listen(port: u16, subject: ServerUnderTest) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
-        let state = Arc::new(State {
-            messages: messages(),
-            appends: appends(subject),
-            told: [const { AtomicUsize::new(0) }; 2],
-            is_over: AtomicBool::new(false),
+        let state = Arc::new(OversizedFramePeerState {
+            messages: oversized_message_frames(),
+            appends: oversized_append_frames(subject),
+            frames_sent: [const { AtomicUsize::new(0) }; 2],
+            is_stopped: AtomicBool::new(false),
         });
         let thread_state = Arc::clone(&state);
         let thread = thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                if thread_state.is_over.load(Ordering::Relaxed) {
+                if thread_state.is_stopped.load(Ordering::Relaxed) {
                     break;
                 }
                 // The member may disconnect at any time.
-                let _ = thread_state.answer(stream);
+                let _ = thread_state.respond_with_next_frame(stream);
             }
         });
         Self {
@@ -102,20 +107,20 @@ impl Boaster {
         }
     }
 
-    fn has_told_all(&self, times: usize) -> bool {
-        let sent = |kind: usize| self.state.told[kind].load(Ordering::Relaxed);
+    fn has_sent_every_frame(&self, times: usize) -> bool {
+        let sent = |kind: usize| self.state.frames_sent[kind].load(Ordering::Relaxed);
         sent(0) >= times * self.state.messages.len() && sent(1) >= times * self.state.appends.len()
     }
 }
 
-impl State {
-    fn answer(&self, mut stream: TcpStream) -> std::io::Result<()> {
+impl OversizedFramePeerState {
+    fn respond_with_next_frame(&self, mut stream: TcpStream) -> std::io::Result<()> {
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
         let mut head = [0; 4096];
         let length = stream.read(&mut head)?;
         let head = String::from_utf8_lossy(&head[..length]).into_owned();
         let next = |kind: usize, frames: &[Vec<u8>]| {
-            let index = self.told[kind].fetch_add(1, Ordering::Relaxed);
+            let index = self.frames_sent[kind].fetch_add(1, Ordering::Relaxed);
             frames[index % frames.len()].clone()
         };
         let body = if head.starts_with("GET /raft/stream/message/") {
@@ -132,9 +137,9 @@ impl State {
     }
 }
 
-impl Drop for Boaster {
+impl Drop for OversizedFramePeer {
     fn drop(&mut self) {
-        self.state.is_over.store(true, Ordering::Relaxed);
+        self.state.is_stopped.store(true, Ordering::Relaxed);
         // Unblock `accept` so that the thread sees the flag.
         let _ = TcpStream::connect(("127.0.0.1", self.port));
         if let Some(thread) = self.thread.take() {
@@ -144,7 +149,7 @@ impl Drop for Boaster {
 }
 
 /// Returns the status and body of the response.
-fn announce(port: u16, headers: &[(&str, &str)], announced: &str) -> (u16, String) {
+fn post_truncated_message(port: u16, headers: &[(&str, &str)], announced: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the peer port is open");
     let limit = Some(Duration::from_secs(60));
     stream.set_read_timeout(limit).expect("the timeout is set");
@@ -153,14 +158,22 @@ fn announce(port: u16, headers: &[(&str, &str)], announced: &str) -> (u16, Strin
         head.push_str(&format!("{name}: {value}\r\n"));
     }
     head.push_str(announced);
-    stream.write_all(head.as_bytes()).expect("the request is sent");
-    stream.shutdown(Shutdown::Write).expect("the stream is open");
-    answered(&mut stream)
+    stream
+        .write_all(head.as_bytes())
+        .expect("the request is sent");
+    stream
+        .shutdown(Shutdown::Write)
+        .expect("the stream is open");
+    read_http_response(&mut stream)
 }
 
 /// Expects etcd's error messages.
-fn post(cluster: &Cluster, subject: Subject, member: usize) {
-    let (cluster_id, _) = ids(cluster, member);
+fn check_oversized_posts_are_rejected(
+    cluster: &TestCluster,
+    subject: ServerUnderTest,
+    member: usize,
+) {
+    let (cluster_id, _) = cluster_and_member_id(cluster, member);
     let port = cluster.peer_port(member);
     let headers = [
         ("X-Server-Version", "3.7.1"),
@@ -171,19 +184,19 @@ fn post(cluster: &Cluster, subject: Subject, member: usize) {
         "Content-Length: 1099511627776\r\n\r\nabc",
         "Transfer-Encoding: chunked\r\n\r\nfffffffffffffff\r\nabc",
     ] {
-        let response = announce(port, &headers, announced);
+        let response = post_truncated_message(port, &headers, announced);
         let expected = (400, "error reading raft message".to_owned());
         assert_eq!(response, expected, "{announced}");
     }
     let too_long = "failed to decode raft message (rafthttp: error limit exceeded)";
     let missing = "failed to decode raft message (unexpected EOF)";
     let check_snapshot = |path: &str, bytes: u64, expected: &str| {
-        let body = [length(bytes).as_slice(), b"abc"].concat();
-        let response = ask(port, "POST", path, &headers, &body);
+        let body = [length_prefix(bytes).as_slice(), b"abc"].concat();
+        let response = send_http_request(port, "POST", path, &headers, &body);
         assert_eq!(response, (400, expected.to_owned()), "{path}: {bytes}");
     };
     let paths = ["/raft/snapshot", "/kvorum/snapshot"];
-    let official = subject != Subject::Kvorum;
+    let official = subject != ServerUnderTest::Kvorum;
     for path in &paths[..if official { 1 } else { 2 }] {
         check_snapshot(path, u64::MAX, too_long);
         check_snapshot(path, HEAD_BYTES_MAX + 1, too_long);
@@ -191,37 +204,40 @@ fn post(cluster: &Cluster, subject: Subject, member: usize) {
     }
 }
 
-fn frames_that_are_too_long_bring_no_member_down(subject: Subject) {
-    let Some(mut cluster) = Cluster::start(&[subject; 3], &[]) else {
+fn oversized_frames_do_not_crash_members(subject: ServerUnderTest) {
+    let Some(mut cluster) = TestCluster::start(&[subject; 3], &[]) else {
         return;
     };
     cluster.put("k", "v");
-    let before = [0, 1].map(|member| memory_peak(cluster.pid(member)));
+    let before = [0, 1].map(|member| peak_memory_kib(cluster.pid(member)));
     for member in 0..3 {
-        post(&cluster, subject, member);
+        check_oversized_posts_are_rejected(&cluster, subject, member);
     }
     cluster.put("after", "requests");
 
     // Replace the third member with the fake peer. The other two request streams from it.
     cluster.kill(2);
-    let fake_peer = Boaster::listen(cluster.peer_port(2), subject);
-    cluster.wait("all frames sent", || {
+    let fake_peer = OversizedFramePeer::listen(cluster.peer_port(2), subject);
+    cluster.poll_until("all frames sent", || {
         cluster.put("beside", "streams");
-        fake_peer.has_told_all(4).then_some(())
+        fake_peer.has_sent_every_frame(4).then_some(())
     });
     drop(fake_peer);
     for (member, before) in before.into_iter().enumerate() {
-        let growth = memory_peak(cluster.pid(member)) - before;
+        let growth = peak_memory_kib(cluster.pid(member)) - before;
         eprintln!("{subject:?}: peak memory of member {member} grew by {growth} KiB");
         // Official members allocate the announced length.
-        let bounded = growth < MEMORY_KIB_MAX || subject != Subject::Kvorum;
-        assert!(bounded, "peak memory of member {member} grew by {growth} KiB");
+        let bounded = growth < MEMORY_KIB_MAX || subject != ServerUnderTest::Kvorum;
+        assert!(
+            bounded,
+            "peak memory of member {member} grew by {growth} KiB"
+        );
     }
     cluster.launch(2);
     cluster.wait_ready(2);
     cluster.put("after", "streams");
-    cluster.same_hash();
+    cluster.wait_for_equal_hashes();
     assert_eq!(cluster.endpoints().len(), 3);
-    let health = cluster.must(&["endpoint", "health"]);
+    let health = cluster.etcdctl_ok(&["endpoint", "health"]);
     assert!(!health.contains("unhealthy"), "{health}");
 }

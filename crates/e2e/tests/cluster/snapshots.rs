@@ -4,24 +4,24 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::grpc::{Connection, block_on};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::http;
-use kvorum_e2e::network::{Network, Path};
+use kvorum_e2e::network::{FaultInjectingProxy, LinkFaults};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
+use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
 
-use crate::liar::{SNAPSHOT, message};
-use crate::port::ids;
+use crate::faulty_peer::{SNAPSHOT, encode_raft_frame};
+use crate::peer_port::cluster_and_member_id;
 
 on_each_server!(
-    a_follower_that_fell_behind_gets_the_state,
-    puts_go_on_while_the_state_is_on_its_way
+    lagging_follower_catches_up_from_snapshot,
+    puts_succeed_during_snapshot_transfer
 );
 
 /// Timeout for a log line to appear.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Puts that must be acknowledged during a snapshot transfer.
 const PUTS: usize = 5;
@@ -30,25 +30,25 @@ const PUTS: usize = 5;
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
 /// Also avoids elections when the machine stalls, so that the snapshot's sender is predictable.
-const LASTING_LEAD: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=5000"];
+const SHORT_LOG_STABLE_LEADER: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=5000"];
 
 /// Writes more entries than the in-memory raft log retains.
-fn fill(cluster: &Cluster, leader: usize, round: usize) {
+fn write_past_log_retention(cluster: &TestCluster, leader: usize, round: usize) {
     for number in 0..60 {
-        cluster.must_on(leader, &["put", &format!("r{round}n{number}"), "v"]);
+        cluster.etcdctl_ok_on(leader, &["put", &format!("r{round}n{number}"), "v"]);
     }
 }
 
 /// Kills a member, lets it fall behind, and checks that it catches up from a snapshot.
-fn fall_behind(cluster: &mut Cluster, member: usize, round: usize) {
+fn check_snapshot_catch_up(cluster: &mut TestCluster, member: usize, round: usize) {
     cluster.kill(member);
-    let leader = cluster.leader();
-    fill(cluster, leader, round);
+    let leader = cluster.wait_for_leader();
+    write_past_log_retention(cluster, leader, round);
     cluster.launch(member);
-    assert!(cluster.logs(leader, "sent database snapshot", LIMIT));
+    assert!(cluster.wait_for_log_line(leader, "sent database snapshot", TIMEOUT));
     cluster.wait_ready(member);
-    cluster.same_hash();
-    let count = cluster.must_on(
+    cluster.wait_for_equal_hashes();
+    let count = cluster.etcdctl_ok_on(
         member,
         &["get", "r", "--prefix", "--count-only", "--write-out=fields"],
     );
@@ -58,18 +58,18 @@ fn fall_behind(cluster: &mut Cluster, member: usize, round: usize) {
     );
 }
 
-fn a_follower_that_fell_behind_gets_the_state(subject: Subject) {
-    let Some(mut cluster) = Cluster::start(&[subject; 3], &LASTING_LEAD) else {
+fn lagging_follower_catches_up_from_snapshot(subject: ServerUnderTest) {
+    let Some(mut cluster) = TestCluster::start(&[subject; 3], &SHORT_LOG_STABLE_LEADER) else {
         return;
     };
-    let granted = cluster.must(&["lease", "grant", "300"]);
+    let granted = cluster.etcdctl_ok(&["lease", "grant", "300"]);
     let id = granted.split_whitespace().nth(1).expect("an ID").to_owned();
-    cluster.must(&["put", "leased", "v", "--lease", &id]);
-    let member = (cluster.leader() + 1) % 3;
-    fall_behind(&mut cluster, member, 0);
-    let output = cluster.must_on(member, &["lease", "timetolive", &id, "--keys"]);
+    cluster.etcdctl_ok(&["put", "leased", "v", "--lease", &id]);
+    let member = (cluster.wait_for_leader() + 1) % 3;
+    check_snapshot_catch_up(&mut cluster, member, 0);
+    let output = cluster.etcdctl_ok_on(member, &["lease", "timetolive", &id, "--keys"]);
     assert!(output.contains("attached keys([leased])"), "{output}");
-    let leader = cluster.id(cluster.leader());
+    let leader = cluster.member_id_hex(cluster.wait_for_leader());
     // Metrics are updated asynchronously.
     for (name, value) in [
         (
@@ -80,32 +80,36 @@ fn a_follower_that_fell_behind_gets_the_state(subject: Subject) {
         ("etcd_server_snapshot_apply_in_progress_total", 0.0),
         ("etcd_cluster_version{cluster_version=\"3.7\"}", 1.0),
     ] {
-        cluster.wait(name, || {
+        cluster.poll_until(name, || {
             let page = http::get(cluster.client_port(member), "/metrics").ok()?;
-            (http::samples(&page.body).get(name) == Some(&value)).then_some(())
+            (http::parse_metric_samples(&page.body).get(name) == Some(&value)).then_some(())
         });
     }
     // Counters keep working after a snapshot is installed.
-    let puts = |cluster: &Cluster| {
+    let puts = |cluster: &TestCluster| {
         let page = http::get(cluster.client_port(member), "/metrics").expect("an HTTP response");
-        http::samples(&page.body)["etcd_mvcc_put_total"]
+        http::parse_metric_samples(&page.body)["etcd_mvcc_put_total"]
     };
     let before = puts(&cluster);
-    cluster.must_on(member, &["put", "counted", "v"]);
-    cluster.wait("counted put", || {
+    cluster.etcdctl_ok_on(member, &["put", "counted", "v"]);
+    cluster.poll_until("counted put", || {
         (puts(&cluster) == before + 1.0).then_some(())
     });
     // The snapshot survives a restart.
     cluster.restart(member);
-    cluster.same_hash();
-    fall_behind(&mut cluster, member, 1);
+    cluster.wait_for_equal_hashes();
+    check_snapshot_catch_up(&mut cluster, member, 1);
     cluster.restart(member);
-    cluster.same_hash();
+    cluster.wait_for_equal_hashes();
 }
 
 /// Starts a snapshot transfer as member `from`, then stalls with the connection open.
-fn begin_to_send(cluster: &Cluster, from: usize, to: usize, term: u64) -> TcpStream {
-    let standing = |member_index| cluster.standing(member_index).expect("the member reports its status");
+fn start_stalled_snapshot(cluster: &TestCluster, from: usize, to: usize, term: u64) -> TcpStream {
+    let standing = |member_index| {
+        cluster
+            .endpoint_status(member_index)
+            .expect("the member reports its status")
+    };
     let (sender, receiver) = (standing(from), standing(to));
     let port = cluster.peer_port(to);
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the peer port is open");
@@ -113,24 +117,26 @@ fn begin_to_send(cluster: &Cluster, from: usize, to: usize, term: u64) -> TcpStr
         "POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-From: {:x}\r\nX-Server-Version: 3.7.1\r\n\
          X-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: {}\r\nContent-Length: 1000000\r\n\r\n",
         sender.member,
-        ids(cluster, to).0
+        cluster_and_member_id(cluster, to).0
     );
-    stream.write_all(head.as_bytes()).expect("the request is sent");
-    let message = message(SNAPSHOT, term, sender.member, receiver.member);
+    stream
+        .write_all(head.as_bytes())
+        .expect("the request is sent");
+    let message = encode_raft_frame(SNAPSHOT, term, sender.member, receiver.member);
     stream.write_all(&message).expect("the request is sent");
     let labels = format!("{{From=\"{:x}\"}}", sender.member);
-    cluster.wait("snapshot transfer", || {
+    cluster.poll_until("snapshot transfer", || {
         let page = http::get(cluster.client_port(to), "/metrics").ok()?;
         let name = format!("etcd_network_snapshot_receive_inflights_total{labels}");
-        (http::samples(&page.body).get(&name) == Some(&1.0)).then_some(())
+        (http::parse_metric_samples(&page.body).get(&name) == Some(&1.0)).then_some(())
     });
     stream
 }
 
 /// Summed over all senders.
-fn received(cluster: &Cluster, member: usize) -> f64 {
+fn received_snapshot_count(cluster: &TestCluster, member: usize) -> f64 {
     let page = http::get(cluster.client_port(member), "/metrics").expect("an HTTP response");
-    let samples = http::samples(&page.body);
+    let samples = http::parse_metric_samples(&page.body);
     let per_sender = samples
         .iter()
         .filter(|(name, _)| name.starts_with("etcd_network_snapshot_receive_success{"));
@@ -140,48 +146,49 @@ fn received(cluster: &Cluster, member: usize) -> f64 {
 // A transfer from a partitioned leader must not block the next leader's snapshot, or the cluster can lose its
 // quorum. Not run on official members, which receive several snapshots at once.
 #[test]
-fn a_sender_that_went_silent_holds_up_no_other() {
-    let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &SHORT_LOG) else {
+fn stalled_snapshot_does_not_block_the_next() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &SHORT_LOG)
+    else {
         return;
     };
-    let network = Network::between(&mut cluster, 1);
+    let network = FaultInjectingProxy::between_members(&mut cluster, 1);
     cluster.launch_all();
     // The stalled sender has an old term, then a higher term than the real leader.
     for (round, term) in [1, 1_000].into_iter().enumerate() {
-        let leader = cluster.leader();
+        let leader = cluster.wait_for_leader();
         let (other, behind) = ((leader + 1) % 3, (leader + 2) % 3);
         network.isolate(&[behind]);
         // Drop in-flight messages too, so that the follower cannot catch up from entries.
-        network.break_all();
-        fill(&cluster, leader, round);
-        let before = received(&cluster, behind);
-        let silent = begin_to_send(&cluster, other, behind, term);
+        network.reset_all_connections();
+        write_past_log_retention(&cluster, leader, round);
+        let before = received_snapshot_count(&cluster, behind);
+        let silent = start_stalled_snapshot(&cluster, other, behind, term);
         network.heal();
-        cluster.wait("snapshot of the leader", || {
-            (received(&cluster, behind) > before).then_some(())
+        cluster.poll_until("snapshot of the leader", || {
+            (received_snapshot_count(&cluster, behind) > before).then_some(())
         });
-        cluster.same_hash();
+        cluster.wait_for_equal_hashes();
         drop(silent);
     }
 }
 
 /// `direction` is `send` or `receive`.
-fn under_way(cluster: &Cluster, member: usize, direction: &str) -> f64 {
+fn snapshots_in_flight(cluster: &TestCluster, member: usize, direction: &str) -> f64 {
     let page = http::get(cluster.client_port(member), "/metrics").expect("an HTTP response");
     let name = format!("etcd_network_snapshot_{direction}_inflights_total");
-    let now = http::samples(&page.body);
+    let now = http::parse_metric_samples(&page.body);
     let all = now.iter().filter(|(series, _)| series.starts_with(&name));
     all.map(|(_, value)| value).sum()
 }
 
-fn put(cluster: &Cluster, member: usize, number: usize) {
+fn put_through_member(cluster: &TestCluster, member: usize, number: usize) {
     let request = PutRequest {
         key: format!("meanwhile{number}").into(),
         value: "v".into(),
         ..PutRequest::default()
     };
     let put = async {
-        let connection = Connection::open(cluster.client_port(member)).await?;
+        let connection = RawGrpcConnection::open(cluster.client_port(member)).await?;
         let written = connection.call("etcdserverpb.KV/Put", &request).await;
         written.map(|_: PutResponse| ())
     };
@@ -189,21 +196,22 @@ fn put(cluster: &Cluster, member: usize, number: usize) {
 }
 
 /// A slow link makes the transfer take seconds.
-fn puts_go_on_while_the_state_is_on_its_way(subject: Subject) {
-    let Some(mut cluster) = Cluster::prepare(&[subject; 3], &LASTING_LEAD) else {
+fn puts_succeed_during_snapshot_transfer(subject: ServerUnderTest) {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 3], &SHORT_LOG_STABLE_LEADER)
+    else {
         return;
     };
-    let network = Network::between(&mut cluster, 1);
+    let network = FaultInjectingProxy::between_members(&mut cluster, 1);
     cluster.launch_all();
-    let leader = cluster.leader();
+    let leader = cluster.wait_for_leader();
     let member = (leader + 1) % 3;
     let others = [(member + 1) % 3, (member + 2) % 3];
-    let slow_link = Path {
+    let slow_link = LinkFaults {
         delay: Duration::from_secs(2),
-        ..Path::default()
+        ..LinkFaults::default()
     };
     for other in others {
-        network.set(other, member, slow_link);
+        network.set_link_faults(other, member, slow_link);
     }
     // A put counts only if a transfer was in flight both before and after it.
     let mut number = 0;
@@ -211,12 +219,12 @@ fn puts_go_on_while_the_state_is_on_its_way(subject: Subject) {
     let mut round = 0;
     while during < PUTS {
         cluster.kill(member);
-        fill(&cluster, leader, round);
+        write_past_log_retention(&cluster, leader, round);
         cluster.launch(member);
-        let sent = || others.map(|other| under_way(&cluster, other, "send"));
-        cluster.wait("snapshot transfer", || (sent() != [0.0; 2]).then_some(()));
+        let sent = || others.map(|other| snapshots_in_flight(&cluster, other, "send"));
+        cluster.poll_until("snapshot transfer", || (sent() != [0.0; 2]).then_some(()));
         while during < PUTS && sent() != [0.0; 2] {
-            put(&cluster, others[number % 2], number);
+            put_through_member(&cluster, others[number % 2], number);
             number += 1;
             during += usize::from(sent() != [0.0; 2]);
         }
@@ -224,68 +232,74 @@ fn puts_go_on_while_the_state_is_on_its_way(subject: Subject) {
     }
     network.heal();
     cluster.wait_ready(member);
-    cluster.same_hash();
-    assert!(
-        others
-            .iter()
-            .any(|&other| cluster.logs(other, "sent database snapshot", LIMIT))
-    );
-    assert_eq!(under_way(&cluster, member, "receive"), 0.0);
+    cluster.wait_for_equal_hashes();
+    assert!(others.iter().any(|&other| cluster.wait_for_log_line(
+        other,
+        "sent database snapshot",
+        TIMEOUT
+    )));
+    assert_eq!(snapshots_in_flight(&cluster, member, "receive"), 0.0);
 }
 
 /// The lagging member may write a checkpoint while it receives the snapshot. The two must not share a
 /// temporary manifest file.
 #[test]
-fn official_members_and_ours_send_each_other_the_state() {
-    use Subject::{Kvorum, Official371};
-    let Some(mut cluster) = Cluster::start(&[Official371, Kvorum, Kvorum], &LASTING_LEAD) else {
+fn snapshots_interoperate_with_official_members() {
+    use ServerUnderTest::{Kvorum, Official371};
+    let Some(mut cluster) =
+        TestCluster::start(&[Official371, Kvorum, Kvorum], &SHORT_LOG_STABLE_LEADER)
+    else {
         return;
     };
     // From Kvorum to the official member, then in reverse.
     for (round, (leader, follower)) in [(1, 0), (0, 2)].into_iter().enumerate() {
-        cluster.have_lead(leader);
-        fall_behind(&mut cluster, follower, round);
+        cluster.move_leader_to(leader);
+        check_snapshot_catch_up(&mut cluster, follower, round);
         cluster.restart(follower);
-        cluster.same_hash();
+        cluster.wait_for_equal_hashes();
     }
 }
 
 /// The first transfer is interrupted. The second snapshot includes the receiver's own publish entry, which
 /// therefore gets no response. The receiver must propose it again instead of waiting for the timeout.
 #[test]
-fn members_of_ours_send_each_other_their_files() {
-    let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 3], &SHORT_LOG) else {
+fn native_snapshot_is_retried_and_receiver_starts_promptly() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &SHORT_LOG)
+    else {
         return;
     };
-    let network = Network::between(&mut cluster, 1);
+    let network = FaultInjectingProxy::between_members(&mut cluster, 1);
     cluster.launch_all();
-    let leader = cluster.leader();
+    let leader = cluster.wait_for_leader();
     let member = (leader + 1) % 3;
     let others = [leader, (leader + 2) % 3];
     cluster.kill(member);
-    fill(&cluster, leader, 0);
-    let slow_link = Path {
+    write_past_log_retention(&cluster, leader, 0);
+    let slow_link = LinkFaults {
         delay: Duration::from_secs(1),
-        ..Path::default()
+        ..LinkFaults::default()
     };
     for other in others {
-        network.set(other, member, slow_link);
+        network.set_link_faults(other, member, slow_link);
     }
     // Raises the request timeout to 105 s, which the test never legitimately reaches.
     cluster.add_flags(member, &["--election-timeout=50000"]);
     cluster.launch(member);
-    let sent = || others.map(|other| under_way(&cluster, other, "send"));
-    cluster.wait("snapshot transfer", || (sent() != [0.0; 2]).then_some(()));
-    network.break_all();
+    let sent = || others.map(|other| snapshots_in_flight(&cluster, other, "send"));
+    cluster.poll_until("snapshot transfer", || (sent() != [0.0; 2]).then_some(()));
+    network.reset_all_connections();
     network.heal();
     cluster.wait_ready(member);
-    let log = cluster.log(member);
+    let log = cluster.log_lines(member);
     let logged = |text: &str| log.iter().any(|line| line.contains(text));
     let retried = !logged("request timed out") || logged("their outcome is unknown");
-    assert!(retried, "the member waited for its publish request to time out");
-    cluster.same_hash();
+    assert!(
+        retried,
+        "the member waited for its publish request to time out"
+    );
+    cluster.wait_for_equal_hashes();
     let sent_files = |other: &usize| {
-        let log = cluster.log(*other);
+        let log = cluster.log_lines(*other);
         let mut sent = log
             .iter()
             .filter(|line| line.contains("sent database snapshot"));
@@ -293,5 +307,5 @@ fn members_of_ours_send_each_other_their_files() {
     };
     assert!(others.iter().any(sent_files), "no files were sent");
     cluster.restart(member);
-    cluster.same_hash();
+    cluster.wait_for_equal_hashes();
 }

@@ -3,9 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::peers::{Subject, peer};
-use kvorum_e2e::process::{Process, run};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
 use serde_json::json;
 
 const STEP_LIMIT: Duration = Duration::from_secs(240);
@@ -14,15 +14,15 @@ const DRIVER: &str = concat!(
     "/../dashboard/web/test/driver.ts"
 );
 
-pub(crate) struct Browser(Process);
+pub(crate) struct Browser(BackgroundProcess);
 
 impl Browser {
     /// Starts a browser and prepares three members. The long election timeout tolerates a busy machine.
-    pub(crate) fn with_cluster(flags: &[&str]) -> Option<(Self, Cluster)> {
-        let chromium = peer("browser", "chromium")?;
+    pub(crate) fn launch_with_cluster(flags: &[&str]) -> Option<(Self, TestCluster)> {
+        let chromium = third_party_file("browser", "chromium")?;
         let modules = chromium.with_file_name("node_modules");
-        let cluster = Cluster::prepare(
-            &[Subject::Kvorum; 3],
+        let cluster = TestCluster::new_unstarted(
+            &[ServerUnderTest::Kvorum; 3],
             &[&["--election-timeout=3000"], flags].concat(),
         )?;
         let driver = cluster.folder().join("driver.cjs");
@@ -30,22 +30,23 @@ impl Browser {
         bundle
             .args([DRIVER, "--bundle", "--platform=node", "--packages=external"])
             .arg(format!("--outfile={}", driver.display()));
-        let bundled = run(&mut bundle, "", STEP_LIMIT);
+        let bundled = run_to_completion(&mut bundle, "", STEP_LIMIT);
         assert_eq!(bundled.code, Some(0), "{}", bundled.stderr);
-        let mut browser = Self(Process::spawn_with_input(
+        let mut browser = Self(BackgroundProcess::spawn_with_input(
             Command::new("node")
                 .args([driver, chromium])
                 .env("NODE_PATH", modules),
         ));
-        browser.step("use", &cluster.endpoint(0));
+        browser.run_step("use", &cluster.endpoint(0));
         Some((browser, cluster))
     }
 
-    pub(crate) fn step(&mut self, name: &str, argument: &str) {
-        let from = self.0.lines().len();
-        self.0.write(&format!("{}\n", json!([name, argument])));
-        let passed = self.0.wait_for("step passed", from, STEP_LIMIT);
-        let output = self.0.lines()[from..].join("\n");
+    pub(crate) fn run_step(&mut self, name: &str, argument: &str) {
+        let from = self.0.output_lines().len();
+        self.0
+            .write_stdin(&format!("{}\n", json!([name, argument])));
+        let passed = self.0.wait_for_output_line("step passed", from, STEP_LIMIT);
+        let output = self.0.output_lines()[from..].join("\n");
         assert!(passed.is_some(), "{name} {argument}: {output}");
         eprintln!("{name} {argument}: {output}");
     }

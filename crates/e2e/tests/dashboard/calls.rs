@@ -2,30 +2,30 @@
 
 use std::process::Command;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::grpc::{Connection, LIMIT, block_on};
-use kvorum_e2e::peers::{Subject, peer};
-use kvorum_e2e::server::Server;
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{LIMIT, RawGrpcConnection, block_on};
+use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_e2e::{http, process};
 use kvorum_proto::etcdserverpb::{
     PutRequest, RequestOp, TxnRequest, TxnResponse, request_op::Request,
 };
 
-const OURS: &str = "Host: localhost\r\nX-Kvorum-Dashboard: 1";
+const DASHBOARD_HEADERS: &str = "Host: localhost\r\nX-Kvorum-Dashboard: 1";
 
-fn send(port: u16, target: &str, headers: &str, body: &str) -> String {
+fn send_http_request(port: u16, target: &str, headers: &str, body: &str) -> String {
     let request = format!(
         "{target} HTTP/1.1\r\n{headers}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    String::from_utf8_lossy(&http::exchange(port, request.as_bytes()).expect("a response"))
+    String::from_utf8_lossy(&http::send_raw_http(port, request.as_bytes()).expect("a response"))
         .into_owned()
 }
 
 #[test]
 fn dashboard_refuses_other_hosts_and_sites() {
     let (page, call) = ("GET /dashboard/", "POST /dashboard/api/keys");
-    let foreign = format!("{OURS}\r\nOrigin: http://other.test");
+    let foreign = format!("{DASHBOARD_HEADERS}\r\nOrigin: http://other.test");
     let cases = [
         (page, "Host: [::1]:1", [200, 200, 404]),
         (page, "Host: 192.0.2.1", [404, 200, 404]),
@@ -36,14 +36,18 @@ fn dashboard_refuses_other_hosts_and_sites() {
             "Host: localhost\r\nX-Forwarded-For: x",
             [404, 200, 404],
         ),
-        (call, OURS, [200, 200, 404]),
+        (call, DASHBOARD_HEADERS, [200, 200, 404]),
         (call, "Host: localhost", [403, 403, 404]),
         (call, foreign.as_str(), [403, 403, 404]),
-        ("OPTIONS /dashboard/api/keys", OURS, [405, 405, 200]),
+        (
+            "OPTIONS /dashboard/api/keys",
+            DASHBOARD_HEADERS,
+            [405, 405, 200],
+        ),
     ];
     for (index, mode) in ["local", "on", "off"].into_iter().enumerate() {
-        let server = Server::start(
-            Subject::Kvorum,
+        let server = SingleMemberServer::start(
+            ServerUnderTest::Kvorum,
             &[
                 "--experimental-kvorum-dashboard",
                 mode,
@@ -52,7 +56,7 @@ fn dashboard_refuses_other_hosts_and_sites() {
         )
         .unwrap();
         for (target, headers, statuses) in cases {
-            let response = send(server.port(), target, headers, "{}").to_lowercase();
+            let response = send_http_request(server.port(), target, headers, "{}").to_lowercase();
             assert_eq!(
                 response[9..12],
                 statuses[index].to_string(),
@@ -65,9 +69,10 @@ fn dashboard_refuses_other_hosts_and_sites() {
 
 #[test]
 fn folders_of_a_million_keys_have_exact_counts() {
-    let server = Server::start(Subject::Kvorum, &["--max-txn-ops=4000"]).unwrap();
+    let server =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &["--max-txn-ops=4000"]).unwrap();
     block_on(async {
-        let connection = Connection::open(server.port()).await.unwrap();
+        let connection = RawGrpcConnection::open(server.port()).await.unwrap();
         for folder in 0..250 {
             let put = |key| RequestOp {
                 request: Some(Request::RequestPut(PutRequest {
@@ -85,10 +90,10 @@ fn folders_of_a_million_keys_have_exact_counts() {
                 .unwrap();
         }
     });
-    let page = send(
+    let page = send_http_request(
         server.port(),
         "POST /dashboard/api/keys",
-        OURS,
+        DASHBOARD_HEADERS,
         r#"{"separator":"Lw=="}"#,
     );
     assert_eq!(page.matches(r#""count":4000"#).count(), 200, "{page}");
@@ -97,14 +102,17 @@ fn folders_of_a_million_keys_have_exact_counts() {
 
 #[test]
 fn leader_exports_latency_of_official_followers_too() {
-    let Some(cluster) = Cluster::start(&[Subject::Kvorum, Subject::Official371], &[]) else {
+    let Some(cluster) = TestCluster::start(
+        &[ServerUnderTest::Kvorum, ServerUnderTest::Official371],
+        &[],
+    ) else {
         return;
     };
-    let (port, follower) = (cluster.client_port(0), cluster.id(1));
-    cluster.wait("latency samples", || {
-        cluster.have_lead(0);
+    let (port, follower) = (cluster.client_port(0), cluster.member_id_hex(1));
+    cluster.poll_until("latency samples", || {
+        cluster.move_leader_to(0);
         cluster.put("key", "value");
-        let samples = http::samples(&http::get(port, "/metrics").ok()?.body);
+        let samples = http::parse_metric_samples(&http::get(port, "/metrics").ok()?.body);
         let trips = |kind| {
             samples.get(&format!(
                 "kvorum_{kind}_round_trip_seconds_count{{To=\"{follower}\"}}"
@@ -115,7 +123,12 @@ fn leader_exports_latency_of_official_followers_too() {
             trips("heartbeat")?,
             samples.get("kvorum_commit_seconds_count")?,
         ];
-        let overview = send(port, "POST /dashboard/api/overview", OURS, "{}");
+        let overview = send_http_request(
+            port,
+            "POST /dashboard/api/overview",
+            DASHBOARD_HEADERS,
+            "{}",
+        );
         (counts.iter().all(|count| **count > 0.0)
             && overview.matches(r#""failure":null"#).count() == 2)
             .then_some(())
@@ -124,11 +137,11 @@ fn leader_exports_latency_of_official_followers_too() {
 
 #[test]
 fn alert_rules_are_valid() {
-    let Some(promtool) = peer("promtool", "promtool") else {
+    let Some(promtool) = third_party_file("promtool", "promtool") else {
         return;
     };
     let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring/alerts.yml");
-    let checked = process::run(
+    let checked = process::run_to_completion(
         Command::new(promtool).args(["check", "rules", rules]),
         "",
         LIMIT,

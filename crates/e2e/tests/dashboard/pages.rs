@@ -4,7 +4,7 @@ use crate::browser::Browser;
 
 #[test]
 fn dashboard_pages_show_what_the_user_may_read() {
-    let Some((mut browser, mut cluster)) = Browser::with_cluster(&[]) else {
+    let Some((mut browser, mut cluster)) = Browser::launch_with_cluster(&[]) else {
         return;
     };
     cluster.launch_all();
@@ -18,11 +18,11 @@ fn dashboard_pages_show_what_the_user_may_read() {
         "appearance",
         "permissions",
     ] {
-        browser.step(step, "");
+        browser.run_step(step, "");
     }
     cluster.kill(1);
     cluster.kill(2);
-    browser.step("open", "overview");
-    browser.step("sentence", "^No quorum");
-    browser.step("audit", "no-quorum-anonymous");
+    browser.run_step("open", "overview");
+    browser.run_step("sentence", "^No quorum");
+    browser.run_step("audit", "no-quorum-anonymous");
 }

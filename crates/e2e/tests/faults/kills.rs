@@ -2,73 +2,73 @@
 
 use rustix::process::Signal;
 
-use crate::trial::{Sick, Trial};
-use crate::{rounds, subjects};
+use crate::trial::{ClusterUnderLoad, FaultyMember};
+use crate::{fault_repetitions, servers_under_test};
 
 #[test]
-fn killed_members_lose_nothing() {
-    for &subject in subjects() {
+fn sigkill_loses_no_acknowledged_writes() {
+    for &subject in servers_under_test() {
         let name = "SIGKILL";
-        let Some(mut trial) = Trial::start(name, subject, 3, &[]) else {
+        let Some(mut trial) = ClusterUnderLoad::start(name, subject, 3, &[]) else {
             return;
         };
-        for _ in 0..rounds() {
+        for _ in 0..fault_repetitions() {
             for role in ["leader", "follower"] {
-                let leader = trial.cluster.leader();
+                let leader = trial.cluster.wait_for_leader();
                 let victim = (leader + usize::from(role == "follower")) % 3;
                 trial.cluster.kill(victim);
-                trial.endure(role, &[Sick::Mute(victim)]);
+                trial.assert_available(role, &[FaultyMember::Unresponsive(victim)]);
                 trial.cluster.restart(victim);
-                trial.recover();
+                trial.heal_and_wait_for_leader();
             }
             for member in 0..3 {
                 trial.cluster.kill(member);
             }
             trial.cluster.launch_all();
-            trial.endure("all", &[]);
+            trial.assert_available("all", &[]);
         }
-        trial.recover();
-        trial.finish();
+        trial.heal_and_wait_for_leader();
+        trial.stop_and_check_history();
     }
 }
 
 #[test]
-fn members_that_stand_still_hold_nobody_up() {
-    for &subject in subjects() {
-        let Some(trial) = Trial::start("SIGSTOP", subject, 3, &[]) else {
+fn paused_member_does_not_block_cluster() {
+    for &subject in servers_under_test() {
+        let Some(trial) = ClusterUnderLoad::start("SIGSTOP", subject, 3, &[]) else {
             return;
         };
-        for _ in 0..rounds() {
+        for _ in 0..fault_repetitions() {
             for role in ["leader", "follower"] {
-                let leader = trial.cluster.leader();
+                let leader = trial.cluster.wait_for_leader();
                 let victim = (leader + usize::from(role == "follower")) % 3;
                 trial.cluster.signal(victim, Signal::STOP);
-                trial.endure(role, &[Sick::Mute(victim)]);
+                trial.assert_available(role, &[FaultyMember::Unresponsive(victim)]);
                 trial.cluster.signal(victim, Signal::CONT);
-                trial.recover();
-                trial.endure("resumed", &[]);
+                trial.heal_and_wait_for_leader();
+                trial.assert_available("resumed", &[]);
             }
         }
-        trial.finish();
+        trial.stop_and_check_history();
     }
 }
 
 #[test]
-fn a_rolling_restart_is_hardly_seen() {
-    for &subject in subjects() {
-        let Some(mut trial) = Trial::start("rolling restart", subject, 3, &[]) else {
+fn cluster_stays_available_during_rolling_restart() {
+    for &subject in servers_under_test() {
+        let Some(mut trial) = ClusterUnderLoad::start("rolling restart", subject, 3, &[]) else {
             return;
         };
-        for _ in 0..rounds() {
+        for _ in 0..fault_repetitions() {
             for member in 0..3 {
                 trial.cluster.terminate(member);
-                trial.endure("one member down", &[Sick::Mute(member)]);
+                trial.assert_available("one member down", &[FaultyMember::Unresponsive(member)]);
                 trial.cluster.launch(member);
                 trial.cluster.wait_ready(member);
-                trial.recover();
+                trial.heal_and_wait_for_leader();
             }
         }
-        trial.endure("all members restarted", &[]);
-        trial.finish();
+        trial.assert_available("all members restarted", &[]);
+        trial.stop_and_check_history();
     }
 }

@@ -14,16 +14,16 @@ mod members;
 mod network;
 mod trial;
 
-use kvorum_e2e::peers::Subject;
+use kvorum_e2e::peers::ServerUnderTest;
 
-fn rounds() -> u32 {
+fn fault_repetitions() -> u32 {
     let setting = std::env::var("KVORUM_E2E_FAULTS").ok();
     setting.and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
-fn subjects() -> &'static [Subject] {
-    match rounds() {
-        0 | 1 => &[Subject::Kvorum],
-        _ => &[Subject::Official371, Subject::Kvorum],
+fn servers_under_test() -> &'static [ServerUnderTest] {
+    match fault_repetitions() {
+        0 | 1 => &[ServerUnderTest::Kvorum],
+        _ => &[ServerUnderTest::Official371, ServerUnderTest::Kvorum],
     }
 }

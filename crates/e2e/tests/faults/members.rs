@@ -1,70 +1,76 @@
 //! Membership changes under load.
 
-use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::cluster::TestCluster;
 
-use crate::trial::{Sick, Trial};
-use crate::{rounds, subjects};
+use crate::trial::{ClusterUnderLoad, FaultyMember};
+use crate::{fault_repetitions, servers_under_test};
 
 #[test]
 fn a_wiped_member_is_replaced() {
-    for &subject in subjects() {
-        let Some(mut trial) = Trial::start("wiped member", subject, 3, &[]) else {
+    for &subject in servers_under_test() {
+        let Some(mut trial) = ClusterUnderLoad::start("wiped member", subject, 3, &[]) else {
             return;
         };
-        let victim = trial.cluster.leader();
-        let id = trial.cluster.id(victim);
+        let victim = trial.cluster.wait_for_leader();
+        let id = trial.cluster.member_id_hex(victim);
         trial.cluster.kill(victim);
-        trial.cluster.wipe(victim);
-        trial.endure("disk lost", &[Sick::Mute(victim)]);
-        trial.cluster.change(&["member", "remove", &id]);
-        trial.cluster.forget(victim);
-        let member = trial.cluster.add(subject, false).expect("the binary is installed");
+        trial.cluster.wipe_data(victim);
+        trial.assert_available("disk lost", &[FaultyMember::Unresponsive(victim)]);
+        trial.cluster.change_membership(&["member", "remove", &id]);
+        trial.cluster.forget_member(victim);
+        let member = trial
+            .cluster
+            .add_member(subject, false)
+            .expect("the binary is installed");
         trial.cluster.launch(member);
         trial.cluster.wait_ready(member);
-        trial.turn_to_all();
-        trial.recover();
-        trial.endure("member replaced", &[]);
-        trial.finish();
+        trial.refresh_client_endpoints();
+        trial.heal_and_wait_for_leader();
+        trial.assert_available("member replaced", &[]);
+        trial.stop_and_check_history();
     }
 }
 
 /// A new member must be able to join even if a slow follower has not applied its addition yet.
 #[test]
-fn one_becomes_three_becomes_five_becomes_three() {
-    for &subject in subjects() {
-        let Some(cluster) = Cluster::start(&[subject], &[]) else {
+fn cluster_grows_and_shrinks_under_load() {
+    for &subject in servers_under_test() {
+        let Some(cluster) = TestCluster::start(&[subject], &[]) else {
             return;
         };
-        let mut trial = Trial::on("1, 3, 5, 3", subject, cluster);
-        for _ in 0..rounds() {
+        let mut trial = ClusterUnderLoad::from_running_cluster("1, 3, 5, 3", subject, cluster);
+        for _ in 0..fault_repetitions() {
             while trial.cluster.size() < 5 {
                 // Alternate between voters and learners.
                 let learner = trial.cluster.size().is_multiple_of(2);
-                let member = trial.cluster.add(subject, learner).expect("the binary is installed");
+                let member = trial
+                    .cluster
+                    .add_member(subject, learner)
+                    .expect("the binary is installed");
                 trial.cluster.launch(member);
                 trial.cluster.wait_ready(member);
                 if learner {
-                    let id = trial.cluster.id(member);
-                    trial.cluster.change(&["member", "promote", &id]);
+                    let id = trial.cluster.member_id_hex(member);
+                    trial.cluster.change_membership(&["member", "promote", &id]);
                 }
-                trial.turn_to_all();
-                trial.recover();
+                trial.refresh_client_endpoints();
+                trial.heal_and_wait_for_leader();
                 let size = trial.cluster.size();
                 if size % 2 == 1 {
-                    trial.endure(&format!("{size} members"), &[]);
+                    trial.assert_available(&format!("{size} members"), &[]);
                 }
             }
             while trial.cluster.size() > 3 {
-                let leader = trial.cluster.leader();
-                let id = trial.cluster.id(leader);
-                trial.cluster.change(&["member", "remove", &id]);
+                let leader = trial.cluster.wait_for_leader();
+                let id = trial.cluster.member_id_hex(leader);
+                trial.cluster.change_membership(&["member", "remove", &id]);
                 trial.cluster.wait_exit(leader);
-                trial.cluster.forget(leader);
-                trial.turn_to_all();
-                trial.recover();
+                trial.cluster.forget_member(leader);
+                trial.refresh_client_endpoints();
+                trial.heal_and_wait_for_leader();
             }
-            trial.endure("3 members again", &[]);
+            trial.assert_available("3 members again", &[]);
         }
-        trial.finish();
+        trial.stop_and_check_history();
     }
 }

@@ -2,149 +2,168 @@
 
 use std::time::Duration;
 
-use kvorum_e2e::network::{Network, Path};
+use kvorum_e2e::network::{FaultInjectingProxy, LinkFaults};
 
-use crate::trial::{Sick, Trial};
-use crate::{rounds, subjects};
+use crate::trial::{ClusterUnderLoad, FaultyMember};
+use crate::{fault_repetitions, servers_under_test};
 
 /// Few entries are kept, so that a member that was cut off needs a snapshot.
 const FEW_ENTRIES: [&str; 2] = ["--snapshot-count=100", "--snapshot-catchup-entries=50"];
 
 /// Breaks the network around one member.
-type Cut = fn(&Network, usize);
+type PartitionFn = fn(&FaultInjectingProxy, usize);
 
 #[test]
-fn cut_off_members_neither_lie_nor_hold_others_up() {
-    let cuts: [(&str, Cut); 3] = [
+fn partitions_preserve_consistency_and_majority_availability() {
+    let cuts: [(&str, PartitionFn); 3] = [
         ("cut off", |network, member| network.isolate(&[member])),
-        ("cannot send", Network::silence),
-        ("cannot receive", Network::deafen),
+        ("cannot send", FaultInjectingProxy::block_outbound),
+        ("cannot receive", FaultInjectingProxy::block_inbound),
     ];
-    for &subject in subjects() {
+    for &subject in servers_under_test() {
         let name = "partition";
-        let Some(trial) = Trial::start_apart(name, subject, 3, &FEW_ENTRIES) else {
+        let Some(trial) =
+            ClusterUnderLoad::start_with_faulty_network(name, subject, 3, &FEW_ENTRIES)
+        else {
             return;
         };
-        for _ in 0..rounds() {
+        for _ in 0..fault_repetitions() {
             for (how, cut) in cuts {
                 for role in ["leader", "follower"] {
-                    let leader = trial.cluster.leader();
+                    let leader = trial.cluster.wait_for_leader();
                     let victim = (leader + usize::from(role == "follower")) % 3;
                     cut(trial.network(), victim);
-                    trial.leader_without(&[victim]);
-                    trial.endure(&format!("{role} {how}"), &[Sick::Apart(victim)]);
-                    trial.recover();
+                    trial.wait_for_leader_excluding(&[victim]);
+                    trial.assert_available(
+                        &format!("{role} {how}"),
+                        &[FaultyMember::Partitioned(victim)],
+                    );
+                    trial.heal_and_wait_for_leader();
                 }
             }
             // The leader keeps its majority through the third member.
-            let leader = trial.cluster.leader();
+            let leader = trial.cluster.wait_for_leader();
             let victim = (leader + 1) % 3;
-            trial.network().sever(leader, victim);
-            trial.endure(
+            trial.network().partition_pair(leader, victim);
+            trial.assert_available(
                 "link between leader and one follower cut",
-                &[Sick::Apart(victim)],
+                &[FaultyMember::Partitioned(victim)],
             );
-            trial.recover();
+            trial.heal_and_wait_for_leader();
         }
-        trial.finish();
+        trial.stop_and_check_history();
     }
 }
 
 /// A leader that is cut off while sending a snapshot must not block the next leader's transfer.
 #[test]
-fn packets_lost_between_hosts_hurt_nobody() {
-    for &subject in subjects() {
-        let started = Trial::start_on_hosts("lost packets", subject, 3, &FEW_ENTRIES);
+fn cluster_tolerates_packet_loss_between_hosts() {
+    for &subject in servers_under_test() {
+        let started =
+            ClusterUnderLoad::start_in_network_namespaces("lost packets", subject, 3, &FEW_ENTRIES);
         let Some(trial) = started else {
-            eprintln!("network namespaces are unavailable; partitions are tested only through the TCP proxy");
+            eprintln!(
+                "network namespaces are unavailable; partitions are tested only through the TCP proxy"
+            );
             return;
         };
         let hosts = trial.hosts();
         let others = |victim: usize| [(victim + 1) % 3, (victim + 2) % 3];
-        let drop_outgoing = |victim| others(victim).map(|other| hosts.lose(victim, other));
-        let drop_incoming = |victim| others(victim).map(|other| hosts.lose(other, victim));
-        for _ in 0..rounds() {
-            let leader = trial.cluster.leader();
+        let drop_outgoing = |victim| others(victim).map(|other| hosts.drop_packets(victim, other));
+        let drop_incoming = |victim| others(victim).map(|other| hosts.drop_packets(other, victim));
+        for _ in 0..fault_repetitions() {
+            let leader = trial.cluster.wait_for_leader();
             drop_outgoing(leader);
             drop_incoming(leader);
-            trial.leader_without(&[leader]);
-            trial.endure("the leader's host is cut off", &[Sick::Apart(leader)]);
-            let leader = trial.recover();
+            trial.wait_for_leader_excluding(&[leader]);
+            trial.assert_available(
+                "the leader's host is cut off",
+                &[FaultyMember::Partitioned(leader)],
+            );
+            let leader = trial.heal_and_wait_for_leader();
             drop_outgoing(leader);
-            trial.leader_without(&[leader]);
-            trial.endure("the leader's host cannot send", &[Sick::Apart(leader)]);
-            let leader = trial.recover();
+            trial.wait_for_leader_excluding(&[leader]);
+            trial.assert_available(
+                "the leader's host cannot send",
+                &[FaultyMember::Partitioned(leader)],
+            );
+            let leader = trial.heal_and_wait_for_leader();
             drop_incoming(leader);
-            trial.leader_without(&[leader]);
-            trial.endure("the leader's host cannot receive", &[Sick::Apart(leader)]);
-            let leader = trial.recover();
+            trial.wait_for_leader_excluding(&[leader]);
+            trial.assert_available(
+                "the leader's host cannot receive",
+                &[FaultyMember::Partitioned(leader)],
+            );
+            let leader = trial.heal_and_wait_for_leader();
             // Brief, repeated packet loss that connections survive.
             for number in 0..10 {
                 let [one, other] = others(leader);
                 match number % 2 {
-                    0 => hosts.lose(leader, one),
-                    _ => hosts.lose(other, leader),
+                    0 => hosts.drop_packets(leader, one),
+                    _ => hosts.drop_packets(other, leader),
                 }
                 trial.wait_for_requests(20);
                 hosts.heal();
             }
-            trial.recover();
-            trial.endure("healed", &[]);
+            trial.heal_and_wait_for_leader();
+            trial.assert_available("healed", &[]);
         }
-        trial.finish();
+        trial.stop_and_check_history();
     }
 }
 
 #[test]
-fn a_minority_with_the_leader_is_left_behind() {
-    for &subject in subjects() {
+fn majority_replaces_leader_in_minority_partition() {
+    for &subject in servers_under_test() {
         let name = "partition of five";
-        let Some(trial) = Trial::start_apart(name, subject, 5, &[]) else {
+        let Some(trial) = ClusterUnderLoad::start_with_faulty_network(name, subject, 5, &[]) else {
             return;
         };
-        for _ in 0..rounds() {
-            let leader = trial.cluster.leader();
+        for _ in 0..fault_repetitions() {
+            let leader = trial.cluster.wait_for_leader();
             let minority = [leader, (leader + 1) % 5];
             trial.network().isolate(&minority);
-            trial.leader_without(&minority);
-            trial.endure("two of five", &minority.map(Sick::Apart));
-            trial.recover();
-            trial.endure("healed", &[]);
+            trial.wait_for_leader_excluding(&minority);
+            trial.assert_available("two of five", &minority.map(FaultyMember::Partitioned));
+            trial.heal_and_wait_for_leader();
+            trial.assert_available("healed", &[]);
         }
-        trial.finish();
+        trial.stop_and_check_history();
     }
 }
 
 #[test]
-fn bad_weather_slows_and_breaks_nothing() {
-    let delayed = Path {
+fn cluster_tolerates_delay_jitter_and_connection_resets() {
+    let delayed = LinkFaults {
         delay: Duration::from_millis(3),
         jitter: Duration::from_millis(8),
-        ..Path::default()
+        ..LinkFaults::default()
     };
-    let lossy = Path {
-        broken_one_in: 300,
+    let lossy = LinkFaults {
+        reset_one_in: 300,
         ..delayed
     };
-    for &subject in subjects() {
-        let Some(trial) = Trial::start_apart("flaky network", subject, 3, &[]) else {
+    for &subject in servers_under_test() {
+        let Some(trial) =
+            ClusterUnderLoad::start_with_faulty_network("flaky network", subject, 3, &[])
+        else {
             return;
         };
-        for _ in 0..rounds() {
-            trial.network().set_all(delayed);
-            trial.endure("delay and jitter", &[]);
-            trial.network().set_all(lossy);
-            trial.endure("connection resets", &[]);
+        for _ in 0..fault_repetitions() {
+            trial.network().set_all_link_faults(delayed);
+            trial.assert_available("delay and jitter", &[]);
+            trial.network().set_all_link_faults(lossy);
+            trial.assert_available("connection resets", &[]);
             for _ in 0..5 {
-                trial.network().break_all();
+                trial.network().reset_all_connections();
                 trial.wait_for_requests(50);
             }
             trial.network().heal();
-            trial.endure("healed", &[]);
+            trial.assert_available("healed", &[]);
         }
-        let broken = trial.network().broken();
+        let broken = trial.network().connection_reset_count();
         eprintln!("flaky network: {broken} connections were broken");
         assert!(broken > 20, "only {broken} connections were broken");
-        trial.finish();
+        trial.stop_and_check_history();
     }
 }

@@ -1,53 +1,59 @@
 //! Who may use the gateway: ports, hosts, origins, certificates and tokens.
 
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
+use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::free_port;
 
-use crate::client::{Client, Headers, ask};
-use crate::setup::{Protocol, Setup};
+use crate::client::{GatewayClient, Headers, send_and_receive};
+use crate::setup::{GatewayFixture, HttpProtocol};
 use crate::streams::WATCH;
 
 const KEY: &str = r#"{"key":"YQ=="}"#;
 
 on_each_server!(
     the_gateway_can_be_turned_off,
-    the_gateway_is_on_http_ports_for_listed_hosts,
-    certificates_with_a_common_name_are_refused_once_there_are_users,
+    gateway_serves_whitelisted_hosts_on_http_ports,
+    auth_rejects_client_certificates_with_common_name,
     websockets_take_tokens_from_subprotocol_or_cookie,
 );
 
 /// Turns authentication on and returns a token of root.
-fn enable_authentication(client: &Client) -> String {
+fn enable_authentication(client: &GatewayClient) -> String {
     let root = r#"{"name":"root","password":"secret"}"#;
-    client.call("/v3/auth/user/add", root);
-    client.call("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#);
-    client.call("/v3/auth/enable", "");
-    let response = client.call("/v3/auth/authenticate", root);
+    client.post_expecting_ok("/v3/auth/user/add", root);
+    client.post_expecting_ok("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#);
+    client.post_expecting_ok("/v3/auth/enable", "");
+    let response = client.post_expecting_ok("/v3/auth/authenticate", root);
     response["token"].as_str().expect("a token").to_owned()
 }
 
-fn the_gateway_can_be_turned_off(subject: Subject) {
-    let Some(setup) = Setup::start(subject, Protocol::Http1, &["--enable-grpc-gateway=false"])
-    else {
+fn the_gateway_can_be_turned_off(subject: ServerUnderTest) {
+    let Some(setup) = GatewayFixture::start(
+        subject,
+        HttpProtocol::Http1,
+        &["--enable-grpc-gateway=false"],
+    ) else {
         return;
     };
     let mut response = setup.client.post("/v3/kv/range", KEY);
     assert_eq!(response.status, 404);
-    assert_eq!(response.line().as_deref(), Some("404 page not found\n"));
+    assert_eq!(
+        response.next_line().as_deref(),
+        Some("404 page not found\n")
+    );
 }
 
-fn the_gateway_is_on_http_ports_for_listed_hosts(subject: Subject) {
+fn gateway_serves_whitelisted_hosts_on_http_ports(subject: ServerUnderTest) {
     let (http, metrics) = (free_port(), free_port());
     let flags = [
         "--host-whitelist=127.0.0.1",
         &format!("--listen-client-http-urls=http://127.0.0.1:{http}"),
         &format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"),
     ];
-    let Some(setup) = Setup::start(subject, Protocol::Http1, &flags) else {
+    let Some(setup) = GatewayFixture::start(subject, HttpProtocol::Http1, &flags) else {
         return;
     };
-    setup.server.wait("metrics port", || {
+    setup.server.poll_until("metrics port", || {
         kvorum_e2e::http::get(metrics, "/livez").ok()
     });
     for (port, method, host, status) in [
@@ -56,19 +62,23 @@ fn the_gateway_is_on_http_ports_for_listed_hosts(subject: Subject) {
         (http, "OPTIONS", "other.example", 421),
         (metrics, "POST", "127.0.0.1", 404),
     ] {
-        let response =
-            Client::http1(port, None).request(method, "/v3/kv/range", &[("Host", host)], KEY);
+        let response = GatewayClient::http1(port, None).request(
+            method,
+            "/v3/kv/range",
+            &[("Host", host)],
+            KEY,
+        );
         assert_eq!(response.status, status, "{method} {host}");
     }
 }
 
-fn certificates_with_a_common_name_are_refused_once_there_are_users(subject: Subject) {
-    for protocol in [Protocol::Http1Tls, Protocol::Http2Tls] {
-        let Some(setup) = Setup::start(subject, protocol, &["--bcrypt-cost=4"]) else {
+fn auth_rejects_client_certificates_with_common_name(subject: ServerUnderTest) {
+    for protocol in [HttpProtocol::Http1Tls, HttpProtocol::Http2Tls] {
+        let Some(setup) = GatewayFixture::start(subject, protocol, &["--bcrypt-cost=4"]) else {
             return;
         };
-        let root = setup.client_with("root");
-        root.call("/v3/kv/put", KEY);
+        let root = setup.client_with_certificate("root");
+        root.post_expecting_ok("/v3/kv/put", KEY);
         let token = enable_authentication(&setup.client);
         for (path, headers) in [
             ("/v3/kv/range", &[("Authorization", &*token)][..]),
@@ -78,30 +88,31 @@ fn certificates_with_a_common_name_are_refused_once_there_are_users(subject: Sub
             assert_eq!(response.status, 400);
             assert!(
                 response
-                    .line()
+                    .next_line()
                     .expect("a body")
                     .starts_with("CommonName of client sending")
             );
         }
         assert!(
-            root.websocket("/v3/watch", &[])
+            root.open_websocket("/v3/watch", &[])
                 .is_err_and(|error| error.contains("400"))
         );
         assert_eq!(root.request("GET", "/version", &[], "").status, 200);
     }
 }
 
-fn websockets_take_tokens_from_subprotocol_or_cookie(subject: Subject) {
-    let Some(setup) = Setup::start(subject, Protocol::Http1, &["--bcrypt-cost=4"]) else {
+fn websockets_take_tokens_from_subprotocol_or_cookie(subject: ServerUnderTest) {
+    let Some(setup) = GatewayFixture::start(subject, HttpProtocol::Http1, &["--bcrypt-cost=4"])
+    else {
         return;
     };
     let token = enable_authentication(&setup.client);
     let may_watch = |headers: Headers<'_>| {
         let mut socket = setup
             .client
-            .websocket("/v3/watch", headers)
+            .open_websocket("/v3/watch", headers)
             .expect("an upgrade");
-        let result = ask(&mut socket, WATCH)["result"].take();
+        let result = send_and_receive(&mut socket, WATCH)["result"].take();
         result["created"] == true && result["canceled"] != true
     };
     assert!(!may_watch(&[]));
@@ -112,14 +123,14 @@ fn websockets_take_tokens_from_subprotocol_or_cookie(subject: Subject) {
     assert!(may_watch(&[("Cookie", &format!("a=b; token={token}"))]));
     assert_eq!(
         may_watch(&[("Authorization", &token)]),
-        subject == Subject::Kvorum
+        subject == ServerUnderTest::Kvorum
     );
 }
 
 #[test]
 fn the_gateway_works_with_an_allowed_hostname() {
-    let setup = Setup::ours(
-        Protocol::Http1Tls,
+    let setup = GatewayFixture::start_kvorum(
+        HttpProtocol::Http1Tls,
         &["--client-cert-allowed-hostname=client.example"],
     );
     assert_eq!(setup.client.post("/v3/kv/put", KEY).status, 200);
@@ -132,10 +143,14 @@ fn only_a_token_identifies_a_caller() {
         ("--client-cert-auth=false", "root"),
         ("--client-cert-auth", "anonymous"),
     ] {
-        let setup = Setup::ours(Protocol::Http2Tls, &["--bcrypt-cost=4", flag]);
+        let setup =
+            GatewayFixture::start_kvorum(HttpProtocol::Http2Tls, &["--bcrypt-cost=4", flag]);
         enable_authentication(&setup.client);
         for path in ["/v3/kv/range", "/v3/cluster/member/list"] {
-            let error = setup.client_with(certificate).post(path, KEY).json();
+            let error = setup
+                .client_with_certificate(certificate)
+                .post(path, KEY)
+                .next_json();
             assert_eq!(
                 error["message"], "etcdserver: user name is empty",
                 "{flag} {path}"
@@ -146,11 +161,11 @@ fn only_a_token_identifies_a_caller() {
 
 #[test]
 fn the_cors_list_applies_to_requests_and_websockets() {
-    let setup = Setup::ours(
-        Protocol::Http1,
+    let setup = GatewayFixture::start_kvorum(
+        HttpProtocol::Http1,
         &["--cors=https://app.example:443,http://app.example:8080"],
     );
-    let upgrades = |headers: Headers<'_>| setup.client.websocket("/v3/watch", headers).is_ok();
+    let upgrades = |headers: Headers<'_>| setup.client.open_websocket("/v3/watch", headers).is_ok();
     for (origin, is_listed) in [
         ("https://app.example", true),
         ("http://app.example:8080", true),

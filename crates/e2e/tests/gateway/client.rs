@@ -17,23 +17,23 @@ use tokio::runtime::Runtime;
 use tungstenite::client::ClientRequestBuilder;
 
 /// Only a hung server takes this long.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(crate) trait Socket: Read + Write {}
+pub(crate) trait ReadWrite: Read + Write {}
 
-impl<T: Read + Write> Socket for T {}
+impl<T: Read + Write> ReadWrite for T {}
 
-pub(crate) type WebSocket = tungstenite::WebSocket<Box<dyn Socket>>;
+pub(crate) type WebSocket = tungstenite::WebSocket<Box<dyn ReadWrite>>;
 pub(crate) type Headers<'a> = &'a [(&'a str, &'a str)];
 
 /// Uses HTTP/1 with a new connection for each request, or one HTTP/2 connection for all.
-pub(crate) struct Client {
+pub(crate) struct GatewayClient {
     port: u16,
     tls: Option<ClientConfig>,
-    pub(crate) http2: Option<Http2>,
+    pub(crate) http2: Option<Http2Connection>,
 }
 
-impl Client {
+impl GatewayClient {
     pub(crate) fn http1(port: u16, tls: Option<ClientConfig>) -> Self {
         Self {
             port,
@@ -43,7 +43,7 @@ impl Client {
     }
 
     pub(crate) fn http2(port: u16, tls: ClientConfig) -> Self {
-        let http2 = Some(Http2::connect(port, tls.clone()));
+        let http2 = Some(Http2Connection::connect(port, tls.clone()));
         Self {
             port,
             tls: Some(tls),
@@ -52,14 +52,14 @@ impl Client {
     }
 
     /// Makes a unary call that must succeed.
-    pub(crate) fn call(&self, path: &str, body: &str) -> Value {
+    pub(crate) fn post_expecting_ok(&self, path: &str, body: &str) -> Value {
         let mut response = self.post(path, body);
-        let json = response.json();
+        let json = response.next_json();
         assert_eq!(response.status, 200, "{path}: {json}");
         json
     }
 
-    pub(crate) fn post(&self, path: &str, body: &str) -> Response {
+    pub(crate) fn post(&self, path: &str, body: &str) -> StreamingResponse {
         self.request("POST", path, &[], body)
     }
 
@@ -69,13 +69,13 @@ impl Client {
         path: &str,
         headers: Headers<'_>,
         body: &str,
-    ) -> Response {
+    ) -> StreamingResponse {
         if let Some(http2) = &self.http2 {
-            let (response, mut upload) = http2.start(method, path, headers);
+            let (response, mut upload) = http2.start_request(method, path, headers);
             upload
                 .send_data(body.to_owned().into(), true)
                 .expect("an open stream");
-            return http2.response(response);
+            return http2.wait_for_response(response);
         }
         let mut head = format!(
             "{method} {path} HTTP/1.1\r\nContent-Length: {}\r\n",
@@ -90,11 +90,15 @@ impl Client {
         socket
             .write_all(format!("{head}\r\n{body}").as_bytes())
             .expect("the server reads the request");
-        Response::read(socket, method != "HEAD")
+        StreamingResponse::read_http1(socket, method != "HEAD")
     }
 
     /// Opens a WebSocket, or describes why the handshake failed.
-    pub(crate) fn websocket(&self, path: &str, headers: Headers<'_>) -> Result<WebSocket, String> {
+    pub(crate) fn open_websocket(
+        &self,
+        path: &str,
+        headers: Headers<'_>,
+    ) -> Result<WebSocket, String> {
         let uri = format!("ws://127.0.0.1{path}").parse().expect("a URI");
         let mut request = ClientRequestBuilder::new(uri);
         for (name, value) in headers {
@@ -106,19 +110,19 @@ impl Client {
         }
     }
 
-    pub(crate) fn tcp(&self) -> TcpStream {
+    pub(crate) fn connect_tcp(&self) -> TcpStream {
         let socket = TcpStream::connect(("127.0.0.1", self.port)).expect("a connection");
-        socket.set_read_timeout(Some(LIMIT)).expect("a timeout");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         socket.set_nodelay(true).expect("a TCP socket");
         socket
     }
 
-    fn connect(&self) -> Box<dyn Socket> {
+    fn connect(&self) -> Box<dyn ReadWrite> {
         let Some(config) = self.tls.clone() else {
-            return Box::new(self.tcp());
+            return Box::new(self.connect_tcp());
         };
         let session = ClientConnection::new(Arc::new(config), server_name()).expect("a session");
-        Box::new(StreamOwned::new(session, self.tcp()))
+        Box::new(StreamOwned::new(session, self.connect_tcp()))
     }
 }
 
@@ -127,24 +131,24 @@ fn server_name() -> ServerName<'static> {
 }
 
 /// Sends a text message and returns the next message of the server.
-pub(crate) fn ask(socket: &mut WebSocket, request: &str) -> Value {
+pub(crate) fn send_and_receive(socket: &mut WebSocket, request: &str) -> Value {
     socket.send(request.into()).expect("an open socket");
-    receive(socket)
+    receive_json(socket)
 }
 
-pub(crate) fn receive(socket: &mut WebSocket) -> Value {
+pub(crate) fn receive_json(socket: &mut WebSocket) -> Value {
     let message = socket.read().expect("a message");
     assert!(message.is_text(), "{message:?}");
     serde_json::from_slice(&message.into_data()).expect("JSON")
 }
 
 #[derive(Clone)]
-pub(crate) struct Http2 {
+pub(crate) struct Http2Connection {
     runtime: Rc<Runtime>,
     sender: SendRequest<Bytes>,
 }
 
-impl Http2 {
+impl Http2Connection {
     fn connect(port: u16, mut tls: ClientConfig) -> Self {
         tls.alpn_protocols = vec![b"h2".to_vec()];
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -173,7 +177,7 @@ impl Http2 {
     }
 
     /// Starts a request. Its data is sent while the client waits for any response.
-    pub(crate) fn start(
+    pub(crate) fn start_request(
         &self,
         method: &str,
         path: &str,
@@ -187,51 +191,56 @@ impl Http2 {
         }
         let request = request.body(()).expect("a request");
         let mut sender = self
-            .wait(self.sender.clone().ready())
+            .block_on_with_timeout(self.sender.clone().ready())
             .expect("a connection");
         sender.send_request(request, false).expect("a stream")
     }
 
-    pub(crate) fn response(&self, response: ResponseFuture) -> Response {
-        let (head, mut body) = self.wait(response).expect("a response").into_parts();
+    pub(crate) fn wait_for_response(&self, response: ResponseFuture) -> StreamingResponse {
+        let (head, mut body) = self
+            .block_on_with_timeout(response)
+            .expect("a response")
+            .into_parts();
         let headers = head
             .headers
             .iter()
             .map(|(name, value)| (name.to_string(), value.to_str().expect("text").to_owned()));
         let client = self.clone();
-        Response {
+        StreamingResponse {
             status: head.status.as_u16(),
             headers: headers.collect(),
-            chunks: Box::new(std::iter::from_fn(move || client.chunk(&mut body))),
+            chunks: Box::new(std::iter::from_fn(move || client.next_chunk(&mut body))),
             unread: Vec::new(),
         }
     }
 
-    fn chunk(&self, body: &mut RecvStream) -> Option<Vec<u8>> {
-        let data = self.wait(body.data())?.expect("a complete body");
+    fn next_chunk(&self, body: &mut RecvStream) -> Option<Vec<u8>> {
+        let data = self
+            .block_on_with_timeout(body.data())?
+            .expect("a complete body");
         body.flow_control()
             .release_capacity(data.len())
             .expect("received data");
         Some(data.into())
     }
 
-    fn wait<T>(&self, future: impl Future<Output = T>) -> T {
-        let limited = async { tokio::time::timeout(LIMIT, future).await };
+    fn block_on_with_timeout<T>(&self, future: impl Future<Output = T>) -> T {
+        let limited = async { tokio::time::timeout(TIMEOUT, future).await };
         self.runtime.block_on(limited).expect("the server responds")
     }
 }
 
 /// A response whose body is read on demand. Dropping it cancels the request.
-pub(crate) struct Response {
+pub(crate) struct StreamingResponse {
     pub(crate) status: u16,
     headers: BTreeMap<String, String>,
     pub(crate) chunks: Box<dyn Iterator<Item = Vec<u8>>>,
     unread: Vec<u8>,
 }
 
-impl Response {
+impl StreamingResponse {
     /// Reads the head of an HTTP/1 response.
-    pub(crate) fn read(socket: impl Read + 'static, has_body: bool) -> Self {
+    pub(crate) fn read_http1(socket: impl Read + 'static, has_body: bool) -> Self {
         let mut reader = BufReader::new(socket);
         let status = read_line(&mut reader)[9..12].parse().expect("a status");
         let mut headers = BTreeMap::new();
@@ -260,7 +269,7 @@ impl Response {
     }
 
     /// The next line of the body, with its line feed if it has one.
-    pub(crate) fn line(&mut self) -> Option<String> {
+    pub(crate) fn next_line(&mut self) -> Option<String> {
         let mut line = Vec::new();
         loop {
             let taken = (&self.unread[..])
@@ -277,8 +286,8 @@ impl Response {
         }
     }
 
-    pub(crate) fn json(&mut self) -> Value {
-        let line = self.line().expect("another line");
+    pub(crate) fn next_json(&mut self) -> Value {
+        let line = self.next_line().expect("another line");
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"))
     }
 }

@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
 
-use kvorum_e2e::peers::Subject;
+use kvorum_e2e::peers::ServerUnderTest;
 use serde_json::Value;
 
 use crate::openapi::OpenApi;
-use crate::setup::{Protocol, Setup};
+use crate::setup::{GatewayFixture, HttpProtocol};
 
 const COMPARED_HEADERS: [&str; 7] = [
     "access-control-allow-headers",
@@ -32,33 +32,37 @@ const COMPARED_HEADERS: [&str; 7] = [
 
 #[test]
 fn responses_over_http1_equal_those_of_etcd() {
-    compare("requests.txt", Protocol::Http1);
+    compare_script_with_etcd("requests.txt", HttpProtocol::Http1);
 }
 
 #[test]
 fn responses_over_http2_equal_those_of_etcd() {
-    compare("requests.txt", Protocol::Http2Tls);
+    compare_script_with_etcd("requests.txt", HttpProtocol::Http2Tls);
 }
 
 #[test]
 fn responses_with_users_equal_those_of_etcd() {
-    for protocol in [Protocol::Http1, Protocol::Http1Tls, Protocol::Http2Tls] {
-        compare("users.txt", protocol);
+    for protocol in [
+        HttpProtocol::Http1,
+        HttpProtocol::Http1Tls,
+        HttpProtocol::Http2Tls,
+    ] {
+        compare_script_with_etcd("users.txt", protocol);
     }
 }
 
 #[test]
 fn scripts_cover_every_path_of_the_openapi_files() {
     let scripts = read_script("requests.txt") + &read_script("users.txt");
-    let cases = parse(&scripts);
-    let openapi = OpenApi::fetch(&Setup::ours(Protocol::Http1, &[]).client);
+    let cases = parse_script(&scripts);
+    let openapi = OpenApi::fetch(&GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]).client);
     assert_eq!(openapi.paths().count(), 52);
     for path in openapi.paths() {
         assert!(cases.iter().any(|case| case.path == path), "{path}");
     }
 }
 
-fn compare(script: &str, protocol: Protocol) {
+fn compare_script_with_etcd(script: &str, protocol: HttpProtocol) {
     // The peer URL of the learner that the script adds.
     let peer = TcpListener::bind("127.0.0.1:0").expect("a port");
     let start = |subject| {
@@ -71,32 +75,33 @@ fn compare(script: &str, protocol: Protocol) {
             ("$6KB", "AAAA".repeat(2_000)),
             ("$600KB", "AAAA".repeat(200_000)),
         ];
-        Some(Side {
-            setup: Setup::start(subject, protocol, &flags)?,
+        Some(ScriptRunner {
+            setup: GatewayFixture::start(subject, protocol, &flags)?,
             variables: variables
                 .map(|(name, value)| (name.to_owned(), value))
                 .into(),
         })
     };
-    let (Some(mut official), Some(mut ours)) =
-        (start(Subject::Official371), start(Subject::Kvorum))
-    else {
+    let (Some(mut official), Some(mut ours)) = (
+        start(ServerUnderTest::Official371),
+        start(ServerUnderTest::Kvorum),
+    ) else {
         return;
     };
     let openapi = OpenApi::fetch(&ours.setup.client);
     let mut failures = Vec::new();
-    for case in parse(&read_script(script)) {
-        let mut found = ours.send(&case);
-        let is_described = |(line, _): &(Value, bool)| openapi.allows(case.path, line);
+    for case in parse_script(&read_script(script)) {
+        let mut found = ours.send_request(&case);
+        let is_described = |(line, _): &(Value, bool)| openapi.is_valid_response(case.path, line);
         if found.status == 200 && !found.lines.iter().all(is_described) {
             failures.push(format!("{case:?}\n  violates its schema: {found}"));
         }
-        let (matches, expected) = if let Some(text) = case.option("ours").next() {
+        let (matches, expected) = if let Some(text) = case.option_values("ours").next() {
             (found.to_string().contains(text), text.to_owned())
         } else {
-            let mut expected = official.send(&case);
+            let mut expected = official.send_request(&case);
             for (line, _) in expected.lines.iter_mut().chain(&mut found.lines) {
-                case.option("ignore")
+                case.option_values("ignore")
                     .flat_map(str::split_whitespace)
                     .for_each(|name| remove_field(line, name));
             }
@@ -116,7 +121,7 @@ fn compare(script: &str, protocol: Protocol) {
 }
 
 #[derive(Debug)]
-struct Case<'a> {
+struct ScriptedRequest<'a> {
     status: u16,
     method: &'a str,
     path: &'a str,
@@ -124,8 +129,8 @@ struct Case<'a> {
     options: Vec<(&'a str, &'a str)>,
 }
 
-impl Case<'_> {
-    fn option(&self, name: &'static str) -> impl Iterator<Item = &str> {
+impl ScriptedRequest<'_> {
+    fn option_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
         self.options
             .iter()
             .filter(move |(key, _)| *key == name)
@@ -138,8 +143,8 @@ fn read_script(name: &str) -> String {
     std::fs::read_to_string(folder.join(name)).expect("a script")
 }
 
-fn parse(script: &str) -> Vec<Case<'_>> {
-    let mut cases: Vec<Case<'_>> = Vec::new();
+fn parse_script(script: &str) -> Vec<ScriptedRequest<'_>> {
+    let mut cases: Vec<ScriptedRequest<'_>> = Vec::new();
     for line in script.lines() {
         if let Some(option) = line.strip_prefix("  ") {
             let case = cases.last_mut().expect("a request before its options");
@@ -147,7 +152,7 @@ fn parse(script: &str) -> Vec<Case<'_>> {
         } else if !line.is_empty() && !line.starts_with('#') {
             let mut words = line.splitn(4, ' ');
             let [status, method, path, body] = [(); 4].map(|()| words.next().unwrap_or(""));
-            cases.push(Case {
+            cases.push(ScriptedRequest {
                 status: status.parse().expect("a status"),
                 method,
                 path,
@@ -159,20 +164,20 @@ fn parse(script: &str) -> Vec<Case<'_>> {
     cases
 }
 
-struct Side {
-    setup: Setup,
+struct ScriptRunner {
+    setup: GatewayFixture,
     variables: BTreeMap<String, String>,
 }
 
 #[derive(PartialEq)]
-struct Observed {
+struct RecordedResponse {
     status: u16,
     headers: Vec<String>,
     /// Each line of the body, and whether it ends with a line feed.
     lines: Vec<(Value, bool)>,
 }
 
-impl std::fmt::Display for Observed {
+impl std::fmt::Display for RecordedResponse {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{} {:?}", self.status, self.headers)?;
         self.lines.iter().try_for_each(|(line, has_feed)| {
@@ -181,26 +186,28 @@ impl std::fmt::Display for Observed {
     }
 }
 
-impl Side {
-    fn send(&mut self, case: &Case<'_>) -> Observed {
+impl ScriptRunner {
+    fn send_request(&mut self, case: &ScriptedRequest<'_>) -> RecordedResponse {
         let headers: Vec<_> = case
-            .option("header")
-            .map(|line| self.expand(line))
+            .option_values("header")
+            .map(|line| self.expand_variables(line))
             .collect();
         let mut headers: Vec<_> = headers
             .iter()
             .filter_map(|line| line.split_once(": "))
             .collect();
         headers.insert(0, ("Accept", "*/*"));
-        let mut response =
-            self.setup
-                .client
-                .request(case.method, case.path, &headers, &self.expand(case.body));
+        let mut response = self.setup.client.request(
+            case.method,
+            case.path,
+            &headers,
+            &self.expand_variables(case.body),
+        );
         let count = case
-            .option("lines")
+            .option_values("lines")
             .next()
             .map_or(usize::MAX, |count| count.parse().expect("a number"));
-        let lines = std::iter::from_fn(|| response.line())
+        let lines = std::iter::from_fn(|| response.next_line())
             .take(count)
             .map(|line| {
                 // Go's protobuf library varies the spaces in its errors from build to build.
@@ -211,7 +218,10 @@ impl Side {
                 )
             });
         let lines: Vec<_> = lines.collect();
-        for (name, pointer) in case.option("save").filter_map(|save| save.split_once(' ')) {
+        for (name, pointer) in case
+            .option_values("save")
+            .filter_map(|save| save.split_once(' '))
+        {
             let value = lines[0].0.pointer(pointer).and_then(Value::as_str);
             self.variables
                 .insert(format!("${name}"), value.unwrap_or("").to_owned());
@@ -221,14 +231,14 @@ impl Side {
             .into_iter()
             .chain(has_reply.then_some("grpc-metadata-content-type"));
         let headers = names.filter_map(|name| Some(format!("{name}: {}", response.header(name)?)));
-        Observed {
+        RecordedResponse {
             status: response.status,
             headers: headers.collect(),
             lines,
         }
     }
 
-    fn expand(&self, text: &str) -> String {
+    fn expand_variables(&self, text: &str) -> String {
         self.variables
             .iter()
             .fold(text.replace("$LF", "\n"), |text, (name, value)| {

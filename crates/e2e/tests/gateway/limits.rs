@@ -4,12 +4,12 @@ use std::io::Write as _;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
-use crate::client::Response;
-use crate::setup::{Protocol, Setup};
+use crate::client::StreamingResponse;
+use crate::setup::{GatewayFixture, HttpProtocol};
 use crate::streams::WATCH;
 
 /// Memory of the server that is not backed by files.
-fn heap_bytes(setup: &Setup) -> usize {
+fn heap_bytes(setup: &GatewayFixture) -> usize {
     let status =
         std::fs::read_to_string(format!("/proc/{}/status", setup.server.pid())).expect("a process");
     let mut words = status
@@ -27,11 +27,11 @@ fn unread_lists_are_not_held_in_memory() {
     const KEYS: usize = 200;
     const READERS: usize = 16;
     let value = "ABCD".repeat(25_000);
-    for protocol in [Protocol::Http1, Protocol::Http2Tls] {
-        let setup = Setup::ours(protocol, &[]);
+    for protocol in [HttpProtocol::Http1, HttpProtocol::Http2Tls] {
+        let setup = GatewayFixture::start_kvorum(protocol, &[]);
         for key in 0..KEYS {
             let key = BASE64_STANDARD.encode(key.to_string());
-            setup.client.call(
+            setup.client.post_expecting_ok(
                 "/v3/kv/put",
                 &format!(r#"{{"key":"{key}","value":"{value}"}}"#),
             );
@@ -43,7 +43,7 @@ fn unread_lists_are_not_held_in_memory() {
                 .post("/v3/kv/range", r#"{"key":"AA==","range_end":"AA=="}"#)
         };
         let unread = [(); READERS].map(|()| list());
-        let read = list().json();
+        let read = list().next_json();
         let grown = heap_bytes(&setup).saturating_sub(before);
         assert!(
             grown < READERS * KEYS * value.len() / 2,
@@ -60,8 +60,8 @@ fn unread_lists_are_not_held_in_memory() {
 
 #[test]
 fn refused_requests_leave_an_http1_connection_usable() {
-    let setup = Setup::ours(Protocol::Http1, &["--max-request-bytes=1024"]);
-    let mut socket = setup.client.tcp();
+    let setup = GatewayFixture::start_kvorum(HttpProtocol::Http1, &["--max-request-bytes=1024"]);
+    let mut socket = setup.client.connect_tcp();
     let large = " ".repeat(4 << 20);
     for (path, body, status) in [
         ("kv/txn", &*large, 429),
@@ -76,32 +76,37 @@ fn refused_requests_leave_an_http1_connection_usable() {
         )
         .unwrap();
         assert_eq!(
-            Response::read(socket.try_clone().unwrap(), true).status,
+            StreamingResponse::read_http1(socket.try_clone().unwrap(), true).status,
             status
         );
     }
 }
 
 #[test]
-fn unread_request_bodies_do_not_use_up_the_http2_window() {
-    let setup = Setup::ours(Protocol::Http2Tls, &[]);
+fn unread_bodies_do_not_exhaust_http2_window() {
+    let setup = GatewayFixture::start_kvorum(HttpProtocol::Http2Tls, &[]);
     // Each fits into one frame, and together they exceed the window of the connection.
     let body = " ".repeat(16_000);
     for _ in 0..400 {
         assert_eq!(setup.client.post("/version", &body).status, 405);
     }
-    setup.client.call("/v3/kv/txn", &body);
+    setup.client.post_expecting_ok("/v3/kv/txn", &body);
 }
 
 #[test]
 fn one_http2_connection_holds_more_than_a_thousand_watches() {
-    let setup = Setup::ours(Protocol::Http2Tls, &[]);
+    let setup = GatewayFixture::start_kvorum(HttpProtocol::Http2Tls, &[]);
     let watches: Vec<_> = (0..1100)
         .map(|_| setup.client.post("/v3/watch", WATCH))
         .collect();
-    setup.client.call("/v3/kv/put", r#"{"key":"YQ=="}"#);
+    setup
+        .client
+        .post_expecting_ok("/v3/kv/put", r#"{"key":"YQ=="}"#);
     for mut watch in watches {
-        assert_eq!(watch.json()["result"]["created"], true);
-        assert_eq!(watch.json()["result"]["events"][0]["kv"]["key"], "YQ==");
+        assert_eq!(watch.next_json()["result"]["created"], true);
+        assert_eq!(
+            watch.next_json()["result"]["events"][0]["kv"]["key"],
+            "YQ=="
+        );
     }
 }

@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
-use crate::client::Client;
+use crate::client::GatewayClient;
 
 pub(crate) struct OpenApi([Value; 3]);
 
 impl OpenApi {
-    pub(crate) fn fetch(client: &Client) -> Self {
+    pub(crate) fn fetch(client: &GatewayClient) -> Self {
         Self(["rpc", "v3lock", "v3election"].map(|name| {
             let response =
                 client.request("GET", &format!("/v3/openapi/{name}.swagger.json"), &[], "");
@@ -23,17 +23,19 @@ impl OpenApi {
     }
 
     /// Checks `value` against the success schema of `path`. Unknown paths accept anything.
-    pub(crate) fn allows(&self, path: &str, value: &Value) -> bool {
+    pub(crate) fn is_valid_response(&self, path: &str, value: &Value) -> bool {
         self.0.iter().all(|file| {
             let operation = file["paths"].get(path);
-            operation.is_none_or(|it| fits(file, &it["post"]["responses"]["200"]["schema"], value))
+            operation.is_none_or(|it| {
+                matches_schema(file, &it["post"]["responses"]["200"]["schema"], value)
+            })
         })
     }
 }
 
-fn fits(file: &Value, schema: &Value, value: &Value) -> bool {
+fn matches_schema(file: &Value, schema: &Value, value: &Value) -> bool {
     if let Some(reference) = schema["$ref"].as_str() {
-        return fits(
+        return matches_schema(
             file,
             file.pointer(&reference[1..]).expect("a definition"),
             value,
@@ -42,10 +44,10 @@ fn fits(file: &Value, schema: &Value, value: &Value) -> bool {
     match (schema["type"].as_str(), value) {
         (Some("object"), Value::Object(fields)) => fields
             .iter()
-            .all(|(name, field)| fits(file, &schema["properties"][name], field)),
-        (Some("array"), Value::Array(items)) => {
-            items.iter().all(|item| fits(file, &schema["items"], item))
-        }
+            .all(|(name, field)| matches_schema(file, &schema["properties"][name], field)),
+        (Some("array"), Value::Array(items)) => items
+            .iter()
+            .all(|item| matches_schema(file, &schema["items"], item)),
         (Some("string"), Value::String(_)) => schema["enum"]
             .as_array()
             .is_none_or(|names| names.contains(value)),

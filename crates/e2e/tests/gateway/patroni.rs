@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::peers::{Subject, peer};
-use kvorum_e2e::process::{Process, run};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
 use kvorum_e2e::server::free_port;
 use kvorum_e2e::{folder, http};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
@@ -18,64 +18,67 @@ use serde_json::json;
 /// PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65534;
 
-const LIMIT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
 fn patroni_replaces_its_leader_while_a_member_is_down() {
-    let (Some(packages), Some(postgresql)) =
-        (peer("patroni", "packages"), peer("patroni", "postgresql"))
-    else {
+    let (Some(packages), Some(postgresql)) = (
+        third_party_file("patroni", "packages"),
+        third_party_file("patroni", "postgresql"),
+    ) else {
         return;
     };
-    let Some(mut cluster) = Cluster::start(&[Subject::Kvorum; 3], &[]) else {
+    let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 3], &[]) else {
         return;
     };
     // The source tree may be unreadable for that user.
-    folder::copy(&packages, &cluster.folder().join("packages"));
+    folder::copy_recursively(&packages, &cluster.folder().join("packages"));
     let postgresql = postgresql.canonicalize().unwrap();
-    let mut nodes = ["one", "two"].map(|name| Node::start(name, &cluster, &postgresql));
+    let mut nodes = ["one", "two"].map(|name| PatroniNode::start(name, &cluster, &postgresql));
     for node in &nodes {
         node.wait_for_log("no action. I am", 0);
     }
-    let leader = cluster.wait("primary", || nodes.iter().position(Node::is_primary));
+    let leader = cluster.poll_until("primary", || nodes.iter().position(PatroniNode::is_primary));
     nodes.swap(0, leader);
     let [primary, replica] = nodes;
-    cluster.wait("write", || {
-        primary.sql("create table if not exists t as select 1 as n")
+    cluster.poll_until("write", || {
+        primary.run_sql("create table if not exists t as select 1 as n")
     });
-    cluster.wait("replicated write", || replica.sql("select n from t"));
+    cluster.poll_until("replicated write", || replica.run_sql("select n from t"));
 
-    let logged = replica.patroni.lines().len();
-    cluster.kill(cluster.leader());
+    let logged = replica.patroni.output_lines().len();
+    cluster.kill(cluster.wait_for_leader());
     drop(primary);
 
     // The old primary's lease has to expire first.
     replica.wait_for_log("the leader with the lock", logged);
-    cluster.wait("write after the failover", || {
-        replica.sql("insert into t values (2)")
+    cluster.poll_until("write after the failover", || {
+        replica.run_sql("insert into t values (2)")
     });
     assert_eq!(
-        replica.sql("select distinct n from t order by n").unwrap(),
+        replica
+            .run_sql("select distinct n from t order by n")
+            .unwrap(),
         "1\n2\n"
     );
-    cluster.wait("new leader key", || {
+    cluster.poll_until("new leader key", || {
         let leader = cluster.etcdctl(&["get", "/service/test/leader", "--print-value-only"]);
         (leader.stdout.trim() == replica.name).then_some(())
     });
 }
 
 /// Patroni and its PostgreSQL server. Dropping it crashes both.
-struct Node {
+struct PatroniNode {
     name: &'static str,
-    patroni: Process,
+    patroni: BackgroundProcess,
     data: PathBuf,
     psql: PathBuf,
     api_port: u16,
     sql_port: u16,
 }
 
-impl Node {
-    fn start(name: &'static str, cluster: &Cluster, postgresql: &Path) -> Self {
+impl PatroniNode {
+    fn start(name: &'static str, cluster: &TestCluster, postgresql: &Path) -> Self {
         let home = cluster.folder().join(name);
         let data = home.join("data");
         let (api_port, sql_port) = (free_port(), free_port());
@@ -120,7 +123,7 @@ impl Node {
         }
         Self {
             name,
-            patroni: Process::spawn(&mut command),
+            patroni: BackgroundProcess::spawn(&mut command),
             data,
             psql: postgresql.join("psql"),
             api_port,
@@ -129,7 +132,7 @@ impl Node {
     }
 
     fn wait_for_log(&self, text: &str, from: usize) {
-        let found = self.patroni.wait_for(text, from, LIMIT);
+        let found = self.patroni.wait_for_output_line(text, from, TIMEOUT);
         assert!(found.is_some(), "{} did not log {text:?}", self.name);
     }
 
@@ -138,18 +141,18 @@ impl Node {
     }
 
     /// The rows that a statement returns, or `None` if it fails.
-    fn sql(&self, statement: &str) -> Option<String> {
+    fn run_sql(&self, statement: &str) -> Option<String> {
         let url = format!("postgresql://postgres@127.0.0.1:{}/postgres", self.sql_port);
-        let outcome = run(
+        let outcome = run_to_completion(
             Command::new(&self.psql).args(["-XAtc", statement, &url]),
             "",
-            LIMIT,
+            TIMEOUT,
         );
         (outcome.code == Some(0)).then_some(outcome.stdout)
     }
 }
 
-impl Drop for Node {
+impl Drop for PatroniNode {
     fn drop(&mut self) {
         self.patroni.kill();
         let file = fs::read_to_string(self.data.join("postmaster.pid")).unwrap_or_default();
@@ -163,9 +166,13 @@ impl Drop for Node {
             let _ = kill_process(postmaster, Signal::QUIT);
         }
         // The output ends when PostgreSQL has closed it too.
-        self.patroni.wait_exit(LIMIT);
+        self.patroni.wait_exit(TIMEOUT);
         if std::thread::panicking() {
-            eprintln!("--- {}\n{}", self.name, self.patroni.lines().join("\n"));
+            eprintln!(
+                "--- {}\n{}",
+                self.name,
+                self.patroni.output_lines().join("\n")
+            );
         }
     }
 }

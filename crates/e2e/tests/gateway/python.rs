@@ -4,28 +4,29 @@ use std::process::Command;
 use std::time::Duration;
 
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{Subject, clients, peer};
-use kvorum_e2e::process::run;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{ServerUnderTest, client_sources_dir, third_party_file};
+use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::server::SingleMemberServer;
 
-const LIMIT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
-on_each_server!(python_etcd3gw);
+on_each_server!(python_etcd3gw_client_works);
 
 /// Runs a script with the ports of new servers as arguments, and returns what it prints.
-fn run_script(script: &str, subjects: &[Subject]) -> Option<String> {
-    let mut command = Command::new(peer("client-python-gateway", "bin/python")?);
-    let start = |subject: &Subject| Server::start(*subject, &["--bcrypt-cost=4"]);
-    let servers: Vec<Server> = subjects.iter().map(start).collect::<Option<_>>()?;
+fn run_script(script: &str, subjects: &[ServerUnderTest]) -> Option<String> {
+    let mut command = Command::new(third_party_file("client-python-gateway", "bin/python")?);
+    let start =
+        |subject: &ServerUnderTest| SingleMemberServer::start(*subject, &["--bcrypt-cost=4"]);
+    let servers: Vec<SingleMemberServer> = subjects.iter().map(start).collect::<Option<_>>()?;
     command
-        .arg(clients().join("python").join(script))
+        .arg(client_sources_dir().join("python").join(script))
         .args(servers.iter().map(|server| server.port().to_string()))
         // Hypothesis leaves a cache in the working directory.
         .current_dir(servers[0].data_directory().join(".."))
         .env_clear()
         .env("PYTHONHASHSEED", "0")
         .env("PYTHONIOENCODING", "utf-8");
-    let outcome = run(&mut command, "", LIMIT);
+    let outcome = run_to_completion(&mut command, "", TIMEOUT);
     assert_eq!(
         outcome.code,
         Some(0),
@@ -36,7 +37,7 @@ fn run_script(script: &str, subjects: &[Subject]) -> Option<String> {
     Some(outcome.stdout)
 }
 
-fn python_etcd3gw(subject: Subject) {
+fn python_etcd3gw_client_works(subject: ServerUnderTest) {
     let Some(output) = run_script("with_etcd3gw.py", &[subject]) else {
         return;
     };
@@ -59,7 +60,7 @@ fn python_etcd3gw(subject: Subject) {
 
 #[test]
 fn schemathesis_finds_no_server_error_or_schema_violation() {
-    let subjects = [Subject::Kvorum, Subject::Official371];
+    let subjects = [ServerUnderTest::Kvorum, ServerUnderTest::Official371];
     if let Some(output) = run_script("with_schemathesis.py", &subjects) {
         assert_eq!(
             output.lines().count(),

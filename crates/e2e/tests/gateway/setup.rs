@@ -4,42 +4,46 @@ use std::fs;
 use std::path::PathBuf;
 
 use kvorum_client::{Tls, TlsOptions};
-use kvorum_e2e::certificates::Authority;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::{Server, new_folder};
+use kvorum_e2e::certificates::TestCa;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 use rustls::ClientConfig;
 
-use crate::client::Client;
+use crate::client::GatewayClient;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Protocol {
+pub(crate) enum HttpProtocol {
     Http1,
     Http1Tls,
     Http2Tls,
 }
 
-pub(crate) struct Setup {
-    pub(crate) client: Client,
-    pub(crate) server: Server,
-    protocol: Protocol,
+pub(crate) struct GatewayFixture {
+    pub(crate) client: GatewayClient,
+    pub(crate) server: SingleMemberServer,
+    protocol: HttpProtocol,
     certificates: PathBuf,
 }
 
-impl Setup {
-    pub(crate) fn ours(protocol: Protocol, flags: &[&str]) -> Self {
-        Self::start(Subject::Kvorum, protocol, flags).expect("Kvorum is built")
+impl GatewayFixture {
+    pub(crate) fn start_kvorum(protocol: HttpProtocol, flags: &[&str]) -> Self {
+        Self::start(ServerUnderTest::Kvorum, protocol, flags).expect("Kvorum is built")
     }
 
     /// With TLS, the server requires client certificates, and `client` has one without a common name.
-    pub(crate) fn start(subject: Subject, protocol: Protocol, flags: &[&str]) -> Option<Self> {
-        let certificates = new_folder();
-        let server = if let Protocol::Http1 = protocol {
-            Server::start(subject, flags)?
+    pub(crate) fn start(
+        subject: ServerUnderTest,
+        protocol: HttpProtocol,
+        flags: &[&str],
+    ) -> Option<Self> {
+        let certificates = create_temp_dir();
+        let server = if let HttpProtocol::Http1 = protocol {
+            SingleMemberServer::start(subject, flags)?
         } else {
-            let authority = Authority::new(&certificates, "ca");
-            authority.issue("server", "server", &["127.0.0.1"]);
-            authority.issue("anonymous", "", &["client.example"]);
-            authority.issue("root", "root", &[]);
+            let authority = TestCa::new(&certificates, "ca");
+            authority.issue_certificate("server", "server", &["127.0.0.1"]);
+            authority.issue_certificate("anonymous", "", &["client.example"]);
+            authority.issue_certificate("root", "root", &[]);
             let folder = certificates.display();
             let tls = [
                 "--client-cert-auth",
@@ -47,30 +51,32 @@ impl Setup {
                 &format!("--key-file={folder}/server.key"),
                 &format!("--trusted-ca-file={folder}/ca.pem"),
             ];
-            Server::start_secure(subject, &[&tls, flags].concat())?
+            SingleMemberServer::start_with_tls(subject, &[&tls, flags].concat())?
         };
-        let client = Client::http1(server.port(), None);
+        let client = GatewayClient::http1(server.port(), None);
         let mut setup = Self {
             client,
             server,
             protocol,
             certificates,
         };
-        setup.client = setup.client_with("anonymous");
+        setup.client = setup.client_with_certificate("anonymous");
         Some(setup)
     }
 
     /// A client with the certificate `anonymous` or `root`.
-    pub(crate) fn client_with(&self, certificate: &str) -> Client {
+    pub(crate) fn client_with_certificate(&self, certificate: &str) -> GatewayClient {
         let port = self.server.port();
         match self.protocol {
-            Protocol::Http1 => Client::http1(port, None),
-            Protocol::Http1Tls => Client::http1(port, Some(self.tls(certificate))),
-            Protocol::Http2Tls => Client::http2(port, self.tls(certificate)),
+            HttpProtocol::Http1 => GatewayClient::http1(port, None),
+            HttpProtocol::Http1Tls => {
+                GatewayClient::http1(port, Some(self.tls_config(certificate)))
+            }
+            HttpProtocol::Http2Tls => GatewayClient::http2(port, self.tls_config(certificate)),
         }
     }
 
-    fn tls(&self, name: &str) -> ClientConfig {
+    fn tls_config(&self, name: &str) -> ClientConfig {
         let options = TlsOptions {
             ca_file: Some(self.certificates.join("ca.pem")),
             cert_file: Some(self.certificates.join(format!("{name}.pem"))),
@@ -84,15 +90,15 @@ impl Setup {
 
     /// Waits until `/metrics` has this line.
     pub(crate) fn wait_for_metric(&self, sample: &str) {
-        self.server.wait(sample, || {
+        self.server.poll_until(sample, || {
             let mut page = self.client.request("GET", "/metrics", &[], "");
-            let lines: Vec<String> = std::iter::from_fn(|| page.line()).collect();
+            let lines: Vec<String> = std::iter::from_fn(|| page.next_line()).collect();
             lines.into_iter().find(|line| line.trim_end() == sample)
         });
     }
 }
 
-impl Drop for Setup {
+impl Drop for GatewayFixture {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.certificates);
     }

@@ -3,15 +3,15 @@
 use std::io::Write as _;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
+use kvorum_e2e::peers::ServerUnderTest;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tungstenite::Message;
 
-use crate::client::{Client, Response, ask, receive};
-use crate::setup::{Protocol, Setup};
+use crate::client::{GatewayClient, StreamingResponse, receive_json, send_and_receive};
+use crate::setup::{GatewayFixture, HttpProtocol};
 
 pub(crate) const WATCH: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 const PUT: &str = r#"{"key":"YQ==","value":"MQ=="}"#;
@@ -28,16 +28,16 @@ fn assert_put_event(line: &Value) {
     assert_eq!(line["result"]["events"][0]["kv"]["value"], "MQ==", "{line}");
 }
 
-fn watches_deliver_events_until_the_client_leaves(subject: Subject) {
-    for protocol in [Protocol::Http1, Protocol::Http2Tls] {
-        let Some(setup) = Setup::start(subject, protocol, &[]) else {
+fn watches_deliver_events_until_the_client_leaves(subject: ServerUnderTest) {
+    for protocol in [HttpProtocol::Http1, HttpProtocol::Http2Tls] {
+        let Some(setup) = GatewayFixture::start(subject, protocol, &[]) else {
             return;
         };
         let mut watch = setup.client.post("/v3/watch", WATCH);
-        assert_eq!(watch.json()["result"]["created"], true);
+        assert_eq!(watch.next_json()["result"]["created"], true);
         for _ in 0..2 {
-            setup.client.call("/v3/kv/put", PUT);
-            assert_put_event(&watch.json());
+            setup.client.post_expecting_ok("/v3/kv/put", PUT);
+            assert_put_event(&watch.next_json());
         }
         setup.wait_for_metric("etcd_debugging_mvcc_watcher_total 1");
         drop(watch);
@@ -45,12 +45,12 @@ fn watches_deliver_events_until_the_client_leaves(subject: Subject) {
     }
 }
 
-fn http2_streams_accept_later_requests(subject: Subject) {
-    let Some(setup) = Setup::start(subject, Protocol::Http2Tls, &[]) else {
+fn http2_streams_accept_later_requests(subject: ServerUnderTest) {
+    let Some(setup) = GatewayFixture::start(subject, HttpProtocol::Http2Tls, &[]) else {
         return;
     };
     let http2 = setup.client.http2.as_ref().expect("HTTP/2");
-    let (response, mut upload) = http2.start("POST", "/v3/watch", &[]);
+    let (response, mut upload) = http2.start_request("POST", "/v3/watch", &[]);
     let mut send = |text: &'static str| {
         upload
             .send_data(text.into(), false)
@@ -58,42 +58,48 @@ fn http2_streams_accept_later_requests(subject: Subject) {
     };
     send(WATCH);
     send(r#"{"progress_"#);
-    let mut watch = http2.response(response);
-    assert_eq!(watch.json()["result"]["created"], true);
-    setup.client.call("/v3/kv/put", PUT);
-    assert_put_event(&watch.json());
+    let mut watch = http2.wait_for_response(response);
+    assert_eq!(watch.next_json()["result"]["created"], true);
+    setup.client.post_expecting_ok("/v3/kv/put", PUT);
+    assert_put_event(&watch.next_json());
     send(r#"request":{}}"#);
-    assert_eq!(watch.json()["result"]["watch_id"], "-1");
+    assert_eq!(watch.next_json()["result"]["watch_id"], "-1");
     send(r#"{"cancel_request":{}}"#);
-    assert_eq!(watch.json()["result"]["canceled"], true);
+    assert_eq!(watch.next_json()["result"]["canceled"], true);
 }
 
-fn websockets_carry_watches(subject: Subject) {
-    for protocol in [Protocol::Http1, Protocol::Http1Tls] {
-        let Some(setup) = Setup::start(subject, protocol, &[]) else {
+fn websockets_carry_watches(subject: ServerUnderTest) {
+    for protocol in [HttpProtocol::Http1, HttpProtocol::Http1Tls] {
+        let Some(setup) = GatewayFixture::start(subject, protocol, &[]) else {
             return;
         };
         let origin = [("Origin", "http://app.example")];
         let mut socket = setup
             .client
-            .websocket("/v3/watch", &origin)
+            .open_websocket("/v3/watch", &origin)
             .expect("an upgrade");
-        assert_eq!(ask(&mut socket, WATCH)["result"]["created"], true);
-        setup.client.call("/v3/kv/put", PUT);
-        assert_put_event(&receive(&mut socket));
+        assert_eq!(
+            send_and_receive(&mut socket, WATCH)["result"]["created"],
+            true
+        );
+        setup.client.post_expecting_ok("/v3/kv/put", PUT);
+        assert_put_event(&receive_json(&mut socket));
         socket.send(Message::Ping("hi".into())).expect("a ping");
         assert_eq!(socket.read().expect("a pong"), Message::Pong("hi".into()));
-        assert_eq!(ask(&mut socket, WATCH)["result"]["watch_id"], "1");
+        assert_eq!(
+            send_and_receive(&mut socket, WATCH)["result"]["watch_id"],
+            "1"
+        );
     }
 }
 
-fn snapshots_end_with_their_checksum(subject: Subject) {
-    let Some(setup) = Setup::start(subject, Protocol::Http1, &[]) else {
+fn snapshots_end_with_their_checksum(subject: ServerUnderTest) {
+    let Some(setup) = GatewayFixture::start(subject, HttpProtocol::Http1, &[]) else {
         return;
     };
     let mut response = setup.client.post("/v3/maintenance/snapshot", "");
     let mut blobs = Vec::new();
-    while let Some(line) = response.line() {
+    while let Some(line) = response.next_line() {
         let line: Value = serde_json::from_str(&line).expect("JSON");
         let blob = line["result"]["blob"].as_str().unwrap_or("");
         blobs.push(BASE64_STANDARD.decode(blob).expect("base64"));
@@ -103,8 +109,8 @@ fn snapshots_end_with_their_checksum(subject: Subject) {
 }
 
 #[test]
-fn websockets_answer_unary_calls_and_errors_and_close() {
-    let setup = Setup::ours(Protocol::Http1, &[]);
+fn websocket_closes_after_unary_response_or_error() {
+    let setup = GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]);
     // Its reply takes several frames.
     let value = "AAAA".repeat(400_000);
     let put = json!({ "key": "YQ==", "value": value }).to_string();
@@ -115,15 +121,15 @@ fn websockets_answer_unary_calls_and_errors_and_close() {
         ("/v3/watch", "{}", "/error/code", json!(3)),
         ("/v3/unknown", "{}", "/message", json!("Not Found")),
     ] {
-        let mut socket = setup.client.websocket(path, &[]).unwrap();
+        let mut socket = setup.client.open_websocket(path, &[]).unwrap();
         assert!(
-            ask(&mut socket, request).pointer(field) == Some(&expected),
+            send_and_receive(&mut socket, request).pointer(field) == Some(&expected),
             "{path} {field}"
         );
         assert!(socket.read().unwrap().is_close());
     }
-    let mut socket = setup.client.websocket("/v3/watch", &[]).unwrap();
-    ask(&mut socket, WATCH);
+    let mut socket = setup.client.open_websocket("/v3/watch", &[]).unwrap();
+    send_and_receive(&mut socket, WATCH);
     setup.wait_for_metric("etcd_debugging_mvcc_watcher_total 1");
     socket.close(None).unwrap();
     assert!(socket.read().unwrap().is_close());
@@ -131,21 +137,21 @@ fn websockets_answer_unary_calls_and_errors_and_close() {
 }
 
 #[test]
-fn an_invalid_later_request_ends_the_stream_with_an_error() {
-    let setup = Setup::ours(Protocol::Http1, &[]);
-    let mut socket = setup.client.tcp();
+fn invalid_request_mid_stream_ends_it_with_error() {
+    let setup = GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]);
+    let mut socket = setup.client.connect_tcp();
     let head = "POST /v3/watch HTTP/1.1\r\nHost: a\r\nContent-Length";
     write!(socket, "{head}: {}\r\n\r\n{WATCH}", WATCH.len() + 3).unwrap();
-    let mut watch = Response::read(socket.try_clone().unwrap(), true);
-    assert_eq!(watch.json()["result"]["created"], true);
+    let mut watch = StreamingResponse::read_http1(socket.try_clone().unwrap(), true);
+    assert_eq!(watch.next_json()["result"]["created"], true);
     socket.write_all(b"{x}").unwrap();
-    assert_eq!(watch.json()["error"]["code"], 3);
-    assert_eq!((watch.status, watch.line()), (200, None));
+    assert_eq!(watch.next_json()["error"]["code"], 3);
+    assert_eq!((watch.status, watch.next_line()), (200, None));
 }
 
 #[test]
 fn each_reply_of_a_long_stream_is_one_chunk() {
-    let setup = Setup::ours(Protocol::Http1, &[]);
+    let setup = GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]);
     let requests: Vec<_> = (1..=500).map(|id| format!(r#"{{"ID":{id}}}"#)).collect();
     let response = setup.client.post("/v3/lease/keepalive", &requests.concat());
     let ids = response
@@ -156,15 +162,15 @@ fn each_reply_of_a_long_stream_is_one_chunk() {
 
 #[test]
 fn a_waiter_that_disconnects_leaves_the_lock_queue() {
-    let setup = Setup::ours(Protocol::Http1, &[]);
+    let setup = GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]);
     let lock = r#"{"name":"bA=="}"#;
-    setup.client.call("/v3/lock/lock", lock);
-    let mut waiter = setup.client.tcp();
+    setup.client.post_expecting_ok("/v3/lock/lock", lock);
+    let mut waiter = setup.client.connect_tcp();
     let head = "POST /v3/lock/lock HTTP/1.1\r\nHost: a\r\nContent-Length";
     write!(waiter, "{head}: {}\r\n\r\n{lock}", lock.len()).unwrap();
     let queue = r#"{"create_request":{"key":"bA==","range_end":"bQ==","start_revision":3}}"#;
     let mut watch = setup.client.post("/v3/watch", queue);
-    let mut event = || watch.json()["result"]["events"][0].clone();
+    let mut event = || watch.next_json()["result"]["events"][0].clone();
     let (_created, queued) = (event(), event());
     drop(waiter);
     let left = event();
@@ -174,13 +180,13 @@ fn a_waiter_that_disconnects_leaves_the_lock_queue() {
 
 #[test]
 fn a_member_without_a_leader_answers_503() {
-    let Some(mut cluster) = Cluster::prepare(&[Subject::Kvorum; 2], &[]) else {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 2], &[]) else {
         return;
     };
     let port = cluster.client_port(0);
-    let client = Client::http1(port, None);
+    let client = GatewayClient::http1(port, None);
     cluster.launch(0);
-    cluster.wait("open port", || kvorum_e2e::http::get(port, "/version").ok());
+    cluster.poll_until("open port", || kvorum_e2e::http::get(port, "/version").ok());
     assert_eq!(client.post("/v3/kv/put", PUT).status, 503);
     cluster.launch(1);
     cluster.wait_ready(0);
@@ -192,11 +198,11 @@ fn a_member_without_a_leader_answers_503() {
             WATCH,
         )
     };
-    let mut open = cluster.wait("watch", || Some(watch()).filter(|it| it.status == 200));
-    assert_eq!(open.json()["result"]["created"], true);
+    let mut open = cluster.poll_until("watch", || Some(watch()).filter(|it| it.status == 200));
+    assert_eq!(open.next_json()["result"]["created"], true);
     cluster.kill(1);
     let error = json!({ "error": { "code": 14, "message": "etcdserver: no leader" } });
-    assert_eq!((open.json(), open.line()), (error.clone(), None));
-    let mut refused = cluster.wait("refusal", || Some(watch()).filter(|it| it.status == 503));
-    assert_eq!(refused.json(), error);
+    assert_eq!((open.next_json(), open.next_line()), (error.clone(), None));
+    let mut refused = cluster.poll_until("refusal", || Some(watch()).filter(|it| it.status == 503));
+    assert_eq!(refused.next_json(), error);
 }

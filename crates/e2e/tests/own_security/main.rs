@@ -9,41 +9,45 @@ use std::process::Command;
 use std::time::Duration;
 
 use kvorum_client::{Client, Config, Credentials, LeaseKeeper, Tls, TlsOptions, Watcher};
-use kvorum_e2e::certificates::Certificates;
+use kvorum_e2e::certificates::TestCertificates;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{self, Subject, peer};
-use kvorum_e2e::process::{Outcome, run};
-use kvorum_e2e::server::{Server, new_folder};
+use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
+use kvorum_e2e::process::{ProcessOutput, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
 
 on_each_server!(
-    certificates_open_the_door_or_do_not,
+    tls_flags_match_official_etcdctl,
     a_certificate_for_another_host_is_refused,
-    a_server_may_be_its_own_authority,
-    the_name_in_a_certificate_is_the_user,
-    a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives,
-    a_wrong_password_is_said_once_and_nothing_is_repeated
+    self_signed_server_certificate_works_as_ca,
+    certificate_common_name_identifies_user,
+    client_logs_in_again_after_server_restart,
+    wrong_password_fails_without_retry
 );
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Removed on drop.
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-fn folder() -> Folder {
-    Folder(new_folder())
+fn new_temp_dir() -> TempDir {
+    TempDir(create_temp_dir())
 }
 
 /// The server requires client certificates.
-fn secure_server(subject: Subject, certificates: &Certificates, name: &str) -> Option<Server> {
+fn start_tls_server(
+    subject: ServerUnderTest,
+    certificates: &TestCertificates,
+    name: &str,
+) -> Option<SingleMemberServer> {
     let flags = [
         "--cert-file",
         &certificates.path(&format!("{name}.pem")),
@@ -53,17 +57,17 @@ fn secure_server(subject: Subject, certificates: &Certificates, name: &str) -> O
         &certificates.path("ca.pem"),
         "--client-cert-auth",
     ];
-    Server::start_secure(subject, &flags)
+    SingleMemberServer::start_with_tls(subject, &flags)
 }
 
-fn etcdctl(tool: &PathBuf, endpoint: &str, arguments: &[&str]) -> Outcome {
+fn run_etcdctl(tool: &PathBuf, endpoint: &str, arguments: &[&str]) -> ProcessOutput {
     let mut command = Command::new(tool);
     command.env("ETCDCTL_ENDPOINTS", endpoint).args(arguments);
-    run(&mut command, "", LIMIT)
+    run_to_completion(&mut command, "", TIMEOUT)
 }
 
 /// Returns the exit code, stdout and remaining stderr lines.
-fn comparable(outcome: &Outcome) -> (Option<i32>, String, Vec<String>) {
+fn strip_log_lines(outcome: &ProcessOutput) -> (Option<i32>, String, Vec<String>) {
     let errors = outcome.stderr.lines();
     let errors = errors.filter(|line| !line.starts_with("{\"level\""));
     (
@@ -73,12 +77,12 @@ fn comparable(outcome: &Outcome) -> (Option<i32>, String, Vec<String>) {
     )
 }
 
-fn certificates_open_the_door_or_do_not(subject: Subject) {
-    let folder = folder();
-    let files = Certificates::new(&folder.0);
+fn tls_flags_match_official_etcdctl(subject: ServerUnderTest) {
+    let folder = new_temp_dir();
+    let files = TestCertificates::new(&folder.0);
     let (Some(official), Some(server)) = (
-        peer("etcd-3.7.1", "etcdctl"),
-        secure_server(subject, &files, "server"),
+        third_party_file("etcd-3.7.1", "etcdctl"),
+        start_tls_server(subject, &files, "server"),
     ) else {
         return;
     };
@@ -141,8 +145,12 @@ fn certificates_open_the_door_or_do_not(subject: Subject) {
     ];
     for (endpoint, flags, arguments, works) in cases {
         let arguments = [*flags, *arguments].concat();
-        let theirs = comparable(&etcdctl(&official, endpoint, &arguments));
-        let ours = comparable(&etcdctl(&peers::etcdctl(), endpoint, &arguments));
+        let theirs = strip_log_lines(&run_etcdctl(&official, endpoint, &arguments));
+        let ours = strip_log_lines(&run_etcdctl(
+            &peers::kvorum_etcdctl_binary(),
+            endpoint,
+            &arguments,
+        ));
         assert_eq!(ours, theirs, "{endpoint} {arguments:?}");
         assert_eq!(
             ours.0 == Some(0),
@@ -152,10 +160,10 @@ fn certificates_open_the_door_or_do_not(subject: Subject) {
     }
 }
 
-fn a_certificate_for_another_host_is_refused(subject: Subject) {
-    let folder = folder();
-    let files = Certificates::new(&folder.0);
-    let Some(server) = secure_server(subject, &files, "elsewhere") else {
+fn a_certificate_for_another_host_is_refused(subject: ServerUnderTest) {
+    let folder = new_temp_dir();
+    let files = TestCertificates::new(&folder.0);
+    let Some(server) = start_tls_server(subject, &files, "elsewhere") else {
         return;
     };
     let flags = [
@@ -166,10 +174,14 @@ fn a_certificate_for_another_host_is_refused(subject: Subject) {
         "--command-timeout=4s",
     ];
     let get = [&flags[..], &["get", "a"]].concat();
-    let outcome = etcdctl(&peers::etcdctl(), &server.endpoint(), &get);
+    let outcome = run_etcdctl(&peers::kvorum_etcdctl_binary(), &server.endpoint(), &get);
     assert_eq!(outcome.code, Some(1));
     let expected_error = "certificate not valid for name";
-    assert!(outcome.stderr.contains(expected_error), "{}", outcome.stderr);
+    assert!(
+        outcome.stderr.contains(expected_error),
+        "{}",
+        outcome.stderr
+    );
     // The library lets the caller override the server name.
     let tls = Tls::new(&TlsOptions {
         ca_file: Some(files.path("ca.pem").into()),
@@ -180,7 +192,9 @@ fn a_certificate_for_another_host_is_refused(subject: Subject) {
     });
     let mut config = Config::new([server.endpoint()]);
     config.tls = Some(tls.expect("valid TLS files"));
-    let client = Client::new(&config).expect("a client").with_timeout(LIMIT);
+    let client = Client::new(&config)
+        .expect("a client")
+        .with_timeout(TIMEOUT);
     block_on(async {
         let status = client.status().await.expect("the server responds");
         assert_eq!(status.version, "3.7.1");
@@ -188,14 +202,14 @@ fn a_certificate_for_another_host_is_refused(subject: Subject) {
 }
 
 /// Many tutorials use one certificate as both server certificate and CA.
-fn a_server_may_be_its_own_authority(subject: Subject) {
-    let folder = folder();
-    let files = Certificates::new(&folder.0);
+fn self_signed_server_certificate_works_as_ca(subject: ServerUnderTest) {
+    let folder = new_temp_dir();
+    let files = TestCertificates::new(&folder.0);
     let (cert, key) = (files.path("alone.pem"), files.path("alone.key"));
     let flags = ["--cert-file", &cert, "--key-file", &key];
     let (Some(official), Some(server)) = (
-        peer("etcd-3.7.1", "etcdctl"),
-        Server::start_secure(subject, &flags),
+        third_party_file("etcd-3.7.1", "etcdctl"),
+        SingleMemberServer::start_with_tls(subject, &flags),
     ) else {
         return;
     };
@@ -204,8 +218,8 @@ fn a_server_may_be_its_own_authority(subject: Subject) {
     for (endpoint, works) in [(server.endpoint(), true), (elsewhere, false)] {
         // After a failed handshake, the tools retry until the timeout.
         let limit = format!("--command-timeout={}", if works { "60s" } else { "700ms" });
-        for tool in [&official, &peers::etcdctl()] {
-            let outcome = etcdctl(tool, &endpoint, &[&own, "get", "a", &limit]);
+        for tool in [&official, &peers::kvorum_etcdctl_binary()] {
+            let outcome = run_etcdctl(tool, &endpoint, &[&own, "get", "a", &limit]);
             assert_eq!(
                 outcome.code == Some(0),
                 works,
@@ -217,9 +231,9 @@ fn a_server_may_be_its_own_authority(subject: Subject) {
 }
 
 #[test]
-fn files_that_cannot_be_used_end_the_tool_at_once() {
-    let folder = folder();
-    let files = Certificates::new(&folder.0);
+fn invalid_tls_files_fail_immediately() {
+    let folder = new_temp_dir();
+    let files = TestCertificates::new(&folder.0);
     let path = |name: &str| files.path(name);
     for (flags, expected_error) in [
         (vec![format!("--cacert={}", path("none.pem"))], "none.pem"),
@@ -244,16 +258,24 @@ fn files_that_cannot_be_used_end_the_tool_at_once() {
     ] {
         let mut arguments: Vec<&str> = flags.iter().map(String::as_str).collect();
         arguments.extend(["get", "a"]);
-        let outcome = etcdctl(&peers::etcdctl(), "https://127.0.0.1:1", &arguments);
+        let outcome = run_etcdctl(
+            &peers::kvorum_etcdctl_binary(),
+            "https://127.0.0.1:1",
+            &arguments,
+        );
         assert_eq!(outcome.code, Some(128), "{flags:?}: {}", outcome.stderr);
-        assert!(outcome.stderr.contains(expected_error), "{}", outcome.stderr);
+        assert!(
+            outcome.stderr.contains(expected_error),
+            "{}",
+            outcome.stderr
+        );
     }
 }
 
-fn the_name_in_a_certificate_is_the_user(subject: Subject) {
-    let folder = folder();
-    let files = Certificates::new(&folder.0);
-    let Some(server) = secure_server(subject, &files, "server") else {
+fn certificate_common_name_identifies_user(subject: ServerUnderTest) {
+    let folder = new_temp_dir();
+    let files = TestCertificates::new(&folder.0);
+    let Some(server) = start_tls_server(subject, &files, "server") else {
         return;
     };
     let flags = [
@@ -264,7 +286,11 @@ fn the_name_in_a_certificate_is_the_user(subject: Subject) {
     let flags = flags.map(String::as_str);
     let etcdctl = |arguments: &[&str]| {
         let arguments = [&flags, arguments].concat();
-        let outcome = etcdctl(&peers::etcdctl(), &server.endpoint(), &arguments);
+        let outcome = run_etcdctl(
+            &peers::kvorum_etcdctl_binary(),
+            &server.endpoint(),
+            &arguments,
+        );
         (outcome.code, outcome.stdout + &outcome.stderr)
     };
     for setup in [
@@ -285,7 +311,10 @@ fn the_name_in_a_certificate_is_the_user(subject: Subject) {
     );
     let root = secure::connect(&server.endpoint(), &folder.0).expect("valid TLS files");
     block_on(async {
-        let response = root.with_timeout(LIMIT).put(&put("foreign")).await;
+        let response = root
+            .with_timeout(TIMEOUT)
+            .put(&put_request("foreign"))
+            .await;
         response.expect("root may write everything");
     });
     // `--user` takes precedence over the certificate.
@@ -293,7 +322,7 @@ fn the_name_in_a_certificate_is_the_user(subject: Subject) {
     assert_eq!((code, text.as_str()), (Some(0), "OK\n"));
 }
 
-fn put(key: &str) -> PutRequest {
+fn put_request(key: &str) -> PutRequest {
     PutRequest {
         key: key.to_owned().into(),
         ..PutRequest::default()
@@ -301,10 +330,10 @@ fn put(key: &str) -> PutRequest {
 }
 
 /// Returns the server and a client for `root`.
-fn server_with_users(subject: Subject) -> Option<(Server, Client)> {
-    let server = Server::start(subject, &[])?;
+fn start_with_auth(subject: ServerUnderTest) -> Option<(SingleMemberServer, Client)> {
+    let server = SingleMemberServer::start(subject, &[])?;
     let anonymous = Client::new(&Config::new([server.endpoint()])).expect("a client");
-    let anonymous = anonymous.with_timeout(LIMIT);
+    let anonymous = anonymous.with_timeout(TIMEOUT);
     block_on(async {
         anonymous
             .user_add("root", Some("secret"))
@@ -316,7 +345,10 @@ fn server_with_users(subject: Subject) -> Option<(Server, Client)> {
             .await
             .expect("a grant");
         anonymous.auth_enable().await.expect("authentication");
-        let refused = anonymous.put(&put("k")).await.expect_err("anonymous writes are rejected");
+        let refused = anonymous
+            .put(&put_request("k"))
+            .await
+            .expect_err("anonymous writes are rejected");
         assert!(refused.says("etcdserver: user name is empty"), "{refused}");
     });
     let mut config = Config::new([server.endpoint()]);
@@ -324,12 +356,14 @@ fn server_with_users(subject: Subject) -> Option<(Server, Client)> {
         user: "root".to_owned(),
         password: "secret".to_owned(),
     });
-    let root = Client::new(&config).expect("a client").with_timeout(LIMIT);
+    let root = Client::new(&config)
+        .expect("a client")
+        .with_timeout(TIMEOUT);
     Some((server, root))
 }
 
-async fn seen(watcher: &mut Watcher) -> i64 {
-    let next = tokio::time::timeout(LIMIT, watcher.next()).await;
+async fn next_event_revision(watcher: &mut Watcher) -> i64 {
+    let next = tokio::time::timeout(TIMEOUT, watcher.next()).await;
     let response = next
         .expect("no timeout")
         .expect("no error")
@@ -338,20 +372,20 @@ async fn seen(watcher: &mut Watcher) -> i64 {
     kv.expect("events have a pair").mod_revision
 }
 
-async fn renewed(keeper: &mut LeaseKeeper) {
-    let next = tokio::time::timeout(LIMIT, keeper.next()).await;
+async fn wait_for_renewal(keeper: &mut LeaseKeeper) {
+    let next = tokio::time::timeout(TIMEOUT, keeper.next()).await;
     assert!(next.expect("no timeout").expect("no error").is_some());
 }
 
 /// Simple tokens are kept in memory, so a restart invalidates them.
-fn a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives(subject: Subject) {
-    let Some((mut server, root)) = server_with_users(subject) else {
+fn client_logs_in_again_after_server_restart(subject: ServerUnderTest) {
+    let Some((mut server, root)) = start_with_auth(subject) else {
         return;
     };
     block_on(async {
         let lease = root.lease_grant(60).await.expect("a lease").id;
         let mut keeper = root.lease_keep_alive(LeaseId(lease));
-        renewed(&mut keeper).await;
+        wait_for_renewal(&mut keeper).await;
         let request = WatchCreateRequest {
             key: "k".into(),
             ..WatchCreateRequest::default()
@@ -360,8 +394,8 @@ fn a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives(subject: Subjec
         let revision = |response: kvorum_proto::etcdserverpb::PutResponse| {
             response.header.expect("a response header").revision
         };
-        let first = revision(root.put(&put("k")).await.expect("a put"));
-        assert_eq!(seen(&mut watcher).await, first);
+        let first = revision(root.put(&put_request("k")).await.expect("a put"));
+        assert_eq!(next_event_revision(&mut watcher).await, first);
         server.restart();
         // Detect the dead connection with a read. A put would fail.
         let read = RangeRequest {
@@ -369,18 +403,18 @@ fn a_forgotten_token_is_renewed_by_calls_watches_and_keep_alives(subject: Subjec
             ..RangeRequest::default()
         };
         root.range(&read).await.expect("a range with a new token");
-        let second = revision(root.put(&put("k")).await.expect("a put"));
-        assert_eq!(seen(&mut watcher).await, second);
+        let second = revision(root.put(&put_request("k")).await.expect("a put"));
+        assert_eq!(next_event_revision(&mut watcher).await, second);
         let mut keeper = root.lease_keep_alive(LeaseId(lease));
-        renewed(&mut keeper).await;
+        wait_for_renewal(&mut keeper).await;
         // The client also handles tokens outdated by an auth change.
         root.role_add("another").await.expect("a role");
-        root.put(&put("k")).await.expect("a put");
+        root.put(&put_request("k")).await.expect("a put");
     });
 }
 
-fn a_wrong_password_is_said_once_and_nothing_is_repeated(subject: Subject) {
-    let Some((server, _)) = server_with_users(subject) else {
+fn wrong_password_fails_without_retry(subject: ServerUnderTest) {
+    let Some((server, _)) = start_with_auth(subject) else {
         return;
     };
     let mut config = Config::new([server.endpoint()]);
@@ -388,12 +422,20 @@ fn a_wrong_password_is_said_once_and_nothing_is_repeated(subject: Subject) {
         user: "root".to_owned(),
         password: "wrong".to_owned(),
     });
-    let client = Client::new(&config).expect("a client").with_timeout(LIMIT);
+    let client = Client::new(&config)
+        .expect("a client")
+        .with_timeout(TIMEOUT);
     let text = "etcdserver: authentication failed, invalid user ID or password";
     block_on(async {
         for refused in [
-            client.authenticate().await.expect_err("the password is wrong"),
-            client.put(&put("k")).await.expect_err("the password is wrong"),
+            client
+                .authenticate()
+                .await
+                .expect_err("the password is wrong"),
+            client
+                .put(&put_request("k"))
+                .await
+                .expect_err("the password is wrong"),
         ] {
             assert!(refused.says(text), "{refused}");
         }

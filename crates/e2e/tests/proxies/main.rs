@@ -2,49 +2,57 @@
 
 use std::process::Command;
 
-use kvorum_e2e::certificates::Certificates;
-use kvorum_e2e::grpc::{Connection, LIMIT, Stream, block_on};
+use kvorum_e2e::certificates::TestCertificates;
+use kvorum_e2e::grpc::{LIMIT, RawGrpcConnection, RawGrpcStream, block_on};
 use kvorum_e2e::http;
-use kvorum_e2e::peers::{Subject, etcdctl};
-use kvorum_e2e::process::{Process, run};
-use kvorum_e2e::server::{Server, free_port, new_folder};
+use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
+use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
 use kvorum_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, WatchCreateRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };
 
-fn command(kind: &str, port: u16, endpoints: &str) -> Command {
-    let mut command = Command::new(Subject::Kvorum.etcd().expect("Kvorum is built"));
+fn proxy_command(kind: &str, port: u16, endpoints: &str) -> Command {
+    let mut command = Command::new(
+        ServerUnderTest::Kvorum
+            .etcd_binary()
+            .expect("Kvorum is built"),
+    );
     command
         .args([kind, "start", "--endpoints", endpoints])
         .arg(format!("--listen-addr=127.0.0.1:{port}"));
     command
 }
 
-fn start(kind: &str) -> (Server, Process, u16) {
-    let server = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
+fn start_server_and_proxy(kind: &str) -> (SingleMemberServer, BackgroundProcess, u16) {
+    let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
     let port = free_port();
-    let proxy = Process::spawn(&mut command(kind, port, &server.endpoint()));
+    let proxy = BackgroundProcess::spawn(&mut proxy_command(kind, port, &server.endpoint()));
     proxy
-        .wait_for("notifying init daemon", 0, LIMIT)
+        .wait_for_output_line("notifying init daemon", 0, LIMIT)
         .expect("a ready proxy");
     (server, proxy, port)
 }
 
 #[track_caller]
-fn check(port: u16, words: &str, expected: &str) {
+fn assert_etcdctl_prints(port: u16, words: &str, expected: &str) {
     let words =
         format!("--endpoints=127.0.0.1:{port} --dial-timeout=60s --command-timeout=60s {words}");
-    let outcome = run(Command::new(etcdctl()).args(words.split(' ')), "", LIMIT);
+    let outcome = run_to_completion(
+        Command::new(kvorum_etcdctl_binary()).args(words.split(' ')),
+        "",
+        LIMIT,
+    );
     let output = outcome.stdout + &outcome.stderr;
     assert!(output.contains(expected), "{words}: {output}");
 }
 
-fn metric(port: u16, path: &str, name: &str) -> f64 {
-    http::samples(&http::get(port, path).expect("metrics").body)[name]
+fn read_metric(port: u16, path: &str, name: &str) -> f64 {
+    http::parse_metric_samples(&http::get(port, path).expect("metrics").body)[name]
 }
 
-async fn next(stream: &mut Stream) -> WatchResponse {
+async fn next_watch_response(stream: &mut RawGrpcStream) -> WatchResponse {
     stream
         .next()
         .await
@@ -52,13 +60,13 @@ async fn next(stream: &mut Stream) -> WatchResponse {
         .expect("a response")
 }
 
-async fn watch(
-    connection: &Connection,
+async fn open_watch(
+    connection: &RawGrpcConnection,
     token: &str,
     start_revision: i64,
-) -> (Stream, WatchResponse) {
+) -> (RawGrpcStream, WatchResponse) {
     let mut stream = connection
-        .start("etcdserverpb.Watch/Watch", &[("token", token)])
+        .start_call("etcdserverpb.Watch/Watch", &[("token", token)])
         .await
         .expect("a stream");
     let request = WatchCreateRequest {
@@ -71,19 +79,19 @@ async fn watch(
             request_union: Some(RequestUnion::CreateRequest(request)),
         })
         .expect("sent");
-    let created = next(&mut stream).await;
+    let created = next_watch_response(&mut stream).await;
     (stream, created)
 }
 
 #[test]
 fn proxies_forward_calls_and_streams() {
     for kind in ["gateway", "grpc-proxy"] {
-        let (server, _proxy, port) = start(kind);
-        check(port, "put k hello", "OK");
-        check(server.port(), "get k", "hello");
-        check(port, "get k --rev=99", "future revision");
-        check(port, "lease keep-alive --once 1", "not found");
-        server.wait("health", || {
+        let (server, _proxy, port) = start_server_and_proxy(kind);
+        assert_etcdctl_prints(port, "put k hello", "OK");
+        assert_etcdctl_prints(server.port(), "get k", "hello");
+        assert_etcdctl_prints(port, "get k --rev=99", "future revision");
+        assert_etcdctl_prints(port, "lease keep-alive --once 1", "not found");
+        server.poll_until("health", || {
             http::get(port, "/health")
                 .ok()
                 .filter(|page| page.status == 200)
@@ -96,8 +104,8 @@ fn proxies_refuse_themselves_as_endpoint() {
     for kind in ["gateway", "grpc-proxy"] {
         for host in ["127.0.0.1", "http://localhost"] {
             let port = free_port();
-            let outcome = run(
-                &mut command(kind, port, &format!("{host}:{port}")),
+            let outcome = run_to_completion(
+                &mut proxy_command(kind, port, &format!("{host}:{port}")),
                 "",
                 LIMIT,
             );
@@ -108,24 +116,25 @@ fn proxies_refuse_themselves_as_endpoint() {
 }
 
 #[test]
-fn grpc_proxy_refuses_a_certificate_that_names_a_user() {
-    let folder = new_folder();
-    let files = Certificates::new(&folder);
-    let mut proxy = command(
+fn grpc_proxy_rejects_certificate_with_common_name() {
+    let folder = create_temp_dir();
+    let files = TestCertificates::new(&folder);
+    let mut proxy = proxy_command(
         "grpc-proxy",
         free_port(),
         &format!("unix://{}", files.path("socket")),
     );
-    let outcome = run(proxy.args(["--cert", &files.path("client.pem")]), "", LIMIT);
+    let outcome = run_to_completion(proxy.args(["--cert", &files.path("client.pem")]), "", LIMIT);
     assert!(outcome.stderr.contains("common name"), "{outcome:?}");
     std::fs::remove_dir_all(folder).expect("removed");
 }
 
 #[test]
 fn cache_and_shared_watches_follow_permissions() {
-    let (server, _proxy, port) = start("grpc-proxy");
-    let as_root =
-        |words, expected| check(server.port(), &format!("--user=root:r {words}"), expected);
+    let (server, _proxy, port) = start_server_and_proxy("grpc-proxy");
+    let as_root = |words, expected| {
+        assert_etcdctl_prints(server.port(), &format!("--user=root:r {words}"), expected)
+    };
     for words in [
         "user add root:r",
         "user grant-role root root",
@@ -134,20 +143,21 @@ fn cache_and_shared_watches_follow_permissions() {
         "role grant-permission app read k",
         "user grant-role ann app",
     ] {
-        check(port, words, "");
+        assert_etcdctl_prints(port, words, "");
     }
-    check(port, "auth enable", "Enabled");
-    let get = |expected| check(port, "--user=ann:a get k --consistency=s", expected);
+    assert_etcdctl_prints(port, "auth enable", "Enabled");
+    let get =
+        |expected| assert_etcdctl_prints(port, "--user=ann:a get k --consistency=s", expected);
     as_root("put k old", "OK");
     get("old");
     get("old");
     assert_eq!(
-        metric(port, "/proxy/metrics", "etcd_grpc_proxy_cache_hits_total"),
+        read_metric(port, "/proxy/metrics", "etcd_grpc_proxy_cache_hits_total"),
         1.0
     );
-    check(port, "get k --consistency=s", "user name is empty");
+    assert_etcdctl_prints(port, "get k --consistency=s", "user name is empty");
     block_on(async {
-        let connection = Connection::open(port).await.expect("connected");
+        let connection = RawGrpcConnection::open(port).await.expect("connected");
         let login = AuthenticateRequest {
             name: "ann".into(),
             password: "a".into(),
@@ -158,24 +168,24 @@ fn cache_and_shared_watches_follow_permissions() {
             .expect("a token");
         let mut streams = Vec::new();
         for _ in 0..50 {
-            streams.push(watch(&connection, &token, 0).await.0);
+            streams.push(open_watch(&connection, &token, 0).await.0);
         }
         let watchers = || {
-            metric(
+            read_metric(
                 server.port(),
                 "/metrics",
                 "etcd_debugging_mvcc_watcher_total",
             )
         };
-        server.wait("single watcher", || (watchers() == 1.0).then_some(()));
-        let (mut from_history, _) = watch(&connection, &token, 1).await;
-        assert_eq!(next(&mut from_history).await.events.len(), 1);
+        server.poll_until("single watcher", || (watchers() == 1.0).then_some(()));
+        let (mut from_history, _) = open_watch(&connection, &token, 1).await;
+        assert_eq!(next_watch_response(&mut from_history).await.events.len(), 1);
         streams.push(from_history);
         as_root("put k new", "OK");
         get("new");
         for stream in &mut streams {
             assert_eq!(
-                next(stream).await.events[0]
+                next_watch_response(stream).await.events[0]
                     .kv
                     .as_ref()
                     .expect("a key")
@@ -187,12 +197,12 @@ fn cache_and_shared_watches_follow_permissions() {
         get("permission denied");
         for stream in &mut streams {
             assert!(
-                next(stream)
+                next_watch_response(stream)
                     .await
                     .cancel_reason
                     .contains("permission denied")
             );
         }
-        assert!(watch(&connection, &token, 0).await.1.canceled);
+        assert!(open_watch(&connection, &token, 0).await.1.canceled);
     });
 }

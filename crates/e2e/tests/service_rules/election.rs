@@ -1,31 +1,34 @@
 //! The election service.
 
 use bytes::Bytes;
-use kvorum_e2e::grpc::{Connection, Failure, Stream, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, block_on};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::mvccpb::event::EventType;
 use kvorum_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 
-use crate::{answer, begin, connect, get, grant, is_silent, refused, revoke, until};
+use crate::{
+    connect, get, grant_lease, grpc_error, has_no_response_yet, next_response, revoke_lease,
+    start_call, wait_for_key_event,
+};
 
 const CAMPAIGN: &str = "v3electionpb.Election/Campaign";
 
 on_each_server!(
     a_campaign_waits_until_the_leader_resigns,
     a_leader_proclaims_and_others_cannot,
-    a_candidate_that_campaigns_again_proclaims,
+    repeated_campaign_updates_the_value,
     observers_see_the_leader_and_each_change,
-    an_observer_that_was_slow_learns_the_newest_word,
-    election_calls_that_cannot_be_are_refused,
-    a_campaign_that_is_taken_back_leaves_no_key,
+    slow_observer_eventually_sees_latest_value,
+    invalid_election_requests_are_rejected,
+    canceled_campaign_leaves_no_key,
 );
 
-fn campaigning(lease: i64, value: &'static str) -> CampaignRequest {
+fn campaign_request(lease: i64, value: &'static str) -> CampaignRequest {
     CampaignRequest {
         name: "post".into(),
         lease,
@@ -33,23 +36,31 @@ fn campaigning(lease: i64, value: &'static str) -> CampaignRequest {
     }
 }
 
-async fn campaign(connection: &Connection, lease: i64, value: &'static str) -> CampaignResponse {
-    let request = campaigning(lease, value);
+async fn campaign(
+    connection: &RawGrpcConnection,
+    lease: i64,
+    value: &'static str,
+) -> CampaignResponse {
+    let request = campaign_request(lease, value);
     let response = connection.call(CAMPAIGN, &request).await;
     response.expect("campaign")
 }
 
-async fn stand_in_line(connection: &Connection, lease: i64, value: &'static str) -> Stream {
-    let waiting = begin(connection, CAMPAIGN, &campaigning(lease, value)).await;
-    until(connection, EventType::Put, format!("post/{lease:x}")).await;
+async fn enqueue_candidate(
+    connection: &RawGrpcConnection,
+    lease: i64,
+    value: &'static str,
+) -> RawGrpcStream {
+    let waiting = start_call(connection, CAMPAIGN, &campaign_request(lease, value)).await;
+    wait_for_key_event(connection, EventType::Put, format!("post/{lease:x}")).await;
     waiting
 }
 
 async fn proclaim(
-    connection: &Connection,
+    connection: &RawGrpcConnection,
     leader: Option<LeaderKey>,
     value: impl Into<Bytes>,
-) -> Result<i64, Failure> {
+) -> Result<i64, RawGrpcError> {
     let value = value.into();
     let request = ProclaimRequest { leader, value };
     let method = "v3electionpb.Election/Proclaim";
@@ -57,7 +68,10 @@ async fn proclaim(
     Ok(response.header.expect("header").revision)
 }
 
-async fn resign(connection: &Connection, leader: Option<LeaderKey>) -> Result<i64, Failure> {
+async fn resign(
+    connection: &RawGrpcConnection,
+    leader: Option<LeaderKey>,
+) -> Result<i64, RawGrpcError> {
     let request = ResignRequest { leader };
     let method = "v3electionpb.Election/Resign";
     let response: ResignResponse = connection.call(method, &request).await?;
@@ -65,28 +79,28 @@ async fn resign(connection: &Connection, leader: Option<LeaderKey>) -> Result<i6
 }
 
 /// Returns `key=value` and the header revision.
-async fn leader(connection: &Connection) -> Result<(String, i64), Failure> {
+async fn current_leader(connection: &RawGrpcConnection) -> Result<(String, i64), RawGrpcError> {
     let name = Bytes::from_static(b"post");
     let method = "v3electionpb.Election/Leader";
     let response: LeaderResponse = connection.call(method, &LeaderRequest { name }).await?;
-    Ok(shown(response))
+    Ok(describe_leader(response))
 }
 
-fn shown(response: LeaderResponse) -> (String, i64) {
+fn describe_leader(response: LeaderResponse) -> (String, i64) {
     let pair = response.kv.expect("a pair");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let key_value = format!("{}={}", text(&pair.key), text(&pair.value));
     (key_value, response.header.expect("header").revision)
 }
 
-fn a_campaign_waits_until_the_leader_resigns(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn a_campaign_waits_until_the_leader_resigns(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
         for lease in [0xa, 0xb, 0xc] {
-            grant(&connection, lease).await;
+            grant_lease(&connection, lease).await;
         }
         let won = campaign(&connection, 0xa, "first").await;
         let pair = get(&connection, "post/a").await.expect("the key");
@@ -101,20 +115,20 @@ fn a_campaign_waits_until_the_leader_resigns(subject: Subject) {
         let header = won.header.expect("header");
         assert_eq!(header.revision, pair.create_revision);
 
-        let mut second = stand_in_line(&connection, 0xb, "second").await;
-        let mut third = stand_in_line(&connection, 0xc, "third").await;
-        assert!(is_silent(&connection, &mut second).await);
-        let (who, now) = leader(&connection).await.expect("leader");
+        let mut second = enqueue_candidate(&connection, 0xb, "second").await;
+        let mut third = enqueue_candidate(&connection, 0xc, "third").await;
+        assert!(has_no_response_yet(&connection, &mut second).await);
+        let (who, now) = current_leader(&connection).await.expect("leader");
         assert_eq!(who, "post/a=first");
 
         // Resigning with a stale revision is a no-op.
         let mut stale = first.clone();
         stale.rev += 1;
         assert_eq!(resign(&connection, Some(stale)).await, Ok(now));
-        assert!(is_silent(&connection, &mut second).await);
+        assert!(has_no_response_yet(&connection, &mut second).await);
         assert_eq!(resign(&connection, Some(first.clone())).await, Ok(now + 1));
 
-        let won: CampaignResponse = answer(&mut second).await.expect("campaign");
+        let won: CampaignResponse = next_response(&mut second).await.expect("campaign");
         let pair = get(&connection, "post/b").await.expect("the key");
         let handle = won.leader.expect("a leader key");
         assert_eq!((&handle.key[..], handle.lease), (&b"post/b"[..], 0xb));
@@ -126,29 +140,29 @@ fn a_campaign_waits_until_the_leader_resigns(subject: Subject) {
 
         // Revoking the lease ends the leadership. Unlike a lock waiter, a candidate wins even if its own
         // lease is gone.
-        revoke(&connection, 0xc).await;
-        assert!(is_silent(&connection, &mut third).await);
-        revoke(&connection, 0xb).await;
-        let won: CampaignResponse = answer(&mut third).await.expect("campaign");
+        revoke_lease(&connection, 0xc).await;
+        assert!(has_no_response_yet(&connection, &mut third).await);
+        revoke_lease(&connection, 0xb).await;
+        let won: CampaignResponse = next_response(&mut third).await.expect("campaign");
         assert_eq!(won.leader.expect("a leader key").key, "post/c");
-        let nobody = refused(2, "election: no leader");
-        assert_eq!(leader(&connection).await, nobody);
+        let nobody = grpc_error(2, "election: no leader");
+        assert_eq!(current_leader(&connection).await, nobody);
     });
 }
 
-fn a_leader_proclaims_and_others_cannot(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn a_leader_proclaims_and_others_cannot(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        grant(&connection, 0xa).await;
+        grant_lease(&connection, 0xa).await;
         let won = campaign(&connection, 0xa, "first").await;
         let handle = won.leader.expect("a leader key");
         let revision = won.header.expect("header").revision;
         let proclaimed = proclaim(&connection, Some(handle.clone()), "better").await;
         assert_eq!(proclaimed, Ok(revision + 1));
-        let observed = leader(&connection).await.expect("leader");
+        let observed = current_leader(&connection).await.expect("leader");
         assert_eq!(observed, ("post/a=better".to_owned(), revision + 1));
         let pair = get(&connection, "post/a").await.expect("the key");
         assert_eq!((pair.create_revision, pair.lease), (handle.rev, 0xa));
@@ -161,7 +175,7 @@ fn a_leader_proclaims_and_others_cannot(subject: Subject) {
         let pair = get(&connection, "post/a").await.expect("the key");
         assert!(pair.lease != 0 && pair.lease != 0xa, "{pair:?}");
 
-        let not_leader = || refused(2, "election: not leader");
+        let not_leader = || grpc_error(2, "election: not leader");
         let mut other = handle.clone();
         other.rev += 1;
         let proclaimed = proclaim(&connection, Some(other), "x").await;
@@ -178,13 +192,13 @@ fn a_leader_proclaims_and_others_cannot(subject: Subject) {
     });
 }
 
-fn a_candidate_that_campaigns_again_proclaims(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn repeated_campaign_updates_the_value(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        grant(&connection, 0xa).await;
+        grant_lease(&connection, 0xa).await;
         let won = campaign(&connection, 0xa, "first").await;
         let revision = won.header.expect("header").revision;
         // Only a different value causes a write.
@@ -194,90 +208,93 @@ fn a_candidate_that_campaigns_again_proclaims(subject: Subject) {
         assert_eq!(again.leader, won.leader);
         // The header comes from the read that precedes the update.
         assert_eq!(again.header.expect("header").revision, revision);
-        let observed = leader(&connection).await.expect("leader");
+        let observed = current_leader(&connection).await.expect("leader");
         assert_eq!(observed, ("post/a=second".to_owned(), revision + 1));
 
         // A campaign without a lease is always a new candidate.
-        let mut waiting = begin(&connection, CAMPAIGN, &campaigning(0, "third")).await;
-        assert!(is_silent(&connection, &mut waiting).await);
-        revoke(&connection, 0xa).await;
-        let won: CampaignResponse = answer(&mut waiting).await.expect("campaign");
+        let mut waiting = start_call(&connection, CAMPAIGN, &campaign_request(0, "third")).await;
+        assert!(has_no_response_yet(&connection, &mut waiting).await);
+        revoke_lease(&connection, 0xa).await;
+        let won: CampaignResponse = next_response(&mut waiting).await.expect("campaign");
         let handle = won.leader.expect("a leader key");
         assert_eq!(handle.key, format!("post/{:x}", handle.lease));
     });
 }
 
-fn observers_see_the_leader_and_each_change(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn observers_see_the_leader_and_each_change(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        grant(&connection, 0xa).await;
-        grant(&connection, 0xb).await;
+        grant_lease(&connection, 0xa).await;
+        grant_lease(&connection, 0xb).await;
         let name = Bytes::from_static(b"post");
         let request = LeaderRequest { name };
         let observe = "v3electionpb.Election/Observe";
-        let mut early = begin(&connection, observe, &request).await;
-        assert!(is_silent(&connection, &mut early).await);
+        let mut early = start_call(&connection, observe, &request).await;
+        assert!(has_no_response_yet(&connection, &mut early).await);
 
         let first = campaign(&connection, 0xa, "first").await;
         let handle = first.leader.expect("a leader key");
         let expected = |who: &str, revision| (who.to_owned(), revision);
-        let observed = shown(answer(&mut early).await.expect("a leader"));
+        let observed = describe_leader(next_response(&mut early).await.expect("a leader"));
         assert_eq!(observed, expected("post/a=first", handle.rev));
 
-        let mut late = begin(&connection, observe, &request).await;
-        let observed = shown(answer(&mut late).await.expect("a leader"));
+        let mut late = start_call(&connection, observe, &request).await;
+        let observed = describe_leader(next_response(&mut late).await.expect("a leader"));
         assert_eq!(observed, expected("post/a=first", handle.rev));
 
         // Observers see every proclamation, but not waiting candidates.
-        let mut waiting = stand_in_line(&connection, 0xb, "second").await;
+        let mut waiting = enqueue_candidate(&connection, 0xb, "second").await;
         let second = get(&connection, "post/b").await.expect("the key");
         for value in ["more", "and more"] {
             let revision = proclaim(&connection, Some(handle.clone()), value).await;
             let revision = revision.expect("proclaim");
             for observer in [&mut early, &mut late] {
-                let observed = shown(answer(observer).await.expect("a leader"));
+                let observed = describe_leader(next_response(observer).await.expect("a leader"));
                 assert_eq!(observed, expected(&format!("post/a={value}"), revision));
             }
         }
         let resigned = resign(&connection, Some(handle)).await.expect("resign");
-        let won: CampaignResponse = answer(&mut waiting).await.expect("campaign");
-        assert_eq!(won.leader.expect("a leader key").rev, second.create_revision);
+        let won: CampaignResponse = next_response(&mut waiting).await.expect("campaign");
+        assert_eq!(
+            won.leader.expect("a leader key").rev,
+            second.create_revision
+        );
         for observer in [&mut early, &mut late] {
-            let observed = shown(answer(observer).await.expect("a leader"));
+            let observed = describe_leader(next_response(observer).await.expect("a leader"));
             assert_eq!(observed, expected("post/b=second", resigned));
             // No further message follows, even when the last leader leaves.
-            assert!(is_silent(&connection, observer).await);
+            assert!(has_no_response_yet(&connection, observer).await);
         }
-        revoke(&connection, 0xb).await;
-        assert!(is_silent(&connection, &mut early).await);
+        revoke_lease(&connection, 0xb).await;
+        assert!(has_no_response_yet(&connection, &mut early).await);
     });
 }
 
 /// An observer whose stream is full during a proclamation must not be stuck with an old value.
-fn an_observer_that_was_slow_learns_the_newest_word(subject: Subject) {
+fn slow_observer_eventually_sees_latest_value(subject: ServerUnderTest) {
     /// In total, far more than a server buffers per stream.
-    const WORDS: usize = 200;
-    const WORD_BYTES: usize = 64 << 10;
+    const PROCLAMATIONS: usize = 200;
+    const VALUE_BYTES: usize = 64 << 10;
     const SMALL_WINDOW: u32 = 65_535;
-    let Some(server) = Server::start(subject, &[]) else {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        grant(&connection, 0xa).await;
+        grant_lease(&connection, 0xa).await;
         let won = campaign(&connection, 0xa, "first").await;
-        let slow = Connection::open_with_window(server.port(), SMALL_WINDOW).await;
+        let slow = RawGrpcConnection::open_with_window(server.port(), SMALL_WINDOW).await;
         let slow = slow.expect("the server accepts connections");
         let name = Bytes::from_static(b"post");
         let method = "v3electionpb.Election/Observe";
-        let mut observer = begin(&slow, method, &LeaderRequest { name }).await;
-        let observed = shown(answer(&mut observer).await.expect("a leader"));
+        let mut observer = start_call(&slow, method, &LeaderRequest { name }).await;
+        let observed = describe_leader(next_response(&mut observer).await.expect("a leader"));
         assert_eq!(observed.0, "post/a=first");
-        for _ in 0..WORDS {
-            let value = vec![b'w'; WORD_BYTES];
+        for _ in 0..PROCLAMATIONS {
+            let value = vec![b'w'; VALUE_BYTES];
             let proclaimed = proclaim(&connection, won.leader.clone(), value).await;
             proclaimed.expect("proclaim");
         }
@@ -285,7 +302,7 @@ fn an_observer_that_was_slow_learns_the_newest_word(subject: Subject) {
         let last = ("post/a=last".to_owned(), last.expect("proclaim"));
         let mut before = 0;
         loop {
-            let observed = shown(answer(&mut observer).await.expect("a leader"));
+            let observed = describe_leader(next_response(&mut observer).await.expect("a leader"));
             assert!(observed.1 > before, "the revision did not increase");
             before = observed.1;
             if observed == last {
@@ -295,34 +312,34 @@ fn an_observer_that_was_slow_learns_the_newest_word(subject: Subject) {
     });
 }
 
-fn election_calls_that_cannot_be_are_refused(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn invalid_election_requests_are_rejected(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        let missing = || refused(2, "\"leader\" field must be provided");
+        let missing = || grpc_error(2, "\"leader\" field must be provided");
         assert_eq!(proclaim(&connection, None, "x").await, missing());
         assert_eq!(resign(&connection, None).await, missing());
-        let nobody = refused(2, "election: no leader");
-        assert_eq!(leader(&connection).await, nobody);
-        let response = connection.call(CAMPAIGN, &campaigning(99, "x")).await;
+        let nobody = grpc_error(2, "election: no leader");
+        assert_eq!(current_leader(&connection).await, nobody);
+        let response = connection.call(CAMPAIGN, &campaign_request(99, "x")).await;
         let response = response.map(|_: CampaignResponse| ());
-        let unknown = refused(2, "etcdserver: requested lease not found");
+        let unknown = grpc_error(2, "etcdserver: requested lease not found");
         assert_eq!(response, unknown);
     });
 }
 
-fn a_campaign_that_is_taken_back_leaves_no_key(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn canceled_campaign_leaves_no_key(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        grant(&connection, 0xa).await;
-        grant(&connection, 0xb).await;
+        grant_lease(&connection, 0xa).await;
+        grant_lease(&connection, 0xb).await;
         campaign(&connection, 0xa, "first").await;
-        stand_in_line(&connection, 0xb, "second").await.reset();
-        until(&connection, EventType::Delete, "post/b").await;
+        enqueue_candidate(&connection, 0xb, "second").await.reset();
+        wait_for_key_event(&connection, EventType::Delete, "post/b").await;
     });
 }

@@ -3,46 +3,46 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use kvorum_e2e::grpc::{Connection, Failure, LIMIT, block_on, frame};
-use kvorum_e2e::http::{get, samples};
+use kvorum_e2e::grpc::{LIMIT, RawGrpcConnection, RawGrpcError, block_on, frame};
+use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum_proto::health::health_check_response::ServingStatus;
 use kvorum_proto::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse};
 use prost::Message as _;
 
-use crate::{answer, begin, connect, is_silent, refused};
+use crate::{connect, grpc_error, has_no_response_yet, next_response, start_call};
 
 on_each_server!(
-    one_service_is_healthy_and_others_are_unknown,
-    calls_say_who_asks_and_what_they_require,
+    health_check_knows_only_empty_service_name,
+    client_api_version_is_validated_and_counted,
 );
 
-fn asked(service: &str) -> HealthCheckRequest {
+fn health_request(service: &str) -> HealthCheckRequest {
     let service = service.to_owned();
     HealthCheckRequest { service }
 }
 
-fn answered(status: ServingStatus) -> HealthCheckResponse {
+fn health_response(status: ServingStatus) -> HealthCheckResponse {
     let status = status as i32;
     HealthCheckResponse { status }
 }
 
-fn one_service_is_healthy_and_others_are_unknown(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn health_check_knows_only_empty_service_name(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        let serving = answered(ServingStatus::Serving);
+        let serving = health_response(ServingStatus::Serving);
         for (service, expected) in [
             ("", Ok(serving)),
-            ("etcd", refused(5, "unknown service")),
-            ("etcdserverpb.KV", refused(5, "unknown service")),
+            ("etcd", grpc_error(5, "unknown service")),
+            ("etcdserverpb.KV", grpc_error(5, "unknown service")),
         ] {
-            let request = asked(service);
+            let request = health_request(service);
             let response = connection.call("grpc.health.v1.Health/Check", &request);
             assert_eq!(response.await, expected, "{service:?}");
         }
@@ -52,32 +52,41 @@ fn one_service_is_healthy_and_others_are_unknown(subject: Subject) {
         let statuses: Vec<_> = list.statuses.into_iter().collect();
         assert_eq!(statuses, [(String::new(), serving)]);
 
-        let unknown = answered(ServingStatus::ServiceUnknown);
+        let unknown = health_response(ServingStatus::ServiceUnknown);
         for (service, expected) in [("", serving), ("etcd", unknown)] {
             let method = "grpc.health.v1.Health/Watch";
-            let mut watch = begin(&connection, method, &asked(service)).await;
-            let response: Result<HealthCheckResponse, Failure> = answer(&mut watch).await;
+            let mut watch = start_call(&connection, method, &health_request(service)).await;
+            let response: Result<HealthCheckResponse, RawGrpcError> =
+                next_response(&mut watch).await;
             assert_eq!(response, Ok(expected), "{service:?}");
-            assert!(is_silent(&connection, &mut watch).await, "{service:?}");
+            assert!(
+                has_no_response_yet(&connection, &mut watch).await,
+                "{service:?}"
+            );
         }
     });
 }
 
-async fn range_with(connection: &Connection, headers: &[(&str, &[u8])]) -> Result<(), Failure> {
+async fn range_with_headers(
+    connection: &RawGrpcConnection,
+    headers: &[(&str, &[u8])],
+) -> Result<(), RawGrpcError> {
     let request = RangeRequest {
         key: "k".into(),
         ..RangeRequest::default()
     };
     let method = "etcdserverpb.KV/Range";
-    let mut call = connection.start_with(method, headers).await?;
+    let mut call = connection
+        .start_call_with_raw_headers(method, headers)
+        .await?;
     call.send_raw(frame(&request.encode_to_vec()), true)?;
-    answer::<RangeResponse>(&mut call).await.map(drop)
+    next_response::<RangeResponse>(&mut call).await.map(drop)
 }
 
 /// Keyed by the labels for client API version and call type.
-fn counted(server: &Server) -> BTreeMap<String, f64> {
+fn client_request_counts(server: &SingleMemberServer) -> BTreeMap<String, f64> {
     let page = get(server.port(), "/metrics").expect("an HTTP response");
-    let samples = samples(&page.body).into_iter();
+    let samples = parse_metric_samples(&page.body).into_iter();
     samples
         .filter_map(|(name, value)| {
             let labels = name.strip_prefix("etcd_server_client_requests_total{")?;
@@ -86,8 +95,8 @@ fn counted(server: &Server) -> BTreeMap<String, f64> {
         .collect()
 }
 
-fn calls_say_who_asks_and_what_they_require(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn client_api_version_is_validated_and_counted(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
@@ -101,21 +110,21 @@ fn calls_say_who_asks_and_what_they_require(subject: Subject) {
             &[(version, "drei f\u{fc}nf".as_bytes())],
         ] {
             assert_eq!(
-                range_with(&connection, headers).await,
+                range_with_headers(&connection, headers).await,
                 Ok(()),
                 "{headers:?}"
             );
         }
-        let invalid = refused(3, "etcdserver: invalid client api version");
-        let response = range_with(&connection, &[(version, b"3.\xff")]).await;
+        let invalid = grpc_error(3, "etcdserver: invalid client api version");
+        let response = range_with_headers(&connection, &[(version, b"3.\xff")]).await;
         assert_eq!(response, invalid);
 
         let request = kvorum_proto::etcdserverpb::WatchRequest::default();
         let headers = [(version, &b"3.5"[..]), ("hasleader", b"true")];
-        let watch = connection.start_with("etcdserverpb.Watch/Watch", &headers);
+        let watch = connection.start_call_with_raw_headers("etcdserverpb.Watch/Watch", &headers);
         let mut watch = watch.await.expect("a stream");
         watch.send(&request).expect("sent");
-        assert!(is_silent(&connection, &mut watch).await);
+        assert!(has_no_response_yet(&connection, &mut watch).await);
 
         let expected = [
             (r#"client_api_version="3.5",type="stream""#, 1.0),
@@ -128,8 +137,12 @@ fn calls_say_who_asks_and_what_they_require(subject: Subject) {
         let expected = BTreeMap::from(expected);
         // Official members may count the stream after a later call has completed.
         let started = Instant::now();
-        while counted(&server) != expected {
-            assert!(started.elapsed() < LIMIT, "{:?}", counted(&server));
+        while client_request_counts(&server) != expected {
+            assert!(
+                started.elapsed() < LIMIT,
+                "{:?}",
+                client_request_counts(&server)
+            );
         }
     });
 }

@@ -6,34 +6,34 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::grpc::{Connection, block_on};
-use kvorum_e2e::http::{get, samples};
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::http::{get, parse_metric_samples};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{Subject, peer};
-use kvorum_e2e::process::{Process, run};
-use kvorum_e2e::server::{Server, free_port, new_folder};
+use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::process::{BackgroundProcess, run_to_completion};
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
 
 use crate::put;
 
 on_each_server!(
     a_unix_socket_serves_etcdctl,
-    ports_of_their_own_serve_their_part_alone,
-    a_port_in_use_is_refused_unless_both_share_it,
-    readiness_is_told_when_it_is_true_and_not_before,
+    dedicated_ports_serve_only_their_endpoints,
+    port_sharing_requires_reuse_flag_on_both_servers,
+    systemd_is_notified_only_when_ready,
 );
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn a_unix_socket_serves_etcdctl(subject: Subject) {
-    let Some(etcdctl) = peer("etcd-3.7.1", "etcdctl") else {
+fn a_unix_socket_serves_etcdctl(subject: ServerUnderTest) {
+    let Some(etcdctl) = third_party_file("etcd-3.7.1", "etcdctl") else {
         return;
     };
     // `host:port` names a socket file in the working directory; a path is used as is.
-    let folder = new_folder();
+    let folder = create_temp_dir();
     let path = format!("unix://{}/socket", folder.display());
     for url in ["unix://localhost:23790", &path] {
         let flags = ["--listen-client-urls", url, "--advertise-client-urls", url];
-        let Some(mut server) = Server::start(subject, &flags) else {
+        let Some(mut server) = SingleMemberServer::start(subject, &flags) else {
             break;
         };
         let working = server.data_directory();
@@ -41,7 +41,7 @@ fn a_unix_socket_serves_etcdctl(subject: Subject) {
         let etcdctl = |arguments: &[&str]| {
             let mut command = Command::new(&etcdctl);
             command.current_dir(working).args(["--endpoints", url]);
-            let outcome = run(command.args(arguments), "", LIMIT);
+            let outcome = run_to_completion(command.args(arguments), "", TIMEOUT);
             (outcome.code, outcome.stdout)
         };
         let success = |text: &str| (Some(0), text.to_owned());
@@ -54,19 +54,19 @@ fn a_unix_socket_serves_etcdctl(subject: Subject) {
     let _ = fs::remove_dir_all(folder);
 }
 
-fn ports_of_their_own_serve_their_part_alone(subject: Subject) {
+fn dedicated_ports_serve_only_their_endpoints(subject: ServerUnderTest) {
     let (http, metrics) = (free_port(), free_port());
     let flags = [
         format!("--listen-client-http-urls=http://127.0.0.1:{http}"),
         format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"),
     ];
     let flags = [&flags[0][..], &flags[1]];
-    let Some(server) = Server::start(subject, &flags) else {
+    let Some(server) = SingleMemberServer::start(subject, &flags) else {
         return;
     };
     let grpc = async |port| -> bool {
-        match Connection::open(port).await {
-            Ok(connection) => put_once(&connection).await,
+        match RawGrpcConnection::open(port).await {
+            Ok(connection) => put_succeeds(&connection).await,
             Err(_) => false,
         }
     };
@@ -87,18 +87,22 @@ fn ports_of_their_own_serve_their_part_alone(subject: Subject) {
     ] {
         let observed = (status(http, path), status(metrics, path));
         assert_eq!(observed, (Some(on_http), Some(on_metrics)), "{path}");
-        assert_eq!(status(server.port(), path), None, "{path}: the port must serve only gRPC");
+        assert_eq!(
+            status(server.port(), path),
+            None,
+            "{path}: the port must serve only gRPC"
+        );
     }
     // Both ports show the same metrics, which are updated after the response.
     for port in [http, metrics] {
-        server.wait("counted put", || {
+        server.poll_until("counted put", || {
             let page = get(port, "/metrics").expect("an HTTP response");
-            (samples(&page.body)["etcd_mvcc_put_total"] == 1.0).then_some(())
+            (parse_metric_samples(&page.body)["etcd_mvcc_put_total"] == 1.0).then_some(())
         });
     }
 }
 
-async fn put_once(connection: &Connection) -> bool {
+async fn put_succeeds(connection: &RawGrpcConnection) -> bool {
     use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
     let request = PutRequest {
         key: "k".into(),
@@ -108,7 +112,7 @@ async fn put_once(connection: &Connection) -> bool {
     response.map(|_: PutResponse| ()).is_ok()
 }
 
-fn a_port_in_use_is_refused_unless_both_share_it(subject: Subject) {
+fn port_sharing_requires_reuse_flag_on_both_servers(subject: ServerUnderTest) {
     let share = ["--socket-reuse-port"];
     for (first, second, shared) in [
         (&[][..], &[][..], false),
@@ -116,51 +120,71 @@ fn a_port_in_use_is_refused_unless_both_share_it(subject: Subject) {
         (&[], &share, false),
         (&share, &share, true),
     ] {
-        let Some(first) = Server::start(subject, first) else {
+        let Some(first) = SingleMemberServer::start(subject, first) else {
             return;
         };
-        let second = Server::prepare(subject, second).expect("the binary is installed");
-        let mut second_process = Process::spawn(&mut second.command(first.port()));
+        let second =
+            SingleMemberServer::new_unstarted(subject, second).expect("the binary is installed");
+        let mut second_process = BackgroundProcess::spawn(&mut second.launch_command(first.port()));
         if shared {
-            let ready = second_process.wait_for(subject.ready_line(), 0, LIMIT);
-            assert!(ready.is_some(), "{}", second_process.lines().join("\n"));
+            let ready =
+                second_process.wait_for_output_line(subject.ready_log_message(), 0, TIMEOUT);
+            assert!(
+                ready.is_some(),
+                "{}",
+                second_process.output_lines().join("\n")
+            );
         } else {
-            let (status, _) = second_process.wait_exit(LIMIT).expect("the second server exits");
+            let (status, _) = second_process
+                .wait_exit(TIMEOUT)
+                .expect("the second server exits");
             assert_eq!(status.code(), Some(1));
             let port = first.port();
             let text = format!("listen tcp 127.0.0.1:{port}: bind: address already in use");
-            let logged = second_process.lines().iter().any(|line| line.contains(&text));
-            assert!(logged, "{}", second_process.lines().join("\n"));
+            let logged = second_process
+                .output_lines()
+                .iter()
+                .any(|line| line.contains(&text));
+            assert!(logged, "{}", second_process.output_lines().join("\n"));
         }
     }
 }
 
-fn readiness_is_told_when_it_is_true_and_not_before(subject: Subject) {
-    let Some(mut first) = Server::start(subject, &[]) else {
+fn systemd_is_notified_only_when_ready(subject: ServerUnderTest) {
+    let Some(mut first) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let folder = new_folder();
+    let folder = create_temp_dir();
     let path = folder.join("notify");
     let socket = UnixDatagram::bind(&path).expect("a socket");
-    socket.set_read_timeout(Some(LIMIT)).expect("the timeout is set");
+    socket
+        .set_read_timeout(Some(TIMEOUT))
+        .expect("the timeout is set");
 
     // A second process is not ready while it waits for the data directory lock.
     let port = free_port();
-    let mut second = Process::spawn(first.command(port).env("NOTIFY_SOCKET", &path));
-    let waits = second.wait_for("locked by another process", 0, LIMIT);
-    assert!(waits.is_some(), "{}", second.lines().join("\n"));
+    let mut second =
+        BackgroundProcess::spawn(first.launch_command(port).env("NOTIFY_SOCKET", &path));
+    let waits = second.wait_for_output_line("locked by another process", 0, TIMEOUT);
+    assert!(waits.is_some(), "{}", second.output_lines().join("\n"));
     let mut message = [0; 64];
-    socket.set_nonblocking(true).expect("the blocking mode is set");
+    socket
+        .set_nonblocking(true)
+        .expect("the blocking mode is set");
     let early = socket.recv(&mut message).map_err(|error| error.kind());
     assert_eq!(early, Err(ErrorKind::WouldBlock));
-    socket.set_nonblocking(false).expect("the blocking mode is set");
+    socket
+        .set_nonblocking(false)
+        .expect("the blocking mode is set");
 
     first.kill();
     let length = socket.recv(&mut message).expect("a message");
     assert_eq!(message[..length].trim_ascii_end(), b"READY=1");
     // It accepts writes as soon as it reports readiness.
     block_on(async {
-        let connection = Connection::open(port).await.expect("the server accepts connections");
+        let connection = RawGrpcConnection::open(port)
+            .await
+            .expect("the server accepts connections");
         put(&connection, "k", "v").await;
     });
     second.kill();

@@ -1,61 +1,64 @@
 //! The lock service.
 
 use bytes::Bytes;
-use kvorum_e2e::grpc::{Connection, Failure, Stream, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, block_on};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_proto::mvccpb::event::EventType;
 use kvorum_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-use crate::{answer, begin, connect, get, grant, is_silent, put, refused, revoke, until};
+use crate::{
+    connect, get, grant_lease, grpc_error, has_no_response_yet, next_response, put, revoke_lease,
+    start_call, wait_for_key_event,
+};
 
 const LOCK: &str = "v3lockpb.Lock/Lock";
 const UNLOCK: &str = "v3lockpb.Lock/Unlock";
 
 on_each_server!(
     a_lock_is_a_key_named_after_its_lease,
-    a_lock_passes_on_in_the_order_of_arrival,
-    a_waiting_lock_whose_lease_dies_is_told,
-    a_lock_call_that_is_taken_back_leaves_no_key,
-    lock_calls_that_cannot_be_are_refused,
+    lock_is_granted_in_fifo_order,
+    waiter_with_revoked_lease_gets_session_expired,
+    canceled_lock_call_leaves_no_key,
+    invalid_lock_requests_are_rejected,
 );
 
-fn request(name: &'static str, lease: i64) -> LockRequest {
+fn lock_request(name: &'static str, lease: i64) -> LockRequest {
     let name = Bytes::from_static(name.as_bytes());
     LockRequest { name, lease }
 }
 
 async fn lock(
-    connection: &Connection,
+    connection: &RawGrpcConnection,
     name: &'static str,
     lease: i64,
-) -> Result<LockResponse, Failure> {
-    connection.call(LOCK, &request(name, lease)).await
+) -> Result<LockResponse, RawGrpcError> {
+    connection.call(LOCK, &lock_request(name, lease)).await
 }
 
 /// The revision of the unlock.
-async fn unlock(connection: &Connection, key: &'static str) -> Result<i64, Failure> {
+async fn unlock(connection: &RawGrpcConnection, key: &'static str) -> Result<i64, RawGrpcError> {
     let key = Bytes::from_static(key.as_bytes());
     let response: UnlockResponse = connection.call(UNLOCK, &UnlockRequest { key }).await?;
     Ok(response.header.expect("header").revision)
 }
 
 /// Requests the lock `job` and waits until the call is queued.
-async fn stand_in_line(connection: &Connection, lease: i64) -> Stream {
-    let waiting = begin(connection, LOCK, &request("job", lease)).await;
-    until(connection, EventType::Put, format!("job/{lease:x}")).await;
+async fn enqueue_lock_waiter(connection: &RawGrpcConnection, lease: i64) -> RawGrpcStream {
+    let waiting = start_call(connection, LOCK, &lock_request("job", lease)).await;
+    wait_for_key_event(connection, EventType::Put, format!("job/{lease:x}")).await;
     waiting
 }
 
-fn a_lock_is_a_key_named_after_its_lease(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn a_lock_is_a_key_named_after_its_lease(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        grant(&connection, 0x1a2b).await;
+        grant_lease(&connection, 0x1a2b).await;
         for (name, expected) in [("job", "job/1a2b"), ("", "/1a2b"), ("a/b", "a/b/1a2b")] {
             let locked = lock(&connection, name, 0x1a2b).await.expect("lock");
             assert_eq!(locked.key, expected);
@@ -85,67 +88,67 @@ fn a_lock_is_a_key_named_after_its_lease(subject: Subject) {
     });
 }
 
-fn a_lock_passes_on_in_the_order_of_arrival(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn lock_is_granted_in_fifo_order(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
         for lease in [1, 2, 3] {
-            grant(&connection, lease).await;
+            grant_lease(&connection, lease).await;
         }
         lock(&connection, "job", 1).await.expect("lock");
-        let mut second = stand_in_line(&connection, 2).await;
-        let mut third = stand_in_line(&connection, 3).await;
+        let mut second = enqueue_lock_waiter(&connection, 2).await;
+        let mut third = enqueue_lock_waiter(&connection, 3).await;
         // Keys that merely share the prefix are not part of the queue.
         put(&connection, "jobs", "").await;
-        assert!(is_silent(&connection, &mut second).await);
+        assert!(has_no_response_yet(&connection, &mut second).await);
 
         let unlocked = unlock(&connection, "job/1").await.expect("unlock");
-        let locked: LockResponse = answer(&mut second).await.expect("lock");
+        let locked: LockResponse = next_response(&mut second).await.expect("lock");
         assert_eq!(locked.key, "job/2");
         assert_eq!(locked.header.expect("header").revision, unlocked);
-        assert!(is_silent(&connection, &mut third).await);
+        assert!(has_no_response_yet(&connection, &mut third).await);
 
-        let revoked = revoke(&connection, 2).await;
-        let locked: LockResponse = answer(&mut third).await.expect("lock");
+        let revoked = revoke_lease(&connection, 2).await;
+        let locked: LockResponse = next_response(&mut third).await.expect("lock");
         assert_eq!(locked.key, "job/3");
         assert_eq!(locked.header.expect("header").revision, revoked);
     });
 }
 
-fn a_waiting_lock_whose_lease_dies_is_told(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn waiter_with_revoked_lease_gets_session_expired(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        grant(&connection, 1).await;
-        grant(&connection, 2).await;
+        grant_lease(&connection, 1).await;
+        grant_lease(&connection, 2).await;
         lock(&connection, "job", 1).await.expect("lock");
-        let mut waiting = stand_in_line(&connection, 2).await;
-        revoke(&connection, 2).await;
+        let mut waiting = enqueue_lock_waiter(&connection, 2).await;
+        revoke_lease(&connection, 2).await;
         // The error comes only when the waiter reaches the front of the queue.
-        assert!(is_silent(&connection, &mut waiting).await);
+        assert!(has_no_response_yet(&connection, &mut waiting).await);
         unlock(&connection, "job/1").await.expect("unlock");
-        let response: Result<LockResponse, Failure> = answer(&mut waiting).await;
-        assert_eq!(response, refused(2, "mutex: session is expired"));
+        let response: Result<LockResponse, RawGrpcError> = next_response(&mut waiting).await;
+        assert_eq!(response, grpc_error(2, "mutex: session is expired"));
     });
 }
 
-fn a_lock_call_that_is_taken_back_leaves_no_key(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn canceled_lock_call_leaves_no_key(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
         for lease in [1, 2, 3, 4] {
-            grant(&connection, lease).await;
+            grant_lease(&connection, lease).await;
         }
         lock(&connection, "job", 1).await.expect("lock");
 
-        stand_in_line(&connection, 2).await.reset();
-        until(&connection, EventType::Delete, "job/2").await;
+        enqueue_lock_waiter(&connection, 2).await.reset();
+        wait_for_key_event(&connection, EventType::Delete, "job/2").await;
 
         // The same happens when the connection closes.
         let other = tokio::runtime::Builder::new_current_thread()
@@ -155,22 +158,27 @@ fn a_lock_call_that_is_taken_back_leaves_no_key(subject: Subject) {
         let port = server.port();
         let gone = std::thread::spawn(move || {
             other.block_on(async {
-                let connection = Connection::open(port).await.expect("the server accepts connections");
-                stand_in_line(&connection, 3).await;
+                let connection = RawGrpcConnection::open(port)
+                    .await
+                    .expect("the server accepts connections");
+                enqueue_lock_waiter(&connection, 3).await;
             });
         });
         gone.join().expect("the other client");
-        until(&connection, EventType::Delete, "job/3").await;
+        wait_for_key_event(&connection, EventType::Delete, "job/3").await;
 
         // And when the deadline expires. It is long enough for the key to be written on a busy machine.
         let headers = [("grpc-timeout", "5S")];
-        let mut late = connection.start(LOCK, &headers).await.expect("a stream");
-        let bytes = prost::Message::encode_to_vec(&request("job", 4));
+        let mut late = connection
+            .start_call(LOCK, &headers)
+            .await
+            .expect("a stream");
+        let bytes = prost::Message::encode_to_vec(&lock_request("job", 4));
         late.send_raw(kvorum_e2e::grpc::frame(&bytes), true)
             .expect("sent");
-        until(&connection, EventType::Delete, "job/4").await;
+        wait_for_key_event(&connection, EventType::Delete, "job/4").await;
         // Official etcd either returns an error or resets the stream.
-        let response: Result<LockResponse, Failure> = answer(&mut late).await;
+        let response: Result<LockResponse, RawGrpcError> = next_response(&mut late).await;
         assert!(response.is_err());
 
         unlock(&connection, "job/1").await.expect("unlock");
@@ -183,19 +191,19 @@ fn a_lock_call_that_is_taken_back_leaves_no_key(subject: Subject) {
 ///
 /// The lock is held meanwhile, because a call that acquired it before the cancellation would keep it.
 #[test]
-fn a_lock_call_that_is_taken_back_at_once_leaves_no_key() {
+fn immediately_canceled_lock_call_leaves_no_key() {
     const CALLS: i64 = 200;
     const HOLDER: i64 = CALLS + 1;
     const LAST: i64 = CALLS + 2;
-    let server = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
+    let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
     block_on(async {
         let connection = connect(&server).await;
         for lease in 1..=LAST {
-            grant(&connection, lease).await;
+            grant_lease(&connection, lease).await;
         }
         let held = lock(&connection, "job", HOLDER).await.expect("lock");
         for lease in 1..=CALLS {
-            let mut call = begin(&connection, LOCK, &request("job", lease)).await;
+            let mut call = start_call(&connection, LOCK, &lock_request("job", lease)).await;
             // Cancel at different stages: unsent, in flight and waiting.
             for _ in 0..lease % 4 {
                 tokio::task::yield_now().await;
@@ -203,15 +211,16 @@ fn a_lock_call_that_is_taken_back_at_once_leaves_no_key() {
             call.reset();
         }
         let unlock_request = UnlockRequest { key: held.key };
-        let unlocked: Result<UnlockResponse, Failure> = connection.call(UNLOCK, &unlock_request).await;
+        let unlocked: Result<UnlockResponse, RawGrpcError> =
+            connection.call(UNLOCK, &unlock_request).await;
         unlocked.expect("unlock");
         let last = lock(&connection, "job", LAST).await.expect("lock");
         assert_eq!(last.key, format!("job/{LAST:x}"));
     });
 }
 
-fn lock_calls_that_cannot_be_are_refused(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn invalid_lock_requests_are_rejected(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
@@ -220,9 +229,9 @@ fn lock_calls_that_cannot_be_are_refused(subject: Subject) {
         let unlocked = unlock(&connection, "no such key").await;
         assert_eq!(unlocked, Ok(revision));
         let unlocked = unlock(&connection, "").await;
-        assert_eq!(unlocked, refused(2, "etcdserver: key is not provided"));
+        assert_eq!(unlocked, grpc_error(2, "etcdserver: key is not provided"));
         let locked = lock(&connection, "job", 99).await;
-        let expected = refused(2, "etcdserver: requested lease not found");
+        let expected = grpc_error(2, "etcdserver: requested lease not found");
         assert_eq!(locked, expected);
     });
 }

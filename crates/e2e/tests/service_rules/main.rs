@@ -13,8 +13,8 @@ mod warnings;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_e2e::grpc::{Connection, Failure, Stream, frame};
-use kvorum_e2e::server::Server;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, frame};
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest,
@@ -24,24 +24,26 @@ use kvorum_proto::mvccpb::KeyValue;
 use kvorum_proto::mvccpb::event::EventType;
 use prost::Message;
 
-async fn connect(server: &Server) -> Connection {
-    Connection::open(server.port()).await.expect("the server accepts connections")
+async fn connect(server: &SingleMemberServer) -> RawGrpcConnection {
+    RawGrpcConnection::open(server.port())
+        .await
+        .expect("the server accepts connections")
 }
 
-fn refused<T>(code: u32, message: &str) -> Result<T, Failure> {
+fn grpc_error<T>(code: u32, message: &str) -> Result<T, RawGrpcError> {
     let message = message.to_owned();
-    Err(Failure::Status { code, message })
+    Err(RawGrpcError::Status { code, message })
 }
 
 /// The TTL outlasts any test.
-async fn grant(connection: &Connection, id: i64) {
+async fn grant_lease(connection: &RawGrpcConnection, id: i64) {
     let grant = LeaseGrantRequest { ttl: 1000, id };
     let granted = connection.call("etcdserverpb.Lease/LeaseGrant", &grant);
     let _: LeaseGrantResponse = granted.await.expect("grant");
 }
 
 /// Returns the resulting revision.
-async fn revoke(connection: &Connection, id: i64) -> i64 {
+async fn revoke_lease(connection: &RawGrpcConnection, id: i64) -> i64 {
     let revoke = LeaseRevokeRequest { id };
     let revoked = connection.call("etcdserverpb.Lease/LeaseRevoke", &revoke);
     let revoked: LeaseRevokeResponse = revoked.await.expect("revoke");
@@ -49,7 +51,11 @@ async fn revoke(connection: &Connection, id: i64) -> i64 {
 }
 
 /// The revision of the put.
-async fn put(connection: &Connection, key: impl Into<Bytes>, value: impl Into<Bytes>) -> i64 {
+async fn put(
+    connection: &RawGrpcConnection,
+    key: impl Into<Bytes>,
+    value: impl Into<Bytes>,
+) -> i64 {
     let request = PutRequest {
         key: key.into(),
         value: value.into(),
@@ -62,7 +68,7 @@ async fn put(connection: &Connection, key: impl Into<Bytes>, value: impl Into<By
     response.header.expect("header").revision
 }
 
-async fn get(connection: &Connection, key: impl Into<Bytes>) -> Option<KeyValue> {
+async fn get(connection: &RawGrpcConnection, key: impl Into<Bytes>) -> Option<KeyValue> {
     let request = RangeRequest {
         key: key.into(),
         ..RangeRequest::default()
@@ -73,26 +79,39 @@ async fn get(connection: &Connection, key: impl Into<Bytes>) -> Option<KeyValue>
 }
 
 /// Sends a request without waiting for the response.
-async fn begin(connection: &Connection, method: &str, request: &impl Message) -> Stream {
-    let mut stream = connection.start(method, &[]).await.expect("a stream");
+async fn start_call(
+    connection: &RawGrpcConnection,
+    method: &str,
+    request: &impl Message,
+) -> RawGrpcStream {
+    let mut stream = connection.start_call(method, &[]).await.expect("a stream");
     let sent = stream.send_raw(frame(&request.encode_to_vec()), true);
     sent.expect("sent");
     stream
 }
 
-async fn answer<A: Message + Default>(stream: &mut Stream) -> Result<A, Failure> {
-    stream.next().await.map(|response| response.expect("a response"))
+async fn next_response<A: Message + Default>(
+    stream: &mut RawGrpcStream,
+) -> Result<A, RawGrpcError> {
+    stream
+        .next()
+        .await
+        .map(|response| response.expect("a response"))
 }
 
 /// Makes one round trip first, so that the server has had time to respond.
-async fn is_silent(connection: &Connection, stream: &mut Stream) -> bool {
+async fn has_no_response_yet(connection: &RawGrpcConnection, stream: &mut RawGrpcStream) -> bool {
     get(connection, "nothing").await;
     let next = tokio::time::timeout(Duration::ZERO, stream.next_bytes());
     next.await.is_err()
 }
 
 /// Past events count too.
-async fn until(connection: &Connection, kind: EventType, key: impl Into<Bytes>) {
+async fn wait_for_key_event(
+    connection: &RawGrpcConnection,
+    kind: EventType,
+    key: impl Into<Bytes>,
+) {
     let create = WatchCreateRequest {
         key: key.into(),
         start_revision: 1,
@@ -104,7 +123,7 @@ async fn until(connection: &Connection, kind: EventType, key: impl Into<Bytes>) 
     let watch = connection.open_stream("etcdserverpb.Watch/Watch", &request);
     let mut watch = watch.await.expect("a stream");
     loop {
-        let response: WatchResponse = answer(&mut watch).await.expect("a response");
+        let response: WatchResponse = next_response(&mut watch).await.expect("a response");
         let mut events = response.events.iter();
         if events.any(|event| event.r#type == kind as i32) {
             return;

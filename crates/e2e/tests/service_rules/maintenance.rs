@@ -1,10 +1,10 @@
 //! The Maintenance service: leadership, downgrades, alarms, status and hashes.
 
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http::get;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum_proto::etcdserverpb::{
@@ -14,27 +14,27 @@ use kvorum_proto::etcdserverpb::{
     StatusResponse,
 };
 
-use crate::{connect, put, refused};
+use crate::{connect, grpc_error, put};
 
 on_each_server!(
-    only_a_member_that_votes_can_lead,
-    a_downgrade_is_checked_begun_and_cancelled,
+    move_leader_rejects_unknown_member,
+    downgrade_is_validated_enabled_and_canceled,
     alarms_are_raised_listed_and_cleared,
-    status_tells_versions_indexes_and_alarms,
-    the_quota_is_told_as_it_is_set,
-    the_hash_follows_the_data,
-    a_member_without_users_says_so,
+    status_reports_versions_indexes_and_alarms,
+    status_reports_configured_quota,
+    hash_changes_with_writes_but_not_defragmentation,
+    auth_status_is_disabled_by_default,
 );
 
-async fn status(connection: &Connection) -> StatusResponse {
+async fn fetch_status(connection: &RawGrpcConnection) -> StatusResponse {
     let method = "etcdserverpb.Maintenance/Status";
     let response = connection.call(method, &StatusRequest {}).await;
     response.expect("status")
 }
 
 /// Official etcd starts serving before the cluster and storage versions are set.
-fn settle(server: &Server) {
-    server.wait("settled versions", || {
+fn wait_for_versions(server: &SingleMemberServer) {
+    server.poll_until("settled versions", || {
         let page = get(server.port(), "/version").expect("an HTTP response");
         let is_settled = page.body.contains(r#""etcdcluster":"3.7.0""#)
             && page.body.contains(r#""storage":"3.7.0""#);
@@ -42,34 +42,34 @@ fn settle(server: &Server) {
     });
 }
 
-fn only_a_member_that_votes_can_lead(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn move_leader_rejects_unknown_member(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        let move_to = async |target_id| -> Result<MoveLeaderResponse, Failure> {
+        let move_to = async |target_id| -> Result<MoveLeaderResponse, RawGrpcError> {
             let request = MoveLeaderRequest { target_id };
             let method = "etcdserverpb.Maintenance/MoveLeader";
             connection.call(method, &request).await
         };
-        let leader = status(&connection).await.leader;
+        let leader = fetch_status(&connection).await.leader;
         let moved = MoveLeaderResponse { header: None };
         assert_eq!(move_to(leader).await, Ok(moved));
-        let bad = || refused(9, "etcdserver: bad leader transferee");
+        let bad = || grpc_error(9, "etcdserver: bad leader transferee");
         assert_eq!(move_to(leader + 1).await, bad());
         assert_eq!(move_to(0).await, bad());
     });
 }
 
-fn a_downgrade_is_checked_begun_and_cancelled(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn downgrade_is_validated_enabled_and_canceled(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    settle(&server);
+    wait_for_versions(&server);
     block_on(async {
         let connection = connect(&server).await;
-        let downgrade = async |action: i32, version: &str| -> Result<String, Failure> {
+        let downgrade = async |action: i32, version: &str| -> Result<String, RawGrpcError> {
             let version = version.to_owned();
             let method = "etcdserverpb.Maintenance/Downgrade";
             let request = DowngradeRequest { action, version };
@@ -83,23 +83,30 @@ fn a_downgrade_is_checked_begun_and_cancelled(subject: Subject) {
             DowngradeAction::Cancel as i32,
         ];
         let none = DowngradeInfo::default();
-        assert_eq!(status(&connection).await.downgrade_info, Some(none.clone()));
+        assert_eq!(
+            fetch_status(&connection).await.downgrade_info,
+            Some(none.clone())
+        );
 
         let current_version = || Ok("3.7".to_owned());
         for target in ["3.6", "3.6.0", "3.6.9"] {
-            assert_eq!(downgrade(validate, target).await, current_version(), "{target}");
+            assert_eq!(
+                downgrade(validate, target).await,
+                current_version(),
+                "{target}"
+            );
         }
         for action in [validate, enable] {
             for target in ["3.5", "3.7", "3.8", "2.6"] {
-                let expected = refused(3, "etcdserver: invalid downgrade target version");
+                let expected = grpc_error(3, "etcdserver: invalid downgrade target version");
                 assert_eq!(downgrade(action, target).await, expected, "{target}");
             }
             for target in ["", "3", "x.y", "3.6.x"] {
-                let expected = refused(3, "etcdserver: wrong downgrade target version format");
+                let expected = grpc_error(3, "etcdserver: wrong downgrade target version format");
                 assert_eq!(downgrade(action, target).await, expected, "{target}");
             }
         }
-        let unknown = refused(2, "etcdserver: unknown method");
+        let unknown = grpc_error(2, "etcdserver: unknown method");
         assert_eq!(downgrade(9, "3.6").await, unknown);
         assert_eq!(
             downgrade(cancel, "").await,
@@ -108,30 +115,33 @@ fn a_downgrade_is_checked_begun_and_cancelled(subject: Subject) {
         );
 
         assert_eq!(downgrade(enable, "3.6").await, current_version());
-        let begun = status(&connection).await.downgrade_info.expect("the state");
+        let begun = fetch_status(&connection)
+            .await
+            .downgrade_info
+            .expect("the state");
         assert!(begun.enabled);
         assert_eq!(begun.target_version, "3.6.0");
         // Once the cluster version has dropped to 3.6, the target check fails first.
-        let in_progress = refused(9, "etcdserver: cluster has a downgrade job in progress");
-        let already = refused(3, "etcdserver: invalid downgrade target version");
+        let in_progress = grpc_error(9, "etcdserver: cluster has a downgrade job in progress");
+        let already = grpc_error(3, "etcdserver: invalid downgrade target version");
         for action in [validate, enable] {
             let result = downgrade(action, "3.6").await;
             assert!(result == in_progress || result == already, "{result:?}");
         }
         downgrade(cancel, "ignored").await.expect("cancel");
-        assert_eq!(status(&connection).await.downgrade_info, Some(none));
+        assert_eq!(fetch_status(&connection).await.downgrade_info, Some(none));
     });
 }
 
-type Listed = (i32, u64);
+type AlarmTypeAndMemberId = (i32, u64);
 
 /// Returns the alarms in the response, sorted.
-async fn alarm(
-    connection: &Connection,
+async fn send_alarm_request(
+    connection: &RawGrpcConnection,
     action: AlarmAction,
     member_id: u64,
     kind: AlarmType,
-) -> Vec<Listed> {
+) -> Vec<AlarmTypeAndMemberId> {
     let request = AlarmRequest {
         action: action as i32,
         member_id,
@@ -146,26 +156,26 @@ async fn alarm(
     alarms
 }
 
-fn alarms_are_raised_listed_and_cleared(subject: Subject) {
+fn alarms_are_raised_listed_and_cleared(subject: ServerUnderTest) {
     use AlarmAction::{Activate, Deactivate, Get};
     use AlarmType::{Corrupt, None as Any, Nospace};
     /// Alarms are not validated against the membership.
-    const NOBODY: u64 = 42;
-    let Some(server) = Server::start(subject, &[]) else {
+    const UNKNOWN_MEMBER: u64 = 42;
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
-        let this = status(&connection).await.leader;
-        let (mine, other) = ((Nospace as i32, this), (Nospace as i32, NOBODY));
-        let damage = (Corrupt as i32, NOBODY);
-        let steps: &[(AlarmAction, u64, AlarmType, &[Listed])] = &[
+        let this = fetch_status(&connection).await.leader;
+        let (mine, other) = ((Nospace as i32, this), (Nospace as i32, UNKNOWN_MEMBER));
+        let damage = (Corrupt as i32, UNKNOWN_MEMBER);
+        let steps: &[(AlarmAction, u64, AlarmType, &[AlarmTypeAndMemberId])] = &[
             (Get, 0, Any, &[]),
             (Deactivate, this, Nospace, &[]),
             (Activate, this, Nospace, &[mine]),
             (Activate, this, Nospace, &[mine]),
-            (Activate, NOBODY, Nospace, &[other]),
-            (Activate, NOBODY, Corrupt, &[damage]),
+            (Activate, UNKNOWN_MEMBER, Nospace, &[other]),
+            (Activate, UNKNOWN_MEMBER, Corrupt, &[damage]),
             // Activating or deactivating type NONE is a no-op.
             (Activate, this, Any, &[]),
             (Deactivate, this, Any, &[]),
@@ -175,45 +185,54 @@ fn alarms_are_raised_listed_and_cleared(subject: Subject) {
             (Get, this, Nospace, &[other, mine]),
             (Get, 0, Corrupt, &[damage]),
             (Deactivate, this, Corrupt, &[]),
-            (Deactivate, NOBODY, Corrupt, &[damage]),
-            (Deactivate, NOBODY, Corrupt, &[]),
+            (Deactivate, UNKNOWN_MEMBER, Corrupt, &[damage]),
+            (Deactivate, UNKNOWN_MEMBER, Corrupt, &[]),
             (Deactivate, this, Nospace, &[mine]),
             (Get, 0, Any, &[other]),
-            (Deactivate, NOBODY, Nospace, &[other]),
+            (Deactivate, UNKNOWN_MEMBER, Nospace, &[other]),
             (Get, 0, Any, &[]),
         ];
         for (number, (action, member, kind, expected)) in steps.iter().enumerate() {
-            let listed = alarm(&connection, *action, *member, *kind).await;
+            let listed = send_alarm_request(&connection, *action, *member, *kind).await;
             assert_eq!(listed, *expected, "step {number}: {action:?} {kind:?}");
         }
         put(&connection, "k", "the alarms are off").await;
     });
 }
 
-fn status_tells_versions_indexes_and_alarms(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn status_reports_versions_indexes_and_alarms(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    settle(&server);
+    wait_for_versions(&server);
     block_on(async {
         let connection = connect(&server).await;
         let revision = put(&connection, "k", "v").await;
-        let response = status(&connection).await;
+        let response = fetch_status(&connection).await;
         let header = response.header.expect("header");
-        assert_eq!((response.leader, header.revision), (header.member_id, revision));
+        assert_eq!(
+            (response.leader, header.revision),
+            (header.member_id, revision)
+        );
         assert_eq!(response.raft_term, header.raft_term);
-        assert!(response.raft_applied_index <= response.raft_index, "{response:?}");
+        assert!(
+            response.raft_applied_index <= response.raft_index,
+            "{response:?}"
+        );
         let version = (&response.version[..], &response.storage_version[..]);
         assert_eq!(version, ("3.7.1", "3.7.0"));
         assert!(!response.is_learner);
         assert_eq!(response.errors, Vec::<String>::new());
-        assert!(response.db_size > 0 && response.db_size_in_use > 0, "{response:?}");
+        assert!(
+            response.db_size > 0 && response.db_size_in_use > 0,
+            "{response:?}"
+        );
         assert!(response.db_size_in_use <= response.db_size, "{response:?}");
 
         let on = AlarmAction::Activate;
-        alarm(&connection, on, header.member_id, AlarmType::Nospace).await;
-        alarm(&connection, on, 42, AlarmType::Corrupt).await;
-        let mut errors = status(&connection).await.errors;
+        send_alarm_request(&connection, on, header.member_id, AlarmType::Nospace).await;
+        send_alarm_request(&connection, on, 42, AlarmType::Corrupt).await;
+        let mut errors = fetch_status(&connection).await.errors;
         errors.sort();
         // Go's protobuf library prints one or two spaces between fields, depending on the build.
         let errors: Vec<_> = errors.iter().map(|e| e.replace("  ", " ")).collect();
@@ -222,23 +241,27 @@ fn status_tells_versions_indexes_and_alarms(subject: Subject) {
     });
 }
 
-fn the_quota_is_told_as_it_is_set(subject: Subject) {
+fn status_reports_configured_quota(subject: ServerUnderTest) {
     for (flag, expected) in [
         ("0", 2_147_483_648),
         ("1000000", 1_000_000),
         ("9000000000", 9_000_000_000),
         ("-1", -1),
     ] {
-        let Some(server) = Server::start(subject, &["--quota-backend-bytes", flag]) else {
+        let Some(server) = SingleMemberServer::start(subject, &["--quota-backend-bytes", flag])
+        else {
             return;
         };
-        let status = block_on(async { status(&connect(&server).await).await });
-        assert_eq!(status.db_size_quota, expected, "--quota-backend-bytes={flag}");
+        let status = block_on(async { fetch_status(&connect(&server).await).await });
+        assert_eq!(
+            status.db_size_quota, expected,
+            "--quota-backend-bytes={flag}"
+        );
     }
 }
 
-fn the_hash_follows_the_data(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn hash_changes_with_writes_but_not_defragmentation(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
@@ -261,16 +284,12 @@ fn the_hash_follows_the_data(subject: Subject) {
         let method = "etcdserverpb.Maintenance/Defragment";
         let done = connection.call(method, &DefragmentRequest {}).await;
         assert_eq!(done, Ok(DefragmentResponse { header: None }));
-        assert_eq!(
-            hash().await,
-            second,
-            "defragmentation changed the hash"
-        );
+        assert_eq!(hash().await, second, "defragmentation changed the hash");
     });
 }
 
-fn a_member_without_users_says_so(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn auth_status_is_disabled_by_default(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {

@@ -3,17 +3,17 @@
 use std::fs;
 
 use bytes::Bytes;
-use kvorum_e2e::grpc::{Connection, Failure, Stream, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, block_on};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, RangeRequest,
     RangeResponse, RangeStreamResponse,
 };
 
-use crate::{begin, connect, put, refused};
+use crate::{connect, grpc_error, put, start_call};
 
 const RANGE_STREAM: &str = "etcdserverpb.KV/RangeStream";
 const RANGE: &str = "etcdserverpb.KV/Range";
@@ -21,11 +21,11 @@ const RANGE: &str = "etcdserverpb.KV/Range";
 on_each_server!(
     small_keys_come_in_growing_chunks,
     large_values_make_small_chunks,
-    lists_that_cannot_be_streamed_are_refused,
-    a_list_stays_at_the_revision_where_it_began,
+    unsupported_range_stream_options_are_rejected,
+    range_stream_reads_a_single_revision,
 );
 
-fn all() -> RangeRequest {
+fn all_keys_request() -> RangeRequest {
     RangeRequest {
         key: "key-".into(),
         range_end: "key.".into(),
@@ -34,27 +34,37 @@ fn all() -> RangeRequest {
 }
 
 /// Writes keys, the first at revision 2.
-async fn fill(connection: &Connection, keys: u32, value_bytes: usize) {
+async fn put_numbered_keys(connection: &RawGrpcConnection, keys: u32, value_bytes: usize) {
     let value = Bytes::from(vec![b'v'; value_bytes]);
     for number in 0..keys {
         put(connection, format!("key-{number:04}"), value.clone()).await;
     }
 }
 
-async fn chunk(stream: &mut Stream) -> Result<Option<RangeResponse>, Failure> {
+async fn next_chunk(stream: &mut RawGrpcStream) -> Result<Option<RangeResponse>, RawGrpcError> {
     let message: Option<RangeStreamResponse> = stream.next().await?;
     Ok(message.map(|message| message.range_response.expect("a chunk")))
 }
 
 /// Checks the key order, and that only the last chunk has a header, `more` and `count`.
-async fn chunks(connection: &Connection, request: &RangeRequest) -> Result<Chunks, Failure> {
-    let mut stream = begin(connection, RANGE_STREAM, request).await;
-    let mut chunks = Chunks::default();
-    while let Some(chunk) = chunk(&mut stream).await? {
-        assert!(chunks.last.is_none(), "received a chunk after the final one");
+async fn read_all_chunks(
+    connection: &RawGrpcConnection,
+    request: &RangeRequest,
+) -> Result<RangeStreamSummary, RawGrpcError> {
+    let mut stream = start_call(connection, RANGE_STREAM, request).await;
+    let mut chunks = RangeStreamSummary::default();
+    while let Some(chunk) = next_chunk(&mut stream).await? {
+        assert!(
+            chunks.last.is_none(),
+            "received a chunk after the final one"
+        );
         chunks.sizes.push(chunk.kvs.len());
         if chunk.header.is_none() {
-            assert_eq!((chunk.more, chunk.count), (false, 0), "only the final chunk may set more and count");
+            assert_eq!(
+                (chunk.more, chunk.count),
+                (false, 0),
+                "only the final chunk may set more and count"
+            );
         } else {
             chunks.last = Some(chunk.clone());
         }
@@ -68,15 +78,15 @@ async fn chunks(connection: &Connection, request: &RangeRequest) -> Result<Chunk
 }
 
 #[derive(Default)]
-struct Chunks {
+struct RangeStreamSummary {
     sizes: Vec<usize>,
     keys: Vec<Bytes>,
     value_bytes: usize,
     last: Option<RangeResponse>,
 }
 
-impl Chunks {
-    fn end(&self) -> (bool, i64, i64) {
+impl RangeStreamSummary {
+    fn final_more_count_and_revision(&self) -> (bool, i64, i64) {
         let last = self.last.as_ref().expect("a last chunk");
         let header = last.header.as_ref().expect("header");
         assert_ne!(
@@ -87,11 +97,14 @@ impl Chunks {
     }
 }
 
-fn small_keys_come_in_growing_chunks(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn small_keys_come_in_growing_chunks(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    let limited = |limit| RangeRequest { limit, ..all() };
+    let limited = |limit| RangeRequest {
+        limit,
+        ..all_keys_request()
+    };
     let counted = |limit| RangeRequest {
         count_only: true,
         ..limited(limit)
@@ -104,13 +117,16 @@ fn small_keys_come_in_growing_chunks(subject: Subject) {
         key: "key-0007".into(),
         ..RangeRequest::default()
     };
-    let earlier = |revision| RangeRequest { revision, ..all() };
+    let earlier = |revision| RangeRequest {
+        revision,
+        ..all_keys_request()
+    };
     let cases: Vec<(RangeRequest, &[usize], (bool, i64))> = vec![
-        (all(), &[10, 20, 40, 30], (false, 100)),
+        (all_keys_request(), &[10, 20, 40, 30], (false, 100)),
         (
             RangeRequest {
                 serializable: true,
-                ..all()
+                ..all_keys_request()
             },
             &[10, 20, 40, 30],
             (false, 100),
@@ -132,55 +148,63 @@ fn small_keys_come_in_growing_chunks(subject: Subject) {
     ];
     block_on(async {
         let connection = connect(&server).await;
-        fill(&connection, 100, 10).await;
+        put_numbered_keys(&connection, 100, 10).await;
         for (request, sizes, (more, count)) in cases {
-            let chunks = chunks(&connection, &request).await.expect("chunks");
+            let chunks = read_all_chunks(&connection, &request)
+                .await
+                .expect("chunks");
             assert_eq!(chunks.sizes, sizes, "{request:?}");
-            assert_eq!(chunks.end(), (more, count, 101), "{request:?}");
+            assert_eq!(
+                chunks.final_more_count_and_revision(),
+                (more, count, 101),
+                "{request:?}"
+            );
         }
         let bare = RangeRequest {
             keys_only: true,
-            ..all()
+            ..all_keys_request()
         };
-        let chunks = chunks(&connection, &bare).await.expect("chunks");
+        let chunks = read_all_chunks(&connection, &bare).await.expect("chunks");
         assert_eq!((chunks.sizes.len(), chunks.keys.len()), (4, 100));
         assert_eq!(chunks.value_bytes, 0);
     });
 }
 
-fn large_values_make_small_chunks(subject: Subject) {
-    let Some(server) = Server::start(subject, &["--max-request-bytes", "65536"]) else {
+fn large_values_make_small_chunks(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &["--max-request-bytes", "65536"]) else {
         return;
     };
     const VALUE_BYTES: usize = 16 << 10;
     block_on(async {
         let connection = connect(&server).await;
         // Ten values exceed twice the request limit, so the chunk size halves. It then stays at five.
-        fill(&connection, 24, VALUE_BYTES).await;
-        let chunks = chunks(&connection, &all()).await.expect("chunks");
+        put_numbered_keys(&connection, 24, VALUE_BYTES).await;
+        let chunks = read_all_chunks(&connection, &all_keys_request())
+            .await
+            .expect("chunks");
         assert_eq!(chunks.sizes, [10, 5, 5, 4]);
-        assert_eq!(chunks.end(), (false, 24, 25));
+        assert_eq!(chunks.final_more_count_and_revision(), (false, 24, 25));
         assert_eq!(chunks.value_bytes, 24 * VALUE_BYTES);
     });
 }
 
-fn lists_that_cannot_be_streamed_are_refused(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn unsupported_range_stream_options_are_rejected(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let sorted = |target: SortTarget, order: SortOrder| RangeRequest {
         sort_target: target as i32,
         sort_order: order as i32,
-        ..all()
+        ..all_keys_request()
     };
     let (none, up, down) = (SortOrder::None, SortOrder::Ascend, SortOrder::Descend);
-    let order = || refused(12, "RangeStream does not support custom sort orders");
-    let filter = || refused(12, "RangeStream does not support revision filters");
-    let option = || refused(3, "etcdserver: invalid sort option");
+    let order = || grpc_error(12, "RangeStream does not support custom sort orders");
+    let filter = || grpc_error(12, "RangeStream does not support revision filters");
+    let option = || grpc_error(3, "etcdserver: invalid sort option");
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     let future = "etcdserver: mvcc: required revision is a future revision";
     let with = |change: &dyn Fn(&mut RangeRequest)| {
-        let mut request = all();
+        let mut request = all_keys_request();
         change(&mut request);
         request
     };
@@ -204,15 +228,15 @@ fn lists_that_cannot_be_streamed_are_refused(subject: Subject) {
         (with(&|r| r.sort_target = 7), option()),
         (
             with(&|r| r.key = Bytes::new()),
-            refused(3, "etcdserver: key is not provided"),
+            grpc_error(3, "etcdserver: key is not provided"),
         ),
-        (with(&|r| r.revision = 2), refused(11, compacted)),
+        (with(&|r| r.revision = 2), grpc_error(11, compacted)),
         (with(&|r| r.revision = 3), Ok(())),
-        (with(&|r| r.revision = 9), refused(11, future)),
+        (with(&|r| r.revision = 9), grpc_error(11, future)),
     ];
     block_on(async {
         let connection = connect(&server).await;
-        fill(&connection, 3, 10).await;
+        put_numbered_keys(&connection, 3, 10).await;
         let compact = CompactionRequest {
             revision: 3,
             physical: true,
@@ -220,7 +244,7 @@ fn lists_that_cannot_be_streamed_are_refused(subject: Subject) {
         let done = connection.call("etcdserverpb.KV/Compact", &compact).await;
         let _: CompactionResponse = done.expect("compact");
         for (request, expected) in cases {
-            let response = chunks(&connection, &request).await.map(drop);
+            let response = read_all_chunks(&connection, &request).await.map(drop);
             assert_eq!(response, expected, "{request:?}");
         }
     });
@@ -231,24 +255,24 @@ const SMALL_WINDOW: u32 = 65_535;
 /// A single value exceeds the window.
 const LARGE_BYTES: usize = 128 << 10;
 
-async fn slow_reader(server: &Server) -> (Connection, Stream) {
-    let reader = Connection::open_with_window(server.port(), SMALL_WINDOW).await;
+async fn start_slow_reader(server: &SingleMemberServer) -> (RawGrpcConnection, RawGrpcStream) {
+    let reader = RawGrpcConnection::open_with_window(server.port(), SMALL_WINDOW).await;
     let reader = reader.expect("the server accepts connections");
-    let mut stream = begin(&reader, RANGE_STREAM, &all()).await;
-    let first = chunk(&mut stream).await.expect("a chunk");
+    let mut stream = start_call(&reader, RANGE_STREAM, &all_keys_request()).await;
+    let first = next_chunk(&mut stream).await.expect("a chunk");
     assert_eq!(first.expect("a chunk").kvs.len(), 10);
     (reader, stream)
 }
 
-fn a_list_stays_at_the_revision_where_it_began(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn range_stream_reads_a_single_revision(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     block_on(async {
         let connection = connect(&server).await;
         const KEYS: u32 = 24;
-        fill(&connection, KEYS, LARGE_BYTES).await;
-        let (_reader, mut stream) = slow_reader(&server).await;
+        put_numbered_keys(&connection, KEYS, LARGE_BYTES).await;
+        let (_reader, mut stream) = start_slow_reader(&server).await;
         let mut keys = 10;
 
         // Modify keys that have not been streamed yet.
@@ -265,7 +289,7 @@ fn a_list_stays_at_the_revision_where_it_began(subject: Subject) {
 
         let began = i64::from(KEYS) + 1;
         let mut end = None;
-        while let Some(chunk) = chunk(&mut stream).await.expect("a chunk") {
+        while let Some(chunk) = next_chunk(&mut stream).await.expect("a chunk") {
             for pair in &chunk.kvs {
                 assert_eq!(pair.value.len(), LARGE_BYTES, "{:?}", pair.key);
                 assert!(pair.mod_revision <= began, "{:?}", pair.key);
@@ -279,8 +303,9 @@ fn a_list_stays_at_the_revision_where_it_began(subject: Subject) {
 }
 
 /// Excludes mapped files.
-fn memory(server: &Server) -> usize {
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the process is running");
+fn anonymous_memory_bytes(server: &SingleMemberServer) -> usize {
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid()))
+        .expect("the process is running");
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:"));
@@ -294,26 +319,26 @@ const READERS_KEYS: u32 = 160;
 const READERS_BYTES_MAX: usize = READERS * LARGE_BYTES * READERS_KEYS as usize / 2;
 
 /// In bytes. Also checks that every reader eventually gets all keys.
-async fn cost_of_readers(server: &Server, method: &str) -> usize {
+async fn memory_growth_with_stalled_readers(server: &SingleMemberServer, method: &str) -> usize {
     let connection = connect(server).await;
-    fill(&connection, READERS_KEYS, LARGE_BYTES).await;
-    let before = memory(server);
+    put_numbered_keys(&connection, READERS_KEYS, LARGE_BYTES).await;
+    let before = anonymous_memory_bytes(server);
     let mut readers = Vec::new();
     for _ in 0..READERS {
-        let reader = Connection::open_with_window(server.port(), SMALL_WINDOW).await;
+        let reader = RawGrpcConnection::open_with_window(server.port(), SMALL_WINDOW).await;
         let reader = reader.expect("the server accepts connections");
-        let stream = begin(&reader, method, &all()).await;
+        let stream = start_call(&reader, method, &all_keys_request()).await;
         readers.push((reader, stream));
     }
     // Give the server time to buffer as much as it will.
     for number in 0..500 {
         put(&connection, "other", format!("{number}")).await;
     }
-    let growth = memory(server).saturating_sub(before);
+    let growth = anonymous_memory_bytes(server).saturating_sub(before);
     for (_, stream) in &mut readers {
         let mut pairs = 0;
         if method == RANGE_STREAM {
-            while let Some(chunk) = chunk(stream).await.expect("a chunk") {
+            while let Some(chunk) = next_chunk(stream).await.expect("a chunk") {
                 pairs += chunk.kvs.len();
             }
         } else {
@@ -326,10 +351,11 @@ async fn cost_of_readers(server: &Server, method: &str) -> usize {
 }
 
 #[test]
-fn readers_that_do_not_read_cost_bounded_memory() {
+fn stalled_readers_use_bounded_memory() {
     for method in [RANGE_STREAM, RANGE] {
-        let server = Server::start(Subject::Kvorum, &[]).expect("Kvorum is built");
-        let more = block_on(cost_of_readers(&server, method));
+        let server =
+            SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+        let more = block_on(memory_growth_with_stalled_readers(&server, method));
         assert!(
             more < READERS_BYTES_MAX,
             "{method}: {more} bytes more for {READERS} readers"

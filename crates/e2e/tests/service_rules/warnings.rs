@@ -2,38 +2,42 @@
 
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use serde_json::Value;
 
 use crate::{connect, put};
 
 on_each_server!(
-    a_slow_call_leaves_one_line_about_itself,
-    a_slow_apply_leaves_a_line_about_itself,
-    a_limit_of_zero_is_the_usual_one_for_calls_and_none_for_applies,
+    slow_call_logs_one_warning,
+    slow_apply_logs_a_warning,
+    zero_threshold_means_default_for_calls_but_not_applies,
 );
 
 const SLOW_CALL: &str = "request stats";
 const SLOW_APPLY: &str = "apply request took too long";
 
 /// Returns the lines that contain `message`. Stops the server first, to flush the log.
-fn lines(subject: Subject, flags: &[&str], message: &str) -> Option<Vec<Value>> {
-    let mut server = Server::start(subject, flags)?;
+fn log_lines_after_put(
+    subject: ServerUnderTest,
+    flags: &[&str],
+    message: &str,
+) -> Option<Vec<Value>> {
+    let mut server = SingleMemberServer::start(subject, flags)?;
     // Skip startup entries, which also exceed a tiny threshold.
-    let from = server.log().len();
+    let from = server.log_lines().len();
     block_on(async { put(&connect(&server).await, "key", "a secret").await });
     server.terminate();
-    let log = server.log();
+    let log = server.log_lines();
     assert!(!log.iter().any(|line| line.contains("a secret")));
     let lines = log[from..].iter().filter(|line| line.contains(message));
     let lines = lines.map(|line| serde_json::from_str(line).expect("a line of JSON"));
     Some(lines.collect())
 }
 
-fn a_slow_call_leaves_one_line_about_itself(subject: Subject) {
+fn slow_call_logs_one_warning(subject: ServerUnderTest) {
     let flags = ["--warning-unary-request-duration=1us"];
-    let Some(lines) = lines(subject, &flags, SLOW_CALL) else {
+    let Some(lines) = log_lines_after_put(subject, &flags, SLOW_CALL) else {
         return;
     };
     let [line] = &lines[..] else {
@@ -48,9 +52,9 @@ fn a_slow_call_leaves_one_line_about_itself(subject: Subject) {
     assert!(remote.starts_with("127.0.0.1:"), "{remote}");
 }
 
-fn a_slow_apply_leaves_a_line_about_itself(subject: Subject) {
+fn slow_apply_logs_a_warning(subject: ServerUnderTest) {
     let flags = ["--warning-apply-duration=1ns"];
-    let Some(lines) = lines(subject, &flags, SLOW_APPLY) else {
+    let Some(lines) = log_lines_after_put(subject, &flags, SLOW_APPLY) else {
         return;
     };
     // Some startup entries are applied after the server is ready.
@@ -62,9 +66,9 @@ fn a_slow_apply_leaves_a_line_about_itself(subject: Subject) {
     assert!(took.ends_with('s'), "{took}");
 }
 
-fn a_limit_of_zero_is_the_usual_one_for_calls_and_none_for_applies(subject: Subject) {
+fn zero_threshold_means_default_for_calls_but_not_applies(subject: ServerUnderTest) {
     let calls = ["--warning-unary-request-duration=0", "--log-level=info"];
-    let Some(slow_calls) = lines(subject, &calls, SLOW_CALL) else {
+    let Some(slow_calls) = log_lines_after_put(subject, &calls, SLOW_CALL) else {
         return;
     };
     // On a busy machine a put can really exceed the default of 300 ms.
@@ -73,7 +77,7 @@ fn a_limit_of_zero_is_the_usual_one_for_calls_and_none_for_applies(subject: Subj
         let short = spent.ends_with("µs") || spent.ends_with("ns");
         assert!(!short, "{spent}");
     }
-    let applies = lines(subject, &["--warning-apply-duration=0"], SLOW_APPLY);
+    let applies = log_lines_after_put(subject, &["--warning-apply-duration=0"], SLOW_APPLY);
     let applies = applies.expect("the binary is installed");
     assert_eq!(applies.last().expect("a line")["expected-duration"], "0s");
 }

@@ -5,17 +5,19 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::Output;
 
-use kvorum_e2e::certificates::Authority;
+use kvorum_e2e::certificates::TestCa;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{self, Subject, peer};
-use kvorum_e2e::process::Process;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{self, ServerUnderTest, third_party_file};
+use kvorum_e2e::process::BackgroundProcess;
+use kvorum_e2e::server::SingleMemberServer;
 
-use super::{Folder, LIMIT, command, done, etcdctl, finish, text};
+use super::{
+    ScratchDir, TIMEOUT, etcdctl_command, lossy_string, run_etcdctl, run_with_input, tool_command,
+};
 
 on_each_server!(
-    bytes_are_written_and_shown_as_by_the_official_tool,
-    watches_locks_and_mirrors_take_bytes
+    binary_keys_and_values_match_official_etcdctl,
+    watch_lock_elect_and_mirror_accept_binary_keys
 );
 
 /// Writes, each with its standard input.
@@ -79,89 +81,99 @@ const READS: &[&[&[u8]]] = &[
     &[b"role", b"get", b"r"],
 ];
 
-fn bytes_are_written_and_shown_as_by_the_official_tool(subject: Subject) {
-    let Some(official) = peer("etcd-3.7.1", "etcdctl") else {
+fn binary_keys_and_values_match_official_etcdctl(subject: ServerUnderTest) {
+    let Some(official) = third_party_file("etcd-3.7.1", "etcdctl") else {
         return;
     };
-    let (Some(theirs), Some(ours)) = (Server::start(subject, &[]), Server::start(subject, &[]))
-    else {
+    let (Some(theirs), Some(ours)) = (
+        SingleMemberServer::start(subject, &[]),
+        SingleMemberServer::start(subject, &[]),
+    ) else {
         return;
     };
     for (words, input) in WRITES {
-        let expected = finish(&mut command(&official, &theirs.endpoint(), words), input);
-        let output = finish(&mut etcdctl(&ours.endpoint(), words), input);
-        assert_same(words, &output, &expected);
+        let expected = run_with_input(
+            &mut tool_command(&official, &theirs.endpoint(), words),
+            input,
+        );
+        let output = run_with_input(&mut etcdctl_command(&ours.endpoint(), words), input);
+        assert_same_output(words, &output, &expected);
     }
     // Both read from the same server, so that headers are equal too.
     for words in READS {
         for form in ["simple", "fields", "json", "protobuf"] {
             let words = [words, &[b"-w", form.as_bytes()][..]].concat();
-            let expected = finish(&mut command(&official, &ours.endpoint(), &words), b"");
-            let output = finish(&mut etcdctl(&ours.endpoint(), &words), b"");
-            assert_same(&words, &output, &expected);
+            let expected =
+                run_with_input(&mut tool_command(&official, &ours.endpoint(), &words), b"");
+            let output = run_with_input(&mut etcdctl_command(&ours.endpoint(), &words), b"");
+            assert_same_output(&words, &output, &expected);
         }
-        let expected = finish(&mut command(&official, &theirs.endpoint(), words), b"");
-        let output = finish(&mut etcdctl(&ours.endpoint(), words), b"");
-        assert_same(words, &output, &expected);
+        let expected = run_with_input(&mut tool_command(&official, &theirs.endpoint(), words), b"");
+        let output = run_with_input(&mut etcdctl_command(&ours.endpoint(), words), b"");
+        assert_same_output(words, &output, &expected);
     }
 }
 
 #[track_caller]
-fn assert_same(words: &[&[u8]], output: &Output, expected: &Output) {
+fn assert_same_output(words: &[&[u8]], output: &Output, expected: &Output) {
     let shown = |output: &Output| {
         let stdout = output.stdout.escape_ascii().to_string();
         (output.status.code(), stdout)
     };
-    let words: Vec<String> = words.iter().map(|word| text(word)).collect();
+    let words: Vec<String> = words.iter().map(|word| lossy_string(word)).collect();
     assert_eq!(shown(output), shown(expected), "{words:?}: {output:?}");
 }
 
-fn watches_locks_and_mirrors_take_bytes(subject: Subject) {
-    let (Some(server), Some(copy)) = (Server::start(subject, &[]), Server::start(subject, &[]))
-    else {
+fn watch_lock_elect_and_mirror_accept_binary_keys(subject: ServerUnderTest) {
+    let (Some(server), Some(copy)) = (
+        SingleMemberServer::start(subject, &[]),
+        SingleMemberServer::start(subject, &[]),
+    ) else {
         return;
     };
     let endpoint = server.endpoint();
     let by_argument: &[&[u8]] = &[b"watch", b"\xfd", b"--rev=1", b"-w", b"json"];
     let by_variable: &[&[u8]] = &[b"watch", b"--rev=1", b"-w", b"json"];
-    let mut variable = etcdctl(&endpoint, by_variable);
+    let mut variable = etcdctl_command(&endpoint, by_variable);
     variable.env("ETCDCTL_WATCH_KEY", OsStr::from_bytes(b"\xfc"));
     variable.env("ETCDCTL_WATCH_RANGE_END", OsStr::from_bytes(b"\xfe"));
     let watches = [
-        Process::spawn(&mut etcdctl(&endpoint, by_argument)),
-        Process::spawn(&mut variable),
+        BackgroundProcess::spawn(&mut etcdctl_command(&endpoint, by_argument)),
+        BackgroundProcess::spawn(&mut variable),
     ];
-    done(&endpoint, &[b"put", b"\xef\xbf\xbd", b"another"]);
-    done(&endpoint, &[b"put", b"\xfd", b"\xfb"]);
+    run_etcdctl(&endpoint, &[b"put", b"\xef\xbf\xbd", b"another"]);
+    run_etcdctl(&endpoint, &[b"put", b"\xfd", b"\xfb"]);
     for watch in &watches {
-        let observed = watch.wait_for("\"key\":\"/Q==\"", 0, LIMIT);
-        assert!(observed.is_some(), "{:?}", watch.lines());
-        assert!(!text(watch.lines().concat().as_bytes()).contains("77+9"));
+        let observed = watch.wait_for_output_line("\"key\":\"/Q==\"", 0, TIMEOUT);
+        assert!(observed.is_some(), "{:?}", watch.output_lines());
+        assert!(!lossy_string(watch.output_lines().concat().as_bytes()).contains("77+9"));
     }
 
     let script = b"printf '%s|%s' \"$1\" \"$ETCD_LOCK_KEY\"";
     let words: &[&[u8]] = &[
         b"lock", b"l\xff", b"--", b"sh", b"-c", script, b"x", b"\xfe",
     ];
-    let output = done(&endpoint, words);
+    let output = run_etcdctl(&endpoint, words);
     assert!(
         output.starts_with(b"\xfe|l\xff/"),
         "{}",
         output.escape_ascii()
     );
-    let mut lines =
-        Process::spawn_with_input(&mut etcdctl(&endpoint, &[b"elect", b"e\xff", b"leads\xfe"]));
-    assert!(lines.wait_for("leads", 0, LIMIT).is_some());
+    let mut lines = BackgroundProcess::spawn_with_input(&mut etcdctl_command(
+        &endpoint,
+        &[b"elect", b"e\xff", b"leads\xfe"],
+    ));
+    assert!(lines.wait_for_output_line("leads", 0, TIMEOUT).is_some());
     lines.terminate();
-    assert!(lines.wait_exit(LIMIT).is_some());
+    assert!(lines.wait_exit(TIMEOUT).is_some());
 
     let target = copy.endpoint();
     let target = target.trim_start_matches("http://");
     let prefixes: [&[u8]; 2] = [b"--prefix=\xfd", b"--dest-prefix=\xfa"];
     let words = [&[b"make-mirror", target.as_bytes()], &prefixes[..]].concat();
-    let _mirror = Process::spawn(&mut etcdctl(&endpoint, &words));
-    let copied = copy.wait("the copied key", || {
-        let found = done(&copy.endpoint(), &[b"get", b"", b"--prefix"]);
+    let _mirror = BackgroundProcess::spawn(&mut etcdctl_command(&endpoint, &words));
+    let copied = copy.poll_until("the copied key", || {
+        let found = run_etcdctl(&copy.endpoint(), &[b"get", b"", b"--prefix"]);
         (!found.is_empty()).then_some(found)
     });
     assert_eq!(copied, b"\xfa\n\xfb\n");
@@ -169,13 +181,13 @@ fn watches_locks_and_mirrors_take_bytes(subject: Subject) {
 
 /// The API requires UTF-8 names. A lossy conversion could refer to a different user or role.
 #[test]
-fn names_that_are_no_text_are_refused_by_value() {
-    let Some(server) = Server::start(Subject::Official371, &[]) else {
+fn non_utf8_names_are_rejected() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };
     let refused = |words: &[&[u8]], input: &[u8], expected: &str| {
-        let output = finish(&mut etcdctl(&server.endpoint(), words), input);
-        let stderr = text(&output.stderr);
+        let output = run_with_input(&mut etcdctl_command(&server.endpoint(), words), input);
+        let stderr = lossy_string(&output.stderr);
         assert!(!output.status.success(), "{words:?}");
         assert!(stderr.contains(expected), "{words:?}: {stderr}");
         assert!(!stderr.contains("secret"), "{stderr}");
@@ -207,41 +219,42 @@ fn names_that_are_no_text_are_refused_by_value() {
         r#"parsing "\xff": invalid syntax"#,
     );
     refused(&[b"g\xff"], b"", r#"unknown command "g\xff""#);
-    let mut get = etcdctl("", &[b"get", b"k"]);
-    let output = finish(
+    let mut get = etcdctl_command("", &[b"get", b"k"]);
+    let output = run_with_input(
         get.env("ETCDCTL_ENDPOINTS", OsStr::from_bytes(b"caf\xe9")),
         b"",
     );
     let expected = "Error: ETCDCTL_ENDPOINTS: not valid UTF-8\n";
     assert_eq!(
-        (output.status.code(), text(&output.stderr)),
+        (output.status.code(), lossy_string(&output.stderr)),
         (Some(1), expected.to_owned())
     );
-    assert_eq!(done(&server.endpoint(), &[b"user", b"list"]), b"");
+    assert_eq!(run_etcdctl(&server.endpoint(), &[b"user", b"list"]), b"");
 }
 
 #[test]
-fn paths_need_not_be_text() {
-    let folder = Folder::new();
-    let authority = Authority::new(&folder.0, "authority");
-    authority.issue("server", "server", &["127.0.0.1"]);
-    let file = |name: &str| folder.at(name).to_str().expect("UTF-8").to_owned();
+fn non_utf8_paths_work() {
+    let folder = ScratchDir::new();
+    let authority = TestCa::new(&folder.0, "authority");
+    authority.issue_certificate("server", "server", &["127.0.0.1"]);
+    let file = |name: &str| folder.join(name).to_str().expect("UTF-8").to_owned();
     let (certificate, key) = (file("server.pem"), file("server.key"));
     let flags = ["--cert-file", &certificate, "--key-file", &key];
-    let Some(server) = Server::start_secure(Subject::Official371, &flags) else {
+    let Some(server) = SingleMemberServer::start_with_tls(ServerUnderTest::Official371, &flags)
+    else {
         return;
     };
-    let trusted = folder.at(b"caf\xe9.pem");
-    std::fs::rename(folder.at("authority.pem"), &trusted).expect("the file is renamed");
-    let mut save = etcdctl(&server.endpoint(), &[b"snapshot", b"save", b"caf\xe9.db"]);
+    let trusted = folder.join(b"caf\xe9.pem");
+    std::fs::rename(folder.join("authority.pem"), &trusted).expect("the file is renamed");
+    let mut save = etcdctl_command(&server.endpoint(), &[b"snapshot", b"save", b"caf\xe9.db"]);
     save.current_dir(&folder.0).env("ETCDCTL_CACERT", trusted);
-    let saved = finish(&mut save, b"");
+    let saved = run_with_input(&mut save, b"");
     let line = b"Snapshot saved at caf\xe9.db\n";
     assert!(saved.stdout.starts_with(line), "{saved:?}");
 
     let etcdutl = |words: &[&[u8]]| {
-        let mut command = command(&peers::etcdutl(), "", words);
-        let output = finish(command.current_dir(&folder.0), b"");
+        let mut command = tool_command(&peers::kvorum_etcdutl_binary(), "", words);
+        let output = run_with_input(command.current_dir(&folder.0), b"");
         assert!(output.status.success(), "{words:?}: {output:?}");
     };
     etcdutl(&[b"snapshot", b"status", b"caf\xe9.db"]);
@@ -251,12 +264,16 @@ fn paths_need_not_be_text() {
     etcdutl(&[b"defrag", data]);
     etcdutl(&[b"migrate", data, log, b"--to-etcd=3.7"]);
     etcdutl(&[b"defrag", data]);
-    assert!(folder.at(b"d\xe9/member/snap/db").exists() && folder.at(b"w\xe9").exists());
-    let missing = finish(
-        &mut command(&peers::etcdutl(), "", &[b"hashkv", b"/no/caf\xe9"]),
+    assert!(folder.join(b"d\xe9/member/snap/db").exists() && folder.join(b"w\xe9").exists());
+    let missing = run_with_input(
+        &mut tool_command(
+            &peers::kvorum_etcdutl_binary(),
+            "",
+            &[b"hashkv", b"/no/caf\xe9"],
+        ),
         b"",
     );
     let expected = "Error: stat /no/caf\\xe9: no such file or directory\n";
-    assert_eq!(text(&missing.stderr), expected);
+    assert_eq!(lossy_string(&missing.stderr), expected);
     assert!(!Path::new("/no").exists());
 }

@@ -5,22 +5,24 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kvorum_e2e::peers::{self, Subject};
-use kvorum_e2e::process::{Outcome, run};
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{self, ServerUnderTest};
+use kvorum_e2e::process::{ProcessOutput, run_to_completion};
+use kvorum_e2e::server::SingleMemberServer;
 
-use super::{Folder, LIMIT, command, done, etcdctl, finish, text};
+use super::{
+    ScratchDir, TIMEOUT, etcdctl_command, lossy_string, run_etcdctl, run_with_input, tool_command,
+};
 
 const SIGPIPE: i32 = 13;
 
 /// As in `etcdctl get k | head`, where Unix tools die silently from SIGPIPE.
 #[test]
-fn tools_end_quietly_when_their_reader_is_gone() {
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+fn tools_exit_silently_on_broken_pipe() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
     let endpoint = server.endpoint();
-    done(&endpoint, &[b"put", b"k", b"v"]);
+    run_etcdctl(&endpoint, &[b"put", b"k", b"v"]);
     let calls: [&[&[u8]]; 8] = [
         &[b"get", b"k"],
         &[b"get", b"k", b"-w", b"json"],
@@ -32,11 +34,14 @@ fn tools_end_quietly_when_their_reader_is_gone() {
         &[b"--help"],
     ];
     let etcdutl_calls: [&[&[u8]]; 2] = [&[b"version"], &[b"--help"]];
-    let (ctl, utl) = (peers::etcdctl(), peers::etcdutl());
-    let calls = calls.map(|words| command(&ctl, &endpoint, words));
+    let (ctl, utl) = (
+        peers::kvorum_etcdctl_binary(),
+        peers::kvorum_etcdutl_binary(),
+    );
+    let calls = calls.map(|words| tool_command(&ctl, &endpoint, words));
     for mut command in calls
         .into_iter()
-        .chain(etcdutl_calls.map(|words| command(&utl, "", words)))
+        .chain(etcdutl_calls.map(|words| tool_command(&utl, "", words)))
     {
         let (reader, writer) = pipe().expect("a pipe");
         drop(reader);
@@ -49,43 +54,49 @@ fn tools_end_quietly_when_their_reader_is_gone() {
             "{command:?}: {ended:?}"
         );
         assert!(
-            !text(&ended.stderr).contains("Error"),
+            !lossy_string(&ended.stderr).contains("Error"),
             "{command:?}: {ended:?}"
         );
     }
 }
 
 #[test]
-fn an_error_that_nobody_reads_is_still_an_error() {
+fn exit_code_is_preserved_when_stderr_is_closed() {
     let (reader, writer) = pipe().expect("a pipe");
     drop(reader);
-    let mut get = etcdctl("127.0.0.1:1", &[b"get"]);
+    let mut get = etcdctl_command("127.0.0.1:1", &[b"get"]);
     let status = get.stderr(writer).status().expect("the process starts");
     assert_eq!(status.code(), Some(128));
 }
 
-fn limited(folder: &Folder, endpoint: &str, kib: u32, tool: &Path, line: &str) -> Outcome {
+fn run_with_file_size_limit(
+    folder: &ScratchDir,
+    endpoint: &str,
+    kib: u32,
+    tool: &Path,
+    line: &str,
+) -> ProcessOutput {
     let script = format!("ulimit -f {kib}; exec {} {line}", tool.display());
     let mut shell = Command::new("bash");
     shell.env("ETCDCTL_ENDPOINTS", endpoint);
-    run(
+    run_to_completion(
         shell.current_dir(&folder.0).args(["-c", &script]),
         "",
-        LIMIT,
+        TIMEOUT,
     )
 }
 
 #[test]
-fn a_limit_of_file_sizes_is_named_with_the_file() {
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+fn file_size_limit_error_names_the_file() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
-    let (endpoint, folder) = (server.endpoint(), Folder::new());
+    let (endpoint, folder) = (server.endpoint(), ScratchDir::new());
     let value = vec![b'v'; 1_000_000];
-    let put = finish(&mut etcdctl(&endpoint, &[b"put", b"k"]), &value);
+    let put = run_with_input(&mut etcdctl_command(&endpoint, &[b"put", b"k"]), &value);
     assert!(put.status.success(), "{put:?}");
     let check = |tool: &Path, line: &str, code: i32, file: &str| {
-        let outcome = limited(&folder, &endpoint, 100, tool, line);
+        let outcome = run_with_file_size_limit(&folder, &endpoint, 100, tool, line);
         assert_eq!(outcome.code, Some(code), "{line}: {outcome:?}");
         let last = outcome.stderr.lines().last().unwrap_or_default();
         let names_both = last.contains(file) && last.to_lowercase().contains("file too large");
@@ -94,20 +105,23 @@ fn a_limit_of_file_sizes_is_named_with_the_file() {
             "{line}: {outcome:?}"
         );
     };
-    let (ctl, utl) = (peers::etcdctl(), peers::etcdutl());
-    let output = folder.at("output");
+    let (ctl, utl) = (
+        peers::kvorum_etcdctl_binary(),
+        peers::kvorum_etcdutl_binary(),
+    );
+    let output = folder.join("output");
     check(&ctl, "get k > output", 1, output.to_str().expect("UTF-8"));
     check(&ctl, "snapshot save s", 5, "s.part");
-    let mut save = etcdctl(&endpoint, &[b"snapshot", b"save", b"s"]);
-    let saved = finish(save.current_dir(&folder.0), b"");
+    let mut save = etcdctl_command(&endpoint, &[b"snapshot", b"save", b"s"]);
+    let saved = run_with_input(save.current_dir(&folder.0), b"");
     assert!(saved.status.success(), "{saved:?}");
     check(&utl, "snapshot restore s --data-dir d", 1, "d/member");
-    let mut restore = command(&utl, "", &[b"snapshot", b"restore", b"s", b"--data-dir=d"]);
-    let restored = finish(restore.current_dir(&folder.0), b"");
+    let mut restore = tool_command(&utl, "", &[b"snapshot", b"restore", b"s", b"--data-dir=d"]);
+    let restored = run_with_input(restore.current_dir(&folder.0), b"");
     assert!(restored.status.success(), "{restored:?}");
     check(&utl, "migrate --data-dir d --to-etcd 3.7", 1, "d/member");
-    let mut migrate = command(&utl, "", &[b"migrate", b"--data-dir=d", b"--to-etcd=3.7"]);
-    let migrated = finish(migrate.current_dir(&folder.0), b"");
+    let mut migrate = tool_command(&utl, "", &[b"migrate", b"--data-dir=d", b"--to-etcd=3.7"]);
+    let migrated = run_with_input(migrate.current_dir(&folder.0), b"");
     assert!(migrated.status.success(), "{migrated:?}");
     check(&utl, "defrag --data-dir d", 1, "member/snap/db");
 }

@@ -15,12 +15,12 @@ use std::thread;
 use std::time::Duration;
 
 use kvorum_e2e::peers;
-use kvorum_e2e::server::new_folder;
+use kvorum_e2e::server::create_temp_dir;
 
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Clears the environment except for `PATH`.
-fn command(tool: &Path, endpoint: &str, words: &[&[u8]]) -> Command {
+fn tool_command(tool: &Path, endpoint: &str, words: &[&[u8]]) -> Command {
     let mut command = Command::new(tool);
     command
         .env_clear()
@@ -30,13 +30,16 @@ fn command(tool: &Path, endpoint: &str, words: &[&[u8]]) -> Command {
     command
 }
 
-fn etcdctl(endpoint: &str, words: &[&[u8]]) -> Command {
-    command(&peers::etcdctl(), endpoint, words)
+fn etcdctl_command(endpoint: &str, words: &[&[u8]]) -> Command {
+    tool_command(&peers::kvorum_etcdctl_binary(), endpoint, words)
 }
 
-fn finish(command: &mut Command, input: &[u8]) -> Output {
+fn run_with_input(command: &mut Command, input: &[u8]) -> Output {
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = pipes.stderr(Stdio::piped()).spawn().expect("the process starts");
+    let mut child = pipes
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the process starts");
     let (mut stdin, input) = (child.stdin.take().expect("a pipe"), input.to_vec());
     // The program may exit without reading its input.
     let writer = thread::spawn(move || drop(stdin.write_all(&input)));
@@ -47,30 +50,30 @@ fn finish(command: &mut Command, input: &[u8]) -> Output {
 
 /// Returns stdout. Panics if the command fails.
 #[track_caller]
-fn done(endpoint: &str, words: &[&[u8]]) -> Vec<u8> {
-    let output = finish(&mut etcdctl(endpoint, words), b"");
+fn run_etcdctl(endpoint: &str, words: &[&[u8]]) -> Vec<u8> {
+    let output = run_with_input(&mut etcdctl_command(endpoint, words), b"");
     assert!(output.status.success(), "{output:?}");
     output.stdout
 }
 
-fn text(bytes: &[u8]) -> String {
+fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// Removed on drop.
-struct Folder(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Folder {
+impl ScratchDir {
     fn new() -> Self {
-        Self(new_folder())
+        Self(create_temp_dir())
     }
 
-    fn at(&self, name: impl AsRef<[u8]>) -> PathBuf {
+    fn join(&self, name: impl AsRef<[u8]>) -> PathBuf {
         self.0.join(OsStr::from_bytes(name.as_ref()))
     }
 }
 
-impl Drop for Folder {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }

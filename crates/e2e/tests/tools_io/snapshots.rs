@@ -7,86 +7,91 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::thread;
 
-use kvorum_e2e::peers::{self, Subject};
-use kvorum_e2e::process::Process;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{self, ServerUnderTest};
+use kvorum_e2e::process::BackgroundProcess;
+use kvorum_e2e::server::SingleMemberServer;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use super::{Folder, LIMIT, command, done, etcdctl, finish, text};
+use super::{
+    ScratchDir, TIMEOUT, etcdctl_command, lossy_string, run_etcdctl, run_with_input, tool_command,
+};
 
-fn make_pipe(path: &Path) {
+fn create_fifo(path: &Path) {
     mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o600), 0).expect("a named pipe");
 }
 
-fn save(server: &Server, folder: &Folder, name: &str) -> Output {
-    let mut save = etcdctl(&server.endpoint(), &[b"snapshot", b"save", name.as_bytes()]);
-    finish(save.current_dir(&folder.0), b"")
+fn save_snapshot(server: &SingleMemberServer, folder: &ScratchDir, name: &str) -> Output {
+    let mut save = etcdctl_command(&server.endpoint(), &[b"snapshot", b"save", name.as_bytes()]);
+    run_with_input(save.current_dir(&folder.0), b"")
 }
 
 /// `$save` expands to `etcdctl snapshot save`.
-fn shell(server: &Server, folder: &Folder, line: &str) -> Output {
-    let save = format!("{} snapshot save", peers::etcdctl().display());
+fn run_shell_line(server: &SingleMemberServer, folder: &ScratchDir, line: &str) -> Output {
+    let save = format!("{} snapshot save", peers::kvorum_etcdctl_binary().display());
     let mut shell = Command::new("bash");
     shell
         .env("ETCDCTL_ENDPOINTS", server.endpoint())
         .env("save", save);
-    finish(shell.current_dir(&folder.0).args(["-c", line]), b"")
+    run_with_input(shell.current_dir(&folder.0).args(["-c", line]), b"")
 }
 
 /// The hash check also catches extra bytes.
 #[track_caller]
-fn assert_whole(folder: &Folder, bytes: &[u8]) {
-    let file = folder.at("checked");
+fn assert_restorable_snapshot(folder: &ScratchDir, bytes: &[u8]) {
+    let file = folder.join("checked");
     fs::write(&file, bytes).expect("the write succeeds");
-    let data = folder.at("restored");
+    let data = folder.join("restored");
     let restore: [&[u8]; 3] = [b"snapshot", b"restore", b"checked"];
     let words = [&restore[..], &[b"--data-dir=restored"]].concat();
-    let mut restore = command(&peers::etcdutl(), "", &words);
-    let restored = finish(restore.current_dir(&folder.0), b"");
+    let mut restore = tool_command(&peers::kvorum_etcdutl_binary(), "", &words);
+    let restored = run_with_input(restore.current_dir(&folder.0), b"");
     assert!(restored.status.success(), "{restored:?}");
     fs::remove_dir_all(data).expect("the restored directory exists");
 }
 
 #[test]
-fn a_pipe_gets_the_snapshot_and_stays() {
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+fn save_writes_to_fifo_without_replacing_it() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
-    done(&server.endpoint(), &[b"put", b"k", b"v"]);
-    let folder = Folder::new();
-    let pipe = folder.at("pipe");
-    make_pipe(&pipe);
-    symlink("pipe", folder.at("link")).expect("a link");
+    run_etcdctl(&server.endpoint(), &[b"put", b"k", b"v"]);
+    let folder = ScratchDir::new();
+    let pipe = folder.join("pipe");
+    create_fifo(&pipe);
+    symlink("pipe", folder.join("link")).expect("a link");
     for name in ["pipe", "link"] {
         let pipe = pipe.clone();
         let reader = thread::spawn(move || fs::read(pipe).expect("the pipe"));
-        let saved = save(&server, &folder, name);
+        let saved = save_snapshot(&server, &folder, name);
         assert!(saved.status.success(), "{saved:?}");
         let expected = format!("Snapshot saved at {name}\n");
-        assert!(text(&saved.stdout).starts_with(&expected), "{saved:?}");
-        assert_whole(&folder, &reader.join().expect("the reader"));
+        assert!(
+            lossy_string(&saved.stdout).starts_with(&expected),
+            "{saved:?}"
+        );
+        assert_restorable_snapshot(&folder, &reader.join().expect("the reader"));
     }
     assert!(fs::metadata(&pipe).expect("the pipe").file_type().is_fifo());
 
     // Without a reader, etcdctl waits until it gets a signal.
-    let mut saving = etcdctl(&server.endpoint(), &[b"snapshot", b"save", b"pipe"]);
-    let mut saving = Process::spawn(saving.current_dir(&folder.0));
-    let waits = saving.wait_for("waiting for a reader of the pipe", 0, LIMIT);
-    assert!(waits.is_some(), "{:?}", saving.lines());
+    let mut saving = etcdctl_command(&server.endpoint(), &[b"snapshot", b"save", b"pipe"]);
+    let mut saving = BackgroundProcess::spawn(saving.current_dir(&folder.0));
+    let waits = saving.wait_for_output_line("waiting for a reader of the pipe", 0, TIMEOUT);
+    assert!(waits.is_some(), "{:?}", saving.output_lines());
     saving.terminate();
-    assert!(saving.wait_exit(LIMIT).is_some());
+    assert!(saving.wait_exit(TIMEOUT).is_some());
 }
 
 /// Status messages must not mix with the snapshot, whichever path names stdout.
 #[test]
-fn standard_output_and_descriptors_get_the_snapshot_alone() {
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+fn save_to_descriptor_writes_only_the_snapshot() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
-    let folder = Folder::new();
+    let folder = ScratchDir::new();
     // Mimic /dev, so that a bug cannot damage the real one.
-    symlink("/proc/self/fd/1", folder.at("stdout")).expect("a link");
-    symlink("/proc/self/fd", folder.at("fd")).expect("a link");
+    symlink("/proc/self/fd/1", folder.join("stdout")).expect("a link");
+    symlink("/proc/self/fd", folder.join("fd")).expect("a link");
     for line in [
         "$save stdout | cat",
         "$save /proc/self/fd/1 2>&1 | cat",
@@ -94,72 +99,86 @@ fn standard_output_and_descriptors_get_the_snapshot_alone() {
         "$save stdout > file; cat file",
         "$save fd/3 3> file; cat file",
     ] {
-        let saved = shell(&server, &folder, line);
-        assert!(saved.status.success(), "{line}: {}", text(&saved.stderr));
+        let saved = run_shell_line(&server, &folder, line);
+        assert!(
+            saved.status.success(),
+            "{line}: {}",
+            lossy_string(&saved.stderr)
+        );
         let stdout = match line.contains("3> file") {
             // Here stdout is free for the status message.
             true => {
                 let start = b"Snapshot saved at fd/3\n";
                 assert!(saved.stdout.starts_with(start), "{line}");
-                fs::read(folder.at("file")).expect("the file")
+                fs::read(folder.join("file")).expect("the file")
             }
             false => saved.stdout,
         };
-        assert_whole(&folder, &stdout);
+        assert_restorable_snapshot(&folder, &stdout);
     }
     // Existing content is kept, and later output is appended.
     let line = "(echo before; $save stdout; echo behind) > file 2>/dev/null; cat file";
-    let around = shell(&server, &folder, line).stdout;
+    let around = run_shell_line(&server, &folder, line).stdout;
     let inner = around.strip_prefix(b"before\n");
     let inner = inner.and_then(|rest| rest.strip_suffix(b"behind\n"));
-    assert_whole(&folder, inner.expect("the surrounding output is kept"));
+    assert_restorable_snapshot(&folder, inner.expect("the surrounding output is kept"));
     let line = "echo before > file; $save fd/3 3>> file >/dev/null; cat file";
-    let appended = shell(&server, &folder, line).stdout;
-    assert_whole(&folder, appended.strip_prefix(b"before\n").expect("the existing content is kept"));
+    let appended = run_shell_line(&server, &folder, line).stdout;
+    assert_restorable_snapshot(
+        &folder,
+        appended
+            .strip_prefix(b"before\n")
+            .expect("the existing content is kept"),
+    );
 }
 
 #[test]
-fn links_stay_and_the_file_behind_them_changes() {
-    let Some(server) = Server::start(Subject::Kvorum, &[]) else {
+fn save_follows_symlinks_without_replacing_them() {
+    let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
-    let folder = Folder::new();
-    fs::create_dir(folder.at("disk")).expect("a directory");
-    fs::write(folder.at("disk/old"), "old").expect("a file");
-    symlink("disk/old", folder.at("link")).expect("a link");
-    symlink("disk/new", folder.at("dangling")).expect("a link");
-    symlink("dangling", folder.at("twice")).expect("a link");
+    let folder = ScratchDir::new();
+    fs::create_dir(folder.join("disk")).expect("a directory");
+    fs::write(folder.join("disk/old"), "old").expect("a file");
+    symlink("disk/old", folder.join("link")).expect("a link");
+    symlink("disk/new", folder.join("dangling")).expect("a link");
+    symlink("dangling", folder.join("twice")).expect("a link");
     for (name, target) in [
         ("link", "disk/old"),
         ("dangling", "disk/new"),
         ("twice", "disk/new"),
     ] {
-        let saved = save(&server, &folder, name);
+        let saved = save_snapshot(&server, &folder, name);
         assert!(saved.status.success(), "{saved:?}");
-        assert!(folder.at(name).is_symlink(), "{name}");
-        let target = folder.at(target);
-        assert_whole(&folder, &fs::read(&target).expect("the target"));
+        assert!(folder.join(name).is_symlink(), "{name}");
+        let target = folder.join(target);
+        assert_restorable_snapshot(&folder, &fs::read(&target).expect("the target"));
         fs::remove_file(target).expect("the target");
     }
-    assert_eq!(fs::read_dir(folder.at("disk")).expect("the directory exists").count(), 0);
-    symlink("round", folder.at("round")).expect("a link");
+    assert_eq!(
+        fs::read_dir(folder.join("disk"))
+            .expect("the directory exists")
+            .count(),
+        0
+    );
+    symlink("round", folder.join("round")).expect("a link");
     for (name, reason) in [("round", "symbolic links"), ("disk", "is a directory")] {
-        let saved = save(&server, &folder, name);
+        let saved = save_snapshot(&server, &folder, name);
         assert_eq!(saved.status.code(), Some(5), "{saved:?}");
-        assert!(text(&saved.stderr).contains(reason), "{saved:?}");
+        assert!(lossy_string(&saved.stderr).contains(reason), "{saved:?}");
     }
 }
 
 /// Operators symlink the database to put it on another disk.
 #[test]
-fn a_linked_database_is_changed_where_it_lies() {
-    let Some(mut server) = Server::start(Subject::Official371, &[]) else {
+fn defrag_and_migrate_preserve_database_symlink() {
+    let Some(mut server) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };
     server.terminate();
-    let folder = Folder::new();
+    let folder = ScratchDir::new();
     let database = server.data_directory().join("member/snap/db");
-    let real = folder.at("real");
+    let real = folder.join("real");
     fs::copy(&database, &real).expect("a copy");
     fs::remove_file(&database).expect("the database");
     symlink(&real, &database).expect("a link");
@@ -173,7 +192,10 @@ fn a_linked_database_is_changed_where_it_lies() {
         let mut before = Vec::new();
         let mut open = File::open(&real).expect("the database");
         open.read_to_end(&mut before).expect("a readable database");
-        let changed = finish(&mut command(&peers::etcdutl(), "", words), b"");
+        let changed = run_with_input(
+            &mut tool_command(&peers::kvorum_etcdutl_binary(), "", words),
+            b"",
+        );
         assert!(changed.status.success(), "{changed:?}");
         assert!(database.is_symlink(), "{words:?}");
         assert!(fs::read(&real).expect("the database") != before);

@@ -2,32 +2,39 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kvorum_e2e::folder;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 use serde_json::{Value, json};
 
-use crate::client::{Client, ours, start, v3};
-use crate::comparison::compare;
+use crate::client::{V2Client, run_v3_etcdctl, start_kvorum_v2, start_v2_server};
+use crate::comparison::assert_same_responses;
 
 #[test]
-fn v2_users_work_as_in_etcd_once_v3_has_a_root() {
-    let Some((_official, official)) = start(Subject::Official3423) else {
+fn v2_auth_matches_etcd_once_v3_root_exists() {
+    let Some((_official, official)) = start_v2_server(ServerUnderTest::Official3423) else {
         return;
     };
-    let (server, guest) = ours();
+    let (server, guest) = start_kvorum_v2();
     let add_root = r#"PUT /v2/auth/users/root {"user":"root","password":"p"}"#;
-    guest.expect(409, add_root);
+    guest.expect_status(409, add_root);
     for line in ["user add root:secret", "user add plain:p", "auth enable"] {
-        v3(&server, line);
+        run_v3_etcdctl(&server, line);
     }
-    for client in [guest, guest.login("root:wrong"), guest.login("plain:p")] {
-        client.expect(401, add_root);
-        client.expect(401, "DELETE /v2/members/1");
+    for client in [
+        guest,
+        guest.with_credentials("root:wrong"),
+        guest.with_credentials("plain:p"),
+    ] {
+        client.expect_status(401, add_root);
+        client.expect_status(401, "DELETE /v2/members/1");
     }
-    let (root, app) = (guest.login("root:secret"), guest.login("app:new"));
-    compare(
+    let (root, app) = (
+        guest.with_credentials("root:secret"),
+        guest.with_credentials("app:new"),
+    );
+    assert_same_responses(
         root,
-        official.login("root:secret"),
+        official.with_credentials("root:secret"),
         include_str!("users.txt").lines(),
     );
     let requests = [
@@ -41,34 +48,39 @@ fn v2_users_work_as_in_etcd_once_v3_has_a_root() {
         "DELETE /v2/members/1",
     ];
     for request in requests {
-        guest.expect(401, request);
-        guest.login("app:old").expect(401, request);
-        app.expect(official.login("app:new").send(request).status, request);
+        guest.expect_status(401, request);
+        guest
+            .with_credentials("app:old")
+            .expect_status(401, request);
+        app.expect_status(
+            official.with_credentials("app:new").send(request).status,
+            request,
+        );
     }
-    compare(guest, official, ["GET /v2/keys/app"]);
+    assert_same_responses(guest, official, ["GET /v2/keys/app"]);
 
     let mut watch = app.send("GET /v2/keys/app/a?wait=true&stream=true");
-    root.expect(200, "PUT /v2/keys/app/a");
-    assert_eq!(watch.event(), "set /app/a");
-    root.expect(200, "DELETE /v2/auth/roles/app");
-    root.expect(200, "PUT /v2/keys/app/a");
-    assert_eq!(watch.line(), "");
-    root.expect(200, "DELETE /v2/auth/enable");
-    guest.expect(200, "GET /v2/keys/app");
+    root.expect_status(200, "PUT /v2/keys/app/a");
+    assert_eq!(watch.next_event_summary(), "set /app/a");
+    root.expect_status(200, "DELETE /v2/auth/roles/app");
+    root.expect_status(200, "PUT /v2/keys/app/a");
+    assert_eq!(watch.next_line(), "");
+    root.expect_status(200, "DELETE /v2/auth/enable");
+    guest.expect_status(200, "GET /v2/keys/app");
 }
 
 #[test]
-fn v3_clients_cannot_reach_v2_data_even_without_the_flag() {
-    let (mut first, client) = ours();
-    client.expect(201, "PUT /v2/keys/a value=1");
+fn v3_clients_can_never_access_v2_data() {
+    let (mut first, client) = start_kvorum_v2();
+    client.expect_status(201, "PUT /v2/keys/a value=1");
     first.terminate();
-    let mut server = Server::prepare(Subject::Kvorum, &[]).unwrap();
-    folder::copy(&first.data_directory(), &server.data_directory());
+    let mut server = SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).unwrap();
+    folder::copy_recursively(&first.data_directory(), &server.data_directory());
     server.restart();
-    let client = Client::new(server.port());
-    client.expect(404, "GET /v2/keys/a");
+    let client = V2Client::new(server.port());
+    client.expect_status(404, "GET /v2/keys/a");
     let call = |status, path: &str, body: &Value| {
-        client.expect(status, &format!("POST /v3/{path} {body}"))
+        client.expect_status(status, &format!("POST /v3/{path} {body}"))
     };
     let key = BASE64_STANDARD.encode([&[0xff; 16][..], b"i"].concat());
     let (reserved, all) = (
@@ -91,6 +103,9 @@ fn v3_clients_cannot_reach_v2_data_even_without_the_flag() {
     let watch =
         json!({ "create_request": { "key": "AA==", "range_end": "AA==", "start_revision": 1 } });
     let mut watch = client.send(&format!("POST /v3/watch {watch}"));
-    assert_eq!(watch.json()["result"]["created"], true);
-    assert_eq!(watch.json()["result"]["events"][0]["kv"]["key"], "YQ==");
+    assert_eq!(watch.next_json()["result"]["created"], true);
+    assert_eq!(
+        watch.next_json()["result"]["events"][0]["kv"]["key"],
+        "YQ=="
+    );
 }

@@ -7,51 +7,54 @@ use std::process::Command;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use kvorum_e2e::peers::{Subject, etcdctl};
-use kvorum_e2e::process::run;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
+use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::server::SingleMemberServer;
 use serde_json::Value;
 
 /// Only a hung process takes this long.
-pub(crate) const LIMIT: Duration = Duration::from_secs(300);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(crate) fn start(subject: Subject) -> Option<(Server, Client)> {
-    let server = Server::start(subject, &["--enable-v2", "--bcrypt-cost=4"])?;
+pub(crate) fn start_v2_server(subject: ServerUnderTest) -> Option<(SingleMemberServer, V2Client)> {
+    let server = SingleMemberServer::start(subject, &["--enable-v2", "--bcrypt-cost=4"])?;
     // In etcd, setting the cluster version consumes a v2 index.
-    assert!(subject == Subject::Kvorum || server.logs("enabled capabilities", LIMIT));
-    let client = Client::new(server.port());
+    assert!(
+        subject == ServerUnderTest::Kvorum
+            || server.wait_for_log_line("enabled capabilities", TIMEOUT)
+    );
+    let client = V2Client::new(server.port());
     Some((server, client))
 }
 
-pub(crate) fn ours() -> (Server, Client) {
-    start(Subject::Kvorum).expect("Kvorum is built")
+pub(crate) fn start_kvorum_v2() -> (SingleMemberServer, V2Client) {
+    start_v2_server(ServerUnderTest::Kvorum).expect("Kvorum is built")
 }
 
 /// Panics if the command fails.
-pub(crate) fn v3(server: &Server, line: &str) {
-    let mut command = Command::new(etcdctl());
+pub(crate) fn run_v3_etcdctl(server: &SingleMemberServer, line: &str) {
+    let mut command = Command::new(kvorum_etcdctl_binary());
     command.env_clear().args([
         "--dial-timeout=60s",
         "--command-timeout=60s",
         "--endpoints",
         &server.endpoint(),
     ]);
-    let outcome = run(command.args(line.split(' ')), "", LIMIT);
+    let outcome = run_to_completion(command.args(line.split(' ')), "", TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Client {
+pub(crate) struct V2Client {
     port: u16,
     login: Option<&'static str>,
 }
 
-impl Client {
+impl V2Client {
     pub(crate) fn new(port: u16) -> Self {
         Self { port, login: None }
     }
 
-    pub(crate) fn login(self, login: &'static str) -> Self {
+    pub(crate) fn with_credentials(self, login: &'static str) -> Self {
         Self {
             login: Some(login),
             ..self
@@ -59,7 +62,7 @@ impl Client {
     }
 
     /// Returns once the headers have arrived. Uses HTTP/1.0, so the body is not chunked.
-    pub(crate) fn send(self, request: &str) -> Response {
+    pub(crate) fn send(self, request: &str) -> V2Response {
         let mut words = request.splitn(3, ' ');
         let [method, path, body] = [(); 3].map(|()| words.next().unwrap_or(""));
         let kind = if body.starts_with('{') {
@@ -72,18 +75,18 @@ impl Client {
             head += &format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(login));
         }
         let mut socket = TcpStream::connect(("127.0.0.1", self.port)).expect("a connection");
-        socket.set_read_timeout(Some(LIMIT)).expect("a timeout");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         let text = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
         socket
             .write_all(text.as_bytes())
             .expect("an open connection");
-        let mut response = Response {
+        let mut response = V2Response {
             status: 0,
             headers: BTreeMap::new(),
             reader: BufReader::new(socket),
         };
-        response.status = response.line()[9..12].parse().expect("a status");
-        while let Some((name, value)) = response.line().split_once(": ") {
+        response.status = response.next_line()[9..12].parse().expect("a status");
+        while let Some((name, value)) = response.next_line().split_once(": ") {
             response
                 .headers
                 .insert(name.to_lowercase(), value.to_owned());
@@ -92,17 +95,17 @@ impl Client {
     }
 
     #[track_caller]
-    pub(crate) fn expect(self, status: u16, request: &str) -> Value {
+    pub(crate) fn expect_status(self, status: u16, request: &str) -> Value {
         let mut response = self.send(request);
-        let body = response.line();
+        let body = response.next_line();
         assert_eq!(response.status, status, "{request:.200}: {body}");
         serde_json::from_str(&body).unwrap_or_default()
     }
 
     /// Returns the status, index and exact body, without TTL and expiration values.
-    pub(crate) fn transcript(self, request: &str) -> String {
+    pub(crate) fn normalized_response(self, request: &str) -> String {
         let mut response = self.send(request);
-        let body = response.line();
+        let body = response.next_line();
         let fields = body.split(',').map(|field| match field.split_once(':') {
             Some((name @ ("\"ttl\"" | "\"expiration\""), _)) => name,
             _ => field,
@@ -116,27 +119,27 @@ impl Client {
     }
 }
 
-pub(crate) struct Response {
+pub(crate) struct V2Response {
     pub(crate) status: u16,
     pub(crate) headers: BTreeMap<String, String>,
     reader: BufReader<TcpStream>,
 }
 
-impl Response {
+impl V2Response {
     /// Returns an empty string at the end of the body.
-    pub(crate) fn line(&mut self) -> String {
+    pub(crate) fn next_line(&mut self) -> String {
         let mut line = String::new();
         self.reader.read_line(&mut line).expect("a line");
         line.trim_end().to_owned()
     }
 
-    pub(crate) fn json(&mut self) -> Value {
-        serde_json::from_str(&self.line()).expect("JSON")
+    pub(crate) fn next_json(&mut self) -> Value {
+        serde_json::from_str(&self.next_line()).expect("JSON")
     }
 
     /// The action and key of the next event.
-    pub(crate) fn event(&mut self) -> String {
-        let event = self.json();
+    pub(crate) fn next_event_summary(&mut self) -> String {
+        let event = self.next_json();
         format!("{} {}", event["action"], event["node"]["key"]).replace('"', "")
     }
 }

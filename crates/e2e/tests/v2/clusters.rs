@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::dice::Dice;
-use kvorum_e2e::peers::Subject::{Kvorum, Official371, Official3423};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371, Official3423};
+use kvorum_e2e::rng::TestRng;
 use kvorum_e2e::server::free_port;
 use serde_json::Value;
 
-use crate::client::{Client, LIMIT, ours};
+use crate::client::{TIMEOUT, V2Client, start_kvorum_v2};
 
-struct Call {
+struct RecordedCall {
     method: &'static str,
     key: &'static str,
     condition: &'static str,
@@ -22,7 +22,11 @@ struct Call {
 }
 
 /// `newest` is the highest index that any client has seen.
-fn random_call(client: Client, rng: &mut Dice, newest: &AtomicU64) -> Option<Call> {
+fn send_random_call(
+    client: V2Client,
+    rng: &mut TestRng,
+    newest: &AtomicU64,
+) -> Option<RecordedCall> {
     let (method, condition) = rng.pick(&[
         ("PUT", ""),
         ("PUT", "prevExist=false"),
@@ -40,32 +44,35 @@ fn random_call(client: Client, rng: &mut Dice, newest: &AtomicU64) -> Option<Cal
     );
     // After an election, the outcome is unknown.
     (status != 500).then(|| {
-        let call = Call {
+        let call = RecordedCall {
             method,
             key,
             condition,
             value,
             status,
             index,
-            response: response.json(),
+            response: response.next_json(),
         };
-        assert!(call.index_read() >= before, "a call saw a stale state");
+        assert!(
+            call.index_before_call() >= before,
+            "a call saw a stale state"
+        );
         newest.fetch_max(index, Ordering::SeqCst);
         call
     })
 }
 
-impl Call {
-    fn has_written(&self) -> bool {
+impl RecordedCall {
+    fn is_successful_write(&self) -> bool {
         self.method != "GET" && self.status < 300
     }
 
-    fn index_read(&self) -> u64 {
-        self.index - u64::from(self.has_written())
+    fn index_before_call(&self) -> u64 {
+        self.index - u64::from(self.is_successful_write())
     }
 
     /// `node` is the state that the call must have observed.
-    fn check(&self, node: &Value) {
+    fn check_against_model(&self, node: &Value) {
         let expected = match (self.method, self.condition) {
             ("PUT", "" | "prevExist=false") if node.is_null() => 201,
             _ if node.is_null() => 404,
@@ -76,7 +83,7 @@ impl Call {
         assert_eq!(self.status, expected, "{} on {node}", self.response);
         if expected == 200 {
             assert_eq!(
-                self.response[if self.has_written() {
+                self.response[if self.is_successful_write() {
                     "prevNode"
                 } else {
                     "node"
@@ -84,7 +91,7 @@ impl Call {
                 *node
             );
         }
-        if self.method == "PUT" && self.has_written() {
+        if self.method == "PUT" && self.is_successful_write() {
             assert_eq!(self.response["node"]["value"], self.value);
         }
     }
@@ -92,24 +99,24 @@ impl Call {
 
 #[test]
 fn concurrent_v2_writes_on_two_members_are_linearizable() {
-    let Some(mut cluster) = Cluster::prepare(&[Kvorum, Kvorum, Official371], &[]) else {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum, Kvorum, Official371], &[]) else {
         return;
     };
     let clients = [0, 1].map(|member| {
         cluster.add_flags(member, &["--enable-v2"]);
-        Client::new(cluster.client_port(member))
+        V2Client::new(cluster.client_port(member))
     });
     cluster.launch_all();
-    cluster.have_lead(0);
+    cluster.move_leader_to(0);
     let mut watches =
         clients.map(|client| client.send("GET /v2/keys?wait=true&recursive=true&stream=true"));
     let newest = &AtomicU64::new(0);
-    let calls: Vec<Call> = std::thread::scope(|scope| {
+    let calls: Vec<RecordedCall> = std::thread::scope(|scope| {
         let threads = [0, 1, 2, 3].map(|seed| {
-            let (client, mut rng) = (clients[seed % 2], Dice::new(seed as u64));
+            let (client, mut rng) = (clients[seed % 2], TestRng::new(seed as u64));
             scope.spawn(move || {
                 (0..150)
-                    .filter_map(|_| random_call(client, &mut rng, newest))
+                    .filter_map(|_| send_random_call(client, &mut rng, newest))
                     .collect::<Vec<_>>()
             })
         });
@@ -125,14 +132,22 @@ fn concurrent_v2_writes_on_two_members_are_linearizable() {
     );
     let mut nodes = BTreeMap::<String, Value>::new();
     for index in 3..newest.load(Ordering::SeqCst) {
-        let event = watches[0].json();
-        assert_eq!(event, watches[1].json());
+        let event = watches[0].next_json();
+        assert_eq!(event, watches[1].next_json());
         assert_eq!(event["node"]["modifiedIndex"], index + 1);
-        let calls = calls.iter().filter(|call| call.index_read() == index);
-        assert!(calls.clone().filter(|call| call.has_written()).count() <= 1);
+        let calls = calls
+            .iter()
+            .filter(|call| call.index_before_call() == index);
+        assert!(
+            calls
+                .clone()
+                .filter(|call| call.is_successful_write())
+                .count()
+                <= 1
+        );
         for call in calls {
-            call.check(nodes.get(call.key).unwrap_or(&Value::Null));
-            assert!(!call.has_written() || call.response == event);
+            call.check_against_model(nodes.get(call.key).unwrap_or(&Value::Null));
+            assert!(!call.is_successful_write() || call.response == event);
         }
         let node = &event["node"];
         nodes.insert(
@@ -145,32 +160,33 @@ fn concurrent_v2_writes_on_two_members_are_linearizable() {
         );
     }
 
-    let follower = cluster.id(1);
-    cluster.wait("the follower's latency", || {
-        cluster.have_lead(0);
-        let stats = clients[0].send("GET /v2/stats/leader").json();
+    let follower = cluster.member_id_hex(1);
+    cluster.poll_until("the follower's latency", || {
+        cluster.move_leader_to(0);
+        let stats = clients[0].send("GET /v2/stats/leader").next_json();
         stats["followers"][&follower]["latency"]["average"]
             .as_f64()
             .filter(|millis| *millis > 0.0)
     });
     assert!(
-        clients[1].expect(200, "GET /v2/stats/self")["recvAppendRequestCnt"].as_u64() > Some(0)
+        clients[1].expect_status(200, "GET /v2/stats/self")["recvAppendRequestCnt"].as_u64()
+            > Some(0)
     );
 
     // Keys must also expire under an official leader, which does not expire them itself.
-    cluster.have_lead(2);
-    cluster.wait("a write", || {
+    cluster.move_leader_to(2);
+    cluster.poll_until("a write", || {
         (clients[0].send("PUT /v2/keys/t ttl=0").status < 300).then_some(())
     });
-    while watches[1].event() != "expire /t" {}
-    cluster.same_hash();
+    while watches[1].next_event_summary() != "expire /t" {}
+    cluster.wait_for_equal_hashes();
 }
 
 #[test]
-fn three_members_find_each_other_through_a_v2_service() {
-    let (service, registry) = ours();
+fn cluster_bootstraps_through_v2_discovery() {
+    let (service, registry) = start_kvorum_v2();
     let Some(mut cluster) =
-        Cluster::prepare(&[Kvorum, Kvorum, Official3423, Kvorum], &["--enable-v2"])
+        TestCluster::new_unstarted(&[Kvorum, Kvorum, Official3423, Kvorum], &["--enable-v2"])
     else {
         return;
     };
@@ -193,9 +209,9 @@ fn three_members_find_each_other_through_a_v2_service() {
         ],
     );
     cluster.launch(3);
-    assert!(cluster.logs(3, "discovery: size key not found", LIMIT));
+    assert!(cluster.wait_for_log_line(3, "discovery: size key not found", TIMEOUT));
     cluster.kill(3);
-    registry.expect(
+    registry.expect_status(
         201,
         "PUT /v2/keys/_etcd/registry/token/_config/size value=3",
     );
@@ -203,26 +219,26 @@ fn three_members_find_each_other_through_a_v2_service() {
     cluster.launch(2);
     registry
         .send("GET /v2/keys/_etcd/registry/token?wait=true&recursive=true&waitIndex=5")
-        .event();
+        .next_event_summary();
     cluster.kill(2);
-    cluster.wipe(2);
+    cluster.wipe_data(2);
     cluster.replace_binary(2, Kvorum).unwrap();
     (0..3).for_each(|member| cluster.launch(member));
     (0..3).for_each(|member| cluster.wait_ready(member));
-    let id = cluster.id(2);
-    registry.expect(200, &format!("GET /v2/keys/_etcd/registry/token/{id}"));
+    let id = cluster.member_id_hex(2);
+    registry.expect_status(200, &format!("GET /v2/keys/_etcd/registry/token/{id}"));
     cluster.launch(3);
-    assert!(cluster.logs(3, "discovery: cluster is full", LIMIT));
+    assert!(cluster.wait_for_log_line(3, "discovery: cluster is full", TIMEOUT));
 
-    let client = Client::new(cluster.client_port(0));
+    let client = V2Client::new(cluster.client_port(0));
     assert_eq!(
-        client.expect(200, "GET /v2/members")["members"]
+        client.expect_status(200, "GET /v2/members")["members"]
             .as_array()
             .unwrap()
             .len(),
         3
     );
-    cluster.wait("the removal", || {
+    cluster.poll_until("the removal", || {
         (client.send(&format!("DELETE /v2/members/{id}")).status == 410).then_some(())
     });
 }

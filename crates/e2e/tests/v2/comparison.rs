@@ -1,25 +1,28 @@
 //! The same requests, sent to etcd 3.4.23 and to our server.
 
-use kvorum_e2e::dice::Dice;
-use kvorum_e2e::peers::Subject;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::rng::TestRng;
 
-use crate::client::{Client, ours, start};
+use crate::client::{V2Client, start_kvorum_v2, start_v2_server};
 
-pub(crate) fn compare(
-    ours: Client,
-    official: Client,
+pub(crate) fn assert_same_responses(
+    ours: V2Client,
+    official: V2Client,
     requests: impl IntoIterator<Item: AsRef<str>>,
 ) {
     let differences = requests.into_iter().filter_map(|request| {
         let request = request.as_ref();
-        let (found, expected) = (ours.transcript(request), official.transcript(request));
+        let (found, expected) = (
+            ours.normalized_response(request),
+            official.normalized_response(request),
+        );
         (found != expected).then(|| format!("{request}\n  ours {found}\n  etcd {expected}"))
     });
     let differences: Vec<_> = differences.take(8).collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-pub(crate) fn random_request(rng: &mut Dice) -> String {
+pub(crate) fn random_request(rng: &mut TestRng) -> String {
     let method = rng.pick(&["PUT", "PUT", "PUT", "POST", "DELETE", "DELETE", "GET"]);
     let depth = rng.pick(&[0, 1, 1, 1, 2, 2, 2, 3]);
     let path: String = (0..depth)
@@ -32,33 +35,33 @@ pub(crate) fn random_request(rng: &mut Dice) -> String {
 }
 
 #[test]
-fn scripted_v2_requests_get_the_answers_of_etcd() {
-    let Some((_official, official)) = start(Subject::Official3423) else {
+fn scripted_v2_responses_match_etcd() {
+    let Some((_official, official)) = start_v2_server(ServerUnderTest::Official3423) else {
         return;
     };
-    let (_server, client) = ours();
-    compare(client, official, include_str!("keys.txt").lines());
+    let (_server, client) = start_kvorum_v2();
+    assert_same_responses(client, official, include_str!("keys.txt").lines());
 }
 
 #[test]
-fn random_v2_requests_get_the_answers_of_etcd() {
-    let Some((_official, official)) = start(Subject::Official3423) else {
+fn random_v2_responses_match_etcd() {
+    let Some((_official, official)) = start_v2_server(ServerUnderTest::Official3423) else {
         return;
     };
-    let (mut server, client) = ours();
-    let mut rng = Dice::new(1);
-    compare(
+    let (mut server, client) = start_kvorum_v2();
+    let mut rng = TestRng::new(1);
+    assert_same_responses(
         client,
         official,
         (0..2000).map(|_| random_request(&mut rng)),
     );
     // Overflows the history.
-    compare(client, official, vec!["PUT /v2/keys/n"; 1000]);
+    assert_same_responses(client, official, vec!["PUT /v2/keys/n"; 1000]);
     server.restart();
     let index: u64 = client.send("GET /v2/keys/n").headers["x-etcd-index"]
         .parse()
         .unwrap();
     let watches =
         [1000, 999, 0].map(|age| format!("GET /v2/keys/n?wait=true&waitIndex={}", index - age));
-    compare(client, official, watches);
+    assert_same_responses(client, official, watches);
 }

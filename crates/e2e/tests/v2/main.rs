@@ -6,4 +6,4 @@ mod clusters;
 mod comparison;
 mod migration;
 mod programs;
-mod uses;
+mod use_cases;

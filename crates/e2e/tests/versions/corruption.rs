@@ -1,18 +1,18 @@
 //! etcd's three corruption checks detect a value that was modified on disk.
 
-use kvorum_e2e::cluster::Cluster;
+use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject::{self, Kvorum, Official351, Official371};
+use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official351, Official371};
 
 use crate::{
-    GENUINE, LIMIT, alarms, assert_refused, has_logged, lead_until, metric, page, retry, tamper,
-    wait_for_alarms,
+    GENUINE, TIMEOUT, assert_etcdctl_fails_with, get_page, has_logged, keep_leader_until_logged,
+    members_with_alarms, read_metric, retry_etcdctl, stop_and_corrupt_value, wait_for_alarms,
 };
 
 on_each_server!(corrupt_alarm_refuses_writes_and_allows_reads);
 
 /// A check that the leader runs.
-struct Check {
+struct CorruptionCheck {
     name: &'static str,
     flags: &'static [&'static str],
     /// What the leader logs when all members agree, and when they do not.
@@ -20,14 +20,14 @@ struct Check {
     failed: &'static str,
 }
 
-const PERIODIC: Check = Check {
+const PERIODIC: CorruptionCheck = CorruptionCheck {
     name: "periodic",
     flags: &["--corrupt-check-time=300ms"],
     passed: "finished peer corruption check",
     failed: "same compact revision then hashes must match",
 };
 
-const COMPACTION: Check = Check {
+const COMPACTION: CorruptionCheck = CorruptionCheck {
     name: "compaction",
     flags: &[
         "--feature-gates=CompactHashCheck=true",
@@ -37,84 +37,96 @@ const COMPACTION: Check = Check {
     failed: "Detected compaction hash mismatch",
 };
 
-fn compact(cluster: &Cluster) {
-    cluster.must_on(0, &["get", "k"]);
+fn compact_to_current_revision(cluster: &TestCluster) {
+    cluster.etcdctl_ok_on(0, &["get", "k"]);
     let revision = cluster
-        .wait("status", || cluster.standing(0))
+        .poll_until("status", || cluster.endpoint_status(0))
         .revision
         .to_string();
-    cluster.wait("compaction", || {
+    cluster.poll_until("compaction", || {
         let outcome = cluster.etcdctl(&["compact", &revision]);
         (outcome.code == Some(0) || outcome.stderr.contains("has been compacted")).then_some(())
     });
 }
 
 /// Runs a check on member 0: first on healthy members, then until it notices that `culprit` was tampered with.
-fn detect(check: &Check, members: &[Subject], culprit: usize) -> Option<Cluster> {
-    let mut cluster = Cluster::prepare(members, &[])?;
+fn corrupt_member_and_wait_for_alarm(
+    check: &CorruptionCheck,
+    members: &[ServerUnderTest],
+    culprit: usize,
+) -> Option<TestCluster> {
+    let mut cluster = TestCluster::new_unstarted(members, &[])?;
     cluster.add_flags(0, check.flags);
     cluster.launch_all();
     cluster.put("k", GENUINE);
-    compact(&cluster);
-    lead_until(&cluster, 0, check.passed);
-    assert!(alarms(&cluster).is_empty());
+    compact_to_current_revision(&cluster);
+    keep_leader_until_logged(&cluster, 0, check.passed);
+    assert!(members_with_alarms(&cluster).is_empty());
 
-    tamper(&mut cluster, culprit);
+    stop_and_corrupt_value(&mut cluster, culprit);
     cluster.restart(culprit);
     if check.name == COMPACTION.name {
-        compact(&cluster);
+        compact_to_current_revision(&cluster);
     }
-    lead_until(&cluster, 0, check.failed);
+    keep_leader_until_logged(&cluster, 0, check.failed);
     if members[0] == Kvorum {
         let name = format!(
             r#"kvorum_corruption_checks_total{{check="{}",result="mismatch"}}"#,
             check.name
         );
-        assert!(metric(&cluster, 0, &name) > 0);
+        assert!(read_metric(&cluster, 0, &name) > 0);
     }
-    cluster.wait("alarm", || {
-        cluster.have_lead(0);
-        alarms(&cluster).pop()
+    cluster.poll_until("alarm", || {
+        cluster.move_leader_to(0);
+        members_with_alarms(&cluster).pop()
     });
     Some(cluster)
 }
 
-fn assert_names(check: &Check, members: [Subject; 3], culprit: usize) {
-    if let Some(cluster) = detect(check, &members, culprit) {
-        assert_eq!(alarms(&cluster), [cluster.id(culprit)], "{members:?}");
+fn assert_alarm_names_culprit(
+    check: &CorruptionCheck,
+    members: [ServerUnderTest; 3],
+    culprit: usize,
+) {
+    if let Some(cluster) = corrupt_member_and_wait_for_alarm(check, &members, culprit) {
+        assert_eq!(
+            members_with_alarms(&cluster),
+            [cluster.member_id_hex(culprit)],
+            "{members:?}"
+        );
     }
 }
 
 #[test]
 fn periodic_check_names_the_corrupt_member() {
-    assert_names(&PERIODIC, [Kvorum, Kvorum, Official351], 2);
-    assert_names(&PERIODIC, [Kvorum, Kvorum, Official371], 0);
-    assert_names(&PERIODIC, [Official371, Kvorum, Kvorum], 1);
+    assert_alarm_names_culprit(&PERIODIC, [Kvorum, Kvorum, Official351], 2);
+    assert_alarm_names_culprit(&PERIODIC, [Kvorum, Kvorum, Official371], 0);
+    assert_alarm_names_culprit(&PERIODIC, [Official371, Kvorum, Kvorum], 1);
 }
 
 #[test]
 fn compaction_check_names_the_corrupt_member() {
-    assert_names(&COMPACTION, [Kvorum, Kvorum, Official371], 2);
-    assert_names(&COMPACTION, [Kvorum, Kvorum, Official371], 0);
-    assert_names(&COMPACTION, [Official371, Kvorum, Kvorum], 1);
+    assert_alarm_names_culprit(&COMPACTION, [Kvorum, Kvorum, Official371], 2);
+    assert_alarm_names_culprit(&COMPACTION, [Kvorum, Kvorum, Official371], 0);
+    assert_alarm_names_culprit(&COMPACTION, [Official371, Kvorum, Kvorum], 1);
 }
 
 #[test]
-fn alarm_without_a_majority_names_no_member_and_returns_after_a_disarm() {
-    let Some(cluster) = detect(&COMPACTION, &[Kvorum; 2], 1) else {
+fn hash_tie_raises_recurring_alarm_without_member_id() {
+    let Some(cluster) = corrupt_member_and_wait_for_alarm(&COMPACTION, &[Kvorum; 2], 1) else {
         return;
     };
     assert_eq!(wait_for_alarms(&cluster), ["0"]);
-    assert!(cluster.logs(1, "alarm raised", LIMIT));
-    retry(&cluster, 0, &["alarm", "disarm"]);
-    cluster.wait("second alarm", || {
-        cluster.have_lead(0);
-        alarms(&cluster).pop()
+    assert!(cluster.wait_for_log_line(1, "alarm raised", TIMEOUT));
+    retry_etcdctl(&cluster, 0, &["alarm", "disarm"]);
+    cluster.poll_until("second alarm", || {
+        cluster.move_leader_to(0);
+        members_with_alarms(&cluster).pop()
     });
 }
 
-fn corrupt_alarm_refuses_writes_and_allows_reads(subject: Subject) {
-    let Some(cluster) = detect(&PERIODIC, &[subject; 2], 1) else {
+fn corrupt_alarm_refuses_writes_and_allows_reads(subject: ServerUnderTest) {
+    let Some(cluster) = corrupt_member_and_wait_for_alarm(&PERIODIC, &[subject; 2], 1) else {
         return;
     };
     for command in [
@@ -125,24 +137,28 @@ fn corrupt_alarm_refuses_writes_and_allows_reads(subject: Subject) {
         "lease revoke 1",
     ] {
         let arguments: Vec<&str> = command.split(' ').collect();
-        assert_refused(&cluster, 0, &arguments, "etcdserver: corrupt cluster");
+        assert_etcdctl_fails_with(&cluster, 0, &arguments, "etcdserver: corrupt cluster");
     }
-    assert!(cluster.must_on(0, &["get", "k"]).contains(GENUINE));
-    assert!(page(&cluster, 0, "/health").body.contains("ALARM CORRUPT"));
-    assert_eq!(page(&cluster, 0, "/readyz/data_corruption").status, 503);
-    assert_eq!(page(&cluster, 0, "/livez").status, 200);
+    assert!(cluster.etcdctl_ok_on(0, &["get", "k"]).contains(GENUINE));
+    assert!(
+        get_page(&cluster, 0, "/health")
+            .body
+            .contains("ALARM CORRUPT")
+    );
+    assert_eq!(get_page(&cluster, 0, "/readyz/data_corruption").status, 503);
+    assert_eq!(get_page(&cluster, 0, "/livez").status, 200);
 }
 
 #[test]
 fn initial_check_stops_the_corrupt_member_only() {
     const GATE: &str = "--feature-gates=InitialCorruptCheck=true";
     for culprit in [Kvorum, Official371] {
-        let Some(mut cluster) = Cluster::start(&[culprit, Kvorum, Official371], &[]) else {
+        let Some(mut cluster) = TestCluster::start(&[culprit, Kvorum, Official371], &[]) else {
             return;
         };
         cluster.put("k", GENUINE);
-        let id = cluster.id(0);
-        tamper(&mut cluster, 0);
+        let id = cluster.member_id_hex(0);
+        stop_and_corrupt_value(&mut cluster, 0);
         cluster.restart(0);
 
         cluster.add_flags(1, &[GATE]);
@@ -167,6 +183,6 @@ fn initial_check_stops_the_corrupt_member_only() {
             0,
             &format!("{id} found data inconsistency with peers")
         ));
-        assert!(alarms(&cluster).is_empty());
+        assert!(members_with_alarms(&cluster).is_empty());
     }
 }

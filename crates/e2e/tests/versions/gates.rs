@@ -2,33 +2,33 @@
 
 use std::net::TcpListener;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::grpc::{Connection, Failure, block_on};
-use kvorum_e2e::hosts::Hosts;
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
+use kvorum_e2e::hosts::NamespaceHosts;
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::{Subject, skip};
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{ServerUnderTest, record_skip};
+use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::health::HealthCheckResponse;
 use kvorum_proto::health::health_check_response::ServingStatus::{NotServing, Serving};
 
-use crate::{has_logged, metric};
+use crate::{has_logged, read_metric};
 
 on_each_server!(peers_are_dialed_from_the_advertised_address);
 
-fn peers_are_dialed_from_the_advertised_address(subject: Subject) {
-    let Some(hosts) = Hosts::new(1) else {
-        return skip(
+fn peers_are_dialed_from_the_advertised_address(subject: ServerUnderTest) {
+    let Some(hosts) = NamespaceHosts::new(1) else {
+        return record_skip(
             "peers_are_dialed_from_the_advertised_address",
             "no network namespaces",
         );
     };
     let Some(mut cluster) =
-        Cluster::prepare(&[subject], &["--feature-gates=SetMemberLocalAddr=true"])
+        TestCluster::new_unstarted(&[subject], &["--feature-gates=SetMemberLocalAddr=true"])
     else {
         return;
     };
-    cluster.settle(&hosts);
-    let peer = TcpListener::bind((hosts.test_address(), 0)).expect("a port");
+    cluster.assign_hosts(&hosts);
+    let peer = TcpListener::bind((hosts.test_process_address(), 0)).expect("a port");
     peer.set_nonblocking(true).expect("a socket");
     let advertised = hosts.add_address(0);
     let url = format!("http://{advertised}:{}", cluster.peer_port(0));
@@ -46,21 +46,22 @@ fn peers_are_dialed_from_the_advertised_address(subject: Subject) {
         ],
     );
     cluster.launch(0);
-    let (_, source) = cluster.wait("connection", || peer.accept().ok());
+    let (_, source) = cluster.poll_until("connection", || peer.accept().ok());
     assert_eq!(source.ip().to_string(), advertised);
 }
 
 /// Not run on official servers, which may skip a short-lived status.
 #[test]
-fn health_watchers_see_a_defragmentation() -> Result<(), Failure> {
+fn health_watchers_see_a_defragmentation() -> Result<(), RawGrpcError> {
     let flags = ["--feature-gates=StopGRPCServiceOnDefrag=true"];
-    let server = Server::start(Subject::Kvorum, &flags).expect("Kvorum is built");
+    let server =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built");
     block_on(async {
-        let connection = Connection::open(server.port()).await?;
+        let connection = RawGrpcConnection::open(server.port()).await?;
         let mut watch = connection
             .open_stream("grpc.health.v1.Health/Watch", &())
             .await?;
-        watch.finish()?;
+        watch.close_send()?;
         let mut next = async || {
             let update = watch.next::<HealthCheckResponse>().await;
             update.expect("an update").map(|update| update.status())
@@ -80,24 +81,24 @@ fn health_watchers_see_a_defragmentation() -> Result<(), Failure> {
 #[test]
 fn start_defragments_only_above_the_threshold() {
     const MEGABYTE: u64 = 1 << 20;
-    let Some(mut cluster) = Cluster::start(&[Subject::Kvorum], &[]) else {
+    let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum], &[]) else {
         return;
     };
     let revision = block_on(async {
-        let connection = Connection::open(cluster.client_port(0)).await?;
+        let connection = RawGrpcConnection::open(cluster.client_port(0)).await?;
         for _ in 0..2 {
-            connection.put_bytes("k", MEGABYTE as usize).await?;
+            connection.put_value_of_size("k", MEGABYTE as usize).await?;
         }
-        connection.put_bytes("k", 1).await
+        connection.put_value_of_size("k", 1).await
     });
-    cluster.must(&["compact", &revision.expect("a put").to_string()]);
+    cluster.etcdctl_ok(&["compact", &revision.expect("a put").to_string()]);
     cluster.put("later", "v");
     let mut size_after_start = |megabytes: &str| {
         cluster.terminate(0);
         cluster.add_flags(0, &["--bootstrap-defrag-threshold-megabytes", megabytes]);
         cluster.restart(0);
         cluster.put("started", "v");
-        metric(&cluster, 0, "etcd_mvcc_db_total_size_in_bytes")
+        read_metric(&cluster, 0, "etcd_mvcc_db_total_size_in_bytes")
     };
     assert!(size_after_start("3") > 2 * MEGABYTE);
     assert!(size_after_start("1") < MEGABYTE);

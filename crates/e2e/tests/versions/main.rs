@@ -9,37 +9,37 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::process::run;
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::{http, peers};
 use serde_json::Value;
 
 /// How long a log line or a command may take.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The value that the corruption tests modify.
 const GENUINE: &str = "genuine-value";
 
 /// The member must be a stopped Kvorum member.
-fn migrate(cluster: &Cluster, member: usize, version: &str) {
-    let mut command = Command::new(peers::etcdutl());
+fn migrate_to_official_format(cluster: &TestCluster, member: usize, version: &str) {
+    let mut command = Command::new(peers::kvorum_etcdutl_binary());
     command.args(["migrate", "--to-etcd", version, "--data-dir"]);
-    let outcome = run(command.arg(cluster.data_directory(member)), "", LIMIT);
+    let outcome = run_to_completion(command.arg(cluster.data_directory(member)), "", TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
 }
 
 /// Corrupts [`GENUINE`] on disk. Our own files have checksums, so this edits an etcd database file, which
 /// Kvorum takes over at its next start.
-fn tamper(cluster: &mut Cluster, member: usize) {
+fn stop_and_corrupt_value(cluster: &mut TestCluster, member: usize) {
     // The member's log must say that the value is committed, and the commit index is written with later entries.
     for _ in 0..2 {
-        cluster.must_on(member, &["put", "later", "v"]);
+        cluster.etcdctl_ok_on(member, &["put", "later", "v"]);
     }
-    cluster.same_hash();
+    cluster.wait_for_equal_hashes();
     cluster.terminate(member);
     let path = cluster.data_directory(member).join("member/snap/db");
     if !path.exists() {
-        migrate(cluster, member, "3.7");
+        migrate_to_official_format(cluster, member, "3.7");
     }
     let mut file = fs::read(&path).expect("a database");
     let is_value = |at: &usize| file[*at..].starts_with(GENUINE.as_bytes());
@@ -52,8 +52,8 @@ fn tamper(cluster: &mut Cluster, member: usize) {
 }
 
 /// The IDs of the members that have an alarm.
-fn alarms(cluster: &Cluster) -> Vec<String> {
-    let listed: Value = cluster.wait("list of alarms", || {
+fn members_with_alarms(cluster: &TestCluster) -> Vec<String> {
+    let listed: Value = cluster.poll_until("list of alarms", || {
         serde_json::from_str(&cluster.etcdctl(&["alarm", "list", "-w", "json"]).stdout).ok()
     });
     let id = |alarm: &Value| format!("{:x}", alarm["memberID"].as_u64().unwrap_or(0));
@@ -61,45 +61,48 @@ fn alarms(cluster: &Cluster) -> Vec<String> {
     alarms.into_iter().flatten().map(id).collect()
 }
 
-fn wait_for_alarms(cluster: &Cluster) -> Vec<String> {
-    cluster.wait("alarm", || {
-        Some(alarms(cluster)).filter(|it| !it.is_empty())
+fn wait_for_alarms(cluster: &TestCluster) -> Vec<String> {
+    cluster.poll_until("alarm", || {
+        Some(members_with_alarms(cluster)).filter(|it| !it.is_empty())
     })
 }
 
 /// On a busy machine, the response may be lost.
-fn retry(cluster: &Cluster, member: usize, arguments: &[&str]) {
-    cluster.wait(&arguments.join(" "), || {
+fn retry_etcdctl(cluster: &TestCluster, member: usize, arguments: &[&str]) {
+    cluster.poll_until(&arguments.join(" "), || {
         (cluster.etcdctl_on(member, arguments).code == Some(0)).then_some(())
     });
 }
 
 /// Retries until the error contains `text`. The command must never succeed.
-fn assert_refused(cluster: &Cluster, member: usize, arguments: &[&str], text: &str) {
-    cluster.wait(text, || {
+fn assert_etcdctl_fails_with(cluster: &TestCluster, member: usize, arguments: &[&str], text: &str) {
+    cluster.poll_until(text, || {
         let outcome = cluster.etcdctl_on(member, arguments);
         assert_ne!(outcome.code, Some(0), "{arguments:?}");
         outcome.stderr.contains(text).then_some(())
     });
 }
 
-fn page(cluster: &Cluster, member: usize, path: &str) -> http::Page {
+fn get_page(cluster: &TestCluster, member: usize, path: &str) -> http::FetchedPage {
     http::get(cluster.client_port(member), path).expect("an HTTP response")
 }
 
-fn metric(cluster: &Cluster, member: usize, name: &str) -> u64 {
-    let samples = http::samples(&page(cluster, member, "/metrics").body);
+fn read_metric(cluster: &TestCluster, member: usize, name: &str) -> u64 {
+    let samples = http::parse_metric_samples(&get_page(cluster, member, "/metrics").body);
     samples.get(name).map_or(0, |value| *value as u64)
 }
 
 /// Whether any process of a member has logged this text.
-fn has_logged(cluster: &Cluster, member: usize, text: &str) -> bool {
-    cluster.log(member).iter().any(|line| line.contains(text))
+fn has_logged(cluster: &TestCluster, member: usize, text: &str) -> bool {
+    cluster
+        .log_lines(member)
+        .iter()
+        .any(|line| line.contains(text))
 }
 
-fn lead_until(cluster: &Cluster, member: usize, text: &str) {
-    cluster.wait(text, || {
-        cluster.have_lead(member);
+fn keep_leader_until_logged(cluster: &TestCluster, member: usize, text: &str) {
+    cluster.poll_until(text, || {
+        cluster.move_leader_to(member);
         has_logged(cluster, member, text).then_some(())
     });
 }

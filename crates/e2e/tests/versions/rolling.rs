@@ -2,11 +2,14 @@
 
 use std::time::Instant;
 
-use kvorum_e2e::cluster::Cluster;
-use kvorum_e2e::peers::Subject::{self, Kvorum, Official351, Official371, Official3614};
-use kvorum_e2e::recorder::{Load, violations};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official351, Official371, Official3614};
+use kvorum_e2e::recorder::{RecordingWorkload, find_violations};
 
-use crate::{LIMIT, alarms, has_logged, lead_until, migrate, page, retry};
+use crate::{
+    TIMEOUT, get_page, has_logged, keep_leader_until_logged, members_with_alarms,
+    migrate_to_official_format, retry_etcdctl,
+};
 
 /// Target rate. A busy machine may not reach it.
 const WRITES_PER_SECOND: u64 = 500;
@@ -21,21 +24,23 @@ const CATCH_UP_ENTRIES_3_5: u64 = 5_000;
 /// Writes that are acknowledged after each replacement.
 const WRITES_PER_STEP: u64 = 50;
 
-struct Rollout {
-    cluster: Cluster,
-    load: Load,
+struct RollingUpgrade {
+    cluster: TestCluster,
+    load: RecordingWorkload,
     started: Instant,
 }
 
-impl Rollout {
+impl RollingUpgrade {
     /// Leases are left out at first: an old leader may deny a lease whose grant it has not applied yet.
-    fn start(subject: Subject, version: &str) -> Option<Self> {
-        let cluster = Cluster::start(
+    fn start(subject: ServerUnderTest, version: &str) -> Option<Self> {
+        let cluster = TestCluster::start(
             &[subject; 3],
             &[&format!("--snapshot-count={SNAPSHOT_COUNT}")],
         )?;
-        let addresses: Vec<_> = (0..3).map(|member| cluster.client_address(member)).collect();
-        let load = Load::start_at_rate(&addresses, 1, WRITES_PER_SECOND);
+        let addresses: Vec<_> = (0..3)
+            .map(|member| cluster.client_address(member))
+            .collect();
+        let load = RecordingWorkload::start_at_rate(&addresses, 1, WRITES_PER_SECOND);
         let rollout = Self {
             cluster,
             load,
@@ -47,30 +52,39 @@ impl Rollout {
     }
 
     fn wait_for_writes(&self, count: u64) {
-        let start = self.load.acknowledged();
+        let start = self.load.acknowledged_writes();
         // Wait in steps, so that the timeout applies to progress rather than total time.
         for goal in (start..=start + count).step_by(WRITES_PER_STEP as usize) {
-            let is_reached = || (self.load.acknowledged() >= goal).then_some(());
-            self.cluster.wait("writes", is_reached);
+            let is_reached = || (self.load.acknowledged_writes() >= goal).then_some(());
+            self.cluster.poll_until("writes", is_reached);
         }
     }
 
     fn wait_for_version(&self, version: &str) {
         let field = format!(r#""etcdcluster":"{version}.0""#);
-        let has_it = |member| page(&self.cluster, member, "/version").body.contains(&field);
+        let has_it = |member| {
+            get_page(&self.cluster, member, "/version")
+                .body
+                .contains(&field)
+        };
         self.cluster
-            .wait(&field, || (0..3).all(has_it).then_some(()));
+            .poll_until(&field, || (0..3).all(has_it).then_some(()));
     }
 
     /// Stops a member, converts its directory for a release if one is given, and chooses the binary of its next start.
-    fn stop(&mut self, member: usize, convert_for: Option<&str>, next: Subject) {
+    fn stop_and_swap_binary(
+        &mut self,
+        member: usize,
+        convert_for: Option<&str>,
+        next: ServerUnderTest,
+    ) {
         self.cluster.terminate(member);
         if let Some(version) = convert_for {
-            migrate(&self.cluster, member, version);
+            migrate_to_official_format(&self.cluster, member, version);
         }
         let replaced = self.cluster.replace_binary(member, next);
         replaced.expect("the cluster was started with these releases");
-        let list = self.cluster.list();
+        let list = self.cluster.initial_cluster_flag();
         self.cluster
             .replace_flags(member, &["--initial-cluster", &list]);
         if next != Official351 {
@@ -79,21 +93,21 @@ impl Rollout {
         }
     }
 
-    fn replace(&mut self, member: usize, convert_for: Option<&str>, next: Subject) {
-        self.stop(member, convert_for, next);
+    fn replace_member(&mut self, member: usize, convert_for: Option<&str>, next: ServerUnderTest) {
+        self.stop_and_swap_binary(member, convert_for, next);
         self.cluster.restart(member);
         self.wait_for_writes(WRITES_PER_STEP);
     }
 
     /// Starts a stopped member so late that it needs a snapshot.
-    fn start_behind(&mut self, member: usize, kept_entries: u64) {
+    fn restart_needing_snapshot(&mut self, member: usize, kept_entries: u64) {
         // An official leader keeps its whole log for 30 s after sending any snapshot.
         for _ in 0..30 {
             self.wait_for_writes(kept_entries + 2 * SNAPSHOT_COUNT);
-            let earlier = self.cluster.log(member).len();
+            let earlier = self.cluster.log_lines(member).len();
             self.cluster.restart(member);
             self.wait_for_writes(WRITES_PER_STEP);
-            let log = self.cluster.log(member).split_off(earlier).concat();
+            let log = self.cluster.log_lines(member).split_off(earlier).concat();
             if log.contains("received and saved database snapshot") {
                 return;
             }
@@ -102,8 +116,8 @@ impl Rollout {
         panic!("member {member} never needed a snapshot");
     }
 
-    fn downgrade(&self) {
-        self.cluster.wait("downgrade", || {
+    fn enable_downgrade(&self) {
+        self.cluster.poll_until("downgrade", || {
             self.cluster.etcdctl(&["downgrade", "enable", "3.6"]);
             let status = self
                 .cluster
@@ -116,7 +130,7 @@ impl Rollout {
         self.wait_for_version("3.6");
     }
 
-    fn finish(self) {
+    fn stop_and_check_history(self) {
         let Self {
             cluster,
             load,
@@ -124,82 +138,83 @@ impl Rollout {
         } = self;
         eprintln!(
             "{} writes in {:.0?}",
-            load.acknowledged(),
+            load.acknowledged_writes(),
             started.elapsed()
         );
-        let found = violations(&load.finish());
+        let found = find_violations(&load.stop_and_collect());
         assert!(found.is_empty(), "{}", found.join("\n"));
-        cluster.same_hash();
-        assert!(alarms(&cluster).is_empty());
+        cluster.wait_for_equal_hashes();
+        assert!(members_with_alarms(&cluster).is_empty());
         assert!(!(0..3).any(|member| has_logged(&cluster, member, r#""digests":"#)));
     }
 }
 
 #[test]
-fn cluster_rolls_from_3_5_to_ours_to_3_7_and_back_under_load() {
-    let Some(mut rollout) = Rollout::start(Official351, "3.5") else {
+fn rolling_upgrade_from_3_5_and_rollback_under_load() {
+    let Some(mut rollout) = RollingUpgrade::start(Official351, "3.5") else {
         return;
     };
-    rollout.stop(0, None, Kvorum);
-    rollout.start_behind(0, CATCH_UP_ENTRIES_3_5);
-    rollout.replace(1, None, Kvorum);
+    rollout.stop_and_swap_binary(0, None, Kvorum);
+    rollout.restart_needing_snapshot(0, CATCH_UP_ENTRIES_3_5);
+    rollout.replace_member(1, None, Kvorum);
     // Rollback is possible while an old member remains. 3.5 publishes itself with a v2 request, which Kvorum
     // must apply.
-    rollout.cluster.have_lead(0);
-    rollout.replace(1, Some("3.5"), Official351);
-    rollout.replace(2, None, Kvorum);
+    rollout.cluster.move_leader_to(0);
+    rollout.replace_member(1, Some("3.5"), Official351);
+    rollout.replace_member(2, None, Kvorum);
     rollout.wait_for_version("3.5");
-    rollout.replace(1, None, Kvorum);
+    rollout.replace_member(1, None, Kvorum);
     rollout.wait_for_version("3.7");
     rollout.load.use_leases();
 
     for (convert_for, next) in [(Some("3.7"), Official371), (None, Kvorum)] {
-        rollout.stop(0, convert_for, next);
-        rollout.start_behind(0, CATCH_UP_ENTRIES);
-        rollout.replace(1, convert_for, next);
-        rollout.replace(2, convert_for, next);
+        rollout.stop_and_swap_binary(0, convert_for, next);
+        rollout.restart_needing_snapshot(0, CATCH_UP_ENTRIES);
+        rollout.replace_member(1, convert_for, next);
+        rollout.replace_member(2, convert_for, next);
     }
-    rollout.finish();
+    rollout.stop_and_check_history();
 }
 
 #[test]
-fn cluster_of_3_6_is_upgraded_and_downgraded_under_load() {
-    let Some(mut rollout) = Rollout::start(Official3614, "3.6") else {
+fn rolling_upgrade_from_3_6_and_downgrade_under_load() {
+    let Some(mut rollout) = RollingUpgrade::start(Official3614, "3.6") else {
         return;
     };
-    rollout.replace(0, None, Kvorum);
-    rollout.replace(0, Some("3.6"), Official3614);
+    rollout.replace_member(0, None, Kvorum);
+    rollout.replace_member(0, Some("3.6"), Official3614);
     for member in 0..3 {
         rollout.wait_for_version("3.6");
-        rollout.replace(member, None, Kvorum);
+        rollout.replace_member(member, None, Kvorum);
     }
     rollout.wait_for_version("3.7");
 
     // A member that was stopped during a downgrade may restart with the same binary.
-    rollout.downgrade();
-    rollout.replace(0, None, Kvorum);
-    retry(&rollout.cluster, 0, &["downgrade", "cancel"]);
+    rollout.enable_downgrade();
+    rollout.replace_member(0, None, Kvorum);
+    retry_etcdctl(&rollout.cluster, 0, &["downgrade", "cancel"]);
     rollout.wait_for_version("3.7");
 
-    rollout.downgrade();
-    lead_until(
+    rollout.enable_downgrade();
+    keep_leader_until_logged(
         &rollout.cluster,
         2,
         "remotes server has mismatching etcd version",
     );
     for member in 0..3 {
         let cluster = &rollout.cluster;
-        assert!(cluster.logs(member, "The server is ready to downgrade", LIMIT));
+        assert!(cluster.wait_for_log_line(member, "The server is ready to downgrade", TIMEOUT));
         assert!(
-            page(cluster, member, "/version")
+            get_page(cluster, member, "/version")
                 .body
                 .contains(r#""storage":"3.6.0""#)
         );
-        rollout.replace(member, None, Official3614);
+        rollout.replace_member(member, None, Official3614);
     }
-    let has_ended = |member| has_logged(&rollout.cluster, member, "the cluster has been downgraded");
-    rollout.cluster.wait("end of the downgrade", || {
+    let has_ended =
+        |member| has_logged(&rollout.cluster, member, "the cluster has been downgraded");
+    rollout.cluster.poll_until("end of the downgrade", || {
         (0..3).any(has_ended).then_some(())
     });
-    rollout.finish();
+    rollout.stop_and_check_history();
 }

@@ -1,20 +1,20 @@
 //! h2spec, the conformance suite of HTTP/2 and HPACK.
 
-use kvorum_e2e::certificates::Certificates;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::{Server, new_folder};
+use kvorum_e2e::certificates::TestCertificates;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 
-use crate::{ours, output, tool};
+use crate::{run_for_stdout, start_kvorum, tool_command};
 
 /// Without a limit, h2spec skips its test of the limit.
 const STREAM_LIMIT: &str = "--max-concurrent-streams=50";
 
-fn check(server: &Server, options: &[&str]) {
-    let Some(mut h2spec) = tool("h2spec") else {
+fn assert_h2spec_passes(server: &SingleMemberServer, options: &[&str]) {
+    let Some(mut h2spec) = tool_command("h2spec") else {
         return;
     };
     h2spec.args(["--strict", "--timeout=60", "--host=127.0.0.1"]);
-    let report = output(
+    let report = run_for_stdout(
         h2spec
             .arg(format!("--port={}", server.port()))
             .args(options),
@@ -27,13 +27,13 @@ fn check(server: &Server, options: &[&str]) {
 
 #[test]
 fn h2spec_passes_in_plaintext() {
-    check(&ours(&[STREAM_LIMIT]), &[]);
+    assert_h2spec_passes(&start_kvorum(&[STREAM_LIMIT]), &[]);
 }
 
 #[test]
 fn h2spec_passes_over_tls() {
-    let folder = new_folder();
-    let certificates = Certificates::new(&folder);
+    let folder = create_temp_dir();
+    let certificates = TestCertificates::new(&folder);
     let [certificate, key] = ["server.pem", "server.key"].map(|name| certificates.path(name));
     let flags = [
         STREAM_LIMIT,
@@ -42,7 +42,7 @@ fn h2spec_passes_over_tls() {
         "--key-file",
         &key,
     ];
-    let server = Server::start_secure(Subject::Kvorum, &flags).unwrap();
-    check(&server, &["--tls", "--insecure", "--path=/version"]);
+    let server = SingleMemberServer::start_with_tls(ServerUnderTest::Kvorum, &flags).unwrap();
+    assert_h2spec_passes(&server, &["--tls", "--insecure", "--path=/version"]);
     std::fs::remove_dir_all(folder).unwrap();
 }

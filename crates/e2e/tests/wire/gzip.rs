@@ -1,42 +1,45 @@
 //! Compressed calls and metrics.
 
 use flate2::read::GzDecoder;
-use kvorum_e2e::http::{exchange, samples};
+use kvorum_e2e::http::{parse_metric_samples, send_raw_http};
 use kvorum_e2e::on_each_server;
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::server::SingleMemberServer;
 
-use crate::{output, tool};
+use crate::{run_for_stdout, tool_command};
 
 on_each_server!(
     gzip_calls_work_up_to_the_message_limit,
     gzip_metrics_count_network_bytes
 );
 
-fn gzip_calls_work_up_to_the_message_limit(subject: Subject) {
-    let (Some(mut client), Some(server)) = (tool("gzip"), Server::start(subject, &[])) else {
+fn gzip_calls_work_up_to_the_message_limit(subject: ServerUnderTest) {
+    let (Some(mut client), Some(server)) = (
+        tool_command("gzip"),
+        SingleMemberServer::start(subject, &[]),
+    ) else {
         return;
     };
     assert_eq!(
-        output(client.arg(format!("127.0.0.1:{}", server.port()))),
+        run_for_stdout(client.arg(format!("127.0.0.1:{}", server.port()))),
         "put: <nil>\n\
          oversized: rpc error: code = ResourceExhausted desc = grpc: received message after decompression larger than max 2097152\n\
          range: true <nil>\n"
     );
 }
 
-fn gzip_metrics_count_network_bytes(subject: Subject) {
-    let Some(server) = Server::start(subject, &[]) else {
+fn gzip_metrics_count_network_bytes(subject: ServerUnderTest) {
+    let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
     let scrape = || {
         let request = b"GET /metrics HTTP/1.0\r\nAccept-Encoding: gzip\r\n\r\n";
-        let response = exchange(server.port(), request).expect("a response");
+        let response = send_raw_http(server.port(), request).expect("a response");
         let end = response.windows(4).position(|part| part == b"\r\n\r\n");
         let (head, body) = response.split_at(end.expect("a header") + 4);
         let head = String::from_utf8_lossy(head).to_lowercase();
         assert!(head.contains("content-encoding: gzip\r\n"), "{head}");
-        samples(&std::io::read_to_string(GzDecoder::new(body)).expect("valid gzip"))
+        parse_metric_samples(&std::io::read_to_string(GzDecoder::new(body)).expect("valid gzip"))
     };
     let (before, after) = (scrape(), scrape());
     assert_eq!(after["etcd_server_has_leader"], 1.0);

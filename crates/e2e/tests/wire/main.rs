@@ -9,25 +9,25 @@ mod traces;
 use std::process::Command;
 use std::time::Duration;
 
-use kvorum_e2e::peers::{Subject, peer};
-use kvorum_e2e::process::run;
-use kvorum_e2e::server::Server;
+use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::server::SingleMemberServer;
 
 /// Only a hanging tool takes this long.
-const HANG: Duration = Duration::from_secs(300);
+const HANG_TIMEOUT: Duration = Duration::from_secs(300);
 
-fn ours(flags: &[&str]) -> Server {
-    Server::start(Subject::Kvorum, flags).expect("our server is built")
+fn start_kvorum(flags: &[&str]) -> SingleMemberServer {
+    SingleMemberServer::start(ServerUnderTest::Kvorum, flags).expect("our server is built")
 }
 
 /// A tool built from `clients/wire`; `None` is recorded as a skip.
-fn tool(name: &str) -> Option<Command> {
-    peer("wire-tools", name).map(Command::new)
+fn tool_command(name: &str) -> Option<Command> {
+    third_party_file("wire-tools", name).map(Command::new)
 }
 
 /// Runs a command that must succeed, and returns its standard output.
-fn output(command: &mut Command) -> String {
-    let outcome = run(command, "", HANG);
+fn run_for_stdout(command: &mut Command) -> String {
+    let outcome = run_to_completion(command, "", HANG_TIMEOUT);
     assert_eq!(
         outcome.code,
         Some(0),

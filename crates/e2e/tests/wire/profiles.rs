@@ -2,17 +2,17 @@
 
 use std::thread;
 
-use kvorum_e2e::grpc::{Connection, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::http::get;
 
-use crate::{ours, output, tool};
+use crate::{run_for_stdout, start_kvorum, tool_command};
 
 #[test]
 fn go_tool_pprof_reads_the_cpu_profile() {
-    let server = ours(&["--enable-pprof"]);
+    let server = start_kvorum(&["--enable-pprof"]);
     // A busy machine may give the server no CPU time during one profile.
-    server.wait("profile with our functions", || {
-        let Some(mut pprof) = tool("pprof") else {
+    server.poll_until("profile with our functions", || {
+        let Some(mut pprof) = tool_command("pprof") else {
             return Some(());
         };
         pprof.env(
@@ -24,11 +24,11 @@ fn go_tool_pprof_reads_the_cpu_profile() {
             "{}/debug/pprof/profile?seconds=1",
             server.endpoint()
         ));
-        let profiling = thread::spawn(move || output(&mut pprof));
+        let profiling = thread::spawn(move || run_for_stdout(&mut pprof));
         block_on(async {
-            let connection = Connection::open(server.port()).await.unwrap();
+            let connection = RawGrpcConnection::open(server.port()).await.unwrap();
             while !profiling.is_finished() {
-                connection.put_bytes("key", 100).await.unwrap();
+                connection.put_value_of_size("key", 100).await.unwrap();
             }
         });
         let top = profiling.join().unwrap();
@@ -41,8 +41,8 @@ fn go_tool_pprof_reads_the_cpu_profile() {
 }
 
 #[test]
-fn pages_about_the_go_runtime_say_that_they_do_not_exist() {
-    let server = ours(&["--log-level=debug"]);
+fn unsupported_debug_pages_explain_their_errors() {
+    let server = start_kvorum(&["--log-level=debug"]);
     for (path, status, text) in [
         ("pprof/", 200, "/debug/pprof/profile"),
         ("pprof/cmdline", 200, "\0--log-level=debug"),

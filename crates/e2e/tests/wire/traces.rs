@@ -1,35 +1,35 @@
 //! Traces as the OpenTelemetry Collector receives them.
 
-use kvorum_e2e::grpc::{Connection, block_on, frame};
-use kvorum_e2e::peers::Subject;
-use kvorum_e2e::process::Process;
-use kvorum_e2e::server::{Server, free_port};
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on, frame};
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::BackgroundProcess;
+use kvorum_e2e::server::{SingleMemberServer, free_port};
 use kvorum_proto::etcdserverpb as pb;
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::{HANG, tool};
+use crate::{HANG_TIMEOUT, tool_command};
 
 const SECRET: &str = "s3cret";
 const CALLER_SPAN: &str = "00000000000000aa";
 
-struct Traced {
-    server: Server,
-    collector: Process,
+struct ServerWithCollector {
+    server: SingleMemberServer,
+    collector: BackgroundProcess,
     address: String,
 }
 
-fn start_collector(address: &str) -> Option<Process> {
-    let collector = Process::spawn(tool("collector")?.arg(address));
-    let listening = collector.wait_for("listening", 0, HANG);
-    assert!(listening.is_some(), "{:?}", collector.lines());
+fn start_collector(address: &str) -> Option<BackgroundProcess> {
+    let collector = BackgroundProcess::spawn(tool_command("collector")?.arg(address));
+    let listening = collector.wait_for_output_line("listening", 0, HANG_TIMEOUT);
+    assert!(listening.is_some(), "{:?}", collector.output_lines());
     Some(collector)
 }
 
-impl Traced {
-    fn start(subject: Subject, flags: &[&str]) -> Option<Self> {
+impl ServerWithCollector {
+    fn start(subject: ServerUnderTest, flags: &[&str]) -> Option<Self> {
         let address = format!("127.0.0.1:{}", free_port());
         let collector = start_collector(&address)?;
         let tracing = [
@@ -37,7 +37,7 @@ impl Traced {
             "--distributed-tracing-address",
             &address,
         ];
-        let server = Server::start(subject, &[&tracing, flags].concat())?;
+        let server = SingleMemberServer::start(subject, &[&tracing, flags].concat())?;
         Some(Self {
             server,
             collector,
@@ -46,13 +46,13 @@ impl Traced {
     }
 
     /// Makes a call, which may fail. A watch is canceled after its first reply.
-    fn call(&self, method: &str, headers: &[(&str, &str)], request: &[u8]) {
+    fn send_request(&self, method: &str, headers: &[(&str, &str)], request: &[u8]) {
         block_on(async {
-            let connection = Connection::open(self.server.port())
+            let connection = RawGrpcConnection::open(self.server.port())
                 .await
                 .expect("a connection");
             let mut stream = connection
-                .start(&format!("etcdserverpb.{method}"), headers)
+                .start_call(&format!("etcdserverpb.{method}"), headers)
                 .await
                 .expect("a stream");
             stream
@@ -63,9 +63,9 @@ impl Traced {
     }
 
     /// Waits for at least `count` spans.
-    fn spans(&self, count: usize) -> Vec<Value> {
-        self.server.wait("spans", || {
-            let lines = self.collector.lines();
+    fn wait_for_spans(&self, count: usize) -> Vec<Value> {
+        self.server.poll_until("spans", || {
+            let lines = self.collector.output_lines();
             assert!(!lines.concat().contains(SECRET), "{lines:?}");
             let spans: Vec<_> = lines
                 .iter()
@@ -76,7 +76,7 @@ impl Traced {
     }
 }
 
-fn put(key: &[u8]) -> pb::PutRequest {
+fn put_request(key: &[u8]) -> pb::PutRequest {
     pb::PutRequest {
         key: key.to_vec().into(),
         value: SECRET.into(),
@@ -85,7 +85,7 @@ fn put(key: &[u8]) -> pb::PutRequest {
 }
 
 /// One request for each kind of internal span, and one that fails.
-fn requests() -> Vec<(&'static str, Vec<u8>)> {
+fn traced_requests() -> Vec<(&'static str, Vec<u8>)> {
     let range = |revision| pb::RangeRequest {
         key: "a".into(),
         range_end: "c".into(),
@@ -128,11 +128,11 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
     let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
     let lease = pb::LeaseRevokeRequest { id: 7 };
     vec![
-        ("KV/Put", put(b"a").encode_to_vec()),
+        ("KV/Put", put_request(b"a").encode_to_vec()),
         ("KV/Range", range(2).encode_to_vec()),
         ("KV/Range", range(99).encode_to_vec()),
         ("KV/RangeStream", range(2).encode_to_vec()),
-        ("KV/Txn", txn(Request::RequestPut(put(b"b")))),
+        ("KV/Txn", txn(Request::RequestPut(put_request(b"b")))),
         ("KV/Txn", txn(Request::RequestRange(range(0)))),
         ("KV/DeleteRange", delete.encode_to_vec()),
         ("KV/Compact", compact.encode_to_vec()),
@@ -144,22 +144,22 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// Checks how the spans nest, then removes IDs, times and ports.
-fn comparable_spans(subject: Subject) -> Option<Vec<Value>> {
+fn collect_normalized_spans(subject: ServerUnderTest) -> Option<Vec<Value>> {
     let flags = [
         "--distributed-tracing-service-name=store",
         "--distributed-tracing-instance-id=one",
     ];
-    let traced = Traced::start(subject, &flags)?;
-    traced.call("KV/Put", &[], &put(b"unsampled").encode_to_vec());
-    for (trace, (method, request)) in (1_u32..).zip(requests()) {
+    let traced = ServerWithCollector::start(subject, &flags)?;
+    traced.send_request("KV/Put", &[], &put_request(b"unsampled").encode_to_vec());
+    for (trace, (method, request)) in (1_u32..).zip(traced_requests()) {
         let parent = format!("00-{trace:032x}-{CALLER_SPAN}-01");
-        traced.call(
+        traced.send_request(
             method,
             &[("traceparent", &parent), ("tracestate", "a=b")],
             &request,
         );
     }
-    let mut spans = traced.spans(2 * requests().len());
+    let mut spans = traced.wait_for_spans(2 * traced_requests().len());
     spans.sort_by_key(|span| (span["trace"].to_string(), span["kind"] != "Server"));
     for [call, child] in spans.as_chunks_mut().0 {
         assert_eq!(call["parent"], CALLER_SPAN);
@@ -177,10 +177,10 @@ fn comparable_spans(subject: Subject) -> Option<Vec<Value>> {
         ];
         // Official spans each read the wall clock, which may step.
         assert!(
-            subject != Subject::Kvorum || times.is_sorted_by_key(Value::as_u64),
+            subject != ServerUnderTest::Kvorum || times.is_sorted_by_key(Value::as_u64),
             "{times:?}"
         );
-        if child["name"] == "watch" && subject != Subject::Kvorum {
+        if child["name"] == "watch" && subject != ServerUnderTest::Kvorum {
             // Official servers report a lost connection as either canceled or unavailable.
             call["attributes"]["rpc.response.status_code"] = json!("CANCELLED");
             call["status"] = json!("Unset");
@@ -192,7 +192,7 @@ fn comparable_spans(subject: Subject) -> Option<Vec<Value>> {
 #[test]
 fn spans_equal_those_of_official_etcd() {
     let [Some(official), Some(ours)] =
-        [Subject::Official371, Subject::Kvorum].map(comparable_spans)
+        [ServerUnderTest::Official371, ServerUnderTest::Kvorum].map(collect_normalized_spans)
     else {
         return;
     };
@@ -204,8 +204,8 @@ fn spans_equal_those_of_official_etcd() {
 
 #[test]
 fn spans_hold_no_secrets_and_survive_binary_keys() {
-    let Some(traced) = Traced::start(
-        Subject::Kvorum,
+    let Some(traced) = ServerWithCollector::start(
+        ServerUnderTest::Kvorum,
         &["--distributed-tracing-sampling-rate=1000000"],
     ) else {
         return;
@@ -214,12 +214,16 @@ fn spans_hold_no_secrets_and_survive_binary_keys() {
         name: "root".to_owned(),
         password: SECRET.to_owned(),
     };
-    traced.call("Auth/Authenticate", &[], &login.encode_to_vec());
+    traced.send_request("Auth/Authenticate", &[], &login.encode_to_vec());
     let headers = [("token", SECRET), ("authorization", SECRET)];
-    traced.call("KV/Put", &headers, &put(&[0xff; 5000]).encode_to_vec());
+    traced.send_request(
+        "KV/Put",
+        &headers,
+        &put_request(&[0xff; 5000]).encode_to_vec(),
+    );
     let grant = pb::LeaseGrantRequest { id: 0, ttl: 60 };
-    traced.call("Lease/LeaseGrant", &[], &grant.encode_to_vec());
-    let spans = traced.spans(5);
+    traced.send_request("Lease/LeaseGrant", &[], &grant.encode_to_vec());
+    let spans = traced.wait_for_spans(5);
     let named = |name: &str| spans.iter().find(|span| span["name"] == name).unwrap();
     assert_eq!(named("etcdserverpb.Auth/Authenticate")["parent"], "");
     assert_eq!(named("put")["resource"], json!({"service.name": "etcd"}));
@@ -229,18 +233,18 @@ fn spans_hold_no_secrets_and_survive_binary_keys() {
 
 #[test]
 fn tracing_resumes_when_the_collector_returns() {
-    let Some(mut traced) = Traced::start(
-        Subject::Kvorum,
+    let Some(mut traced) = ServerWithCollector::start(
+        ServerUnderTest::Kvorum,
         &["--distributed-tracing-sampling-rate=1000000"],
     ) else {
         return;
     };
-    let write_until_traced = |traced: &Traced, key: &str| {
-        traced.server.wait("span", || {
-            traced.call("KV/Put", &[], &put(key.as_bytes()).encode_to_vec());
+    let write_until_traced = |traced: &ServerWithCollector, key: &str| {
+        traced.server.poll_until("span", || {
+            traced.send_request("KV/Put", &[], &put_request(key.as_bytes()).encode_to_vec());
             traced
                 .collector
-                .lines()
+                .output_lines()
                 .concat()
                 .contains(key)
                 .then_some(())
@@ -249,10 +253,10 @@ fn tracing_resumes_when_the_collector_returns() {
     write_until_traced(&traced, "before");
     traced.collector.kill();
     block_on(async {
-        let connection = Connection::open(traced.server.port()).await.unwrap();
+        let connection = RawGrpcConnection::open(traced.server.port()).await.unwrap();
         // More than one batch, so that an export fails.
         for _ in 0..300 {
-            connection.put_bytes("meanwhile", 1).await.unwrap();
+            connection.put_value_of_size("meanwhile", 1).await.unwrap();
         }
     });
     traced.collector = start_collector(&traced.address).unwrap();

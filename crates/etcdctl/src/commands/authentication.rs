@@ -1,171 +1,176 @@
 //! Users, roles and permissions.
 
-use kvorum_cli::{Command, Flag, Kind};
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
 
-use super::{AUTHENTICATION, Action, leaf};
+use super::{AUTHENTICATION, EtcdctlAction, leaf_command};
 
-pub(super) const AUTH: Command<Action> = Command {
+pub(super) const AUTH: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "auth",
     usage: "auth <enable or disable>",
     short: "Enable or disable authentication. Use `etcdctl auth --help` to see subcommands",
     long: "Enable or disable authentication",
     group: AUTHENTICATION,
     children: &[
-        leaf(
+        leaf_command(
             "disable",
             "disable",
             "Disables authentication",
-            Action::AuthDisable,
+            EtcdctlAction::AuthDisable,
         ),
-        leaf(
+        leaf_command(
             "enable",
             "enable",
             "Enables authentication",
-            Action::AuthEnable,
+            EtcdctlAction::AuthEnable,
         ),
-        leaf(
+        leaf_command(
             "status",
             "status",
             "Returns authentication status",
-            Action::AuthStatus,
+            EtcdctlAction::AuthStatus,
         ),
     ],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };
 
-pub(super) const ROLE: Command<Action> = Command {
+pub(super) const ROLE: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "role",
     usage: "role <subcommand>",
     short: "Role related commands. Use `etcdctl role --help` to see subcommands",
     long: "Role related commands",
     group: AUTHENTICATION,
     children: &[
-        leaf("add", "add <role name>", "Adds a new role", Action::RoleAdd),
-        leaf(
+        leaf_command(
+            "add",
+            "add <role name>",
+            "Adds a new role",
+            EtcdctlAction::RoleAdd,
+        ),
+        leaf_command(
             "delete",
             "delete <role name>",
             "Deletes a role",
-            Action::RoleDelete,
+            EtcdctlAction::RoleDelete,
         ),
-        leaf(
+        leaf_command(
             "get",
             "get <role name>",
             "Gets detailed information of a role",
-            Action::RoleGet,
+            EtcdctlAction::RoleGet,
         ),
-        Command {
+        CommandSpec {
             flags: &[
-                Flag::switch(
+                FlagSpec::switch(
                     "from-key",
                     "grant a permission of keys that are greater than or equal to the given key using byte compare",
                 ),
-                Flag::switch("prefix", "grant a prefix permission"),
+                FlagSpec::switch("prefix", "grant a prefix permission"),
             ],
-            ..leaf(
+            ..leaf_command(
                 "grant-permission",
                 "grant-permission [options] <role name> <permission type> <key> [endkey]",
                 "Grants a key to a role",
-                Action::RoleGrantPermission,
+                EtcdctlAction::RoleGrantPermission,
             )
         },
-        leaf("list", "list", "Lists all roles", Action::RoleList),
-        Command {
+        leaf_command("list", "list", "Lists all roles", EtcdctlAction::RoleList),
+        CommandSpec {
             flags: &[
-                Flag::switch(
+                FlagSpec::switch(
                     "from-key",
                     "revoke a permission of keys that are greater than or equal to the given key using byte compare",
                 ),
-                Flag::switch("prefix", "revoke a prefix permission"),
+                FlagSpec::switch("prefix", "revoke a prefix permission"),
             ],
-            ..leaf(
+            ..leaf_command(
                 "revoke-permission",
                 "revoke-permission <role name> <key> [endkey]",
                 "Revokes a key from a role",
-                Action::RoleRevokePermission,
+                EtcdctlAction::RoleRevokePermission,
             )
         },
     ],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };
 
-pub(super) const USER: Command<Action> = Command {
+pub(super) const USER: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "user",
     usage: "user <subcommand>",
     short: "User related commands. Use `etcdctl user --help` to see subcommands",
     long: "User related commands",
     group: AUTHENTICATION,
     children: &[
-        Command {
+        CommandSpec {
             flags: &[
-                Flag::new(
+                FlagSpec::new(
                     "interactive",
-                    Kind::Bool,
+                    FlagType::Bool,
                     "true",
                     "Read password from stdin instead of interactive terminal",
                 ),
-                Flag::text(
+                FlagSpec::text(
                     "new-user-password",
                     "",
                     "Supply password from the command line flag",
                 )
                 .secret(),
-                Flag::switch(
+                FlagSpec::switch(
                     "no-password",
                     "Create a user without password (CN based auth only)",
                 ),
             ],
-            ..leaf(
+            ..leaf_command(
                 "add",
                 "add <user name or user:password> [options]",
                 "Adds a new user",
-                Action::UserAdd,
+                EtcdctlAction::UserAdd,
             )
         },
-        leaf(
+        leaf_command(
             "delete",
             "delete <user name>",
             "Deletes a user",
-            Action::UserDelete,
+            EtcdctlAction::UserDelete,
         ),
-        Command {
-            flags: &[Flag::switch(
+        CommandSpec {
+            flags: &[FlagSpec::switch(
                 "detail",
                 "Show permissions of roles granted to the user",
             )],
-            ..leaf(
+            ..leaf_command(
                 "get",
                 "get <user name> [options]",
                 "Gets detailed information of a user",
-                Action::UserGet,
+                EtcdctlAction::UserGet,
             )
         },
-        leaf(
+        leaf_command(
             "grant-role",
             "grant-role <user name> <role name>",
             "Grants a role to a user",
-            Action::UserGrantRole,
+            EtcdctlAction::UserGrantRole,
         ),
-        leaf("list", "list", "Lists all users", Action::UserList),
-        Command {
-            flags: &[Flag::new(
+        leaf_command("list", "list", "Lists all users", EtcdctlAction::UserList),
+        CommandSpec {
+            flags: &[FlagSpec::new(
                 "interactive",
-                Kind::Bool,
+                FlagType::Bool,
                 "true",
                 "If true, read password from stdin instead of interactive terminal",
             )],
-            ..leaf(
+            ..leaf_command(
                 "passwd",
                 "passwd <user name> [options]",
                 "Changes password of user",
-                Action::UserPasswd,
+                EtcdctlAction::UserPasswd,
             )
         },
-        leaf(
+        leaf_command(
             "revoke-role",
             "revoke-role <user name> <role name>",
             "Revokes a role from a user",
-            Action::UserRevokeRole,
+            EtcdctlAction::UserRevokeRole,
         ),
     ],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };

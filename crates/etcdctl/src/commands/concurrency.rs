@@ -1,25 +1,25 @@
 //! Locks and elections.
 
-use kvorum_cli::{Command, Flag};
+use kvorum_cli::{CommandSpec, FlagSpec};
 
-use super::{Action, CONCURRENCY};
+use super::{CONCURRENCY, EtcdctlAction};
 
-pub(super) const ELECT: Command<Action> = Command {
+pub(super) const ELECT: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "elect",
     usage: "elect <election-name> [proposal]",
     short: "Observes and participates in leader election",
     group: CONCURRENCY,
-    flags: &[Flag::switch("listen", "observation mode").short('l')],
-    action: Some(Action::Elect),
-    ..Command::NONE
+    flags: &[FlagSpec::switch("listen", "observation mode").short('l')],
+    action: Some(EtcdctlAction::Elect),
+    ..CommandSpec::NONE
 };
 
-pub(super) const LOCK: Command<Action> = Command {
+pub(super) const LOCK: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "lock",
     usage: "lock <lockname> [exec-command arg1 arg2 ...]",
     short: "Acquires a named lock",
     group: CONCURRENCY,
-    flags: &[Flag::int("ttl", "10", "timeout for session")],
-    action: Some(Action::Lock),
-    ..Command::NONE
+    flags: &[FlagSpec::int("ttl", "10", "timeout for session")],
+    action: Some(EtcdctlAction::Lock),
+    ..CommandSpec::NONE
 };

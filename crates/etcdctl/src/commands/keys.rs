@@ -1,132 +1,132 @@
 //! Key-value and lease commands.
 
-use kvorum_cli::{Command, Flag};
+use kvorum_cli::{CommandSpec, FlagSpec};
 
-use super::{Action, KEYS};
+use super::{EtcdctlAction, KEYS};
 
-pub(super) const COMPACTION: Command<Action> = Command {
+pub(super) const COMPACTION: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "compaction",
     usage: "compaction [options] <revision>",
     short: "Compacts the event history in etcd",
     group: KEYS,
-    flags: &[Flag::switch(
+    flags: &[FlagSpec::switch(
         "physical",
         "'true' to wait for compaction to physically remove all old revisions",
     )],
-    action: Some(Action::Compaction),
-    ..Command::NONE
+    action: Some(EtcdctlAction::Compaction),
+    ..CommandSpec::NONE
 };
 
-pub(super) const DEL: Command<Action> = Command {
+pub(super) const DEL: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "del",
     usage: "del [options] <key> [range_end]",
     short: "Removes the specified key or range of keys [key, range_end)",
     group: KEYS,
     flags: &[
-        Flag::switch(
+        FlagSpec::switch(
             "from-key",
             "delete keys that are greater than or equal to the given key using byte compare",
         ),
-        Flag::switch("prefix", "delete keys with matching prefix"),
-        Flag::switch("prev-kv", "return deleted key-value pairs"),
-        Flag::switch("range", "delete range of keys"),
+        FlagSpec::switch("prefix", "delete keys with matching prefix"),
+        FlagSpec::switch("prev-kv", "return deleted key-value pairs"),
+        FlagSpec::switch("range", "delete range of keys"),
     ],
-    action: Some(Action::Del),
-    ..Command::NONE
+    action: Some(EtcdctlAction::Del),
+    ..CommandSpec::NONE
 };
 
-pub(super) const GET: Command<Action> = Command {
+pub(super) const GET: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "get",
     usage: "get [options] <key> [range_end]",
     short: "Gets the key or a range of keys",
     group: KEYS,
     flags: &[
-        Flag::text("consistency", "l", "Linearizable(l) or Serializable(s)"),
-        Flag::switch("count-only", "Get only the count"),
-        Flag::switch(
+        FlagSpec::text("consistency", "l", "Linearizable(l) or Serializable(s)"),
+        FlagSpec::switch("count-only", "Get only the count"),
+        FlagSpec::switch(
             "from-key",
             "Get keys that are greater than or equal to the given key using byte compare",
         ),
-        Flag::switch("keys-only", "Get only the keys"),
-        Flag::int("limit", "0", "Maximum number of results"),
-        Flag::int("max-create-rev", "0", "Maximum create revision"),
-        Flag::int("max-mod-rev", "0", "Maximum modification revision"),
-        Flag::int("min-create-rev", "0", "Minimum create revision"),
-        Flag::int("min-mod-rev", "0", "Minimum modification revision"),
-        Flag::text(
+        FlagSpec::switch("keys-only", "Get only the keys"),
+        FlagSpec::int("limit", "0", "Maximum number of results"),
+        FlagSpec::int("max-create-rev", "0", "Maximum create revision"),
+        FlagSpec::int("max-mod-rev", "0", "Maximum modification revision"),
+        FlagSpec::int("min-create-rev", "0", "Minimum create revision"),
+        FlagSpec::int("min-mod-rev", "0", "Minimum modification revision"),
+        FlagSpec::text(
             "order",
             "",
             "Order of results; ASCEND or DESCEND (ASCEND by default)",
         ),
-        Flag::switch("prefix", "Get keys with matching prefix"),
-        Flag::switch(
+        FlagSpec::switch("prefix", "Get keys with matching prefix"),
+        FlagSpec::switch(
             "print-value-only",
             "Only write values when using the \"simple\" output format",
         ),
-        Flag::int("rev", "0", "Specify the kv revision"),
-        Flag::text(
+        FlagSpec::int("rev", "0", "Specify the kv revision"),
+        FlagSpec::text(
             "sort-by",
             "",
             "Sort target; CREATE, KEY, MODIFY, VALUE, or VERSION",
         ),
-        Flag::switch("stream", "Use the RangeStream RPC"),
+        FlagSpec::switch("stream", "Use the RangeStream RPC"),
     ],
-    action: Some(Action::Get),
-    ..Command::NONE
+    action: Some(EtcdctlAction::Get),
+    ..CommandSpec::NONE
 };
 
-pub(super) const LEASE: Command<Action> = Command {
+pub(super) const LEASE: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "lease",
     usage: "lease <subcommand>",
     short: "Lease related commands. Use `etcdctl lease --help` to see subcommands",
     long: "Lease related commands",
     group: KEYS,
     children: &[
-        Command {
+        CommandSpec {
             name: "grant",
             usage: "grant <ttl>",
             short: "Creates leases",
-            action: Some(Action::LeaseGrant),
-            ..Command::NONE
+            action: Some(EtcdctlAction::LeaseGrant),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "keep-alive",
             usage: "keep-alive [options] <leaseID>",
             short: "Keeps leases alive (renew)",
-            flags: &[Flag::switch(
+            flags: &[FlagSpec::switch(
                 "once",
                 "Resets the keep-alive time to its original value and cobrautl.Exits immediately",
             )],
-            action: Some(Action::LeaseKeepAlive),
-            ..Command::NONE
+            action: Some(EtcdctlAction::LeaseKeepAlive),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "list",
             usage: "list",
             short: "List all active leases",
-            action: Some(Action::LeaseList),
-            ..Command::NONE
+            action: Some(EtcdctlAction::LeaseList),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "revoke",
             usage: "revoke <leaseID>",
             short: "Revokes leases",
-            action: Some(Action::LeaseRevoke),
-            ..Command::NONE
+            action: Some(EtcdctlAction::LeaseRevoke),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "timetolive",
             usage: "timetolive <leaseID> [options]",
             short: "Get lease information",
-            flags: &[Flag::switch("keys", "Get keys attached to this lease")],
-            action: Some(Action::LeaseTimetolive),
-            ..Command::NONE
+            flags: &[FlagSpec::switch("keys", "Get keys attached to this lease")],
+            action: Some(EtcdctlAction::LeaseTimetolive),
+            ..CommandSpec::NONE
         },
     ],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };
 
-pub(super) const PUT: Command<Action> = Command {
+pub(super) const PUT: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "put",
     usage: "put [options] <key> <value> (<value> can also be given from stdin)",
     short: "Puts the given key into the store",
@@ -150,23 +150,23 @@ $ cat file | put <key>
 will store the content of the file to <key>."#,
     group: KEYS,
     flags: &[
-        Flag::switch("ignore-lease", "updates the key using its current lease"),
-        Flag::switch("ignore-value", "updates the key using its current value"),
-        Flag::text(
+        FlagSpec::switch("ignore-lease", "updates the key using its current lease"),
+        FlagSpec::switch("ignore-value", "updates the key using its current value"),
+        FlagSpec::text(
             "lease",
             "0",
             "lease ID (in hexadecimal) to attach to the key",
         ),
-        Flag::switch(
+        FlagSpec::switch(
             "prev-kv",
             "return the previous key-value pair before modification",
         ),
     ],
-    action: Some(Action::Put),
-    ..Command::NONE
+    action: Some(EtcdctlAction::Put),
+    ..CommandSpec::NONE
 };
 
-pub(super) const TXN: Command<Action> = Command {
+pub(super) const TXN: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "txn",
     usage: "txn [options]",
     short: "Txn processes all the requests in one transaction",
@@ -194,29 +194,29 @@ put key2 "some extra key"
 
 Refer to https://github.com/etcd-io/etcd/blob/main/etcdctl/README.md#txn-options."#,
     group: KEYS,
-    flags: &[Flag::switch("interactive", "Input transaction in interactive mode").short('i')],
-    action: Some(Action::Txn),
-    ..Command::NONE
+    flags: &[FlagSpec::switch("interactive", "Input transaction in interactive mode").short('i')],
+    action: Some(EtcdctlAction::Txn),
+    ..CommandSpec::NONE
 };
 
-pub(super) const WATCH: Command<Action> = Command {
+pub(super) const WATCH: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "watch",
     usage: "watch [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
     short: "Watches events stream on keys or prefixes",
     group: KEYS,
     flags: &[
-        Flag::switch("interactive", "Interactive mode").short('i'),
-        Flag::switch("prefix", "Watch on a prefix if prefix is set"),
-        Flag::switch(
+        FlagSpec::switch("interactive", "Interactive mode").short('i'),
+        FlagSpec::switch("prefix", "Watch on a prefix if prefix is set"),
+        FlagSpec::switch(
             "prev-kv",
             "get the previous key-value pair before the event happens",
         ),
-        Flag::switch(
+        FlagSpec::switch(
             "progress-notify",
             "get periodic watch progress notification from server",
         ),
-        Flag::int("rev", "0", "Revision to start watching"),
+        FlagSpec::int("rev", "0", "Revision to start watching"),
     ],
-    action: Some(Action::Watch),
-    ..Command::NONE
+    action: Some(EtcdctlAction::Watch),
+    ..CommandSpec::NONE
 };

@@ -1,193 +1,193 @@
 //! Cluster maintenance commands.
 
-use kvorum_cli::{Command, Flag};
+use kvorum_cli::{CommandSpec, FlagSpec};
 
-use super::{Action, MAINTENANCE, leaf};
+use super::{EtcdctlAction, MAINTENANCE, leaf_command};
 
-pub(super) const ALARM: Command<Action> = Command {
+pub(super) const ALARM: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "alarm",
     usage: "alarm <subcommand>",
     short: "Alarm related commands. Use `etcdctl alarm --help` to see subcommands",
     long: "Alarm related commands",
     group: MAINTENANCE,
     children: &[
-        Command {
+        CommandSpec {
             name: "disarm",
             usage: "disarm",
             short: "Disarms all alarms",
-            action: Some(Action::AlarmDisarm),
-            ..Command::NONE
+            action: Some(EtcdctlAction::AlarmDisarm),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "list",
             usage: "list",
             short: "Lists all alarms",
-            action: Some(Action::AlarmList),
-            ..Command::NONE
+            action: Some(EtcdctlAction::AlarmList),
+            ..CommandSpec::NONE
         },
     ],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };
 
-pub(super) const DEFRAG: Command<Action> = Command {
+pub(super) const DEFRAG: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "defrag",
     usage: "defrag",
     short: "Defragments the storage of the etcd members with given endpoints",
     group: MAINTENANCE,
-    persistent: &[Flag::switch(
+    persistent: &[FlagSpec::switch(
         "cluster",
         "use all endpoints from the cluster member list",
     )],
-    action: Some(Action::Defrag),
-    ..Command::NONE
+    action: Some(EtcdctlAction::Defrag),
+    ..CommandSpec::NONE
 };
 
-pub(super) const DOWNGRADE: Command<Action> = Command {
+pub(super) const DOWNGRADE: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "downgrade",
     usage: "downgrade <TARGET_VERSION>",
     short: "Downgrade related commands. Use `etcdctl downgrade --help` to see subcommands",
     long: "Downgrade related commands",
     group: MAINTENANCE,
     children: &[
-        leaf(
+        leaf_command(
             "cancel",
             "cancel",
             "Cancel the ongoing downgrade action to cluster",
-            Action::DowngradeCancel,
+            EtcdctlAction::DowngradeCancel,
         ),
-        leaf(
+        leaf_command(
             "enable",
             "enable <TARGET_VERSION>",
             "Start a downgrade action to cluster",
-            Action::DowngradeEnable,
+            EtcdctlAction::DowngradeEnable,
         ),
-        leaf(
+        leaf_command(
             "validate",
             "validate <TARGET_VERSION>",
             "Validate downgrade capability before starting downgrade",
-            Action::DowngradeValidate,
+            EtcdctlAction::DowngradeValidate,
         ),
     ],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };
 
-pub(super) const ENDPOINT: Command<Action> = Command {
+pub(super) const ENDPOINT: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "endpoint",
     usage: "endpoint <subcommand>",
     short: "Endpoint related commands. Use `etcdctl endpoint --help` to see subcommands",
     long: "Endpoint related commands",
     group: MAINTENANCE,
-    persistent: &[Flag::switch(
+    persistent: &[FlagSpec::switch(
         "cluster",
         "use all endpoints from the cluster member list",
     )],
     children: &[
-        Command {
+        CommandSpec {
             name: "hashkv",
             usage: "hashkv",
             short: "Prints the KV history hash for each endpoint in --endpoints",
-            flags: &[Flag::int(
+            flags: &[FlagSpec::int(
                 "rev",
                 "0",
                 "maximum revision to hash (default: latest revision)",
             )],
-            action: Some(Action::EndpointHashkv),
-            ..Command::NONE
+            action: Some(EtcdctlAction::EndpointHashkv),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "health",
             usage: "health",
             short: "Checks the healthiness of endpoints specified in `--endpoints` flag",
-            action: Some(Action::EndpointHealth),
-            ..Command::NONE
+            action: Some(EtcdctlAction::EndpointHealth),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "status",
             usage: "status",
             short: "Prints out the status of endpoints specified in `--endpoints` flag",
             long: r#"When --write-out is set to simple, this command prints out comma-separated status lists for each endpoint.
 The items in the lists are endpoint, ID, version, db size, is leader, is learner, raft term, raft index, raft applied index, errors."#,
-            action: Some(Action::EndpointStatus),
-            ..Command::NONE
+            action: Some(EtcdctlAction::EndpointStatus),
+            ..CommandSpec::NONE
         },
     ],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };
 
-pub(super) const MEMBER: Command<Action> = Command {
+pub(super) const MEMBER: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "member",
     usage: "member <subcommand>",
     short: "Membership related commands. Use `etcdctl member --help` to see subcommands",
     long: "Membership related commands",
     group: MAINTENANCE,
     children: &[
-        Command {
+        CommandSpec {
             name: "add",
             usage: "add <memberName> [options]",
             short: "Adds a member into the cluster",
             flags: &[
-                Flag::switch("learner", "indicates if the new member is raft learner"),
-                Flag::text(
+                FlagSpec::switch("learner", "indicates if the new member is raft learner"),
+                FlagSpec::text(
                     "peer-urls",
                     "",
                     "comma separated peer URLs for the new member.",
                 ),
             ],
-            action: Some(Action::MemberAdd),
-            ..Command::NONE
+            action: Some(EtcdctlAction::MemberAdd),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "list",
             usage: "list",
             short: "Lists all members in the cluster",
             long: r#"When --write-out is set to simple, this command prints out comma-separated member lists for each endpoint.
 The items in the lists are ID, Status, Name, Peer Addrs, Client Addrs, Is Learner."#,
-            flags: &[Flag::text(
+            flags: &[FlagSpec::text(
                 "consistency",
                 "l",
                 "Linearizable(l) or Serializable(s)",
             )],
-            action: Some(Action::MemberList),
-            ..Command::NONE
+            action: Some(EtcdctlAction::MemberList),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "promote",
             usage: "promote <memberID>",
             short: "Promotes a non-voting member in the cluster",
             long: "Promotes a non-voting learner member to a voting one in the cluster.",
-            action: Some(Action::MemberPromote),
-            ..Command::NONE
+            action: Some(EtcdctlAction::MemberPromote),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "remove",
             usage: "remove <memberID>",
             short: "Removes a member from the cluster",
-            action: Some(Action::MemberRemove),
-            ..Command::NONE
+            action: Some(EtcdctlAction::MemberRemove),
+            ..CommandSpec::NONE
         },
-        Command {
+        CommandSpec {
             name: "update",
             usage: "update <memberID> [options]",
             short: "Updates a member in the cluster",
-            flags: &[Flag::text(
+            flags: &[FlagSpec::text(
                 "peer-urls",
                 "",
                 "comma separated peer URLs for the updated member.",
             )],
-            action: Some(Action::MemberUpdate),
-            ..Command::NONE
+            action: Some(EtcdctlAction::MemberUpdate),
+            ..CommandSpec::NONE
         },
     ],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };
 
-pub(super) const MOVE_LEADER: Command<Action> = Command {
+pub(super) const MOVE_LEADER: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "move-leader",
     usage: "move-leader <transferee-member-id>",
     short: "Transfers leadership to another etcd cluster member.",
     group: MAINTENANCE,
-    action: Some(Action::MoveLeader),
-    ..Command::NONE
+    action: Some(EtcdctlAction::MoveLeader),
+    ..CommandSpec::NONE
 };
 
 /// Shown by `snapshot` and `snapshot save`.
@@ -209,20 +209,20 @@ const SNAPSHOT_EXAMPLE: &str = r#"  # Save snapshot to a given file
   # Save snapshot with desirable time format
   etcdctl snapshot save /mnt/backup/etcd/backup_$(date +%Y%m%d_%H%M%S).db"#;
 
-pub(super) const SNAPSHOT: Command<Action> = Command {
+pub(super) const SNAPSHOT: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "snapshot",
     usage: "snapshot <subcommand>",
     short: "Manages etcd node snapshots",
     example: SNAPSHOT_EXAMPLE,
     group: MAINTENANCE,
-    children: &[Command {
+    children: &[CommandSpec {
         example: SNAPSHOT_EXAMPLE,
-        ..leaf(
+        ..leaf_command(
             "save",
             "save <filename>",
             "Stores an etcd node backend snapshot to a given file",
-            Action::SnapshotSave,
+            EtcdctlAction::SnapshotSave,
         )
     }],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };

@@ -11,7 +11,7 @@ mod keys;
 mod maintenance;
 mod utility;
 
-use kvorum_cli::{Command, Flag, Kind, Tool};
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 
 const KEYS: &str = "Key-value commands";
 const MAINTENANCE: &str = "Cluster maintenance commands";
@@ -20,7 +20,7 @@ const AUTHENTICATION: &str = "Authentication commands";
 const UTILITY: &str = "Utility commands";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum EtcdctlAction {
     AlarmDisarm,
     AlarmList,
     AuthDisable,
@@ -75,27 +75,27 @@ pub(crate) enum Action {
     Watch,
 }
 
-const fn leaf(
+const fn leaf_command(
     name: &'static str,
     usage: &'static str,
     short: &'static str,
-    action: Action,
-) -> Command<Action> {
-    Command {
+    action: EtcdctlAction,
+) -> CommandSpec<EtcdctlAction> {
+    CommandSpec {
         name,
         usage,
         short,
         action: Some(action),
-        ..Command::NONE
+        ..CommandSpec::NONE
     }
 }
 
-pub(crate) static TOOL: Tool<Action> = Tool {
-    root: Command {
+pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
+    root: CommandSpec {
         name: "etcdctl",
         usage: "etcdctl",
         short: "A simple command line client for etcd3.",
-        persistent: GLOBAL,
+        persistent: GLOBAL_FLAGS,
         children: &[
             maintenance::ALARM,
             authentication::AUTH,
@@ -123,111 +123,111 @@ pub(crate) static TOOL: Tool<Action> = Tool {
             utility::VERSION,
             keys::WATCH,
         ],
-        ..Command::NONE
+        ..CommandSpec::NONE
     },
     groups: &[KEYS, MAINTENANCE, CONCURRENCY, AUTHENTICATION, UTILITY],
-    hint: "Use \"etcdctl options\" for a list of global command-line options (applies to all commands).\n",
-    describes: true,
-    lists_global: false,
+    help_footer: "Use \"etcdctl options\" for a list of global command-line options (applies to all commands).\n",
+    shows_description: true,
+    lists_global_flags: false,
     repeats_errors: false,
 };
 
 /// Listed only by the `options` command.
-pub(crate) const GLOBAL: &[Flag] = &[
-    Flag::text(
+pub(crate) const GLOBAL_FLAGS: &[FlagSpec] = &[
+    FlagSpec::text(
         "auth-jwt-token",
         "",
         "JWT token used for authentication (if this option is used, --user and --password should not be set)",
     )
     .secret(),
-    Flag::bytes(
+    FlagSpec::bytes(
         "cacert",
         "",
         "verify certificates of TLS-enabled secure servers using this CA bundle",
     ),
-    Flag::bytes(
+    FlagSpec::bytes(
         "cert",
         "",
         "identify secure client using this TLS certificate file",
     ),
-    Flag::new(
+    FlagSpec::new(
         "command-timeout",
-        Kind::Duration,
+        FlagType::Duration,
         "5s",
         "timeout for short running command (excluding dial timeout)",
     ),
-    Flag::switch("debug", "enable client-side debug logging"),
-    Flag::new(
+    FlagSpec::switch("debug", "enable client-side debug logging"),
+    FlagSpec::new(
         "dial-timeout",
-        Kind::Duration,
+        FlagType::Duration,
         "2s",
         "dial timeout for client connections",
     ),
-    Flag::text(
+    FlagSpec::text(
         "discovery-srv",
         "",
         "domain name to query for SRV records describing cluster endpoints",
     )
     .short('d'),
-    Flag::text(
+    FlagSpec::text(
         "discovery-srv-name",
         "",
         "service name to query when using DNS discovery",
     ),
-    Flag::new("endpoints", Kind::List, "127.0.0.1:2379", "gRPC endpoints"),
-    Flag::switch("hex", "print byte strings as hex encoded strings"),
-    Flag::new(
+    FlagSpec::new("endpoints", FlagType::List, "127.0.0.1:2379", "gRPC endpoints"),
+    FlagSpec::switch("hex", "print byte strings as hex encoded strings"),
+    FlagSpec::new(
         "insecure-discovery",
-        Kind::Bool,
+        FlagType::Bool,
         "true",
         "accept insecure SRV records describing cluster endpoints",
     ),
-    Flag::switch(
+    FlagSpec::switch(
         "insecure-skip-tls-verify",
         "skip server certificate verification (CAUTION: this option should be enabled only for testing purposes)",
     ),
-    Flag::new(
+    FlagSpec::new(
         "insecure-transport",
-        Kind::Bool,
+        FlagType::Bool,
         "true",
         "disable transport security for client connections",
     ),
-    Flag::new(
+    FlagSpec::new(
         "keepalive-time",
-        Kind::Duration,
+        FlagType::Duration,
         "2s",
         "keepalive time for client connections",
     ),
-    Flag::new(
+    FlagSpec::new(
         "keepalive-timeout",
-        Kind::Duration,
+        FlagType::Duration,
         "6s",
         "keepalive timeout for client connections",
     ),
-    Flag::bytes("key", "", "identify secure client using this TLS key file"),
-    Flag::int(
+    FlagSpec::bytes("key", "", "identify secure client using this TLS key file"),
+    FlagSpec::int(
         "max-recv-bytes",
         "0",
         "client-side response receive limit in bytes (if 0, it defaults to \"math.MaxInt32\")",
     ),
-    Flag::int(
+    FlagSpec::int(
         "max-request-bytes",
         "0",
         "client-side request send limit in bytes (if 0, it defaults to 2.0 MiB (2 * 1024 * 1024).)",
     ),
-    Flag::text(
+    FlagSpec::text(
         "password",
         "",
         "password for authentication (if this option is used, --user option shouldn't include password)",
     )
     .secret(),
-    Flag::text(
+    FlagSpec::text(
         "user",
         "",
         "username[:password] for authentication (prompt if password is not supplied)",
     )
     .secret(),
-    Flag::text(
+    FlagSpec::text(
         "write-out",
         "simple",
         "set the output format (fields, json, protobuf, simple, table)",
@@ -238,28 +238,28 @@ pub(crate) const GLOBAL: &[Flag] = &[
 
 #[cfg(test)]
 mod tests {
-    use kvorum_cli::line::{Value, find};
+    use kvorum_cli::line::{FlagValue, resolve_command};
 
     use super::*;
 
-    fn words(text: &str) -> Vec<Vec<u8>> {
+    fn split_words(text: &str) -> Vec<Vec<u8>> {
         text.split(' ')
             .filter(|word| !word.is_empty())
             .map(Vec::from)
             .collect()
     }
 
-    fn check(text: &str, command: &str, arguments: &str, flag: &str, value: &Value) {
-        let found = find(&TOOL, &words(text)).expect(text);
+    fn assert_parses_to(text: &str, command: &str, arguments: &str, flag: &str, value: &FlagValue) {
+        let found = resolve_command(&TOOL, &split_words(text)).expect(text);
         assert_eq!(found.command.name, command, "{text}");
-        let line = found.parse().expect(text);
-        assert_eq!(line.arguments, words(arguments), "{text}");
-        assert_eq!(line.value(flag), *value, "{text}");
+        let line = found.parse_args().expect(text);
+        assert_eq!(line.arguments, split_words(arguments), "{text}");
+        assert_eq!(line.flag_value(flag), *value, "{text}");
     }
 
     #[test]
-    fn flags_stand_anywhere_and_in_every_form() {
-        let json = Value::Text("json".to_owned());
+    fn flags_parse_in_any_position_and_syntax() {
+        let json = FlagValue::Text("json".to_owned());
         for text in [
             "get k -w json",
             "get -w json k",
@@ -269,44 +269,50 @@ mod tests {
             "get --write-out=json k",
             "--write-out json ge k",
         ] {
-            check(text, "get", "k", "write-out", &json);
+            assert_parses_to(text, "get", "k", "write-out", &json);
         }
-        check(
+        assert_parses_to(
             "put -- -k -v",
             "put",
             "-k -v",
             "prev-kv",
-            &Value::Bool(false),
+            &FlagValue::Bool(false),
         );
-        check(
+        assert_parses_to(
             "get k --prefix=false",
             "get",
             "k",
             "prefix",
-            &Value::Bool(false),
+            &FlagValue::Bool(false),
         );
-        check(
+        assert_parses_to(
             "lease timeto 1 --keys",
             "timetolive",
             "1",
             "keys",
-            &Value::Bool(true),
+            &FlagValue::Bool(true),
         );
-        let both = Value::List(["a:1", "b:2", "c:3"].map(str::to_owned).to_vec());
-        check(
+        let both = FlagValue::List(["a:1", "b:2", "c:3"].map(str::to_owned).to_vec());
+        assert_parses_to(
             "--endpoints a:1,b:2 get --endpoints=c:3 k",
             "get",
             "k",
             "endpoints",
             &both,
         );
-        check("get --limit 0x10 k", "get", "k", "limit", &Value::Int(16));
+        assert_parses_to(
+            "get --limit 0x10 k",
+            "get",
+            "k",
+            "limit",
+            &FlagValue::Int(16),
+        );
     }
 
     #[test]
-    fn an_unknown_command_is_refused_with_suggestions() {
+    fn unknown_command_is_rejected_with_suggestions() {
         let refused = |text: &str| {
-            find(&TOOL, &words(text))
+            resolve_command(&TOOL, &split_words(text))
                 .err()
                 .map(|failure| format!("{failure:?}"))
         };

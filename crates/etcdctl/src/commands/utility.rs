@@ -1,72 +1,73 @@
 //! Utility commands.
 
-use kvorum_cli::{Command, Flag, Kind};
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
 
-use super::{Action, UTILITY, leaf};
+use super::{EtcdctlAction, UTILITY, leaf_command};
 
-pub(super) const CHECK: Command<Action> = Command {
+pub(super) const CHECK: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "check",
     usage: "check <subcommand>",
     short: "commands for checking properties of the etcd cluster. Use `etcdctl check --help` to see subcommands",
     long: "commands for checking properties of the etcd cluster",
     group: UTILITY,
     children: &[
-        Command {
+        CommandSpec {
             long: "If no endpoint is provided, localhost will be used. If multiple endpoints are provided, first endpoint will be used.",
             flags: &[
                 AUTO_COMPACT,
                 AUTO_DEFRAG,
-                Flag::text(
+                FlagSpec::text(
                     "load",
                     "s",
                     "The datascale check's workload model. Accepted workloads: s(small), m(medium), l(large), xl(xLarge)",
                 ).choices(&["small", "medium", "large", "xLarge"]),
-                Flag::bytes(
+                FlagSpec::bytes(
                     "prefix",
                     "/etcdctl-check-datascale/",
                     "The prefix for writing the datascale check's keys.",
                 ),
             ],
-            ..leaf(
+            ..leaf_command(
                 "datascale",
                 "datascale [options]",
                 "Check the memory usage of holding data for different workloads on a given server endpoint.",
-                Action::CheckDatascale,
+                EtcdctlAction::CheckDatascale,
             )
         },
-        Command {
+        CommandSpec {
             flags: &[
                 AUTO_COMPACT,
                 AUTO_DEFRAG,
-                Flag::text(
+                FlagSpec::text(
                     "load",
                     "s",
                     "The performance check's workload model. Accepted workloads: s(small), m(medium), l(large), xl(xLarge). Different workload models use different configurations in terms of number of clients and expected throughput.",
                 ).choices(&["small", "medium", "large", "xLarge"]),
-                Flag::bytes(
+                FlagSpec::bytes(
                     "prefix",
                     "/etcdctl-check-perf/",
                     "The prefix for writing the performance check's keys.",
                 ),
             ],
-            ..leaf(
+            ..leaf_command(
                 "perf",
                 "perf [options]",
                 "Check the performance of the etcd cluster",
-                Action::CheckPerf,
+                EtcdctlAction::CheckPerf,
             )
         },
     ],
-    ..Command::NONE
+    ..CommandSpec::NONE
 };
 
-const AUTO_COMPACT: Flag = Flag::switch(
+const AUTO_COMPACT: FlagSpec = FlagSpec::switch(
     "auto-compact",
     "Compact storage with last revision after test is finished.",
 );
-const AUTO_DEFRAG: Flag = Flag::switch("auto-defrag", "Defragment storage after test is finished.");
+const AUTO_DEFRAG: FlagSpec =
+    FlagSpec::switch("auto-defrag", "Defragment storage after test is finished.");
 
-pub(super) const COMPLETION: Command<Action> = Command {
+pub(super) const COMPLETION: CommandSpec<EtcdctlAction> = CommandSpec {
     long: r#"To load completions:
 
 Bash:
@@ -108,102 +109,102 @@ PowerShell:
 "#,
     group: UTILITY,
     hides_flags: true,
-    values: &["bash", "zsh", "fish", "powershell"],
-    ..leaf(
+    valid_args: &["bash", "zsh", "fish", "powershell"],
+    ..leaf_command(
         "completion",
         "completion [bash|zsh|fish|powershell]",
         "Generate completion script",
-        Action::Completion,
+        EtcdctlAction::Completion,
     )
 };
 
-pub(super) const HELP: Command<Action> = Command {
+pub(super) const HELP: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "help",
     usage: "help [command]",
     short: "Help about any command",
     long: r#"Help provides help for any command in the application.
 Simply type etcdctl help [path to command] for full details."#,
     group: UTILITY,
-    action: Some(Action::Help),
-    ..Command::NONE
+    action: Some(EtcdctlAction::Help),
+    ..CommandSpec::NONE
 };
 
-pub(super) const MAKE_MIRROR: Command<Action> = Command {
+pub(super) const MAKE_MIRROR: CommandSpec<EtcdctlAction> = CommandSpec {
     group: UTILITY,
     flags: &[
-        Flag::bytes(
+        FlagSpec::bytes(
             "dest-cacert",
             "",
             "Verify certificates of TLS enabled secure servers using this CA bundle",
         ),
-        Flag::bytes(
+        FlagSpec::bytes(
             "dest-cert",
             "",
             "Identify secure client using this TLS certificate file for the destination cluster",
         ),
-        Flag::new(
+        FlagSpec::new(
             "dest-insecure-transport",
-            Kind::Bool,
+            FlagType::Bool,
             "true",
             "Disable transport security for client connections",
         ),
-        Flag::bytes(
+        FlagSpec::bytes(
             "dest-key",
             "",
             "Identify secure client using this TLS key file",
         ),
-        Flag::text(
+        FlagSpec::text(
             "dest-password",
             "",
             "Destination password for authentication (if this option is used, --user option shouldn't include password)",
         )
         .secret(),
-        Flag::bytes(
+        FlagSpec::bytes(
             "dest-prefix",
             "",
             "destination prefix to mirror a prefix to a different prefix in the destination cluster",
         ),
-        Flag::text(
+        FlagSpec::text(
             "dest-user",
             "",
             "Destination username[:password] for authentication (prompt if password is not supplied)",
         )
         .secret(),
-        Flag::new(
+        FlagSpec::new(
             "max-txn-ops",
-            Kind::Uint,
+            FlagType::Uint,
             "128",
             "Maximum number of operations permitted in a transaction during syncing updates.",
         ),
-        Flag::switch(
+        FlagSpec::switch(
             "no-dest-prefix",
             "mirror key-values to the root of the destination cluster",
         ),
-        Flag::bytes("prefix", "", "Key-value prefix to mirror"),
-        Flag::int("rev", "0", "Specify the kv revision to start to mirror"),
+        FlagSpec::bytes("prefix", "", "Key-value prefix to mirror"),
+        FlagSpec::int("rev", "0", "Specify the kv revision to start to mirror"),
     ],
-    ..leaf(
+    ..leaf_command(
         "make-mirror",
         "make-mirror [options] <destination>",
         "Makes a mirror at the destination etcd cluster",
-        Action::MakeMirror,
+        EtcdctlAction::MakeMirror,
     )
 };
 
-pub(super) const OPTIONS: Command<Action> = Command {
+pub(super) const OPTIONS: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "options",
     usage: "options",
     short: "Show the global command-line flags",
     group: UTILITY,
-    action: Some(Action::Options),
-    ..Command::NONE
+    action: Some(EtcdctlAction::Options),
+    ..CommandSpec::NONE
 };
 
-pub(super) const VERSION: Command<Action> = Command {
+pub(super) const VERSION: CommandSpec<EtcdctlAction> = CommandSpec {
     name: "version",
     usage: "version",
     short: "Prints the version of etcdctl",
     group: UTILITY,
-    action: Some(Action::Version),
-    ..Command::NONE
+    action: Some(EtcdctlAction::Version),
+    ..CommandSpec::NONE
 };

@@ -11,94 +11,94 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::mvccpb::KeyValue;
 
-use super::{Health, Printer, Reply};
+use super::{EndpointHealth, PrintableReply, Printer};
 use kvorum_cli::go;
 
 /// Returns `None` if this format does not support the reply.
-pub(super) fn render(printer: &Printer, reply: &Reply) -> Option<String> {
-    let mut fields = Fields {
+pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<String> {
+    let mut fields = FieldsWriter {
         hex: printer.hex,
         text: String::new(),
     };
     match reply {
-        Reply::Put(response) => fields.put(response),
-        Reply::Range(response) => fields.range(response),
-        Reply::Delete(response) => fields.delete(response),
-        Reply::Txn(response) => fields.txn(response),
-        Reply::Watch(response) => fields.watch(response),
-        Reply::LeaseGrant(response) => {
-            fields.header(response.header.as_ref());
-            fields.lease("ID", response.id);
-            fields.line("TTL", response.ttl);
+        PrintableReply::Put(response) => fields.write_put(response),
+        PrintableReply::Range(response) => fields.write_range(response),
+        PrintableReply::Delete(response) => fields.write_delete(response),
+        PrintableReply::Txn(response) => fields.write_txn(response),
+        PrintableReply::Watch(response) => fields.write_watch(response),
+        PrintableReply::LeaseGrant(response) => {
+            fields.write_header(response.header.as_ref());
+            fields.write_lease_id("ID", response.id);
+            fields.write_field("TTL", response.ttl);
         }
-        Reply::LeaseRevoke(_, response) => fields.header(response.header.as_ref()),
-        Reply::LeaseKeepAlive(response) => {
-            fields.header(response.header.as_ref());
-            fields.lease("ID", response.id);
-            fields.line("TTL", response.ttl);
+        PrintableReply::LeaseRevoke(_, response) => fields.write_header(response.header.as_ref()),
+        PrintableReply::LeaseKeepAlive(response) => {
+            fields.write_header(response.header.as_ref());
+            fields.write_lease_id("ID", response.id);
+            fields.write_field("TTL", response.ttl);
         }
-        Reply::LeaseTimeToLive(response, _) => {
-            fields.header(response.header.as_ref());
-            fields.lease("ID", response.id);
-            fields.line("TTL", response.ttl);
-            fields.line("GrantedTTL", response.granted_ttl);
+        PrintableReply::LeaseTimeToLive(response, _) => {
+            fields.write_header(response.header.as_ref());
+            fields.write_lease_id("ID", response.id);
+            fields.write_field("TTL", response.ttl);
+            fields.write_field("GrantedTTL", response.granted_ttl);
             for key in &response.keys {
-                fields.line("Key", go::quote(key));
+                fields.write_field("Key", go::quote(key));
             }
         }
-        Reply::Leases(response) => {
-            fields.header(response.header.as_ref());
+        PrintableReply::Leases(response) => {
+            fields.write_header(response.header.as_ref());
             for lease in &response.leases {
-                fields.lease("ID", lease.id);
+                fields.write_lease_id("ID", lease.id);
             }
         }
-        Reply::Alarms(response) => {
-            fields.header(response.header.as_ref());
+        PrintableReply::Alarms(response) => {
+            fields.write_header(response.header.as_ref());
             for alarm in &response.alarms {
-                fields.id("MemberID", alarm.member_id);
+                fields.write_id("MemberID", alarm.member_id);
                 let name =
                     AlarmType::try_from(alarm.alarm).map(|alarm| alarm.as_str_name().to_owned());
-                fields.line(
+                fields.write_field(
                     "AlarmType",
                     name.unwrap_or_else(|_| alarm.alarm.to_string()),
                 );
-                fields.end();
+                fields.write_blank_line();
             }
         }
-        Reply::Members(response) => {
-            fields.header(response.header.as_ref());
+        PrintableReply::Members(response) => {
+            fields.write_header(response.header.as_ref());
             for member in &response.members {
-                fields.member(member);
+                fields.write_member(member);
             }
         }
-        Reply::Health(endpoints) => {
+        PrintableReply::Health(endpoints) => {
             for health in endpoints {
-                fields.health(health);
+                fields.write_health(health);
             }
         }
-        Reply::Status(endpoints) => {
+        PrintableReply::Status(endpoints) => {
             for (endpoint, response) in endpoints {
-                fields.status(endpoint, response);
+                fields.write_status(endpoint, response);
             }
         }
-        Reply::Hashes(endpoints) => {
+        PrintableReply::Hashes(endpoints) => {
             for (endpoint, response) in endpoints {
-                fields.hash(endpoint, response);
+                fields.write_hash(endpoint, response);
             }
         }
-        Reply::Done(_, header) => fields.header(header.as_ref()),
-        Reply::Role(_, response) => {
-            fields.header(response.header.as_ref());
+        PrintableReply::Confirmation(_, header) => fields.write_header(header.as_ref()),
+        PrintableReply::Role(_, response) => {
+            fields.write_header(response.header.as_ref());
             for permission in &response.perm {
                 // etcd prints two spaces before the type.
                 let kind = permission.perm_type().as_str_name();
-                fields.line("PermType", format_args!(" {kind}"));
-                fields.line("Key", go::quote(&permission.key));
-                fields.line("RangeEnd", go::quote(&permission.range_end));
+                fields.write_field("PermType", format_args!(" {kind}"));
+                fields.write_field("Key", go::quote(&permission.key));
+                fields.write_field("RangeEnd", go::quote(&permission.range_end));
             }
         }
-        Reply::Roles(response) => {
-            fields.header(response.header.as_ref());
+        PrintableReply::Roles(response) => {
+            fields.write_header(response.header.as_ref());
             let roles: Vec<String> = response
                 .roles
                 .iter()
@@ -106,169 +106,172 @@ pub(super) fn render(printer: &Printer, reply: &Reply) -> Option<String> {
                 .collect();
             fields.text += &format!("\"Roles\" :{}\n", roles.concat());
         }
-        Reply::User(..) | Reply::Users(_) | Reply::AuthStatus(_) | Reply::Downgrade(..) => {
+        PrintableReply::User(..)
+        | PrintableReply::Users(_)
+        | PrintableReply::AuthStatus(_)
+        | PrintableReply::Downgrade(..) => {
             return None;
         }
-        Reply::MemberAdded(_)
-        | Reply::MemberRemoved(..)
-        | Reply::MemberUpdated(..)
-        | Reply::MemberPromoted(..)
-        | Reply::LeaderMoved(..) => return None,
+        PrintableReply::MemberAdded(_)
+        | PrintableReply::MemberRemoved(..)
+        | PrintableReply::MemberUpdated(..)
+        | PrintableReply::MemberPromoted(..)
+        | PrintableReply::LeaderMoved(..) => return None,
     }
     Some(fields.text)
 }
 
-struct Fields {
+struct FieldsWriter {
     hex: bool,
     text: String,
 }
 
-impl Fields {
-    fn line(&mut self, name: &str, value: impl Display) {
+impl FieldsWriter {
+    fn write_field(&mut self, name: &str, value: impl Display) {
         self.text += &format!("\"{name}\" : {value}\n");
     }
 
-    fn quoted(&mut self, name: &str, value: &str) {
-        self.line(name, go::quote(value.as_bytes()));
+    fn write_quoted_field(&mut self, name: &str, value: &str) {
+        self.write_field(name, go::quote(value.as_bytes()));
     }
 
-    fn end(&mut self) {
+    fn write_blank_line(&mut self) {
         self.text.push('\n');
     }
 
     /// The ID of a cluster or member.
-    fn id(&mut self, name: &str, id: u64) {
+    fn write_id(&mut self, name: &str, id: u64) {
         if self.hex {
-            self.line(name, format_args!("{id:x}"));
+            self.write_field(name, format_args!("{id:x}"));
         } else {
-            self.line(name, id);
+            self.write_field(name, id);
         }
     }
 
-    fn lease(&mut self, name: &str, id: i64) {
+    fn write_lease_id(&mut self, name: &str, id: i64) {
         if self.hex {
-            self.line(name, format_args!("{id:016x}"));
+            self.write_field(name, format_args!("{id:016x}"));
         } else {
-            self.line(name, id);
+            self.write_field(name, id);
         }
     }
 
-    fn header(&mut self, header: Option<&ResponseHeader>) {
+    fn write_header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
-        self.id("ClusterID", header.cluster_id);
-        self.id("MemberID", header.member_id);
+        self.write_id("ClusterID", header.cluster_id);
+        self.write_id("MemberID", header.member_id);
         // Non-KV responses have no revision.
         if header.revision > 0 {
-            self.line("Revision", header.revision);
+            self.write_field("Revision", header.revision);
         }
-        self.line("RaftTerm", header.raft_term);
+        self.write_field("RaftTerm", header.raft_term);
     }
 
-    fn pair(&mut self, prefix: &str, kv: &KeyValue) {
+    fn write_key_value(&mut self, prefix: &str, kv: &KeyValue) {
         let name = |name: &str| format!("{prefix}{name}");
-        self.line(&name("Key"), go::quote(&kv.key));
-        self.line(&name("CreateRevision"), kv.create_revision);
-        self.line(&name("ModRevision"), kv.mod_revision);
-        self.line(&name("Version"), kv.version);
-        self.line(&name("Value"), go::quote(&kv.value));
-        self.lease(&name("Lease"), kv.lease);
+        self.write_field(&name("Key"), go::quote(&kv.key));
+        self.write_field(&name("CreateRevision"), kv.create_revision);
+        self.write_field(&name("ModRevision"), kv.mod_revision);
+        self.write_field(&name("Version"), kv.version);
+        self.write_field(&name("Value"), go::quote(&kv.value));
+        self.write_lease_id(&name("Lease"), kv.lease);
     }
 
-    fn put(&mut self, response: &PutResponse) {
-        self.header(response.header.as_ref());
+    fn write_put(&mut self, response: &PutResponse) {
+        self.write_header(response.header.as_ref());
         if let Some(previous) = &response.prev_kv {
-            self.pair("Prev", previous);
+            self.write_key_value("Prev", previous);
         }
     }
 
-    fn range(&mut self, response: &RangeResponse) {
-        self.header(response.header.as_ref());
+    fn write_range(&mut self, response: &RangeResponse) {
+        self.write_header(response.header.as_ref());
         for kv in &response.kvs {
-            self.pair("", kv);
+            self.write_key_value("", kv);
         }
-        self.line("More", response.more);
-        self.line("Count", response.count);
+        self.write_field("More", response.more);
+        self.write_field("Count", response.count);
     }
 
-    fn delete(&mut self, response: &DeleteRangeResponse) {
-        self.header(response.header.as_ref());
-        self.line("Deleted", response.deleted);
+    fn write_delete(&mut self, response: &DeleteRangeResponse) {
+        self.write_header(response.header.as_ref());
+        self.write_field("Deleted", response.deleted);
         for kv in &response.prev_kvs {
-            self.pair("Prev", kv);
+            self.write_key_value("Prev", kv);
         }
     }
 
-    fn txn(&mut self, response: &TxnResponse) {
-        self.header(response.header.as_ref());
-        self.line("Succeeded", response.succeeded);
+    fn write_txn(&mut self, response: &TxnResponse) {
+        self.write_header(response.header.as_ref());
+        self.write_field("Succeeded", response.succeeded);
         for operation in &response.responses {
             match &operation.response {
-                Some(Response::ResponsePut(response)) => self.put(response),
-                Some(Response::ResponseRange(response)) => self.range(response),
-                Some(Response::ResponseDeleteRange(response)) => self.delete(response),
+                Some(Response::ResponsePut(response)) => self.write_put(response),
+                Some(Response::ResponseRange(response)) => self.write_range(response),
+                Some(Response::ResponseDeleteRange(response)) => self.write_delete(response),
                 // The tool itself never nests transactions.
-                Some(Response::ResponseTxn(_)) | None => self.quoted("Unknown", ""),
+                Some(Response::ResponseTxn(_)) | None => self.write_quoted_field("Unknown", ""),
             }
         }
     }
 
-    fn watch(&mut self, response: &WatchResponse) {
-        self.header(response.header.as_ref());
+    fn write_watch(&mut self, response: &WatchResponse) {
+        self.write_header(response.header.as_ref());
         for event in &response.events {
-            self.line("Type", event.r#type().as_str_name());
+            self.write_field("Type", event.r#type().as_str_name());
             if let Some(previous) = &event.prev_kv {
-                self.pair("Prev", previous);
+                self.write_key_value("Prev", previous);
             }
-            self.pair("", &event.kv.clone().unwrap_or_default());
+            self.write_key_value("", &event.kv.clone().unwrap_or_default());
         }
     }
 
-    fn member(&mut self, member: &Member) {
-        self.id("ID", member.id);
-        self.quoted("Name", &member.name);
+    fn write_member(&mut self, member: &Member) {
+        self.write_id("ID", member.id);
+        self.write_quoted_field("Name", &member.name);
         for url in &member.peer_ur_ls {
-            self.quoted("PeerURL", url);
+            self.write_quoted_field("PeerURL", url);
         }
         for url in &member.client_ur_ls {
-            self.quoted("ClientURL", url);
+            self.write_quoted_field("ClientURL", url);
         }
-        self.line("IsLearner", member.is_learner);
-        self.end();
+        self.write_field("IsLearner", member.is_learner);
+        self.write_blank_line();
     }
 
-    fn health(&mut self, health: &Health) {
-        self.quoted("Endpoint", &health.endpoint);
-        self.line("Health", health.healthy);
-        self.line("Took", &health.took);
-        self.line("Error", &health.error);
-        self.end();
+    fn write_health(&mut self, health: &EndpointHealth) {
+        self.write_quoted_field("Endpoint", &health.endpoint);
+        self.write_field("Health", health.healthy);
+        self.write_field("Took", &health.took);
+        self.write_field("Error", &health.error);
+        self.write_blank_line();
     }
 
-    fn status(&mut self, endpoint: &str, response: &StatusResponse) {
-        self.header(response.header.as_ref());
+    fn write_status(&mut self, endpoint: &str, response: &StatusResponse) {
+        self.write_header(response.header.as_ref());
         let downgrade = response.downgrade_info.clone().unwrap_or_default();
-        self.quoted("Version", &response.version);
-        self.quoted("StorageVersion", &response.storage_version);
-        self.line("DBSize", response.db_size);
-        self.line("DBSizeInUse", response.db_size_in_use);
-        self.line("DBSizeQuota", response.db_size_quota);
-        self.line("Leader", response.leader);
-        self.line("IsLearner", response.is_learner);
-        self.line("RaftIndex", response.raft_index);
-        self.line("RaftTerm", response.raft_term);
-        self.line("RaftAppliedIndex", response.raft_applied_index);
-        self.line("Errors", format_args!("[{}]", response.errors.join(" ")));
-        self.quoted("Endpoint", endpoint);
-        self.quoted("DowngradeTargetVersion", &downgrade.target_version);
-        self.line("DowngradeEnabled", downgrade.enabled);
-        self.end();
+        self.write_quoted_field("Version", &response.version);
+        self.write_quoted_field("StorageVersion", &response.storage_version);
+        self.write_field("DBSize", response.db_size);
+        self.write_field("DBSizeInUse", response.db_size_in_use);
+        self.write_field("DBSizeQuota", response.db_size_quota);
+        self.write_field("Leader", response.leader);
+        self.write_field("IsLearner", response.is_learner);
+        self.write_field("RaftIndex", response.raft_index);
+        self.write_field("RaftTerm", response.raft_term);
+        self.write_field("RaftAppliedIndex", response.raft_applied_index);
+        self.write_field("Errors", format_args!("[{}]", response.errors.join(" ")));
+        self.write_quoted_field("Endpoint", endpoint);
+        self.write_quoted_field("DowngradeTargetVersion", &downgrade.target_version);
+        self.write_field("DowngradeEnabled", downgrade.enabled);
+        self.write_blank_line();
     }
 
-    fn hash(&mut self, endpoint: &str, response: &HashKvResponse) {
-        self.header(response.header.as_ref());
-        self.quoted("Endpoint", endpoint);
-        self.line("Hash", response.hash);
-        self.line("HashRevision", response.hash_revision);
-        self.end();
+    fn write_hash(&mut self, endpoint: &str, response: &HashKvResponse) {
+        self.write_header(response.header.as_ref());
+        self.write_quoted_field("Endpoint", endpoint);
+        self.write_field("Hash", response.hash);
+        self.write_field("HashRevision", response.hash_revision);
+        self.write_blank_line();
     }
 }

@@ -13,245 +13,277 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::mvccpb::{Event, KeyValue};
 
-use super::{Health, Printer, Reply};
+use super::{EndpointHealth, PrintableReply, Printer};
 use kvorum_cli::go::json_string;
-use kvorum_cli::json::{Object, array, base64, listed};
+use kvorum_cli::json::{ObjectBuilder, array, array_or_null, base64};
 
-pub(super) fn render(printer: &Printer, reply: &Reply) -> String {
+pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> String {
     let hex = printer.hex;
     let json = match reply {
-        Reply::Put(response) => put(response),
-        Reply::Range(response) => range(response),
-        Reply::Delete(response) => delete(response),
-        Reply::Txn(response) => txn(response),
-        Reply::Watch(response) => watch(response),
-        Reply::LeaseGrant(response) => {
-            let object = header_fields(Object::new(), response.header.as_ref());
-            let object = object.always("ID", response.id).always("TTL", response.ttl);
-            object.always("Error", json_string(&response.error)).end()
-        }
-        Reply::LeaseKeepAlive(response) => {
-            let object = header_fields(Object::new(), response.header.as_ref());
+        PrintableReply::Put(response) => put_json(response),
+        PrintableReply::Range(response) => range_json(response),
+        PrintableReply::Delete(response) => delete_json(response),
+        PrintableReply::Txn(response) => txn_json(response),
+        PrintableReply::Watch(response) => watch_json(response),
+        PrintableReply::LeaseGrant(response) => {
+            let object = add_header_fields(ObjectBuilder::new(), response.header.as_ref());
+            let object = object
+                .raw_field("ID", response.id)
+                .raw_field("TTL", response.ttl);
             object
-                .always("ID", response.id)
-                .always("TTL", response.ttl)
-                .end()
+                .raw_field("Error", json_string(&response.error))
+                .finish()
         }
-        Reply::LeaseTimeToLive(response, _) => {
+        PrintableReply::LeaseKeepAlive(response) => {
+            let object = add_header_fields(ObjectBuilder::new(), response.header.as_ref());
+            object
+                .raw_field("ID", response.id)
+                .raw_field("TTL", response.ttl)
+                .finish()
+        }
+        PrintableReply::LeaseTimeToLive(response, _) => {
             let keys = response.keys.iter().map(|key| base64(key));
-            let object = header_fields(Object::new(), response.header.as_ref());
-            let object = object.always("id", response.id).always("ttl", response.ttl);
+            let object = add_header_fields(ObjectBuilder::new(), response.header.as_ref());
+            let object = object
+                .raw_field("id", response.id)
+                .raw_field("ttl", response.ttl);
             let keys = if response.keys.is_empty() {
                 "null".to_owned()
             } else {
                 array(keys)
             };
             object
-                .always("granted-ttl", response.granted_ttl)
-                .always("keys", keys)
-                .end()
+                .raw_field("granted-ttl", response.granted_ttl)
+                .raw_field("keys", keys)
+                .finish()
         }
-        Reply::Leases(response) => {
+        PrintableReply::Leases(response) => {
             let leases = response
                 .leases
                 .iter()
-                .map(|lease| Object::new().always("id", lease.id).end());
-            let object = header_fields(Object::new(), response.header.as_ref());
-            object.always("leases", array(leases)).end()
+                .map(|lease| ObjectBuilder::new().raw_field("id", lease.id).finish());
+            let object = add_header_fields(ObjectBuilder::new(), response.header.as_ref());
+            object.raw_field("leases", array(leases)).finish()
         }
-        Reply::LeaseRevoke(_, response) => Object::new().header(response.header.as_ref()).end(),
-        Reply::LeaderMoved(_, _, response) => Object::new().header(response.header.as_ref()).end(),
-        Reply::Done(_, header) => Object::new().header(header.as_ref()).end(),
-        Reply::Role(_, response) => {
+        PrintableReply::LeaseRevoke(_, response) => ObjectBuilder::new()
+            .header_field(response.header.as_ref())
+            .finish(),
+        PrintableReply::LeaderMoved(_, _, response) => ObjectBuilder::new()
+            .header_field(response.header.as_ref())
+            .finish(),
+        PrintableReply::Confirmation(_, header) => {
+            ObjectBuilder::new().header_field(header.as_ref()).finish()
+        }
+        PrintableReply::Role(_, response) => {
             let permission = |permission: &Permission| {
-                let object = Object::new().number("permType", permission.perm_type);
-                let object = object.bytes("key", &permission.key);
-                object.bytes("range_end", &permission.range_end).end()
+                let object = ObjectBuilder::new().number_field("permType", permission.perm_type);
+                let object = object.bytes_field("key", &permission.key);
+                object
+                    .bytes_field("range_end", &permission.range_end)
+                    .finish()
             };
             let permissions = response.perm.iter().map(permission).collect();
-            let object = Object::new().header(response.header.as_ref());
-            object.list("perm", permissions).end()
+            let object = ObjectBuilder::new().header_field(response.header.as_ref());
+            object.array_field("perm", permissions).finish()
         }
-        Reply::Roles(response) => {
-            let object = Object::new().header(response.header.as_ref());
-            object.strings("roles", &response.roles).end()
+        PrintableReply::Roles(response) => {
+            let object = ObjectBuilder::new().header_field(response.header.as_ref());
+            object.string_array_field("roles", &response.roles).finish()
         }
-        Reply::User(_, response) => {
-            let object = Object::new().header(response.header.as_ref());
-            object.strings("roles", &response.roles).end()
+        PrintableReply::User(_, response) => {
+            let object = ObjectBuilder::new().header_field(response.header.as_ref());
+            object.string_array_field("roles", &response.roles).finish()
         }
-        Reply::Users(response) => {
-            let object = Object::new().header(response.header.as_ref());
-            object.strings("users", &response.users).end()
+        PrintableReply::Users(response) => {
+            let object = ObjectBuilder::new().header_field(response.header.as_ref());
+            object.string_array_field("users", &response.users).finish()
         }
-        Reply::AuthStatus(response) => {
-            let object = Object::new().header(response.header.as_ref());
-            let object = object.flag("enabled", response.enabled);
-            object.number("authRevision", response.auth_revision).end()
+        PrintableReply::AuthStatus(response) => {
+            let object = ObjectBuilder::new().header_field(response.header.as_ref());
+            let object = object.bool_field("enabled", response.enabled);
+            object
+                .number_field("authRevision", response.auth_revision)
+                .finish()
         }
-        Reply::Downgrade(_, response) => {
-            let object = Object::new().header(response.header.as_ref());
-            object.string("version", &response.version).end()
+        PrintableReply::Downgrade(_, response) => {
+            let object = ObjectBuilder::new().header_field(response.header.as_ref());
+            object.string_field("version", &response.version).finish()
         }
-        Reply::Alarms(response) => {
+        PrintableReply::Alarms(response) => {
             let alarm = |alarm: &kvorum_proto::etcdserverpb::AlarmMember| {
-                Object::new()
-                    .number("memberID", alarm.member_id)
-                    .number("alarm", alarm.alarm)
-                    .end()
+                ObjectBuilder::new()
+                    .number_field("memberID", alarm.member_id)
+                    .number_field("alarm", alarm.alarm)
+                    .finish()
             };
             let alarms = response.alarms.iter().map(alarm).collect();
-            Object::new()
-                .header(response.header.as_ref())
-                .list("alarms", alarms)
-                .end()
+            ObjectBuilder::new()
+                .header_field(response.header.as_ref())
+                .array_field("alarms", alarms)
+                .finish()
         }
-        Reply::Members(response) => {
-            membership(hex, response.header.as_ref(), None, &response.members)
+        PrintableReply::Members(response) => {
+            membership_json(hex, response.header.as_ref(), None, &response.members)
         }
-        Reply::MemberAdded(response) => membership(
+        PrintableReply::MemberAdded(response) => membership_json(
             hex,
             response.header.as_ref(),
             response.member.as_ref(),
             &response.members,
         ),
-        Reply::MemberRemoved(_, response) => {
-            membership(hex, response.header.as_ref(), None, &response.members)
+        PrintableReply::MemberRemoved(_, response) => {
+            membership_json(hex, response.header.as_ref(), None, &response.members)
         }
-        Reply::MemberUpdated(_, response) => {
-            membership(hex, response.header.as_ref(), None, &response.members)
+        PrintableReply::MemberUpdated(_, response) => {
+            membership_json(hex, response.header.as_ref(), None, &response.members)
         }
-        Reply::MemberPromoted(_, response) => {
-            membership(hex, response.header.as_ref(), None, &response.members)
+        PrintableReply::MemberPromoted(_, response) => {
+            membership_json(hex, response.header.as_ref(), None, &response.members)
         }
-        Reply::Health(endpoints) => listed(endpoints.iter().map(health)),
-        Reply::Status(endpoints) => listed(endpoints.iter().map(|(endpoint, response)| {
-            let object = Object::new().always("Endpoint", json_string(endpoint));
-            object.always("Status", status(response)).end()
-        })),
-        Reply::Hashes(endpoints) => listed(endpoints.iter().map(|(endpoint, response)| {
-            let object = Object::new().always("Endpoint", json_string(endpoint));
-            object.always("HashKV", hash(response)).end()
-        })),
+        PrintableReply::Health(endpoints) => array_or_null(endpoints.iter().map(health_json)),
+        PrintableReply::Status(endpoints) => {
+            array_or_null(endpoints.iter().map(|(endpoint, response)| {
+                let object = ObjectBuilder::new().raw_field("Endpoint", json_string(endpoint));
+                object.raw_field("Status", status_json(response)).finish()
+            }))
+        }
+        PrintableReply::Hashes(endpoints) => {
+            array_or_null(endpoints.iter().map(|(endpoint, response)| {
+                let object = ObjectBuilder::new().raw_field("Endpoint", json_string(endpoint));
+                object.raw_field("HashKV", hash_json(response)).finish()
+            }))
+        }
     };
     json + "\n"
 }
 
 /// Adds protobuf messages as fields, omitting `None`.
-trait Messages {
-    fn header(self, header: Option<&ResponseHeader>) -> Self;
-    fn pair(self, name: &str, kv: Option<&KeyValue>) -> Self;
+trait ObjectBuilderExt {
+    fn header_field(self, header: Option<&ResponseHeader>) -> Self;
+    fn key_value_field(self, name: &str, kv: Option<&KeyValue>) -> Self;
 }
 
-impl Messages for Object {
-    fn header(self, header: Option<&ResponseHeader>) -> Self {
+impl ObjectBuilderExt for ObjectBuilder {
+    fn header_field(self, header: Option<&ResponseHeader>) -> Self {
         match header {
             None => self,
-            Some(_) => self.always("header", header_fields(Object::new(), header).end()),
+            Some(_) => self.raw_field(
+                "header",
+                add_header_fields(ObjectBuilder::new(), header).finish(),
+            ),
         }
     }
 
-    fn pair(self, name: &str, kv: Option<&KeyValue>) -> Self {
+    fn key_value_field(self, name: &str, kv: Option<&KeyValue>) -> Self {
         match kv {
             None => self,
-            Some(kv) => self.always(name, pair(kv)),
+            Some(kv) => self.raw_field(name, key_value_json(kv)),
         }
     }
 }
 
-fn header_fields(object: Object, header: Option<&ResponseHeader>) -> Object {
+fn add_header_fields(object: ObjectBuilder, header: Option<&ResponseHeader>) -> ObjectBuilder {
     let Some(header) = header else { return object };
     let object = object
-        .number("cluster_id", header.cluster_id)
-        .number("member_id", header.member_id);
+        .number_field("cluster_id", header.cluster_id)
+        .number_field("member_id", header.member_id);
     object
-        .number("revision", header.revision)
-        .number("raft_term", header.raft_term)
+        .number_field("revision", header.revision)
+        .number_field("raft_term", header.raft_term)
 }
 
-fn pair(kv: &KeyValue) -> String {
-    let object = Object::new()
-        .bytes("key", &kv.key)
-        .number("create_revision", kv.create_revision);
+fn key_value_json(kv: &KeyValue) -> String {
+    let object = ObjectBuilder::new()
+        .bytes_field("key", &kv.key)
+        .number_field("create_revision", kv.create_revision);
     let object = object
-        .number("mod_revision", kv.mod_revision)
-        .number("version", kv.version);
+        .number_field("mod_revision", kv.mod_revision)
+        .number_field("version", kv.version);
     object
-        .bytes("value", &kv.value)
-        .number("lease", kv.lease)
-        .end()
+        .bytes_field("value", &kv.value)
+        .number_field("lease", kv.lease)
+        .finish()
 }
 
-fn put(response: &PutResponse) -> String {
-    let object = Object::new().header(response.header.as_ref());
-    object.pair("prev_kv", response.prev_kv.as_ref()).end()
-}
-
-fn range(response: &RangeResponse) -> String {
-    let object = Object::new().header(response.header.as_ref());
-    let object = object.list("kvs", response.kvs.iter().map(pair).collect());
+fn put_json(response: &PutResponse) -> String {
+    let object = ObjectBuilder::new().header_field(response.header.as_ref());
     object
-        .flag("more", response.more)
-        .number("count", response.count)
-        .end()
+        .key_value_field("prev_kv", response.prev_kv.as_ref())
+        .finish()
 }
 
-fn delete(response: &DeleteRangeResponse) -> String {
-    let object = Object::new()
-        .header(response.header.as_ref())
-        .number("deleted", response.deleted);
+fn range_json(response: &RangeResponse) -> String {
+    let object = ObjectBuilder::new().header_field(response.header.as_ref());
+    let object = object.array_field("kvs", response.kvs.iter().map(key_value_json).collect());
     object
-        .list("prev_kvs", response.prev_kvs.iter().map(pair).collect())
-        .end()
+        .bool_field("more", response.more)
+        .number_field("count", response.count)
+        .finish()
 }
 
-fn txn(response: &TxnResponse) -> String {
+fn delete_json(response: &DeleteRangeResponse) -> String {
+    let object = ObjectBuilder::new()
+        .header_field(response.header.as_ref())
+        .number_field("deleted", response.deleted);
+    object
+        .array_field(
+            "prev_kvs",
+            response.prev_kvs.iter().map(key_value_json).collect(),
+        )
+        .finish()
+}
+
+fn txn_json(response: &TxnResponse) -> String {
     let operation = |operation: &kvorum_proto::etcdserverpb::ResponseOp| {
         let (name, json) = match &operation.response {
-            Some(Response::ResponseRange(response)) => ("response_range", range(response)),
-            Some(Response::ResponsePut(response)) => ("response_put", put(response)),
+            Some(Response::ResponseRange(response)) => ("response_range", range_json(response)),
+            Some(Response::ResponsePut(response)) => ("response_put", put_json(response)),
             Some(Response::ResponseDeleteRange(response)) => {
-                ("response_delete_range", delete(response))
+                ("response_delete_range", delete_json(response))
             }
-            Some(Response::ResponseTxn(response)) => ("response_txn", txn(response)),
-            None => return Object::new().always("Response", "{}").end(),
+            Some(Response::ResponseTxn(response)) => ("response_txn", txn_json(response)),
+            None => return ObjectBuilder::new().raw_field("Response", "{}").finish(),
         };
-        let response = Object::new().always(name, json).end();
-        Object::new().always("Response", response).end()
+        let response = ObjectBuilder::new().raw_field(name, json).finish();
+        ObjectBuilder::new()
+            .raw_field("Response", response)
+            .finish()
     };
-    let object = Object::new()
-        .header(response.header.as_ref())
-        .flag("succeeded", response.succeeded);
+    let object = ObjectBuilder::new()
+        .header_field(response.header.as_ref())
+        .bool_field("succeeded", response.succeeded);
     object
-        .list(
+        .array_field(
             "responses",
             response.responses.iter().map(operation).collect(),
         )
-        .end()
+        .finish()
 }
 
-fn watch(response: &WatchResponse) -> String {
+fn watch_json(response: &WatchResponse) -> String {
     let event = |event: &Event| {
-        let object = Object::new()
-            .number("type", event.r#type)
-            .pair("kv", event.kv.as_ref());
-        object.pair("prev_kv", event.prev_kv.as_ref()).end()
+        let object = ObjectBuilder::new()
+            .number_field("type", event.r#type)
+            .key_value_field("kv", event.kv.as_ref());
+        object
+            .key_value_field("prev_kv", event.prev_kv.as_ref())
+            .finish()
     };
-    let header = header_fields(Object::new(), response.header.as_ref()).end();
-    let events = listed(response.events.iter().map(event));
-    let object = Object::new()
-        .always("Header", header)
-        .always("Events", events);
+    let header = add_header_fields(ObjectBuilder::new(), response.header.as_ref()).finish();
+    let events = array_or_null(response.events.iter().map(event));
+    let object = ObjectBuilder::new()
+        .raw_field("Header", header)
+        .raw_field("Events", events);
     let object = object
-        .always("CompactRevision", response.compact_revision)
-        .always("Canceled", response.canceled);
-    let object = object.always("Created", response.created);
+        .raw_field("CompactRevision", response.compact_revision)
+        .raw_field("Canceled", response.canceled);
+    let object = object.raw_field("Created", response.created);
     object
-        .always("CancelReason", json_string(&response.cancel_reason))
-        .end()
+        .raw_field("CancelReason", json_string(&response.cancel_reason))
+        .finish()
 }
 
-fn membership(
+fn membership_json(
     hex: bool,
     header: Option<&ResponseHeader>,
     added: Option<&Member>,
@@ -259,88 +291,92 @@ fn membership(
 ) -> String {
     let object = if hex {
         let header = header.copied().unwrap_or_default();
-        let object =
-            Object::new().always("cluster_id", format_args!("\"{:x}\"", header.cluster_id));
-        let object = object.always("member_id", format_args!("\"{:x}\"", header.member_id));
+        let object = ObjectBuilder::new()
+            .raw_field("cluster_id", format_args!("\"{:x}\"", header.cluster_id));
+        let object = object.raw_field("member_id", format_args!("\"{:x}\"", header.member_id));
         let object = object
-            .number("revision", header.revision)
-            .number("raft_term", header.raft_term);
-        Object::new().always("header", object.end())
+            .number_field("revision", header.revision)
+            .number_field("raft_term", header.raft_term);
+        ObjectBuilder::new().raw_field("header", object.finish())
     } else {
-        Object::new().header(header)
+        ObjectBuilder::new().header_field(header)
     };
     let object = match added {
-        Some(added) => object.always("member", member(hex, added)),
+        Some(added) => object.raw_field("member", member_json(hex, added)),
         None => object,
     };
     let members = members
         .iter()
-        .map(|listed| member(hex, listed))
+        .map(|listed| member_json(hex, listed))
         .collect::<Vec<_>>();
     if hex {
-        object.always("members", array(members.into_iter())).end()
+        object
+            .raw_field("members", array(members.into_iter()))
+            .finish()
     } else {
-        object.list("members", members).end()
+        object.array_field("members", members).finish()
     }
 }
 
-fn member(hex: bool, member: &Member) -> String {
+fn member_json(hex: bool, member: &Member) -> String {
     let object = if hex {
-        Object::new().always("ID", format_args!("\"{:x}\"", member.id))
+        ObjectBuilder::new().raw_field("ID", format_args!("\"{:x}\"", member.id))
     } else {
-        Object::new().number("ID", member.id)
+        ObjectBuilder::new().number_field("ID", member.id)
     };
     let object = object
-        .string("name", &member.name)
-        .strings("peerURLs", &member.peer_ur_ls);
+        .string_field("name", &member.name)
+        .string_array_field("peerURLs", &member.peer_ur_ls);
     object
-        .strings("clientURLs", &member.client_ur_ls)
-        .flag("isLearner", member.is_learner)
-        .end()
+        .string_array_field("clientURLs", &member.client_ur_ls)
+        .bool_field("isLearner", member.is_learner)
+        .finish()
 }
 
-fn health(health: &Health) -> String {
-    let object = Object::new()
-        .always("endpoint", json_string(&health.endpoint))
-        .always("health", health.healthy);
+fn health_json(health: &EndpointHealth) -> String {
+    let object = ObjectBuilder::new()
+        .raw_field("endpoint", json_string(&health.endpoint))
+        .raw_field("health", health.healthy);
     object
-        .always("took", json_string(&health.took))
-        .string("error", &health.error)
-        .end()
+        .raw_field("took", json_string(&health.took))
+        .string_field("error", &health.error)
+        .finish()
 }
 
-fn status(response: &StatusResponse) -> String {
-    let object = Object::new()
-        .header(response.header.as_ref())
-        .string("version", &response.version);
+fn status_json(response: &StatusResponse) -> String {
+    let object = ObjectBuilder::new()
+        .header_field(response.header.as_ref())
+        .string_field("version", &response.version);
     let object = object
-        .number("dbSize", response.db_size)
-        .number("leader", response.leader);
+        .number_field("dbSize", response.db_size)
+        .number_field("leader", response.leader);
     let object = object
-        .number("raftIndex", response.raft_index)
-        .number("raftTerm", response.raft_term);
+        .number_field("raftIndex", response.raft_index)
+        .number_field("raftTerm", response.raft_term);
     let object = object
-        .number("raftAppliedIndex", response.raft_applied_index)
-        .strings("errors", &response.errors);
+        .number_field("raftAppliedIndex", response.raft_applied_index)
+        .string_array_field("errors", &response.errors);
     let object = object
-        .number("dbSizeInUse", response.db_size_in_use)
-        .flag("isLearner", response.is_learner);
-    let object = object.string("storageVersion", &response.storage_version);
-    let object = object.number("dbSizeQuota", response.db_size_quota);
+        .number_field("dbSizeInUse", response.db_size_in_use)
+        .bool_field("isLearner", response.is_learner);
+    let object = object.string_field("storageVersion", &response.storage_version);
+    let object = object.number_field("dbSizeQuota", response.db_size_quota);
     match &response.downgrade_info {
-        None => object.end(),
+        None => object.finish(),
         Some(downgrade) => {
-            let info = Object::new().flag("enabled", downgrade.enabled);
-            let info = info.string("targetVersion", &downgrade.target_version);
-            object.always("downgradeInfo", info.end()).end()
+            let info = ObjectBuilder::new().bool_field("enabled", downgrade.enabled);
+            let info = info.string_field("targetVersion", &downgrade.target_version);
+            object.raw_field("downgradeInfo", info.finish()).finish()
         }
     }
 }
 
-fn hash(response: &HashKvResponse) -> String {
-    let object = Object::new()
-        .header(response.header.as_ref())
-        .number("hash", response.hash);
-    let object = object.number("compact_revision", response.compact_revision);
-    object.number("hash_revision", response.hash_revision).end()
+fn hash_json(response: &HashKvResponse) -> String {
+    let object = ObjectBuilder::new()
+        .header_field(response.header.as_ref())
+        .number_field("hash", response.hash);
+    let object = object.number_field("compact_revision", response.compact_revision);
+    object
+        .number_field("hash_revision", response.hash_revision)
+        .finish()
 }

@@ -1,6 +1,6 @@
 //! Formats responses for output.
 //!
-//! Each format is a function of a [`Reply`]. The command fails if the format does not support the reply.
+//! Each format is a function of a [`PrintableReply`]. The command fails if the format does not support the reply.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer.go` and the files beside it.
 
@@ -20,13 +20,13 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::ids::MemberId;
 
-use kvorum_cli::Failure;
+use kvorum_cli::CommandError;
 use kvorum_cli::failure::BAD_FEATURE;
 use kvorum_cli::print_bytes;
 
 /// The value of `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     Simple,
     Fields,
     Json,
@@ -37,14 +37,14 @@ pub(crate) enum Format {
 /// Prints replies in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
-    pub(crate) format: Format,
+    pub(crate) format: OutputFormat,
     /// Print bytes and some IDs in hex.
     pub(crate) hex: bool,
     /// Omit keys.
     pub(crate) values_only: bool,
 }
 
-pub(crate) enum Reply {
+pub(crate) enum PrintableReply {
     Put(PutResponse),
     Range(RangeResponse),
     Delete(DeleteRangeResponse),
@@ -63,11 +63,11 @@ pub(crate) enum Reply {
     MemberRemoved(MemberId, MemberRemoveResponse),
     MemberUpdated(MemberId, MemberUpdateResponse),
     MemberPromoted(MemberId, MemberPromoteResponse),
-    Health(Vec<Health>),
+    Health(Vec<EndpointHealth>),
     Status(Vec<(String, StatusResponse)>),
     Hashes(Vec<(String, HashKvResponse)>),
     /// A header-only response and the message to print. The message is bytes because it may contain a key.
-    Done(Vec<u8>, Option<ResponseHeader>),
+    Confirmation(Vec<u8>, Option<ResponseHeader>),
     /// With the name of the role.
     Role(String, AuthRoleGetResponse),
     Roles(AuthRoleListResponse),
@@ -81,7 +81,7 @@ pub(crate) enum Reply {
     LeaderMoved(MemberId, MemberId, MoveLeaderResponse),
 }
 
-pub(crate) struct Health {
+pub(crate) struct EndpointHealth {
     pub(crate) endpoint: String,
     pub(crate) healthy: bool,
     /// Formatted response time.
@@ -90,9 +90,12 @@ pub(crate) struct Health {
     pub(crate) error: String,
 }
 
-impl Reply {
-    pub(crate) fn done(message: impl Into<Vec<u8>>, header: Option<ResponseHeader>) -> Self {
-        Self::Done(message.into(), header)
+impl PrintableReply {
+    pub(crate) fn confirmation(
+        message: impl Into<Vec<u8>>,
+        header: Option<ResponseHeader>,
+    ) -> Self {
+        Self::Confirmation(message.into(), header)
     }
 }
 
@@ -101,28 +104,28 @@ impl Printer {
     ///
     /// # Errors
     /// The format does not support the reply.
-    pub(crate) fn print(&self, reply: &Reply) -> Result<(), Failure> {
-        let bytes = self.render(reply)?;
+    pub(crate) fn print(&self, reply: &PrintableReply) -> Result<(), CommandError> {
+        let bytes = self.render_reply(reply)?;
         print_bytes(&bytes);
         Ok(())
     }
 
-    fn render(&self, reply: &Reply) -> Result<Vec<u8>, Failure> {
+    fn render_reply(&self, reply: &PrintableReply) -> Result<Vec<u8>, CommandError> {
         let (name, rendered) = match self.format {
-            Format::Simple => return Ok(simple::render(self, reply)),
-            Format::Json => return Ok(json::render(self, reply).into_bytes()),
-            Format::Fields => ("fields", fields::render(self, reply)),
-            Format::Protobuf => return protobuf::render(reply),
-            Format::Table => ("table", table::render(reply)),
+            OutputFormat::Simple => return Ok(simple::render_reply(self, reply)),
+            OutputFormat::Json => return Ok(json::render_reply(self, reply).into_bytes()),
+            OutputFormat::Fields => ("fields", fields::render_reply(self, reply)),
+            OutputFormat::Protobuf => return protobuf::render_reply(reply),
+            OutputFormat::Table => ("table", table::render_reply(reply)),
         };
         rendered
             .map(String::into_bytes)
-            .ok_or_else(|| unsupported(name))
+            .ok_or_else(|| unsupported_format_error(name))
     }
 }
 
-fn unsupported(format: &str) -> Failure {
-    Failure::new(
+fn unsupported_format_error(format: &str) -> CommandError {
+    CommandError::new(
         BAD_FEATURE,
         format!("{format} not supported as output format"),
     )

@@ -8,18 +8,18 @@
 use kvorum_proto::etcdserverpb::{AuthUserDeleteResponse, ResponseHeader, WatchResponse};
 use prost::Message as _;
 
-use super::{Reply, unsupported};
-use kvorum_cli::Failure;
+use super::{PrintableReply, unsupported_format_error};
+use kvorum_cli::CommandError;
 use kvorum_cli::failure::BAD_FEATURE;
 
-pub(super) fn render(reply: &Reply) -> Result<Vec<u8>, Failure> {
+pub(super) fn render_reply(reply: &PrintableReply) -> Result<Vec<u8>, CommandError> {
     let header = |header: &Option<ResponseHeader>| header.unwrap_or_default().encode_to_vec();
     Ok(match reply {
-        Reply::Put(response) => response.encode_to_vec(),
-        Reply::Range(response) => response.encode_to_vec(),
-        Reply::Delete(response) => response.encode_to_vec(),
-        Reply::Txn(response) => response.encode_to_vec(),
-        Reply::Watch(response) => {
+        PrintableReply::Put(response) => response.encode_to_vec(),
+        PrintableReply::Range(response) => response.encode_to_vec(),
+        PrintableReply::Delete(response) => response.encode_to_vec(),
+        PrintableReply::Txn(response) => response.encode_to_vec(),
+        PrintableReply::Watch(response) => {
             let shown = WatchResponse {
                 watch_id: 0,
                 cancel_reason: String::new(),
@@ -28,31 +28,33 @@ pub(super) fn render(reply: &Reply) -> Result<Vec<u8>, Failure> {
             };
             shown.encode_to_vec()
         }
-        Reply::LeaseGrant(response) => header(&response.header),
-        Reply::LeaseKeepAlive(response) => header(&response.header),
-        Reply::LeaseTimeToLive(response, _) => header(&response.header),
-        Reply::Leases(response) => header(&response.header),
-        Reply::LeaseRevoke(..) => {
+        PrintableReply::LeaseGrant(response) => header(&response.header),
+        PrintableReply::LeaseKeepAlive(response) => header(&response.header),
+        PrintableReply::LeaseTimeToLive(response, _) => header(&response.header),
+        PrintableReply::Leases(response) => header(&response.header),
+        PrintableReply::LeaseRevoke(..) => {
             let text = "marshal unsupported for type *clientv3.LeaseRevokeResponse";
-            return Err(Failure::new(BAD_FEATURE, text));
+            return Err(CommandError::new(BAD_FEATURE, text));
         }
-        Reply::Alarms(response) => response.encode_to_vec(),
-        Reply::Members(response) => response.encode_to_vec(),
-        Reply::MemberAdded(response) => response.encode_to_vec(),
-        Reply::MemberRemoved(_, response) => response.encode_to_vec(),
-        Reply::MemberUpdated(_, response) => response.encode_to_vec(),
-        Reply::MemberPromoted(_, response) => response.encode_to_vec(),
-        Reply::LeaderMoved(_, _, response) => response.encode_to_vec(),
+        PrintableReply::Alarms(response) => response.encode_to_vec(),
+        PrintableReply::Members(response) => response.encode_to_vec(),
+        PrintableReply::MemberAdded(response) => response.encode_to_vec(),
+        PrintableReply::MemberRemoved(_, response) => response.encode_to_vec(),
+        PrintableReply::MemberUpdated(_, response) => response.encode_to_vec(),
+        PrintableReply::MemberPromoted(_, response) => response.encode_to_vec(),
+        PrintableReply::LeaderMoved(_, _, response) => response.encode_to_vec(),
         // All header-only responses have the same encoding.
-        Reply::Done(_, header) => AuthUserDeleteResponse { header: *header }.encode_to_vec(),
-        Reply::Role(_, response) => response.encode_to_vec(),
-        Reply::Roles(response) => response.encode_to_vec(),
-        Reply::User(_, response) => response.encode_to_vec(),
-        Reply::Users(response) => response.encode_to_vec(),
-        Reply::AuthStatus(response) => response.encode_to_vec(),
-        Reply::Downgrade(_, response) => response.encode_to_vec(),
-        Reply::Health(_) | Reply::Status(_) | Reply::Hashes(_) => {
-            return Err(unsupported("protobuf"));
+        PrintableReply::Confirmation(_, header) => {
+            AuthUserDeleteResponse { header: *header }.encode_to_vec()
+        }
+        PrintableReply::Role(_, response) => response.encode_to_vec(),
+        PrintableReply::Roles(response) => response.encode_to_vec(),
+        PrintableReply::User(_, response) => response.encode_to_vec(),
+        PrintableReply::Users(response) => response.encode_to_vec(),
+        PrintableReply::AuthStatus(response) => response.encode_to_vec(),
+        PrintableReply::Downgrade(_, response) => response.encode_to_vec(),
+        PrintableReply::Health(_) | PrintableReply::Status(_) | PrintableReply::Hashes(_) => {
+            return Err(unsupported_format_error("protobuf"));
         }
     })
 }

@@ -4,7 +4,7 @@
 
 use std::io::Write as _;
 
-use kvorum_cli::complain;
+use kvorum_cli::print_stderr;
 use kvorum_client::PermissionType;
 use kvorum_proto::authpb::Permission;
 use kvorum_proto::etcdserverpb::response_op::Response;
@@ -14,7 +14,7 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_proto::mvccpb::KeyValue;
 
-use super::{Printer, Reply, table};
+use super::{PrintableReply, Printer, table};
 
 /// `writeln!` for a `Vec`, which cannot fail.
 macro_rules! line {
@@ -23,30 +23,30 @@ macro_rules! line {
     }};
 }
 
-pub(super) fn render(printer: &Printer, reply: &Reply) -> Vec<u8> {
+pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Vec<u8> {
     let mut out = Vec::new();
     match reply {
-        Reply::Put(response) => put(printer, &mut out, response),
-        Reply::Range(response) => range(printer, &mut out, response),
-        Reply::Delete(response) => delete(printer, &mut out, response),
-        Reply::Txn(response) => txn(printer, &mut out, response),
-        Reply::Watch(response) => {
+        PrintableReply::Put(response) => write_put(printer, &mut out, response),
+        PrintableReply::Range(response) => write_range(printer, &mut out, response),
+        PrintableReply::Delete(response) => write_delete(printer, &mut out, response),
+        PrintableReply::Txn(response) => write_txn(printer, &mut out, response),
+        PrintableReply::Watch(response) => {
             for event in &response.events {
                 line!(out, "{}", event.r#type().as_str_name());
                 if let Some(previous) = &event.prev_kv {
-                    pair(printer, &mut out, previous);
+                    write_key_value(printer, &mut out, previous);
                 }
-                pair(printer, &mut out, &event.kv.clone().unwrap_or_default());
+                write_key_value(printer, &mut out, &event.kv.clone().unwrap_or_default());
             }
         }
-        Reply::LeaseGrant(response) => line!(
+        PrintableReply::LeaseGrant(response) => line!(
             out,
             "lease {:016x} granted with TTL({}s)",
             response.id,
             response.ttl
         ),
-        Reply::LeaseRevoke(lease, _) => line!(out, "lease {lease:016x} revoked"),
-        Reply::LeaseKeepAlive(response) => {
+        PrintableReply::LeaseRevoke(lease, _) => line!(out, "lease {lease:016x} revoked"),
+        PrintableReply::LeaseKeepAlive(response) => {
             line!(
                 out,
                 "lease {:016x} keepalived with TTL({})",
@@ -54,14 +54,16 @@ pub(super) fn render(printer: &Printer, reply: &Reply) -> Vec<u8> {
                 response.ttl
             );
         }
-        Reply::LeaseTimeToLive(response, keys) => time_to_live(&mut out, response, *keys),
-        Reply::Leases(response) => {
+        PrintableReply::LeaseTimeToLive(response, keys) => {
+            write_time_to_live(&mut out, response, *keys)
+        }
+        PrintableReply::Leases(response) => {
             line!(out, "found {} leases", response.leases.len());
             for lease in &response.leases {
                 line!(out, "{:016x}", lease.id);
             }
         }
-        Reply::Alarms(response) => {
+        PrintableReply::Alarms(response) => {
             for alarm in &response.alarms {
                 let mut fields = Vec::new();
                 if alarm.member_id != 0 {
@@ -78,41 +80,41 @@ pub(super) fn render(printer: &Printer, reply: &Reply) -> Vec<u8> {
                 line!(out, "{}", fields.join(" "));
             }
         }
-        Reply::MemberAdded(response) => {
+        PrintableReply::MemberAdded(response) => {
             let member = response.member.clone().unwrap_or_default();
             let role = if member.is_learner { " as learner" } else { "" };
             line!(
                 out,
                 "Member {:16x} added{role} to cluster {:16x}",
                 member.id,
-                cluster(response.header.as_ref())
+                cluster_id(response.header.as_ref())
             );
         }
-        Reply::MemberRemoved(member, response) => {
+        PrintableReply::MemberRemoved(member, response) => {
             line!(
                 out,
                 "Member {:16x} removed from cluster {:16x}",
                 member.0,
-                cluster(response.header.as_ref())
+                cluster_id(response.header.as_ref())
             );
         }
-        Reply::MemberUpdated(member, response) => {
+        PrintableReply::MemberUpdated(member, response) => {
             line!(
                 out,
                 "Member {:16x} updated in cluster {:16x}",
                 member.0,
-                cluster(response.header.as_ref())
+                cluster_id(response.header.as_ref())
             );
         }
-        Reply::MemberPromoted(member, response) => {
+        PrintableReply::MemberPromoted(member, response) => {
             line!(
                 out,
                 "Member {:16x} promoted in cluster {:16x}",
                 member.0,
-                cluster(response.header.as_ref())
+                cluster_id(response.header.as_ref())
             );
         }
-        Reply::Health(endpoints) => {
+        PrintableReply::Health(endpoints) => {
             for health in endpoints {
                 let endpoint = &health.endpoint;
                 if health.error.is_empty() {
@@ -123,22 +125,22 @@ pub(super) fn render(printer: &Printer, reply: &Reply) -> Vec<u8> {
                     );
                 } else {
                     let error = &health.error;
-                    complain(&format!(
+                    print_stderr(&format!(
                         "{endpoint} is unhealthy: failed to commit proposal: {error}"
                     ));
                 }
             }
         }
-        Reply::Members(response) => rows(&mut out, table::members(response)),
-        Reply::Status(endpoints) => rows(&mut out, table::status(endpoints)),
-        Reply::Hashes(endpoints) => rows(&mut out, table::hashes(endpoints)),
-        Reply::Done(what, _) => {
+        PrintableReply::Members(response) => write_rows(&mut out, table::member_rows(response)),
+        PrintableReply::Status(endpoints) => write_rows(&mut out, table::status_rows(endpoints)),
+        PrintableReply::Hashes(endpoints) => write_rows(&mut out, table::hash_rows(endpoints)),
+        PrintableReply::Confirmation(what, _) => {
             out.extend_from_slice(what);
             out.push(b'\n');
         }
-        Reply::Role(name, response) => role(&mut out, name, response),
-        Reply::Roles(response) => names(&mut out, &response.roles),
-        Reply::User(name, response) => {
+        PrintableReply::Role(name, response) => write_role(&mut out, name, response),
+        PrintableReply::Roles(response) => write_names(&mut out, &response.roles),
+        PrintableReply::User(name, response) => {
             let roles: String = response
                 .roles
                 .iter()
@@ -146,16 +148,16 @@ pub(super) fn render(printer: &Printer, reply: &Reply) -> Vec<u8> {
                 .collect();
             line!(out, "User: {name}\nRoles:{roles}");
         }
-        Reply::Users(response) => names(&mut out, &response.users),
-        Reply::AuthStatus(response) => {
+        PrintableReply::Users(response) => write_names(&mut out, &response.users),
+        PrintableReply::AuthStatus(response) => {
             line!(out, "Authentication Status: {}", response.enabled);
             line!(out, "AuthRevision: {}", response.auth_revision);
         }
-        Reply::Downgrade(what, response) => {
+        PrintableReply::Downgrade(what, response) => {
             let version = &response.version;
             line!(out, "Downgrade {what} success, cluster version {version}");
         }
-        Reply::LeaderMoved(from, to, _) => {
+        PrintableReply::LeaderMoved(from, to, _) => {
             line!(
                 out,
                 "Leadership transferred from {:x} to {:x}",
@@ -167,16 +169,16 @@ pub(super) fn render(printer: &Printer, reply: &Reply) -> Vec<u8> {
     out
 }
 
-fn names(out: &mut Vec<u8>, names: &[String]) {
+fn write_names(out: &mut Vec<u8>, names: &[String]) {
     for name in names {
         line!(out, "{name}");
     }
 }
 
 /// This role has full access without any grants.
-const ROOT: &str = "root";
+const ROOT_ROLE: &str = "root";
 
-fn role(out: &mut Vec<u8>, name: &str, response: &AuthRoleGetResponse) {
+fn write_role(out: &mut Vec<u8>, name: &str, response: &AuthRoleGetResponse) {
     line!(out, "Role {name}");
     let lists = [
         ("Read", PermissionType::Read),
@@ -184,7 +186,7 @@ fn role(out: &mut Vec<u8>, name: &str, response: &AuthRoleGetResponse) {
     ];
     for (title, kind) in lists {
         line!(out, "KV {title}:");
-        if name == ROOT && response.perm.is_empty() {
+        if name == ROOT_ROLE && response.perm.is_empty() {
             line!(out, "\t[, <open ended>");
         }
         let allows = |permission: &&Permission| {
@@ -192,13 +194,13 @@ fn role(out: &mut Vec<u8>, name: &str, response: &AuthRoleGetResponse) {
         };
         for permission in response.perm.iter().filter(allows) {
             out.push(b'\t');
-            range_of(out, permission);
+            write_permission_range(out, permission);
             out.push(b'\n');
         }
     }
 }
 
-fn range_of(out: &mut Vec<u8>, permission: &Permission) {
+fn write_permission_range(out: &mut Vec<u8>, permission: &Permission) {
     let Permission { key, range_end, .. } = permission;
     if range_end.is_empty() {
         return out.extend_from_slice(key);
@@ -223,37 +225,37 @@ fn range_of(out: &mut Vec<u8>, permission: &Permission) {
     }
 }
 
-fn cluster(header: Option<&ResponseHeader>) -> u64 {
+fn cluster_id(header: Option<&ResponseHeader>) -> u64 {
     header.map_or(0, |header| header.cluster_id)
 }
 
-fn rows(out: &mut Vec<u8>, rows: Vec<Vec<String>>) {
+fn write_rows(out: &mut Vec<u8>, rows: Vec<Vec<String>>) {
     for row in rows {
         line!(out, "{}", row.join(", "));
     }
 }
 
-fn put(printer: &Printer, out: &mut Vec<u8>, response: &PutResponse) {
+fn write_put(printer: &Printer, out: &mut Vec<u8>, response: &PutResponse) {
     line!(out, "OK");
     if let Some(previous) = &response.prev_kv {
-        pair(printer, out, previous);
+        write_key_value(printer, out, previous);
     }
 }
 
-fn range(printer: &Printer, out: &mut Vec<u8>, response: &RangeResponse) {
+fn write_range(printer: &Printer, out: &mut Vec<u8>, response: &RangeResponse) {
     for kv in &response.kvs {
-        pair(printer, out, kv);
+        write_key_value(printer, out, kv);
     }
 }
 
-fn delete(printer: &Printer, out: &mut Vec<u8>, response: &DeleteRangeResponse) {
+fn write_delete(printer: &Printer, out: &mut Vec<u8>, response: &DeleteRangeResponse) {
     line!(out, "{}", response.deleted);
     for kv in &response.prev_kvs {
-        pair(printer, out, kv);
+        write_key_value(printer, out, kv);
     }
 }
 
-fn txn(printer: &Printer, out: &mut Vec<u8>, response: &TxnResponse) {
+fn write_txn(printer: &Printer, out: &mut Vec<u8>, response: &TxnResponse) {
     line!(
         out,
         "{}",
@@ -266,16 +268,16 @@ fn txn(printer: &Printer, out: &mut Vec<u8>, response: &TxnResponse) {
     for operation in &response.responses {
         line!(out, "");
         match &operation.response {
-            Some(Response::ResponsePut(response)) => put(printer, out, response),
-            Some(Response::ResponseRange(response)) => range(printer, out, response),
-            Some(Response::ResponseDeleteRange(response)) => delete(printer, out, response),
+            Some(Response::ResponsePut(response)) => write_put(printer, out, response),
+            Some(Response::ResponseRange(response)) => write_range(printer, out, response),
+            Some(Response::ResponseDeleteRange(response)) => write_delete(printer, out, response),
             // The tool itself never nests transactions.
             Some(Response::ResponseTxn(_)) | None => line!(out, "unexpected response"),
         }
     }
 }
 
-fn time_to_live(out: &mut Vec<u8>, response: &LeaseTimeToLiveResponse, keys: bool) {
+fn write_time_to_live(out: &mut Vec<u8>, response: &LeaseTimeToLiveResponse, keys: bool) {
     let LeaseTimeToLiveResponse {
         id,
         ttl,
@@ -300,7 +302,7 @@ fn time_to_live(out: &mut Vec<u8>, response: &LeaseTimeToLiveResponse, keys: boo
     line!(out, "");
 }
 
-fn pair(printer: &Printer, out: &mut Vec<u8>, kv: &KeyValue) {
+fn write_key_value(printer: &Printer, out: &mut Vec<u8>, kv: &KeyValue) {
     let mut text = |bytes: &[u8]| {
         if printer.hex {
             for byte in bytes {

@@ -4,12 +4,12 @@
 
 use kvorum_proto::etcdserverpb::{HashKvResponse, MemberListResponse, StatusResponse};
 
-use kvorum_cli::frame::frame;
+use kvorum_cli::frame::render_table;
 
-use super::Reply;
+use super::PrintableReply;
 use kvorum_cli::go;
 
-const OF_MEMBERS: &[&str] = &[
+const MEMBER_COLUMNS: &[&str] = &[
     "ID",
     "STATUS",
     "NAME",
@@ -17,9 +17,9 @@ const OF_MEMBERS: &[&str] = &[
     "CLIENT ADDRS",
     "IS LEARNER",
 ];
-const OF_HEALTH: &[&str] = &["ENDPOINT", "HEALTH", "TOOK", "ERROR"];
-const OF_HASHES: &[&str] = &["ENDPOINT", "HASH", "HASH REVISION"];
-const OF_STATUS: &[&str] = &[
+const HEALTH_COLUMNS: &[&str] = &["ENDPOINT", "HEALTH", "TOOK", "ERROR"];
+const HASH_COLUMNS: &[&str] = &["ENDPOINT", "HASH", "HASH REVISION"];
+const STATUS_COLUMNS: &[&str] = &[
     "ENDPOINT",
     "ID",
     "VERSION",
@@ -39,13 +39,13 @@ const OF_STATUS: &[&str] = &[
 ];
 
 /// Returns `None` if the reply is not a list.
-pub(super) fn render(reply: &Reply) -> Option<String> {
+pub(super) fn render_reply(reply: &PrintableReply) -> Option<String> {
     let (header, rows) = match reply {
-        Reply::Members(response) => (OF_MEMBERS, members(response)),
-        Reply::Status(endpoints) => (OF_STATUS, status(endpoints)),
-        Reply::Hashes(endpoints) => (OF_HASHES, hashes(endpoints)),
-        Reply::Health(endpoints) => {
-            let row = |health: &super::Health| {
+        PrintableReply::Members(response) => (MEMBER_COLUMNS, member_rows(response)),
+        PrintableReply::Status(endpoints) => (STATUS_COLUMNS, status_rows(endpoints)),
+        PrintableReply::Hashes(endpoints) => (HASH_COLUMNS, hash_rows(endpoints)),
+        PrintableReply::Health(endpoints) => {
+            let row = |health: &super::EndpointHealth| {
                 let healthy = health.healthy.to_string();
                 vec![
                     health.endpoint.clone(),
@@ -54,14 +54,14 @@ pub(super) fn render(reply: &Reply) -> Option<String> {
                     health.error.clone(),
                 ]
             };
-            (OF_HEALTH, endpoints.iter().map(row).collect())
+            (HEALTH_COLUMNS, endpoints.iter().map(row).collect())
         }
         _ => return None,
     };
-    Some(frame(header, &rows))
+    Some(render_table(header, &rows))
 }
 
-pub(super) fn members(response: &MemberListResponse) -> Vec<Vec<String>> {
+pub(super) fn member_rows(response: &MemberListResponse) -> Vec<Vec<String>> {
     let row = |member: &kvorum_proto::etcdserverpb::Member| {
         let status = if member.name.is_empty() {
             "unstarted"
@@ -80,14 +80,14 @@ pub(super) fn members(response: &MemberListResponse) -> Vec<Vec<String>> {
     response.members.iter().map(row).collect()
 }
 
-pub(super) fn status(endpoints: &[(String, StatusResponse)]) -> Vec<Vec<String>> {
+pub(super) fn status_rows(endpoints: &[(String, StatusResponse)]) -> Vec<Vec<String>> {
     let row = |(endpoint, response): &(String, StatusResponse)| {
         let member = response
             .header
             .as_ref()
             .map_or(0, |header| header.member_id);
         let downgrade = response.downgrade_info.clone().unwrap_or_default();
-        let size = |bytes: i64| go::bytes_short(bytes.max(0).unsigned_abs());
+        let size = |bytes: i64| go::humanize_bytes(bytes.max(0).unsigned_abs());
         // A database size of zero is reported as 0% unused.
         let in_use = response
             .db_size_in_use
@@ -115,7 +115,7 @@ pub(super) fn status(endpoints: &[(String, StatusResponse)]) -> Vec<Vec<String>>
     endpoints.iter().map(row).collect()
 }
 
-pub(super) fn hashes(endpoints: &[(String, HashKvResponse)]) -> Vec<Vec<String>> {
+pub(super) fn hash_rows(endpoints: &[(String, HashKvResponse)]) -> Vec<Vec<String>> {
     let row = |(endpoint, response): &(String, HashKvResponse)| {
         vec![
             endpoint.clone(),

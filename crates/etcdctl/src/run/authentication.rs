@@ -4,14 +4,14 @@
 
 use std::io::BufRead as _;
 
-use kvorum_cli::{Failure, Line, input, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use kvorum_client::{Client, KeyRange, PermissionType, prefix_end};
 
-use super::settings;
-use crate::failure::failed;
-use crate::output::Reply;
-use crate::password::ask;
-use crate::settings::Settings;
+use super::load_settings;
+use crate::failure::from_client_error;
+use crate::output::PrintableReply;
+use crate::password::prompt_password;
+use crate::settings::GlobalSettings;
 
 /// The user and role that must exist before authentication can be enabled.
 const ROOT: &str = "root";
@@ -19,249 +19,282 @@ const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 const UNBOUNDED: &[u8] = &[0];
 
 /// Returns exactly `N` user or role names, or fails with `usage`.
-fn arguments<const N: usize>(line: &Line, usage: &str) -> Result<[String; N], Failure> {
+fn name_arguments<const N: usize>(
+    line: &ParsedArgs,
+    usage: &str,
+) -> Result<[String; N], CommandError> {
     let arguments: &[Vec<u8>; N] = line
         .arguments
         .as_slice()
         .try_into()
-        .map_err(|_| Failure::arguments(usage))?;
+        .map_err(|_| CommandError::bad_arguments(usage))?;
     let mut names = [const { String::new() }; N];
     for (name, argument) in names.iter_mut().zip(arguments) {
-        *name = input::text("name", argument)?;
+        *name = input::require_utf8("name", argument)?;
     }
     Ok(names)
 }
 
 /// The error message must not include the password.
-fn password_of(bytes: &[u8]) -> Result<String, Failure> {
+fn password_from_utf8(bytes: &[u8]) -> Result<String, CommandError> {
     let text = str::from_utf8(bytes).map(str::to_owned);
-    text.map_err(|_| Failure::arguments("the password is not valid UTF-8"))
+    text.map_err(|_| CommandError::bad_arguments("the password is not valid UTF-8"))
 }
 
 /// User and role commands have no timeout.
-async fn open(line: &mut Line) -> Result<(Settings, Client), Failure> {
-    let settings = settings(line).await?;
-    let client = settings.patient_client().await?;
+async fn load_settings_and_connect(
+    line: &mut ParsedArgs,
+) -> Result<(GlobalSettings, Client), CommandError> {
+    let settings = load_settings(line).await?;
+    let client = settings.connect_without_timeout().await?;
     Ok((settings, client))
 }
 
-pub(super) async fn enable(mut line: Line) -> Result<(), Failure> {
-    let [] = arguments(&line, "auth enable command does not accept any arguments")?;
-    let client = settings(&mut line).await?.client().await?;
+pub(super) async fn auth_enable(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [] = name_arguments(&line, "auth enable command does not accept any arguments")?;
+    let client = load_settings(&mut line)
+        .await?
+        .connect_with_timeout()
+        .await?;
     if let Err(error) = client.auth_enable().await {
         if !error.says(NO_ROOT_ROLE) {
-            return Err(failed(error));
+            return Err(from_client_error(error));
         }
-        client.role_add(ROOT).await.map_err(failed)?;
-        client.user_grant_role(ROOT, ROOT).await.map_err(failed)?;
-        client.auth_enable().await.map_err(failed)?;
+        client.role_add(ROOT).await.map_err(from_client_error)?;
+        client
+            .user_grant_role(ROOT, ROOT)
+            .await
+            .map_err(from_client_error)?;
+        client.auth_enable().await.map_err(from_client_error)?;
     }
     print_text("Authentication Enabled\n");
     Ok(())
 }
 
-pub(super) async fn disable(mut line: Line) -> Result<(), Failure> {
-    let [] = arguments(&line, "auth disable command does not accept any arguments")?;
-    let client = settings(&mut line).await?.client().await?;
-    client.auth_disable().await.map_err(failed)?;
+pub(super) async fn auth_disable(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [] = name_arguments(&line, "auth disable command does not accept any arguments")?;
+    let client = load_settings(&mut line)
+        .await?
+        .connect_with_timeout()
+        .await?;
+    client.auth_disable().await.map_err(from_client_error)?;
     print_text("Authentication Disabled\n");
     Ok(())
 }
 
-pub(super) async fn status(mut line: Line) -> Result<(), Failure> {
-    let [] = arguments(&line, "auth status command does not accept any arguments")?;
-    let settings = settings(&mut line).await?;
-    let response = settings.client().await?.auth_status().await;
-    let response = response.map_err(failed)?;
-    settings.printer.print(&Reply::AuthStatus(response))
+pub(super) async fn auth_status(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [] = name_arguments(&line, "auth status command does not accept any arguments")?;
+    let settings = load_settings(&mut line).await?;
+    let response = settings.connect_with_timeout().await?.auth_status().await;
+    let response = response.map_err(from_client_error)?;
+    settings
+        .printer
+        .print(&PrintableReply::AuthStatus(response))
 }
 
-pub(super) async fn user_add(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn user_add(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [argument] = line.arguments.as_slice() else {
         let text = "user add command requires user name as its argument";
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     };
-    let name = |bytes| input::text("name", bytes);
-    let given = line.text("new-user-password");
+    let name = |bytes| input::require_utf8("name", bytes);
+    let given = line.string_flag("new-user-password");
     let (name, password) = match argument.iter().position(|&byte| byte == b':') {
-        _ if line.flag("no-password") => (name(argument)?, None),
+        _ if line.bool_flag("no-password") => (name(argument)?, None),
         _ if !given.is_empty() => (name(argument)?, Some(given)),
-        Some(0) => return Err(Failure::arguments("empty user name is not allowed")),
+        Some(0) => {
+            return Err(CommandError::bad_arguments(
+                "empty user name is not allowed",
+            ));
+        }
         Some(colon) => {
-            let password = password_of(&argument[colon + 1..])?;
+            let password = password_from_utf8(&argument[colon + 1..])?;
             (name(&argument[..colon])?, Some(password))
         }
         None => {
             let name = name(argument)?;
-            let password = new_password(&line, &name).await?;
+            let password = read_new_password(&line, &name).await?;
             (name, Some(password))
         }
     };
-    let (settings, client) = open(&mut line).await?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_add(&name, password.as_deref()).await;
-    let response = response.map_err(failed)?;
-    let done = Reply::done(format!("User {name} created"), response.header);
+    let response = response.map_err(from_client_error)?;
+    let done = PrintableReply::confirmation(format!("User {name} created"), response.header);
     settings.printer.print(&done)
 }
 
-pub(super) async fn user_delete(mut line: Line) -> Result<(), Failure> {
-    let [name] = arguments(
+pub(super) async fn user_delete(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [name] = name_arguments(
         &line,
         "user delete command requires user name as its argument",
     )?;
-    let (settings, client) = open(&mut line).await?;
-    let response = client.user_delete(&name).await.map_err(failed)?;
-    let done = Reply::done(format!("User {name} deleted"), response.header);
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client.user_delete(&name).await.map_err(from_client_error)?;
+    let done = PrintableReply::confirmation(format!("User {name} deleted"), response.header);
     settings.printer.print(&done)
 }
 
-pub(super) async fn user_get(mut line: Line) -> Result<(), Failure> {
-    let [name] = arguments(&line, "user get command requires user name as its argument")?;
-    let (settings, client) = open(&mut line).await?;
-    let response = client.user_get(&name).await.map_err(failed)?;
-    if !line.flag("detail") {
-        return settings.printer.print(&Reply::User(name, response));
+pub(super) async fn user_get(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [name] = name_arguments(&line, "user get command requires user name as its argument")?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client.user_get(&name).await.map_err(from_client_error)?;
+    if !line.bool_flag("detail") {
+        return settings
+            .printer
+            .print(&PrintableReply::User(name, response));
     }
     print_text(&format!("User: {name}\n"));
     for role in response.roles {
         print_text("\n");
-        let response = client.role_get(&role).await.map_err(failed)?;
-        settings.printer.print(&Reply::Role(role, response))?;
+        let response = client.role_get(&role).await.map_err(from_client_error)?;
+        settings
+            .printer
+            .print(&PrintableReply::Role(role, response))?;
     }
     Ok(())
 }
 
-pub(super) async fn user_list(mut line: Line) -> Result<(), Failure> {
-    let [] = arguments(&line, "user list command requires no arguments")?;
-    let (settings, client) = open(&mut line).await?;
-    let response = client.user_list().await.map_err(failed)?;
-    settings.printer.print(&Reply::Users(response))
+pub(super) async fn user_list(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [] = name_arguments(&line, "user list command requires no arguments")?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client.user_list().await.map_err(from_client_error)?;
+    settings.printer.print(&PrintableReply::Users(response))
 }
 
-pub(super) async fn user_passwd(mut line: Line) -> Result<(), Failure> {
-    let [name] = arguments(
+pub(super) async fn user_passwd(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [name] = name_arguments(
         &line,
         "user passwd command requires user name as its argument",
     )?;
-    let password = new_password(&line, &name).await?;
-    let (settings, client) = open(&mut line).await?;
+    let password = read_new_password(&line, &name).await?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_change_password(&name, &password).await;
-    let response = response.map_err(failed)?;
-    let done = Reply::done("Password updated".to_owned(), response.header);
+    let response = response.map_err(from_client_error)?;
+    let done = PrintableReply::confirmation("Password updated".to_owned(), response.header);
     settings.printer.print(&done)
 }
 
-pub(super) async fn user_grant_role(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn user_grant_role(mut line: ParsedArgs) -> Result<(), CommandError> {
     let usage = "user grant command requires user name and role name as its argument";
-    let [user, role] = arguments(&line, usage)?;
-    let (settings, client) = open(&mut line).await?;
-    let response = client.user_grant_role(&user, &role).await.map_err(failed)?;
+    let [user, role] = name_arguments(&line, usage)?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client
+        .user_grant_role(&user, &role)
+        .await
+        .map_err(from_client_error)?;
     let text = format!("Role {role} is granted to user {user}");
-    settings.printer.print(&Reply::done(text, response.header))
+    settings
+        .printer
+        .print(&PrintableReply::confirmation(text, response.header))
 }
 
-pub(super) async fn user_revoke_role(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn user_revoke_role(mut line: ParsedArgs) -> Result<(), CommandError> {
     let usage = "user revoke-role requires user name and role name as its argument";
-    let [user, role] = arguments(&line, usage)?;
-    let (settings, client) = open(&mut line).await?;
+    let [user, role] = name_arguments(&line, usage)?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_revoke_role(&user, &role).await;
-    let response = response.map_err(failed)?;
+    let response = response.map_err(from_client_error)?;
     let text = format!("Role {role} is revoked from user {user}");
-    settings.printer.print(&Reply::done(text, response.header))
+    settings
+        .printer
+        .print(&PrintableReply::confirmation(text, response.header))
 }
 
 /// Prompts twice or, with `--interactive=false`, takes the first word on stdin.
-async fn new_password(line: &Line, user: &str) -> Result<String, Failure> {
-    if !line.flag("interactive") {
+async fn read_new_password(line: &ParsedArgs, user: &str) -> Result<String, CommandError> {
+    if !line.bool_flag("interactive") {
         let mut text = Vec::new();
         // Without input the password is empty; the server decides whether that is allowed.
         let _ = std::io::stdin().lock().read_until(b'\n', &mut text);
         let mut words = text.split(u8::is_ascii_whitespace);
         let first = words.find(|word| !word.is_empty());
-        return password_of(first.unwrap_or_default());
+        return password_from_utf8(first.unwrap_or_default());
     }
-    let failed = |error| Failure::arguments(format!("failed to ask password: {error}"));
-    let first = ask(&format!("Password of {user}: "))
+    let failed = |error| CommandError::bad_arguments(format!("failed to ask password: {error}"));
+    let first = prompt_password(&format!("Password of {user}: "))
         .await
         .map_err(failed)?;
     if first.is_empty() {
-        return Err(Failure::arguments("empty password"));
+        return Err(CommandError::bad_arguments("empty password"));
     }
     let prompt = format!("Type password of {user} again for confirmation: ");
-    let second = ask(&prompt).await.map_err(failed)?;
+    let second = prompt_password(&prompt).await.map_err(failed)?;
     if first != second {
-        return Err(Failure::arguments("given passwords are different"));
+        return Err(CommandError::bad_arguments("given passwords are different"));
     }
     Ok(first)
 }
 
-pub(super) async fn role_add(mut line: Line) -> Result<(), Failure> {
-    let [name] = arguments(&line, "role add command requires role name as its argument")?;
-    let (settings, client) = open(&mut line).await?;
-    let response = client.role_add(&name).await.map_err(failed)?;
-    let done = Reply::done(format!("Role {name} created"), response.header);
+pub(super) async fn role_add(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [name] = name_arguments(&line, "role add command requires role name as its argument")?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client.role_add(&name).await.map_err(from_client_error)?;
+    let done = PrintableReply::confirmation(format!("Role {name} created"), response.header);
     settings.printer.print(&done)
 }
 
-pub(super) async fn role_delete(mut line: Line) -> Result<(), Failure> {
-    let [name] = arguments(
+pub(super) async fn role_delete(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [name] = name_arguments(
         &line,
         "role delete command requires role name as its argument",
     )?;
-    let (settings, client) = open(&mut line).await?;
-    let response = client.role_delete(&name).await.map_err(failed)?;
-    let done = Reply::done(format!("Role {name} deleted"), response.header);
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client.role_delete(&name).await.map_err(from_client_error)?;
+    let done = PrintableReply::confirmation(format!("Role {name} deleted"), response.header);
     settings.printer.print(&done)
 }
 
-pub(super) async fn role_get(mut line: Line) -> Result<(), Failure> {
-    let [name] = arguments(&line, "role get command requires role name as its argument")?;
-    let (settings, client) = open(&mut line).await?;
-    let response = client.role_get(&name).await.map_err(failed)?;
-    settings.printer.print(&Reply::Role(name, response))
+pub(super) async fn role_get(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [name] = name_arguments(&line, "role get command requires role name as its argument")?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client.role_get(&name).await.map_err(from_client_error)?;
+    settings
+        .printer
+        .print(&PrintableReply::Role(name, response))
 }
 
-pub(super) async fn role_list(mut line: Line) -> Result<(), Failure> {
-    let [] = arguments(&line, "role list command requires no arguments")?;
-    let (settings, client) = open(&mut line).await?;
-    let response = client.role_list().await.map_err(failed)?;
-    settings.printer.print(&Reply::Roles(response))
+pub(super) async fn role_list(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let [] = name_arguments(&line, "role list command requires no arguments")?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
+    let response = client.role_list().await.map_err(from_client_error)?;
+    settings.printer.print(&PrintableReply::Roles(response))
 }
 
-pub(super) async fn role_grant_permission(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn role_grant_permission(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [role, kind, keys @ ..] = line.arguments.as_slice() else {
-        return Err(Failure::arguments(GRANT_USAGE));
+        return Err(CommandError::bad_arguments(GRANT_USAGE));
     };
     if keys.is_empty() {
-        return Err(Failure::arguments(GRANT_USAGE));
+        return Err(CommandError::bad_arguments(GRANT_USAGE));
     }
     let kind = match kind.to_ascii_lowercase().as_slice() {
         b"read" => PermissionType::Read,
         b"write" => PermissionType::Write,
         b"readwrite" => PermissionType::Readwrite,
         _ => {
-            let text = format!("invalid permission type: {}", input::shown(kind));
-            return Err(Failure::arguments(text));
+            let text = format!("invalid permission type: {}", input::display_bytes(kind));
+            return Err(CommandError::bad_arguments(text));
         }
     };
     let range = permission_range(&line, keys)?;
-    let role = input::text("name", role)?;
-    let (settings, client) = open(&mut line).await?;
+    let role = input::require_utf8("name", role)?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_grant_permission(&role, kind, range).await;
-    let response = response.map_err(failed)?;
-    let done = Reply::done(format!("Role {role} updated"), response.header);
+    let response = response.map_err(from_client_error)?;
+    let done = PrintableReply::confirmation(format!("Role {role} updated"), response.header);
     settings.printer.print(&done)
 }
 
 const GRANT_USAGE: &str =
     "role grant command requires role name, permission type, and key [endkey] as its argument";
 
-pub(super) async fn role_revoke_permission(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn role_revoke_permission(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [role, keys @ ..] = line.arguments.as_slice() else {
-        return Err(Failure::arguments(REVOKE_USAGE));
+        return Err(CommandError::bad_arguments(REVOKE_USAGE));
     };
     let Some(key) = keys.first() else {
-        return Err(Failure::arguments(REVOKE_USAGE));
+        return Err(CommandError::bad_arguments(REVOKE_USAGE));
     };
     let range = permission_range(&line, keys)?;
     let what = match range.range_end.as_ref() {
@@ -269,25 +302,27 @@ pub(super) async fn role_revoke_permission(mut line: Line) -> Result<(), Failure
         UNBOUNDED => [b"range [", key.as_slice(), b", <open ended>"].concat(),
         end => [b"range [", key.as_slice(), b", ", end, b")"].concat(),
     };
-    let role = input::text("name", role)?;
+    let role = input::require_utf8("name", role)?;
     let from = format!(" is revoked from role {role}");
     let text = [b"Permission of ", what.as_slice(), from.as_bytes()].concat();
-    let (settings, client) = open(&mut line).await?;
+    let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_revoke_permission(&role, range).await;
-    let response = response.map_err(failed)?;
-    settings.printer.print(&Reply::done(text, response.header))
+    let response = response.map_err(from_client_error)?;
+    settings
+        .printer
+        .print(&PrintableReply::confirmation(text, response.header))
 }
 
 const REVOKE_USAGE: &str =
     "role revoke-permission command requires role name and key [endkey] as its argument";
 
 /// An empty key means the smallest key or, with `--prefix` or `--from-key`, all keys.
-fn permission_range(line: &Line, keys: &[Vec<u8>]) -> Result<KeyRange, Failure> {
-    let (prefix, from_key) = (line.flag("prefix"), line.flag("from-key"));
+fn permission_range(line: &ParsedArgs, keys: &[Vec<u8>]) -> Result<KeyRange, CommandError> {
+    let (prefix, from_key) = (line.bool_flag("prefix"), line.bool_flag("from-key"));
     let [key, rest @ ..] = keys else {
-        return Err(Failure::arguments(REVOKE_USAGE));
+        return Err(CommandError::bad_arguments(REVOKE_USAGE));
     };
-    let refuse = |text| Err(Failure::arguments(text));
+    let refuse = |text| Err(CommandError::bad_arguments(text));
     let (key, range_end) = match rest.first() {
         _ if prefix && from_key && (key.is_empty() || rest.is_empty()) => {
             return refuse("--from-key and --prefix flags are mutually exclusive");

@@ -9,21 +9,21 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_cli::failure::{BAD_FEATURE, ERROR, INVALID_INPUT};
-use kvorum_cli::progress::{Progress, Unit};
-use kvorum_cli::{Failure, Line, go, input, print_text};
+use kvorum_cli::progress::{ProgressBar, ProgressUnit};
+use kvorum_cli::{CommandError, ParsedArgs, go, input, print_text};
 use kvorum_client::{Client, KeyRange, fetch_page};
 use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::session::Stop;
-use super::settings;
-use crate::failure::failed;
-use crate::settings::Settings;
+use super::load_settings;
+use super::session::ShutdownSignal;
+use crate::failure::from_client_error;
+use crate::settings::GlobalSettings;
 
-const DURATION: Duration = Duration::from_secs(60);
+const PERF_DURATION: Duration = Duration::from_secs(60);
 /// Timeout of each cleanup step.
-const CLEANUP_LIMIT: Duration = Duration::from_secs(30);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Key size (excluding the prefix) and value size for `check perf`.
 const PERFORMANCE_BYTES: (usize, usize) = (256, 1024);
 /// Key and value size for `check datascale`.
@@ -37,7 +37,7 @@ const SLOWEST_SECONDS_MAX: f64 = 0.5;
 const DEVIATION_SECONDS_MAX: f64 = 0.1;
 const MEMORY_METRIC: &str = "process_resident_memory_bytes";
 
-struct Load {
+struct LoadPreset {
     names: [&'static str; 2],
     /// Target write rate of `check perf`.
     per_second: u32,
@@ -46,26 +46,26 @@ struct Load {
     clients: usize,
 }
 
-const LOADS: [Load; 4] = [
-    Load {
+const LOADS: [LoadPreset; 4] = [
+    LoadPreset {
         names: ["s", "small"],
         per_second: 150,
         pairs: 10_000,
         clients: 50,
     },
-    Load {
+    LoadPreset {
         names: ["m", "medium"],
         per_second: 1_000,
         pairs: 100_000,
         clients: 200,
     },
-    Load {
+    LoadPreset {
         names: ["l", "large"],
         per_second: 8_000,
         pairs: 1_000_000,
         clients: 500,
     },
-    Load {
+    LoadPreset {
         names: ["xl", "xLarge"],
         per_second: 15_000,
         pairs: 3_000_000,
@@ -74,39 +74,39 @@ const LOADS: [Load; 4] = [
 ];
 
 /// State shared by `check perf` and `check datascale`.
-struct Check {
-    load: &'static Load,
+struct CheckContext {
+    load: &'static LoadPreset,
     prefix: Vec<u8>,
-    settings: Settings,
+    settings: GlobalSettings,
     clients: Vec<Client>,
     auto_compact: bool,
     auto_defrag: bool,
 }
 
-impl Check {
-    async fn new(line: &mut Line) -> Result<Self, Failure> {
-        let name = line.text("load");
+impl CheckContext {
+    async fn new(line: &mut ParsedArgs) -> Result<Self, CommandError> {
+        let name = line.string_flag("load");
         let load = LOADS
             .iter()
             .find(|load| load.names.contains(&name.as_str()));
-        let unknown = || Failure::new(BAD_FEATURE, format!("unknown load option {name}"));
+        let unknown = || CommandError::new(BAD_FEATURE, format!("unknown load option {name}"));
         let load = load.ok_or_else(unknown)?;
-        let settings = settings(line).await?;
+        let settings = load_settings(line).await?;
         let mut clients = Vec::with_capacity(load.clients);
         for _ in 0..load.clients {
-            clients.push(settings.patient_client().await?);
+            clients.push(settings.connect_without_timeout().await?);
         }
         Ok(Self {
             load,
-            prefix: line.bytes("prefix"),
+            prefix: line.bytes_flag("prefix"),
             settings,
             clients,
-            auto_compact: line.flag("auto-compact"),
-            auto_defrag: line.flag("auto-defrag"),
+            auto_compact: line.bool_flag("auto-compact"),
+            auto_defrag: line.bool_flag("auto-defrag"),
         })
     }
 
-    async fn find_empty(&self, quote: &str) -> Result<(), Failure> {
+    async fn ensure_prefix_is_empty(&self, quote: &str) -> Result<(), CommandError> {
         let range = KeyRange::prefix(self.prefix.clone());
         let request = RangeRequest {
             key: range.key,
@@ -114,43 +114,49 @@ impl Check {
             limit: 1,
             ..RangeRequest::default()
         };
-        let found = self.clients[0].range(&request).await.map_err(failed)?;
+        let found = self.clients[0]
+            .range(&request)
+            .await
+            .map_err(from_client_error)?;
         if found.kvs.is_empty() {
             return Ok(());
         }
         let shown = go::quote(&self.prefix);
-        let prefix = input::shown(&self.prefix);
+        let prefix = input::display_bytes(&self.prefix);
         let text = format!(
             "prefix {shown} has keys. Delete with {quote}etcdctl del --prefix {prefix}{quote} first"
         );
-        Err(Failure::new(INVALID_INPUT, text))
+        Err(CommandError::new(INVALID_INPUT, text))
     }
 
     /// Returns the revision of the deletion.
-    async fn delete(&self) -> Result<i64, kvorum_client::Error> {
+    async fn delete_test_keys(&self) -> Result<i64, kvorum_client::Error> {
         let range = KeyRange::prefix(self.prefix.clone());
         let request = DeleteRangeRequest {
             key: range.key,
             range_end: range.range_end,
             ..DeleteRangeRequest::default()
         };
-        let client = self.clients[0].with_timeout(CLEANUP_LIMIT);
+        let client = self.clients[0].with_timeout(CLEANUP_TIMEOUT);
         let response = client.delete(&request).await?;
         Ok(response.header.map_or(0, |header| header.revision))
     }
 
-    async fn compact(&self, revision: i64) -> Result<(), Failure> {
+    async fn compact_if_requested(&self, revision: i64) -> Result<(), CommandError> {
         if !self.auto_compact {
             return Ok(());
         }
         print_text(&format!("Compacting with revision {revision}\n"));
-        let client = self.clients[0].with_timeout(CLEANUP_LIMIT);
-        client.compact(revision, true).await.map_err(failed)?;
+        let client = self.clients[0].with_timeout(CLEANUP_TIMEOUT);
+        client
+            .compact(revision, true)
+            .await
+            .map_err(from_client_error)?;
         print_text(&format!("Compacted with revision {revision}\n"));
         Ok(())
     }
 
-    async fn defragment(&self) -> Result<(), Failure> {
+    async fn defragment_if_requested(&self) -> Result<(), CommandError> {
         if !self.auto_defrag {
             return Ok(());
         }
@@ -160,35 +166,40 @@ impl Check {
             let client = self
                 .settings
                 .for_endpoint(endpoint)
-                .patient_client()
+                .connect_without_timeout()
                 .await?;
-            let client = client.with_timeout(CLEANUP_LIMIT);
-            client.defragment().await.map_err(failed)?;
+            let client = client.with_timeout(CLEANUP_TIMEOUT);
+            client.defragment().await.map_err(from_client_error)?;
             print_text(&format!("Defragmented {shown}\n"));
         }
         Ok(())
     }
 
     /// Spawns one task per client. The tasks execute puts from the returned channel.
-    fn start_writers(&self) -> (mpsc::Sender<PutRequest>, mpsc::UnboundedReceiver<Answer>) {
+    fn start_writers(
+        &self,
+    ) -> (
+        mpsc::Sender<PutRequest>,
+        mpsc::UnboundedReceiver<PutLatencyOrError>,
+    ) {
         let (requests, queue) = mpsc::channel(self.load.clients);
         let (report, results) = mpsc::unbounded_channel();
         let queue = Arc::new(Mutex::new(queue));
         for client in self.clients.clone() {
             let (queue, report) = (Arc::clone(&queue), report.clone());
-            tokio::spawn(async move { write(&client, &queue, &report).await });
+            tokio::spawn(async move { run_put_worker(&client, &queue, &report).await });
         }
         (requests, results)
     }
 }
 
 /// Latency in seconds, or an error message.
-type Answer = Result<f64, String>;
+type PutLatencyOrError = Result<f64, String>;
 
-async fn write(
+async fn run_put_worker(
     client: &Client,
     queue: &Mutex<mpsc::Receiver<PutRequest>>,
-    report: &mpsc::UnboundedSender<Answer>,
+    report: &mpsc::UnboundedSender<PutLatencyOrError>,
 ) {
     loop {
         let request = queue.lock().await.recv().await;
@@ -202,7 +213,7 @@ async fn write(
 }
 
 /// Generates puts with random keys.
-struct Requests {
+struct PutGenerator {
     prefix: Vec<u8>,
     key_bytes: usize,
     value: Bytes,
@@ -210,7 +221,7 @@ struct Requests {
     number: u64,
 }
 
-impl Requests {
+impl PutGenerator {
     fn new(prefix: &[u8], (key_bytes, value_bytes): (usize, usize)) -> Self {
         Self {
             prefix: prefix.to_owned(),
@@ -221,7 +232,7 @@ impl Requests {
         }
     }
 
-    fn next(&mut self) -> PutRequest {
+    fn next_put(&mut self) -> PutRequest {
         self.number += 1;
         let mut key = self.prefix.clone();
         key.extend(self.seed.hash_one(self.number).to_be_bytes());
@@ -235,26 +246,26 @@ impl Requests {
 }
 
 #[derive(Default)]
-struct Report {
+struct PutStats {
     /// In seconds.
     latencies: Vec<f64>,
     errors: BTreeMap<String, u64>,
 }
 
-impl Report {
-    fn add(&mut self, result: Answer) {
+impl PutStats {
+    fn record_result(&mut self, result: PutLatencyOrError) {
         match result {
             Ok(latency) => self.latencies.push(latency),
             Err(error) => *self.errors.entry(error).or_default() += 1,
         }
     }
 
-    fn count(&self) -> u64 {
+    fn request_count(&self) -> u64 {
         self.latencies.len() as u64 + self.errors.values().sum::<u64>()
     }
 
     /// Returns whether there were any errors.
-    fn show_errors(&self) -> bool {
+    fn print_errors(&self) -> bool {
         if self.errors.is_empty() {
             return false;
         }
@@ -266,7 +277,7 @@ impl Report {
     }
 
     /// Returns the lines to print and whether all thresholds were met.
-    fn verdict(&self, per_second: u32, seconds: f64) -> (Vec<String>, bool) {
+    fn evaluate_thresholds(&self, per_second: u32, seconds: f64) -> (Vec<String>, bool) {
         let throughput = self.latencies.len() as f64 / seconds;
         // Avoid dividing by zero. Without samples the throughput check fails anyway.
         let count = self.latencies.len().max(1) as f64;
@@ -301,107 +312,111 @@ impl Report {
     }
 }
 
-pub(super) async fn performance(mut line: Line) -> Result<(), Failure> {
-    let check = Check::new(&mut line).await?;
-    check.find_empty("'").await?;
+pub(super) async fn check_perf(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let check = CheckContext::new(&mut line).await?;
+    check.ensure_prefix_is_empty("'").await?;
     let started = Instant::now();
-    let report = measure(&check).await?;
+    let report = run_perf_load(&check).await?;
     let seconds = started.elapsed().as_secs_f64();
-    match check.delete().await {
-        Ok(revision) => check.compact(revision).await?,
+    match check.delete_test_keys().await {
+        Ok(revision) => check.compact_if_requested(revision).await?,
         Err(error) => {
             let text = format!("FAIL: Cleanup failed during key deletion: ERROR({error})\n");
             print_text(&text);
         }
     }
-    check.defragment().await?;
-    let has_errors = report.show_errors();
-    let (lines, is_good) = report.verdict(check.load.per_second, seconds);
+    check.defragment_if_requested().await?;
+    let has_errors = report.print_errors();
+    let (lines, is_good) = report.evaluate_thresholds(check.load.per_second, seconds);
     for line in lines {
         print_text(&format!("{line}\n"));
     }
     if has_errors || !is_good {
         print_text("FAIL\n");
-        return Err(Failure::silent(ERROR));
+        return Err(CommandError::silent(ERROR));
     }
     print_text("PASS\n");
     Ok(())
 }
 
 /// Writes for a minute or until interrupted.
-async fn measure(check: &Check) -> Result<Report, Failure> {
-    let mut stop = Stop::new()?;
+async fn run_perf_load(check: &CheckContext) -> Result<PutStats, CommandError> {
+    let mut stop = ShutdownSignal::new()?;
     let (requests, mut results) = check.start_writers();
-    let source = Requests::new(&check.prefix, PERFORMANCE_BYTES);
-    let offer = offer(source, requests, check.load.per_second);
+    let source = PutGenerator::new(&check.prefix, PERFORMANCE_BYTES);
+    let offer = queue_puts_at_rate(source, requests, check.load.per_second);
     let mut offering = Box::pin(async {
         tokio::select! {
             () = offer => {}
-            () = stop.wait() => {}
+            () = stop.wait_for_signal() => {}
         }
     });
     let started = Instant::now();
-    let mut report = Report::default();
-    let mut bar = Progress::new(Unit::Things("seconds"), DURATION.as_secs());
+    let mut report = PutStats::default();
+    let mut bar = ProgressBar::new(ProgressUnit::Items("seconds"), PERF_DURATION.as_secs());
     let mut is_offering = true;
     loop {
         tokio::select! {
             () = &mut offering, if is_offering => is_offering = false,
             result = results.recv() => match result {
-                Some(result) => report.add(result),
+                Some(result) => report.record_result(result),
                 None => return Ok(report),
             }
         }
-        bar.set(started.elapsed().as_secs());
+        bar.set_position(started.elapsed().as_secs());
     }
 }
 
 /// Returning drops the sender, which stops the writers.
-async fn offer(mut source: Requests, requests: mpsc::Sender<PutRequest>, per_second: u32) {
+async fn queue_puts_at_rate(
+    mut source: PutGenerator,
+    requests: mpsc::Sender<PutRequest>,
+    per_second: u32,
+) {
     let mut pace = interval(Duration::from_secs(1) / per_second);
     pace.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let offering = async {
         loop {
             pace.tick().await;
-            if requests.send(source.next()).await.is_err() {
+            if requests.send(source.next_put()).await.is_err() {
                 break;
             }
         }
     };
     // Timing out is the normal way to finish.
-    let _ = timeout(DURATION, offering).await;
+    let _ = timeout(PERF_DURATION, offering).await;
 }
 
-pub(super) async fn datascale(mut line: Line) -> Result<(), Failure> {
-    let check = Check::new(&mut line).await?;
-    check.find_empty("").await?;
-    let before = memory(&check.settings, "before").await?;
-    let Load { pairs, clients, .. } = *check.load;
+pub(super) async fn check_datascale(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let check = CheckContext::new(&mut line).await?;
+    check.ensure_prefix_is_empty("").await?;
+    let before = fetch_resident_memory(&check.settings, "before").await?;
+    let LoadPreset { pairs, clients, .. } = *check.load;
     print_text(&format!(
         "Start data scale check for work load [{pairs} key-value pairs, {PAIR_BYTES} bytes per key-value, {clients} concurrent clients].\n"
     ));
     let (requests, mut results) = check.start_writers();
-    let mut source = Requests::new(&check.prefix, DATASCALE_BYTES);
+    let mut source = PutGenerator::new(&check.prefix, DATASCALE_BYTES);
     tokio::spawn(async move {
         for _ in 0..pairs {
-            if requests.send(source.next()).await.is_err() {
+            if requests.send(source.next_put()).await.is_err() {
                 break;
             }
         }
     });
-    let mut report = Report::default();
-    let mut bar = Progress::new(Unit::Things("pairs"), pairs);
+    let mut report = PutStats::default();
+    let mut bar = ProgressBar::new(ProgressUnit::Items("pairs"), pairs);
     while let Some(result) = results.recv().await {
-        report.add(result);
-        bar.set(report.count());
+        report.record_result(result);
+        bar.set_position(report.request_count());
     }
     drop(bar);
-    let after = memory(&check.settings, "after").await?;
-    let revision = check.delete().await.map_err(failed)?;
-    check.compact(revision).await?;
-    check.defragment().await?;
-    if report.show_errors() {
-        return Err(Failure::silent(ERROR));
+    let after = fetch_resident_memory(&check.settings, "after").await?;
+    let revision = check.delete_test_keys().await.map_err(from_client_error)?;
+    check.compact_if_requested(revision).await?;
+    check.defragment_if_requested().await?;
+    if report.print_errors() {
+        return Err(CommandError::silent(ERROR));
     }
     let used = (after - before) / f64::from(1 << 20);
     print_text(&format!(
@@ -411,10 +426,10 @@ pub(super) async fn datascale(mut line: Line) -> Result<(), Failure> {
 }
 
 /// Resident memory of the first endpoint, in bytes.
-async fn memory(settings: &Settings, when: &str) -> Result<f64, Failure> {
+async fn fetch_resident_memory(settings: &GlobalSettings, when: &str) -> Result<f64, CommandError> {
     let page = fetch_page(settings.config(), "/metrics").await;
     let bytes = match page {
-        Ok(page) => resident(&page),
+        Ok(page) => parse_resident_memory(&page),
         Err(error) => {
             print_text(&format!("fetch error: {error}\n"));
             None
@@ -426,12 +441,12 @@ async fn memory(settings: &Settings, when: &str) -> Result<f64, Failure> {
             print_text(&format!(
                 "FAIL: Could not read {MEMORY_METRIC} {when} the put operations.\n"
             ));
-            Err(Failure::silent(ERROR))
+            Err(CommandError::silent(ERROR))
         }
     }
 }
 
-fn resident(page: &str) -> Option<f64> {
+fn parse_resident_memory(page: &str) -> Option<f64> {
     let line = page
         .lines()
         .find_map(|line| line.strip_prefix(MEMORY_METRIC))?;
@@ -442,18 +457,18 @@ fn resident(page: &str) -> Option<f64> {
 mod tests {
     use super::*;
 
-    fn check(latencies: Vec<f64>, seconds: f64, good: bool, lines: [&str; 3]) {
-        let report = Report {
+    fn assert_verdict(latencies: Vec<f64>, seconds: f64, good: bool, lines: [&str; 3]) {
+        let report = PutStats {
             latencies,
-            ..Report::default()
+            ..PutStats::default()
         };
         let expected = (lines.map(str::to_owned).to_vec(), good);
-        assert_eq!(report.verdict(150, seconds), expected);
+        assert_eq!(report.evaluate_thresholds(150, seconds), expected);
     }
 
     #[test]
-    fn a_verdict_names_what_is_too_slow() {
-        check(
+    fn verdict_reports_each_missed_threshold() {
+        assert_verdict(
             vec![0.01; 150],
             1.0,
             true,
@@ -463,7 +478,7 @@ mod tests {
                 "PASS: Stddev is 0.000000s",
             ],
         );
-        check(
+        assert_verdict(
             vec![0.1, 0.7],
             1.0,
             false,
@@ -479,14 +494,14 @@ mod tests {
     fn memory_is_read_from_the_metrics() {
         let page =
             "# TYPE process_resident_memory_bytes gauge\nprocess_resident_memory_bytes 2.5e+07\n";
-        assert_eq!(resident(page), Some(25_000_000.0));
-        assert_eq!(resident("other 1\n"), None);
+        assert_eq!(parse_resident_memory(page), Some(25_000_000.0));
+        assert_eq!(parse_resident_memory("other 1\n"), None);
     }
 
     #[test]
-    fn keys_are_long_and_differ() {
-        let mut source = Requests::new(b"/p/", PERFORMANCE_BYTES);
-        let (one, two) = (source.next(), source.next());
+    fn generated_keys_are_distinct_and_correctly_sized() {
+        let mut source = PutGenerator::new(b"/p/", PERFORMANCE_BYTES);
+        let (one, two) = (source.next_put(), source.next_put());
         assert_eq!((one.key.len(), one.value.len()), (259, 1024));
         assert!(one.key != two.key && one.key.starts_with(b"/p/"));
     }

@@ -2,30 +2,40 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/downgrade_command.go`.
 
-use kvorum_cli::{Failure, Line, input};
+use kvorum_cli::{CommandError, ParsedArgs, input};
 use kvorum_client::DowngradeAction;
 
-use super::settings;
-use crate::failure::failed;
-use crate::output::Reply;
+use super::load_settings;
+use crate::failure::from_client_error;
+use crate::output::PrintableReply;
 
-pub(super) async fn run(mut line: Line, action: DowngradeAction) -> Result<(), Failure> {
+pub(super) async fn run_downgrade(
+    mut line: ParsedArgs,
+    action: DowngradeAction,
+) -> Result<(), CommandError> {
     let (version, name) = match action {
-        DowngradeAction::Validate => (target(&line)?, "validate"),
-        DowngradeAction::Enable => (target(&line)?, "enable"),
+        DowngradeAction::Validate => (target_version_argument(&line)?, "validate"),
+        DowngradeAction::Enable => (target_version_argument(&line)?, "enable"),
         DowngradeAction::Cancel => (String::new(), "cancel"),
     };
-    let settings = settings(&mut line).await?;
-    let client = settings.client().await?;
-    let response = client.downgrade(action, &version).await.map_err(failed)?;
-    settings.printer.print(&Reply::Downgrade(name, response))
+    let settings = load_settings(&mut line).await?;
+    let client = settings.connect_with_timeout().await?;
+    let response = client
+        .downgrade(action, &version)
+        .await
+        .map_err(from_client_error)?;
+    settings
+        .printer
+        .print(&PrintableReply::Downgrade(name, response))
 }
 
-fn target(line: &Line) -> Result<String, Failure> {
+fn target_version_argument(line: &ParsedArgs) -> Result<String, CommandError> {
     match line.arguments.as_slice() {
-        [] => Err(Failure::arguments("TARGET_VERSION not provided")),
-        [version] if version.is_empty() => Err(Failure::arguments("target version not provided")),
-        [version] => input::text("target version", version),
-        _ => Err(Failure::arguments("too many arguments")),
+        [] => Err(CommandError::bad_arguments("TARGET_VERSION not provided")),
+        [version] if version.is_empty() => {
+            Err(CommandError::bad_arguments("target version not provided"))
+        }
+        [version] => input::require_utf8("target version", version),
+        _ => Err(CommandError::bad_arguments("too many arguments")),
     }
 }

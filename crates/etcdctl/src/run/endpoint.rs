@@ -10,29 +10,32 @@ use kvorum_proto::etcdserverpb::{AlarmMember, AlarmType};
 use kvorum_proto::ids::MemberId;
 use tokio::task::JoinSet;
 
-use super::settings;
-use crate::failure::{failed, warn_of};
-use crate::output::{Health, Reply};
-use crate::settings::{Settings, given_endpoints};
-use kvorum_cli::Failure;
-use kvorum_cli::Line;
+use super::load_settings;
+use crate::failure::{from_client_error, log_timeout_details};
+use crate::output::{EndpointHealth, PrintableReply};
+use crate::settings::{GlobalSettings, configured_endpoints};
+use kvorum_cli::CommandError;
+use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, ERROR};
-use kvorum_cli::{complain, go, print_text};
+use kvorum_cli::{go, print_stderr, print_text};
 
 /// The configured endpoints or, with `--cluster`, all members' client URLs.
-async fn endpoints(line: &Line, settings: &Settings) -> Result<Vec<String>, Failure> {
-    if !line.flag("cluster") {
-        return Ok(given_endpoints(line));
+async fn target_endpoints(
+    line: &ParsedArgs,
+    settings: &GlobalSettings,
+) -> Result<Vec<String>, CommandError> {
+    if !line.bool_flag("cluster") {
+        return Ok(configured_endpoints(line));
     }
     let members = settings
-        .client()
+        .connect_with_timeout()
         .await?
         .member_list(true)
         .await
         .map_err(|error| {
-            warn_of(&error);
+            log_timeout_details(&error);
             let text = format!("failed to fetch endpoints from etcd cluster member list: {error}");
-            Failure::new(ERROR, text)
+            CommandError::new(ERROR, text)
         })?;
     Ok(members
         .members
@@ -41,32 +44,35 @@ async fn endpoints(line: &Line, settings: &Settings) -> Result<Vec<String>, Fail
         .collect())
 }
 
-pub(super) async fn health(mut line: Line) -> Result<(), Failure> {
-    let settings = settings(&mut line).await?;
+pub(super) async fn endpoint_health(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let settings = load_settings(&mut line).await?;
     let mut checks = JoinSet::new();
-    for endpoint in endpoints(&line, &settings).await? {
+    for endpoint in target_endpoints(&line, &settings).await? {
         let settings = settings.for_endpoint(&endpoint);
         // Results are listed in completion order.
         checks.spawn(async move { check_health(&settings, endpoint).await });
     }
     let mut results = Vec::new();
     while let Some(health) = checks.join_next().await {
-        results.push(health.map_err(|error| Failure::error(error.to_string()))??);
+        results.push(health.map_err(|error| CommandError::error(error.to_string()))??);
     }
     let unhealthy = results.iter().any(|health| !health.error.is_empty());
-    settings.printer.print(&Reply::Health(results))?;
+    settings.printer.print(&PrintableReply::Health(results))?;
     if unhealthy {
-        return Err(Failure::error("unhealthy cluster"));
+        return Err(CommandError::error("unhealthy cluster"));
     }
     Ok(())
 }
 
-async fn check_health(settings: &Settings, endpoint: String) -> Result<Health, Failure> {
-    let client = match settings.client().await {
+async fn check_health(
+    settings: &GlobalSettings,
+    endpoint: String,
+) -> Result<EndpointHealth, CommandError> {
+    let client = match settings.connect_with_timeout().await {
         Ok(client) => client,
         // A failed login or an invalid advertised URL only affects this endpoint.
         Err(failure) if [BAD_CONNECTION, BAD_ARGS].contains(&failure.code) => {
-            return Ok(Health {
+            return Ok(EndpointHealth {
                 endpoint,
                 healthy: false,
                 took: String::new(),
@@ -81,13 +87,13 @@ async fn check_health(settings: &Settings, endpoint: String) -> Result<Health, F
         ..Default::default()
     };
     let answer = client.range(&request).await;
-    let took = go::duration(started.elapsed());
+    let took = go::format_duration(started.elapsed());
     let error = match answer {
         Ok(_) => None,
         // "Permission denied" still proves that a quorum responded.
         Err(Error::Status(status)) if status.code == Code::PERMISSION_DENIED => None,
         Err(error) => {
-            warn_of(&error);
+            log_timeout_details(&error);
             Some(error.to_string())
         }
     };
@@ -106,7 +112,7 @@ async fn check_health(settings: &Settings, endpoint: String) -> Result<Health, F
             }
         },
     };
-    Ok(Health {
+    Ok(EndpointHealth {
         endpoint,
         healthy: error.is_empty(),
         took,
@@ -122,100 +128,102 @@ fn alarm_name(alarm: AlarmType) -> &'static str {
     }
 }
 
-pub(super) async fn status(mut line: Line) -> Result<(), Failure> {
-    let settings = settings(&mut line).await?;
+pub(super) async fn endpoint_status(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let settings = load_settings(&mut line).await?;
     let mut results = Vec::new();
     let mut failed = false;
-    for endpoint in endpoints(&line, &settings).await? {
+    for endpoint in target_endpoints(&line, &settings).await? {
         let action = "get the status of endpoint";
-        let Some(client) = client_of(&settings, &endpoint, action).await? else {
+        let Some(client) = connect_or_report_invalid(&settings, &endpoint, action).await? else {
             failed = true;
             continue;
         };
         match client.status().await {
             Ok(response) => results.push((endpoint, response)),
             Err(error) => {
-                warn_of(&error);
-                complain(&format!(
+                log_timeout_details(&error);
+                print_stderr(&format!(
                     "Failed to get the status of endpoint {endpoint} ({error})"
                 ));
                 failed = true;
             }
         }
     }
-    settings.printer.print(&Reply::Status(results))?;
+    settings.printer.print(&PrintableReply::Status(results))?;
     if failed {
-        Err(Failure::silent(ERROR))
+        Err(CommandError::silent(ERROR))
     } else {
         Ok(())
     }
 }
 
-pub(super) async fn hash(mut line: Line) -> Result<(), Failure> {
-    let revision = line.int("rev");
-    let settings = settings(&mut line).await?;
+pub(super) async fn endpoint_hashkv(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let revision = line.int_flag("rev");
+    let settings = load_settings(&mut line).await?;
     let mut results = Vec::new();
     let mut last_error = None;
-    for endpoint in endpoints(&line, &settings).await? {
+    for endpoint in target_endpoints(&line, &settings).await? {
         let action = "get the hash of endpoint";
-        let Some(client) = client_of(&settings, &endpoint, action).await? else {
+        let Some(client) = connect_or_report_invalid(&settings, &endpoint, action).await? else {
             last_error = Some(format!("{endpoint} is not a valid address"));
             continue;
         };
         match client.hash_kv(revision).await {
             Ok(response) => results.push((endpoint, response)),
             Err(error) => {
-                warn_of(&error);
-                complain(&format!(
+                log_timeout_details(&error);
+                print_stderr(&format!(
                     "Failed to get the hash of endpoint {endpoint} ({error})"
                 ));
                 last_error = Some(error.to_string());
             }
         }
     }
-    settings.printer.print(&Reply::Hashes(results))?;
+    settings.printer.print(&PrintableReply::Hashes(results))?;
     match last_error {
         None => Ok(()),
-        Some(error) => Err(Failure::error(error)),
+        Some(error) => Err(CommandError::error(error)),
     }
 }
 
 /// If the endpoint is invalid, prints an error and returns `None`, so that the caller can continue with the
 /// others.
-async fn client_of(
-    settings: &Settings,
+async fn connect_or_report_invalid(
+    settings: &GlobalSettings,
     endpoint: &str,
     action: &str,
-) -> Result<Option<Client>, Failure> {
-    match settings.for_endpoint(endpoint).client().await {
+) -> Result<Option<Client>, CommandError> {
+    match settings.for_endpoint(endpoint).connect_with_timeout().await {
         Ok(client) => Ok(Some(client)),
         Err(failure) if failure.code == BAD_ARGS => {
             let reason = failure.message();
-            complain(&format!("Failed to {action} {endpoint} ({reason})"));
+            print_stderr(&format!("Failed to {action} {endpoint} ({reason})"));
             Ok(None)
         }
         Err(failure) => Err(failure),
     }
 }
 
-pub(super) async fn defragment(mut line: Line) -> Result<(), Failure> {
-    let settings = settings(&mut line).await?;
+pub(super) async fn defragment(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let settings = load_settings(&mut line).await?;
     let mut failed = false;
-    for endpoint in endpoints(&line, &settings).await? {
-        let Some(client) = client_of(&settings, &endpoint, "defragment etcd member").await? else {
+    for endpoint in target_endpoints(&line, &settings).await? {
+        let Some(client) =
+            connect_or_report_invalid(&settings, &endpoint, "defragment etcd member").await?
+        else {
             failed = true;
             continue;
         };
         let started = Instant::now();
         let response = client.defragment().await;
-        let took = go::duration(started.elapsed());
+        let took = go::format_duration(started.elapsed());
         match response {
             Ok(_) => print_text(&format!(
                 "Finished defragmenting etcd member[{endpoint}]. took {took}\n"
             )),
             Err(error) => {
-                warn_of(&error);
-                complain(&format!(
+                log_timeout_details(&error);
+                print_stderr(&format!(
                     "Failed to defragment etcd member[{endpoint}]. took {took}. ({error})"
                 ));
                 failed = true;
@@ -223,69 +231,80 @@ pub(super) async fn defragment(mut line: Line) -> Result<(), Failure> {
         }
     }
     if failed {
-        Err(Failure::silent(ERROR))
+        Err(CommandError::silent(ERROR))
     } else {
         Ok(())
     }
 }
 
-pub(super) async fn alarm_list(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn alarm_list(mut line: ParsedArgs) -> Result<(), CommandError> {
     if !line.arguments.is_empty() {
-        return Err(Failure::arguments(
+        return Err(CommandError::bad_arguments(
             "alarm list command accepts no arguments",
         ));
     }
-    let settings = settings(&mut line).await?;
+    let settings = load_settings(&mut line).await?;
     let response = settings
-        .client()
+        .connect_with_timeout()
         .await?
         .alarm_list()
         .await
-        .map_err(failed)?;
-    settings.printer.print(&Reply::Alarms(response))
+        .map_err(from_client_error)?;
+    settings.printer.print(&PrintableReply::Alarms(response))
 }
 
 /// Disarms all active alarms and prints them.
-pub(super) async fn alarm_disarm(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn alarm_disarm(mut line: ParsedArgs) -> Result<(), CommandError> {
     if !line.arguments.is_empty() {
-        return Err(Failure::arguments(
+        return Err(CommandError::bad_arguments(
             "alarm disarm command accepts no arguments",
         ));
     }
-    let settings = settings(&mut line).await?;
-    let client = settings.client().await?;
-    let mut disarmed = client.alarm_list().await.map_err(failed)?;
+    let settings = load_settings(&mut line).await?;
+    let client = settings.connect_with_timeout().await?;
+    let mut disarmed = client.alarm_list().await.map_err(from_client_error)?;
     let active = std::mem::take(&mut disarmed.alarms);
     disarmed.header = None;
     for alarm in active {
-        let response = client.alarm_disarm(alarm).await.map_err(failed)?;
+        let response = client
+            .alarm_disarm(alarm)
+            .await
+            .map_err(from_client_error)?;
         disarmed.alarms.extend(response.alarms);
     }
-    settings.printer.print(&Reply::Alarms(disarmed))
+    settings.printer.print(&PrintableReply::Alarms(disarmed))
 }
 
-pub(super) async fn move_leader(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn move_leader(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [target] = line.arguments.as_slice() else {
-        return Err(Failure::arguments("move-leader command needs 1 argument"));
+        return Err(CommandError::bad_arguments(
+            "move-leader command needs 1 argument",
+        ));
     };
-    let target = MemberId(go::parse_uint(target, 16).map_err(Failure::arguments)?);
-    let settings = settings(&mut line).await?;
+    let target = MemberId(go::parse_uint(target, 16).map_err(CommandError::bad_arguments)?);
+    let settings = load_settings(&mut line).await?;
     for endpoint in settings.endpoints() {
-        let client = settings.for_endpoint(endpoint).client().await?;
-        let status = client.status().await.map_err(failed)?;
+        let client = settings
+            .for_endpoint(endpoint)
+            .connect_with_timeout()
+            .await?;
+        let status = client.status().await.map_err(from_client_error)?;
         if status
             .header
             .is_some_and(|header| header.member_id == status.leader)
         {
-            let response = client.move_leader(target).await.map_err(failed)?;
+            let response = client
+                .move_leader(target)
+                .await
+                .map_err(from_client_error)?;
             let leader = MemberId(status.leader);
             return settings
                 .printer
-                .print(&Reply::LeaderMoved(leader, target, response));
+                .print(&PrintableReply::LeaderMoved(leader, target, response));
         }
     }
     let endpoints = settings.endpoints().join(" ");
-    Err(Failure::arguments(format!(
+    Err(CommandError::bad_arguments(format!(
         "no leader endpoint given at [{endpoints}]"
     )))
 }

@@ -11,42 +11,45 @@ use kvorum_client::KeyRange;
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
-use super::{is_serializable, settings};
-use crate::failure::failed;
-use crate::output::{Format, Reply};
-use kvorum_cli::Failure;
-use kvorum_cli::Line;
+use super::{is_serializable, load_settings};
+use crate::failure::from_client_error;
+use crate::output::{OutputFormat, PrintableReply};
+use kvorum_cli::CommandError;
+use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::{BAD_FEATURE, ERROR};
 use kvorum_cli::go;
-use kvorum_cli::{complain, print_text};
+use kvorum_cli::{print_stderr, print_text};
 
 /// Gives the user time to cancel a range delete issued without `--range`.
 const DELETE_PAUSE: Duration = Duration::from_secs(2);
 
-pub(super) async fn put(mut line: Line) -> Result<(), Failure> {
-    let request = put_request(&line, standard_input)?;
-    let settings = settings(&mut line).await?;
+pub(super) async fn put(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let request = put_request(&line, read_stdin)?;
+    let settings = load_settings(&mut line).await?;
     let response = settings
-        .client()
+        .connect_with_timeout()
         .await?
         .put(&request)
         .await
-        .map_err(failed)?;
-    settings.printer.print(&Reply::Put(response))
+        .map_err(from_client_error)?;
+    settings.printer.print(&PrintableReply::Put(response))
 }
 
 /// Builds the request. `input` supplies the value if it is not an argument.
 pub(super) fn put_request(
-    line: &Line,
+    line: &ParsedArgs,
     input: impl FnOnce() -> Option<Vec<u8>>,
-) -> Result<PutRequest, Failure> {
-    let usage =
-        || Failure::arguments("put command needs 1 argument and input from stdin or 2 arguments");
-    let ignore_value = line.flag("ignore-value");
+) -> Result<PutRequest, CommandError> {
+    let usage = || {
+        CommandError::bad_arguments(
+            "put command needs 1 argument and input from stdin or 2 arguments",
+        )
+    };
+    let ignore_value = line.bool_flag("ignore-value");
     let (key, value) = match line.arguments.as_slice() {
         [] => return Err(usage()),
         [_, _, ..] if ignore_value => {
-            return Err(Failure::arguments(
+            return Err(CommandError::bad_arguments(
                 "put command needs only 1 argument when 'ignore-value' is set",
             ));
         }
@@ -54,85 +57,88 @@ pub(super) fn put_request(
         [key] => (key, Bytes::from(input().ok_or_else(usage)?)),
         [key, value, ..] => (key, Bytes::from(value.clone())),
     };
-    let lease = go::parse_int(line.text("lease"), 16).map_err(|error| {
-        Failure::arguments(format!("bad lease ID ({error}), expecting ID in Hex"))
+    let lease = go::parse_int(line.string_flag("lease"), 16).map_err(|error| {
+        CommandError::bad_arguments(format!("bad lease ID ({error}), expecting ID in Hex"))
     })?;
     Ok(PutRequest {
         key: key.clone().into(),
         value,
         lease,
-        prev_kv: line.flag("prev-kv"),
+        prev_kv: line.bool_flag("prev-kv"),
         ignore_value,
-        ignore_lease: line.flag("ignore-lease"),
+        ignore_lease: line.bool_flag("ignore-lease"),
     })
 }
 
 /// Returns `None` if stdin is empty or unreadable.
-fn standard_input() -> Option<Vec<u8>> {
+fn read_stdin() -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     std::io::stdin().lock().read_to_end(&mut bytes).ok()?;
     (!bytes.is_empty()).then_some(bytes)
 }
 
-pub(super) async fn get(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = get_request(&line)?;
-    let mut settings = settings(&mut line).await?;
-    let client = settings.client().await?;
-    let response = if line.flag("stream") {
-        client.range_stream(&request).await.map_err(failed)?
+    let mut settings = load_settings(&mut line).await?;
+    let client = settings.connect_with_timeout().await?;
+    let response = if line.bool_flag("stream") {
+        client
+            .range_stream(&request)
+            .await
+            .map_err(from_client_error)?
     } else {
-        client.range(&request).await.map_err(failed)?
+        client.range(&request).await.map_err(from_client_error)?
     };
-    if line.flag("count-only") && settings.printer.format != Format::Fields {
-        return Err(Failure::arguments(
+    if line.bool_flag("count-only") && settings.printer.format != OutputFormat::Fields {
+        return Err(CommandError::bad_arguments(
             "--count-only is only for `--write-out=fields`",
         ));
     }
-    if line.flag("print-value-only") {
-        if settings.printer.format != Format::Simple {
-            return Err(Failure::arguments(
+    if line.bool_flag("print-value-only") {
+        if settings.printer.format != OutputFormat::Simple {
+            return Err(CommandError::bad_arguments(
                 "print-value-only is only for `--write-out=simple`",
             ));
         }
         settings.printer.values_only = true;
     }
-    settings.printer.print(&Reply::Range(response))
+    settings.printer.print(&PrintableReply::Range(response))
 }
 
-pub(super) fn get_request(line: &Line) -> Result<RangeRequest, Failure> {
+pub(super) fn get_request(line: &ParsedArgs) -> Result<RangeRequest, CommandError> {
     if line.arguments.is_empty() {
         let text = "get command needs one argument as key and an optional argument as range_end";
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     }
-    exclusive(line, "prefix", "from-key")?;
-    exclusive(line, "keys-only", "count-only")?;
+    reject_conflicting_flags(line, "prefix", "from-key")?;
+    reject_conflicting_flags(line, "keys-only", "count-only")?;
     let serializable = is_serializable(line)?;
-    let range = key_range(line)?;
-    let sort_order = sort_order(&line.text("order"))?;
-    let sort_target = sort_target(&line.text("sort-by"))?;
+    let range = key_range_from_args(line)?;
+    let sort_order = parse_sort_order(&line.string_flag("order"))?;
+    let sort_target = parse_sort_target(&line.string_flag("sort-by"))?;
     let (min_create_revision, max_create_revision) =
-        revisions(line, "Create", "min-create-rev", "max-create-rev")?;
+        revision_bounds_from_flags(line, "Create", "min-create-rev", "max-create-rev")?;
     let (min_mod_revision, max_mod_revision) =
-        revisions(line, "Mod", "min-mod-rev", "max-mod-rev")?;
+        revision_bounds_from_flags(line, "Mod", "min-mod-rev", "max-mod-rev")?;
     Ok(RangeRequest {
         key: range.key,
         range_end: range.range_end,
-        limit: line.int("limit"),
-        revision: line.int("rev").max(0),
+        limit: line.int_flag("limit"),
+        revision: line.int_flag("rev").max(0),
         // Keys are already in this order, so spare the server the sort.
         sort_order: match (sort_order, sort_target) {
             (SortOrder::Ascend, SortTarget::Key) => SortOrder::None.into(),
             // Streams only support key order. Servers reject other targets only if the order is explicit;
             // otherwise they sort each chunk separately, which loses keys.
-            (SortOrder::None, target) if target != SortTarget::Key && line.flag("stream") => {
+            (SortOrder::None, target) if target != SortTarget::Key && line.bool_flag("stream") => {
                 SortOrder::Ascend.into()
             }
             (order, _) => order.into(),
         },
         sort_target: sort_target.into(),
         serializable,
-        keys_only: line.flag("keys-only"),
-        count_only: line.flag("count-only"),
+        keys_only: line.bool_flag("keys-only"),
+        count_only: line.bool_flag("count-only"),
         min_mod_revision,
         max_mod_revision,
         min_create_revision,
@@ -140,21 +146,21 @@ pub(super) fn get_request(line: &Line) -> Result<RangeRequest, Failure> {
     })
 }
 
-fn exclusive(line: &Line, one: &str, other: &str) -> Result<(), Failure> {
-    if line.flag(one) && line.flag(other) {
+fn reject_conflicting_flags(line: &ParsedArgs, one: &str, other: &str) -> Result<(), CommandError> {
+    if line.bool_flag(one) && line.bool_flag(other) {
         let text = format!("`--{one}` and `--{other}` cannot be set at the same time, choose one");
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     }
     Ok(())
 }
 
-fn key_range(line: &Line) -> Result<KeyRange, Failure> {
+fn key_range_from_args(line: &ParsedArgs) -> Result<KeyRange, CommandError> {
     let key = line.arguments.first().cloned().unwrap_or_default();
-    let (prefix, from_key) = (line.flag("prefix"), line.flag("from-key"));
+    let (prefix, from_key) = (line.bool_flag("prefix"), line.bool_flag("from-key"));
     match line.arguments.get(1) {
         Some(_) if prefix || from_key => {
             let text = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
-            Err(Failure::arguments(text))
+            Err(CommandError::bad_arguments(text))
         }
         Some(end) => Ok(KeyRange::between(key, end.clone())),
         None if prefix => Ok(KeyRange::prefix(key)),
@@ -163,60 +169,71 @@ fn key_range(line: &Line) -> Result<KeyRange, Failure> {
     }
 }
 
-fn sort_order(text: &str) -> Result<SortOrder, Failure> {
+fn parse_sort_order(text: &str) -> Result<SortOrder, CommandError> {
     match text.to_uppercase().as_str() {
         "" => Ok(SortOrder::None),
         "ASCEND" => Ok(SortOrder::Ascend),
         "DESCEND" => Ok(SortOrder::Descend),
-        _ => Err(Failure::new(BAD_FEATURE, format!("bad sort order {text}"))),
+        _ => Err(CommandError::new(
+            BAD_FEATURE,
+            format!("bad sort order {text}"),
+        )),
     }
 }
 
-fn sort_target(text: &str) -> Result<SortTarget, Failure> {
+fn parse_sort_target(text: &str) -> Result<SortTarget, CommandError> {
     match text.to_uppercase().as_str() {
         "" | "KEY" => Ok(SortTarget::Key),
         "CREATE" => Ok(SortTarget::Create),
         "MODIFY" => Ok(SortTarget::Mod),
         "VALUE" => Ok(SortTarget::Value),
         "VERSION" => Ok(SortTarget::Version),
-        _ => Err(Failure::new(BAD_FEATURE, format!("bad sort target {text}"))),
+        _ => Err(CommandError::new(
+            BAD_FEATURE,
+            format!("bad sort target {text}"),
+        )),
     }
 }
 
 /// 0 means unbounded.
-fn revisions(line: &Line, name: &str, min: &str, max: &str) -> Result<(i64, i64), Failure> {
-    let (min, max) = (line.int(min), line.int(max));
+fn revision_bounds_from_flags(
+    line: &ParsedArgs,
+    name: &str,
+    min: &str,
+    max: &str,
+) -> Result<(i64, i64), CommandError> {
+    let (min, max) = (line.int_flag(min), line.int_flag(max));
     if max > 0 && min > max {
         let text = format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})");
-        return Err(Failure::new(BAD_FEATURE, text));
+        return Err(CommandError::new(BAD_FEATURE, text));
     }
     Ok((min.max(0), max.max(0)))
 }
 
-pub(super) async fn delete(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn delete(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = delete_request(&line).await?;
-    let settings = settings(&mut line).await?;
+    let settings = load_settings(&mut line).await?;
     let response = settings
-        .client()
+        .connect_with_timeout()
         .await?
         .delete(&request)
         .await
-        .map_err(failed)?;
-    settings.printer.print(&Reply::Delete(response))
+        .map_err(from_client_error)?;
+    settings.printer.print(&PrintableReply::Delete(response))
 }
 
-pub(super) async fn delete_request(line: &Line) -> Result<DeleteRangeRequest, Failure> {
+pub(super) async fn delete_request(line: &ParsedArgs) -> Result<DeleteRangeRequest, CommandError> {
     if !(1..=2).contains(&line.arguments.len()) {
         let text = "del command needs one argument as key and an optional argument as range_end";
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     }
-    exclusive(line, "prefix", "from-key")?;
-    let range = key_range(line)?;
+    reject_conflicting_flags(line, "prefix", "from-key")?;
+    let range = key_range_from_args(line)?;
     if let [key, end] = line.arguments.as_slice()
-        && !line.flag("range")
+        && !line.bool_flag("range")
     {
         let (key, end) = (go::quote(key), go::quote(end));
-        complain(&format!(
+        print_stderr(&format!(
             "Warning: Keys between {key} and {end} will be deleted. Please interrupt the command within next 2 \
              seconds to cancel. You can provide `--range` flag to avoid the delay."
         ));
@@ -225,22 +242,24 @@ pub(super) async fn delete_request(line: &Line) -> Result<DeleteRangeRequest, Fa
     Ok(DeleteRangeRequest {
         key: range.key,
         range_end: range.range_end,
-        prev_kv: line.flag("prev-kv"),
+        prev_kv: line.bool_flag("prev-kv"),
     })
 }
 
-pub(super) async fn compact(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn compact(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [revision] = line.arguments.as_slice() else {
-        return Err(Failure::arguments("compaction command needs 1 argument"));
+        return Err(CommandError::bad_arguments(
+            "compaction command needs 1 argument",
+        ));
     };
-    let revision = go::parse_int(revision, 10).map_err(|error| Failure::new(ERROR, error))?;
-    let settings = settings(&mut line).await?;
+    let revision = go::parse_int(revision, 10).map_err(|error| CommandError::new(ERROR, error))?;
+    let settings = load_settings(&mut line).await?;
     settings
-        .client()
+        .connect_with_timeout()
         .await?
-        .compact(revision, line.flag("physical"))
+        .compact(revision, line.bool_flag("physical"))
         .await
-        .map_err(failed)?;
+        .map_err(from_client_error)?;
     print_text(&format!("compacted revision {revision}\n"));
     Ok(())
 }

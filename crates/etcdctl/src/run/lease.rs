@@ -5,90 +5,112 @@
 use kvorum_client::Error;
 use kvorum_proto::ids::LeaseId;
 
-use super::settings;
+use super::load_settings;
 use crate::failure;
-use crate::failure::warn_of;
-use crate::output::{Format, Reply};
-use kvorum_cli::Failure;
-use kvorum_cli::Line;
+use crate::failure::log_timeout_details;
+use crate::output::{OutputFormat, PrintableReply};
+use kvorum_cli::CommandError;
+use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::{BAD_CONNECTION, ERROR};
 use kvorum_cli::{go, print_text};
 
-fn lease_argument(line: &Line, usage: &str) -> Result<LeaseId, Failure> {
+fn lease_id_argument(line: &ParsedArgs, usage: &str) -> Result<LeaseId, CommandError> {
     let [lease] = line.arguments.as_slice() else {
-        return Err(Failure::arguments(usage));
+        return Err(CommandError::bad_arguments(usage));
     };
     let lease = go::parse_int(lease, 16);
-    let bad =
-        |error| Failure::arguments(format!("bad lease ID arg ({error}), expecting ID in Hex"));
+    let bad = |error| {
+        CommandError::bad_arguments(format!("bad lease ID arg ({error}), expecting ID in Hex"))
+    };
     lease.map(LeaseId).map_err(bad)
 }
 
-fn failed_to(action: &str, error: &Error) -> Failure {
-    warn_of(error);
-    Failure::new(ERROR, format!("failed to {action} lease ({error})"))
+fn lease_error(action: &str, error: &Error) -> CommandError {
+    log_timeout_details(error);
+    CommandError::new(ERROR, format!("failed to {action} lease ({error})"))
 }
 
-pub(super) async fn grant(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn grant(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [ttl] = line.arguments.as_slice() else {
-        return Err(Failure::arguments("lease grant command needs TTL argument"));
+        return Err(CommandError::bad_arguments(
+            "lease grant command needs TTL argument",
+        ));
     };
-    let ttl =
-        go::parse_int(ttl, 10).map_err(|error| Failure::arguments(format!("bad TTL ({error})")))?;
-    let settings = settings(&mut line).await?;
-    let response = settings.client().await?.lease_grant(ttl).await;
-    let response = response.map_err(|error| failed_to("grant", &error))?;
-    settings.printer.print(&Reply::LeaseGrant(response))
-}
-
-pub(super) async fn revoke(mut line: Line) -> Result<(), Failure> {
-    let lease = lease_argument(&line, "lease revoke command needs 1 argument")?;
-    let settings = settings(&mut line).await?;
-    let response = settings.client().await?.lease_revoke(lease).await;
-    let response = response.map_err(|error| failed_to("revoke", &error))?;
+    let ttl = go::parse_int(ttl, 10)
+        .map_err(|error| CommandError::bad_arguments(format!("bad TTL ({error})")))?;
+    let settings = load_settings(&mut line).await?;
+    let response = settings
+        .connect_with_timeout()
+        .await?
+        .lease_grant(ttl)
+        .await;
+    let response = response.map_err(|error| lease_error("grant", &error))?;
     settings
         .printer
-        .print(&Reply::LeaseRevoke(lease.0, response))
+        .print(&PrintableReply::LeaseGrant(response))
 }
 
-pub(super) async fn time_to_live(mut line: Line) -> Result<(), Failure> {
-    // Validate the arguments before connecting.
-    let lease = lease_argument(&line, "lease timetolive command needs lease ID as argument")?;
-    let keys = line.flag("keys");
-    let settings = settings(&mut line).await?;
+pub(super) async fn revoke(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let lease = lease_id_argument(&line, "lease revoke command needs 1 argument")?;
+    let settings = load_settings(&mut line).await?;
     let response = settings
-        .patient_client()
+        .connect_with_timeout()
+        .await?
+        .lease_revoke(lease)
+        .await;
+    let response = response.map_err(|error| lease_error("revoke", &error))?;
+    settings
+        .printer
+        .print(&PrintableReply::LeaseRevoke(lease.0, response))
+}
+
+pub(super) async fn time_to_live(mut line: ParsedArgs) -> Result<(), CommandError> {
+    // Validate the arguments before connecting.
+    let lease = lease_id_argument(&line, "lease timetolive command needs lease ID as argument")?;
+    let keys = line.bool_flag("keys");
+    let settings = load_settings(&mut line).await?;
+    let response = settings
+        .connect_without_timeout()
         .await?
         .lease_time_to_live(lease, keys)
         .await;
-    let response = response.map_err(|error| failure::call(BAD_CONNECTION, &error))?;
+    let response =
+        response.map_err(|error| failure::client_error_with_code(BAD_CONNECTION, &error))?;
     settings
         .printer
-        .print(&Reply::LeaseTimeToLive(response, keys))
+        .print(&PrintableReply::LeaseTimeToLive(response, keys))
 }
 
-pub(super) async fn list(mut line: Line) -> Result<(), Failure> {
-    let settings = settings(&mut line).await?;
-    let response = settings.patient_client().await?.leases().await;
-    let response = response.map_err(|error| failure::call(BAD_CONNECTION, &error))?;
-    settings.printer.print(&Reply::Leases(response))
+pub(super) async fn list(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let settings = load_settings(&mut line).await?;
+    let response = settings.connect_without_timeout().await?.leases().await;
+    let response =
+        response.map_err(|error| failure::client_error_with_code(BAD_CONNECTION, &error))?;
+    settings.printer.print(&PrintableReply::Leases(response))
 }
 
-pub(super) async fn keep_alive(mut line: Line) -> Result<(), Failure> {
-    let lease = lease_argument(&line, "lease keep-alive command needs lease ID as argument")?;
-    let once = line.flag("once");
-    let settings = settings(&mut line).await?;
-    let client = settings.patient_client().await?.with_require_leader();
-    let failed = |error| failure::call(BAD_CONNECTION, &error);
+pub(super) async fn keep_alive(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let lease = lease_id_argument(&line, "lease keep-alive command needs lease ID as argument")?;
+    let once = line.bool_flag("once");
+    let settings = load_settings(&mut line).await?;
+    let client = settings
+        .connect_without_timeout()
+        .await?
+        .with_require_leader();
+    let failed = |error| failure::client_error_with_code(BAD_CONNECTION, &error);
     if once {
         let response = client.lease_keep_alive_once(lease).await.map_err(failed)?;
-        return settings.printer.print(&Reply::LeaseKeepAlive(response));
+        return settings
+            .printer
+            .print(&PrintableReply::LeaseKeepAlive(response));
     }
     let mut keeper = client.lease_keep_alive(lease);
     while let Some(response) = keeper.next().await.map_err(failed)? {
-        settings.printer.print(&Reply::LeaseKeepAlive(response))?;
+        settings
+            .printer
+            .print(&PrintableReply::LeaseKeepAlive(response))?;
     }
-    if settings.printer.format == Format::Simple {
+    if settings.printer.format == OutputFormat::Simple {
         print_text(&format!("lease {:016x} expired or revoked.\n", lease.0));
     }
     Ok(())

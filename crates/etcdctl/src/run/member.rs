@@ -5,66 +5,69 @@
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::list;
 
-use super::{is_serializable, settings};
-use crate::failure::failed;
-use crate::output::{Format, Reply};
-use kvorum_cli::Failure;
-use kvorum_cli::Line;
+use super::{is_serializable, load_settings};
+use crate::failure::from_client_error;
+use crate::output::{OutputFormat, PrintableReply};
+use kvorum_cli::CommandError;
+use kvorum_cli::ParsedArgs;
 use kvorum_cli::{go, input, print_text};
 
-fn member_argument(line: &Line) -> Result<MemberId, Failure> {
+fn member_id_argument(line: &ParsedArgs) -> Result<MemberId, CommandError> {
     let [member] = line.arguments.as_slice() else {
-        return Err(Failure::arguments("member ID is not provided"));
+        return Err(CommandError::bad_arguments("member ID is not provided"));
     };
-    let bad =
-        |error| Failure::arguments(format!("bad member ID arg ({error}), expecting ID in Hex"));
+    let bad = |error| {
+        CommandError::bad_arguments(format!("bad member ID arg ({error}), expecting ID in Hex"))
+    };
     go::parse_uint(member, 16).map(MemberId).map_err(bad)
 }
 
-fn peer_urls(line: &Line) -> Result<Vec<String>, Failure> {
-    let urls = line.text("peer-urls");
+fn peer_urls_flag(line: &ParsedArgs) -> Result<Vec<String>, CommandError> {
+    let urls = line.string_flag("peer-urls");
     let urls: Vec<String> = list::items(&urls).into_iter().map(str::to_owned).collect();
     if urls.is_empty() {
-        return Err(Failure::arguments("member peer urls not provided"));
+        return Err(CommandError::bad_arguments("member peer urls not provided"));
     }
     Ok(urls)
 }
 
-pub(super) async fn list(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn list(mut line: ParsedArgs) -> Result<(), CommandError> {
     let linearizable = !is_serializable(&line)?;
-    let settings = settings(&mut line).await?;
+    let settings = load_settings(&mut line).await?;
     let response = settings
-        .client()
+        .connect_with_timeout()
         .await?
         .member_list(linearizable)
         .await
-        .map_err(failed)?;
-    settings.printer.print(&Reply::Members(response))
+        .map_err(from_client_error)?;
+    settings.printer.print(&PrintableReply::Members(response))
 }
 
-pub(super) async fn add(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn add(mut line: ParsedArgs) -> Result<(), CommandError> {
     let name = match line.arguments.as_slice() {
-        [] => return Err(Failure::arguments("member name not provided")),
-        [name] => input::text("member name", name)?,
+        [] => return Err(CommandError::bad_arguments("member name not provided")),
+        [name] => input::require_utf8("member name", name)?,
         arguments => {
             let urls = arguments
                 .iter()
-                .map(|word| input::shown(word))
+                .map(|word| input::display_bytes(word))
                 .filter(|word| word.to_lowercase().starts_with("http"));
             let hints: String = urls
                 .map(|url| format!(", did you mean --peer-urls={url}"))
                 .collect();
-            return Err(Failure::arguments(format!("too many arguments{hints}")));
+            return Err(CommandError::bad_arguments(format!(
+                "too many arguments{hints}"
+            )));
         }
     };
-    let urls = peer_urls(&line)?;
-    let settings = settings(&mut line).await?;
+    let urls = peer_urls_flag(&line)?;
+    let settings = load_settings(&mut line).await?;
     let response = settings
-        .client()
+        .connect_with_timeout()
         .await?
-        .member_add(urls, line.flag("learner"))
+        .member_add(urls, line.bool_flag("learner"))
         .await
-        .map_err(failed)?;
+        .map_err(from_client_error)?;
     let added = response.member.as_ref().map(|member| member.id);
     // The `--initial-cluster` value for the new member.
     let listed = response.members.iter().flat_map(|member| {
@@ -79,59 +82,61 @@ pub(super) async fn add(mut line: Line) -> Result<(), Failure> {
             .map(move |url| format!("{shown}={url}"))
     });
     let cluster = listed.collect::<Vec<_>>().join(",");
-    settings.printer.print(&Reply::MemberAdded(response))?;
-    if settings.printer.format == Format::Simple {
+    settings
+        .printer
+        .print(&PrintableReply::MemberAdded(response))?;
+    if settings.printer.format == OutputFormat::Simple {
         let quote = |text: &str| go::quote(text.as_bytes());
         print_text(&format!(
             "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
              ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
             quote(&name),
             quote(&cluster),
-            quote(&line.text("peer-urls"))
+            quote(&line.string_flag("peer-urls"))
         ));
     }
     Ok(())
 }
 
-pub(super) async fn remove(mut line: Line) -> Result<(), Failure> {
-    let member = member_argument(&line)?;
-    let settings = settings(&mut line).await?;
+pub(super) async fn remove(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let member = member_id_argument(&line)?;
+    let settings = load_settings(&mut line).await?;
     let response = settings
-        .client()
+        .connect_with_timeout()
         .await?
         .member_remove(member)
         .await
-        .map_err(failed)?;
+        .map_err(from_client_error)?;
     settings
         .printer
-        .print(&Reply::MemberRemoved(member, response))
+        .print(&PrintableReply::MemberRemoved(member, response))
 }
 
-pub(super) async fn update(mut line: Line) -> Result<(), Failure> {
-    let member = member_argument(&line)?;
-    let urls = peer_urls(&line)?;
-    let settings = settings(&mut line).await?;
+pub(super) async fn update(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let member = member_id_argument(&line)?;
+    let urls = peer_urls_flag(&line)?;
+    let settings = load_settings(&mut line).await?;
     let response = settings
-        .client()
+        .connect_with_timeout()
         .await?
         .member_update(member, urls)
         .await
-        .map_err(failed)?;
+        .map_err(from_client_error)?;
     settings
         .printer
-        .print(&Reply::MemberUpdated(member, response))
+        .print(&PrintableReply::MemberUpdated(member, response))
 }
 
-pub(super) async fn promote(mut line: Line) -> Result<(), Failure> {
-    let member = member_argument(&line)?;
-    let settings = settings(&mut line).await?;
+pub(super) async fn promote(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let member = member_id_argument(&line)?;
+    let settings = load_settings(&mut line).await?;
     let response = settings
-        .client()
+        .connect_with_timeout()
         .await?
         .member_promote(member)
         .await
-        .map_err(failed)?;
+        .map_err(from_client_error)?;
     settings
         .printer
-        .print(&Reply::MemberPromoted(member, response))
+        .print(&PrintableReply::MemberPromoted(member, response))
 }

@@ -11,57 +11,64 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_cli::failure::BAD_FEATURE;
-use kvorum_cli::progress::{Progress, Unit};
-use kvorum_cli::{Failure, Line, input, print_text};
+use kvorum_cli::progress::{ProgressBar, ProgressUnit};
+use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use kvorum_client::{Client, Error, Mirror, Operation, Txn};
 use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchResponse};
 use kvorum_proto::mvccpb::event::EventType;
 use kvorum_proto::mvccpb::{Event, KeyValue};
 use tokio::task::JoinSet;
 
-use super::settings;
-use crate::failure::failed;
-use crate::settings::{Secure, file, user};
+use super::load_settings;
+use crate::failure::from_client_error;
+use crate::settings::{ClientTlsFlags, optional_path_flag, password_credentials};
 
 /// How often the number of copied pairs is shown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent puts during the initial copy.
 const PUTS_MAX: usize = 64;
 
-pub(super) async fn run(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn make_mirror(mut line: ParsedArgs) -> Result<(), CommandError> {
     let [destination] = line.arguments.as_slice() else {
-        return Err(Failure::arguments(
+        return Err(CommandError::bad_arguments(
             "make-mirror takes one destination argument",
         ));
     };
-    let destination = input::text("destination", destination)?;
-    let (dest_prefix, no_dest_prefix) = (line.bytes("dest-prefix"), line.flag("no-dest-prefix"));
-    let max_operations = usize::try_from(line.uint("max-txn-ops"));
-    let max_operations = max_operations.map_err(|_| Failure::new(BAD_FEATURE, "--max-txn-ops is too large"))?;
-    let (name, password) = (line.text("dest-user"), line.text("dest-password"));
-    let credentials = user(&name, &password, "Destination Password: ").await?;
-    let mut tls_flags = Secure::default();
-    tls_flags.options.ca_file = file(&line, "dest-cacert");
-    tls_flags.options.cert_file = file(&line, "dest-cert");
-    tls_flags.options.key_file = file(&line, "dest-key");
-    tls_flags.insecure = line.flag("dest-insecure-transport");
-    let settings = settings(&mut line).await?;
+    let destination = input::require_utf8("destination", destination)?;
+    let (dest_prefix, no_dest_prefix) = (
+        line.bytes_flag("dest-prefix"),
+        line.bool_flag("no-dest-prefix"),
+    );
+    let max_operations = usize::try_from(line.uint_flag("max-txn-ops"));
+    let max_operations =
+        max_operations.map_err(|_| CommandError::new(BAD_FEATURE, "--max-txn-ops is too large"))?;
+    let (name, password) = (
+        line.string_flag("dest-user"),
+        line.string_flag("dest-password"),
+    );
+    let credentials = password_credentials(&name, &password, "Destination Password: ").await?;
+    let mut tls_flags = ClientTlsFlags::default();
+    tls_flags.options.ca_file = optional_path_flag(&line, "dest-cacert");
+    tls_flags.options.cert_file = optional_path_flag(&line, "dest-cert");
+    tls_flags.options.key_file = optional_path_flag(&line, "dest-key");
+    tls_flags.insecure = line.bool_flag("dest-insecure-transport");
+    let settings = load_settings(&mut line).await?;
     let dest_client = settings
-        .client_for(&destination, &tls_flags, credentials)
+        .connect_to_other_cluster(&destination, &tls_flags, credentials)
         .await?;
-    let source_client = settings.patient_client().await?;
+    let source_client = settings.connect_without_timeout().await?;
     if no_dest_prefix && !dest_prefix.is_empty() {
         let text =
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     }
-    let prefix = line.bytes("prefix");
+    let prefix = line.bytes_flag("prefix");
     let dest_prefix = match no_dest_prefix || !dest_prefix.is_empty() {
         true => dest_prefix,
         false => prefix.clone(),
     };
-    let writer = Copy {
-        there: dest_client.with_repeated_writes(),
+    let writer = MirrorWriter {
+        destination: dest_client.with_repeated_writes(),
         prefix: prefix.clone().into(),
         dest_prefix: dest_prefix.into(),
         max_operations,
@@ -74,16 +81,16 @@ pub(super) async fn run(mut line: Line) -> Result<(), Failure> {
             print_text(&format!("{}\n", total.load(Ordering::Relaxed)));
         }
     });
-    let mirror = match line.int("rev") {
+    let mirror = match line.int_flag("rev") {
         ..=1 => Mirror::new(&source_client, prefix),
         revision => Mirror::changes_from(&source_client, prefix, revision),
     };
-    Err(failed(writer.run(mirror).await))
+    Err(from_client_error(writer.mirror_until_error(mirror).await))
 }
 
 /// Writes mirrored keys to the destination cluster.
-struct Copy {
-    there: Client,
+struct MirrorWriter {
+    destination: Client,
     prefix: Bytes,
     /// Replaces `prefix` in the destination.
     dest_prefix: Bytes,
@@ -93,49 +100,53 @@ struct Copy {
     total: Arc<AtomicU64>,
 }
 
-impl Copy {
-    async fn run(&self, mirror: Mirror) -> Error {
-        match self.follow(mirror).await {
+impl MirrorWriter {
+    async fn mirror_until_error(&self, mirror: Mirror) -> Error {
+        match self.copy_and_follow_changes(mirror).await {
             Ok(never) => match never {},
             Err(error) => error,
         }
     }
 
-    async fn follow(&self, mut mirror: Mirror) -> Result<std::convert::Infallible, Error> {
+    async fn copy_and_follow_changes(
+        &self,
+        mut mirror: Mirror,
+    ) -> Result<std::convert::Infallible, Error> {
         let mut bar = None;
         while let Some(page) = mirror.next_page().await? {
-            let bar =
-                bar.get_or_insert_with(|| Progress::new(Unit::Things("keys"), mirror.count()));
-            self.copy(page).await?;
-            bar.set(self.total.load(Ordering::Relaxed));
+            let bar = bar.get_or_insert_with(|| {
+                ProgressBar::new(ProgressUnit::Items("keys"), mirror.count())
+            });
+            self.copy_page(page).await?;
+            bar.set_position(self.total.load(Ordering::Relaxed));
         }
         drop(bar);
         let mut changes = mirror.changes().await?;
         loop {
             match changes.next().await? {
-                Some(response) => self.apply(response).await?,
+                Some(response) => self.apply_events(response).await?,
                 None => return Err(Error::Protocol("the watch ended without a reason")),
             }
         }
     }
 
     /// Order does not matter, so the puts run concurrently.
-    async fn copy(&self, page: Vec<KeyValue>) -> Result<(), Error> {
+    async fn copy_page(&self, page: Vec<KeyValue>) -> Result<(), Error> {
         let mut puts: JoinSet<Result<(), Error>> = JoinSet::new();
         for kv in page {
             while puts.len() >= PUTS_MAX {
-                self.done(puts.join_next().await)?;
+                self.count_finished_put(puts.join_next().await)?;
             }
-            let (destination, put) = (self.there.clone(), self.put(&kv));
+            let (destination, put) = (self.destination.clone(), self.put_request(&kv));
             puts.spawn(async move { destination.put(&put).await.map(drop) });
         }
         while let Some(put) = puts.join_next().await {
-            self.done(Some(put))?;
+            self.count_finished_put(Some(put))?;
         }
         Ok(())
     }
 
-    fn done(
+    fn count_finished_put(
         &self,
         put: Option<Result<Result<(), Error>, tokio::task::JoinError>>,
     ) -> Result<(), Error> {
@@ -149,51 +160,51 @@ impl Copy {
     }
 
     /// Applies each revision's events in one transaction, split at `max_operations`.
-    async fn apply(&self, response: WatchResponse) -> Result<(), Error> {
+    async fn apply_events(&self, response: WatchResponse) -> Result<(), Error> {
         let mut operations = Vec::new();
         let mut revision = 0;
         for event in &response.events {
             let next = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             let is_full = operations.len() == self.max_operations && self.max_operations > 0;
             if is_full || next > revision && revision != 0 {
-                self.commit(std::mem::take(&mut operations)).await?;
+                self.commit_txn(std::mem::take(&mut operations)).await?;
             }
             revision = next;
-            operations.push(self.operation(event));
+            operations.push(self.event_to_operation(event));
             self.total.fetch_add(1, Ordering::Relaxed);
         }
-        self.commit(operations).await
+        self.commit_txn(operations).await
     }
 
-    async fn commit(&self, operations: Vec<Operation>) -> Result<(), Error> {
+    async fn commit_txn(&self, operations: Vec<Operation>) -> Result<(), Error> {
         if operations.is_empty() {
             return Ok(());
         }
         let txn = operations.into_iter().fold(Txn::new(), Txn::and_then);
-        self.there.txn(&txn.build()).await.map(drop)
+        self.destination.txn(&txn.build()).await.map(drop)
     }
 
-    fn operation(&self, event: &Event) -> Operation {
+    fn event_to_operation(&self, event: &Event) -> Operation {
         let kv = event.kv.clone().unwrap_or_default();
         match event.r#type() {
-            EventType::Put => self.put(&kv).into(),
+            EventType::Put => self.put_request(&kv).into(),
             EventType::Delete => DeleteRangeRequest {
-                key: self.renamed(&kv.key),
+                key: self.destination_key(&kv.key),
                 ..DeleteRangeRequest::default()
             }
             .into(),
         }
     }
 
-    fn put(&self, kv: &KeyValue) -> PutRequest {
+    fn put_request(&self, kv: &KeyValue) -> PutRequest {
         PutRequest {
-            key: self.renamed(&kv.key),
+            key: self.destination_key(&kv.key),
             value: kv.value.clone(),
             ..PutRequest::default()
         }
     }
 
-    fn renamed(&self, key: &Bytes) -> Bytes {
+    fn destination_key(&self, key: &Bytes) -> Bytes {
         match key.strip_prefix(self.prefix.as_ref()) {
             Some(rest) if self.prefix != self.dest_prefix => {
                 [&self.dest_prefix, rest].concat().into()

@@ -20,79 +20,88 @@ use std::process::{ExitStatus, Stdio};
 
 use tokio::process::{Child, Command};
 
-use crate::commands::{Action, TOOL};
-use crate::settings::Settings;
-use kvorum_cli::line::{self, Line};
-use kvorum_cli::{Failure, complain, completion, go, input, print_text, usage};
+use crate::commands::{EtcdctlAction, TOOL};
+use crate::settings::GlobalSettings;
+use kvorum_cli::line::{self, ParsedArgs};
+use kvorum_cli::{CommandError, completion, go, input, print_stderr, print_text, usage};
 use kvorum_client::DowngradeAction;
 
 /// The etcd version that this tool is compatible with.
 const VERSION: &str = "3.7.1";
 const API_VERSION: &str = "3.7";
 
-pub(crate) async fn run(action: Action, line: Line) -> Result<(), Failure> {
+pub(crate) async fn dispatch_command(
+    action: EtcdctlAction,
+    line: ParsedArgs,
+) -> Result<(), CommandError> {
     match action {
-        Action::Put => keys::put(line).await,
-        Action::Get => keys::get(line).await,
-        Action::Del => keys::delete(line).await,
-        Action::Compaction => keys::compact(line).await,
-        Action::Txn => txn::run(line).await,
-        Action::Watch => watch::run(line).await,
-        Action::LeaseGrant => lease::grant(line).await,
-        Action::LeaseRevoke => lease::revoke(line).await,
-        Action::LeaseTimetolive => lease::time_to_live(line).await,
-        Action::LeaseList => lease::list(line).await,
-        Action::LeaseKeepAlive => lease::keep_alive(line).await,
-        Action::EndpointHealth => endpoint::health(line).await,
-        Action::EndpointStatus => endpoint::status(line).await,
-        Action::EndpointHashkv => endpoint::hash(line).await,
-        Action::Defrag => endpoint::defragment(line).await,
-        Action::AlarmList => endpoint::alarm_list(line).await,
-        Action::AlarmDisarm => endpoint::alarm_disarm(line).await,
-        Action::MoveLeader => endpoint::move_leader(line).await,
-        Action::MemberList => member::list(line).await,
-        Action::MemberAdd => member::add(line).await,
-        Action::MemberRemove => member::remove(line).await,
-        Action::MemberUpdate => member::update(line).await,
-        Action::MemberPromote => member::promote(line).await,
-        Action::AuthEnable => authentication::enable(line).await,
-        Action::AuthDisable => authentication::disable(line).await,
-        Action::AuthStatus => authentication::status(line).await,
-        Action::UserAdd => authentication::user_add(line).await,
-        Action::UserDelete => authentication::user_delete(line).await,
-        Action::UserGet => authentication::user_get(line).await,
-        Action::UserList => authentication::user_list(line).await,
-        Action::UserPasswd => authentication::user_passwd(line).await,
-        Action::UserGrantRole => authentication::user_grant_role(line).await,
-        Action::UserRevokeRole => authentication::user_revoke_role(line).await,
-        Action::RoleAdd => authentication::role_add(line).await,
-        Action::RoleDelete => authentication::role_delete(line).await,
-        Action::RoleGet => authentication::role_get(line).await,
-        Action::RoleList => authentication::role_list(line).await,
-        Action::RoleGrantPermission => authentication::role_grant_permission(line).await,
-        Action::RoleRevokePermission => authentication::role_revoke_permission(line).await,
-        Action::DowngradeCancel => downgrade::run(line, DowngradeAction::Cancel).await,
-        Action::DowngradeEnable => downgrade::run(line, DowngradeAction::Enable).await,
-        Action::DowngradeValidate => downgrade::run(line, DowngradeAction::Validate).await,
-        Action::SnapshotSave => snapshot::save(line).await,
-        Action::MakeMirror => mirror::run(line).await,
-        Action::CheckPerf => check::performance(line).await,
-        Action::CheckDatascale => check::datascale(line).await,
-        Action::Completion => {
-            complete(&line);
+        EtcdctlAction::Put => keys::put(line).await,
+        EtcdctlAction::Get => keys::get(line).await,
+        EtcdctlAction::Del => keys::delete(line).await,
+        EtcdctlAction::Compaction => keys::compact(line).await,
+        EtcdctlAction::Txn => txn::run_txn(line).await,
+        EtcdctlAction::Watch => watch::run_watch(line).await,
+        EtcdctlAction::LeaseGrant => lease::grant(line).await,
+        EtcdctlAction::LeaseRevoke => lease::revoke(line).await,
+        EtcdctlAction::LeaseTimetolive => lease::time_to_live(line).await,
+        EtcdctlAction::LeaseList => lease::list(line).await,
+        EtcdctlAction::LeaseKeepAlive => lease::keep_alive(line).await,
+        EtcdctlAction::EndpointHealth => endpoint::endpoint_health(line).await,
+        EtcdctlAction::EndpointStatus => endpoint::endpoint_status(line).await,
+        EtcdctlAction::EndpointHashkv => endpoint::endpoint_hashkv(line).await,
+        EtcdctlAction::Defrag => endpoint::defragment(line).await,
+        EtcdctlAction::AlarmList => endpoint::alarm_list(line).await,
+        EtcdctlAction::AlarmDisarm => endpoint::alarm_disarm(line).await,
+        EtcdctlAction::MoveLeader => endpoint::move_leader(line).await,
+        EtcdctlAction::MemberList => member::list(line).await,
+        EtcdctlAction::MemberAdd => member::add(line).await,
+        EtcdctlAction::MemberRemove => member::remove(line).await,
+        EtcdctlAction::MemberUpdate => member::update(line).await,
+        EtcdctlAction::MemberPromote => member::promote(line).await,
+        EtcdctlAction::AuthEnable => authentication::auth_enable(line).await,
+        EtcdctlAction::AuthDisable => authentication::auth_disable(line).await,
+        EtcdctlAction::AuthStatus => authentication::auth_status(line).await,
+        EtcdctlAction::UserAdd => authentication::user_add(line).await,
+        EtcdctlAction::UserDelete => authentication::user_delete(line).await,
+        EtcdctlAction::UserGet => authentication::user_get(line).await,
+        EtcdctlAction::UserList => authentication::user_list(line).await,
+        EtcdctlAction::UserPasswd => authentication::user_passwd(line).await,
+        EtcdctlAction::UserGrantRole => authentication::user_grant_role(line).await,
+        EtcdctlAction::UserRevokeRole => authentication::user_revoke_role(line).await,
+        EtcdctlAction::RoleAdd => authentication::role_add(line).await,
+        EtcdctlAction::RoleDelete => authentication::role_delete(line).await,
+        EtcdctlAction::RoleGet => authentication::role_get(line).await,
+        EtcdctlAction::RoleList => authentication::role_list(line).await,
+        EtcdctlAction::RoleGrantPermission => authentication::role_grant_permission(line).await,
+        EtcdctlAction::RoleRevokePermission => authentication::role_revoke_permission(line).await,
+        EtcdctlAction::DowngradeCancel => {
+            downgrade::run_downgrade(line, DowngradeAction::Cancel).await
+        }
+        EtcdctlAction::DowngradeEnable => {
+            downgrade::run_downgrade(line, DowngradeAction::Enable).await
+        }
+        EtcdctlAction::DowngradeValidate => {
+            downgrade::run_downgrade(line, DowngradeAction::Validate).await
+        }
+        EtcdctlAction::SnapshotSave => snapshot::save(line).await,
+        EtcdctlAction::MakeMirror => mirror::make_mirror(line).await,
+        EtcdctlAction::CheckPerf => check::check_perf(line).await,
+        EtcdctlAction::CheckDatascale => check::check_datascale(line).await,
+        EtcdctlAction::Completion => {
+            print_completion_script(&line);
             Ok(())
         }
-        Action::Lock => session::lock(line).await,
-        Action::Elect => session::elect(line).await,
-        Action::Help => {
-            help(&line);
+        EtcdctlAction::Lock => session::lock(line).await,
+        EtcdctlAction::Elect => session::elect(line).await,
+        EtcdctlAction::Help => {
+            print_help(&line);
             Ok(())
         }
-        Action::Options => {
-            print_text(&usage::global_flags(&TOOL));
+        EtcdctlAction::Options => {
+            print_text(&usage::render_global_flags(&TOOL));
             Ok(())
         }
-        Action::Version => {
+        EtcdctlAction::Version => {
             print_text(&format!(
                 "etcdctl version: {VERSION}\nAPI version: {API_VERSION}\n"
             ));
@@ -102,16 +111,19 @@ pub(crate) async fn run(action: Action, line: Line) -> Result<(), Failure> {
 }
 
 /// The shell name was validated during parsing.
-fn complete(line: &Line) {
-    let shell = line.arguments.first().map(|shell| input::shown(shell));
-    if let Some(script) = completion::script(&shell.unwrap_or_default(), TOOL.root.name) {
+fn print_completion_script(line: &ParsedArgs) {
+    let shell = line
+        .arguments
+        .first()
+        .map(|shell| input::display_bytes(shell));
+    if let Some(script) = completion::script_for_shell(&shell.unwrap_or_default(), TOOL.root.name) {
         print_text(&script);
     }
 }
 
-fn help(line: &Line) {
-    match line::follow(&TOOL, &line.arguments) {
-        Some(path) => print_text(&usage::help(&TOOL, &path)),
+fn print_help(line: &ParsedArgs) {
+    match line::resolve_help_topic(&TOOL, &line.arguments) {
+        Some(path) => print_text(&usage::render_help(&TOOL, &path)),
         None => {
             let topic: Vec<String> = line
                 .arguments
@@ -119,8 +131,8 @@ fn help(line: &Line) {
                 .map(|word| go::backquote(word))
                 .collect();
             let topic = topic.join(" ");
-            let usage = usage::usage(&TOOL, &[&TOOL.root]);
-            complain(&format!(
+            let usage = usage::render_usage(&TOOL, &[&TOOL.root]);
+            print_stderr(&format!(
                 "Unknown help topic [{topic}]\n{}",
                 usage.trim_end()
             ));
@@ -128,31 +140,38 @@ fn help(line: &Line) {
     }
 }
 
-async fn settings(line: &mut Line) -> Result<Settings, Failure> {
-    Settings::read(line, false).await
+async fn load_settings(line: &mut ParsedArgs) -> Result<GlobalSettings, CommandError> {
+    GlobalSettings::from_flags_and_env(line, false).await
 }
 
 /// Parses `--consistency`.
-fn is_serializable(line: &Line) -> Result<bool, Failure> {
-    let text = line.text("consistency");
+fn is_serializable(line: &ParsedArgs) -> Result<bool, CommandError> {
+    let text = line.string_flag("consistency");
     match text.as_str() {
         "s" => Ok(true),
         "l" => Ok(false),
         _ => {
             let quoted = go::quote(text.as_bytes());
             let message = format!("unknown consistency flag {quoted}");
-            Err(Failure::new(kvorum_cli::failure::BAD_FEATURE, message))
+            Err(CommandError::new(kvorum_cli::failure::BAD_FEATURE, message))
         }
     }
 }
 
 /// The child gets no stdin, which may be feeding the shell loop that runs etcdctl.
-fn start_command(words: &[Vec<u8>], variables: Vec<(&str, OsString)>) -> Result<Child, String> {
+fn spawn_user_command(
+    words: &[Vec<u8>],
+    variables: Vec<(&str, OsString)>,
+) -> Result<Child, String> {
     let Some((program, arguments)) = words.split_first() else {
         return Err("no command".to_owned());
     };
-    let started = Command::new(input::path(program))
-        .args(arguments.iter().map(|argument| input::path(argument)))
+    let started = Command::new(input::bytes_to_path(program))
+        .args(
+            arguments
+                .iter()
+                .map(|argument| input::bytes_to_path(argument)),
+        )
         .envs(variables)
         .stdin(Stdio::null())
         .spawn();
@@ -162,14 +181,14 @@ fn start_command(words: &[Vec<u8>], variables: Vec<(&str, OsString)>) -> Result<
             format!("exec: {program}: executable file not found in $PATH")
         }
         _ => {
-            let (program, error) = (input::shown(program), go::os_error(&error));
+            let (program, error) = (input::display_bytes(program), go::format_os_error(&error));
             format!("fork/exec {program}: {error}")
         }
     })
 }
 
 /// Formats a failed exit status like Go.
-fn ending(status: ExitStatus) -> String {
+fn format_exit_status(status: ExitStatus) -> String {
     match status.code() {
         Some(code) => format!("exit status {code}"),
         None => status.to_string(),

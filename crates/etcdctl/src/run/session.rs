@@ -12,14 +12,14 @@ use rustix::process::{Pid, kill_process};
 use tokio::process::Child;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::{ending, settings, start_command};
-use crate::failure::failed;
-use crate::output::Reply;
-use crate::settings::Settings;
-use kvorum_cli::Failure;
-use kvorum_cli::Line;
+use super::{format_exit_status, load_settings, spawn_user_command};
+use crate::failure::from_client_error;
+use crate::output::PrintableReply;
+use crate::settings::GlobalSettings;
+use kvorum_cli::CommandError;
+use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::ERROR;
-use kvorum_cli::{complain, go};
+use kvorum_cli::{go, print_stderr};
 
 /// Time to live of an election's session, in seconds.
 const ELECT_TTL: i64 = 60;
@@ -29,21 +29,21 @@ const LOCK_LOST: &str =
 const KILLED: u8 = 255;
 
 /// Listens for SIGINT and SIGTERM.
-pub(super) struct Stop {
+pub(super) struct ShutdownSignal {
     interrupt: Signal,
     terminate: Signal,
 }
 
-impl Stop {
-    pub(super) fn new() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| Failure::error(error.to_string()));
+impl ShutdownSignal {
+    pub(super) fn new() -> Result<Self, CommandError> {
+        let listen = |kind| signal(kind).map_err(|error| CommandError::error(error.to_string()));
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
         })
     }
 
-    pub(super) async fn wait(&mut self) {
+    pub(super) async fn wait_for_signal(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -51,81 +51,83 @@ impl Stop {
     }
 }
 
-pub(super) async fn lock(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn lock(mut line: ParsedArgs) -> Result<(), CommandError> {
     let Some((name, command)) = line.arguments.split_first() else {
         let text = "lock takes a lock name argument and an optional command to execute";
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     };
     let (name, command) = (name.clone(), command.to_vec());
-    let settings = settings(&mut line).await?;
-    let client = settings.patient_client().await?;
-    let ttl = match line.int("ttl") {
+    let settings = load_settings(&mut line).await?;
+    let client = settings.connect_without_timeout().await?;
+    let ttl = match line.int_flag("ttl") {
         ttl if ttl > 0 => ttl,
         _ => ELECT_TTL,
     };
-    let mut session = Session::open(&client, ttl).await.map_err(failed)?;
-    let mut stop = Stop::new()?;
-    let Ok(mutex) = Mutex::lock_bytes_or(&session, &name, stop.wait())
+    let mut session = Session::open(&client, ttl)
         .await
-        .map_err(failed)?
+        .map_err(from_client_error)?;
+    let mut stop = ShutdownSignal::new()?;
+    let Ok(mutex) = Mutex::lock_bytes_or(&session, &name, stop.wait_for_signal())
+        .await
+        .map_err(from_client_error)?
     else {
-        return Err(Failure::error("context canceled"));
+        return Err(CommandError::error("context canceled"));
     };
     if !command.is_empty() {
-        return locked_command(session, mutex, &command).await;
+        return run_command_holding_lock(session, mutex, &command).await;
     }
-    let held = read(&client, mutex.key_bytes()).await?;
+    let held = get_key(&client, mutex.key_bytes()).await?;
     if held.kvs.is_empty() {
-        return Err(Failure::error("lock lost on init"));
+        return Err(CommandError::error("lock lost on init"));
     }
-    settings.printer.print(&Reply::Range(held))?;
+    settings.printer.print(&PrintableReply::Range(held))?;
     tokio::select! {
-        () = stop.wait() => mutex.unlock().await.map_err(failed),
-        () = session.expired() => Err(Failure::error("session expired")),
+        () = stop.wait_for_signal() => mutex.unlock().await.map_err(from_client_error),
+        () = session.expired() => Err(CommandError::error("session expired")),
     }
 }
 
 /// Runs the command and propagates its exit code. If the lock is lost, another process may already hold it,
 /// so the command gets SIGTERM.
-async fn locked_command(
+async fn run_command_holding_lock(
     mut session: Session,
     mutex: Mutex,
     command: &[Vec<u8>],
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let key = OsString::from_vec(mutex.key_bytes().to_vec());
     let variables = vec![
         ("ETCD_LOCK_KEY", key),
         ("ETCD_LOCK_REV", mutex.header().revision.to_string().into()),
     ];
-    let exit = match start_command(command, variables) {
+    let exit = match spawn_user_command(command, variables) {
         Err(error) => Err(error),
         Ok(mut child) => tokio::select! {
             biased;
-            exit = child.wait() => exit.map_err(|error| go::os_error(&error)),
+            exit = child.wait() => exit.map_err(|error| go::format_os_error(&error)),
             () = session.expired() => {
-                complain(LOCK_LOST);
-                terminate(&child);
+                print_stderr(LOCK_LOST);
+                send_sigterm(&child);
                 // The lock was lost, so fail regardless of the command's exit status.
                 let _ = child.wait().await;
-                return Err(Failure::silent(ERROR));
+                return Err(CommandError::silent(ERROR));
             }
         },
     };
     let unlocked = mutex.unlock().await;
     match exit {
-        Ok(status) if status.success() => unlocked.map_err(failed),
+        Ok(status) if status.success() => unlocked.map_err(from_client_error),
         Ok(status) => {
             let code = status
                 .code()
                 .and_then(|code| u8::try_from(code).ok())
                 .unwrap_or(KILLED);
-            Err(Failure::new(code, ending(status)))
+            Err(CommandError::new(code, format_exit_status(status)))
         }
-        Err(error) => Err(Failure::new(ERROR, error)),
+        Err(error) => Err(CommandError::new(ERROR, error)),
     }
 }
 
-fn terminate(child: &Child) {
+fn send_sigterm(child: &Child) {
     let id = child.id().and_then(|id| i32::try_from(id).ok());
     if let Some(id) = id.and_then(Pid::from_raw) {
         // It may already have exited.
@@ -133,69 +135,81 @@ fn terminate(child: &Child) {
     }
 }
 
-pub(super) async fn elect(mut line: Line) -> Result<(), Failure> {
-    let listen = line.flag("listen");
+pub(super) async fn elect(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let listen = line.bool_flag("listen");
     let (name, proposal) = match line.arguments.as_slice() {
-        [_] if !listen => return Err(Failure::arguments("no proposal argument but -l not set")),
+        [_] if !listen => {
+            return Err(CommandError::bad_arguments(
+                "no proposal argument but -l not set",
+            ));
+        }
         [name] => (name.clone(), None),
-        [_, _] if listen => return Err(Failure::arguments("proposal given but -l is set")),
+        [_, _] if listen => {
+            return Err(CommandError::bad_arguments("proposal given but -l is set"));
+        }
         [name, proposal] => (name.clone(), Some(proposal.clone())),
         _ => {
             let text = "elect takes one election name argument and an optional proposal argument";
-            return Err(Failure::arguments(text));
+            return Err(CommandError::bad_arguments(text));
         }
     };
-    let settings = settings(&mut line).await?;
-    let client = settings.patient_client().await?;
+    let settings = load_settings(&mut line).await?;
+    let client = settings.connect_without_timeout().await?;
     match proposal {
-        None => observe(&settings, &client, &name).await,
-        Some(proposal) => campaign(&settings, &client, &name, proposal).await,
+        None => observe_election(&settings, &client, &name).await,
+        Some(proposal) => campaign_and_hold_leadership(&settings, &client, &name, proposal).await,
     }
 }
 
-async fn observe(settings: &Settings, client: &Client, name: &[u8]) -> Result<(), Failure> {
+async fn observe_election(
+    settings: &GlobalSettings,
+    client: &Client,
+    name: &[u8],
+) -> Result<(), CommandError> {
     let mut observer = Observer::of_bytes(client, name);
-    let mut stop = Stop::new()?;
+    let mut stop = ShutdownSignal::new()?;
     loop {
         let seen = tokio::select! {
             seen = observer.next() => seen,
-            () = stop.wait() => return Ok(()),
+            () = stop.wait_for_signal() => return Ok(()),
         };
-        let leader = seen.map_err(|_| Failure::error("elect: observer lost"))?;
-        settings.printer.print(&Reply::Range(leader))?;
+        let leader = seen.map_err(|_| CommandError::error("elect: observer lost"))?;
+        settings.printer.print(&PrintableReply::Range(leader))?;
     }
 }
 
-async fn campaign(
-    settings: &Settings,
+async fn campaign_and_hold_leadership(
+    settings: &GlobalSettings,
     client: &Client,
     name: &[u8],
     proposal: Vec<u8>,
-) -> Result<(), Failure> {
-    let mut session = Session::open(client, ELECT_TTL).await.map_err(failed)?;
-    let mut stop = Stop::new()?;
+) -> Result<(), CommandError> {
+    let mut session = Session::open(client, ELECT_TTL)
+        .await
+        .map_err(from_client_error)?;
+    let mut stop = ShutdownSignal::new()?;
     let election = tokio::select! {
-        election = Election::campaign_bytes(&session, name, proposal) => Some(election.map_err(failed)?),
-        () = stop.wait() => None,
+        election = Election::campaign_bytes(&session, name, proposal) => Some(election.map_err(from_client_error)?),
+        () = stop.wait_for_signal() => None,
     };
     let Some(election) = election else {
         // Revoking the lease deletes the candidate's key.
-        session.close().await.map_err(failed)?;
-        return Err(Failure::error("context canceled"));
+        session.close().await.map_err(from_client_error)?;
+        return Err(CommandError::error("context canceled"));
     };
-    settings
-        .printer
-        .print(&Reply::Range(read(client, election.key_bytes()).await?))?;
+    settings.printer.print(&PrintableReply::Range(
+        get_key(client, election.key_bytes()).await?,
+    ))?;
     tokio::select! {
-        () = stop.wait() => election.resign().await.map_err(failed),
-        () = session.expired() => Err(Failure::error("elect: session expired")),
+        () = stop.wait_for_signal() => election.resign().await.map_err(from_client_error),
+        () = session.expired() => Err(CommandError::error("elect: session expired")),
     }
 }
 
-async fn read(client: &Client, key: &Bytes) -> Result<RangeResponse, Failure> {
+async fn get_key(client: &Client, key: &Bytes) -> Result<RangeResponse, CommandError> {
     let request = RangeRequest {
         key: key.clone(),
         ..RangeRequest::default()
     };
-    client.range(&request).await.map_err(failed)
+    client.range(&request).await.map_err(from_client_error)
 }

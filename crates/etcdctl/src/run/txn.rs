@@ -10,23 +10,25 @@ use kvorum_client::{
 };
 use kvorum_proto::etcdserverpb::Compare;
 
-use super::{keys, settings};
-use crate::commands::{Action, TOOL};
-use crate::failure::failed;
-use crate::output::Reply;
-use kvorum_cli::Command;
-use kvorum_cli::Failure;
-use kvorum_cli::Line;
+use super::{keys, load_settings};
+use crate::commands::{EtcdctlAction, TOOL};
+use crate::failure::from_client_error;
+use crate::output::PrintableReply;
+use kvorum_cli::CommandError;
+use kvorum_cli::CommandSpec;
+use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::INVALID_INPUT;
-use kvorum_cli::{complain, go, input, print_text, usage};
+use kvorum_cli::{go, input, print_stderr, print_text, usage};
 
-pub(super) async fn run(mut line: Line) -> Result<(), Failure> {
+pub(super) async fn run_txn(mut line: ParsedArgs) -> Result<(), CommandError> {
     if !line.arguments.is_empty() {
-        return Err(Failure::arguments("txn command does not accept argument"));
+        return Err(CommandError::bad_arguments(
+            "txn command does not accept argument",
+        ));
     }
-    let interactive = line.flag("interactive");
-    let settings = settings(&mut line).await?;
-    let client = settings.patient_client().await?;
+    let interactive = line.bool_flag("interactive");
+    let settings = load_settings(&mut line).await?;
+    let client = settings.connect_without_timeout().await?;
     let prompt = |text: &str| {
         if interactive {
             print_text(text);
@@ -34,48 +36,48 @@ pub(super) async fn run(mut line: Line) -> Result<(), Failure> {
     };
     let mut txn = Txn::new();
     prompt("compares:\n");
-    while let Some(text) = next_line()? {
-        txn = txn.when(condition(&text).map_err(invalid)?);
+    while let Some(text) = read_section_line()? {
+        txn = txn.when(parse_comparison(&text).map_err(invalid_input_error)?);
     }
     prompt("success requests (get, put, del):\n");
-    while let Some(text) = next_line()? {
-        txn = txn.and_then(operation(&text).await?);
+    while let Some(text) = read_section_line()? {
+        txn = txn.and_then(parse_operation(&text).await?);
     }
     prompt("failure requests (get, put, del):\n");
-    while let Some(text) = next_line()? {
-        txn = txn.or_else(operation(&text).await?);
+    while let Some(text) = read_section_line()? {
+        txn = txn.or_else(parse_operation(&text).await?);
     }
-    let response = client.txn(&txn.build()).await.map_err(failed)?;
-    settings.printer.print(&Reply::Txn(response))
+    let response = client.txn(&txn.build()).await.map_err(from_client_error)?;
+    settings.printer.print(&PrintableReply::Txn(response))
 }
 
-fn invalid(message: String) -> Failure {
-    Failure::new(INVALID_INPUT, message)
+fn invalid_input_error(message: String) -> CommandError {
+    CommandError::new(INVALID_INPUT, message)
 }
 
 /// Returns `None` at the empty line that ends the section.
-fn next_line() -> Result<Option<Vec<u8>>, Failure> {
+fn read_section_line() -> Result<Option<Vec<u8>>, CommandError> {
     let mut text = Vec::new();
     let read = std::io::stdin().lock().read_until(b'\n', &mut text);
-    read.map_err(|error| invalid(error.to_string()))?;
+    read.map_err(|error| invalid_input_error(error.to_string()))?;
     if !text.ends_with(b"\n") {
-        return Err(invalid("EOF".to_owned()));
+        return Err(invalid_input_error("EOF".to_owned()));
     }
     let text = text.trim_ascii();
     Ok((!text.is_empty()).then(|| text.to_owned()))
 }
 
 /// Parses a comparison such as `mod("key") > "0"`.
-fn condition(line: &[u8]) -> Result<Compare, String> {
-    let malformed = || format!("malformed comparison: {}", input::shown(line));
+fn parse_comparison(line: &[u8]) -> Result<Compare, String> {
+    let malformed = || format!("malformed comparison: {}", input::display_bytes(line));
     let open = line.iter().position(|&byte| byte == b'(');
     let open = open.ok_or_else(malformed)?;
     let (target, rest) = (&line[..open], &line[open + 1..]);
-    let (key, operator, value) = parts(rest);
+    let (key, operator, value) = split_comparison(rest);
     let (Some(key), Some(value)) = (&key, &value) else {
         let text = |bytes: &Option<Vec<u8>>| go::quote(bytes.as_deref().unwrap_or_default());
         let (key, value) = (text(&key), text(&value));
-        let (target, operator) = (input::shown(target), input::shown(operator));
+        let (target, operator) = (input::display_bytes(target), input::display_bytes(operator));
         let malformed = malformed();
         return Err(format!(
             "{malformed}; got {target}({key}) {operator} {value}"
@@ -87,13 +89,18 @@ fn condition(line: &[u8]) -> Result<Compare, String> {
         b"<" => CompareResult::Less,
         b">" => CompareResult::Greater,
         _ => {
-            let operator = input::shown(operator);
+            let operator = input::display_bytes(operator);
             return Err(format!("{} (unknown result op {operator})", malformed()));
         }
     };
     let key = key.clone();
     let number = |base| {
-        let invalid = || format!("invalid txn compare request: {}", input::shown(line));
+        let invalid = || {
+            format!(
+                "invalid txn compare request: {}",
+                input::display_bytes(line)
+            )
+        };
         go::parse_int(value, base).map_err(|_| invalid())
     };
     Ok(match target {
@@ -104,14 +111,14 @@ fn condition(line: &[u8]) -> Result<Compare, String> {
         // Hex, like all other lease IDs. Official releases crash here.
         b"lease" => compare_lease(key, result, number(16)?),
         _ => {
-            let target = input::shown(target);
+            let target = input::display_bytes(target);
             return Err(format!("{} (unknown target {target})", malformed()));
         }
     })
 }
 
 /// Splits `"key") OP "value"` into key, operator and value. Any of them may be missing.
-fn parts(rest: &[u8]) -> (Option<Vec<u8>>, &[u8], Option<Vec<u8>>) {
+fn split_comparison(rest: &[u8]) -> (Option<Vec<u8>>, &[u8], Option<Vec<u8>>) {
     let Some((key, rest)) = go::scan_quoted(rest.trim_ascii_start()) else {
         return (None, b"", None);
     };
@@ -127,25 +134,32 @@ fn parts(rest: &[u8]) -> (Option<Vec<u8>>, &[u8], Option<Vec<u8>>) {
 }
 
 /// Parses a request such as `put key "value"`.
-async fn operation(text: &[u8]) -> Result<Operation, Failure> {
-    let words = words(text).map_err(invalid)?;
-    let refused = || invalid(format!("invalid txn request: {}", input::shown(text)));
+async fn parse_operation(text: &[u8]) -> Result<Operation, CommandError> {
+    let words = split_quoted_words(text).map_err(invalid_input_error)?;
+    let refused = || {
+        invalid_input_error(format!(
+            "invalid txn request: {}",
+            input::display_bytes(text)
+        ))
+    };
     let [name, rest @ ..] = words.as_slice() else {
         return Err(refused());
     };
     if rest.is_empty() {
-        let text = input::shown(text);
-        return Err(invalid(format!("invalid txn compare request: {text}")));
+        let text = input::display_bytes(text);
+        return Err(invalid_input_error(format!(
+            "invalid txn compare request: {text}"
+        )));
     }
-    let matches_name = |command: &&Command<Action>| {
+    let matches_name = |command: &&CommandSpec<EtcdctlAction>| {
         ["put", "get", "del"].contains(&command.name) && command.name.as_bytes().starts_with(name)
     };
     let mut matching = TOOL.root.children.iter().filter(matches_name);
     let (Some(command), None) = (matching.next(), matching.next()) else {
         return Err(refused());
     };
-    let line = Line::parse_alone(command, rest).map_err(|_| {
-        complain(&usage::usage_alone(command));
+    let line = ParsedArgs::parse_stdin_command(command, rest).map_err(|_| {
+        print_stderr(&usage::render_stdin_command_usage(command));
         refused()
     })?;
     match command.name {
@@ -157,12 +171,12 @@ async fn operation(text: &[u8]) -> Result<Operation, Failure> {
 }
 
 /// Splits at unquoted whitespace. Escapes work only in double quotes.
-pub(super) fn words(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+pub(super) fn split_quoted_words(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let mut words = Vec::new();
     let mut rest = text;
     while let Some(first) = rest.first() {
         let length = match first {
-            b'"' => double_quoted(rest),
+            b'"' => double_quoted_length(rest),
             b'\'' => {
                 let end = rest[1..].iter().position(|&byte| byte == b'\'');
                 end.map(|at| at + 2)
@@ -194,7 +208,7 @@ fn end_of_word(text: &[u8]) -> usize {
     blank.unwrap_or(text.len())
 }
 
-fn double_quoted(text: &[u8]) -> Option<usize> {
+fn double_quoted_length(text: &[u8]) -> Option<usize> {
     let mut escaped = false;
     for (at, byte) in text.iter().enumerate().skip(1) {
         match byte {
@@ -212,10 +226,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_split_at_blanks_outside_quotes() {
+    fn words_are_split_at_unquoted_whitespace() {
         let check = |text: &[u8], split: &[&[u8]]| {
             let split: Vec<Vec<u8>> = split.iter().map(|word| word.to_vec()).collect();
-            assert_eq!(words(text), Ok(split));
+            assert_eq!(split_quoted_words(text), Ok(split));
         };
         check(b"put k v", &[b"put", b"k", b"v"]);
         check(br#"put "a b" 'c "d'"#, &[b"put", b"a b", b"c \"d"]);
@@ -229,11 +243,11 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_has_a_target_a_key_an_operator_and_a_value() {
-        let error = |text: &str| condition(text.as_bytes()).expect_err(text);
-        assert!(condition(br#"lease("k") = "1f""#).is_ok());
-        assert!(condition(br#"val("k")   !=   "v""#).is_ok());
-        let binary = condition(b"val(\"\xff\") = \"\xfe\"").expect("valid comparison");
+    fn comparisons_parse_and_malformed_ones_are_rejected() {
+        let error = |text: &str| parse_comparison(text.as_bytes()).expect_err(text);
+        assert!(parse_comparison(br#"lease("k") = "1f""#).is_ok());
+        assert!(parse_comparison(br#"val("k")   !=   "v""#).is_ok());
+        let binary = parse_comparison(b"val(\"\xff\") = \"\xfe\"").expect("valid comparison");
         assert_eq!(binary.key, b"\xff"[..]);
         assert_eq!(error("bad"), "malformed comparison: bad");
         assert_eq!(

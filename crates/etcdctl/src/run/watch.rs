@@ -10,71 +10,81 @@ use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum_proto::mvccpb::Event;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::txn::words;
-use super::{ending, start_command};
+use super::txn::split_quoted_words;
+use super::{format_exit_status, spawn_user_command};
 use crate::commands::TOOL;
-use crate::output::{Printer, Reply};
-use crate::settings::Settings;
-use kvorum_cli::Failure;
-use kvorum_cli::Line;
+use crate::output::{PrintableReply, Printer};
+use crate::settings::GlobalSettings;
+use kvorum_cli::CommandError;
+use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::{BAD_ARGS, ERROR, INTERRUPTED, INVALID_INPUT};
-use kvorum_cli::{complain, go, input, print_text};
+use kvorum_cli::{go, input, print_stderr, print_text};
 
 const BAD_COUNT: &str = "bad number of arguments";
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
 const NO_COMMAND: &str = "bad number of arguments (found separator --, but no commands)";
 
 /// Empty if unset.
-struct Environment {
+struct WatchKeysFromEnv {
     key: Vec<u8>,
     range_end: Vec<u8>,
 }
 
 /// A watch request and the command to run for each event.
 #[derive(Debug)]
-struct Wanted {
+struct WatchSpec {
     request: WatchCreateRequest,
     command: Vec<Vec<u8>>,
 }
 
-pub(super) async fn run(mut line: Line) -> Result<(), Failure> {
-    let environment = Environment {
-        key: input::variable("ETCDCTL_WATCH_KEY"),
-        range_end: input::variable("ETCDCTL_WATCH_RANGE_END"),
+pub(super) async fn run_watch(mut line: ParsedArgs) -> Result<(), CommandError> {
+    let environment = WatchKeysFromEnv {
+        key: input::env_var("ETCDCTL_WATCH_KEY"),
+        range_end: input::env_var("ETCDCTL_WATCH_RANGE_END"),
     };
     if environment.key.is_empty() && !environment.range_end.is_empty() {
         let end = go::quote(&environment.range_end);
         let text = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end}");
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     }
-    if line.flag("interactive") {
-        return interactive(line, &environment).await;
+    if line.bool_flag("interactive") {
+        return run_interactive_watch(line, &environment).await;
     }
-    let command = command_after_dashes(&input::arguments())?;
+    let command = command_after_dashes(&input::process_arguments())?;
     let key_count = line.arguments.len() - command.len().min(line.arguments.len());
-    let keys = keys(&line.arguments[..key_count], !command.is_empty(), &environment)
-        .map_err(Failure::arguments)?;
-    let settings = Settings::read(&mut line, true).await?;
-    let client = settings.patient_client().await?.with_require_leader();
-    let request = request(&line, &keys).map_err(Failure::arguments)?;
+    let keys = keys_from_args_or_env(
+        &line.arguments[..key_count],
+        !command.is_empty(),
+        &environment,
+    )
+    .map_err(CommandError::bad_arguments)?;
+    let settings = GlobalSettings::from_flags_and_env(&mut line, true).await?;
+    let client = settings
+        .connect_without_timeout()
+        .await?
+        .with_require_leader();
+    let request = build_watch_request(&line, &keys).map_err(CommandError::bad_arguments)?;
     let watcher = client.watch(request).await;
-    follow(watcher, &settings.printer, &command, None).await?;
-    Err(Failure::new(INTERRUPTED, "watch is canceled by the server"))
+    print_events_until_canceled(watcher, &settings.printer, &command, None).await?;
+    Err(CommandError::new(
+        INTERRUPTED,
+        "watch is canceled by the server",
+    ))
 }
 
 /// The words after `--`.
-fn command_after_dashes(arguments: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, Failure> {
+fn command_after_dashes(arguments: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, CommandError> {
     match arguments.iter().position(|word| word == b"--") {
         None => Ok(Vec::new()),
-        Some(at) if at + 1 == arguments.len() => Err(Failure::arguments(NO_COMMAND)),
+        Some(at) if at + 1 == arguments.len() => Err(CommandError::bad_arguments(NO_COMMAND)),
         Some(at) => Ok(arguments[at + 1..].to_vec()),
     }
 }
 
-fn keys(
+fn keys_from_args_or_env(
     arguments: &[Vec<u8>],
     has_command: bool,
-    environment: &Environment,
+    environment: &WatchKeysFromEnv,
 ) -> Result<Vec<Vec<u8>>, &'static str> {
     if environment.key.is_empty() {
         return if arguments.is_empty() && !has_command {
@@ -90,8 +100,11 @@ fn keys(
     Ok(both.into_iter().filter(|key| !key.is_empty()).collect())
 }
 
-fn request(line: &Line, keys: &[Vec<u8>]) -> Result<WatchCreateRequest, &'static str> {
-    let prefix = line.flag("prefix");
+fn build_watch_request(
+    line: &ParsedArgs,
+    keys: &[Vec<u8>],
+) -> Result<WatchCreateRequest, &'static str> {
+    let prefix = line.bool_flag("prefix");
     let range = match keys {
         [] => return Err(BAD_COUNT),
         [_, _] if prefix => return Err("`range_end` and `--prefix` are mutually exclusive"),
@@ -102,23 +115,23 @@ fn request(line: &Line, keys: &[Vec<u8>]) -> Result<WatchCreateRequest, &'static
     Ok(WatchCreateRequest {
         key: range.key,
         range_end: range.range_end,
-        start_revision: line.int("rev"),
-        prev_kv: line.flag("prev-kv"),
-        progress_notify: line.flag("progress-notify"),
+        start_revision: line.int_flag("rev"),
+        prev_kv: line.bool_flag("prev-kv"),
+        progress_notify: line.bool_flag("progress-notify"),
         ..WatchCreateRequest::default()
     })
 }
 
 /// Each message on `progress` requests a progress notification.
-async fn follow(
+async fn print_events_until_canceled(
     watcher: Result<Watcher, Error>,
     printer: &Printer,
     command: &[Vec<u8>],
     mut progress: Option<UnboundedReceiver<()>>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let mut watcher = match watcher {
         Ok(watcher) => watcher,
-        Err(error) => return canceled(&error, printer),
+        Err(error) => return report_cancellation(&error, printer),
     };
     loop {
         let progress_requested = async {
@@ -130,20 +143,20 @@ async fn follow(
         tokio::select! {
             Some(()) = progress_requested => {
                 if let Err(error) = watcher.request_progress().await {
-                    return canceled(&error, printer);
+                    return report_cancellation(&error, printer);
                 }
             }
             next = watcher.next() => match next {
-                Ok(Some(response)) => show(response, printer, command).await?,
+                Ok(Some(response)) => print_response_and_run_command(response, printer, command).await?,
                 Ok(None) => return Ok(()),
-                Err(error) => return canceled(&error, printer),
+                Err(error) => return report_cancellation(&error, printer),
             }
         }
     }
 }
 
-fn canceled(error: &Error, printer: &Printer) -> Result<(), Failure> {
-    complain(&format!("watch was canceled ({error})"));
+fn report_cancellation(error: &Error, printer: &Printer) -> Result<(), CommandError> {
+    print_stderr(&format!("watch was canceled ({error})"));
     let response = match error {
         // If creation failed, only the `canceled` flag is printed.
         Error::WatchCanceled(response) if !response.created => WatchResponse::clone(response),
@@ -152,14 +165,14 @@ fn canceled(error: &Error, printer: &Printer) -> Result<(), Failure> {
             ..WatchResponse::default()
         },
     };
-    printer.print(&Reply::Watch(response))
+    printer.print(&PrintableReply::Watch(response))
 }
 
-async fn show(
+async fn print_response_and_run_command(
     response: WatchResponse,
     printer: &Printer,
     command: &[Vec<u8>],
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     if response.events.is_empty() {
         print_text(&format!("progress notify: {revision}\n"));
@@ -169,14 +182,18 @@ async fn show(
     } else {
         response.events.clone()
     };
-    printer.print(&Reply::Watch(response))?;
+    printer.print(&PrintableReply::Watch(response))?;
     for event in events {
-        run_for(&event, revision, command).await?;
+        run_command_for_event(&event, revision, command).await?;
     }
     Ok(())
 }
 
-async fn run_for(event: &Event, revision: i64, command: &[Vec<u8>]) -> Result<(), Failure> {
+async fn run_command_for_event(
+    event: &Event,
+    revision: i64,
+    command: &[Vec<u8>],
+) -> Result<(), CommandError> {
     let kv = event.kv.clone().unwrap_or_default();
     let variables = vec![
         ("ETCD_WATCH_REVISION", revision.to_string().into()),
@@ -187,27 +204,33 @@ async fn run_for(event: &Event, revision: i64, command: &[Vec<u8>]) -> Result<()
         ("ETCD_WATCH_KEY", go::quote(&kv.key).into()),
         ("ETCD_WATCH_VALUE", go::quote(&kv.value).into()),
     ];
-    let error = match start_command(command, variables) {
+    let error = match spawn_user_command(command, variables) {
         Ok(mut running) => match running.wait().await {
             Ok(status) if status.success() => return Ok(()),
-            Ok(status) => ending(status),
-            Err(error) => go::os_error(&error),
+            Ok(status) => format_exit_status(status),
+            Err(error) => go::format_os_error(&error),
         },
         Err(error) => error,
     };
     let words: Vec<String> = command.iter().map(|word| go::quote(word)).collect();
-    complain(&format!("command [{}] error ({error})", words.join(" ")));
-    Err(Failure::silent(ERROR))
+    print_stderr(&format!("command [{}] error ({error})", words.join(" ")));
+    Err(CommandError::silent(ERROR))
 }
 
 /// Starts a watch for each line on stdin. EOF is an error.
-async fn interactive(mut line: Line, environment: &Environment) -> Result<(), Failure> {
-    let settings = Settings::read(&mut line, true).await?;
-    let client = settings.patient_client().await?.with_require_leader();
+async fn run_interactive_watch(
+    mut line: ParsedArgs,
+    environment: &WatchKeysFromEnv,
+) -> Result<(), CommandError> {
+    let settings = GlobalSettings::from_flags_and_env(&mut line, true).await?;
+    let client = settings
+        .connect_without_timeout()
+        .await?
+        .with_require_leader();
     let printer = Arc::new(settings.printer);
     let mut watches: Vec<UnboundedSender<()>> = Vec::new();
     let (failed, mut failures) = unbounded_channel();
-    let mut lines = lines_of_input();
+    let mut lines = spawn_stdin_line_reader();
     loop {
         let text = tokio::select! {
             text = lines.recv() => text.unwrap_or(Err("EOF".to_owned())),
@@ -215,43 +238,54 @@ async fn interactive(mut line: Line, environment: &Environment) -> Result<(), Fa
         };
         let text = text.map_err(|error| {
             let text = format!("error reading watch request line: {error}");
-            Failure::new(INVALID_INPUT, text)
+            CommandError::new(INVALID_INPUT, text)
         })?;
-        let words = words(&text).map_err(|error| Failure::new(INVALID_INPUT, error))?;
-        let shown = input::shown(&text);
+        let words =
+            split_quoted_words(&text).map_err(|error| CommandError::new(INVALID_INPUT, error))?;
+        let shown = input::display_bytes(&text);
         match words.first().map(Vec::as_slice) {
-            None => complain(&format!(
+            None => print_stderr(&format!(
                 "Invalid command: {shown} (watch and progress supported)"
             )),
             Some(b"progress") => watches.retain(|watch| watch.send(()).is_ok()),
             Some(b"watch") if words.len() < 2 && environment.key.is_empty() => {
-                complain(&format!(
+                print_stderr(&format!(
                     "Invalid command {shown} (command type or key is not provided)"
                 ));
             }
             Some(b"watch") => {
-                let Some(wanted) = wanted(&shown, &words[1..], environment)? else {
+                let Some(wanted) = parse_interactive_watch(&shown, &words[1..], environment)?
+                else {
                     continue;
                 };
                 let (progress_sender, progress_receiver) = unbounded_channel();
                 watches.push(progress_sender);
-                start(&client, wanted, Arc::clone(&printer), progress_receiver, failed.clone()).await;
+                spawn_watch_task(
+                    &client,
+                    wanted,
+                    Arc::clone(&printer),
+                    progress_receiver,
+                    failed.clone(),
+                )
+                .await;
             }
-            Some(_) => complain(&format!("Invalid command {shown} (only support watch)")),
+            Some(_) => print_stderr(&format!("Invalid command {shown} (only support watch)")),
         }
     }
 }
 
-async fn start(
+async fn spawn_watch_task(
     client: &Client,
-    spec: Wanted,
+    spec: WatchSpec,
     printer: Arc<Printer>,
     progress: UnboundedReceiver<()>,
-    failures: UnboundedSender<Failure>,
+    failures: UnboundedSender<CommandError>,
 ) {
     let watcher = client.watch(spec.request).await;
     tokio::spawn(async move {
-        if let Err(failure) = follow(watcher, &printer, &spec.command, Some(progress)).await {
+        if let Err(failure) =
+            print_events_until_canceled(watcher, &printer, &spec.command, Some(progress)).await
+        {
             // If the receiver is gone, the session has already ended.
             let _ = failures.send(failure);
         }
@@ -259,34 +293,39 @@ async fn start(
 }
 
 /// Returns `None` after printing a non-fatal error.
-fn wanted(
+fn parse_interactive_watch(
     text: &str,
     words: &[Vec<u8>],
-    environment: &Environment,
-) -> Result<Option<Wanted>, Failure> {
+    environment: &WatchKeysFromEnv,
+) -> Result<Option<WatchSpec>, CommandError> {
     let command = command_after_dashes(words)?;
     let table = TOOL
         .root
         .children
         .iter()
         .find(|command| command.name == "watch");
-    let table =
-        table.ok_or_else(|| Failure::new(BAD_ARGS, "watch is not in the table of commands"))?;
-    let line = Line::parse_alone(table, words).map_err(Failure::arguments)?;
+    let table = table
+        .ok_or_else(|| CommandError::new(BAD_ARGS, "watch is not in the table of commands"))?;
+    let line =
+        ParsedArgs::parse_stdin_command(table, words).map_err(CommandError::bad_arguments)?;
     let key_count = line.arguments.len() - command.len().min(line.arguments.len());
-    let keys = keys(&line.arguments[..key_count], !command.is_empty(), environment)
-        .map_err(Failure::arguments)?;
-    match request(&line, &keys) {
-        Ok(request) => Ok(Some(Wanted { request, command })),
+    let keys = keys_from_args_or_env(
+        &line.arguments[..key_count],
+        !command.is_empty(),
+        environment,
+    )
+    .map_err(CommandError::bad_arguments)?;
+    match build_watch_request(&line, &keys) {
+        Ok(request) => Ok(Some(WatchSpec { request, command })),
         Err(error) => {
-            complain(&format!("Invalid command {text} ({error})"));
+            print_stderr(&format!("Invalid command {text} ({error})"));
             Ok(None)
         }
     }
 }
 
 /// The channel closes at EOF.
-fn lines_of_input() -> UnboundedReceiver<Result<Vec<u8>, String>> {
+fn spawn_stdin_line_reader() -> UnboundedReceiver<Result<Vec<u8>, String>> {
     let (sender, receiver) = unbounded_channel();
     std::thread::spawn(move || {
         for line in io::stdin().lock().split(b'\n') {
@@ -303,24 +342,29 @@ fn lines_of_input() -> UnboundedReceiver<Result<Vec<u8>, String>> {
 mod tests {
     use super::*;
 
-    fn check(own: &[&str], has_command: bool, key: &str, expected: Result<&[&str], &'static str>) {
+    fn assert_watch_keys(
+        own: &[&str],
+        has_command: bool,
+        key: &str,
+        expected: Result<&[&str], &'static str>,
+    ) {
         let own: Vec<Vec<u8>> = own.iter().map(|&word| word.into()).collect();
-        let environment = Environment {
+        let environment = WatchKeysFromEnv {
             key: key.into(),
             range_end: Vec::new(),
         };
-        let keys = keys(&own, has_command, &environment);
+        let keys = keys_from_args_or_env(&own, has_command, &environment);
         let expected = expected.map(|keys| keys.iter().map(|&key| key.into()).collect());
         assert_eq!(keys, expected);
     }
 
     #[test]
-    fn keys_come_from_the_line_or_from_the_environment() {
-        check(&["a", "b"], false, "", Ok(&["a", "b"]));
-        check(&[], false, "", Err(BAD_COUNT));
-        check(&[], false, "k", Ok(&["k"]));
-        check(&[], true, "k", Ok(&["k"]));
-        check(&["a"], false, "k", Err(CONFLICT));
-        check(&["a"], true, "k", Err(CONFLICT));
+    fn watch_keys_come_from_either_arguments_or_environment() {
+        assert_watch_keys(&["a", "b"], false, "", Ok(&["a", "b"]));
+        assert_watch_keys(&[], false, "", Err(BAD_COUNT));
+        assert_watch_keys(&[], false, "k", Ok(&["k"]));
+        assert_watch_keys(&[], true, "k", Ok(&["k"]));
+        assert_watch_keys(&["a"], false, "k", Err(CONFLICT));
+        assert_watch_keys(&["a"], true, "k", Err(CONFLICT));
     }
 }

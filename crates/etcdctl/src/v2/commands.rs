@@ -1,11 +1,11 @@
 //! Commands and flags of v2 mode.
 
-use kvorum_cli::{Command, Flag, Kind, Tool};
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 
-pub(super) static TOOL: Tool<()> = Tool {
-    root: Command {
+pub(super) static TOOL: ToolSpec<()> = ToolSpec {
+    root: CommandSpec {
         persistent: GLOBAL,
-        ..command(
+        ..define_command(
             "etcdctl",
             "etcdctl",
             "A client for the v2 API",
@@ -14,92 +14,97 @@ pub(super) static TOOL: Tool<()> = Tool {
         )
     },
     groups: &[],
-    hint: "",
-    describes: true,
-    lists_global: true,
+    help_footer: "",
+    shows_description: true,
+    lists_global_flags: true,
     repeats_errors: false,
 };
 
-const fn command(
+const fn define_command(
     name: &'static str,
     usage: &'static str,
     short: &'static str,
-    flags: &'static [Flag],
-    children: &'static [Command<()>],
-) -> Command<()> {
-    Command {
+    flags: &'static [FlagSpec],
+    children: &'static [CommandSpec<()>],
+) -> CommandSpec<()> {
+    CommandSpec {
         name,
         usage,
         short,
         flags,
         children,
         action: if children.is_empty() { Some(()) } else { None },
-        ..Command::NONE
+        ..CommandSpec::NONE
     }
 }
 
-const GLOBAL: &[Flag] = &[
-    Flag::switch("debug", "Print each request's URL"),
-    Flag::switch("no-sync", "Use only the given endpoints"),
-    Flag::text("output", "simple", "Output format: simple, extended or json").short('o'),
-    Flag::text("endpoints", "", "Comma-separated client URLs"),
-    Flag::text("endpoint", "", "Same as --endpoints"),
-    Flag::text("peers", "", "Same as --endpoints").short('C'),
-    Flag::text("ca-file", "", "CA bundle to verify servers"),
-    Flag::text("cert-file", "", "Client certificate"),
-    Flag::text("key-file", "", "Client private key"),
-    Flag::text("username", "", "user[:password]")
+const GLOBAL: &[FlagSpec] = &[
+    FlagSpec::switch("debug", "Print each request's URL"),
+    FlagSpec::switch("no-sync", "Use only the given endpoints"),
+    FlagSpec::text(
+        "output",
+        "simple",
+        "Output format: simple, extended or json",
+    )
+    .short('o'),
+    FlagSpec::text("endpoints", "", "Comma-separated client URLs"),
+    FlagSpec::text("endpoint", "", "Same as --endpoints"),
+    FlagSpec::text("peers", "", "Same as --endpoints").short('C'),
+    FlagSpec::text("ca-file", "", "CA bundle to verify servers"),
+    FlagSpec::text("cert-file", "", "Client certificate"),
+    FlagSpec::text("key-file", "", "Client private key"),
+    FlagSpec::text("username", "", "user[:password]")
         .short('u')
         .secret(),
-    Flag::new("timeout", Kind::Duration, "2s", "Connection timeout"),
-    Flag::new(
+    FlagSpec::new("timeout", FlagType::Duration, "2s", "Connection timeout"),
+    FlagSpec::new(
         "total-timeout",
-        Kind::Duration,
+        FlagType::Duration,
         "5s",
         "Request timeout (not applied to watches)",
     ),
 ];
 
-const TTL: Flag = Flag::int("ttl", "0", "Time to live in seconds");
-const AFTER: Flag = Flag::int("after-index", "0", "Start after this index");
-const FOREVER: Flag = Flag::switch("forever", "Repeat until interrupted").short('f');
-const RECURSIVE: Flag = Flag::switch("recursive", "Include all descendants").short('r');
-const SORT: Flag = Flag::switch("sort", "Sort by key");
-const QUORUM: Flag = Flag::switch("quorum", "Read linearizably").short('q');
-const ROLES: Flag = Flag::new("roles", Kind::List, "", "Role names");
-const PATH: Flag = Flag::text("path", "", "Key, or prefix followed by *");
-const READ: Flag = Flag::switch("read", "Read access");
-const WRITE: Flag = Flag::switch("write", "Write access");
-const BOTH: Flag = Flag::switch("readwrite", "Read and write access");
-const RW: Flag = Flag::switch("rw", "Same as --readwrite");
+const TTL: FlagSpec = FlagSpec::int("ttl", "0", "Time to live in seconds");
+const AFTER: FlagSpec = FlagSpec::int("after-index", "0", "Start after this index");
+const FOREVER: FlagSpec = FlagSpec::switch("forever", "Repeat until interrupted").short('f');
+const RECURSIVE: FlagSpec = FlagSpec::switch("recursive", "Include all descendants").short('r');
+const SORT: FlagSpec = FlagSpec::switch("sort", "Sort by key");
+const QUORUM: FlagSpec = FlagSpec::switch("quorum", "Read linearizably").short('q');
+const ROLES: FlagSpec = FlagSpec::new("roles", FlagType::List, "", "Role names");
+const PATH: FlagSpec = FlagSpec::text("path", "", "Key, or prefix followed by *");
+const READ: FlagSpec = FlagSpec::switch("read", "Read access");
+const WRITE: FlagSpec = FlagSpec::switch("write", "Write access");
+const BOTH: FlagSpec = FlagSpec::switch("readwrite", "Read and write access");
+const RW: FlagSpec = FlagSpec::switch("rw", "Same as --readwrite");
 
-const COMMANDS: &[Command<()>] = &[
-    command(
+const COMMANDS: &[CommandSpec<()>] = &[
+    define_command(
         "auth",
         "auth",
         "Enable or disable authentication",
         &[],
         &[
-            command("disable", "disable", "Disable authentication", &[], &[]),
-            command("enable", "enable", "Enable authentication", &[], &[]),
+            define_command("disable", "disable", "Disable authentication", &[], &[]),
+            define_command("enable", "enable", "Enable authentication", &[], &[]),
         ],
     ),
-    command(
+    define_command(
         "cluster-health",
         "cluster-health",
         "Check the health of all members",
         &[FOREVER],
         &[],
     ),
-    command(
+    define_command(
         "exec-watch",
         "exec-watch <key> -- <command>",
         "Run a command on each change",
         &[AFTER, RECURSIVE],
         &[],
     ),
-    command("get", "get <key>", "Print a value", &[SORT, QUORUM], &[]),
-    command(
+    define_command("get", "get <key>", "Print a value", &[SORT, QUORUM], &[]),
+    define_command(
         "ls",
         "ls [key]",
         "List a directory",
@@ -107,20 +112,20 @@ const COMMANDS: &[Command<()>] = &[
             SORT,
             QUORUM,
             RECURSIVE,
-            Flag::switch("p", "Append / to directories").short('p'),
+            FlagSpec::switch("p", "Append / to directories").short('p'),
         ],
         &[],
     ),
-    command(
+    define_command(
         "member",
         "member",
         "Manage members",
         &[],
         &[
-            command("add", "add <name> <peerURL>", "Add a member", &[], &[]),
-            command("list", "list", "List members", &[], &[]),
-            command("remove", "remove <ID>", "Remove a member", &[], &[]),
-            command(
+            define_command("add", "add <name> <peerURL>", "Add a member", &[], &[]),
+            define_command("list", "list", "List members", &[], &[]),
+            define_command("remove", "remove <ID>", "Remove a member", &[], &[]),
+            define_command(
                 "update",
                 "update <ID> <peerURLs>",
                 "Change peer URLs",
@@ -129,54 +134,58 @@ const COMMANDS: &[Command<()>] = &[
             ),
         ],
     ),
-    command(
+    define_command(
         "mk",
         "mk <key> <value>",
         "Create a key",
         &[
             TTL,
-            Flag::switch("in-order", "Append to the directory <key>"),
+            FlagSpec::switch("in-order", "Append to the directory <key>"),
         ],
         &[],
     ),
-    command("mkdir", "mkdir <key>", "Create a directory", &[TTL], &[]),
-    command(
+    define_command("mkdir", "mkdir <key>", "Create a directory", &[TTL], &[]),
+    define_command(
         "rm",
         "rm <key>",
         "Remove a key",
         &[
             RECURSIVE,
-            Flag::switch("dir", "Also remove the key if it is an empty directory"),
-            Flag::bytes("with-value", "", "Remove only if the key has this value"),
-            Flag::int("with-index", "0", "Remove only if the key has this modified index"),
+            FlagSpec::switch("dir", "Also remove the key if it is an empty directory"),
+            FlagSpec::bytes("with-value", "", "Remove only if the key has this value"),
+            FlagSpec::int(
+                "with-index",
+                "0",
+                "Remove only if the key has this modified index",
+            ),
         ],
         &[],
     ),
-    command(
+    define_command(
         "rmdir",
         "rmdir <key>",
         "Remove an empty directory",
         &[],
         &[],
     ),
-    command(
+    define_command(
         "role",
         "role",
         "Manage roles",
         &[],
         &[
-            command("add", "add <role>", "Add a role", &[], &[]),
-            command("get", "get <role>", "Show a role", &[], &[]),
-            command(
+            define_command("add", "add <role>", "Add a role", &[], &[]),
+            define_command("get", "get <role>", "Show a role", &[], &[]),
+            define_command(
                 "grant",
                 "grant <role>",
                 "Grant access",
                 &[PATH, READ, WRITE, BOTH, RW],
                 &[],
             ),
-            command("list", "list", "List roles", &[], &[]),
-            command("remove", "remove <role>", "Remove a role", &[], &[]),
-            command(
+            define_command("list", "list", "List roles", &[], &[]),
+            define_command("remove", "remove <role>", "Remove a role", &[], &[]),
+            define_command(
                 "revoke",
                 "revoke <role>",
                 "Revoke access",
@@ -185,48 +194,52 @@ const COMMANDS: &[Command<()>] = &[
             ),
         ],
     ),
-    command(
+    define_command(
         "set",
         "set <key> <value>",
         "Set a key",
         &[
             TTL,
-            Flag::bytes("swap-with-value", "", "Set only if the key has this value"),
-            Flag::int("swap-with-index", "0", "Set only if the key has this modified index"),
+            FlagSpec::bytes("swap-with-value", "", "Set only if the key has this value"),
+            FlagSpec::int(
+                "swap-with-index",
+                "0",
+                "Set only if the key has this modified index",
+            ),
         ],
         &[],
     ),
-    command("setdir", "setdir <key>", "Set a directory", &[TTL], &[]),
-    command(
+    define_command("setdir", "setdir <key>", "Set a directory", &[TTL], &[]),
+    define_command(
         "update",
         "update <key> <value>",
         "Change an existing key",
         &[TTL],
         &[],
     ),
-    command(
+    define_command(
         "updatedir",
         "updatedir <key>",
         "Change an existing directory",
         &[TTL],
         &[],
     ),
-    command(
+    define_command(
         "user",
         "user",
         "Manage users",
         &[],
         &[
-            command("add", "add <user>", "Add a user", &[], &[]),
-            command("get", "get <user>", "Show a user", &[], &[]),
-            command("grant", "grant <user>", "Grant roles", &[ROLES], &[]),
-            command("list", "list", "List users", &[], &[]),
-            command("passwd", "passwd <user>", "Change a password", &[], &[]),
-            command("remove", "remove <user>", "Remove a user", &[], &[]),
-            command("revoke", "revoke <user>", "Revoke roles", &[ROLES], &[]),
+            define_command("add", "add <user>", "Add a user", &[], &[]),
+            define_command("get", "get <user>", "Show a user", &[], &[]),
+            define_command("grant", "grant <user>", "Grant roles", &[ROLES], &[]),
+            define_command("list", "list", "List users", &[], &[]),
+            define_command("passwd", "passwd <user>", "Change a password", &[], &[]),
+            define_command("remove", "remove <user>", "Remove a user", &[], &[]),
+            define_command("revoke", "revoke <user>", "Revoke roles", &[ROLES], &[]),
         ],
     ),
-    command(
+    define_command(
         "watch",
         "watch <key>",
         "Wait for a change",

@@ -3,12 +3,15 @@
 use std::io::Read as _;
 
 use kvorum_cli::failure::ERROR;
-use kvorum_cli::json::{self, Object};
-use kvorum_cli::line::Value as FlagValue;
-use kvorum_cli::{Failure, Line, complain, go, input};
+use kvorum_cli::json::{self, ObjectBuilder};
+use kvorum_cli::line::FlagValue;
+use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr};
 use serde_json::Value;
 
-use super::api::{Answer, Api, SERVER_ERROR, error, escape, failure, items, say, text};
+use super::api::{
+    SERVER_ERROR, V2HttpClient, V2JsonResponse, json_array_items, json_str, percent_encode,
+    plain_error, prefixed_error, print_line,
+};
 
 /// Flags and the query parameters that they set.
 const PARAMETERS: [(&str, &str); 9] = [
@@ -23,16 +26,20 @@ const PARAMETERS: [(&str, &str); 9] = [
     ("swap-with-index", "prevIndex"),
 ];
 
-pub(super) async fn run(api: &Api, verb: &str, line: &Line) -> Result<(), Failure> {
+pub(super) async fn run_key_command(
+    api: &V2HttpClient,
+    verb: &str,
+    line: &ParsedArgs,
+) -> Result<(), CommandError> {
     if verb == "exec-watch" && line.arguments.len() < 2 {
-        return Err(error(ERROR, "key and command to exec required"));
+        return Err(prefixed_error(ERROR, "key and command to exec required"));
     }
     if verb != "ls" && line.arguments.is_empty() {
-        return Err(error(ERROR, "key required"));
+        return Err(prefixed_error(ERROR, "key required"));
     }
     let (method, query) = match verb {
-        "watch" | "exec-watch" => return watch(api, line, verb == "exec-watch").await,
-        "mk" if line.flag("in-order") => ("POST", ""),
+        "watch" | "exec-watch" => return watch_key(api, line, verb == "exec-watch").await,
+        "mk" if line.bool_flag("in-order") => ("POST", ""),
         "mk" => ("PUT", "prevExist=false"),
         "mkdir" => ("PUT", "dir=true&prevExist=false"),
         "set" => ("PUT", ""),
@@ -44,40 +51,49 @@ pub(super) async fn run(api: &Api, verb: &str, line: &Line) -> Result<(), Failur
         _ => ("GET", ""),
     };
     let body = if matches!(verb, "mk" | "set" | "update") {
-        format!("value={}", escape(&value(line)?))
+        format!("value={}", percent_encode(&value_from_args_or_stdin(line)?))
     } else {
         String::new()
     };
-    let response = request(api, line, method, query, &body).await?;
+    let response = send_key_request(api, line, method, query, &body).await?;
     let node = &response.body["node"];
-    match (verb, node["dir"] == true, line.text("output") == "simple") {
-        ("get", true, _) => return Err(failure(format!("{}: is a directory", text(&node["key"])))),
-        ("ls", false, true) => say(text(&node["key"])),
-        ("ls", true, true) => list(node, line.flag("p")),
+    match (
+        verb,
+        node["dir"] == true,
+        line.string_flag("output") == "simple",
+    ) {
+        ("get", true, _) => {
+            return Err(plain_error(format!(
+                "{}: is a directory",
+                json_str(&node["key"])
+            )));
+        }
+        ("ls", false, true) => print_line(json_str(&node["key"])),
+        ("ls", true, true) => print_directory(node, line.bool_flag("p")),
         (_, true, true) | ("updatedir", _, true) => {}
-        _ => print(&response, line),
+        _ => print_response(&response, line),
     }
     Ok(())
 }
 
-fn value(line: &Line) -> Result<Vec<u8>, Failure> {
+fn value_from_args_or_stdin(line: &ParsedArgs) -> Result<Vec<u8>, CommandError> {
     if let Some(value) = line.arguments.get(1) {
         return Ok(value.clone());
     }
     let mut value = Vec::new();
     match std::io::stdin().read_to_end(&mut value) {
         Ok(1..) => Ok(value),
-        _ => Err(error(ERROR, "value required")),
+        _ => Err(prefixed_error(ERROR, "value required")),
     }
 }
 
-async fn request(
-    api: &Api,
-    line: &Line,
+async fn send_key_request(
+    api: &V2HttpClient,
+    line: &ParsedArgs,
     method: &'static str,
     query: &str,
     body: &str,
-) -> Result<Answer, Failure> {
+) -> Result<V2JsonResponse, CommandError> {
     let mut names = Vec::new();
     for name in line
         .arguments
@@ -88,66 +104,77 @@ async fn request(
         match name {
             b"" | b"." => {}
             b".." => drop(names.pop()),
-            _ => names.push(escape(name)),
+            _ => names.push(percent_encode(name)),
         }
     }
     let mut path = format!("/v2/keys/{}?{query}", names.join("/"));
     for (flag, parameter) in PARAMETERS
         .into_iter()
-        .filter(|(flag, _)| line.is_given(flag))
+        .filter(|(flag, _)| line.is_flag_set(flag))
     {
-        let value = match line.value(flag) {
+        let value = match line.flag_value(flag) {
             FlagValue::Bool(value) => value.to_string(),
             FlagValue::Int(value) if value != 0 => value.to_string(),
-            FlagValue::Bytes(value) if !value.is_empty() => escape(&value),
+            FlagValue::Bytes(value) if !value.is_empty() => percent_encode(&value),
             _ => continue,
         };
         path += &format!("&{parameter}={value}");
     }
-    let response = api.send(&api.endpoints, method, &path, body).await?;
+    let response = api
+        .send_with_failover(&api.endpoints, method, &path, body)
+        .await?;
     if response.status < 300 {
         Ok(response)
     } else {
-        Err(error(SERVER_ERROR, response.message()))
+        Err(prefixed_error(SERVER_ERROR, response.error_message()))
     }
 }
 
-async fn watch(api: &Api, line: &Line, executes: bool) -> Result<(), Failure> {
+async fn watch_key(
+    api: &V2HttpClient,
+    line: &ParsedArgs,
+    executes: bool,
+) -> Result<(), CommandError> {
     tokio::spawn(async {
         if tokio::signal::ctrl_c().await.is_ok() {
             std::process::exit(0);
         }
     });
-    let mut after = u64::try_from(line.int("after-index")).unwrap_or(0);
+    let mut after = u64::try_from(line.int_flag("after-index")).unwrap_or(0);
     loop {
         let next = if after == 0 { 0 } else { after + 1 };
-        let response = request(api, line, "GET", &format!("wait=true&waitIndex={next}"), "").await?;
-        let (node, action) = (&response.body["node"], text(&response.body["action"]));
+        let response =
+            send_key_request(api, line, "GET", &format!("wait=true&waitIndex={next}"), "").await?;
+        let (node, action) = (&response.body["node"], json_str(&response.body["action"]));
         // An empty response means that the server ended the long poll.
         let Some(index) = node["modifiedIndex"].as_u64() else {
             continue;
         };
         after = index;
-        let key = text(&node["key"]);
+        let key = json_str(&node["key"]);
         match (node["dir"] == true, executes) {
-            (true, true) => complain(&format!("Ignored dir {key} change")),
+            (true, true) => print_stderr(&format!("Ignored dir {key} change")),
             (true, false) => {}
             (false, true) => {
-                tokio::process::Command::new(input::path(&line.arguments[1]))
-                    .args(line.arguments[2..].iter().map(|word| input::path(word)))
+                tokio::process::Command::new(input::bytes_to_path(&line.arguments[1]))
+                    .args(
+                        line.arguments[2..]
+                            .iter()
+                            .map(|word| input::bytes_to_path(word)),
+                    )
                     .env("ETCD_WATCH_ACTION", action)
                     .env("ETCD_WATCH_MODIFIED_INDEX", index.to_string())
                     .env("ETCD_WATCH_KEY", key)
-                    .env("ETCD_WATCH_VALUE", text(&node["value"]))
+                    .env("ETCD_WATCH_VALUE", json_str(&node["value"]))
                     .spawn()
-                    .map_err(failure)?;
+                    .map_err(plain_error)?;
             }
             (false, false) => {
-                if line.flag("recursive") {
-                    say(format!("[{action}] {key}"));
+                if line.bool_flag("recursive") {
+                    print_line(format!("[{action}] {key}"));
                 }
-                print(&response, line);
-                if !line.flag("forever") {
+                print_response(&response, line);
+                if !line.bool_flag("forever") {
                     return Ok(());
                 }
             }
@@ -155,53 +182,55 @@ async fn watch(api: &Api, line: &Line, executes: bool) -> Result<(), Failure> {
     }
 }
 
-fn list(directory: &Value, marks_directories: bool) {
-    for node in items(&directory["nodes"]) {
+fn print_directory(directory: &Value, marks_directories: bool) {
+    for node in json_array_items(&directory["nodes"]) {
         let mark = if marks_directories && node["dir"] == true {
             "/"
         } else {
             ""
         };
-        say(format!("{}{mark}", text(&node["key"])));
-        list(node, marks_directories);
+        print_line(format!("{}{mark}", json_str(&node["key"])));
+        print_directory(node, marks_directories);
     }
 }
 
-fn print(response: &Answer, line: &Line) {
+fn print_response(response: &V2JsonResponse, line: &ParsedArgs) {
     let [action, node, previous] = ["action", "node", "prevNode"].map(|name| &response.body[name]);
-    let previous_value = format!("PrevNode.Value: {}", text(&previous["value"]));
-    match line.text("output").as_str() {
-        "simple" if action == "delete" => say(previous_value),
-        "simple" => say(text(&node["value"])),
+    let previous_value = format!("PrevNode.Value: {}", json_str(&previous["value"]));
+    match line.string_flag("output").as_str() {
+        "simple" if action == "delete" => print_line(previous_value),
+        "simple" => print_line(json_str(&node["value"])),
         "extended" => {
-            say(format!(
+            print_line(format!(
                 "Key: {}\nCreated-Index: {}\nModified-Index: {}",
-                text(&node["key"]),
-                number(node, "createdIndex"),
-                number(node, "modifiedIndex")
+                json_str(&node["key"]),
+                int_field(node, "createdIndex"),
+                int_field(node, "modifiedIndex")
             ));
             if !previous.is_null() {
-                say(previous_value);
+                print_line(previous_value);
             }
-            say(format!(
+            print_line(format!(
                 "TTL: {}\nIndex: {}",
-                number(node, "ttl"),
+                int_field(node, "ttl"),
                 response.index
             ));
             if action != "delete" {
-                say(format!("\n{}", text(&node["value"])));
+                print_line(format!("\n{}", json_str(&node["value"])));
             }
         }
-        "json" => say(Object::new()
-            .always("action", action)
-            .always("node", to_json(node))
-            .always("prevNode", to_json(previous))
-            .end()),
-        other => complain(&format!("Unsupported output format: {other}")),
+        "json" => print_line(
+            ObjectBuilder::new()
+                .raw_field("action", action)
+                .raw_field("node", to_json(node))
+                .raw_field("prevNode", to_json(previous))
+                .finish(),
+        ),
+        other => print_stderr(&format!("Unsupported output format: {other}")),
     }
 }
 
-fn number(node: &Value, name: &str) -> i64 {
+fn int_field(node: &Value, name: &str) -> i64 {
     node[name].as_i64().unwrap_or(0)
 }
 
@@ -212,16 +241,16 @@ fn to_json(node: &Value) -> String {
     let children = if node["nodes"].is_null() {
         "null".into()
     } else {
-        json::array(items(&node["nodes"]).map(to_json))
+        json::array(json_array_items(&node["nodes"]).map(to_json))
     };
-    Object::new()
-        .always("key", go::json_string(text(&node["key"])))
-        .flag("dir", node["dir"] == true)
-        .always("value", go::json_string(text(&node["value"])))
-        .always("nodes", children)
-        .always("createdIndex", number(node, "createdIndex"))
-        .always("modifiedIndex", number(node, "modifiedIndex"))
-        .string("expiration", text(&node["expiration"]))
-        .number("ttl", number(node, "ttl"))
-        .end()
+    ObjectBuilder::new()
+        .raw_field("key", go::json_string(json_str(&node["key"])))
+        .bool_field("dir", node["dir"] == true)
+        .raw_field("value", go::json_string(json_str(&node["value"])))
+        .raw_field("nodes", children)
+        .raw_field("createdIndex", int_field(node, "createdIndex"))
+        .raw_field("modifiedIndex", int_field(node, "modifiedIndex"))
+        .string_field("expiration", json_str(&node["expiration"]))
+        .number_field("ttl", int_field(node, "ttl"))
+        .finish()
 }

@@ -1,28 +1,37 @@
 //! `user`, `role` and `auth`.
 
-use kvorum_cli::{Failure, Line};
+use kvorum_cli::{CommandError, ParsedArgs};
 use serde_json::{Value, json};
 
-use super::api::{Api, arguments, escape, failure, items, say, text, texts, with_password};
+use super::api::{
+    V2HttpClient, exact_arguments, json_array_items, json_str, json_strings, percent_encode,
+    plain_error, print_line, split_or_prompt_password,
+};
 
-pub(super) async fn switch(api: &Api, enable: bool) -> Result<(), Failure> {
+pub(super) async fn set_auth_enabled(api: &V2HttpClient, enable: bool) -> Result<(), CommandError> {
     let (method, state) = if enable {
         ("PUT", "Enabled")
     } else {
         ("DELETE", "Disabled")
     };
-    api.manage(method, "/v2/auth/enable", None).await?;
-    say(format!("Authentication {state}"));
+    api.admin_request(method, "/v2/auth/enable", None).await?;
+    print_line(format!("Authentication {state}"));
     Ok(())
 }
 
 /// `kind` is `user` or `role`.
-pub(super) async fn run(api: &Api, kind: &str, verb: &str, line: &Line) -> Result<(), Failure> {
+pub(super) async fn run_user_or_role_command(
+    api: &V2HttpClient,
+    kind: &str,
+    verb: &str,
+    line: &ParsedArgs,
+) -> Result<(), CommandError> {
     if verb == "list" {
         let list = api
-            .manage("GET", &format!("/v2/auth/{kind}s"), None)
+            .admin_request("GET", &format!("/v2/auth/{kind}s"), None)
             .await?;
-        items(&list[format!("{kind}s")]).for_each(|item| say(text(&item[kind])));
+        json_array_items(&list[format!("{kind}s")])
+            .for_each(|item| print_line(json_str(&item[kind])));
         return Ok(());
     }
     let (title, usage) = if kind == "user" {
@@ -30,23 +39,25 @@ pub(super) async fn run(api: &Api, kind: &str, verb: &str, line: &Line) -> Resul
     } else {
         ("Role", "Please provide a role name")
     };
-    let [name] = arguments(line, usage)?;
+    let [name] = exact_arguments(line, usage)?;
     let body = match (kind, verb) {
         ("user", "add" | "passwd") => {
-            let (user, password) = with_password(&name, "New password: ").await?;
+            let (user, password) = split_or_prompt_password(&name, "New password: ").await?;
             json!({"user": user, "password": password})
         }
-        ("user", "grant" | "revoke") if line.list("roles").is_empty() => {
-            return Err(failure("No roles specified; please use `--roles`"));
+        ("user", "grant" | "revoke") if line.list_flag("roles").is_empty() => {
+            return Err(plain_error("No roles specified; please use `--roles`"));
         }
-        ("user", "grant" | "revoke") => json!({"user": name, verb: line.list("roles")}),
-        (_, "grant" | "revoke") => json!({"role": name, verb: {"kv": permissions(line)?}}),
+        ("user", "grant" | "revoke") => json!({"user": name, verb: line.list_flag("roles")}),
+        (_, "grant" | "revoke") => {
+            json!({"role": name, verb: {"kv": permissions_from_flags(line)?}})
+        }
         _ => json!({kind: name}),
     };
-    let name = text(&body[kind]).to_owned();
-    let path = format!("/v2/auth/{kind}s/{}", escape(name.as_bytes()));
-    if (kind, verb) == ("role", "add") && api.manage("GET", &path, None).await.is_ok() {
-        return Err(failure(format!("Role {name} already exists")));
+    let name = json_str(&body[kind]).to_owned();
+    let path = format!("/v2/auth/{kind}s/{}", percent_encode(name.as_bytes()));
+    if (kind, verb) == ("role", "add") && api.admin_request("GET", &path, None).await.is_ok() {
+        return Err(plain_error(format!("Role {name} already exists")));
     }
     let method = match verb {
         "get" => "GET",
@@ -54,12 +65,12 @@ pub(super) async fn run(api: &Api, kind: &str, verb: &str, line: &Line) -> Resul
         _ => "PUT",
     };
     let response = api
-        .manage(method, &path, (method == "PUT").then_some(body))
+        .admin_request(method, &path, (method == "PUT").then_some(body))
         .await?;
-    say(match verb {
+    print_line(match verb {
         "get" if kind == "user" => {
-            let roles: Vec<_> = items(&response["roles"])
-                .map(|role| text(&role["role"]))
+            let roles: Vec<_> = json_array_items(&response["roles"])
+                .map(|role| json_str(&role["role"]))
                 .collect();
             // etcdctl 3.4 puts extra spaces before the roles.
             let padding = " ".repeat(roles.len());
@@ -67,7 +78,7 @@ pub(super) async fn run(api: &Api, kind: &str, verb: &str, line: &Line) -> Resul
         }
         "get" => {
             let paths = |access: &str| {
-                texts(&response["permissions"]["kv"][access])
+                json_strings(&response["permissions"]["kv"][access])
                     .into_iter()
                     .flat_map(|path| ["\n\t", path])
                     .collect::<String>()
@@ -86,25 +97,25 @@ pub(super) async fn run(api: &Api, kind: &str, verb: &str, line: &Line) -> Resul
     Ok(())
 }
 
-fn permissions(line: &Line) -> Result<Value, Failure> {
-    let path = line.text("path");
+fn permissions_from_flags(line: &ParsedArgs) -> Result<Value, CommandError> {
+    let path = line.string_flag("path");
     if path.is_empty() {
-        return Err(failure("No path specified; please use `--path`"));
+        return Err(plain_error("No path specified; please use `--path`"));
     }
     if !path.starts_with('/') {
-        return Err(failure(format!(
+        return Err(plain_error(format!(
             "Not canonical path; please use `--path=/{path}`"
         )));
     }
     match (
-        line.flag("read"),
-        line.flag("write"),
-        line.flag("readwrite") || line.flag("rw"),
+        line.bool_flag("read"),
+        line.bool_flag("write"),
+        line.bool_flag("readwrite") || line.bool_flag("rw"),
     ) {
         (true, false, false) => Ok(json!({"read": [path]})),
         (false, true, false) => Ok(json!({"write": [path]})),
         (false, false, true) => Ok(json!({"read": [path], "write": [path]})),
-        _ => Err(failure(
+        _ => Err(plain_error(
             "Please specify exactly one of --read, --write or --readwrite",
         )),
     }

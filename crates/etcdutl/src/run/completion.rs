@@ -1,20 +1,23 @@
 //! `completion`: prints a shell completion script.
 
-use kvorum_cli::line::Found;
-use kvorum_cli::{Failure, completion, input, print_text};
+use kvorum_cli::line::ResolvedCommand;
+use kvorum_cli::{CommandError, completion, input, print_text};
 
-use crate::commands::{Action, TOOL};
+use crate::commands::{EtcdutlAction, TOOL};
 
-pub(super) fn run(shell: &[u8], found: &Found<Action>) -> Result<(), Failure> {
-    let shell = input::shown(shell);
-    match completion::script(&shell, TOOL.root.name) {
+pub(super) fn print_completion_script(
+    shell: &[u8],
+    found: &ResolvedCommand<EtcdutlAction>,
+) -> Result<(), CommandError> {
+    let shell = input::display_bytes(shell);
+    match completion::script_for_shell(&shell, TOOL.root.name) {
         Some(script) => {
             print_text(&script);
             Ok(())
         }
         None => {
             let text = format!("invalid argument \"{shell}\" for \"etcdutl completion\"");
-            Err(super::refused(found, &text))
+            Err(super::usage_error(found, &text))
         }
     }
 }

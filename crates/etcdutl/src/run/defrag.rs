@@ -5,59 +5,65 @@
 use std::path::Path;
 use std::time::Instant;
 
-use kvorum_cli::{Failure, Line, go, input};
+use kvorum_cli::{CommandError, ParsedArgs, go, input};
 use kvorum_storage::bolt::Patch;
 
-use crate::files::{self, database_of};
-use crate::log::{self, Value};
+use crate::files::{self, etcd_database_path};
+use crate::log::{self, LogFieldValue};
 
-const PLACE: &str = "defrag.rs";
+const LOG_CALLER: &str = "defrag.rs";
 /// Scripts wait for this line.
 const FINISHED: &str = "finished defragmenting directory";
 
-pub(super) fn run(line: &Line) -> Result<(), Failure> {
-    let directory = line.path("data-dir");
+pub(super) fn run_defrag(line: &ParsedArgs) -> Result<(), CommandError> {
+    let directory = line.path_flag("data-dir");
     defragment(&directory, line).map_err(|failure| {
-        let (cause, directory) = (failure.message(), input::shown_path(&directory));
-        Failure::error(format!(
+        let (cause, directory) = (failure.message(), input::display_path(&directory));
+        CommandError::error(format!(
             "Failed to defragment etcd data[{directory}] ({cause})"
         ))
     })
 }
 
-fn defragment(directory: &Path, line: &Line) -> Result<(), Failure> {
-    let database = database_of(directory);
-    if !database.exists() && files::is_ours(directory) {
+fn defragment(directory: &Path, line: &ParsedArgs) -> Result<(), CommandError> {
+    let database = etcd_database_path(directory);
+    if !database.exists() && files::is_kvorum_data_dir(directory) {
         let shown = directory.display().to_string();
-        let path = || [("path", Value::Text(&shown))];
+        let path = || [("path", LogFieldValue::Text(&shown))];
         let message = "nothing to defragment: Kvorum reclaims space automatically after compaction";
-        log::info(PLACE, message, &path());
-        log::info(PLACE, FINISHED, &path());
+        log::info(LOG_CALLER, message, &path());
+        log::info(LOG_CALLER, FINISHED, &path());
         return Ok(());
     }
-    files::stat(&database)?;
-    let (file, _lock) = files::open_locked(&database, line)?;
+    files::require_exists(&database)?;
+    let (file, _lock) = files::open_locked_database(&database, line)?;
     let started = Instant::now();
     let shown = database.display().to_string();
-    let before = files::length(&database)?;
-    let size = go::bytes_short(before);
+    let before = files::file_size(&database)?;
+    let size = go::humanize_bytes(before);
     let fields = [
-        ("path", Value::Text(&shown)),
-        ("current-db-size-bytes", Value::Number(before)),
-        ("current-db-size", Value::Text(&size)),
+        ("path", LogFieldValue::Text(&shown)),
+        ("current-db-size-bytes", LogFieldValue::Number(before)),
+        ("current-db-size", LogFieldValue::Text(&size)),
     ];
-    log::info(PLACE, "defragmenting", &fields);
-    files::replace(&database, &file, &Patch::new())?;
-    let after = files::length(&database)?;
-    let (size, took) = (go::bytes_short(after), go::duration(started.elapsed()));
+    log::info(LOG_CALLER, "defragmenting", &fields);
+    files::replace_with_patched_copy(&database, &file, &Patch::new())?;
+    let after = files::file_size(&database)?;
+    let (size, took) = (
+        go::humanize_bytes(after),
+        go::format_duration(started.elapsed()),
+    );
     let difference = after.cast_signed().wrapping_sub(before.cast_signed());
     let fields = [
-        ("path", Value::Text(&shown)),
-        ("current-db-size-bytes-diff", Value::Signed(difference)),
-        ("current-db-size-bytes", Value::Number(after)),
-        ("current-db-size", Value::Text(&size)),
-        ("took", Value::Text(&took)),
+        ("path", LogFieldValue::Text(&shown)),
+        (
+            "current-db-size-bytes-diff",
+            LogFieldValue::Signed(difference),
+        ),
+        ("current-db-size-bytes", LogFieldValue::Number(after)),
+        ("current-db-size", LogFieldValue::Text(&size)),
+        ("took", LogFieldValue::Text(&took)),
     ];
-    log::info(PLACE, FINISHED, &fields);
+    log::info(LOG_CALLER, FINISHED, &fields);
     Ok(())
 }

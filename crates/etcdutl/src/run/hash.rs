@@ -6,49 +6,54 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use kvorum_cli::{Failure, Line};
-use kvorum_member::backend::import::{Change, Changes, ImportError, Imported};
+use kvorum_cli::{CommandError, ParsedArgs};
+use kvorum_member::backend::import::{
+    BackendImportError, BackendMetadata, ImportedRecord, KeyBucketReader,
+};
 use kvorum_mvcc::{HashKv, Revision};
 use kvorum_storage::bolt::schema::{self, RevisionKey};
-use kvorum_storage::bolt::{Reader, Source};
+use kvorum_storage::bolt::{BoltReader, ReadAt};
 
 use crate::files;
-use crate::output::{self, Format};
+use crate::output::{self, WriteOutFormat};
 
-pub(super) fn run(path: &Path, line: &Line) -> Result<(), Failure> {
-    let format = Format::of(line)?;
-    files::stat(path)?;
-    let file = files::open(path)?;
-    let failed = |error: ImportError| files::in_file(path, &error);
-    let imported = Imported::read(&file).map_err(failed)?;
-    let newest = newest(&file, i64::MAX).map_err(failed)?;
+pub(super) fn run_hashkv(path: &Path, line: &ParsedArgs) -> Result<(), CommandError> {
+    let format = WriteOutFormat::from_flag(line)?;
+    files::require_exists(path)?;
+    let file = files::open_database(path)?;
+    let failed = |error: BackendImportError| files::file_error(path, &error);
+    let imported = BackendMetadata::read(&file).map_err(failed)?;
+    let newest = last_changes_up_to(&file, i64::MAX).map_err(failed)?;
     let last = newest.values().map(|(revision, _)| revision.main).max();
     let (current, compacted) = (
         imported.current_revision(last.unwrap_or(0)),
         imported.compact_revision(),
     );
-    let revision = match line.int("rev") {
+    let revision = match line.int_flag("rev") {
         0 => current,
         requested if requested > 0 && requested < compacted => {
             let text = "mvcc: required revision has been compacted";
-            return Err(Failure::error(text));
+            return Err(CommandError::error(text));
         }
         requested if requested > current => {
             let text = "mvcc: required revision is a future revision";
-            return Err(Failure::error(text));
+            return Err(CommandError::error(text));
         }
         requested => requested,
     };
-    let hash = hash_at(&file, revision, compacted).map_err(failed)?;
-    output::hash(format, &hash)
+    let hash = hash_at_revision(&file, revision, compacted).map_err(failed)?;
+    output::print_hash(format, &hash)
 }
 
 /// Maps each key to the revision of its last change, and whether that was a delete.
-type Newest = BTreeMap<Bytes, (Revision, bool)>;
+type LastChangeByKey = BTreeMap<Bytes, (Revision, bool)>;
 
-fn newest<S: Source>(file: &Reader<S>, revision: i64) -> Result<Newest, ImportError> {
-    let mut newest = Newest::new();
-    let mut changes = Changes::new(file)?;
+fn last_changes_up_to<S: ReadAt>(
+    file: &BoltReader<S>,
+    revision: i64,
+) -> Result<LastChangeByKey, BackendImportError> {
+    let mut newest = LastChangeByKey::new();
+    let mut changes = KeyBucketReader::new(file)?;
     while let Some(change) = changes.next()? {
         if change.revision.main > revision {
             break;
@@ -59,19 +64,19 @@ fn newest<S: Source>(file: &Reader<S>, revision: i64) -> Result<Newest, ImportEr
 }
 
 /// A streaming version of the hash in `kvorum_mvcc`.
-fn hash_at<S: Source>(
-    file: &Reader<S>,
+fn hash_at_revision<S: ReadAt>(
+    file: &BoltReader<S>,
     revision: i64,
     compacted: i64,
-) -> Result<HashKv, ImportError> {
-    let newest = newest(file, revision)?;
-    let is_visible = |change: &Change| {
+) -> Result<HashKv, BackendImportError> {
+    let newest = last_changes_up_to(file, revision)?;
+    let is_visible = |change: &ImportedRecord| {
         let last = newest.get(&change.pair.key);
         last == Some(&(change.revision, false))
     };
     let has_live_keys = newest.values().any(|(_, is_tombstone)| !is_tombstone);
     let mut hash = crc32c::crc32c(schema::KEY);
-    let mut changes = Changes::new(file)?;
+    let mut changes = KeyBucketReader::new(file)?;
     while let Some(change) = changes.next()? {
         let Revision { main, sub } = change.revision;
         if main > revision {

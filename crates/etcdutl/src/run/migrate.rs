@@ -8,8 +8,8 @@
 
 use std::path::Path;
 
-use kvorum_cli::{Failure, Line, go};
-use kvorum_member::backend::import::Imported;
+use kvorum_cli::{CommandError, ParsedArgs, go};
+use kvorum_member::backend::import::BackendMetadata;
 use kvorum_member::cluster::Version;
 use kvorum_proto::etcdserverpb::InternalRaftRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -19,17 +19,17 @@ use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal;
 use prost::Message as _;
 
-use crate::files::{self, database_of};
-use crate::log::{self, Value};
+use crate::files::{self, etcd_database_path};
+use crate::log::{self, LogFieldValue};
 
-const PLACE: &str = "migrate.rs";
+const LOG_CALLER: &str = "migrate.rs";
 /// The oldest version that can be detected from the file.
-const OLDEST: Version = version(5);
+const OLDEST: Version = v3_version(5);
 /// The first version that stores the storage version.
-const FIRST_WITH_FIELD: Version = version(6);
-const NEWEST: Version = version(7);
+const FIRST_WITH_FIELD: Version = v3_version(6);
+const NEWEST: Version = v3_version(7);
 
-const fn version(minor: u64) -> Version {
+const fn v3_version(minor: u64) -> Version {
     let (major, patch) = (3, 0);
     Version {
         major,
@@ -38,73 +38,78 @@ const fn version(minor: u64) -> Version {
     }
 }
 
-pub(super) fn run(line: &Line) -> Result<(), Failure> {
-    let target = target(&line.text("target-version"))?;
-    let directory = &line.path("data-dir");
-    let database = database_of(directory);
-    if !database.exists() && files::is_ours(directory) {
-        return ours(directory, target);
+pub(super) fn run_migrate(line: &ParsedArgs) -> Result<(), CommandError> {
+    let target = parse_target_version(&line.string_flag("target-version"))?;
+    let directory = &line.path_flag("data-dir");
+    let database = etcd_database_path(directory);
+    if !database.exists() && files::is_kvorum_data_dir(directory) {
+        return check_target_for_kvorum_dir(directory, target);
     }
-    files::stat(&database)?;
-    let (file, _lock) = files::open_locked(&database, line)?;
-    let imported = Imported::read(&file).map_err(|error| files::in_file(&database, &error))?;
-    let current = current(&imported).inspect_err(|_| {
+    files::require_exists(&database)?;
+    let (file, _lock) = files::open_locked_database(&database, line)?;
+    let imported =
+        BackendMetadata::read(&file).map_err(|error| files::file_error(&database, &error))?;
+    let current = detect_storage_version(&imported).inspect_err(|_| {
         let text = "failed to detect storage version. Please make sure you are using data dir from etcd v3.5 and older";
-        log::error(PLACE, text, &[]);
+        log::error(LOG_CALLER, text, &[]);
     })?;
     if current == target {
-        up_to_date(target);
+        log_up_to_date(target);
         return Ok(());
     }
-    let newest_entry = newest_entry(directory)?;
+    let newest_entry = min_version_for_wal(directory)?;
     let mut patch = Patch::new();
-    match plan(current, target, newest_entry) {
+    match plan_migration(current, target, newest_entry) {
         Ok(steps) => {
-            set(&mut patch, target);
-            files::replace(&database, &file, &patch)?;
+            set_storage_version(&mut patch, target);
+            files::replace_with_patched_copy(&database, &file, &patch)?;
             for step in steps {
                 let step = step.to_string();
-                let fields = [("new-storage-version", Value::Text(&step))];
-                log::info(PLACE, "updated storage version", &fields);
+                let fields = [("new-storage-version", LogFieldValue::Text(&step))];
+                log::info(LOG_CALLER, "updated storage version", &fields);
             }
         }
-        Err(text) if line.flag("force") => {
-            let fields = [("error", Value::Text(&text))];
-            log::info(PLACE, "normal migrate failed, trying with force", &fields);
-            set(&mut patch, target);
-            files::replace(&database, &file, &patch)?;
+        Err(text) if line.bool_flag("force") => {
+            let fields = [("error", LogFieldValue::Text(&text))];
+            log::info(
+                LOG_CALLER,
+                "normal migrate failed, trying with force",
+                &fields,
+            );
+            set_storage_version(&mut patch, target);
+            files::replace_with_patched_copy(&database, &file, &patch)?;
             if target < FIRST_WITH_FIELD {
-                log::warn(PLACE, "forcefully cleared storage version", &[]);
+                log::warn(LOG_CALLER, "forcefully cleared storage version", &[]);
             } else {
-                let short = target.short();
-                let fields = [("storage-version", Value::Text(&short))];
-                log::warn(PLACE, "forcefully set storage version", &fields);
+                let short = target.major_minor_string();
+                let fields = [("storage-version", LogFieldValue::Text(&short))];
+                log::warn(LOG_CALLER, "forcefully set storage version", &fields);
             }
         }
-        Err(text) => return Err(Failure::error(text)),
+        Err(text) => return Err(CommandError::error(text)),
     }
     Ok(())
 }
 
 /// Kvorum's format has no storage version, so only the newest target is accepted, as a no-op.
-fn ours(directory: &Path, target: Version) -> Result<(), Failure> {
+fn check_target_for_kvorum_dir(directory: &Path, target: Version) -> Result<(), CommandError> {
     if target == NEWEST {
-        up_to_date(target);
+        log_up_to_date(target);
         return Ok(());
     }
     let text = "is a Kvorum data directory, which has no storage version; \
                 `etcdutl migrate --to-etcd VERSION` converts it to etcd's format";
-    Err(files::in_file(directory, &text))
+    Err(files::file_error(directory, &text))
 }
 
-fn up_to_date(version: Version) {
-    let short = version.short();
-    let fields = [("storage-version", Value::Text(&short))];
-    log::info(PLACE, "storage version up-to-date", &fields);
+fn log_up_to_date(version: Version) {
+    let short = version.major_minor_string();
+    let fields = [("storage-version", LogFieldValue::Text(&short))];
+    log::info(LOG_CALLER, "storage version up-to-date", &fields);
 }
 
-fn target(text: &str) -> Result<Version, Failure> {
-    let refused = |text: String| Failure::arguments(text);
+fn parse_target_version(text: &str) -> Result<Version, CommandError> {
+    let refused = |text: String| CommandError::bad_arguments(text);
     let Some((major, minor)) = text
         .split_once('.')
         .filter(|(_, minor)| !minor.contains('.'))
@@ -124,7 +129,7 @@ fn target(text: &str) -> Result<Version, Failure> {
         patch: 0,
     };
     if version < OLDEST {
-        let short = version.short();
+        let short = version.major_minor_string();
         return Err(refused(format!(
             "target version \"{short}\" not supported. Minimal \"3.5\""
         )));
@@ -132,18 +137,18 @@ fn target(text: &str) -> Result<Version, Failure> {
     Ok(version)
 }
 
-fn current(imported: &Imported) -> Result<Version, Failure> {
+fn detect_storage_version(imported: &BackendMetadata) -> Result<Version, CommandError> {
     match &imported.storage_version {
         Some(text) => text
             .parse()
-            .map_err(|_| Failure::error(format!("{text} is not in dotted-tri format"))),
-        None if imported.term.0 == 0 => Err(Failure::error("missing term information")),
+            .map_err(|_| CommandError::error(format!("{text} is not in dotted-tri format"))),
+        None if imported.term.0 == 0 => Err(CommandError::error("missing term information")),
         None => Ok(OLDEST),
     }
 }
 
 /// Returns the versions to step through.
-fn plan(
+fn plan_migration(
     current: Version,
     target: Version,
     wal_version: Option<Version>,
@@ -152,18 +157,18 @@ fn plan(
     if current.major != target.major {
         let (from, to) = (current.to_string(), target.to_string());
         let fields = [
-            ("storage-version", Value::Text(&from)),
-            ("target-storage-version", Value::Text(&to)),
+            ("storage-version", LogFieldValue::Text(&from)),
+            ("target-storage-version", LogFieldValue::Text(&to)),
         ];
         let text = "Changing major storage version is not supported";
-        log::error(PLACE, text, &fields);
+        log::error(LOG_CALLER, text, &fields);
         return no_plan("changing major storage version is not supported");
     }
     let unknown = [current, target].into_iter().find(|at| *at > NEWEST);
     if let Some(unknown) = unknown {
         // An upgrade reports the first unsupported step, a downgrade its starting version.
         let named = if current < target {
-            version(NEWEST.minor.max(current.minor) + 1)
+            v3_version(NEWEST.minor.max(current.minor) + 1)
         } else {
             unknown
         };
@@ -176,13 +181,16 @@ fn plan(
         ));
     }
     Ok(if current < target {
-        (current.minor + 1..=target.minor).map(version).collect()
+        (current.minor + 1..=target.minor).map(v3_version).collect()
     } else {
-        (target.minor..current.minor).rev().map(version).collect()
+        (target.minor..current.minor)
+            .rev()
+            .map(v3_version)
+            .collect()
     })
 }
 
-fn set(patch: &mut Patch, target: Version) {
+fn set_storage_version(patch: &mut Patch, target: Version) {
     let key = schema::meta::STORAGE_VERSION;
     if target < FIRST_WITH_FIELD {
         patch.remove(schema::META, key);
@@ -192,15 +200,19 @@ fn set(patch: &mut Patch, target: Version) {
 }
 
 /// The oldest version that supports every entry since the last snapshot.
-fn newest_entry(directory: &Path) -> Result<Option<Version>, Failure> {
+fn min_version_for_wal(directory: &Path) -> Result<Option<Version>, CommandError> {
     let log = directory.join("member").join("wal");
     let recovered = wal::read(&OsVfs::default(), &log)
-        .map_err(|error| Failure::error(format!("failed to read wal: {error}")))?;
-    Ok(recovered.entries.iter().filter_map(version_of).max())
+        .map_err(|error| CommandError::error(format!("failed to read wal: {error}")))?;
+    Ok(recovered
+        .entries
+        .iter()
+        .filter_map(min_version_for_entry)
+        .max())
 }
 
 /// Versions before 3.5 are not distinguished.
-fn version_of(entry: &Entry) -> Option<Version> {
+fn min_version_for_entry(entry: &Entry) -> Option<Version> {
     if entry.r#type() != EntryType::EntryNormal {
         return None;
     }
@@ -219,13 +231,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_are_two_numbers_from_3_5_on() {
+    fn target_must_be_major_minor_and_supported() {
         let check = |text: &str, expected: Result<Version, &str>| {
-            let found = target(text).map_err(|failure| failure.text);
+            let found = parse_target_version(text).map_err(|failure| failure.text);
             let expected = expected.map_err(|text| format!("Error: {text}"));
             assert_eq!(found, expected);
         };
-        check("3.6", Ok(version(6)));
+        check("3.6", Ok(v3_version(6)));
         let format = "wrong target version format, expected \"X.Y\", got \"3.6.0\"";
         check("3.6.0", Err(format));
         let number =
@@ -238,11 +250,11 @@ mod tests {
     }
 
     #[test]
-    fn going_up_and_down_takes_every_step() {
+    fn migration_plan_steps_through_each_minor_version() {
         let check = |from, to, entry: Option<u64>, expected: Result<&[u64], &str>| {
-            let found = plan(version(from), version(to), entry.map(version));
+            let found = plan_migration(v3_version(from), v3_version(to), entry.map(v3_version));
             match expected {
-                Ok(steps) => assert_eq!(found, Ok(steps.iter().copied().map(version).collect())),
+                Ok(steps) => assert_eq!(found, Ok(steps.iter().copied().map(v3_version).collect())),
                 Err(text) => assert!(found.clone().unwrap_err().contains(text), "{found:?}"),
             }
         };

@@ -8,33 +8,41 @@ mod restore;
 mod status;
 mod to_etcd;
 
-use kvorum_cli::line::{self, Found};
-use kvorum_cli::{Failure, Line, complain, failure, go, input, print_text, usage};
+use kvorum_cli::line::{self, ResolvedCommand};
+use kvorum_cli::{CommandError, ParsedArgs, failure, go, input, print_stderr, print_text, usage};
 use kvorum_member::cluster::SERVER_VERSION;
 
-use crate::commands::{Action, TOOL};
+use crate::commands::{EtcdutlAction, TOOL};
 
-pub(crate) fn run(action: Action, line: &Line, resolved: &Found<Action>) -> Result<(), Failure> {
+pub(crate) fn dispatch_command(
+    action: EtcdutlAction,
+    line: &ParsedArgs,
+    resolved: &ResolvedCommand<EtcdutlAction>,
+) -> Result<(), CommandError> {
     match action {
-        Action::Completion => completion::run(exactly_one(line, resolved)?, resolved),
-        Action::Defrag => {
-            required(line, resolved, &["data-dir"])?;
-            defrag::run(line)
+        EtcdutlAction::Completion => {
+            completion::print_completion_script(single_argument(line, resolved)?, resolved)
         }
-        Action::Hashkv => hash::run(input::path(exactly_one(line, resolved)?), line),
-        Action::Help => help(line),
-        Action::Migrate if line.is_given("to-etcd") => {
-            required(line, resolved, &["data-dir"])?;
-            to_etcd::run(line)
+        EtcdutlAction::Defrag => {
+            require_flags(line, resolved, &["data-dir"])?;
+            defrag::run_defrag(line)
         }
-        Action::Migrate => {
-            required(line, resolved, &["data-dir", "target-version"])?;
-            migrate::run(line)
+        EtcdutlAction::Hashkv => {
+            hash::run_hashkv(input::bytes_to_path(single_argument(line, resolved)?), line)
         }
-        Action::SnapshotRestore => restore::run(line),
-        Action::SnapshotStatus => status::run(line),
-        Action::Version => {
-            let short = SERVER_VERSION.short();
+        EtcdutlAction::Help => print_help(line),
+        EtcdutlAction::Migrate if line.is_flag_set("to-etcd") => {
+            require_flags(line, resolved, &["data-dir"])?;
+            to_etcd::run_migrate_to_etcd(line)
+        }
+        EtcdutlAction::Migrate => {
+            require_flags(line, resolved, &["data-dir", "target-version"])?;
+            migrate::run_migrate(line)
+        }
+        EtcdutlAction::SnapshotRestore => restore::run_restore(line),
+        EtcdutlAction::SnapshotStatus => status::run_snapshot_status(line),
+        EtcdutlAction::Version => {
+            let short = SERVER_VERSION.major_minor_string();
             print_text(&format!(
                 "etcdutl version: {SERVER_VERSION}\nAPI version: {short}\n"
             ));
@@ -43,51 +51,58 @@ pub(crate) fn run(action: Action, line: &Line, resolved: &Found<Action>) -> Resu
     }
 }
 
-fn help(line: &Line) -> Result<(), Failure> {
-    let Some(path) = line::follow(&TOOL, &line.arguments) else {
+fn print_help(line: &ParsedArgs) -> Result<(), CommandError> {
+    let Some(path) = line::resolve_help_topic(&TOOL, &line.arguments) else {
         let words: Vec<String> = line
             .arguments
             .iter()
             .map(|word| go::backquote(word))
             .collect();
-        complain(&format!("Unknown help topic [{}]", words.join(" ")));
+        print_stderr(&format!("Unknown help topic [{}]", words.join(" ")));
         // In this one case etcd omits `--help` from the flag list.
-        let usage = usage::usage(&TOOL, &[&TOOL.root]);
+        let usage = usage::render_usage(&TOOL, &[&TOOL.root]);
         for line in usage.lines().filter(|line| !line.contains("-h, --help")) {
-            complain(line);
+            print_stderr(line);
         }
         return Ok(());
     };
-    print_text(&usage::help(&TOOL, &path));
+    print_text(&usage::render_help(&TOOL, &path));
     Ok(())
 }
 
-fn exactly_one<'a>(line: &'a Line, resolved: &Found<Action>) -> Result<&'a [u8], Failure> {
+fn single_argument<'a>(
+    line: &'a ParsedArgs,
+    resolved: &ResolvedCommand<EtcdutlAction>,
+) -> Result<&'a [u8], CommandError> {
     match line.arguments.as_slice() {
         [only] => Ok(only),
         other => {
             let text = format!("accepts 1 arg(s), received {}", other.len());
-            Err(refused(resolved, &text))
+            Err(usage_error(resolved, &text))
         }
     }
 }
 
-fn required(line: &Line, resolved: &Found<Action>, names: &[&str]) -> Result<(), Failure> {
+fn require_flags(
+    line: &ParsedArgs,
+    resolved: &ResolvedCommand<EtcdutlAction>,
+    names: &[&str],
+) -> Result<(), CommandError> {
     let missing: Vec<String> = names
         .iter()
-        .filter(|name| !line.is_given(name))
+        .filter(|name| !line.is_flag_set(name))
         .map(|name| format!("\"{name}\""))
         .collect();
     if missing.is_empty() {
         return Ok(());
     }
     let text = format!("required flag(s) {} not set", missing.join(", "));
-    Err(refused(resolved, &text))
+    Err(usage_error(resolved, &text))
 }
 
 /// Like etcd, prints the error both before and after the usage text.
-fn refused(resolved: &Found<Action>, error: &str) -> Failure {
-    let usage = usage::usage(&TOOL, &resolved.path);
+fn usage_error(resolved: &ResolvedCommand<EtcdutlAction>, error: &str) -> CommandError {
+    let usage = usage::render_usage(&TOOL, &resolved.path);
     let text = format!("Error: {error}\n{usage}\nError: {error}");
-    Failure::verbatim(failure::ERROR, text)
+    CommandError::verbatim(failure::ERROR, text)
 }

@@ -8,72 +8,78 @@ use std::io::Read as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use kvorum_cli::{Failure, Line, input};
-use kvorum_member::backend::import::{Changes, ImportError};
-use kvorum_member::cluster::Member;
+use kvorum_cli::{CommandError, ParsedArgs, input};
+use kvorum_member::backend::import::{BackendImportError, KeyBucketReader};
+use kvorum_member::cluster::ClusterMember;
 use kvorum_member::cluster::identity::{cluster_id, initial_member_id};
-use kvorum_member::official::{self, Founding, Site};
-use kvorum_storage::bolt::{Reader, Source};
+use kvorum_member::official::{self, RestoreClusterConfig, RestorePaths};
+use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::vfs::{DIRECTORY_MODE, OsVfs};
 use sha2::{Digest as _, Sha256};
 
 use crate::files;
-use crate::log::{self, Value};
-use crate::members::{self, Members};
+use crate::log::{self, LogFieldValue};
+use crate::members::{self, PeerUrlsByName};
 
-const PLACE: &str = "restore.rs";
+const LOG_CALLER: &str = "restore.rs";
 /// Size of a snapshot's trailing checksum.
 const SHA256_BYTES: u64 = 32;
 /// Database sizes are multiples of this, so the length shows whether a checksum is appended.
 const SECTOR_BYTES: u64 = 512;
-const READ_BYTES: usize = 1 << 20;
+const READ_BUFFER_BYTES: usize = 1 << 20;
 
-pub(super) fn run(line: &Line) -> Result<(), Failure> {
+pub(super) fn run_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     let [path] = line.arguments.as_slice() else {
         let text = "snapshot restore requires exactly one argument";
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     };
-    let bump = line.uint("bump-revision");
-    if (bump > 0) != line.flag("mark-compacted") {
+    let bump = line.uint_flag("bump-revision");
+    if (bump > 0) != line.bool_flag("mark-compacted") {
         let text = "--mark-compacted required if --revision-bump > 0";
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     }
-    let name = line.text("name");
-    let own_urls =
-        members::urls(&line.text("initial-advertise-peer-urls")).map_err(Failure::error)?;
-    let cluster = members::parse(&line.text("initial-cluster")).map_err(Failure::error)?;
-    members::check(&name, &cluster, &own_urls).map_err(Failure::error)?;
-    let founding = founding(&name, &cluster, &line.text("initial-cluster-token"), bump)?;
+    let name = line.string_flag("name");
+    let own_urls = members::parse_peer_urls(&line.string_flag("initial-advertise-peer-urls"))
+        .map_err(CommandError::error)?;
+    let cluster = members::parse_initial_cluster(&line.string_flag("initial-cluster"))
+        .map_err(CommandError::error)?;
+    members::validate_initial_cluster(&name, &cluster, &own_urls).map_err(CommandError::error)?;
+    let founding = new_cluster_config(
+        &name,
+        &cluster,
+        &line.string_flag("initial-cluster-token"),
+        bump,
+    )?;
 
-    let mut data = line.path("data-dir");
+    let mut data = line.path_flag("data-dir");
     if data.as_os_str().is_empty() {
         data = format!("{name}.etcd").into();
     }
-    let mut log = line.path("wal-dir");
+    let mut log = line.path_flag("wal-dir");
     let has_wal_dir = !log.as_os_str().is_empty();
     if !has_wal_dir {
         log = data.join("member").join("wal");
     }
-    let (data, path) = (data.as_path(), input::path(path));
+    let (data, path) = (data.as_path(), input::bytes_to_path(path));
     let vfs = OsVfs::default();
-    if !official::is_free(&vfs, data).unwrap_or(false) {
+    if !official::is_empty_for_restore(&vfs, data).unwrap_or(false) {
         let text = format!(
             "data-dir \"{}\" not empty or could not be read",
-            input::shown_path(data)
+            input::display_path(data)
         );
-        return Err(Failure::error(text));
+        return Err(CommandError::error(text));
     }
     if has_wal_dir && log.exists() {
-        let text = format!("wal-dir \"{}\" exists", input::shown_path(&log));
-        return Err(Failure::error(text));
+        let text = format!("wal-dir \"{}\" exists", input::display_path(&log));
+        return Err(CommandError::error(text));
     }
-    say("restoring snapshot", path, &log, data, line);
-    check_sum(path, line.flag("skip-hash-check"))?;
-    let reader = files::open(path)?;
+    log_with_restore_paths("restoring snapshot", path, &log, data, line);
+    verify_snapshot_checksum(path, line.bool_flag("skip-hash-check"))?;
+    let reader = files::open_database(path)?;
     make_directory(data)?;
     // A bare file name has no parent directory to sync.
     let wal_path = Path::new(".").join(&log);
-    let site = Site {
+    let site = RestorePaths {
         data,
         log: has_wal_dir.then_some(wal_path.as_path()),
     };
@@ -81,37 +87,38 @@ pub(super) fn run(line: &Line) -> Result<(), Failure> {
         make_directory(parent)?;
     }
     let message = "Trimming membership information from the backend...";
-    log::info(PLACE, message, &[]);
+    log::info(LOG_CALLER, message, &[]);
     if founding.bump_revision > 0 {
-        let newest = newest_revision(&reader).map_err(|error| files::in_file(path, &error))?;
-        say_bumped(newest, founding.bump_revision);
+        let newest = newest_revision(&reader).map_err(|error| files::file_error(path, &error))?;
+        log_revision_bump(newest, founding.bump_revision);
     }
-    official::found(&vfs, path, reader, &founding, site).map_err(|error| files::chain(&error))?;
-    say_members(&founding.members);
-    say("restored snapshot", path, &log, data, line);
+    official::restore_member(&vfs, path, reader, &founding, site)
+        .map_err(|error| files::error_with_causes(&error))?;
+    log_added_members(&founding.members);
+    log_with_restore_paths("restored snapshot", path, &log, data, line);
     Ok(())
 }
 
-fn say(message: &str, path: &Path, log: &Path, data: &Path, line: &Line) {
+fn log_with_restore_paths(message: &str, path: &Path, log: &Path, data: &Path, line: &ParsedArgs) {
     let shown = |path: &Path| path.display().to_string();
     let (path, log, state) = (shown(path), shown(log), shown(&data.join("member/snap")));
     let data = shown(data);
     let fields = [
-        ("path", Value::Text(&path)),
-        ("wal-dir", Value::Text(&log)),
-        ("data-dir", Value::Text(&data)),
-        ("snap-dir", Value::Text(&state)),
+        ("path", LogFieldValue::Text(&path)),
+        ("wal-dir", LogFieldValue::Text(&log)),
+        ("data-dir", LogFieldValue::Text(&data)),
+        ("snap-dir", LogFieldValue::Text(&state)),
         (
             "initial-memory-map-size",
-            Value::Number(line.uint("initial-memory-map-size")),
+            LogFieldValue::Number(line.uint_flag("initial-memory-map-size")),
         ),
     ];
-    log::info(PLACE, message, &fields);
+    log::info(LOG_CALLER, message, &fields);
 }
 
 /// Store revision of the last change; 0 without one.
-fn newest_revision<S: Source>(file: &Reader<S>) -> Result<i64, ImportError> {
-    let mut changes = Changes::new(file)?;
+fn newest_revision<S: ReadAt>(file: &BoltReader<S>) -> Result<i64, BackendImportError> {
+    let mut changes = KeyBucketReader::new(file)?;
     let mut newest = 0;
     while let Some(change) = changes.next()? {
         newest = change.revision.main;
@@ -119,63 +126,74 @@ fn newest_revision<S: Source>(file: &Reader<S>) -> Result<i64, ImportError> {
     Ok(newest)
 }
 
-fn say_bumped(newest: i64, bump: i64) {
+fn log_revision_bump(newest: i64, bump: i64) {
     let raised = newest.saturating_add(bump);
     let fields = [
-        ("latest-revision", Value::Signed(newest)),
-        ("bump-amount", Value::Signed(bump)),
-        ("new-latest-revision", Value::Signed(raised)),
+        ("latest-revision", LogFieldValue::Signed(newest)),
+        ("bump-amount", LogFieldValue::Signed(bump)),
+        ("new-latest-revision", LogFieldValue::Signed(raised)),
     ];
-    log::info(PLACE, "bumping latest revision", &fields);
-    let fields = [("revision", Value::Signed(raised))];
-    log::info(PLACE, "marking revision compacted", &fields);
+    log::info(LOG_CALLER, "bumping latest revision", &fields);
+    let fields = [("revision", LogFieldValue::Signed(raised))];
+    log::info(LOG_CALLER, "marking revision compacted", &fields);
 }
 
 /// Scripts wait for these lines.
-fn say_members(members: &[Member]) {
-    let cluster = format!("{:x}", cluster_id(members.iter().map(Member::id)).0);
-    let mut members: Vec<&Member> = members.iter().collect();
+fn log_added_members(members: &[ClusterMember]) {
+    let cluster = format!("{:x}", cluster_id(members.iter().map(ClusterMember::id)).0);
+    let mut members: Vec<&ClusterMember> = members.iter().collect();
     members.sort_by_key(|member| member.id());
     for member in members {
         let id = format!("{:x}", member.id().0);
         let fields = [
-            ("cluster-id", Value::Text(&cluster)),
+            ("cluster-id", LogFieldValue::Text(&cluster)),
             // There is no local member, because the cluster is not running yet.
-            ("local-member-id", Value::Text("0")),
-            ("added-peer-id", Value::Text(&id)),
-            ("added-peer-peer-urls", Value::Texts(&member.peer_urls)),
-            ("added-peer-is-learner", Value::Flag(false)),
+            ("local-member-id", LogFieldValue::Text("0")),
+            ("added-peer-id", LogFieldValue::Text(&id)),
+            (
+                "added-peer-peer-urls",
+                LogFieldValue::Texts(&member.peer_urls),
+            ),
+            ("added-peer-is-learner", LogFieldValue::Flag(false)),
         ];
-        log::info(PLACE, "added member", &fields);
+        log::info(LOG_CALLER, "added member", &fields);
     }
 }
 
-fn founding(name: &str, cluster: &Members, token: &str, bump: u64) -> Result<Founding, Failure> {
+fn new_cluster_config(
+    name: &str,
+    cluster: &PeerUrlsByName,
+    token: &str,
+    bump: u64,
+) -> Result<RestoreClusterConfig, CommandError> {
     let mut members = BTreeMap::new();
     for (name, urls) in cluster {
         let id = initial_member_id(urls, token);
-        let mut member = Member::new(id, urls.clone(), false);
+        let mut member = ClusterMember::new(id, urls.clone(), false);
         member.name.clone_from(name);
         if members.insert(name.as_str(), member).is_some() {
-            return Err(Failure::error(format!("member {name} is listed twice")));
+            return Err(CommandError::error(format!(
+                "member {name} is listed twice"
+            )));
         }
     }
-    let this = members.get(name).map(Member::id);
+    let this = members.get(name).map(ClusterMember::id);
     let bump = i64::try_from(bump);
-    Ok(Founding {
-        this: this.ok_or_else(|| Failure::error(members::not_listed(name)))?,
+    Ok(RestoreClusterConfig {
+        local_id: this
+            .ok_or_else(|| CommandError::error(members::name_not_listed_message(name)))?,
         members: members.into_values().collect(),
-        bump_revision: bump.map_err(|_| Failure::error("--bump-revision is too large"))?,
+        bump_revision: bump.map_err(|_| CommandError::error("--bump-revision is too large"))?,
     })
 }
 
-fn check_sum(path: &Path, is_skipped: bool) -> Result<(), Failure> {
-    let failed = |error| files::disk("read", path, &error);
-    let mut file = File::open(path).map_err(|error| files::disk("open", path, &error))?;
+fn verify_snapshot_checksum(path: &Path, is_skipped: bool) -> Result<(), CommandError> {
+    let failed = |error| files::io_error("read", path, &error);
+    let mut file = File::open(path).map_err(|error| files::io_error("open", path, &error))?;
     let length = file.metadata().map_err(failed)?.len();
     if length < SHA256_BYTES {
-        let text = format!("seek {}: invalid argument", input::shown_path(path));
-        return Err(Failure::error(text));
+        let text = format!("seek {}: invalid argument", input::display_path(path));
+        return Err(CommandError::error(text));
     }
     let has_sum = length % SECTOR_BYTES == SHA256_BYTES;
     if is_skipped {
@@ -183,16 +201,20 @@ fn check_sum(path: &Path, is_skipped: bool) -> Result<(), Failure> {
     }
     if !has_sum {
         let text = "snapshot missing hash but --skip-hash-check=false";
-        return Err(Failure::error(text));
+        return Err(CommandError::error(text));
     }
     let mut left = length - SHA256_BYTES;
     let mut hash = Sha256::new();
-    let mut buffer = vec![0; READ_BYTES];
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     while left > 0 {
-        let wanted = usize::try_from(left).map_or(READ_BYTES, |left| left.min(READ_BYTES));
+        let wanted =
+            usize::try_from(left).map_or(READ_BUFFER_BYTES, |left| left.min(READ_BUFFER_BYTES));
         let count = file.read(&mut buffer[..wanted]).map_err(failed)?;
         if count == 0 {
-            return Err(files::in_file(path, &"file was truncated while being read"));
+            return Err(files::file_error(
+                path,
+                &"file was truncated while being read",
+            ));
         }
         hash.update(&buffer[..count]);
         left -= count as u64;
@@ -207,15 +229,15 @@ fn check_sum(path: &Path, is_skipped: bool) -> Result<(), Failure> {
         };
         let (expected, found) = (shown(&expected), shown(&found));
         let text = format!("expected sha256 [{expected}], got [{found}]");
-        return Err(Failure::error(text));
+        return Err(CommandError::error(text));
     }
     Ok(())
 }
 
-fn make_directory(directory: &Path) -> Result<(), Failure> {
+fn make_directory(directory: &Path) -> Result<(), CommandError> {
     DirBuilder::new()
         .recursive(true)
         .mode(DIRECTORY_MODE)
         .create(directory)
-        .map_err(|error| files::disk("mkdir", directory, &error))
+        .map_err(|error| files::io_error("mkdir", directory, &error))
 }

@@ -2,31 +2,34 @@
 //!
 //! Source: v3.7.1 `etcdutl/snapshot/v3_snapshot.go` (`Status`).
 
-use kvorum_cli::{Failure, Line, input};
-use kvorum_member::backend::import::{Changes, ImportError, Imported};
-use kvorum_storage::bolt::{ReadError, Reader, Source};
+use kvorum_cli::{CommandError, ParsedArgs, input};
+use kvorum_member::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
+use kvorum_storage::bolt::{BoltReadError, BoltReader, ReadAt};
 use std::collections::BTreeSet;
 
 use crate::files;
-use crate::output::{self, Format, Status};
+use crate::output::{self, SnapshotFileStatus, WriteOutFormat};
 
-pub(super) fn run(line: &Line) -> Result<(), Failure> {
+pub(super) fn run_snapshot_status(line: &ParsedArgs) -> Result<(), CommandError> {
     let [path] = line.arguments.as_slice() else {
         let text = "snapshot status requires exactly one argument";
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     };
-    let path = input::path(path);
-    files::stat(path)?;
-    let format = Format::of(line)?;
-    let status = status(&files::open(path)?).map_err(|error| files::in_file(path, &error))?;
-    output::status(format, &status)
+    let path = input::bytes_to_path(path);
+    files::require_exists(path)?;
+    let format = WriteOutFormat::from_flag(line)?;
+    let status = read_snapshot_status(&files::open_database(path)?)
+        .map_err(|error| files::file_error(path, &error))?;
+    output::print_status(format, &status)
 }
 
-fn status<S: Source>(file: &Reader<S>) -> Result<Status, ImportError> {
-    let imported = Imported::read(file)?;
+fn read_snapshot_status<S: ReadAt>(
+    file: &BoltReader<S>,
+) -> Result<SnapshotFileStatus, BackendImportError> {
+    let imported = BackendMetadata::read(file)?;
     let mut keys = BTreeSet::new();
     let mut revision = 0;
-    let mut changes = Changes::new(file)?;
+    let mut changes = KeyBucketReader::new(file)?;
     while let Some(change) = changes.next()? {
         revision = change.revision.main;
         if change.is_tombstone {
@@ -35,16 +38,16 @@ fn status<S: Source>(file: &Reader<S>) -> Result<Status, ImportError> {
             keys.insert(change.pair.key);
         }
     }
-    Ok(Status {
-        hash: hash(file)?,
+    Ok(SnapshotFileStatus {
+        hash: hash_all_buckets(file)?,
         revision,
         total_keys: keys.len(),
-        total_size: file.image_bytes(),
+        total_size: file.database_bytes(),
         version: imported.storage_version.unwrap_or_default(),
     })
 }
 
-fn hash<S: Source>(file: &Reader<S>) -> Result<u32, ReadError> {
+fn hash_all_buckets<S: ReadAt>(file: &BoltReader<S>) -> Result<u32, BoltReadError> {
     let mut hash = 0;
     let mut buckets = file.buckets()?;
     while let Some(bucket) = buckets.next()? {

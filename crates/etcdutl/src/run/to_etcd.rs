@@ -3,13 +3,13 @@
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-use kvorum_cli::{Failure, Line};
+use kvorum_cli::{CommandError, ParsedArgs};
 use kvorum_member::cluster::{SERVER_VERSION, Version};
 use kvorum_member::official;
 use kvorum_storage::vfs::OsVfs;
 
 use crate::files;
-use crate::log::{self, Value};
+use crate::log::{self, LogFieldValue};
 
 /// The oldest release whose format is known.
 const OLDEST: Version = Version {
@@ -18,39 +18,45 @@ const OLDEST: Version = Version {
     patch: 0,
 };
 
-pub(super) fn run(line: &Line) -> Result<(), Failure> {
-    let text = line.text("to-etcd");
+pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError> {
+    let text = line.string_flag("to-etcd");
     let version = text.parse().or_else(|_| format!("{text}.0").parse());
-    let version: Version =
-        version.map_err(|_| Failure::arguments(format!("invalid etcd version: \"{text}\"")))?;
-    if !(OLDEST..=SERVER_VERSION.of_cluster()).contains(&version.of_cluster()) {
+    let version: Version = version
+        .map_err(|_| CommandError::bad_arguments(format!("invalid etcd version: \"{text}\"")))?;
+    if !(OLDEST..=SERVER_VERSION.without_patch()).contains(&version.without_patch()) {
         let text = format!("version {text} not supported. Minimal \"3.4\", maximal \"3.7\"");
-        return Err(Failure::arguments(text));
+        return Err(CommandError::bad_arguments(text));
     }
-    let directory = &line.path("data-dir");
+    let directory = &line.path_flag("data-dir");
     let member = directory.join("member");
-    files::stat(&member)?;
-    if !files::is_ours(directory) {
-        return Err(files::in_file(directory, &"not a Kvorum data directory"));
+    files::require_exists(&member)?;
+    if !files::is_kvorum_data_dir(directory) {
+        return Err(files::file_error(directory, &"not a Kvorum data directory"));
     }
-    let mut log = line.path("wal-dir");
+    let mut log = line.path_flag("wal-dir");
     if log.as_os_str().is_empty() {
         log = member.join("wal");
     }
     if !log.exists() {
         let text = "WAL not found; pass --wal-dir if the server used one";
-        return Err(files::in_file(&log, &text));
+        return Err(files::file_error(&log, &text));
     }
-    let _lock = lock(&member)?;
-    let converted = official::give_back(&OsVfs::default(), &member, &log, version)
-        .map_err(|error| files::chain(&error))?;
-    let (version, database) = (version.short(), converted.database.display().to_string());
+    let _lock = lock_member_directory(&member)?;
+    let converted = official::migrate_to_etcd(&OsVfs::default(), &member, &log, version)
+        .map_err(|error| files::error_with_causes(&error))?;
+    let (version, database) = (
+        version.major_minor_string(),
+        converted.database.display().to_string(),
+    );
     let kept = converted.kept.display().to_string();
     let fields = [
-        ("version", Value::Text(&version)),
-        ("database", Value::Text(&database)),
-        ("revision", Value::Number(converted.revision.unsigned_abs())),
-        ("kept", Value::Text(&kept)),
+        ("version", LogFieldValue::Text(&version)),
+        ("database", LogFieldValue::Text(&database)),
+        (
+            "revision",
+            LogFieldValue::Number(converted.revision.unsigned_abs()),
+        ),
+        ("kept", LogFieldValue::Text(&kept)),
     ];
     let text = "wrote the data directory of an official etcd server";
     log::info("to_etcd.rs", text, &fields);
@@ -58,11 +64,13 @@ pub(super) fn run(line: &Line) -> Result<(), Failure> {
 }
 
 /// Takes the lock that a running server holds.
-fn lock(member: &Path) -> Result<File, Failure> {
-    let file = File::open(member).map_err(|error| files::disk("open", member, &error))?;
+fn lock_member_directory(member: &Path) -> Result<File, CommandError> {
+    let file = File::open(member).map_err(|error| files::io_error("open", member, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(files::in_file(member, &"in use by another process")),
-        Err(TryLockError::Error(error)) => Err(files::disk("lock", member, &error)),
+        Err(TryLockError::WouldBlock) => {
+            Err(files::file_error(member, &"in use by another process"))
+        }
+        Err(TryLockError::Error(error)) => Err(files::io_error("lock", member, &error)),
     }
 }

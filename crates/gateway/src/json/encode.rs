@@ -5,7 +5,7 @@
 //! and no other field occurs twice.
 
 use bytes::{Buf as _, Bytes};
-use kvorum_transport::answers::json_string;
+use kvorum_transport::http_responses::json_string;
 use prost::encoding::decode_varint;
 
 use super::scalars::encode_base64;
@@ -32,24 +32,24 @@ pub fn encode(
     out: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
     out.reserve(bytes.len() / 2 * 3 + EXTRA_BYTES);
-    let mut encoder = Encoder::new(message, bytes.len());
-    encoder.feed(bytes, out, usize::MAX)?;
+    let mut encoder = ProtobufToJson::new(message, bytes.len());
+    encoder.transcode_fields(bytes, out, usize::MAX)?;
     encoder.stack.is_empty().then_some(()).ok_or(EncodeError)
 }
 
 /// The JSON form of a message, produced chunk by chunk from the chunks of its protobuf form.
-pub(crate) struct Chunks<I> {
-    encoder: Encoder,
+pub(crate) struct ChunkedJsonEncoder<I> {
+    encoder: ProtobufToJson,
     source: I,
     /// Taken from `source` and not yet transcoded.
     input: Bytes,
 }
 
-impl<I: Iterator<Item = Bytes>> Chunks<I> {
+impl<I: Iterator<Item = Bytes>> ChunkedJsonEncoder<I> {
     /// `source` yields `length` bytes in total.
     pub(crate) fn new(message: &'static Message, length: usize, source: I) -> Self {
         Self {
-            encoder: Encoder::new(message, length),
+            encoder: ProtobufToJson::new(message, length),
             source,
             input: Bytes::new(),
         }
@@ -64,7 +64,9 @@ impl<I: Iterator<Item = Bytes>> Chunks<I> {
         let expected = self.encoder.remaining.min(CHUNK_BYTES) / 2 * 3;
         let mut out = Vec::with_capacity(expected + EXTRA_BYTES);
         loop {
-            let consumed = self.encoder.feed(&self.input, &mut out, CHUNK_BYTES)?;
+            let consumed = self
+                .encoder
+                .transcode_fields(&self.input, &mut out, CHUNK_BYTES)?;
             self.input.advance(consumed);
             if self.is_finished() || out.len() >= CHUNK_BYTES {
                 return Ok(out.into());
@@ -79,23 +81,23 @@ impl<I: Iterator<Item = Bytes>> Chunks<I> {
     }
 }
 
-struct Encoder {
+struct ProtobufToJson {
     /// The open objects, outermost first.
-    stack: Vec<Object>,
+    stack: Vec<OpenJsonObject>,
     /// Bytes of the whole message that are not yet transcoded.
     remaining: usize,
 }
 
-impl Encoder {
+impl ProtobufToJson {
     fn new(message: &'static Message, length: usize) -> Self {
         Self {
-            stack: vec![Object::new(message, 0)],
+            stack: vec![OpenJsonObject::new(message, 0)],
             remaining: length,
         }
     }
 
     /// Transcodes fields until `input` has no complete one or `out` reaches `out_bytes`. Returns the bytes consumed.
-    fn feed(
+    fn transcode_fields(
         &mut self,
         input: &[u8],
         out: &mut Vec<u8>,
@@ -104,7 +106,7 @@ impl Encoder {
         let mut consumed = 0;
         while let Some(object) = self.stack.last_mut() {
             if self.remaining == object.end {
-                object.close(out);
+                object.write_closing_brackets(out);
                 self.stack.pop();
                 continue;
             }
@@ -116,7 +118,7 @@ impl Encoder {
             let (Ok(key), Ok(number)) = (decode_varint(&mut rest), decode_varint(&mut rest)) else {
                 break;
             };
-            let Some(field) = object.fields.iter().find(|field| field.key() == key) else {
+            let Some(field) = object.fields.iter().find(|field| field.wire_key() == key) else {
                 return Err(EncodeError);
             };
             let content = match field.kind {
@@ -126,14 +128,14 @@ impl Encoder {
             let Some(content) = content else { break };
             let length = input.len() - consumed - rest.len();
             consumed += length;
-            self.remaining = object.after(self.remaining, length)?;
+            self.remaining = object.remaining_after(self.remaining, length)?;
             if number == 0 && field.omits_default() {
                 continue;
             }
-            object.begin_value(field, out);
+            object.write_separator_and_key(field, out);
             if let Kind::Message(inner) = field.kind {
-                let end = object.after(self.remaining, number as usize)?;
-                self.stack.push(Object::new(inner, end));
+                let end = object.remaining_after(self.remaining, number as usize)?;
+                self.stack.push(OpenJsonObject::new(inner, end));
             } else {
                 write_scalar(field.kind, number, content, out);
             }
@@ -143,15 +145,15 @@ impl Encoder {
 }
 
 /// A message that is being written.
-struct Object {
+struct OpenJsonObject {
     fields: &'static [Field],
-    /// The value of [`Encoder::remaining`] at its end.
+    /// The value of [`ProtobufToJson::remaining`] at its end.
     end: usize,
     /// `None` until the opening brace is written.
     last_field: Option<&'static Field>,
 }
 
-impl Object {
+impl OpenJsonObject {
     fn new(message: &'static Message, end: usize) -> Self {
         Self {
             fields: message.0,
@@ -161,7 +163,7 @@ impl Object {
     }
 
     /// The bytes that remain after `length` more, which must lie within this object.
-    fn after(&self, remaining: usize, length: usize) -> Result<usize, EncodeError> {
+    fn remaining_after(&self, remaining: usize, length: usize) -> Result<usize, EncodeError> {
         remaining
             .checked_sub(length)
             .filter(|left| *left >= self.end)
@@ -169,7 +171,7 @@ impl Object {
     }
 
     /// Writes everything between the previous value and a value of `field`.
-    fn begin_value(&mut self, field: &'static Field, out: &mut Vec<u8>) {
+    fn write_separator_and_key(&mut self, field: &'static Field, out: &mut Vec<u8>) {
         match self.last_field.replace(field) {
             None => out.extend_from_slice(b"{\""),
             Some(last) if last.label != Label::Repeated => out.extend_from_slice(b",\""),
@@ -183,7 +185,7 @@ impl Object {
         }
     }
 
-    fn close(&self, out: &mut Vec<u8>) {
+    fn write_closing_brackets(&self, out: &mut Vec<u8>) {
         match self.last_field {
             None => out.push(b'{'),
             Some(last) if last.label == Label::Repeated => out.push(b']'),

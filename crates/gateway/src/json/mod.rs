@@ -9,8 +9,8 @@ mod split;
 mod tests;
 
 pub use decode::decode;
-pub(crate) use encode::Chunks;
+pub(crate) use encode::ChunkedJsonEncoder;
 pub use encode::{EncodeError, encode};
 pub use parser::DecodeError;
 pub(crate) use scalars::decode_base64;
-pub use split::Splitter;
+pub use split::JsonObjectSplitter;

@@ -13,7 +13,7 @@ pub(super) type Result<T> = std::result::Result<T, DecodeError>;
 
 /// A scalar, or the opening bracket of an object or array.
 #[derive(Clone, Copy)]
-pub(super) struct Token<'a> {
+pub(super) struct JsonToken<'a> {
     pub(super) kind: TokenKind,
     /// The token as written, with quotes.
     pub(super) raw: &'a [u8],
@@ -30,8 +30,8 @@ pub(super) enum TokenKind {
     Null,
 }
 
-/// A pull parser. After an opening bracket, call [`Parser::key`] or [`Parser::element`] until it returns `None`.
-pub(super) struct Parser<'a> {
+/// A pull parser. After an opening bracket, call [`JsonParser::key`] or [`JsonParser::element`] until it returns `None`.
+pub(super) struct JsonParser<'a> {
     text: &'a [u8],
     offset: usize,
     depth: usize,
@@ -39,7 +39,7 @@ pub(super) struct Parser<'a> {
     is_first: bool,
 }
 
-impl<'a> Parser<'a> {
+impl<'a> JsonParser<'a> {
     pub(super) fn new(text: &'a [u8]) -> Self {
         Self {
             text,
@@ -50,56 +50,56 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads the first token of a value.
-    pub(super) fn value(&mut self) -> Result<Token<'a>> {
+    pub(super) fn next_value(&mut self) -> Result<JsonToken<'a>> {
         self.skip_whitespace();
         let offset = self.offset;
         let kind = match self.peek() {
-            Some(b'{') => self.open(TokenKind::Object),
-            Some(b'[') => self.open(TokenKind::Array),
-            Some(b'"') => self.string(),
-            Some(b'-' | b'0'..=b'9') => self.number(),
-            Some(b't') => self.literal("true", TokenKind::Bool(true)),
-            Some(b'f') => self.literal("false", TokenKind::Bool(false)),
-            Some(b'n') => self.literal("null", TokenKind::Null),
-            _ => Err(self.unexpected("looking for beginning of value")),
+            Some(b'{') => self.enter_container(TokenKind::Object),
+            Some(b'[') => self.enter_container(TokenKind::Array),
+            Some(b'"') => self.scan_string(),
+            Some(b'-' | b'0'..=b'9') => self.scan_number(),
+            Some(b't') => self.scan_literal("true", TokenKind::Bool(true)),
+            Some(b'f') => self.scan_literal("false", TokenKind::Bool(false)),
+            Some(b'n') => self.scan_literal("null", TokenKind::Null),
+            _ => Err(self.unexpected_input_error("looking for beginning of value")),
         }?;
         let raw = &self.text[offset..self.offset];
-        Ok(Token { kind, raw, offset })
+        Ok(JsonToken { kind, raw, offset })
     }
 
     /// Reads the next key of an object and its colon, or the end of the object.
-    pub(super) fn key(&mut self) -> Result<Option<Token<'a>>> {
-        if !self.has_next(b'}', "after object key:value pair")? {
+    pub(super) fn next_key(&mut self) -> Result<Option<JsonToken<'a>>> {
+        if !self.consume_comma_or_close(b'}', "after object key:value pair")? {
             return Ok(None);
         }
         self.skip_whitespace();
         if self.peek() != Some(b'"') {
-            return Err(self.unexpected("looking for beginning of object key string"));
+            return Err(self.unexpected_input_error("looking for beginning of object key string"));
         }
-        let key = self.value()?;
+        let key = self.next_value()?;
         self.skip_whitespace();
-        self.require(b":", "after object key")?;
+        self.expect_one_of(b":", "after object key")?;
         Ok(Some(key))
     }
 
     /// Reads the first token of the next element of an array, or the end of the array.
-    pub(super) fn element(&mut self) -> Result<Option<Token<'a>>> {
-        let has_next = self.has_next(b']', "after array element")?;
-        has_next.then(|| self.value()).transpose()
+    pub(super) fn next_element(&mut self) -> Result<Option<JsonToken<'a>>> {
+        let has_next = self.consume_comma_or_close(b']', "after array element")?;
+        has_next.then(|| self.next_value()).transpose()
     }
 
     /// Reads the rest of the value that starts with `token`.
-    pub(super) fn skip(&mut self, token: Token<'a>) -> Result<()> {
+    pub(super) fn skip_value(&mut self, token: JsonToken<'a>) -> Result<()> {
         match token.kind {
             TokenKind::Object => {
-                while self.key()?.is_some() {
-                    let value = self.value()?;
-                    self.skip(value)?;
+                while self.next_key()?.is_some() {
+                    let value = self.next_value()?;
+                    self.skip_value(value)?;
                 }
             }
             TokenKind::Array => {
-                while let Some(element) = self.element()? {
-                    self.skip(element)?;
+                while let Some(element) = self.next_element()? {
+                    self.skip_value(element)?;
                 }
             }
             _ => {}
@@ -108,14 +108,14 @@ impl<'a> Parser<'a> {
     }
 
     /// Where a token is, as `(line 1:21)`. Columns count characters.
-    pub(super) fn position(&self, token: Token<'_>) -> String {
+    pub(super) fn format_position(&self, token: JsonToken<'_>) -> String {
         let before = String::from_utf8_lossy(&self.text[..token.offset]);
         let line = before.split('\n').count();
         let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
         format!("(line {line}:{column})")
     }
 
-    fn open(&mut self, kind: TokenKind) -> Result<TokenKind> {
+    fn enter_container(&mut self, kind: TokenKind) -> Result<TokenKind> {
         if self.depth == DEPTH_MAX {
             return Err(DecodeError(format!(
                 "JSON is nested deeper than {DEPTH_MAX} levels"
@@ -127,66 +127,67 @@ impl<'a> Parser<'a> {
         Ok(kind)
     }
 
-    fn has_next(&mut self, closing: u8, context: &str) -> Result<bool> {
+    fn consume_comma_or_close(&mut self, closing: u8, context: &str) -> Result<bool> {
         let is_first = std::mem::take(&mut self.is_first);
         self.skip_whitespace();
-        if self.accept(&[closing]) {
+        if self.accept_one_of(&[closing]) {
             self.depth -= 1;
             return Ok(false);
         }
         if !is_first {
-            self.require(b",", context)?;
+            self.expect_one_of(b",", context)?;
         }
         Ok(true)
     }
 
-    fn string(&mut self) -> Result<TokenKind> {
+    fn scan_string(&mut self) -> Result<TokenKind> {
         self.offset += 1;
         loop {
             self.skip_while(|byte| byte >= b' ' && byte != b'"' && byte != b'\\');
-            if self.accept(b"\"") {
+            if self.accept_one_of(b"\"") {
                 return Ok(TokenKind::String);
             }
-            self.require(b"\\", "in string literal")?;
-            if self.accept(b"u") {
+            self.expect_one_of(b"\\", "in string literal")?;
+            if self.accept_one_of(b"u") {
                 for _ in 0..4 {
-                    self.require(
+                    self.expect_one_of(
                         b"0123456789abcdefABCDEF",
                         "in \\u hexadecimal character escape",
                     )?;
                 }
             } else {
-                self.require(b"\"\\/bfnrt", "in string escape code")?;
+                self.expect_one_of(b"\"\\/bfnrt", "in string escape code")?;
             }
         }
     }
 
-    fn number(&mut self) -> Result<TokenKind> {
-        self.accept(b"-");
-        if !self.accept(b"0") {
-            self.digits("in numeric literal")?;
+    fn scan_number(&mut self) -> Result<TokenKind> {
+        self.accept_one_of(b"-");
+        if !self.accept_one_of(b"0") {
+            self.scan_digits("in numeric literal")?;
         }
-        if self.accept(b".") {
-            self.digits("after decimal point in numeric literal")?;
+        if self.accept_one_of(b".") {
+            self.scan_digits("after decimal point in numeric literal")?;
         }
-        if self.accept(b"eE") {
-            self.accept(b"+-");
-            self.digits("in exponent of numeric literal")?;
+        if self.accept_one_of(b"eE") {
+            self.accept_one_of(b"+-");
+            self.scan_digits("in exponent of numeric literal")?;
         }
         Ok(TokenKind::Number)
     }
 
-    fn digits(&mut self, context: &str) -> Result<()> {
-        self.require(b"0123456789", context)?;
+    fn scan_digits(&mut self, context: &str) -> Result<()> {
+        self.expect_one_of(b"0123456789", context)?;
         self.skip_while(|byte| byte.is_ascii_digit());
         Ok(())
     }
 
-    fn literal(&mut self, word: &str, kind: TokenKind) -> Result<TokenKind> {
+    fn scan_literal(&mut self, word: &str, kind: TokenKind) -> Result<TokenKind> {
         for letter in word.bytes() {
-            if !self.accept(&[letter]) {
+            if !self.accept_one_of(&[letter]) {
                 let letter = char::from(letter);
-                return Err(self.unexpected(&format!("in literal {word} (expecting '{letter}')")));
+                return Err(self
+                    .unexpected_input_error(&format!("in literal {word} (expecting '{letter}')")));
             }
         }
         Ok(kind)
@@ -197,17 +198,17 @@ impl<'a> Parser<'a> {
     }
 
     /// Consumes the next byte if it is one of `choices`.
-    fn accept(&mut self, choices: &[u8]) -> bool {
+    fn accept_one_of(&mut self, choices: &[u8]) -> bool {
         let matches = self.peek().is_some_and(|byte| choices.contains(&byte));
         self.offset += usize::from(matches);
         matches
     }
 
-    fn require(&mut self, choices: &[u8], context: &str) -> Result<()> {
-        if self.accept(choices) {
+    fn expect_one_of(&mut self, choices: &[u8], context: &str) -> Result<()> {
+        if self.accept_one_of(choices) {
             Ok(())
         } else {
-            Err(self.unexpected(context))
+            Err(self.unexpected_input_error(context))
         }
     }
 
@@ -224,7 +225,7 @@ impl<'a> Parser<'a> {
     }
 
     #[cold]
-    fn unexpected(&self, context: &str) -> DecodeError {
+    fn unexpected_input_error(&self, context: &str) -> DecodeError {
         DecodeError(match self.peek() {
             None => "unexpected EOF".to_owned(),
             Some(b'"') => format!("invalid character '\"' {context}"),

@@ -6,7 +6,7 @@ use base64::engine::GeneralPurpose;
 use base64::engine::general_purpose::PAD_INDIFFERENT;
 use base64::{Engine as _, alphabet};
 
-use super::parser::{Parser, TokenKind};
+use super::parser::{JsonParser, TokenKind};
 
 static BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
@@ -51,16 +51,19 @@ fn unescape(rest: &mut &str) -> Option<char> {
 }
 
 /// The exact value of a JSON number such as `12`, `12.0` or `1.2e1`, if it is an integer that fits `T`.
-pub(super) fn integer<T: TryFrom<i128>>(text: &str) -> Option<T> {
-    let token = Parser::new(text.as_bytes()).value().ok()?;
+pub(super) fn parse_exact_integer<T: TryFrom<i128>>(text: &str) -> Option<T> {
+    let token = JsonParser::new(text.as_bytes()).next_value().ok()?;
     if token.kind != TokenKind::Number || token.raw.len() != text.len() {
         return None;
     }
-    let value = text.parse().ok().or_else(|| scaled_integer(text))?;
+    let value = text
+        .parse()
+        .ok()
+        .or_else(|| parse_float_notation_integer(text))?;
     T::try_from(value).ok()
 }
 
-fn scaled_integer(number: &str) -> Option<i128> {
+fn parse_float_notation_integer(number: &str) -> Option<i128> {
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let digits = [whole, fraction].concat();

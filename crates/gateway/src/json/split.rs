@@ -5,7 +5,7 @@ use bytes::{Buf as _, BytesMut};
 /// Splits a byte stream into JSON objects, looking at each byte once. It only counts braces and leaves validation to
 /// [`decode`](super::decode()).
 #[derive(Debug, Default)]
-pub struct Splitter {
+pub struct JsonObjectSplitter {
     buffer: BytesMut,
     /// How much of `buffer` the fields below account for.
     scanned: usize,
@@ -14,14 +14,14 @@ pub struct Splitter {
     after_backslash: bool,
 }
 
-impl Splitter {
+impl JsonObjectSplitter {
     /// Adds the next chunk.
     pub fn push(&mut self, chunk: &[u8]) {
         self.buffer.extend_from_slice(chunk);
     }
 
     /// Takes the next complete object. Text that does not start like an object is returned as far as it has arrived.
-    pub fn take(&mut self) -> Option<BytesMut> {
+    pub fn next_object(&mut self) -> Option<BytesMut> {
         if self.scanned == 0 {
             // etcd serves a hand-typed request with a stray brace or comma after it.
             let is_filler = |byte: &&u8| byte.is_ascii_whitespace() || b",}".contains(byte);
@@ -48,8 +48,8 @@ impl Splitter {
         None
     }
 
-    /// The start of an incomplete object, after [`Splitter::take`] has returned `None`.
-    pub(crate) fn incomplete(&self) -> &[u8] {
+    /// The start of an incomplete object, after [`JsonObjectSplitter::take`] has returned `None`.
+    pub(crate) fn incomplete_object(&self) -> &[u8] {
         &self.buffer
     }
 }

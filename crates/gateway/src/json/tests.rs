@@ -8,16 +8,16 @@ use prost::Message as _;
 
 use super::encode::CHUNK_BYTES;
 use super::parser::DEPTH_MAX;
-use super::scalars::{integer, unquote};
-use super::{Chunks, EncodeError, decode, encode};
+use super::scalars::{parse_exact_integer, unquote};
+use super::{ChunkedJsonEncoder, EncodeError, decode, encode};
 use crate::schema::Route;
 
-fn txn() -> &'static Route {
+fn txn_route() -> &'static Route {
     Route::find("/v3/kv/txn").unwrap()
 }
 
 /// The reply to a transaction that has read `keys` keys, and its JSON form.
-fn nested_list(keys: usize) -> (Vec<u8>, String) {
+fn txn_reply_as_protobuf_and_json(keys: usize) -> (Vec<u8>, String) {
     let pair = KeyValue {
         key: "foo".into(),
         lease: i64::MIN,
@@ -41,14 +41,14 @@ fn nested_list(keys: usize) -> (Vec<u8>, String) {
 
 #[test]
 fn large_replies_are_transcoded_in_bounded_chunks() {
-    let (bytes, expected) = nested_list(10_000);
+    let (bytes, expected) = txn_reply_as_protobuf_and_json(10_000);
     for input_bytes in [1, 7, 4096] {
         let taken = Cell::new(0);
         let source = bytes.chunks(input_bytes).map(|chunk| {
             taken.set(taken.get() + chunk.len());
             Bytes::copy_from_slice(chunk)
         });
-        let mut chunks = Chunks::new(txn().response, bytes.len(), source);
+        let mut chunks = ChunkedJsonEncoder::new(txn_route().response, bytes.len(), source);
         let mut json = Vec::new();
         while !chunks.is_finished() {
             let chunk = chunks.next_chunk().unwrap();
@@ -62,10 +62,10 @@ fn large_replies_are_transcoded_in_bounded_chunks() {
 
 #[test]
 fn truncated_replies_are_errors() {
-    let (bytes, _) = nested_list(2);
+    let (bytes, _) = txn_reply_as_protobuf_and_json(2);
     // The last two bytes are a field of their own.
     for length in 1..bytes.len() - 2 {
-        let result = encode(txn().response, &bytes[..length], &mut Vec::new());
+        let result = encode(txn_route().response, &bytes[..length], &mut Vec::new());
         assert_eq!(result, Err(EncodeError), "{length}");
     }
 }
@@ -79,7 +79,7 @@ fn integers_are_exact_in_every_notation() {
         ("9.223372036854775807e18", i64::MAX),
         ("-9223372036854775808", i64::MIN),
     ] {
-        assert_eq!(integer(text), Some(expected), "{text}");
+        assert_eq!(parse_exact_integer(text), Some(expected), "{text}");
     }
     for text in [
         "",
@@ -93,7 +93,7 @@ fn integers_are_exact_in_every_notation() {
         "1e2147483647",
         "0x1",
     ] {
-        assert_eq!(integer::<i64>(text), None, "{text}");
+        assert_eq!(parse_exact_integer::<i64>(text), None, "{text}");
     }
 }
 
@@ -115,7 +115,7 @@ fn strings_must_be_unicode() {
 fn nesting_is_limited_in_known_and_unknown_fields() {
     let nested = |open: &str, close: &str, times| {
         let text = format!("{}{{}}{}", open.repeat(times), close.repeat(times));
-        decode(txn().request, text.as_bytes())
+        decode(txn_route().request, text.as_bytes())
     };
     let transactions = |times| nested(r#"{"success":[{"request_txn":"#, "}]}", times);
     let deepest = transactions(DEPTH_MAX / 3).unwrap();
@@ -134,8 +134,8 @@ fn nesting_is_limited_in_known_and_unknown_fields() {
 }
 
 #[test]
-fn errors_repeat_only_the_start_of_a_long_value() {
+fn errors_truncate_long_invalid_values() {
     let text = format!(r#"{{"success":"{}"}}"#, "x".repeat(10_000));
-    let error = decode(txn().request, text.as_bytes()).unwrap_err().0;
+    let error = decode(txn_route().request, text.as_bytes()).unwrap_err().0;
     assert!(error.len() < 400 && error.ends_with("xxx..."), "{error}");
 }

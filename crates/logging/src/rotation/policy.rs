@@ -7,7 +7,7 @@ const FILE_BYTES_DEFAULT: u64 = 100 * MEBIBYTE;
 
 /// When the log file is rotated, and which backups are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Policy {
+pub(crate) struct RotationPolicy {
     pub(super) file_bytes_max: u64,
     /// Zero keeps backups of any age.
     pub(super) age_days_max: u64,
@@ -18,7 +18,7 @@ pub(crate) struct Policy {
     pub(super) compress: bool,
 }
 
-impl Policy {
+impl RotationPolicy {
     /// Parses the flag. As in Go, keys may be in any case. The errors begin with etcd's words.
     pub(crate) fn parse(json: &str) -> Result<Self, String> {
         let invalid = |reason: &str| format!("invalid log rotation config: {reason}");

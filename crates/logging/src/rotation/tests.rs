@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use flate2::read::GzDecoder;
 use tempfile::TempDir;
 
-use super::{Backups, Policy, Rotation};
+use super::{LogBackups, LogRotator, RotationPolicy};
 
-fn files(directory: &Path) -> Vec<PathBuf> {
+fn sorted_files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).unwrap();
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
@@ -18,20 +18,20 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn rotation_keeps_every_line_in_order_and_the_file_mode() {
+fn rotation_preserves_lines_and_file_mode() {
     let scratch = TempDir::new().unwrap();
     let directory = scratch.path().join("new");
-    let policy = Policy {
+    let policy = RotationPolicy {
         file_bytes_max: 4,
-        ..Policy::default()
+        ..RotationPolicy::default()
     };
-    let (mut file, mut rotation) = Rotation::open(&directory.join("etcd.log"), policy).unwrap();
+    let (mut file, mut rotation) = LogRotator::open(&directory.join("etcd.log"), policy).unwrap();
     file.set_permissions(Permissions::from_mode(0o640)).unwrap();
     for line in ["oversized\n", "a\n", "b\n", "c\n", "de\n"] {
-        rotation.before_write(&mut file, line.len());
+        rotation.rotate_if_full(&mut file, line.len());
         file.write_all(line.as_bytes()).unwrap();
     }
-    let texts: Vec<_> = files(&directory)
+    let texts: Vec<_> = sorted_files(&directory)
         .iter()
         .map(|path| fs::read_to_string(path).unwrap())
         .collect();
@@ -61,14 +61,14 @@ fn cleanup_removes_only_surplus_and_expired_backups() {
         for path in &paths {
             fs::write(path, "text").unwrap();
         }
-        let backups = Backups {
+        let backups = LogBackups {
             log: scratch.path().join("a.log"),
-            policy: Policy::parse(json).unwrap(),
+            policy: RotationPolicy::parse(json).unwrap(),
         };
         backups
-            .clean_up("2020-01-10T00:00:00".parse().unwrap())
+            .prune_and_compress("2020-01-10T00:00:00".parse().unwrap())
             .unwrap();
-        assert_eq!(files(scratch.path()), paths[removed..], "{json}");
+        assert_eq!(sorted_files(scratch.path()), paths[removed..], "{json}");
         if backups.policy.compress {
             let decoder = GzDecoder::new(File::open(&paths[removed]).unwrap());
             assert_eq!(io::read_to_string(decoder).unwrap(), "text");
@@ -81,10 +81,16 @@ fn invalid_rotation_settings_name_the_cause() {
     for (json, cause) in [
         ("{maxsize: 1}", "improperly formatted log rotation config"),
         ("[]", "expected a JSON object"),
-        (r#"{"maxsize": "1MB"}"#, "maxsize must be a non-negative integer"),
+        (
+            r#"{"maxsize": "1MB"}"#,
+            "maxsize must be a non-negative integer",
+        ),
         (r#"{"compress": 1}"#, "compress must be true or false"),
         (r#"{"max_size": 1}"#, "unknown key \"max_size\""),
     ] {
-        assert!(Policy::parse(json).unwrap_err().contains(cause), "{json}");
+        assert!(
+            RotationPolicy::parse(json).unwrap_err().contains(cause),
+            "{json}"
+        );
     }
 }

@@ -8,8 +8,8 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use kvorum_proto::ids::MemberId;
 
-use super::state::State;
-use super::{Effect, RequestError, Response};
+use super::state::ReplicatedState;
+use super::{ApplyEffect, ApplyResponse, RequestError};
 use crate::alarm::Alarms;
 use crate::quota;
 
@@ -18,7 +18,7 @@ use crate::quota;
 /// # Errors
 /// `Corrupt` for key and lease requests during a `CORRUPT` alarm; `NoSpace` for requests that add data during
 /// a `NOSPACE` alarm.
-pub fn check(alarms: &Alarms, request: &Payload) -> Result<(), RequestError> {
+pub fn check_alarms(alarms: &Alarms, request: &Payload) -> Result<(), RequestError> {
     let touches_data = matches!(
         request,
         Payload::Range(_)
@@ -32,7 +32,7 @@ pub fn check(alarms: &Alarms, request: &Payload) -> Result<(), RequestError> {
     if touches_data && alarms.is_raised(AlarmType::Corrupt) {
         return Err(RequestError::Corrupt);
     }
-    if alarms.is_raised(AlarmType::Nospace) && quota::cost(request) > 0 {
+    if alarms.is_raised(AlarmType::Nospace) && quota::request_cost(request) > 0 {
         return Err(RequestError::NoSpace);
     }
     Ok(())
@@ -40,11 +40,11 @@ pub fn check(alarms: &Alarms, request: &Payload) -> Result<(), RequestError> {
 
 /// Lists, raises or clears alarms. Raising an active alarm returns it; clearing an inactive one returns an
 /// empty list.
-pub(super) fn execute(
-    state: &mut State,
+pub(super) fn apply_alarm(
+    state: &mut ReplicatedState,
     request: &AlarmRequest,
-    effects: &mut Vec<Effect>,
-) -> Response {
+    effects: &mut Vec<ApplyEffect>,
+) -> ApplyResponse {
     let (member, kind) = (MemberId(request.member_id), request.alarm);
     let requested_alarm = || {
         vec![AlarmMember {
@@ -61,14 +61,18 @@ pub(super) fn execute(
         }
         Ok(AlarmAction::Deactivate) => {
             changed = state.cluster_mut().alarms.deactivate(member, kind);
-            if changed { requested_alarm() } else { Vec::new() }
+            if changed {
+                requested_alarm()
+            } else {
+                Vec::new()
+            }
         }
         Ok(AlarmAction::Activate) | Err(_) => Vec::new(),
     };
     if changed {
-        effects.push(Effect::AlarmsChanged);
+        effects.push(ApplyEffect::AlarmsChanged);
     }
-    Response::Alarm {
+    ApplyResponse::Alarm {
         revision: state.store.current_revision(),
         alarms,
     }

@@ -7,57 +7,63 @@ use kvorum_proto::etcdserverpb::InternalAuthenticateRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::LogIndex;
 
-use super::machine::Refused;
-use super::response::AuthAnswer;
-use super::state::State;
-use super::{Effect, RequestError, Response};
+use super::machine::NoResponse;
+use super::response::AuthResult;
+use super::state::ReplicatedState;
+use super::{ApplyEffect, ApplyResponse, RequestError};
 use crate::auth::{TokenChange, TokenSecret};
 
 /// Executes a request. Changes to tokens go to `early_effects`, which precede the view of this batch.
-pub(super) fn execute(
-    state: &mut State,
+pub(super) fn apply_auth_request(
+    state: &mut ReplicatedState,
     request: Payload,
-    early_effects: &mut VecDeque<Effect>,
-) -> Result<Response, Refused> {
+    early_effects: &mut VecDeque<ApplyEffect>,
+) -> Result<ApplyResponse, NoResponse> {
     let store = &state.cluster().auth;
     let answer = match request {
         Payload::AuthUserGet(get) => {
             let user = store.user(&get.name).ok_or(RequestError::UserNotFound)?;
-            AuthAnswer::Names(user.roles.clone())
+            AuthResult::Names(user.roles.clone())
         }
-        Payload::AuthUserList(_) => AuthAnswer::Names(store.user_names()),
-        Payload::AuthRoleGet(get) => AuthAnswer::Permissions(store.permissions(&get.role)?),
-        Payload::AuthRoleList(_) => AuthAnswer::Names(store.role_names()),
-        Payload::Authenticate(login) => log_in(state, login, early_effects)?,
+        Payload::AuthUserList(_) => AuthResult::Names(store.user_names()),
+        Payload::AuthRoleGet(get) => AuthResult::Permissions(store.permissions(&get.role)?),
+        Payload::AuthRoleList(_) => AuthResult::Names(store.role_names()),
+        Payload::Authenticate(login) => apply_login(state, login, early_effects)?,
         change => {
-            early_effects.extend(apply_change(state, change)?.map(Effect::Tokens));
-            AuthAnswer::Changed
+            early_effects.extend(apply_change(state, change)?.map(ApplyEffect::Tokens));
+            AuthResult::Changed
         }
     };
     let revision = state.store.current_revision();
-    Ok(Response::Auth { revision, answer })
+    Ok(ApplyResponse::Auth {
+        revision,
+        result: answer,
+    })
 }
 
 /// Registers a token. The proposing member has checked the password.
-fn log_in(
-    state: &State,
+fn apply_login(
+    state: &ReplicatedState,
     login: InternalAuthenticateRequest,
-    early_effects: &mut VecDeque<Effect>,
-) -> Result<AuthAnswer, RequestError> {
-    state.cluster().auth.login_hash(&login.name)?;
+    early_effects: &mut VecDeque<ApplyEffect>,
+) -> Result<AuthResult, RequestError> {
+    state.cluster().auth.password_hash_for_login(&login.name)?;
     let index = LogIndex(state.applied.0 + 1);
     // Official members that issue JWTs log an entry without a secret.
     if !login.simple_token.is_empty() {
-        early_effects.push_back(Effect::Tokens(TokenChange::Issue {
+        early_effects.push_back(ApplyEffect::Tokens(TokenChange::Issue {
             secret: TokenSecret(login.simple_token),
             index,
             user: login.name,
         }));
     }
-    Ok(AuthAnswer::LoggedIn(index))
+    Ok(AuthResult::LoggedIn(index))
 }
 
-fn apply_change(state: &mut State, change: Payload) -> Result<Option<TokenChange>, Refused> {
+fn apply_change(
+    state: &mut ReplicatedState,
+    change: Payload,
+) -> Result<Option<TokenChange>, NoResponse> {
     let store = Arc::make_mut(&mut state.cluster_mut().auth);
     match change {
         Payload::AuthDisable(_) => {
@@ -80,7 +86,7 @@ fn apply_change(state: &mut State, change: Payload) -> Result<Option<TokenChange
         Payload::AuthRoleDelete(request) => store.delete_role(&request.role)?,
         Payload::AuthRoleGrantPermission(request) => store.grant_permission(&request)?,
         Payload::AuthRoleRevokePermission(request) => store.revoke_permission(&request)?,
-        _ => return Err(Refused::broken(&"not a request about users or roles")),
+        _ => return Err(NoResponse::fatal(&"not a request about users or roles")),
     }
     Ok(None)
 }

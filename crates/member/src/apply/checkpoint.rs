@@ -5,48 +5,54 @@ use std::sync::Arc;
 use kvorum_mvcc::{Interval, Store};
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::raftpb;
-use kvorum_storage::checkpoint::Listed;
+use kvorum_storage::checkpoint::ListedSegment;
 use kvorum_storage::segment::{Segment, SegmentId};
 use kvorum_v2_store::LegacyStore;
 
-use super::Effect;
-use super::machine::{Apply, Local};
-use super::state::State;
-use crate::backend::Backend;
-use crate::backend::import::Imported;
-use crate::cluster::Roster;
-use crate::lease::Grants;
+use super::ApplyEffect;
+use super::machine::{Apply, LocalIdentity};
+use super::state::ReplicatedState;
+use crate::backend::BackendExport;
+use crate::backend::import::BackendMetadata;
+use crate::cluster::Membership;
+use crate::lease::LeaseTable;
 
 impl Apply {
     /// Restores the state from a checkpoint or snapshot. `store` holds the keys, backed by `files`;
     /// `imported` holds everything else. As in etcd, lease attachments are rebuilt from the keys.
-    pub fn restore(local: Local, imported: Imported, store: Store, files: Vec<Listed>) -> Self {
+    pub fn restore(
+        local: LocalIdentity,
+        imported: BackendMetadata,
+        store: Store,
+        files: Vec<ListedSegment>,
+    ) -> Self {
         let mut apply = Apply::new(local);
-        apply.removal.pending = store.is_compacting();
-        let grants = grants(&imported, &store);
+        apply.compactions.pending = store.is_compacting();
+        let grants = restore_lease_grants(&imported, &store);
         let cluster = Arc::new(imported.cluster);
-        apply.state = State::restore(store, grants, cluster, imported.applied, imported.term);
+        apply.state =
+            ReplicatedState::restore(store, grants, cluster, imported.applied, imported.term);
         apply.files = files;
         apply
     }
 
     /// The files that the state was restored from.
-    pub fn files(&self) -> &[Listed] {
+    pub fn segment_files(&self) -> &[ListedSegment] {
         &self.files
     }
 
-    pub(crate) fn set_files(&mut self, files: Vec<Listed>) {
+    pub(crate) fn set_segment_files(&mut self, files: Vec<ListedSegment>) {
         self.files = files;
     }
 
     /// This member's identity.
-    pub fn local(&self) -> Local {
+    pub fn local_identity(&self) -> LocalIdentity {
         self.local
     }
 
     /// Replaces the membership. Only valid before the member starts.
-    pub fn correct_members(&mut self, members: Roster) {
-        self.state.cluster_mut().roster = members;
+    pub fn set_membership(&mut self, members: Membership) {
+        self.state.cluster_mut().membership = members;
     }
 
     /// Replaces the legacy v2 store of a state that is not running yet.
@@ -56,7 +62,7 @@ impl Apply {
 
     /// The voters and learners.
     pub fn conf_state(&self) -> raftpb::ConfState {
-        let metadata = Backend::new(self).metadata();
+        let metadata = BackendExport::new(self).snapshot_metadata();
         metadata.conf_state.unwrap_or_default()
     }
 
@@ -71,33 +77,33 @@ impl Apply {
     }
 
     /// Publishes a view backed by the new segment, so that the in-memory copy can be freed.
-    pub(crate) fn store_written(&mut self, id: SegmentId, segment: Option<Segment>) {
-        self.state.store.written(id, segment);
+    pub(crate) fn on_segment_written(&mut self, id: SegmentId, segment: Option<Segment>) {
+        self.state.store.on_segment_written(id, segment);
         self.effects
-            .push_back(Effect::Published(self.state.read_view()));
+            .push_back(ApplyEffect::Published(self.state.read_view()));
     }
 
-    pub(crate) fn push_effect(&mut self, effect: Effect) {
+    pub(crate) fn push_effect(&mut self, effect: ApplyEffect) {
         self.effects.push_back(effect);
     }
 }
 
-impl Backend {
+impl BackendExport {
     /// The state as of the last entry applied.
     pub fn new(apply: &Apply) -> Self {
-        Backend::from_view(apply.read_view(), apply.grants())
+        BackendExport::from_view(apply.read_view(), apply.grants())
     }
 }
 
-fn grants(imported: &Imported, store: &Store) -> Grants {
-    let mut grants = Grants::new();
+fn restore_lease_grants(imported: &BackendMetadata, store: &Store) -> LeaseTable {
+    let mut grants = LeaseTable::new();
     for lease in &imported.leases {
         let id = LeaseId(lease.id);
         grants.grant(id, lease.ttl);
-        grants.checkpoint(id, lease.remaining_ttl);
+        grants.set_remaining_ttl(id, lease.remaining_ttl);
     }
     if !grants.is_empty() {
-        for (key, pair) in store.view().live_changes(&Interval::all()) {
+        for (key, pair) in store.view().live_keys(&Interval::all()) {
             if pair.lease() != LeaseId(0) {
                 grants.attach(&key.to_slice(), pair.lease());
             }

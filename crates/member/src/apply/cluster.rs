@@ -9,96 +9,99 @@ use kvorum_proto::membershippb::{
 };
 use kvorum_proto::raftpb::ConfChange;
 
-use super::machine::Refused;
-use super::state::State;
-use super::{Effect, Response};
-use crate::cluster::{Change, Downgrade, SERVER_VERSION, Version};
+use super::machine::NoResponse;
+use super::state::ReplicatedState;
+use super::{ApplyEffect, ApplyResponse};
+use crate::cluster::{DowngradeStatus, MembershipChange, SERVER_VERSION, Version};
 
 /// Applies or rejects a configuration change, and notifies consensus either way.
-pub(super) fn conf_change(
-    state: &mut State,
+pub(super) fn apply_conf_change(
+    state: &mut ReplicatedState,
     wire: ConfChange,
     local_id: MemberId,
-    effects: &mut Vec<Effect>,
-) -> Result<Response, Refused> {
+    effects: &mut Vec<ApplyEffect>,
+) -> Result<ApplyResponse, NoResponse> {
     let index = LogIndex(state.applied.0 + 1);
-    let change = Change::from_wire(&wire).map_err(|error| Refused::broken(&error))?;
-    if let Err(error) = state.cluster().roster.check(&change) {
+    let change = MembershipChange::from_wire(&wire).map_err(|error| NoResponse::fatal(&error))?;
+    if let Err(error) = state.cluster().membership.check_change(&change) {
         let change = ConfChange {
             node_id: Some(0),
             ..wire
         };
-        effects.push(Effect::ConfChanged { index, change });
+        effects.push(ApplyEffect::ConfChanged { index, change });
         return Err(error.into());
     }
-    let removes_self = change == Change::Remove(local_id);
+    let removes_self = change == MembershipChange::Remove(local_id);
     let added = match &change {
-        Change::Add(member) => Some(member.to_wire()),
+        MembershipChange::Add(member) => Some(member.to_wire()),
         _ => None,
     };
-    state.cluster_mut().roster.apply(change);
+    state.cluster_mut().membership.apply(change);
     let change = wire;
-    effects.push(Effect::ConfChanged { index, change });
-    effects.push(Effect::RosterChanged);
+    effects.push(ApplyEffect::ConfChanged { index, change });
+    effects.push(ApplyEffect::MembershipChanged);
     if removes_self {
-        effects.push(Effect::Removed);
+        effects.push(ApplyEffect::Removed);
     }
-    let members = state.cluster().roster.to_wire();
+    let members = state.cluster().membership.to_wire();
     Ok(match added {
-        Some(member) => Response::MemberAdd { member, members },
-        None => Response::Members(members),
+        Some(member) => ApplyResponse::MemberAdd { member, members },
+        None => ApplyResponse::Members(members),
     })
 }
 
 /// Records a member's name and client URLs.
-pub(super) fn publish(
-    state: &mut State,
+pub(super) fn set_member_attributes(
+    state: &mut ReplicatedState,
     request: ClusterMemberAttrSetRequest,
-    effects: &mut Vec<Effect>,
-) -> Result<Response, Refused> {
+    effects: &mut Vec<ApplyEffect>,
+) -> Result<ApplyResponse, NoResponse> {
     let id = MemberId(request.member_id);
     let attributes = request.member_attributes.unwrap_or_default();
-    let membership = &mut state.cluster_mut().roster;
-    if !membership.publish(id, attributes.name, attributes.client_urls) {
-        return Err(Refused::broken(&format_args!(
+    let membership = &mut state.cluster_mut().membership;
+    if !membership.set_attributes(id, attributes.name, attributes.client_urls) {
+        return Err(NoResponse::fatal(&format_args!(
             "cannot set attributes of unknown member {id}"
         )));
     }
-    effects.push(Effect::RosterChanged);
-    Ok(done(state))
+    effects.push(ApplyEffect::MembershipChanged);
+    Ok(empty_response(state))
 }
 
 pub(super) fn set_version(
-    state: &mut State,
+    state: &mut ReplicatedState,
     request: &ClusterVersionSetRequest,
-    effects: &mut Vec<Effect>,
-) -> Result<Response, Refused> {
+    effects: &mut Vec<ApplyEffect>,
+) -> Result<ApplyResponse, NoResponse> {
     let text = &request.ver;
     let version: Version = text
         .parse()
-        .map_err(|error| Refused::broken(&format_args!("cluster version {text:?} is {error}")))?;
-    if version.of_cluster() > SERVER_VERSION.of_cluster() {
-        return Err(Refused::broken(&format_args!(
+        .map_err(|error| NoResponse::fatal(&format_args!("cluster version {text:?} is {error}")))?;
+    if version.without_patch() > SERVER_VERSION.without_patch() {
+        return Err(NoResponse::fatal(&format_args!(
             "cluster version {version} is newer than server version {SERVER_VERSION}"
         )));
     }
     let from = state.cluster_mut().version.replace(version);
     super::v2::seal_if_upgraded(state);
-    effects.push(Effect::ClusterVersionChanged { from, to: version });
-    Ok(done(state))
+    effects.push(ApplyEffect::ClusterVersionChanged { from, to: version });
+    Ok(empty_response(state))
 }
 
 /// Starts or cancels a downgrade.
-pub(super) fn set_downgrade(state: &mut State, request: DowngradeInfoSetRequest) -> Response {
-    state.cluster_mut().downgrade = Downgrade {
+pub(super) fn set_downgrade(
+    state: &mut ReplicatedState,
+    request: DowngradeInfoSetRequest,
+) -> ApplyResponse {
+    state.cluster_mut().downgrade = DowngradeStatus {
         target: request.enabled.then_some(request.ver),
     };
-    done(state)
+    empty_response(state)
 }
 
 /// The response to internal proposals.
-pub(super) fn done(state: &State) -> Response {
-    Response::Done {
+pub(super) fn empty_response(state: &ReplicatedState) -> ApplyResponse {
+    ApplyResponse::Done {
         revision: state.store.current_revision(),
     }
 }

@@ -6,50 +6,52 @@
 use kvorum_proto::etcdserverpb::CompactionRequest;
 use kvorum_proto::ids::RequestId;
 
-use super::machine::Refused;
-use super::state::State;
-use super::{Effect, RequestError, Response};
-use kvorum_mvcc::{CompactError, CompactFinished};
-use kvorum_storage::segment::Damage;
+use super::machine::NoResponse;
+use super::state::ReplicatedState;
+use super::{ApplyEffect, ApplyResponse, RequestError};
+use kvorum_mvcc::{CompactError, FinishedCompaction};
+use kvorum_storage::segment::SegmentDamage;
 
 /// Makes history before the requested revision unreadable.
-pub(super) fn execute(
-    state: &mut State,
+pub(super) fn apply_compaction(
+    state: &mut ReplicatedState,
     request: &CompactionRequest,
-    effects: &mut Vec<Effect>,
-) -> Result<Response, Refused> {
+    effects: &mut Vec<ApplyEffect>,
+) -> Result<ApplyResponse, NoResponse> {
     state
         .store
         .compact(request.revision)
         .map_err(|error| match error {
-            CompactError::Compacted { asked, compacted } => {
-                RequestError::Compacted { asked, compacted }
-            }
-            CompactError::Future { asked, current } => {
-                RequestError::FutureRevision { asked, current }
-            }
+            CompactError::Compacted {
+                requested: asked,
+                compacted,
+            } => RequestError::Compacted { asked, compacted },
+            CompactError::Future {
+                requested: asked,
+                current,
+            } => RequestError::FutureRevision { asked, current },
             CompactError::Damaged(damage) => RequestError::Damaged(damage),
         })?;
-    effects.push(Effect::CompactionScheduled {
+    effects.push(ApplyEffect::CompactionScheduled {
         revision: request.revision,
     });
-    Ok(Response::Compaction {
+    Ok(ApplyResponse::Compaction {
         revision: state.store.current_revision(),
     })
 }
 
 /// Tracks the removal of compacted records and the requests that wait for it.
 #[derive(Debug, Default)]
-pub(super) struct Removal {
+pub(super) struct PendingCompactions {
     /// Whether there is anything to remove.
     pub(super) pending: bool,
     /// Physical compactions proposed by this member, in ascending revision order.
-    waiting: Vec<(i64, RequestId, Response)>,
+    waiting: Vec<(i64, RequestId, ApplyResponse)>,
 }
 
-impl Removal {
+impl PendingCompactions {
     /// Defers the response until all records up to `revision` are removed.
-    pub(super) fn wait(&mut self, revision: i64, id: RequestId, response: Response) {
+    pub(super) fn defer_response(&mut self, revision: i64, id: RequestId, response: ApplyResponse) {
         self.waiting.push((revision, id, response));
     }
 
@@ -57,25 +59,25 @@ impl Removal {
     ///
     /// # Errors
     /// If a corrupt segment blocks the compaction.
-    pub(super) fn step(
+    pub(super) fn compact_step(
         &mut self,
-        state: &mut State,
+        state: &mut ReplicatedState,
         records_max: usize,
-    ) -> Result<Vec<Effect>, Damage> {
+    ) -> Result<Vec<ApplyEffect>, SegmentDamage> {
         let step = state.store.compact_step(records_max)?;
         self.pending = step.pending;
         let Some(finished) = step.finished else {
             return Ok(Vec::new());
         };
-        let CompactFinished {
+        let FinishedCompaction {
             revision,
             removed,
             hash,
         } = finished;
         // Publish a new view, because the old one keeps the removed records in memory.
         let mut effects = vec![
-            Effect::Published(state.read_view()),
-            Effect::CompactionFinished {
+            ApplyEffect::Published(state.read_view()),
+            ApplyEffect::CompactionFinished {
                 revision,
                 records: removed,
                 hash,
@@ -84,18 +86,18 @@ impl Removal {
         let done = self
             .waiting
             .partition_point(|(waits_for, ..)| *waits_for <= revision);
-        effects.extend(self.waiting.drain(..done).map(reply));
+        effects.extend(self.waiting.drain(..done).map(reply_effect));
         Ok(effects)
     }
 
     /// Releases all deferred responses when a snapshot replaces the state.
-    pub(super) fn into_replies(self) -> impl Iterator<Item = Effect> {
-        self.waiting.into_iter().map(reply)
+    pub(super) fn into_replies(self) -> impl Iterator<Item = ApplyEffect> {
+        self.waiting.into_iter().map(reply_effect)
     }
 }
 
-fn reply((_, id, response): (i64, RequestId, Response)) -> Effect {
-    Effect::Reply {
+fn reply_effect((_, id, response): (i64, RequestId, ApplyResponse)) -> ApplyEffect {
+    ApplyEffect::Reply {
         id,
         result: Ok(response),
     }

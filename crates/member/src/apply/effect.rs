@@ -4,7 +4,7 @@ use kvorum_mvcc::{EventBatch, HashKv};
 use kvorum_proto::ids::{LogIndex, RequestId};
 use kvorum_proto::raftpb;
 
-use super::Response;
+use super::ApplyResponse;
 use crate::auth::TokenChange;
 use crate::cluster::Version;
 use crate::consensus::ReadToken;
@@ -13,9 +13,9 @@ use crate::read_view::ReadView;
 use crate::request_error::RequestError;
 
 /// An output of [`super::Apply`]. Effects must be handled in order: a view precedes the events and replies
-/// that depend on it, and [`Effect::Applied`] follows all effects of its entries.
+/// that depend on it, and [`ApplyEffect::Applied`] follows all effects of its entries.
 #[derive(Clone, Debug)]
-pub enum Effect {
+pub enum ApplyEffect {
     /// Simple tokens have changed. Precedes the view of its entry, so a token is never checked against a newer view
     /// than the table of tokens has seen.
     Tokens(TokenChange),
@@ -28,19 +28,19 @@ pub enum Effect {
         /// The request.
         id: RequestId,
         /// Its result.
-        result: Result<Response, RequestError>,
+        result: Result<ApplyResponse, RequestError>,
     },
     /// A local proposal was applied but its reply is deferred, so it must not time out.
-    Accepted {
+    ReplyDeferred {
         /// The request.
         id: RequestId,
     },
     /// These reads may run on the last published view.
     ReadReady(Vec<ReadToken>),
     /// A lease was granted, revoked or checkpointed. Routed to the lease deadlines.
-    Lease(lease::Input),
+    Lease(lease::LeaseInput),
     /// A membership change was applied, or rejected if the node ID is 0. Consensus must receive this before
-    /// the [`Effect::Applied`] that covers it.
+    /// the [`ApplyEffect::Applied`] that covers it.
     ConfChanged {
         /// The index of its entry.
         index: LogIndex,
@@ -48,7 +48,7 @@ pub enum Effect {
         change: raftpb::ConfChange,
     },
     /// The membership changed in the last published view.
-    RosterChanged,
+    MembershipChanged,
     /// The alarms changed in the last published view.
     AlarmsChanged,
     /// The cluster decided on a version.

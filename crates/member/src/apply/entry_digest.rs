@@ -1,20 +1,20 @@
 //! The digest of one applied entry.
 //!
-//! It covers the records that the entry wrote, the revision, and the resulting state of the entry's [`Subject`]. It must be
+//! It covers the records that the entry wrote, the revision, and the resulting state of the entry's [`EntrySubject`]. It must be
 //! equal on all healthy members, including those whose state came from different official members; see
 //! `docs/design/digest.md`. Any change here needs a new [`DIGEST_SCHEME`](crate::divergence::DIGEST_SCHEME).
 
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::{LeaseId, MemberId, RequestId};
 
-use super::state::State;
-use super::{Apply, Effect};
+use super::state::ReplicatedState;
+use super::{Apply, ApplyEffect};
 use crate::consensus::FOUNDING_TERM;
-use crate::divergence::{Sums, Trail};
+use crate::divergence::{DigestHistory, EntryChecksums};
 
 /// The part of the state that an entry is about, apart from keys.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Subject {
+pub(super) enum EntrySubject {
     /// The entry is empty. Two unrelated logs may both have it at one index, so its digest covers no state.
     Empty,
     KeysOnly,
@@ -26,8 +26,8 @@ pub(super) enum Subject {
     Auth(u64),
 }
 
-impl Subject {
-    pub(super) fn of(request: Option<&Payload>, before: &State) -> Self {
+impl EntrySubject {
+    pub(super) fn from_request(request: Option<&Payload>, before: &ReplicatedState) -> Self {
         match request {
             Some(Payload::Compaction(_)) => Self::Compaction,
             Some(Payload::LeaseGrant(grant)) => Self::Lease(LeaseId(grant.id)),
@@ -53,32 +53,42 @@ impl Subject {
 
 impl Apply {
     /// The digests of the most recently applied entries.
-    pub fn trail(&self) -> &Trail {
-        &self.state.trail
+    pub fn digest_history(&self) -> &DigestHistory {
+        &self.state.digest_history
     }
 }
 
-impl State {
+impl ReplicatedState {
     /// Records the digest of the entry that was just applied. `effects` are those of this entry only.
     #[inline(never)] // Keeps the cost visible in profiles.
-    pub(super) fn record_digest(&mut self, id: RequestId, subject: Subject, effects: &[Effect]) {
+    pub(super) fn record_digest(
+        &mut self,
+        id: RequestId,
+        subject: EntrySubject,
+        effects: &[ApplyEffect],
+    ) {
         // Each member writes its founding entries itself, so they are not replicated.
         if self.term.0 <= FOUNDING_TERM {
-            return self.trail.push(Sums::default());
+            return self.digest_history.push(EntryChecksums::default());
         }
-        let log = [self.applied.0, self.term.0, id.0].into_iter().fold(0, mix);
+        let log = [self.applied.0, self.term.0, id.0]
+            .into_iter()
+            .fold(0, mix_hash);
         let mut state = log;
-        if let Some(outcome) = self.outcome(subject) {
-            state = mix(mix(state, outcome), self.store.current_revision() as u64);
+        if let Some(outcome) = self.subject_state(subject) {
+            state = mix_hash(
+                mix_hash(state, outcome),
+                self.store.current_revision() as u64,
+            );
         }
         for effect in effects {
-            if let Effect::Events(batch) = effect {
+            if let ApplyEffect::Events(batch) = effect {
                 for event in &batch.events[..] {
-                    state = mix(state, crc32c::crc32c(event.record.encoded()).into());
+                    state = mix_hash(state, crc32c::crc32c(event.record.encoded()).into());
                 }
             }
         }
-        self.trail.push(Sums {
+        self.digest_history.push(EntryChecksums {
             log: log as u32,
             state: state as u32,
         });
@@ -86,22 +96,22 @@ impl State {
 
     /// The state of the subject after the entry. Whether the entry *changed* it does not count: revoking a lease that only
     /// one member still had makes the members equal.
-    fn outcome(&self, subject: Subject) -> Option<u64> {
+    fn subject_state(&self, subject: EntrySubject) -> Option<u64> {
         Some(match subject {
-            Subject::Empty => return None,
-            Subject::KeysOnly => 0,
-            Subject::Compaction => self.store.compact_revision() as u64,
-            Subject::Lease(id) => 1 + u64::from(self.grants.lease(id).is_some()),
-            Subject::Alarm(member, kind) => {
+            EntrySubject::Empty => return None,
+            EntrySubject::KeysOnly => 0,
+            EntrySubject::Compaction => self.store.compact_revision() as u64,
+            EntrySubject::Lease(id) => 1 + u64::from(self.grants.lease(id).is_some()),
+            EntrySubject::Alarm(member, kind) => {
                 1 + u64::from(self.cluster().alarms.contains(member, kind))
             }
             // Hash only the increment: databases imported from etcd may have different auth revisions.
-            Subject::Auth(before) => {
+            EntrySubject::Auth(before) => {
                 let status = self.cluster().auth.status();
                 (status.revision - before) << 1 | u64::from(status.enabled)
             }
-            Subject::Member(id) => {
-                let member = self.cluster().roster.member(id);
+            EntrySubject::Member(id) => {
+                let member = self.cluster().membership.member(id);
                 member.map_or(1, |member| 2 + u64::from(member.is_learner))
             }
         })
@@ -109,7 +119,7 @@ impl State {
 }
 
 /// Folds a number into a sum. Unlike a CRC it is not linear, so equal errors in two entries do not cancel out in a span.
-fn mix(sum: u64, number: u64) -> u64 {
+fn mix_hash(sum: u64, number: u64) -> u64 {
     /// 2^64 divided by the golden ratio.
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
     let product = (sum ^ number).wrapping_mul(MULTIPLIER);

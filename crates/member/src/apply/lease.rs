@@ -9,16 +9,16 @@ use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::{LeaseCheckpointRequest, LeaseGrantRequest};
 use kvorum_proto::ids::LeaseId;
 
-use super::machine::Refused;
-use super::state::State;
-use super::{Effect, RequestError, Response};
-use crate::lease::{Input, TTL_SECONDS_MAX};
+use super::machine::NoResponse;
+use super::state::ReplicatedState;
+use super::{ApplyEffect, ApplyResponse, RequestError};
+use crate::lease::{LeaseInput, TTL_SECONDS_MAX};
 
 pub(super) fn grant(
-    state: &mut State,
+    state: &mut ReplicatedState,
     request: &LeaseGrantRequest,
-    effects: &mut Vec<Effect>,
-) -> Result<Response, Refused> {
+    effects: &mut Vec<ApplyEffect>,
+) -> Result<ApplyResponse, NoResponse> {
     let (id, ttl_seconds) = (LeaseId(request.id), request.ttl);
     if id == LeaseId(0) {
         return Err(RequestError::LeaseNotFound.into());
@@ -29,8 +29,8 @@ pub(super) fn grant(
     if !state.grants.grant(id, ttl_seconds) {
         return Err(RequestError::LeaseExist.into());
     }
-    effects.push(Effect::Lease(Input::Granted { id, ttl_seconds }));
-    Ok(Response::LeaseGrant {
+    effects.push(ApplyEffect::Lease(LeaseInput::Granted { id, ttl_seconds }));
+    Ok(ApplyResponse::LeaseGrant {
         revision: state.store.current_revision(),
         id,
         ttl_seconds,
@@ -39,40 +39,40 @@ pub(super) fn grant(
 
 /// Revokes a lease and deletes its keys in ascending order, in one revision.
 pub(super) fn revoke(
-    state: &mut State,
+    state: &mut ReplicatedState,
     id: LeaseId,
-    effects: &mut Vec<Effect>,
-) -> Result<Response, Refused> {
+    effects: &mut Vec<ApplyEffect>,
+) -> Result<ApplyResponse, NoResponse> {
     let keys = state.grants.revoke(id).ok_or(RequestError::LeaseNotFound)?;
-    let ((), events) = state.write(|writer| {
+    let ((), events) = state.with_write_txn(|writer| {
         for key in keys {
             writer.delete_range(&Interval::single(key));
         }
     });
-    effects.extend(events.map(Effect::Events));
-    effects.push(Effect::Lease(Input::Revoked(id)));
-    Ok(Response::LeaseRevoke {
+    effects.extend(events.map(ApplyEffect::Events));
+    effects.push(ApplyEffect::Lease(LeaseInput::Revoked(id)));
+    Ok(ApplyResponse::LeaseRevoke {
         revision: state.store.current_revision(),
     })
 }
 
 /// Records remaining TTLs, stopping at the first unknown lease.
-pub(super) fn checkpoint(
-    state: &mut State,
+pub(super) fn checkpoint_remaining_ttls(
+    state: &mut ReplicatedState,
     request: &LeaseCheckpointRequest,
-    effects: &mut Vec<Effect>,
-) -> Result<Response, Refused> {
+    effects: &mut Vec<ApplyEffect>,
+) -> Result<ApplyResponse, NoResponse> {
     for checkpoint in &request.checkpoints {
         let (id, remaining_seconds) = (LeaseId(checkpoint.id), checkpoint.remaining_ttl);
-        if !state.grants.checkpoint(id, remaining_seconds) {
+        if !state.grants.set_remaining_ttl(id, remaining_seconds) {
             return Err(RequestError::LeaseNotFound.into());
         }
-        effects.push(Effect::Lease(Input::Checkpointed {
+        effects.push(ApplyEffect::Lease(LeaseInput::Checkpointed {
             id,
             remaining_seconds,
         }));
     }
-    Ok(Response::Done {
+    Ok(ApplyResponse::Done {
         revision: state.store.current_revision(),
     })
 }

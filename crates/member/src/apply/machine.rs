@@ -4,30 +4,30 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 use bytes::Bytes;
-use kvorum_mvcc::{Counts, SegmentCounts, Sizes};
+use kvorum_mvcc::{DbSize, SegmentCounts, StoreCounters};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{InternalRaftRequest, Request};
 use kvorum_proto::ids::{LeaseId, LogIndex, MemberId, RequestId, Term};
 use kvorum_proto::raftpb::{self, EntryType};
-use kvorum_storage::checkpoint::Listed;
+use kvorum_storage::checkpoint::ListedSegment;
 use prost::Message as _;
 
-use super::compaction::{self, Removal};
-use super::entry_digest::Subject;
-use super::response::Range;
-use super::state::State;
+use super::compaction::{self, PendingCompactions};
+use super::entry_digest::EntrySubject;
+use super::response::RangeResult;
+use super::state::ReplicatedState;
 use super::{
-    ClusterState, Digest, Effect, ReadView, RequestError, Response, alarm, auth, cluster,
-    delete_range, lease, put, txn, v2,
+    ApplyEffect, ApplyResponse, ClusterState, ReadView, RequestError, StateDigest, alarm, auth,
+    cluster, delete_range, lease, put, txn, v2,
 };
 use crate::auth::{Principal, TokenChange};
 use crate::consensus::ReadToken;
-use crate::lease::Grants;
-use crate::spare::{Spare, SpareTxn};
+use crate::lease::LeaseTable;
+use crate::spare::{ReusableTxn, ReusableVec};
 
 /// An input to [`Apply`].
 #[derive(Debug)]
-pub enum Input {
+pub enum ApplyInput {
     /// Committed entries, contiguous with the last applied one.
     Committed(Vec<raftpb::Entry>),
     /// These reads may run once `index` is applied.
@@ -39,7 +39,7 @@ pub enum Input {
     },
     /// Replaces the state with a newer snapshot from the leader. Pending reads are kept; proposals covered by
     /// the snapshot get no reply.
-    Install(Box<Apply>),
+    InstallSnapshot(Box<Apply>),
     /// Removes a bounded number of compacted records.
     CompactStep {
         /// Maximum number of records to visit; 0 counts as 1.
@@ -51,7 +51,7 @@ pub enum Input {
 
 /// Identifies this member and its proposals. Affects only effects, never the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Local {
+pub struct LocalIdentity {
     /// This member.
     pub member: MemberId,
     /// The first request ID since startup. IDs count up from it; the top [`MEMBER_BITS`] bits identify the
@@ -62,14 +62,14 @@ pub struct Local {
 /// Number of high bits of a request ID that identify the member.
 pub const MEMBER_BITS: u32 = 16;
 
-const UNKNOWN: &str = "the request is unknown to this release";
+const UNKNOWN_REQUEST: &str = "the request is unknown to this release";
 
 /// The first byte of a transaction's entry: the tag of the length-delimited field 6 of `InternalRaftRequest`.
-const TXN_KEY: u8 = 6 << 3 | 2;
+const TXN_TAG: u8 = 6 << 3 | 2;
 
-impl Local {
+impl LocalIdentity {
     /// Whether this process proposed the request, so that a client may be waiting for it.
-    pub fn waits_for(&self, id: RequestId) -> bool {
+    pub fn is_own_proposal(&self, id: RequestId) -> bool {
         let member = |id: RequestId| id.0 >> (u64::BITS - MEMBER_BITS);
         member(id) == member(self.first_request) && id >= self.first_request
     }
@@ -77,27 +77,27 @@ impl Local {
 
 /// Why an entry has no response.
 #[derive(Debug)]
-pub(super) enum Refused {
+pub(super) enum NoResponse {
     /// The request failed, identically on every member.
-    Request(RequestError),
+    Rejected(RequestError),
     /// The entry cannot be applied and the process must stop.
-    Broken(String),
+    Fatal(String),
     /// The request was applied and its response is sent later.
-    Later,
+    Deferred,
 }
 
-impl Refused {
-    pub(super) fn broken(reason: &dyn fmt::Display) -> Self {
-        Self::Broken(reason.to_string())
+impl NoResponse {
+    pub(super) fn fatal(reason: &dyn fmt::Display) -> Self {
+        Self::Fatal(reason.to_string())
     }
 }
 
-impl From<RequestError> for Refused {
+impl From<RequestError> for NoResponse {
     fn from(error: RequestError) -> Self {
         match error {
             // Disk corruption is local, so treating it as a result would make members diverge.
-            RequestError::Damaged(damage) => Self::Broken(damage.to_string()),
-            error => Self::Request(error),
+            RequestError::Damaged(damage) => Self::Fatal(damage.to_string()),
+            error => Self::Rejected(error),
         }
     }
 }
@@ -105,68 +105,68 @@ impl From<RequestError> for Refused {
 /// Applies committed entries to the replicated state.
 #[derive(Debug)]
 pub struct Apply {
-    pub(super) local: Local,
-    pub(super) state: State,
+    pub(super) local: LocalIdentity,
+    pub(super) state: ReplicatedState,
     /// The files that the state was restored from.
-    pub(super) files: Vec<Listed>,
+    pub(super) files: Vec<ListedSegment>,
     /// Reads whose index is not applied yet.
     reads: BTreeMap<LogIndex, Vec<ReadToken>>,
-    pub(super) removal: Removal,
+    pub(super) compactions: PendingCompactions,
     /// Set after a fatal error; further inputs are ignored.
     stopped: bool,
-    pub(super) effects: VecDeque<Effect>,
+    pub(super) effects: VecDeque<ApplyEffect>,
     /// Allocations reused across batches.
-    spare_effects: Spare<Effect>,
-    spare_txn: SpareTxn,
+    spare_effects: ReusableVec<ApplyEffect>,
+    spare_txn: ReusableTxn,
 }
 
 impl Apply {
     /// Creates a state machine with no entries applied.
-    pub fn new(local: Local) -> Self {
+    pub fn new(local: LocalIdentity) -> Self {
         Self {
             local,
-            state: State::default(),
+            state: ReplicatedState::default(),
             files: Vec::new(),
             reads: BTreeMap::new(),
-            removal: Removal::default(),
+            compactions: PendingCompactions::default(),
             stopped: false,
             effects: VecDeque::new(),
-            spare_effects: Spare::default(),
-            spare_txn: SpareTxn::default(),
+            spare_effects: ReusableVec::default(),
+            spare_txn: ReusableTxn::default(),
         }
     }
 
     /// Handles one input.
-    pub fn input(&mut self, input: Input) {
+    pub fn input(&mut self, input: ApplyInput) {
         if self.stopped {
             return;
         }
         match input {
-            Input::Committed(entries) => self.committed(entries),
-            Input::ReadAt { tokens, index } => {
+            ApplyInput::Committed(entries) => self.apply_entries(entries),
+            ApplyInput::ReadAt { tokens, index } => {
                 if index <= self.state.applied {
-                    self.effects.push_back(Effect::ReadReady(tokens));
+                    self.effects.push_back(ApplyEffect::ReadReady(tokens));
                 } else {
                     self.reads.entry(index).or_default().extend(tokens);
                 }
             }
-            Input::Install(state) => self.install(*state),
-            Input::CompactStep { records_max } => {
-                match self.removal.step(&mut self.state, records_max) {
+            ApplyInput::InstallSnapshot(state) => self.install_snapshot(*state),
+            ApplyInput::CompactStep { records_max } => {
+                match self.compactions.compact_step(&mut self.state, records_max) {
                     Ok(effects) => self.effects.extend(effects),
                     Err(damage) => self.stop(damage.to_string()),
                 }
             }
-            Input::Defragment => {
+            ApplyInput::Defragment => {
                 self.state.store.defragment();
                 self.effects
-                    .push_back(Effect::Published(self.state.read_view()));
+                    .push_back(ApplyEffect::Published(self.state.read_view()));
             }
         }
     }
 
     /// The next effect, if there is one.
-    pub fn take_effect(&mut self) -> Option<Effect> {
+    pub fn take_effect(&mut self) -> Option<ApplyEffect> {
         self.effects.pop_front()
     }
 
@@ -181,23 +181,23 @@ impl Apply {
     }
 
     /// The leases and their attached keys.
-    pub fn grants(&self) -> &Grants {
+    pub fn grants(&self) -> &LeaseTable {
         &self.state.grants
     }
 
     /// The last entry applied; 0 before the first.
-    pub fn applied(&self) -> LogIndex {
+    pub fn applied_index(&self) -> LogIndex {
         self.state.applied
     }
 
     /// The size of the store.
-    pub fn sizes(&self) -> Sizes {
+    pub fn store_sizes(&self) -> DbSize {
         self.state.store.view().sizes()
     }
 
     /// The store's operation counters.
-    pub fn counts(&self) -> Counts {
-        self.state.store.counts()
+    pub fn store_counters(&self) -> StoreCounters {
+        self.state.store.counters()
     }
 
     /// Statistics about the store's segments.
@@ -205,13 +205,13 @@ impl Apply {
         self.state.store.segment_counts()
     }
 
-    /// Whether compacted history waits to be removed by [`Input::CompactStep`].
+    /// Whether compacted history waits to be removed by [`ApplyInput::CompactStep`].
     pub fn compaction_pending(&self) -> bool {
-        self.removal.pending
+        self.compactions.pending
     }
 
     /// Hashes the replicated state in a full scan. For tests and the simulator.
-    pub fn digest(&self) -> Digest {
+    pub fn digest(&self) -> StateDigest {
         self.state.digest()
     }
 
@@ -225,57 +225,61 @@ impl Apply {
         );
     }
 
-    fn install(&mut self, new: Self) {
+    fn install_snapshot(&mut self, new: Self) {
         if new.state.applied <= self.state.applied {
             let (new, old) = (new.state.applied.0, self.state.applied.0);
-            self.stop(format!("snapshot index {new} is not above applied index {old}"));
+            self.stop(format!(
+                "snapshot index {new} is not above applied index {old}"
+            ));
             return;
         }
         // The skipped entries may have changed a password.
         if new.cluster().auth.status() != self.cluster().auth.status() {
             self.effects
-                .push_back(Effect::Tokens(TokenChange::RevokeAll));
+                .push_back(ApplyEffect::Tokens(TokenChange::RevokeAll));
         }
-        let counts = self.state.store.counts();
+        let counts = self.state.store.counters();
         self.state = new.state;
-        self.state.store.count_on(counts);
-        let compactions = std::mem::replace(&mut self.removal, new.removal);
+        self.state.store.inherit_counters(counts);
+        let compactions = std::mem::replace(&mut self.compactions, new.compactions);
         self.files = new.files;
-        let leases = self.state.grants.to_deadlines();
+        let leases = self.state.grants.to_restore_input();
         let revision = self.state.store.view().compact_revision();
         self.effects.extend([
-            Effect::Published(self.state.read_view()),
-            Effect::Lease(leases),
-            Effect::RosterChanged,
-            Effect::AlarmsChanged,
-            Effect::CompactionScheduled { revision },
+            ApplyEffect::Published(self.state.read_view()),
+            ApplyEffect::Lease(leases),
+            ApplyEffect::MembershipChanged,
+            ApplyEffect::AlarmsChanged,
+            ApplyEffect::CompactionScheduled { revision },
         ]);
         self.effects.extend(compactions.into_replies());
         self.release_reads();
-        self.effects.push_back(Effect::Applied(self.state.applied));
+        self.effects
+            .push_back(ApplyEffect::Applied(self.state.applied));
     }
 
     fn stop(&mut self, reason: String) {
         self.stopped = true;
-        self.effects.push_back(Effect::Stop(reason));
+        self.effects.push_back(ApplyEffect::Stop(reason));
     }
 
-    fn committed(&mut self, entries: Vec<raftpb::Entry>) {
+    fn apply_entries(&mut self, entries: Vec<raftpb::Entry>) {
         let mut effects = self.spare_effects.take();
         let mut fatal_error = None;
         for entry in entries {
             let index = entry.index();
-            if let Err(reason) = self.entry(entry, &mut effects) {
+            if let Err(reason) = self.apply_entry(entry, &mut effects) {
                 fatal_error = Some(format!("log entry {index}: {reason}"));
                 break;
             }
         }
         self.effects
-            .push_back(Effect::Published(self.state.read_view()));
+            .push_back(ApplyEffect::Published(self.state.read_view()));
         self.effects.extend(effects.drain(..));
         self.spare_effects.put_back(effects);
         self.release_reads();
-        self.effects.push_back(Effect::Applied(self.state.applied));
+        self.effects
+            .push_back(ApplyEffect::Applied(self.state.applied));
         if let Some(reason) = fatal_error {
             self.stop(reason);
         }
@@ -287,26 +291,31 @@ impl Apply {
             if *first.key() > self.state.applied {
                 break;
             }
-            self.effects.push_back(Effect::ReadReady(first.remove()));
+            self.effects
+                .push_back(ApplyEffect::ReadReady(first.remove()));
         }
     }
 
-    fn entry(&mut self, entry: raftpb::Entry, effects: &mut Vec<Effect>) -> Result<(), String> {
+    fn apply_entry(
+        &mut self,
+        entry: raftpb::Entry,
+        effects: &mut Vec<ApplyEffect>,
+    ) -> Result<(), String> {
         let (index, expected) = (entry.index(), self.state.applied.0 + 1);
         if index != expected {
             return Err(format!("expected entry {expected}"));
         }
-        let is_v2_write =
-            self.state.cluster().legacy_v2.is_some() && v2::follow(&mut self.state, &entry);
+        let is_v2_write = self.state.cluster().legacy_v2.is_some()
+            && v2::apply_to_legacy_store(&mut self.state, &entry);
         let kind = entry.r#type.unwrap_or_default();
         let (term, data) = (Term(entry.term()), entry.data.unwrap_or_default());
-        let (mut subject, first_effect) = (Subject::Empty, effects.len());
+        let (mut subject, first_effect) = (EntrySubject::Empty, effects.len());
         let (id, result) = match EntryType::try_from(kind) {
             // A leader begins its term with an empty entry.
             Ok(EntryType::EntryNormal) if data.is_empty() || is_v2_write => (RequestId(0), None),
             Ok(EntryType::EntryNormal) => {
-                let request = decode(data, &mut self.spare_txn)?;
-                subject = Subject::of(request.payload.as_ref(), &self.state);
+                let request = decode_request(data, &mut self.spare_txn)?;
+                subject = EntrySubject::from_request(request.payload.as_ref(), &self.state);
                 let in_header = || request.header.as_ref().map_or(0, |header| header.id);
                 let id = RequestId(if request.id == 0 {
                     in_header()
@@ -316,18 +325,23 @@ impl Apply {
                 let principal = Principal::from_header(request.header.as_ref());
                 (
                     id,
-                    Some(self.request(id, principal, request.payload, effects)),
+                    Some(self.apply_request(id, principal, request.payload, effects)),
                 )
             }
             Ok(EntryType::EntryConfChange) => {
                 let change = raftpb::ConfChange::decode(data)
                     .map_err(|error| format!("cannot decode configuration change: {error}"))?;
                 let id = RequestId(change.id());
-                subject = Subject::Member(MemberId(change.node_id()));
+                subject = EntrySubject::Member(MemberId(change.node_id()));
                 let local_id = self.local.member;
                 (
                     id,
-                    Some(cluster::conf_change(&mut self.state, change, local_id, effects)),
+                    Some(cluster::apply_conf_change(
+                        &mut self.state,
+                        change,
+                        local_id,
+                        effects,
+                    )),
                 )
             }
             Ok(EntryType::EntryConfChangeV2) | Err(_) => {
@@ -335,7 +349,7 @@ impl Apply {
             }
         };
         if let Some(result) = result {
-            self.reply(id, result, effects)?;
+            self.emit_reply(id, result, effects)?;
         }
         self.state.applied = LogIndex(index);
         self.state.term = term;
@@ -344,74 +358,79 @@ impl Apply {
         Ok(())
     }
 
-    fn reply(
+    fn emit_reply(
         &mut self,
         id: RequestId,
-        result: Result<Response, Refused>,
-        effects: &mut Vec<Effect>,
+        result: Result<ApplyResponse, NoResponse>,
+        effects: &mut Vec<ApplyEffect>,
     ) -> Result<(), String> {
         let result = match result {
             Ok(response) => Ok(response),
-            Err(Refused::Request(error)) => Err(error),
-            Err(Refused::Broken(reason)) => return Err(reason),
-            Err(Refused::Later) => return Ok(()),
+            Err(NoResponse::Rejected(error)) => Err(error),
+            Err(NoResponse::Fatal(reason)) => return Err(reason),
+            Err(NoResponse::Deferred) => return Ok(()),
         };
-        if self.local.waits_for(id) {
-            effects.push(Effect::Reply { id, result });
+        if self.local.is_own_proposal(id) {
+            effects.push(ApplyEffect::Reply { id, result });
         }
         Ok(())
     }
 
-    fn request(
+    fn apply_request(
         &mut self,
         id: RequestId,
         principal: Principal<'_>,
         payload: Option<Payload>,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Response, Refused> {
-        let payload = payload.ok_or_else(|| Refused::broken(&UNKNOWN))?;
-        alarm::check(&self.state.cluster().alarms, &payload)?;
-        let access = self.state.cluster().auth.access(principal);
+        effects: &mut Vec<ApplyEffect>,
+    ) -> Result<ApplyResponse, NoResponse> {
+        let payload = payload.ok_or_else(|| NoResponse::fatal(&UNKNOWN_REQUEST))?;
+        alarm::check_alarms(&self.state.cluster().alarms, &payload)?;
+        let access = self.state.cluster().auth.permission_checker(principal);
         access.check_request(&payload, Some(&self.state.grants))?;
-        let needs_reply = self.local.waits_for(id);
+        let needs_reply = self.local.is_own_proposal(id);
         let state = &mut self.state;
         match payload {
             Payload::Range(_) | Payload::Put(_) | Payload::DeleteRange(_) | Payload::Txn(_) => {
-                self.keys(payload, needs_reply, effects)
+                self.apply_kv_request(payload, needs_reply, effects)
             }
             Payload::Compaction(request) => {
-                let response = compaction::execute(state, &request, effects)?;
-                self.removal.pending = true;
+                let response = compaction::apply_compaction(state, &request, effects)?;
+                self.compactions.pending = true;
                 if request.physical && needs_reply {
-                    self.removal.wait(request.revision, id, response);
-                    effects.push(Effect::Accepted { id });
-                    return Err(Refused::Later);
+                    self.compactions
+                        .defer_response(request.revision, id, response);
+                    effects.push(ApplyEffect::ReplyDeferred { id });
+                    return Err(NoResponse::Deferred);
                 }
                 Ok(response)
             }
             Payload::LeaseGrant(request) => lease::grant(state, &request, effects),
             Payload::LeaseRevoke(request) => lease::revoke(state, LeaseId(request.id), effects),
-            Payload::LeaseCheckpoint(request) => lease::checkpoint(state, &request, effects),
-            Payload::Alarm(request) => Ok(alarm::execute(state, &request, effects)),
-            Payload::AuthStatus(_) => Ok(Response::AuthStatus {
+            Payload::LeaseCheckpoint(request) => {
+                lease::checkpoint_remaining_ttls(state, &request, effects)
+            }
+            Payload::Alarm(request) => Ok(alarm::apply_alarm(state, &request, effects)),
+            Payload::AuthStatus(_) => Ok(ApplyResponse::AuthStatus {
                 revision: state.store.current_revision(),
                 status: state.cluster().auth.status(),
             }),
-            Payload::ClusterMemberAttrSet(request) => cluster::publish(state, request, effects),
+            Payload::ClusterMemberAttrSet(request) => {
+                cluster::set_member_attributes(state, request, effects)
+            }
             Payload::ClusterVersionSet(request) => cluster::set_version(state, &request, effects),
             Payload::DowngradeInfoSet(request) => Ok(cluster::set_downgrade(state, request)),
-            Payload::DowngradeVersionTest(_) => Ok(cluster::done(state)),
-            Payload::V2(request) => v2::execute(state, request, effects),
-            payload => auth::execute(state, payload, &mut self.effects),
+            Payload::DowngradeVersionTest(_) => Ok(cluster::empty_response(state)),
+            Payload::V2(request) => v2::apply_v2_request(state, request, effects),
+            payload => auth::apply_auth_request(state, payload, &mut self.effects),
         }
     }
 
-    fn keys(
+    fn apply_kv_request(
         &mut self,
         payload: Payload,
         needs_reply: bool,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Response, Refused> {
+        effects: &mut Vec<ApplyEffect>,
+    ) -> Result<ApplyResponse, NoResponse> {
         let state = &mut self.state;
         match payload {
             Payload::Range(request) => {
@@ -420,38 +439,40 @@ impl Apply {
                     .view()
                     .range(&request)
                     .map_err(RequestError::from)?;
-                Ok(Response::Range(Range {
+                Ok(ApplyResponse::Range(RangeResult {
                     revision: state.store.current_revision(),
                     reply,
                 }))
             }
             Payload::Put(request) => {
-                let (put, events) = state.write(|writer| put::execute_checked(writer, &request));
-                effects.extend(events.map(Effect::Events));
+                let (put, events) =
+                    state.with_write_txn(|writer| put::check_and_apply_put(writer, &request));
+                effects.extend(events.map(ApplyEffect::Events));
                 Ok(put?.into())
             }
             Payload::DeleteRange(request) => {
-                let (delete, events) =
-                    state.write(|writer| delete_range::execute(writer, &request));
-                effects.extend(events.map(Effect::Events));
+                let (delete, events) = state
+                    .with_write_txn(|writer| delete_range::apply_delete_range(writer, &request));
+                effects.extend(events.map(ApplyEffect::Events));
                 Ok(delete?.into())
             }
             Payload::Txn(request) => {
-                let (txn, events) = state.write(|writer| txn::execute(writer, &request, needs_reply));
+                let (txn, events) =
+                    state.with_write_txn(|writer| txn::apply_txn(writer, &request, needs_reply));
                 self.spare_txn.put_back(request);
-                effects.extend(events.map(Effect::Events));
+                effects.extend(events.map(ApplyEffect::Events));
                 Ok(txn?.into())
             }
-            _ => Err(Refused::broken(&"not a key-value request")),
+            _ => Err(NoResponse::fatal(&"not a key-value request")),
         }
     }
 }
 
 /// etcd 3.5 and older log v2 requests without the `InternalRaftRequest` envelope. Those never decode as an
 /// envelope, because a method name is not a valid message.
-fn decode(data: Bytes, spare: &mut SpareTxn) -> Result<InternalRaftRequest, String> {
+fn decode_request(data: Bytes, spare: &mut ReusableTxn) -> Result<InternalRaftRequest, String> {
     let mut request = InternalRaftRequest::default();
-    if data.first() == Some(&TXN_KEY) {
+    if data.first() == Some(&TXN_TAG) {
         // `merge` appends to this empty transaction, reusing its allocations.
         request.payload = Some(Payload::Txn(spare.take()));
     }

@@ -1,6 +1,6 @@
 //! The replicated state of a member, and how log entries change it.
 //!
-//! [`Apply`] consumes committed entries in order and returns [`Effect`]s. The same entries produce the same
+//! [`Apply`] consumes committed entries in order and returns [`ApplyEffect`]s. The same entries produce the same
 //! state on every member, however they are batched: nothing here depends on clocks, configuration, leadership
 //! or database size. Members differ only in whether a client waits for the reply; if none does, ranges inside
 //! transactions are skipped.
@@ -29,11 +29,11 @@ mod cluster;
 mod compaction;
 mod delete_range;
 mod digest;
-mod earlier;
 mod effect;
 mod entry_digest;
 mod lease;
 mod machine;
+mod preceding_writes;
 mod put;
 mod response;
 mod state;
@@ -45,12 +45,14 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-pub use alarm::check as check_alarms;
-pub use digest::Digest;
-pub use effect::Effect;
-pub use machine::{Apply, Input, Local, MEMBER_BITS};
-pub use response::{AuthAnswer, DeleteRange, Operation, Put, Range, Response, Txn};
-pub use txn::read as read_txn;
+pub use alarm::check_alarms;
+pub use digest::StateDigest;
+pub use effect::ApplyEffect;
+pub use machine::{Apply, ApplyInput, LocalIdentity, MEMBER_BITS};
+pub use response::{
+    ApplyResponse, AuthResult, DeleteRangeResult, PutResult, RangeResult, TxnOpResult, TxnResult,
+};
+pub use txn::read_txn;
 
 pub use crate::read_view::{ClusterState, ReadView};
 pub use crate::request_error::RequestError;

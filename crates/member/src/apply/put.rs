@@ -2,36 +2,36 @@
 //!
 //! Source: etcd v3.7.1 server/etcdserver/txn/put.go.
 
-use kvorum_mvcc::Record;
+use kvorum_mvcc::KvRecord;
 use kvorum_proto::etcdserverpb::PutRequest;
 use kvorum_proto::ids::LeaseId;
 
-use super::response::Put;
-use super::writer::Writer;
-use super::{RequestError, Response};
-use crate::lease::Grants;
+use super::response::PutResult;
+use super::writer::KvWriter;
+use super::{ApplyResponse, RequestError};
+use crate::lease::LeaseTable;
 
 /// Validates and applies a put.
 ///
 /// # Errors
 /// `LeaseNotFound`, or `KeyNotFound` if `ignore_value` or `ignore_lease` is set for a missing key. Nothing is
 /// written in either case.
-pub(super) fn execute_checked(
-    writer: &mut Writer<'_>,
+pub(super) fn check_and_apply_put(
+    writer: &mut KvWriter<'_>,
     put: &PutRequest,
-) -> Result<Put, RequestError> {
+) -> Result<PutResult, RequestError> {
     check_lease(writer.grants(), put)?;
-    if keeps_something(put) && writer.view().change(&put.key).is_none() {
+    if requires_existing_key(put) && writer.view().key_metadata(&put.key).is_none() {
         return Err(RequestError::KeyNotFound);
     }
-    execute(writer, put)
+    apply_put(writer, put)
 }
 
 /// Checks that the put's lease exists.
 ///
 /// # Errors
 /// `LeaseNotFound`.
-pub(super) fn check_lease(grants: &Grants, put: &PutRequest) -> Result<(), RequestError> {
+pub(super) fn check_lease(grants: &LeaseTable, put: &PutRequest) -> Result<(), RequestError> {
     let lease = LeaseId(put.lease);
     if lease != LeaseId(0) && grants.lease(lease).is_none() {
         return Err(RequestError::LeaseNotFound);
@@ -39,7 +39,7 @@ pub(super) fn check_lease(grants: &Grants, put: &PutRequest) -> Result<(), Reque
     Ok(())
 }
 
-pub(super) fn keeps_something(put: &PutRequest) -> bool {
+pub(super) fn requires_existing_key(put: &PutRequest) -> bool {
     put.ignore_value || put.ignore_lease
 }
 
@@ -47,8 +47,11 @@ pub(super) fn keeps_something(put: &PutRequest) -> bool {
 ///
 /// # Errors
 /// `Damaged` if the previous value is unreadable.
-pub(super) fn execute(writer: &mut Writer<'_>, put: &PutRequest) -> Result<Put, RequestError> {
-    let previous = if keeps_something(put) || put.prev_kv {
+pub(super) fn apply_put(
+    writer: &mut KvWriter<'_>,
+    put: &PutRequest,
+) -> Result<PutResult, RequestError> {
+    let previous = if requires_existing_key(put) || put.prev_kv {
         writer.view().get(&put.key)?
     } else {
         None
@@ -63,14 +66,14 @@ pub(super) fn execute(writer: &mut Writer<'_>, put: &PutRequest) -> Result<Put, 
         _ => LeaseId(put.lease),
     };
     writer.put(&put.key, value, lease);
-    Ok(Put {
+    Ok(PutResult {
         revision: writer.revision(),
-        previous: previous.filter(|_: &Record| put.prev_kv),
+        previous: previous.filter(|_: &KvRecord| put.prev_kv),
     })
 }
 
-impl From<Put> for Response {
-    fn from(put: Put) -> Self {
+impl From<PutResult> for ApplyResponse {
+    fn from(put: PutResult) -> Self {
         Self::Put(put)
     }
 }

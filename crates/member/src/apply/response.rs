@@ -1,6 +1,6 @@
 //! Responses to applied requests.
 //!
-//! Responses hold already encoded records, which [`Response::encode`] copies directly into the output.
+//! Responses hold already encoded records, which [`ApplyResponse::encode`] copies directly into the output.
 //!
 //! The responding member fills in the header's cluster ID, member ID and term; the revision is the one at
 //! which the request was applied. Membership responses have no revision. Headers inside a transaction carry
@@ -9,26 +9,26 @@
 //! Source: etcd v3.7.1 server/etcdserver/txn/txn.go (newTxnResp), api/v3rpc/header.go.
 
 use bytes::{BufMut, Bytes};
-use kvorum_mvcc::{Few, RangeReply, Record};
+use kvorum_mvcc::{KvRecord, RangeReply, SmallList};
 use kvorum_proto::authpb::Permission;
 use kvorum_proto::etcdserverpb::{AlarmMember, Member, ResponseHeader};
 use kvorum_proto::ids::{LeaseId, LogIndex};
 use prost::Message as _;
 
-use super::wire::{self, Length, Out};
+use super::wire::{self, ByteCounter, ProtoSink};
 use crate::auth;
 
 /// The response to a successfully applied request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Response {
+pub enum ApplyResponse {
     /// Response to a range that went through the log.
-    Range(Range),
+    Range(RangeResult),
     /// Response to `Put`.
-    Put(Put),
+    Put(PutResult),
     /// Response to `DeleteRange`.
-    DeleteRange(DeleteRange),
+    DeleteRange(DeleteRangeResult),
     /// Response to `Txn`.
-    Txn(Txn),
+    Txn(TxnResult),
     /// Response to `Compact`.
     Compaction {
         /// The store's revision.
@@ -60,14 +60,14 @@ pub enum Response {
         /// The store's revision.
         revision: i64,
         /// Whether authentication is enabled, and the auth revision.
-        status: auth::Status,
+        status: auth::AuthStatus,
     },
     /// Response to any other auth request.
     Auth {
         /// The store's revision.
         revision: i64,
         /// The response body.
-        answer: AuthAnswer,
+        result: AuthResult,
     },
     /// Response to `MemberAdd`.
     MemberAdd {
@@ -87,7 +87,7 @@ pub enum Response {
 
 /// The result of a request about users or roles.
 #[derive(Clone, Debug, PartialEq)]
-pub enum AuthAnswer {
+pub enum AuthResult {
     /// The change was made.
     Changed,
     /// Names of users or roles.
@@ -100,7 +100,7 @@ pub enum AuthAnswer {
 
 /// The result of a range.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Range {
+pub struct RangeResult {
     /// The store's revision, inside a transaction with the changes made so far.
     pub revision: i64,
     /// The key-value pairs.
@@ -109,51 +109,51 @@ pub struct Range {
 
 /// The result of a put.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Put {
+pub struct PutResult {
     /// The revision of the put.
     pub revision: i64,
     /// The previous key-value pair, if requested and present.
-    pub previous: Option<Record>,
+    pub previous: Option<KvRecord>,
 }
 
 /// The result of a delete.
 #[derive(Clone, Debug, PartialEq)]
-pub struct DeleteRange {
+pub struct DeleteRangeResult {
     /// The store's revision after the delete.
     pub revision: i64,
     /// How many pairs were deleted.
     pub deleted: i64,
     /// The deleted key-value pairs, if requested.
-    pub previous: Vec<Record>,
+    pub previous: Vec<KvRecord>,
 }
 
 /// The result of a transaction.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Txn {
+pub struct TxnResult {
     /// The store's revision after the transaction; 0 for a nested one, whose header is empty.
     pub revision: i64,
     /// Whether the comparisons held.
     pub succeeded: bool,
     /// One result per operation of the executed branch.
-    pub responses: Few<Operation>,
+    pub responses: SmallList<TxnOpResult>,
 }
 
 /// The result of one operation in a transaction.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Operation {
+pub enum TxnOpResult {
     /// Result of a range; `None` if it was skipped because no client is waiting.
-    Range(Option<Range>),
+    Range(Option<RangeResult>),
     /// Result of a put.
-    Put(Put),
+    Put(PutResult),
     /// Result of a delete.
-    DeleteRange(DeleteRange),
+    DeleteRange(DeleteRangeResult),
     /// Result of a nested transaction.
-    Txn(Box<Txn>),
+    Txn(Box<TxnResult>),
     /// Result of an empty operation, which Kvorum never proposes.
     Empty,
 }
 
-impl Response {
+impl ApplyResponse {
     /// The revision its header carries; 0 for none.
     pub fn revision(&self) -> i64 {
         match self {
@@ -172,52 +172,52 @@ impl Response {
         }
     }
 
-    /// How many bytes [`Response::encode`] appends.
+    /// How many bytes [`ApplyResponse::encode`] appends.
     pub fn encoded_len(&self, header: &ResponseHeader) -> usize {
-        let mut length = Length::default();
-        self.write(&self.header(header), &mut length);
+        let mut length = ByteCounter::default();
+        self.encode_fields(&self.encode_header(header), &mut length);
         length.0
     }
 
     /// Appends the encoded response, using `header` with its revision replaced.
     pub fn encode(&self, header: &ResponseHeader, out: &mut impl BufMut) {
-        self.write(&self.header(header), &mut wire::Bytes(out));
+        self.encode_fields(&self.encode_header(header), &mut wire::BufferSink(out));
     }
 
-    fn header(&self, header: &ResponseHeader) -> Header {
-        Header::new(&ResponseHeader {
+    fn encode_header(&self, header: &ResponseHeader) -> EncodedHeader {
+        EncodedHeader::new(&ResponseHeader {
             revision: self.revision(),
             ..*header
         })
     }
 
-    fn write(&self, header: &[u8], out: &mut dyn Out) {
+    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
         match self {
-            Self::Range(range) => return range.write(header, out),
-            Self::Put(put) => return put.write(header, out),
-            Self::DeleteRange(delete) => return delete.write(header, out),
-            Self::Txn(txn) => return txn.write(header, out),
-            _ => out.bytes(1, header),
+            Self::Range(range) => return range.encode_fields(header, out),
+            Self::Put(put) => return put.encode_fields(header, out),
+            Self::DeleteRange(delete) => return delete.encode_fields(header, out),
+            Self::Txn(txn) => return txn.encode_fields(header, out),
+            _ => out.write_bytes_field(1, header),
         }
         match self {
             Self::LeaseGrant {
                 id, ttl_seconds, ..
             } => {
-                out.number(2, id.0);
-                out.number(3, *ttl_seconds);
+                out.write_int_field(2, id.0);
+                out.write_int_field(3, *ttl_seconds);
             }
             Self::Alarm { alarms, .. } => {
                 for alarm in alarms {
-                    out.bytes(2, &alarm.encode_to_vec());
+                    out.write_bytes_field(2, &alarm.encode_to_vec());
                 }
             }
             Self::AuthStatus { status, .. } => {
-                out.number(2, i64::from(status.enabled));
-                out.number(3, status.revision as i64);
+                out.write_int_field(2, i64::from(status.enabled));
+                out.write_int_field(3, status.revision as i64);
             }
-            Self::Auth { answer, .. } => answer.write(out),
+            Self::Auth { result: answer, .. } => answer.encode_fields(out),
             Self::MemberAdd { member, members } => {
-                out.bytes(2, &member.encode_to_vec());
+                out.write_bytes_field(2, &member.encode_to_vec());
                 write_members(3, members, out);
             }
             Self::Members(members) => write_members(2, members, out),
@@ -226,13 +226,13 @@ impl Response {
     }
 }
 
-impl AuthAnswer {
-    fn write(&self, out: &mut dyn Out) {
+impl AuthResult {
+    fn encode_fields(&self, out: &mut dyn ProtoSink) {
         match self {
-            Self::Names(names) => names.iter().for_each(|name| out.bytes(2, name)),
+            Self::Names(names) => names.iter().for_each(|name| out.write_bytes_field(2, name)),
             Self::Permissions(permissions) => {
                 for permission in permissions {
-                    out.bytes(2, &permission.encode_to_vec());
+                    out.write_bytes_field(2, &permission.encode_to_vec());
                 }
             }
             Self::Changed | Self::LoggedIn(_) => {}
@@ -240,65 +240,71 @@ impl AuthAnswer {
     }
 }
 
-impl Range {
-    fn write(&self, header: &[u8], out: &mut dyn Out) {
+impl RangeResult {
+    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
         let mut bytes = Vec::with_capacity(self.reply.encoded_len(Some(header)));
         self.reply.encode_into(Some(header), &mut bytes);
-        out.raw(&bytes);
+        out.write_raw(&bytes);
     }
 }
 
-impl Put {
-    fn write(&self, header: &[u8], out: &mut dyn Out) {
-        out.bytes(1, header);
+impl PutResult {
+    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
+        out.write_bytes_field(1, header);
         if let Some(previous) = &self.previous {
-            out.bytes(2, previous.encoded());
+            out.write_bytes_field(2, previous.encoded());
         }
     }
 }
 
-impl DeleteRange {
-    fn write(&self, header: &[u8], out: &mut dyn Out) {
-        out.bytes(1, header);
-        out.number(2, self.deleted);
+impl DeleteRangeResult {
+    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
+        out.write_bytes_field(1, header);
+        out.write_int_field(2, self.deleted);
         for previous in &self.previous {
-            out.bytes(3, previous.encoded());
+            out.write_bytes_field(3, previous.encoded());
         }
     }
 }
 
-impl Txn {
-    fn write(&self, header: &[u8], out: &mut dyn Out) {
-        out.bytes(1, header);
-        out.number(2, i64::from(self.succeeded));
+impl TxnResult {
+    fn encode_fields(&self, header: &[u8], out: &mut dyn ProtoSink) {
+        out.write_bytes_field(1, header);
+        out.write_int_field(2, i64::from(self.succeeded));
         for response in &self.responses {
-            out.message(3, &|out| response.write(out));
+            out.write_message_field(3, &|out| response.encode_fields(out));
         }
     }
 }
 
-impl Operation {
-    fn write(&self, out: &mut dyn Out) {
+impl TxnOpResult {
+    fn encode_fields(&self, out: &mut dyn ProtoSink) {
         match self {
             Self::Range(Some(range)) => {
-                out.message(1, &|out| range.write(&revision_header(range.revision), out));
-            }
-            Self::Put(put) => {
-                out.message(2, &|out| put.write(&revision_header(put.revision), out));
-            }
-            Self::DeleteRange(delete) => {
-                out.message(3, &|out| {
-                    delete.write(&revision_header(delete.revision), out);
+                out.write_message_field(1, &|out| {
+                    range.encode_fields(&revision_header(range.revision), out)
                 });
             }
-            Self::Txn(txn) => out.message(4, &|out| txn.write(&revision_header(txn.revision), out)),
+            Self::Put(put) => {
+                out.write_message_field(2, &|out| {
+                    put.encode_fields(&revision_header(put.revision), out)
+                });
+            }
+            Self::DeleteRange(delete) => {
+                out.write_message_field(3, &|out| {
+                    delete.encode_fields(&revision_header(delete.revision), out);
+                });
+            }
+            Self::Txn(txn) => out.write_message_field(4, &|out| {
+                txn.encode_fields(&revision_header(txn.revision), out)
+            }),
             Self::Range(None) | Self::Empty => {}
         }
     }
 }
 
-fn revision_header(revision: i64) -> Header {
-    Header::new(&ResponseHeader {
+fn revision_header(revision: i64) -> EncodedHeader {
+    EncodedHeader::new(&ResponseHeader {
         revision,
         ..ResponseHeader::default()
     })
@@ -308,12 +314,12 @@ fn revision_header(revision: i64) -> Header {
 const HEADER_BYTES_MAX: usize = 4 * 11;
 
 /// Stored inline to avoid an allocation per response.
-struct Header {
+struct EncodedHeader {
     bytes: [u8; HEADER_BYTES_MAX],
     length: usize,
 }
 
-impl Header {
+impl EncodedHeader {
     fn new(header: &ResponseHeader) -> Self {
         let mut bytes = [0; HEADER_BYTES_MAX];
         let mut unused = &mut bytes[..];
@@ -325,7 +331,7 @@ impl Header {
     }
 }
 
-impl std::ops::Deref for Header {
+impl std::ops::Deref for EncodedHeader {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -333,8 +339,8 @@ impl std::ops::Deref for Header {
     }
 }
 
-fn write_members(field: u32, members: &[Member], out: &mut dyn Out) {
+fn write_members(field: u32, members: &[Member], out: &mut dyn ProtoSink) {
     for member in members {
-        out.bytes(field, &member.encode_to_vec());
+        out.write_bytes_field(field, &member.encode_to_vec());
     }
 }

@@ -5,38 +5,38 @@ use std::sync::Arc;
 use kvorum_mvcc::{EventBatch, Interval, Store};
 use kvorum_proto::ids::{LogIndex, Term};
 
-use super::writer::Writer;
-use crate::divergence::Trail;
-use crate::lease::Grants;
+use super::writer::KvWriter;
+use crate::divergence::DigestHistory;
+use crate::lease::LeaseTable;
 use crate::read_view::{ClusterState, ReadView};
 
 /// The result of applying the log.
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct ReplicatedState {
     pub(super) store: Store,
-    pub(super) grants: Grants,
+    pub(super) grants: LeaseTable,
     cluster: Arc<ClusterState>,
     pub(super) applied: LogIndex,
     pub(super) term: Term,
     /// Not replicated, but replaced together with the state that it describes.
-    pub(super) trail: Trail,
+    pub(super) digest_history: DigestHistory,
 }
 
-impl State {
+impl ReplicatedState {
     pub(super) fn restore(
         store: Store,
-        grants: Grants,
+        grants: LeaseTable,
         cluster: Arc<ClusterState>,
         applied: LogIndex,
         term: Term,
     ) -> Self {
-        State {
+        ReplicatedState {
             store,
             grants,
             cluster,
             applied,
             term,
-            trail: Trail::new(applied),
+            digest_history: DigestHistory::new(applied),
         }
     }
 
@@ -60,11 +60,11 @@ impl State {
     }
 
     /// Runs `write` in one transaction and also returns the resulting events.
-    pub(super) fn write<R>(
+    pub(super) fn with_write_txn<R>(
         &mut self,
-        write: impl FnOnce(&mut Writer<'_>) -> R,
+        write: impl FnOnce(&mut KvWriter<'_>) -> R,
     ) -> (R, Option<EventBatch>) {
-        let mut writer = Writer::new(self.store.begin(), &mut self.grants);
+        let mut writer = KvWriter::new(self.store.begin(), &mut self.grants);
         let result = write(&mut writer);
         (result, writer.finish())
     }
@@ -81,7 +81,7 @@ impl State {
             .flat_map(|(id, grant)| grant.keys().map(move |key| (key, id)))
             .collect();
         for (key, id) in &attached {
-            let key_lease = view.change(key).map(|pair| pair.lease());
+            let key_lease = view.key_metadata(key).map(|pair| pair.lease());
             assert_eq!(
                 key_lease,
                 Some(*id),
@@ -89,7 +89,7 @@ impl State {
             );
         }
         let leased_keys = view
-            .live_changes(&all)
+            .live_keys(&all)
             .filter(|(_, pair)| self.grants.lease(pair.lease()).is_some());
         assert_eq!(
             leased_keys.count(),

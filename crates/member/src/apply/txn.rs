@@ -14,44 +14,44 @@
 
 use std::cmp::Ordering;
 
-use kvorum_mvcc::{Change, Few, Interval, Record, View};
+use kvorum_mvcc::{ChangeMeta, Interval, KvRecord, SmallList, View};
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::request_op::Request;
 use kvorum_proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
 
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 
-use super::earlier::Earlier;
-use super::machine::Refused;
-use super::response::{Operation, Range, Txn};
-use super::writer::Writer;
-use super::{RequestError, Response, delete_range, put};
-use crate::lease::Grants;
+use super::machine::NoResponse;
+use super::preceding_writes::PrecedingWrites;
+use super::response::{RangeResult, TxnOpResult, TxnResult};
+use super::writer::KvWriter;
+use super::{ApplyResponse, RequestError, delete_range, put};
+use crate::lease::LeaseTable;
 
 /// A transaction whose comparisons have been evaluated.
 #[derive(Debug)]
-struct Plan<'a> {
+struct TxnPlan<'a> {
     succeeded: bool,
-    steps: Few<Step<'a>>,
+    steps: SmallList<PlannedOp<'a>>,
 }
 
 /// An operation of the branch that is taken.
 #[derive(Debug)]
-enum Step<'a> {
+enum PlannedOp<'a> {
     Plain(&'a Request),
-    Nested(Box<Plan<'a>>),
+    Nested(Box<TxnPlan<'a>>),
     Empty,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> TxnPlan<'a> {
     /// Evaluates all comparisons.
     ///
     /// # Errors
     /// If a compared value is corrupt.
-    fn new(view: &View, txn: &'a TxnRequest) -> Result<Self, Damage> {
+    fn new(view: &View, txn: &'a TxnRequest) -> Result<Self, SegmentDamage> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded = succeeded && holds(view, compare)?;
+            succeeded = succeeded && evaluate_compare(view, compare)?;
         }
         let branch = if succeeded {
             &txn.success
@@ -61,15 +61,18 @@ impl<'a> Plan<'a> {
         let step = |operation: &'a RequestOp| {
             Ok(match &operation.request {
                 Some(Request::RequestTxn(nested)) => {
-                    Step::Nested(Box::new(Self::new(view, nested)?))
+                    PlannedOp::Nested(Box::new(Self::new(view, nested)?))
                 }
-                Some(request) => Step::Plain(request),
-                None => Step::Empty,
+                Some(request) => PlannedOp::Plain(request),
+                None => PlannedOp::Empty,
             })
         };
         Ok(Self {
             succeeded,
-            steps: branch.iter().map(step).collect::<Result<_, Damage>>()?,
+            steps: branch
+                .iter()
+                .map(step)
+                .collect::<Result<_, SegmentDamage>>()?,
         })
     }
 
@@ -77,30 +80,30 @@ impl<'a> Plan<'a> {
     ///
     /// # Errors
     /// The error of the first invalid operation.
-    fn check(&self, view: &View, grants: &Grants) -> Result<(), RequestError> {
-        let mut earlier = Earlier::default();
+    fn validate(&self, view: &View, grants: &LeaseTable) -> Result<(), RequestError> {
+        let mut earlier = PrecedingWrites::default();
         // Fast path: most transactions have one operation, so there are no writes to track.
-        if let [Step::Plain(request)] = &*self.steps {
-            return check_plain(view, grants, &earlier, request);
+        if let [PlannedOp::Plain(request)] = &*self.steps {
+            return validate_operation(view, grants, &earlier, request);
         }
-        self.check_after(view, grants, &mut earlier)
+        self.validate_after_writes(view, grants, &mut earlier)
     }
 
     /// `earlier` holds the writes that execute before this plan.
-    fn check_after(
+    fn validate_after_writes(
         &self,
         view: &View,
-        grants: &Grants,
-        earlier: &mut Earlier<'a>,
+        grants: &LeaseTable,
+        earlier: &mut PrecedingWrites<'a>,
     ) -> Result<(), RequestError> {
         for step in &self.steps {
             match step {
-                Step::Plain(request) => {
-                    check_plain(view, grants, earlier, request)?;
+                PlannedOp::Plain(request) => {
+                    validate_operation(view, grants, earlier, request)?;
                     earlier.push(request);
                 }
-                Step::Nested(plan) => plan.check_after(view, grants, earlier)?,
-                Step::Empty => {}
+                PlannedOp::Nested(plan) => plan.validate_after_writes(view, grants, earlier)?,
+                PlannedOp::Empty => {}
             }
         }
         Ok(())
@@ -110,29 +113,37 @@ impl<'a> Plan<'a> {
     ///
     /// # Errors
     /// Only on corruption or a violated invariant.
-    fn execute(&self, writer: &mut Writer<'_>, needs_reply: bool) -> Result<Txn, RequestError> {
-        let mut responses = Few::default();
+    fn execute(
+        &self,
+        writer: &mut KvWriter<'_>,
+        needs_reply: bool,
+    ) -> Result<TxnResult, RequestError> {
+        let mut responses = SmallList::default();
         for step in &self.steps {
             responses.push(match step {
-                Step::Plain(Request::RequestRange(_)) if !needs_reply => Operation::Range(None),
-                Step::Plain(Request::RequestRange(range)) => {
+                PlannedOp::Plain(Request::RequestRange(_)) if !needs_reply => {
+                    TxnOpResult::Range(None)
+                }
+                PlannedOp::Plain(Request::RequestRange(range)) => {
                     let reply = writer.txn().range(range)?;
-                    Operation::Range(Some(Range {
+                    TxnOpResult::Range(Some(RangeResult {
                         revision: writer.revision(),
                         reply,
                     }))
                 }
-                Step::Plain(Request::RequestPut(put)) => Operation::Put(put::execute(writer, put)?),
-                Step::Plain(Request::RequestDeleteRange(delete)) => {
-                    Operation::DeleteRange(delete_range::execute(writer, delete)?)
+                PlannedOp::Plain(Request::RequestPut(put)) => {
+                    TxnOpResult::Put(put::apply_put(writer, put)?)
                 }
-                Step::Nested(plan) => {
-                    Operation::Txn(Box::new(plan.execute(writer, needs_reply)?))
+                PlannedOp::Plain(Request::RequestDeleteRange(delete)) => {
+                    TxnOpResult::DeleteRange(delete_range::apply_delete_range(writer, delete)?)
                 }
-                Step::Plain(Request::RequestTxn(_)) | Step::Empty => Operation::Empty,
+                PlannedOp::Nested(plan) => {
+                    TxnOpResult::Txn(Box::new(plan.execute(writer, needs_reply)?))
+                }
+                PlannedOp::Plain(Request::RequestTxn(_)) | PlannedOp::Empty => TxnOpResult::Empty,
             });
         }
-        Ok(Txn {
+        Ok(TxnResult {
             revision: 0,
             succeeded: self.succeeded,
             responses,
@@ -144,58 +155,64 @@ impl<'a> Plan<'a> {
 ///
 /// # Errors
 /// The error of the first invalid operation. Nothing is written in that case.
-pub(super) fn execute(
-    writer: &mut Writer<'_>,
+pub(super) fn apply_txn(
+    writer: &mut KvWriter<'_>,
     txn: &TxnRequest,
     needs_reply: bool,
-) -> Result<Txn, Refused> {
-    let plan = Plan::new(writer.view(), txn).map_err(RequestError::from)?;
-    plan.check(writer.view(), writer.grants())?;
-    let broken = |error| Refused::broken(&format_args!("transaction failed after validation: {error}"));
+) -> Result<TxnResult, NoResponse> {
+    let plan = TxnPlan::new(writer.view(), txn).map_err(RequestError::from)?;
+    plan.validate(writer.view(), writer.grants())?;
+    let broken = |error| {
+        NoResponse::fatal(&format_args!(
+            "transaction failed after validation: {error}"
+        ))
+    };
     let responses = plan.execute(writer, needs_reply).map_err(broken)?;
-    Ok(Txn {
+    Ok(TxnResult {
         revision: writer.revision(),
         ..responses
     })
 }
 
 /// Serves a read-only transaction from a view, bypassing the log. The request must have passed
-/// [`crate::check::txn`] and [`crate::check::txn_route`].
+/// [`crate::validate::txn`] and [`crate::validate::txn_route`].
 ///
 /// # Errors
 /// If a range asks for a compacted or future revision, or a value is corrupt.
-pub fn read(view: &View, txn: &TxnRequest) -> Result<Txn, RequestError> {
-    let plan = Plan::new(view, txn)?;
-    plan.check(view, &Grants::new())?;
+pub fn read_txn(view: &View, txn: &TxnRequest) -> Result<TxnResult, RequestError> {
+    let plan = TxnPlan::new(view, txn)?;
+    plan.validate(view, &LeaseTable::new())?;
     let revision = view.current_revision();
-    let mut responses = Few::default();
+    let mut responses = SmallList::default();
     for step in &plan.steps {
         responses.push(match step {
-            Step::Plain(Request::RequestRange(range)) => Operation::Range(Some(Range {
-                revision,
-                reply: view.range(range)?,
-            })),
-            _ => Operation::Empty,
+            PlannedOp::Plain(Request::RequestRange(range)) => {
+                TxnOpResult::Range(Some(RangeResult {
+                    revision,
+                    reply: view.range(range)?,
+                }))
+            }
+            _ => TxnOpResult::Empty,
         });
     }
-    Ok(Txn {
+    Ok(TxnResult {
         revision,
         succeeded: plan.succeeded,
         responses,
     })
 }
 
-fn check_plain(
+fn validate_operation(
     view: &View,
-    grants: &Grants,
-    earlier: &Earlier<'_>,
+    grants: &LeaseTable,
+    earlier: &PrecedingWrites<'_>,
     request: &Request,
 ) -> Result<(), RequestError> {
     match request {
-        Request::RequestRange(range) => check_range(view, range),
+        Request::RequestRange(range) => check_range_revision(view, range),
         Request::RequestPut(put) => {
             put::check_lease(grants, put)?;
-            if put::keeps_something(put) && !earlier.has_pair(view, put) {
+            if put::requires_existing_key(put) && !earlier.key_exists(view, put) {
                 return Err(RequestError::KeyNotFound);
             }
             Ok(())
@@ -205,7 +222,7 @@ fn check_plain(
 }
 
 /// Unlike a standalone range, this also checks negative revisions.
-fn check_range(view: &View, range: &RangeRequest) -> Result<(), RequestError> {
+fn check_range_revision(view: &View, range: &RangeRequest) -> Result<(), RequestError> {
     let (asked, current, compacted) = (
         range.revision,
         view.current_revision(),
@@ -224,42 +241,45 @@ fn check_range(view: &View, range: &RangeRequest) -> Result<(), RequestError> {
 ///
 /// # Errors
 /// If a compared value is corrupt.
-fn holds(view: &View, compare: &Compare) -> Result<bool, Damage> {
+fn evaluate_compare(view: &View, compare: &Compare) -> Result<bool, SegmentDamage> {
     let by_value = compare.target == CompareTarget::Value as i32;
     // Fast path: a single key needs no index scan.
     if compare.range_end.is_empty() {
         if !by_value {
-            return Ok(relation(compare, view.change(&compare.key).as_ref()));
+            return Ok(compare_metadata(
+                compare,
+                view.key_metadata(&compare.key).as_ref(),
+            ));
         }
         let pair = view.get(&compare.key)?;
-        return Ok(pair.is_some_and(|pair| value_relation(compare, &pair)));
+        return Ok(pair.is_some_and(|pair| compare_value(compare, &pair)));
     }
     let interval = Interval::from_wire(compare.key.clone(), compare.range_end.clone());
-    let mut pairs = view.live_changes(&interval).peekable();
+    let mut pairs = view.live_keys(&interval).peekable();
     if pairs.peek().is_none() {
-        return Ok(!by_value && relation(compare, None));
+        return Ok(!by_value && compare_metadata(compare, None));
     }
     if by_value {
-        for pair in view.live(&interval) {
-            if !value_relation(compare, &pair?) {
+        for pair in view.live_records(&interval) {
+            if !compare_value(compare, &pair?) {
                 return Ok(false);
             }
         }
         return Ok(true);
     }
-    Ok(pairs.all(|(_, pair)| relation(compare, Some(&pair))))
+    Ok(pairs.all(|(_, pair)| compare_metadata(compare, Some(&pair))))
 }
 
-fn value_relation(compare: &Compare, pair: &Record) -> bool {
+fn compare_value(compare: &Compare, pair: &KvRecord) -> bool {
     let operand = match &compare.target_union {
         Some(TargetUnion::Value(operand)) => operand.as_ref(),
         _ => &[],
     };
-    is_as_asked(compare, pair.value().cmp(operand))
+    ordering_matches_operator(compare, pair.value().cmp(operand))
 }
 
 /// An operand of the wrong type counts as zero; an unknown target compares as equal.
-fn relation(compare: &Compare, pair: Option<&Change>) -> bool {
+fn compare_metadata(compare: &Compare, pair: Option<&ChangeMeta>) -> bool {
     let union = compare.target_union.as_ref();
     let number = |stored: Option<i64>, operand: Option<i64>| {
         stored.unwrap_or_default().cmp(&operand.unwrap_or_default())
@@ -270,14 +290,14 @@ fn relation(compare: &Compare, pair: Option<&Change>) -> bool {
                 TargetUnion::Version(operand) => Some(*operand),
                 _ => None,
             });
-            number(pair.map(Change::version), operand)
+            number(pair.map(ChangeMeta::version), operand)
         }
         Ok(CompareTarget::Create) => {
             let operand = union.and_then(|operand| match operand {
                 TargetUnion::CreateRevision(operand) => Some(*operand),
                 _ => None,
             });
-            number(pair.map(Change::create_revision), operand)
+            number(pair.map(ChangeMeta::create_revision), operand)
         }
         Ok(CompareTarget::Mod) => {
             let operand = union.and_then(|operand| match operand {
@@ -295,11 +315,11 @@ fn relation(compare: &Compare, pair: Option<&Change>) -> bool {
         }
         Ok(CompareTarget::Value) | Err(_) => Ordering::Equal,
     };
-    is_as_asked(compare, order)
+    ordering_matches_operator(compare, order)
 }
 
 /// An unknown operator always matches.
-fn is_as_asked(compare: &Compare, order: Ordering) -> bool {
+fn ordering_matches_operator(compare: &Compare, order: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),
         Ok(CompareResult::NotEqual) => order.is_ne(),
@@ -309,8 +329,8 @@ fn is_as_asked(compare: &Compare, order: Ordering) -> bool {
     }
 }
 
-impl From<Txn> for Response {
-    fn from(txn: Txn) -> Self {
+impl From<TxnResult> for ApplyResponse {
+    fn from(txn: TxnResult) -> Self {
         Self::Txn(txn)
     }
 }

@@ -14,9 +14,9 @@ use kvorum_proto::membershippb::{
 use kvorum_proto::raftpb::Entry;
 use serde::Deserialize;
 
-use super::machine::Refused;
-use super::state::State;
-use super::{Effect, Response, cluster};
+use super::machine::NoResponse;
+use super::state::ReplicatedState;
+use super::{ApplyEffect, ApplyResponse, cluster};
 use crate::legacy_v2::{V2Effect, has_v2_store};
 
 /// Member attributes are stored at `/0/members/<id>/attributes`.
@@ -25,7 +25,7 @@ const ATTRIBUTES: &str = "/attributes";
 const CLUSTER_VERSION: &str = "/0/version";
 
 #[derive(Deserialize)]
-struct Published {
+struct MemberAttributesJson {
     #[serde(default)]
     name: String,
     #[serde(rename = "clientURLs", default)]
@@ -35,7 +35,7 @@ struct Published {
 /// Applies an entry to the legacy store, or drops the store once it is imported. Returns whether the entry was a client's
 /// v2 write, which needs no further work.
 #[cold]
-pub(super) fn follow(state: &mut State, entry: &Entry) -> bool {
+pub(super) fn apply_to_legacy_store(state: &mut ReplicatedState, entry: &Entry) -> bool {
     match state
         .read_view()
         .unimported_v2()
@@ -45,7 +45,7 @@ pub(super) fn follow(state: &mut State, entry: &Entry) -> bool {
         Some(Some(_sealed)) => return false,
         Some(None) => {}
     }
-    let Some(effect) = V2Effect::of(entry, &state.cluster().roster) else {
+    let Some(effect) = V2Effect::from_entry(entry, &state.cluster().membership) else {
         return false;
     };
     let (is_write, cluster) = (effect.is_write(), state.cluster_mut());
@@ -57,7 +57,7 @@ pub(super) fn follow(state: &mut State, entry: &Entry) -> bool {
 }
 
 /// Releases the legacy store for the import when the last old member is gone. An unused one is dropped.
-pub(super) fn seal_if_upgraded(state: &mut State) {
+pub(super) fn seal_if_upgraded(state: &mut ReplicatedState) {
     let (log_index, cluster) = (state.applied.0 + 1, state.cluster_mut());
     if has_v2_store(cluster.version) {
         return;
@@ -66,18 +66,18 @@ pub(super) fn seal_if_upgraded(state: &mut State) {
     if let Some(store) = &mut cluster.legacy_v2
         && store.import_id().is_none()
     {
-        Arc::make_mut(store).seal(log_index);
+        Arc::make_mut(store).seal_for_import(log_index);
     }
 }
 
-pub(super) fn execute(
-    state: &mut State,
+pub(super) fn apply_v2_request(
+    state: &mut ReplicatedState,
     request: Request,
-    effects: &mut Vec<Effect>,
-) -> Result<Response, Refused> {
+    effects: &mut Vec<ApplyEffect>,
+) -> Result<ApplyResponse, NoResponse> {
     if matches!(request.method.as_str(), "SYNC" | "QGET") {
         // SYNC concerns only the legacy store. QGET is a read, which `/health` of old members sends through the log.
-        return Ok(cluster::done(state));
+        return Ok(cluster::empty_response(state));
     }
     let member = request
         .path
@@ -86,9 +86,9 @@ pub(super) fn execute(
     match (request.method.as_str(), member) {
         ("PUT", Some(id)) => {
             let member_id = u64::from_str_radix(id, 16)
-                .map_err(|error| Refused::broken(&format_args!("member {id:?}: {error}")))?;
-            let published: Published =
-                serde_json::from_str(&request.val).map_err(|error| Refused::broken(&error))?;
+                .map_err(|error| NoResponse::fatal(&format_args!("member {id:?}: {error}")))?;
+            let published: MemberAttributesJson =
+                serde_json::from_str(&request.val).map_err(|error| NoResponse::fatal(&error))?;
             let attributes = Attributes {
                 name: published.name,
                 client_urls: published.client_urls.unwrap_or_default(),
@@ -97,13 +97,13 @@ pub(super) fn execute(
                 member_id,
                 member_attributes: Some(attributes),
             };
-            cluster::publish(state, request, effects)
+            cluster::set_member_attributes(state, request, effects)
         }
         ("PUT", None) if request.path == CLUSTER_VERSION => {
             let request = ClusterVersionSetRequest { ver: request.val };
             cluster::set_version(state, &request, effects)
         }
-        (method, _) => Err(Refused::broken(&format_args!(
+        (method, _) => Err(NoResponse::fatal(&format_args!(
             "{method} of {:?} is a request of the version 2 API; to keep v2 data, start with --enable-v2 on the data \
              directory of an official member",
             request.path

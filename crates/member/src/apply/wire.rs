@@ -1,68 +1,68 @@
 //! Protobuf encoding that splices in already encoded records.
 //!
-//! The same function writes a response twice: into a [`Length`] to measure it, then into a [`Bytes`]. The two
+//! The same function writes a response twice: into a [`ByteCounter`] to measure it, then into a [`BufferSink`]. The two
 //! cannot disagree, and nested messages get their length prefix without a temporary buffer.
 
 use bytes::BufMut;
 use prost::encoding::{WireType, encode_varint, encoded_len_varint};
 
-pub(super) trait Out {
-    fn raw(&mut self, bytes: &[u8]);
+pub(super) trait ProtoSink {
+    fn write_raw(&mut self, bytes: &[u8]);
 
-    fn varint(&mut self, number: u64);
+    fn write_varint(&mut self, number: u64);
 }
 
 #[derive(Default)]
-pub(super) struct Length(pub(super) usize);
+pub(super) struct ByteCounter(pub(super) usize);
 
-impl Out for Length {
-    fn raw(&mut self, bytes: &[u8]) {
+impl ProtoSink for ByteCounter {
+    fn write_raw(&mut self, bytes: &[u8]) {
         self.0 += bytes.len();
     }
 
-    fn varint(&mut self, number: u64) {
+    fn write_varint(&mut self, number: u64) {
         self.0 += encoded_len_varint(number);
     }
 }
 
-pub(super) struct Bytes<'a, B>(pub(super) &'a mut B);
+pub(super) struct BufferSink<'a, B>(pub(super) &'a mut B);
 
-impl<B: BufMut> Out for Bytes<'_, B> {
-    fn raw(&mut self, bytes: &[u8]) {
+impl<B: BufMut> ProtoSink for BufferSink<'_, B> {
+    fn write_raw(&mut self, bytes: &[u8]) {
         self.0.put_slice(bytes);
     }
 
-    fn varint(&mut self, number: u64) {
+    fn write_varint(&mut self, number: u64) {
         encode_varint(number, self.0);
     }
 }
 
-impl dyn Out + '_ {
+impl dyn ProtoSink + '_ {
     /// Zero is omitted, as in proto3.
-    pub(super) fn number(&mut self, field: u32, number: i64) {
+    pub(super) fn write_int_field(&mut self, field: u32, number: i64) {
         if number != 0 {
-            self.key(field, WireType::Varint);
-            self.varint(number as u64);
+            self.write_tag(field, WireType::Varint);
+            self.write_varint(number as u64);
         }
     }
 
     /// Bytes or an encoded message, written even when empty.
-    pub(super) fn bytes(&mut self, field: u32, bytes: &[u8]) {
-        self.key(field, WireType::LengthDelimited);
-        self.varint(bytes.len() as u64);
-        self.raw(bytes);
+    pub(super) fn write_bytes_field(&mut self, field: u32, bytes: &[u8]) {
+        self.write_tag(field, WireType::LengthDelimited);
+        self.write_varint(bytes.len() as u64);
+        self.write_raw(bytes);
     }
 
     /// A message, written even when empty.
-    pub(super) fn message(&mut self, field: u32, write: &dyn Fn(&mut dyn Out)) {
-        let mut length = Length::default();
+    pub(super) fn write_message_field(&mut self, field: u32, write: &dyn Fn(&mut dyn ProtoSink)) {
+        let mut length = ByteCounter::default();
         write(&mut length);
-        self.key(field, WireType::LengthDelimited);
-        self.varint(length.0 as u64);
+        self.write_tag(field, WireType::LengthDelimited);
+        self.write_varint(length.0 as u64);
         write(self);
     }
 
-    fn key(&mut self, field: u32, kind: WireType) {
-        self.varint(u64::from(field) << 3 | kind as u64);
+    fn write_tag(&mut self, field: u32, kind: WireType) {
+        self.write_varint(u64::from(field) << 3 | kind as u64);
     }
 }

@@ -4,17 +4,17 @@ use bytes::Bytes;
 use kvorum_mvcc::{EventBatch, Interval, View, WriteTxn};
 use kvorum_proto::ids::LeaseId;
 
-use crate::lease::Grants;
+use crate::lease::LeaseTable;
 
 /// Writes keys and keeps their lease attachments in sync.
 #[derive(Debug)]
-pub(super) struct Writer<'a> {
+pub(super) struct KvWriter<'a> {
     txn: WriteTxn<'a>,
-    grants: &'a mut Grants,
+    grants: &'a mut LeaseTable,
 }
 
-impl<'a> Writer<'a> {
-    pub(super) fn new(txn: WriteTxn<'a>, grants: &'a mut Grants) -> Self {
+impl<'a> KvWriter<'a> {
+    pub(super) fn new(txn: WriteTxn<'a>, grants: &'a mut LeaseTable) -> Self {
         Self { txn, grants }
     }
 
@@ -24,7 +24,7 @@ impl<'a> Writer<'a> {
     }
 
     /// The leases with the changes made so far.
-    pub(super) fn grants(&self) -> &Grants {
+    pub(super) fn grants(&self) -> &LeaseTable {
         self.grants
     }
 

@@ -6,9 +6,9 @@ use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestHeader, 
 use kvorum_proto::ids::{LeaseId, RequestId};
 
 use super::inverted_range;
-use super::role::{RangeEnd, Right, UNBOUNDED};
-use super::store::{AuthStore, ROOT, User};
-use crate::lease::Grants;
+use super::role::{AccessKind, RangeEnd, UNBOUNDED};
+use super::store::{AuthStore, ROOT, StoredUser};
+use crate::lease::LeaseTable;
 use crate::request_error::RequestError;
 
 /// The user on whose behalf a request is made.
@@ -29,10 +29,10 @@ impl<'a> Principal<'a> {
     };
 
     /// The server itself, which needs no token.
-    pub const SERVER: Self = Self::lasting(ROOT);
+    pub const SERVER: Self = Self::valid_at_any_revision(ROOT);
 
     /// A user whose identity stays valid when the auth store changes. Permissions are still checked.
-    pub const fn lasting(name: &'a str) -> Self {
+    pub const fn valid_at_any_revision(name: &'a str) -> Self {
         Self {
             name,
             revision: u64::MAX,
@@ -62,18 +62,18 @@ impl<'a> Principal<'a> {
 /// Every check passes while authentication is disabled. Otherwise it fails with `UserEmpty` for an anonymous caller,
 /// with `AuthOldRevision` if keys are involved and the principal is outdated, or with `PermissionDenied`.
 #[derive(Clone, Copy)]
-pub struct Access<'a> {
+pub struct PermissionChecker<'a> {
     store: &'a AuthStore,
     principal: Principal<'a>,
-    user: Option<&'a User>,
+    user: Option<&'a StoredUser>,
 }
 
-type Verdict = Result<(), RequestError>;
+type CheckResult = Result<(), RequestError>;
 
 impl AuthStore {
     /// Returns the permission checks for `principal`.
-    pub fn access<'a>(&'a self, principal: Principal<'a>) -> Access<'a> {
-        Access {
+    pub fn permission_checker<'a>(&'a self, principal: Principal<'a>) -> PermissionChecker<'a> {
+        PermissionChecker {
             store: self,
             principal,
             user: self.user(principal.name),
@@ -81,9 +81,9 @@ impl AuthStore {
     }
 }
 
-impl Access<'_> {
+impl PermissionChecker<'_> {
     /// Requires any identity, even a certificate whose name is not a user.
-    pub fn check_identified(self) -> Verdict {
+    pub fn check_identified(self) -> CheckResult {
         if self.store.status.enabled && self.principal.revision == 0 {
             return Err(RequestError::UserEmpty);
         }
@@ -91,7 +91,7 @@ impl Access<'_> {
     }
 
     /// Requires the root role. An unknown user gets `UserNotFound`.
-    pub fn check_root(self) -> Verdict {
+    pub fn check_root(self) -> CheckResult {
         match self.user {
             _ if !self.store.status.enabled => Ok(()),
             _ if self.principal.name.is_empty() => Err(RequestError::UserEmpty),
@@ -102,23 +102,25 @@ impl Access<'_> {
     }
 
     /// Requires READ on a key or range, given as in requests.
-    pub fn check_read(self, key: &[u8], range_end: &[u8]) -> Verdict {
-        self.check_range(Right::Read, key, range_end)
+    pub fn check_read(self, key: &[u8], range_end: &[u8]) -> CheckResult {
+        self.check_range(AccessKind::Read, key, range_end)
     }
 
     /// Requires READ on each key, or the root role.
-    pub fn check_read_each(self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Verdict {
-        self.check_each(Right::Read, keys)
+    pub fn check_read_each(self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> CheckResult {
+        self.check_each_key(AccessKind::Read, keys)
     }
 
     /// Requires WRITE on each key of a lease, or the root role: a lease controls the lifetime of its keys.
-    pub fn check_lease(self, id: LeaseId, grants: &Grants) -> Verdict {
+    pub fn check_lease(self, id: LeaseId, grants: &LeaseTable) -> CheckResult {
         let grant = grants.lease(id);
-        grant.map_or(Ok(()), |grant| self.check_each(Right::Write, grant.keys()))
+        grant.map_or(Ok(()), |grant| {
+            self.check_each_key(AccessKind::Write, grant.keys())
+        })
     }
 
     /// Checks a request that goes through the log. Without `grants`, the keys of leases are not checked.
-    pub fn check_request(self, request: &Payload, grants: Option<&Grants>) -> Verdict {
+    pub fn check_request(self, request: &Payload, grants: Option<&LeaseTable>) -> CheckResult {
         if !self.store.status.enabled {
             return Ok(());
         }
@@ -164,7 +166,7 @@ impl Access<'_> {
     }
 
     /// Checks all comparisons and both branches of a transaction, whichever will run.
-    pub fn check_txn(self, txn: &TxnRequest, grants: Option<&Grants>) -> Verdict {
+    pub fn check_txn(self, txn: &TxnRequest, grants: Option<&LeaseTable>) -> CheckResult {
         for compare in &txn.compare {
             self.check_read(&compare.key, &compare.range_end)?;
         }
@@ -178,8 +180,8 @@ impl Access<'_> {
         })
     }
 
-    fn check_put(self, put: &PutRequest, grants: Option<&Grants>) -> Verdict {
-        self.check_range(Right::Write, &put.key, &[])?;
+    fn check_put(self, put: &PutRequest, grants: Option<&LeaseTable>) -> CheckResult {
+        self.check_range(AccessKind::Write, &put.key, &[])?;
         if let Some(grants) = grants {
             self.check_lease(LeaseId(put.lease), grants)?;
         }
@@ -189,21 +191,25 @@ impl Access<'_> {
         Ok(())
     }
 
-    fn check_delete(self, delete: &DeleteRangeRequest) -> Verdict {
-        self.check_range(Right::Write, &delete.key, &delete.range_end)?;
+    fn check_delete(self, delete: &DeleteRangeRequest) -> CheckResult {
+        self.check_range(AccessKind::Write, &delete.key, &delete.range_end)?;
         if delete.prev_kv {
             self.check_read(&delete.key, &delete.range_end)?;
         }
         Ok(())
     }
 
-    fn check_each(self, right: Right, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Verdict {
+    fn check_each_key(
+        self,
+        right: AccessKind,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> CheckResult {
         let mut keys = keys.into_iter();
         self.check_root()
             .or_else(|_| keys.try_for_each(|key| self.check_range(right, key.as_ref(), &[])))
     }
 
-    fn check_range(self, right: Right, key: &[u8], range_end: &[u8]) -> Verdict {
+    fn check_range(self, right: AccessKind, key: &[u8], range_end: &[u8]) -> CheckResult {
         if !self.store.status.enabled {
             return Ok(());
         }
@@ -212,13 +218,23 @@ impl Access<'_> {
             return Err(RequestError::AuthOldRevision);
         }
         match self.user {
-            Some(user) if user.has_role(ROOT) || self.covers(user, right, key, range_end) => Ok(()),
+            Some(user)
+                if user.has_role(ROOT) || self.roles_cover_range(user, right, key, range_end) =>
+            {
+                Ok(())
+            }
             _ => Err(RequestError::PermissionDenied),
         }
     }
 
     /// Whether the user's roles together cover the range without a gap.
-    fn covers(self, user: &User, right: Right, key: &[u8], range_end: &[u8]) -> bool {
+    fn roles_cover_range(
+        self,
+        user: &StoredUser,
+        right: AccessKind,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> bool {
         let roles = || {
             user.roles
                 .iter()
@@ -231,7 +247,10 @@ impl Access<'_> {
         }
         let mut next = key;
         loop {
-            match roles().filter_map(|role| role.extent(right, next)).max() {
+            match roles()
+                .filter_map(|role| role.granted_range_end(right, next))
+                .max()
+            {
                 None => return false,
                 Some(RangeEnd::Unbounded) => return true,
                 // This also ends the check of a single key, whose `range_end` is empty.

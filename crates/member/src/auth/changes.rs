@@ -10,15 +10,15 @@ use kvorum_proto::etcdserverpb::{
 };
 use tracing::info;
 
-use super::role::{KeyRange, Role};
-use super::store::{AuthStore, ROOT, User};
+use super::role::{GrantedRange, StoredRole};
+use super::store::{AuthStore, ROOT, StoredUser};
 use super::{password, permission_order};
 use crate::request_error::RequestError;
 
-type Outcome = Result<(), RequestError>;
+type ChangeResult = Result<(), RequestError>;
 
 impl AuthStore {
-    pub(crate) fn enable(&mut self) -> Outcome {
+    pub(crate) fn enable(&mut self) -> ChangeResult {
         if self.status.enabled {
             return Ok(());
         }
@@ -40,7 +40,7 @@ impl AuthStore {
         }
     }
 
-    pub(crate) fn add_user(&mut self, request: &AuthUserAddRequest) -> Outcome {
+    pub(crate) fn add_user(&mut self, request: &AuthUserAddRequest) -> ChangeResult {
         let name = request.name.as_str();
         if name.is_empty() {
             return Err(RequestError::UserEmpty);
@@ -48,17 +48,17 @@ impl AuthStore {
         if self.user(name).is_some() {
             return Err(RequestError::UserAlreadyExist);
         }
-        let user = User {
+        let user = StoredUser {
             name: to_bytes(name),
             options: Some(request.options.unwrap_or_default()),
-            ..User::default()
+            ..StoredUser::default()
         };
         self.save_with_password(name, user, &request.password, &request.hashed_password)?;
         info!(user_name = name, "added a user");
         Ok(())
     }
 
-    pub(crate) fn delete_user(&mut self, name: &str) -> Outcome {
+    pub(crate) fn delete_user(&mut self, name: &str) -> ChangeResult {
         self.protect_root(name == ROOT)?;
         let removed = self.users.remove(name.as_bytes());
         removed.ok_or(RequestError::UserNotFound)?;
@@ -67,7 +67,10 @@ impl AuthStore {
         Ok(())
     }
 
-    pub(crate) fn change_password(&mut self, request: &AuthUserChangePasswordRequest) -> Outcome {
+    pub(crate) fn change_password(
+        &mut self,
+        request: &AuthUserChangePasswordRequest,
+    ) -> ChangeResult {
         let name = request.name.as_str();
         let user = self.copy_user(name)?;
         self.save_with_password(name, user, &request.password, &request.hashed_password)?;
@@ -75,7 +78,7 @@ impl AuthStore {
         Ok(())
     }
 
-    pub(crate) fn grant_role(&mut self, name: &str, role: &str) -> Outcome {
+    pub(crate) fn grant_role(&mut self, name: &str, role: &str) -> ChangeResult {
         let mut user = self.copy_user(name)?;
         if role != ROOT {
             self.role(role)?;
@@ -93,7 +96,7 @@ impl AuthStore {
         Ok(())
     }
 
-    pub(crate) fn revoke_role(&mut self, name: &str, role: &str) -> Outcome {
+    pub(crate) fn revoke_role(&mut self, name: &str, role: &str) -> ChangeResult {
         self.protect_root(name == ROOT && role == ROOT)?;
         let mut user = self.copy_user(name)?;
         if !user.has_role(role) {
@@ -109,7 +112,7 @@ impl AuthStore {
         Ok(())
     }
 
-    pub(crate) fn add_role(&mut self, name: &str) -> Outcome {
+    pub(crate) fn add_role(&mut self, name: &str) -> ChangeResult {
         if name.is_empty() {
             return Err(RequestError::RoleEmpty);
         }
@@ -121,7 +124,7 @@ impl AuthStore {
         Ok(())
     }
 
-    pub(crate) fn delete_role(&mut self, name: &str) -> Outcome {
+    pub(crate) fn delete_role(&mut self, name: &str) -> ChangeResult {
         self.protect_root(name == ROOT)?;
         let removed = self.roles.remove(name.as_bytes());
         removed.ok_or(RequestError::RoleNotFound)?;
@@ -134,10 +137,13 @@ impl AuthStore {
         Ok(())
     }
 
-    pub(crate) fn grant_permission(&mut self, request: &AuthRoleGrantPermissionRequest) -> Outcome {
+    pub(crate) fn grant_permission(
+        &mut self,
+        request: &AuthRoleGrantPermissionRequest,
+    ) -> ChangeResult {
         let new = request.perm.as_ref();
         let new = new.ok_or(RequestError::PermissionNotGiven)?;
-        KeyRange::of(new).ok_or(RequestError::InvalidAuthManagement)?;
+        GrantedRange::from_permission(new).ok_or(RequestError::InvalidAuthManagement)?;
         let mut permissions = self.role(&request.name)?.permissions().to_vec();
         // Like etcd, compare only the first permission with this key. A later one with the same range stays.
         match permissions.iter_mut().find(|old| old.key == new.key) {
@@ -149,7 +155,7 @@ impl AuthStore {
                     key: Bytes::copy_from_slice(&new.key),
                     range_end: Bytes::copy_from_slice(&new.range_end),
                 };
-                permission_order::insert(&mut permissions, new);
+                permission_order::insert_sorted(&mut permissions, new);
             }
         }
         self.save_role(&request.name, permissions);
@@ -163,7 +169,7 @@ impl AuthStore {
     pub(crate) fn revoke_permission(
         &mut self,
         request: &AuthRoleRevokePermissionRequest,
-    ) -> Outcome {
+    ) -> ChangeResult {
         let old = self.role(&request.role)?.permissions();
         let mut permissions = old.to_vec();
         permissions.retain(|it| it.key != request.key || it.range_end != request.range_end);
@@ -176,39 +182,43 @@ impl AuthStore {
     }
 
     /// Rejects removal of the root user or role while authentication is enabled.
-    fn protect_root(&self, removes_root: bool) -> Outcome {
+    fn protect_root(&self, removes_root: bool) -> ChangeResult {
         if self.status.enabled && removes_root {
             return Err(RequestError::InvalidAuthManagement);
         }
         Ok(())
     }
 
-    fn copy_user(&self, name: &str) -> Result<User, RequestError> {
+    fn copy_user(&self, name: &str) -> Result<StoredUser, RequestError> {
         self.user(name).cloned().ok_or(RequestError::UserNotFound)
     }
 
     fn save_with_password(
         &mut self,
         name: &str,
-        mut user: User,
+        mut user: StoredUser,
         plaintext: &str,
         encoded_hash: &str,
-    ) -> Outcome {
+    ) -> ChangeResult {
         user.password_hash = match user.is_passwordless() {
             true => Bytes::new(),
-            false => password::from_entry(plaintext, encoded_hash, (name, self.status.revision))?,
+            false => password::hash_from_log_entry(
+                plaintext,
+                encoded_hash,
+                (name, self.status.revision),
+            )?,
         };
         self.save_user(name, user);
         Ok(())
     }
 
-    fn save_user(&mut self, name: &str, user: User) {
+    fn save_user(&mut self, name: &str, user: StoredUser) {
         self.users.insert(to_bytes(name), Arc::new(user));
         self.status.revision += 1;
     }
 
     fn save_role(&mut self, name: &str, permissions: Vec<Permission>) {
-        let role = Arc::new(Role::new(permissions));
+        let role = Arc::new(StoredRole::new(permissions));
         self.roles.insert(to_bytes(name), role);
         self.status.revision += 1;
     }

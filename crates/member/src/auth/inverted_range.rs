@@ -7,42 +7,48 @@
 //!
 //! Source: etcd v3.7.1 `pkg/adt/interval_tree.go` (`Contains`).
 
-use super::role::KeyRange;
+use super::role::GrantedRange;
 
 /// Whether official members allow `start..end`, given the user's ranges in stored order.
-pub(super) fn is_allowed(ranges: impl Iterator<Item = KeyRange>, start: &[u8], end: &[u8]) -> bool {
+pub(super) fn is_allowed(
+    ranges: impl Iterator<Item = GrantedRange>,
+    start: &[u8],
+    end: &[u8],
+) -> bool {
     let mut tree = None;
     for range in ranges {
         insert(&mut tree, range);
-        paint(&mut tree, false);
+        set_root_color(&mut tree, false);
     }
-    search(&tree, start, end)
+    has_range_containing_start(&tree, start, end)
 }
 
-type Tree = Option<Box<Node>>;
+type RedBlackTree = Option<Box<RedBlackNode>>;
 
-struct Node {
-    range: KeyRange,
+struct RedBlackNode {
+    range: GrantedRange,
     is_red: bool,
     /// Left, then right.
-    children: [Tree; 2],
+    children: [RedBlackTree; 2],
 }
 
-fn search(tree: &Tree, start: &[u8], end: &[u8]) -> bool {
+fn has_range_containing_start(tree: &RedBlackTree, start: &[u8], end: &[u8]) -> bool {
     let Some(node) = tree else {
         return false;
     };
     let [left, right] = &node.children;
     if *start < node.range.start[..] {
-        return search(left, start, end);
+        return has_range_containing_start(left, start, end);
     }
     node.range.contains(start)
-        || node.range.start[..] < *end && (search(left, start, end) || search(right, start, end))
+        || node.range.start[..] < *end
+            && (has_range_containing_start(left, start, end)
+                || has_range_containing_start(right, start, end))
 }
 
-fn insert(tree: &mut Tree, range: KeyRange) {
+fn insert(tree: &mut RedBlackTree, range: GrantedRange) {
     let Some(node) = tree else {
-        *tree = Some(Box::new(Node {
+        *tree = Some(Box::new(RedBlackNode {
             range,
             is_red: true,
             children: [None, None],
@@ -59,7 +65,7 @@ fn insert(tree: &mut Tree, range: KeyRange) {
     node.is_red = true;
     if is_red(&node.children[1 - side]) {
         for child in &mut node.children {
-            paint(child, false);
+            set_root_color(child, false);
         }
         return;
     }
@@ -67,23 +73,25 @@ fn insert(tree: &mut Tree, range: KeyRange) {
         rotate_up(&mut node.children[side], grandchild);
     }
     rotate_up(tree, side);
-    paint(tree, false);
+    set_root_color(tree, false);
 }
 
 /// Makes the child on `side` the root of `tree`.
-fn rotate_up(tree: &mut Tree, side: usize) {
+fn rotate_up(tree: &mut RedBlackTree, side: usize) {
     let mut parent = tree.take().expect("a rotated subtree has a root");
-    let mut child = parent.children[side].take().expect("the rotated child exists");
+    let mut child = parent.children[side]
+        .take()
+        .expect("the rotated child exists");
     parent.children[side] = child.children[1 - side].take();
     child.children[1 - side] = Some(parent);
     *tree = Some(child);
 }
 
-fn is_red(tree: &Tree) -> bool {
+fn is_red(tree: &RedBlackTree) -> bool {
     tree.as_ref().is_some_and(|node| node.is_red)
 }
 
-fn paint(tree: &mut Tree, is_red: bool) {
+fn set_root_color(tree: &mut RedBlackTree, is_red: bool) {
     if let Some(node) = tree {
         node.is_red = is_red;
     }

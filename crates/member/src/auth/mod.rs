@@ -2,7 +2,7 @@
 //!
 //! The member that receives a call identifies the caller and writes that [`Principal`] into the log entry's
 //! header. Every member checks the entry against its [`AuthStore`] when applying it, so all reach the same
-//! verdict. Reads are checked against the store in their view. Both use [`Access`].
+//! verdict. Reads are checked against the store in their view. Both use [`PermissionChecker`].
 //!
 //! Permissions are looked up through the user's roles on every check. There is no per-user cache that a restart or a
 //! snapshot could leave stale.
@@ -20,6 +20,6 @@ mod role;
 mod store;
 mod token_change;
 
-pub use access::{Access, Principal};
-pub use store::{AuthStore, ROOT, Status, User};
+pub use access::{PermissionChecker, Principal};
+pub use store::{AuthStatus, AuthStore, ROOT, StoredUser};
 pub use token_change::{TokenChange, TokenSecret};

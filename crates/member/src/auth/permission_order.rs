@@ -15,26 +15,26 @@ use kvorum_proto::authpb::Permission;
 const UNSTABLE_LENGTHS: Range<usize> = 13..50;
 
 /// Adds a permission to a sorted list.
-pub(super) fn insert(list: &mut Vec<Permission>, new: Permission) {
+pub(super) fn insert_sorted(list: &mut Vec<Permission>, new: Permission) {
     list.push(new);
-    sort(list, None, History::default());
+    sort_like_go(list, None, PartitionHistory::default());
 }
 
 /// How the previous partitioning went.
 #[derive(Clone, Copy, Default)]
-struct History {
-    was_lopsided: bool,
+struct PartitionHistory {
+    was_unbalanced: bool,
     has_exchanged: bool,
 }
 
 /// `floor` is the key just before `list`. Go's last resort, heapsort, needs five lopsided partitions of these few, nearly
 /// sorted elements and is left out.
-fn sort(list: &mut [Permission], floor: Option<Bytes>, history: History) {
+fn sort_like_go(list: &mut [Permission], floor: Option<Bytes>, history: PartitionHistory) {
     let length = list.len();
     if !UNSTABLE_LENGTHS.contains(&length) {
         return list.sort_by(|a, b| a.key.cmp(&b.key));
     }
-    if history.was_lopsided {
+    if history.was_unbalanced {
         shuffle_middle(list);
     } else if !history.has_exchanged && list.is_sorted_by_key(|it| &it.key) {
         return;
@@ -45,20 +45,20 @@ fn sort(list: &mut [Permission], floor: Option<Bytes>, history: History) {
     let pivot = list[0].key.clone();
     if floor.as_ref() == Some(&pivot) {
         let (equal, _) = partition(&mut list[1..], |key| *key <= pivot);
-        return sort(&mut list[1 + equal..], floor, history);
+        return sort_like_go(&mut list[1 + equal..], floor, history);
     }
     let (lower, has_exchanged) = partition(&mut list[1..], |key| *key < pivot);
     list.swap(0, lower);
     let upper = length - lower;
     let was_lopsided = lower.min(upper) < length / 8;
     // Only the longer side inherits the history.
-    let mut histories = [History::default(); 2];
-    histories[usize::from(lower < upper)] = History {
-        was_lopsided,
+    let mut histories = [PartitionHistory::default(); 2];
+    histories[usize::from(lower < upper)] = PartitionHistory {
+        was_unbalanced: was_lopsided,
         has_exchanged,
     };
-    sort(&mut list[..lower], floor, histories[0]);
-    sort(&mut list[lower + 1..], Some(pivot), histories[1]);
+    sort_like_go(&mut list[..lower], floor, histories[0]);
+    sort_like_go(&mut list[lower + 1..], Some(pivot), histories[1]);
 }
 
 /// Moves the elements that belong in front there, working inward from both ends. Returns their number, and whether any

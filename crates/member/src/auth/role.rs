@@ -8,7 +8,7 @@ pub(super) const UNBOUNDED: &[u8] = &[0];
 
 /// The right that a request needs on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Right {
+pub(super) enum AccessKind {
     Read,
     Write,
 }
@@ -22,14 +22,14 @@ pub(super) enum RangeEnd {
 
 /// A half-open range of keys, ordered by start and then by end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct KeyRange {
+pub(super) struct GrantedRange {
     pub(super) start: Bytes,
     pub(super) end: RangeEnd,
 }
 
-impl KeyRange {
+impl GrantedRange {
     /// Returns `None` for the empty keys and ranges that etcd accepted before 3.5.8. They grant nothing.
-    pub(super) fn of(permission: &Permission) -> Option<Self> {
+    pub(super) fn from_permission(permission: &Permission) -> Option<Self> {
         let start = permission.key.clone();
         let end = match &permission.range_end[..] {
             [] => RangeEnd::Before([&start[..], &[0]].concat().into()),
@@ -51,21 +51,21 @@ impl KeyRange {
 
 /// A role. Immutable: a change builds a new one.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Role {
+pub(super) struct StoredRole {
     permissions: Vec<Permission>,
     /// Sorted; no two ranges overlap or touch.
-    readable: Vec<KeyRange>,
-    writable: Vec<KeyRange>,
+    readable: Vec<GrantedRange>,
+    writable: Vec<GrantedRange>,
 }
 
-impl Role {
+impl StoredRole {
     pub(super) fn new(permissions: Vec<Permission>) -> Self {
         let mut role = Self {
             permissions,
             ..Self::default()
         };
-        role.readable = merge(role.granted_ranges(Right::Read).collect());
-        role.writable = merge(role.granted_ranges(Right::Write).collect());
+        role.readable = merge_ranges(role.granted_ranges(AccessKind::Read).collect());
+        role.writable = merge_ranges(role.granted_ranges(AccessKind::Write).collect());
         role
     }
 
@@ -75,23 +75,23 @@ impl Role {
     }
 
     /// The range of each permission that includes `right`, in stored order.
-    pub(super) fn granted_ranges(&self, right: Right) -> impl Iterator<Item = KeyRange> {
+    pub(super) fn granted_ranges(&self, right: AccessKind) -> impl Iterator<Item = GrantedRange> {
         let exact = match right {
-            Right::Read => permission::Type::Read,
-            Right::Write => permission::Type::Write,
+            AccessKind::Read => permission::Type::Read,
+            AccessKind::Write => permission::Type::Write,
         };
         let types = [exact as i32, permission::Type::Readwrite as i32];
         self.permissions
             .iter()
             .filter(move |permission| types.contains(&permission.perm_type))
-            .filter_map(KeyRange::of)
+            .filter_map(GrantedRange::from_permission)
     }
 
     /// Returns how far `right` extends from `key` without a gap, or `None` if the role lacks it on `key`.
-    pub(super) fn extent(&self, right: Right, key: &[u8]) -> Option<&RangeEnd> {
+    pub(super) fn granted_range_end(&self, right: AccessKind, key: &[u8]) -> Option<&RangeEnd> {
         let ranges = match right {
-            Right::Read => &self.readable,
-            Right::Write => &self.writable,
+            AccessKind::Read => &self.readable,
+            AccessKind::Write => &self.writable,
         };
         let after = ranges.partition_point(|range| range.start[..] <= *key);
         let range = ranges[..after].last()?;
@@ -99,7 +99,7 @@ impl Role {
     }
 }
 
-fn merge(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+fn merge_ranges(mut ranges: Vec<GrantedRange>) -> Vec<GrantedRange> {
     ranges.sort();
     ranges.dedup_by(|next, kept| {
         let touches = RangeEnd::Before(next.start.clone()) <= kept.end;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvorum_proto::authpb::{self, Permission, UserAddOptions, permission};
 use prost::{DecodeError, Message};
 
-use super::role::{Role, UNBOUNDED};
+use super::role::{StoredRole, UNBOUNDED};
 use crate::request_error::RequestError;
 
 /// The name of the role that may do everything, and of the user who always has it while authentication is enabled.
@@ -15,14 +15,14 @@ pub const ROOT: &str = "root";
 
 /// Whether authentication is enabled, and the auth revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct AuthStatus {
     /// Whether requests need a user.
     pub enabled: bool,
     /// Counts changes to users, roles and permissions; 1 in an empty store.
     pub revision: u64,
 }
 
-impl Default for Status {
+impl Default for AuthStatus {
     fn default() -> Self {
         Self {
             enabled: false,
@@ -33,7 +33,7 @@ impl Default for Status {
 
 /// A user. Encodes like `authpb.User`, but keeps role names as bytes: etcd before 3.7 accepts names that are not UTF-8.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct User {
+pub struct StoredUser {
     #[prost(bytes = "bytes", tag = "1")]
     pub(super) name: Bytes,
     /// The bcrypt hash; empty if the user cannot log in with a password.
@@ -46,7 +46,7 @@ pub struct User {
     pub(super) options: Option<UserAddOptions>,
 }
 
-impl User {
+impl StoredUser {
     /// Whether the user was created with `--no-password`.
     pub fn is_passwordless(&self) -> bool {
         self.options.is_some_and(|options| options.no_password)
@@ -61,19 +61,19 @@ impl User {
 /// All users and roles. A clone shares them with the original.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthStore {
-    pub(crate) status: Status,
-    pub(super) users: BTreeMap<Bytes, Arc<User>>,
-    pub(super) roles: BTreeMap<Bytes, Arc<Role>>,
+    pub(crate) status: AuthStatus,
+    pub(super) users: BTreeMap<Bytes, Arc<StoredUser>>,
+    pub(super) roles: BTreeMap<Bytes, Arc<StoredRole>>,
 }
 
 impl AuthStore {
     /// Whether authentication is enabled, and the auth revision.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> AuthStatus {
         self.status
     }
 
     /// Returns the user with this name.
-    pub fn user(&self, name: &str) -> Option<&User> {
+    pub fn user(&self, name: &str) -> Option<&StoredUser> {
         self.users.get(name.as_bytes()).map(|user| &**user)
     }
 
@@ -81,7 +81,7 @@ impl AuthStore {
     ///
     /// # Errors
     /// `AuthNotEnabled`, `AuthFailed` for an unknown user, or `NoPasswordUser`.
-    pub fn login_hash(&self, name: &str) -> Result<Bytes, RequestError> {
+    pub fn password_hash_for_login(&self, name: &str) -> Result<Bytes, RequestError> {
         match self.user(name) {
             _ if !self.status.enabled => Err(RequestError::AuthNotEnabled),
             None => Err(RequestError::AuthFailed),
@@ -116,7 +116,7 @@ impl AuthStore {
         }])
     }
 
-    pub(super) fn role(&self, name: &str) -> Result<&Role, RequestError> {
+    pub(super) fn role(&self, name: &str) -> Result<&StoredRole, RequestError> {
         let role = self.roles.get(name.as_bytes());
         Ok(role.ok_or(RequestError::RoleNotFound)?)
     }
@@ -140,13 +140,14 @@ impl AuthStore {
 
     /// Adds a pair of the bucket `authUsers`.
     pub(crate) fn import_user(&mut self, name: Bytes, stored: &[u8]) -> Result<(), DecodeError> {
-        self.users.insert(name, Arc::new(User::decode(stored)?));
+        self.users
+            .insert(name, Arc::new(StoredUser::decode(stored)?));
         Ok(())
     }
 
     /// Adds a pair of the bucket `authRoles`.
     pub(crate) fn import_role(&mut self, name: Bytes, stored: &[u8]) -> Result<(), DecodeError> {
-        let role = Role::new(authpb::Role::decode(stored)?.key_permission);
+        let role = StoredRole::new(authpb::Role::decode(stored)?.key_permission);
         self.roles.insert(name, Arc::new(role));
         Ok(())
     }

@@ -3,14 +3,15 @@
 use std::fmt;
 
 use bytes::Bytes;
-use kvorum_storage::bolt::{Layout, Sizer, WriteError, Writer};
-use kvorum_storage::segment::Damage;
+use kvorum_storage::bolt::{BoltWriteError, BoltWriter, FileLayout, LayoutPlanner};
+use kvorum_storage::segment::SegmentDamage;
 use thiserror::Error;
 
-use super::{Backend, Item, Length, Piece};
+use super::{BackendExport, BackendItem, BorrowedItem, ItemLength};
 
-type Pieces<'a> = Box<dyn Iterator<Item = Result<Piece<'a>, Damage>> + Send + 'a>;
-type Lengths<'a> = Box<dyn Iterator<Item = Result<Length, Damage>> + Send + 'a>;
+type BorrowedItemIter<'a> =
+    Box<dyn Iterator<Item = Result<BorrowedItem<'a>, SegmentDamage>> + Send + 'a>;
+type ItemLengthIter<'a> = Box<dyn Iterator<Item = Result<ItemLength, SegmentDamage>> + Send + 'a>;
 
 /// Extra buffer capacity for the pages that overshoot the end of a chunk.
 const SPARE_BYTES: usize = 16 * 1024;
@@ -20,24 +21,24 @@ const SPARE_BYTES: usize = 16 * 1024;
 pub enum BackendError {
     /// The state does not fit the file format.
     #[error(transparent)]
-    Write(#[from] WriteError),
+    Write(#[from] BoltWriteError),
     /// A segment is corrupt. The process must stop.
     #[error(transparent)]
-    Damaged(#[from] Damage),
+    Damaged(#[from] SegmentDamage),
 }
 
 /// The first pass, which computes the page layout and file size.
-pub struct Sizing<'a> {
-    lengths: Lengths<'a>,
-    sizer: Sizer,
+pub struct BackendSizer<'a> {
+    lengths: ItemLengthIter<'a>,
+    sizer: LayoutPlanner,
 }
 
-impl<'a> Sizing<'a> {
+impl<'a> BackendSizer<'a> {
     /// Starts sizing `backend`.
-    pub fn new(backend: &'a Backend) -> Self {
+    pub fn new(backend: &'a BackendExport) -> Self {
         Self {
-            lengths: Box::new(backend.lengths()),
-            sizer: Sizer::new(),
+            lengths: Box::new(backend.item_lengths()),
+            sizer: LayoutPlanner::new(),
         }
     }
 
@@ -49,8 +50,8 @@ impl<'a> Sizing<'a> {
     pub fn step(&mut self, items_max: usize) -> Result<bool, BackendError> {
         for _ in 0..items_max {
             match self.lengths.next().transpose()? {
-                Some(Length::Bucket(name)) => self.sizer.bucket(name)?,
-                Some(Length::Pair { key, value }) => self.sizer.pair(key, value)?,
+                Some(ItemLength::Bucket(name)) => self.sizer.begin_bucket(name)?,
+                Some(ItemLength::Pair { key, value }) => self.sizer.add_pair(key, value)?,
                 None => return Ok(false),
             }
         }
@@ -61,13 +62,13 @@ impl<'a> Sizing<'a> {
     ///
     /// # Errors
     ///
-    /// As in [`Sizer::finish`].
-    pub fn finish(self) -> Result<Layout, WriteError> {
+    /// As in [`LayoutPlanner::finish`].
+    pub fn finish(self) -> Result<FileLayout, BoltWriteError> {
         self.sizer.finish()
     }
 }
 
-impl fmt::Debug for Sizing<'_> {
+impl fmt::Debug for BackendSizer<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BackendSizer").finish_non_exhaustive()
     }
@@ -76,28 +77,28 @@ impl fmt::Debug for Sizing<'_> {
 /// The second pass, which produces the file in chunks.
 ///
 /// Buffers one chunk, plus one page per tree level. A page grows to fit its largest pair.
-pub struct Encoding<'a> {
-    pieces: Pieces<'a>,
+pub struct BackendEncoder<'a> {
+    items: BorrowedItemIter<'a>,
     /// None once all is written.
-    writer: Option<Writer<Vec<u8>>>,
+    writer: Option<BoltWriter<Vec<u8>>>,
     /// Length of the output prefix that has been returned already. Large values span several chunks.
-    given: usize,
+    returned_bytes: usize,
     /// The end of the file, once all is written.
-    rest: Vec<u8>,
+    tail: Vec<u8>,
 }
 
-impl<'a> Encoding<'a> {
+impl<'a> BackendEncoder<'a> {
     /// Starts encoding. `layout` must have been computed from the same backend.
     ///
     /// # Errors
     ///
     /// Never in practice, because the output is in memory.
-    pub fn new(backend: &'a Backend, layout: Layout) -> Result<Self, WriteError> {
+    pub fn new(backend: &'a BackendExport, layout: FileLayout) -> Result<Self, BoltWriteError> {
         Ok(Self {
-            pieces: Box::new(backend.pieces()),
-            writer: Some(Writer::new(Vec::new(), layout)?),
-            given: 0,
-            rest: Vec::new(),
+            items: Box::new(backend.items()),
+            writer: Some(BoltWriter::new(Vec::new(), layout)?),
+            returned_bytes: 0,
+            tail: Vec::new(),
         })
     }
 
@@ -105,31 +106,31 @@ impl<'a> Encoding<'a> {
     ///
     /// # Errors
     ///
-    /// [`WriteError::Layout`] if the layout belongs to another backend, or corruption. Earlier chunks must
+    /// [`BoltWriteError::Layout`] if the layout belongs to another backend, or corruption. Earlier chunks must
     /// then be discarded.
-    pub fn blob(&mut self, bytes: usize) -> Result<Option<Bytes>, BackendError> {
-        let blob = self.blob_for(bytes, Vec::new())?;
+    pub fn next_chunk(&mut self, bytes: usize) -> Result<Option<Bytes>, BackendError> {
+        let blob = self.next_chunk_with_buffer(bytes, Vec::new())?;
         Ok(blob.map(Bytes::from))
     }
 
-    /// Like [`Encoding::blob`], but reuses the allocation of `buffer`.
+    /// Like [`BackendEncoder::blob`], but reuses the allocation of `buffer`.
     ///
     /// # Errors
     ///
-    /// As [`Encoding::blob`].
-    pub fn blob_for(
+    /// As [`BackendEncoder::blob`].
+    pub fn next_chunk_with_buffer(
         &mut self,
         bytes: usize,
         mut buffer: Vec<u8>,
     ) -> Result<Option<Vec<u8>>, BackendError> {
         while let Some(writer) = &mut self.writer {
             let written = writer.output_mut();
-            let (start, end) = (self.given, self.given + bytes);
+            let (start, end) = (self.returned_bytes, self.returned_bytes + bytes);
             if written.len() >= end {
                 buffer.clear();
                 if start > 0 || written.len() - end > SPARE_BYTES {
                     buffer.extend_from_slice(&written[start..end]);
-                    self.given = end;
+                    self.returned_bytes = end;
                     return Ok(Some(buffer));
                 }
                 buffer.reserve(bytes + SPARE_BYTES);
@@ -137,28 +138,30 @@ impl<'a> Encoding<'a> {
                 written.truncate(end);
                 return Ok(Some(std::mem::replace(written, buffer)));
             }
-            written.drain(..std::mem::take(&mut self.given));
-            match self.pieces.next().transpose()? {
-                Some(Piece::Change { key, pair }) => {
-                    let (key, length) = key.encode_in_place();
-                    writer.pair(&key[..length], pair)?;
+            written.drain(..std::mem::take(&mut self.returned_bytes));
+            match self.items.next().transpose()? {
+                Some(BorrowedItem::Change { key, pair }) => {
+                    let (key, length) = key.encode_to_array();
+                    writer.add_pair(&key[..length], pair)?;
                 }
-                Some(Piece::Item(Item::Bucket(name))) => writer.bucket(name)?,
-                Some(Piece::Item(Item::Pair { key, value })) => writer.pair(&key, &value)?,
+                Some(BorrowedItem::Item(BackendItem::Bucket(name))) => writer.begin_bucket(name)?,
+                Some(BorrowedItem::Item(BackendItem::Pair { key, value })) => {
+                    writer.add_pair(&key, &value)?
+                }
                 None => {
                     if let Some(writer) = self.writer.take() {
-                        self.rest = writer.finish()?;
+                        self.tail = writer.finish()?;
                     }
                 }
             }
         }
-        let remaining = self.rest.split_off(bytes.min(self.rest.len()));
-        let last = std::mem::replace(&mut self.rest, remaining);
+        let remaining = self.tail.split_off(bytes.min(self.tail.len()));
+        let last = std::mem::replace(&mut self.tail, remaining);
         Ok((!last.is_empty()).then_some(last))
     }
 }
 
-impl fmt::Debug for Encoding<'_> {
+impl fmt::Debug for BackendEncoder<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BackendEncoder").finish_non_exhaustive()
     }

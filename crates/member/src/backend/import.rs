@@ -1,6 +1,6 @@
 //! Reads a member's state from etcd's database file.
 //!
-//! [`Imported::read`] loads everything except the keys. [`Changes`] streams the key history, which may not
+//! [`BackendMetadata::read`] loads everything except the keys. [`KeyBucketReader`] streams the key history, which may not
 //! fit in memory. Files from etcd 3.4 to 3.7 are supported; older ones only lack fields (the term before 3.5,
 //! the storage version before 3.6).
 //!
@@ -18,20 +18,20 @@ use kvorum_proto::ids::{LogIndex, MemberId, Term};
 use kvorum_proto::leasepb;
 use kvorum_proto::mvccpb::KeyValue;
 use kvorum_storage::bolt::schema::{self, RevisionKey, SchemaError};
-use kvorum_storage::bolt::{Pairs, ReadError, Reader, Source};
+use kvorum_storage::bolt::{BoltReadError, BoltReader, PairCursor, ReadAt};
 use prost::{DecodeError, Message as _};
 use serde::Deserialize;
 
 use crate::auth;
-use crate::cluster::{Change as MemberChange, Member};
+use crate::cluster::{ClusterMember, MembershipChange as MemberChange};
 use crate::read_view::ClusterState;
 
 /// Reasons a database file cannot be imported.
 #[derive(Debug, thiserror::Error)]
-pub enum ImportError {
+pub enum BackendImportError {
     /// The file is damaged or cannot be read.
     #[error(transparent)]
-    File(#[from] ReadError),
+    File(#[from] BoltReadError),
     /// A required bucket is missing.
     #[error("no bucket {0:?}: this is not the database of an etcd server")]
     NoBucket(String),
@@ -45,13 +45,13 @@ pub enum ImportError {
         /// Byte offset of the page in the file.
         offset: u64,
         /// The cause.
-        damage: PairDamage,
+        damage: InvalidPair,
     },
 }
 
 /// Reasons a key-value pair in a bucket is invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum PairDamage {
+pub enum InvalidPair {
     /// A key or number is malformed.
     #[error(transparent)]
     Schema(#[from] SchemaError),
@@ -71,7 +71,7 @@ pub enum PairDamage {
 
 /// The contents of a database file, except for the keys.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Imported {
+pub struct BackendMetadata {
     /// The last log entry that the file contains; 0 in a file whose server never applied one.
     pub applied: LogIndex,
     /// The term of that entry; 0 before etcd 3.5.
@@ -88,7 +88,7 @@ pub struct Imported {
     pub cluster: ClusterState,
 }
 
-impl Default for Imported {
+impl Default for BackendMetadata {
     /// The metadata of an empty file.
     fn default() -> Self {
         Self {
@@ -103,22 +103,24 @@ impl Default for Imported {
     }
 }
 
-impl Imported {
+impl BackendMetadata {
     /// Reads everything but the keys.
     ///
     /// # Errors
     ///
-    /// [`ImportError`].
-    pub fn read<S: Source>(file: &Reader<S>) -> Result<Self, ImportError> {
+    /// [`BackendImportError`].
+    pub fn read<S: ReadAt>(file: &BoltReader<S>) -> Result<Self, BackendImportError> {
         let mut imported = Self::default();
         for bucket in [schema::KEY, schema::META] {
             if file.bucket(bucket)?.is_none() {
-                return Err(ImportError::NoBucket(name(bucket)));
+                return Err(BackendImportError::NoBucket(display_name(bucket)));
             }
         }
         for bucket in schema::BUCKETS {
             if bucket != schema::KEY {
-                each(file, bucket, |key, value| imported.pair(bucket, key, value))?;
+                for_each_pair(file, bucket, |key, value| {
+                    imported.import_pair(bucket, key, value)
+                })?;
             }
         }
         Ok(imported)
@@ -136,17 +138,17 @@ impl Imported {
     }
 
     /// Imports a pair from any bucket except `key`.
-    pub(crate) fn pair(
+    pub(crate) fn import_pair(
         &mut self,
         bucket: &[u8],
         key: &[u8],
         value: &[u8],
-    ) -> Result<(), PairDamage> {
+    ) -> Result<(), InvalidPair> {
         match bucket {
-            schema::META => self.meta(key, value),
-            schema::LEASE => self.lease(key, value),
-            schema::CLUSTER => self.version(key, value),
-            schema::AUTH => self.auth(key, value),
+            schema::META => self.import_meta_pair(key, value),
+            schema::LEASE => self.import_lease(key, value),
+            schema::CLUSTER => self.import_cluster_pair(key, value),
+            schema::AUTH => self.import_auth_status(key, value),
             schema::ALARM => {
                 let alarm = AlarmMember::decode(key)?;
                 let member = MemberId(alarm.member_id);
@@ -154,61 +156,69 @@ impl Imported {
                 Ok(())
             }
             schema::MEMBERS => {
-                let member: Member = serde_json::from_slice(value)?;
+                let member: ClusterMember = serde_json::from_slice(value)?;
                 if schema::decode_member_key(key)? != member.id() {
-                    return Err(PairDamage::Contradiction("member ID does not match its key"));
+                    return Err(InvalidPair::Contradiction(
+                        "member ID does not match its key",
+                    ));
                 }
-                self.cluster.roster.apply(MemberChange::Add(member));
+                self.cluster.membership.apply(MemberChange::Add(member));
                 Ok(())
             }
             schema::MEMBERS_REMOVED => {
                 let id = schema::decode_member_key(key)?;
-                if self.cluster.roster.member(id).is_some() {
-                    return Err(PairDamage::Contradiction(
+                if self.cluster.membership.member(id).is_some() {
+                    return Err(InvalidPair::Contradiction(
                         "member is listed as both active and removed",
                     ));
                 }
-                self.cluster.roster.apply(MemberChange::Remove(id));
+                self.cluster.membership.apply(MemberChange::Remove(id));
                 Ok(())
             }
-            schema::AUTH_USERS => Ok(self.auth_store().import_user(shared(key), value)?),
-            schema::AUTH_ROLES => Ok(self.auth_store().import_role(shared(key), value)?),
+            schema::AUTH_USERS => Ok(self
+                .auth_store_mut()
+                .import_user(copy_to_bytes(key), value)?),
+            schema::AUTH_ROLES => Ok(self
+                .auth_store_mut()
+                .import_role(copy_to_bytes(key), value)?),
             _ => Ok(()),
         }
     }
 
-    fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), PairDamage> {
+    fn import_meta_pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), InvalidPair> {
         use schema::meta;
         match key {
             meta::CONSISTENT_INDEX => self.applied = LogIndex(schema::decode_number(value)?),
             meta::TERM => self.term = Term(schema::decode_number(value)?),
             meta::SCHEDULED_COMPACT => self.scheduled_compact = RevisionKey::decode(value)?.main,
             meta::FINISHED_COMPACT => self.finished_compact = RevisionKey::decode(value)?.main,
-            meta::STORAGE_VERSION => self.storage_version = Some(text(value)?),
+            meta::STORAGE_VERSION => self.storage_version = Some(decode_utf8(value)?),
             // `confState` is ignored: it is stale after a restore, and the membership gives the voters.
             _ => {}
         }
         Ok(())
     }
 
-    fn lease(&mut self, key: &[u8], value: &[u8]) -> Result<(), PairDamage> {
+    fn import_lease(&mut self, key: &[u8], value: &[u8]) -> Result<(), InvalidPair> {
         let lease = leasepb::Lease::decode(value)?;
         if schema::decode_lease_key(key)?.0 != lease.id {
-            return Err(PairDamage::Contradiction("lease ID does not match its key"));
+            return Err(InvalidPair::Contradiction(
+                "lease ID does not match its key",
+            ));
         }
         self.leases.push(lease);
         Ok(())
     }
 
-    fn version(&mut self, key: &[u8], value: &[u8]) -> Result<(), PairDamage> {
+    fn import_cluster_pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), InvalidPair> {
         match key {
             schema::cluster::CLUSTER_VERSION => {
-                let text = text(value)?;
-                let version = text.parse().map_err(|_| PairDamage::Text(text))?;
+                let text = decode_utf8(value)?;
+                let version = text.parse().map_err(|_| InvalidPair::Text(text))?;
                 self.cluster.version = Some(version);
             }
             schema::cluster::DOWNGRADE => {
-                let downgrade: RunningDowngrade = serde_json::from_slice(value)?;
+                let downgrade: ImportedDowngradeInfo = serde_json::from_slice(value)?;
                 self.cluster.downgrade.target =
                     downgrade.enabled.then_some(downgrade.target_version);
             }
@@ -217,12 +227,12 @@ impl Imported {
         Ok(())
     }
 
-    fn auth_store(&mut self) -> &mut auth::AuthStore {
+    fn auth_store_mut(&mut self) -> &mut auth::AuthStore {
         Arc::make_mut(&mut self.cluster.auth)
     }
 
-    fn auth(&mut self, key: &[u8], value: &[u8]) -> Result<(), PairDamage> {
-        let auth::Status { enabled, revision } = &mut self.auth_store().status;
+    fn import_auth_status(&mut self, key: &[u8], value: &[u8]) -> Result<(), InvalidPair> {
+        let auth::AuthStatus { enabled, revision } = &mut self.auth_store_mut().status;
         match key {
             schema::auth::ENABLED => *enabled = value == schema::auth::ON,
             schema::auth::REVISION => *revision = schema::decode_number(value)?,
@@ -234,7 +244,7 @@ impl Imported {
 
 /// Source: etcd v3.7.1, `server/etcdserver/version/downgrade.go` (`DowngradeInfo`).
 #[derive(Deserialize)]
-struct RunningDowngrade {
+struct ImportedDowngradeInfo {
     #[serde(rename = "target-version", default)]
     target_version: String,
     #[serde(default)]
@@ -243,7 +253,7 @@ struct RunningDowngrade {
 
 /// A record of the `key` bucket.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Change {
+pub struct ImportedRecord {
     /// The revision of the change.
     pub revision: Revision,
     /// Whether the key was deleted.
@@ -257,22 +267,22 @@ pub struct Change {
 
 /// Reads the key history in revision order, including records of an unfinished compaction.
 #[derive(Debug)]
-pub struct Changes<'r, S> {
-    pairs: Pairs<'r, S>,
+pub struct KeyBucketReader<'r, S> {
+    pairs: PairCursor<'r, S>,
     number: u64,
     last: Option<Revision>,
 }
 
-impl<'r, S: Source> Changes<'r, S> {
+impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
     /// Starts at the oldest record.
     ///
     /// # Errors
     ///
-    /// [`ImportError`].
-    pub fn new(file: &'r Reader<S>) -> Result<Self, ImportError> {
+    /// [`BackendImportError`].
+    pub fn new(file: &'r BoltReader<S>) -> Result<Self, BackendImportError> {
         let bucket = file
             .bucket(schema::KEY)?
-            .ok_or_else(|| ImportError::NoBucket(name(schema::KEY)))?;
+            .ok_or_else(|| BackendImportError::NoBucket(display_name(schema::KEY)))?;
         Ok(Self {
             pairs: file.pairs(&bucket)?,
             number: 0,
@@ -284,23 +294,23 @@ impl<'r, S: Source> Changes<'r, S> {
     ///
     /// # Errors
     ///
-    /// [`ImportError`]. The reader must not be used afterwards.
+    /// [`BackendImportError`]. The reader must not be used afterwards.
     #[expect(
         clippy::should_implement_trait,
         reason = "each step may fail, which for loops would hide"
     )]
-    pub fn next(&mut self) -> Result<Option<Change>, ImportError> {
+    pub fn next(&mut self) -> Result<Option<ImportedRecord>, BackendImportError> {
         let Some((key, value)) = self.pairs.next()? else {
             return Ok(None);
         };
-        match change(key, value, self.last) {
+        match decode_record(key, value, self.last) {
             Ok(change) => {
                 self.last = Some(change.revision);
                 self.number += 1;
                 Ok(Some(change))
             }
-            Err(damage) => Err(ImportError::Pair {
-                bucket: name(schema::KEY),
+            Err(damage) => Err(BackendImportError::Pair {
+                bucket: display_name(schema::KEY),
                 number: self.number,
                 offset: self.pairs.page_offset(),
                 damage,
@@ -309,32 +319,40 @@ impl<'r, S: Source> Changes<'r, S> {
     }
 }
 
-fn change(key: &[u8], value: &[u8], last: Option<Revision>) -> Result<Change, PairDamage> {
+fn decode_record(
+    key: &[u8],
+    value: &[u8],
+    last: Option<Revision>,
+) -> Result<ImportedRecord, InvalidPair> {
     let RevisionKey {
         main,
         sub,
         tombstone,
     } = RevisionKey::decode(key)?;
     let revision = Revision { main, sub };
-    let stored = shared(value);
+    let stored = copy_to_bytes(value);
     let pair = KeyValue::decode(stored.clone())?;
     // Bucket order is already checked, but a put and a tombstone could still share a revision.
     if last.is_some_and(|last| last >= revision) {
-        return Err(PairDamage::Contradiction("two changes at one revision"));
+        return Err(InvalidPair::Contradiction("two changes at one revision"));
     }
     let raises_revision = stored.is_empty() && !tombstone;
     if pair.key.is_empty() && !raises_revision {
-        return Err(PairDamage::Contradiction("record without a key"));
+        return Err(InvalidPair::Contradiction("record without a key"));
     }
     if !tombstone && !raises_revision {
         if pair.mod_revision != main {
-            return Err(PairDamage::Contradiction("mod revision does not match the record's key"));
+            return Err(InvalidPair::Contradiction(
+                "mod revision does not match the record's key",
+            ));
         }
         if pair.version < 1 || !(0..=main).contains(&pair.create_revision) {
-            return Err(PairDamage::Contradiction("invalid version or create revision"));
+            return Err(InvalidPair::Contradiction(
+                "invalid version or create revision",
+            ));
         }
     }
-    Ok(Change {
+    Ok(ImportedRecord {
         revision,
         is_tombstone: tombstone,
         pair,
@@ -343,11 +361,11 @@ fn change(key: &[u8], value: &[u8], last: Option<Revision>) -> Result<Change, Pa
 }
 
 /// A missing bucket is treated as empty.
-fn each<S: Source>(
-    file: &Reader<S>,
+fn for_each_pair<S: ReadAt>(
+    file: &BoltReader<S>,
     bucket_name: &[u8],
-    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), PairDamage>,
-) -> Result<(), ImportError> {
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), InvalidPair>,
+) -> Result<(), BackendImportError> {
     let Some(bucket) = file.bucket(bucket_name)? else {
         return Ok(());
     };
@@ -358,8 +376,8 @@ fn each<S: Source>(
             Some((key, value)) => visit(key, value),
             None => return Ok(()),
         };
-        result.map_err(|damage| ImportError::Pair {
-            bucket: name(bucket_name),
+        result.map_err(|damage| BackendImportError::Pair {
+            bucket: display_name(bucket_name),
             number,
             offset: pairs.page_offset(),
             damage,
@@ -368,15 +386,15 @@ fn each<S: Source>(
     }
 }
 
-fn name(bucket: &[u8]) -> String {
+fn display_name(bucket: &[u8]) -> String {
     String::from_utf8_lossy(bucket).into_owned()
 }
 
-fn text(bytes: &[u8]) -> Result<String, PairDamage> {
+fn decode_utf8(bytes: &[u8]) -> Result<String, InvalidPair> {
     let text = String::from_utf8(bytes.to_vec());
-    text.map_err(|_| PairDamage::Text(String::from_utf8_lossy(bytes).into_owned()))
+    text.map_err(|_| InvalidPair::Text(String::from_utf8_lossy(bytes).into_owned()))
 }
 
-fn shared(bytes: &[u8]) -> Bytes {
+fn copy_to_bytes(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }

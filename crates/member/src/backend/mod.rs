@@ -3,7 +3,7 @@
 //! # Overview
 //!
 //! etcd stores all replicated state in one file of named buckets (see [`schema`] and `docs/formats/bolt.md`).
-//! This module maps our state onto those buckets. A [`Backend`] is the immutable state at one applied entry,
+//! This module maps our state onto those buckets. A [`BackendExport`] is the immutable state at one applied entry,
 //! so writes continue while it is exported.
 //!
 //! | bucket | from |
@@ -14,12 +14,12 @@
 //! | `authRoles`, `authUsers` | [`AuthStore`](crate::auth::AuthStore) |
 //! | `meta` | the applied entry, its term, the voters, the compacted revision, the version |
 //!
-//! Exporting takes two passes: [`Sizing`] computes the page layout and file size, then [`Encoding`] produces
+//! Exporting takes two passes: [`BackendSizer`] computes the page layout and file size, then [`BackendEncoder`] produces
 //! the bytes. The caller chooses the step size of both. [`import`] does the reverse.
 //!
 //! # Invariants
 //!
-//! - Everything in a [`Backend`] is from the same applied entry.
+//! - Everything in a [`BackendExport`] is from the same applied entry.
 //! - The compacted revision is recorded as finished, because compacted records are left out even if they have
 //!   not been removed yet.
 //! - Bucket keys are sorted bytewise, not by ID: negative leases follow positive ones, and member `a` follows
@@ -34,27 +34,27 @@ mod tests;
 pub(crate) mod v2_store;
 
 use bytes::Bytes;
-use kvorum_mvcc::{Stored, View};
+use kvorum_mvcc::{DbRecord, View};
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::{leasepb, raftpb};
 use kvorum_storage::bolt::schema::{self, RevisionKey};
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 use kvorum_v2_store::{LegacyStore, layout, snapshot};
 use prost::Message as _;
 use serde::Serialize;
 
-use crate::cluster::{Member, STORAGE_VERSION, Version};
-use crate::lease::Grants;
+use crate::cluster::{ClusterMember, STORAGE_VERSION, Version};
+use crate::lease::LeaseTable;
 use crate::legacy_v2::has_v2_store;
 use crate::read_view::ReadView;
 
-pub use encode::{BackendError, Encoding, Sizing};
-pub use v2_store::StoreError;
+pub use encode::{BackendEncoder, BackendError, BackendSizer};
+pub use v2_store::V2StoreError;
 
 /// The replicated state at one applied entry, ready to be exported.
 #[derive(Clone, Debug)]
-pub struct Backend {
+pub struct BackendExport {
     view: ReadView,
     /// In bucket order.
     leases: Vec<leasepb::Lease>,
@@ -63,9 +63,9 @@ pub struct Backend {
 }
 
 /// The first version that stores the term and the voters.
-const WITH_TERM: Version = minor(5);
+const WITH_TERM: Version = etcd_3_version(5);
 /// The first version that stores `storageVersion`.
-const WITH_VERSION: Version = minor(6);
+const WITH_VERSION: Version = etcd_3_version(6);
 
 /// The storage version for a cluster version. The minimum is 3.5, which also applies while the cluster
 /// version is undecided.
@@ -74,11 +74,11 @@ const WITH_VERSION: Version = minor(6);
 /// `server/storage/schema/schema.go` (`UnsafeDetectSchemaVersion`).
 #[must_use]
 pub fn storage_version(cluster: Option<Version>) -> Version {
-    let cluster = cluster.map_or(WITH_TERM, Version::of_cluster);
+    let cluster = cluster.map_or(WITH_TERM, Version::without_patch);
     cluster.clamp(WITH_TERM, STORAGE_VERSION)
 }
 
-const fn minor(minor: u64) -> Version {
+const fn etcd_3_version(minor: u64) -> Version {
     let (major, patch) = (3, 0);
     Version {
         major,
@@ -89,7 +89,7 @@ const fn minor(minor: u64) -> Version {
 
 /// An element of a database file, in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Item {
+pub enum BackendItem {
     /// The start of a bucket. All of etcd's buckets appear, sorted by name.
     Bucket(&'static [u8]),
     /// A pair of the current bucket, in key order.
@@ -103,25 +103,31 @@ pub enum Item {
 
 /// Like [`Item`], but borrows key records instead of copying them.
 #[derive(Clone, Debug)]
-pub(crate) enum Piece<'a> {
-    Item(Item),
+pub(crate) enum BorrowedItem<'a> {
+    Item(BackendItem),
     /// A record of the `key` bucket.
-    Change { key: RevisionKey, pair: &'a [u8] },
+    Change {
+        key: RevisionKey,
+        pair: &'a [u8],
+    },
 }
 
 /// The size of an [`Item`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Length {
+pub(crate) enum ItemLength {
     Bucket(&'static [u8]),
     /// Lengths in bytes.
-    Pair { key: usize, value: usize },
+    Pair {
+        key: usize,
+        value: usize,
+    },
 }
 
-impl Length {
-    fn of(item: &Item) -> Self {
+impl ItemLength {
+    fn from_item(item: &BackendItem) -> Self {
         match item {
-            Item::Bucket(name) => Length::Bucket(name),
-            Item::Pair { key, value } => Length::Pair {
+            BackendItem::Bucket(name) => ItemLength::Bucket(name),
+            BackendItem::Pair { key, value } => ItemLength::Pair {
                 key: key.len(),
                 value: value.len(),
             },
@@ -129,16 +135,16 @@ impl Length {
     }
 }
 
-impl Backend {
+impl BackendExport {
     /// `view` and `grants` must be from the same entry.
     ///
     /// Leases are copied here, 24 bytes each. Read views are published once per batch of entries and
     /// do not contain them, so that puts do not pay for snapshots. A hundred thousand leases take
     /// about a millisecond, once per snapshot.
-    pub(crate) fn from_view(view: ReadView, grants: &Grants) -> Self {
+    pub(crate) fn from_view(view: ReadView, grants: &LeaseTable) -> Self {
         Self {
             view,
-            leases: leases(grants),
+            leases: leases_in_bucket_order(grants),
             version: STORAGE_VERSION,
         }
     }
@@ -158,12 +164,12 @@ impl Backend {
     }
 
     /// The index, term and configuration for a Raft snapshot.
-    pub fn metadata(&self) -> raftpb::SnapshotMetadata {
-        let membership = &self.view.cluster.roster;
+    pub fn snapshot_metadata(&self) -> raftpb::SnapshotMetadata {
+        let membership = &self.view.cluster.membership;
         let learners = membership.members().filter(|member| member.is_learner);
         let conf_state = raftpb::ConfState {
-            voters: membership.voters().map(id_of).collect(),
-            learners: learners.map(id_of).collect(),
+            voters: membership.voters().map(raw_member_id).collect(),
+            learners: learners.map(raw_member_id).collect(),
             auto_leave: Some(false),
             ..Default::default()
         };
@@ -175,7 +181,7 @@ impl Backend {
     }
 
     /// The file's `storageVersion`; empty before 3.6.
-    pub fn version(&self) -> String {
+    pub fn storage_version(&self) -> String {
         if self.version < WITH_VERSION {
             return String::new();
         }
@@ -183,14 +189,14 @@ impl Backend {
     }
 
     /// Targets the format of etcd `version` (3.4 or later): omits newer fields and caps the cluster version.
-    pub fn written_for(mut self, version: Version) -> Self {
-        self.version = version.of_cluster().min(STORAGE_VERSION);
+    pub fn with_format_version(mut self, version: Version) -> Self {
+        self.version = version.without_patch().min(STORAGE_VERSION);
         self
     }
 
     /// Targets the format of the cluster version, which every member can read. etcd refuses to start on a
     /// file newer than itself.
-    pub fn written_for_cluster(mut self) -> Self {
+    pub fn with_cluster_format_version(mut self) -> Self {
         self.version = storage_version(self.view.cluster.version);
         self
     }
@@ -198,85 +204,102 @@ impl Backend {
     /// The Raft snapshot that etcd stores and sends along with the database. It holds the membership as a v2
     /// store and, for 3.4 and 3.5, clients' v2 data.
     pub fn raft_snapshot(&self) -> raftpb::Snapshot {
-        let mut store = v2_store::encode(&self.view.cluster.roster, self.cluster_version());
+        let mut store =
+            v2_store::encode_membership(&self.view.cluster.membership, self.cluster_version());
         if let Some(legacy) = self.legacy_v2() {
             snapshot::encode_into(&mut store, legacy.pairs());
-        } else if has_v2_store(Some(self.version)) && self.keys().change(layout::INDEX).is_some() {
+        } else if has_v2_store(Some(self.version))
+            && self.keys().key_metadata(layout::INDEX).is_some()
+        {
             snapshot::encode_into(&mut store, self.keys());
         }
         raftpb::Snapshot {
             data: Some(store.to_string().into()),
-            metadata: Some(self.metadata()),
+            metadata: Some(self.snapshot_metadata()),
         }
     }
 
     /// All items in file order. An error means that a segment is corrupt and the process must stop.
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = Result<Piece<'_>, Damage>> + Send {
-        let wrap = |item: Item| Ok(Piece::Item(item));
-        self.before_keys()
-            .chain(bucket(schema::KEY, []))
+    pub(crate) fn items(
+        &self,
+    ) -> impl Iterator<Item = Result<BorrowedItem<'_>, SegmentDamage>> + Send {
+        let wrap = |item: BackendItem| Ok(BorrowedItem::Item(item));
+        self.items_before_key_bucket()
+            .chain(bucket_items(schema::KEY, []))
             .map(wrap)
-            .chain(self.changes())
-            .chain(self.behind_keys().map(wrap))
+            .chain(self.key_bucket())
+            .chain(self.items_after_key_bucket().map(wrap))
     }
 
     /// The lengths of all items. Checksums are not verified, so lengths of corrupt records may be wrong.
-    pub(crate) fn lengths(&self) -> impl Iterator<Item = Result<Length, Damage>> + Send {
-        let measure = |item: Item| Ok(Length::of(&item));
-        self.before_keys()
-            .chain(bucket(schema::KEY, []))
+    pub(crate) fn item_lengths(
+        &self,
+    ) -> impl Iterator<Item = Result<ItemLength, SegmentDamage>> + Send {
+        let measure = |item: BackendItem| Ok(ItemLength::from_item(&item));
+        self.items_before_key_bucket()
+            .chain(bucket_items(schema::KEY, []))
             .map(measure)
-            .chain(self.lengths_of_changes())
-            .chain(self.behind_keys().map(measure))
+            .chain(self.key_bucket_lengths())
+            .chain(self.items_after_key_bucket().map(measure))
     }
 
-    fn lengths_of_changes(&self) -> impl Iterator<Item = Result<Length, Damage>> + Send {
-        self.view.keys.stored_lengths().map(|stored| {
+    fn key_bucket_lengths(&self) -> impl Iterator<Item = Result<ItemLength, SegmentDamage>> + Send {
+        self.view.keys.db_record_lengths().map(|stored| {
             let stored = stored?;
-            Ok(Length::Pair {
-                key: RevisionKey::bytes(stored.is_tombstone),
+            Ok(ItemLength::Pair {
+                key: RevisionKey::encoded_len_for(stored.is_tombstone),
                 value: stored.pair_bytes,
             })
         })
     }
 
     /// All items except the `key` bucket.
-    pub fn items_without_keys(&self) -> impl Iterator<Item = Item> {
-        self.before_keys().chain(self.behind_keys())
+    pub fn items_without_keys(&self) -> impl Iterator<Item = BackendItem> {
+        self.items_before_key_bucket()
+            .chain(self.items_after_key_bucket())
     }
 
-    fn before_keys(&self) -> impl Iterator<Item = Item> + Send {
+    fn items_before_key_bucket(&self) -> impl Iterator<Item = BackendItem> + Send {
         let auth = &self.view.cluster.auth;
-        bucket(schema::ALARM, self.alarms())
-            .chain(bucket(schema::AUTH, self.auth()))
-            .chain(bucket(schema::AUTH_ROLES, sorted(auth.export_roles())))
-            .chain(bucket(schema::AUTH_USERS, sorted(auth.export_users())))
-            .chain(bucket(schema::CLUSTER, self.cluster()))
+        bucket_items(schema::ALARM, self.alarm_bucket())
+            .chain(bucket_items(schema::AUTH, self.auth_bucket()))
+            .chain(bucket_items(
+                schema::AUTH_ROLES,
+                sorted_items(auth.export_roles()),
+            ))
+            .chain(bucket_items(
+                schema::AUTH_USERS,
+                sorted_items(auth.export_users()),
+            ))
+            .chain(bucket_items(schema::CLUSTER, self.cluster_bucket()))
     }
 
-    fn behind_keys(&self) -> impl Iterator<Item = Item> + Send {
-        bucket(schema::LEASE, self.leases.iter().map(lease))
-            .chain(bucket(schema::MEMBERS, self.members()))
-            .chain(bucket(schema::MEMBERS_REMOVED, self.removed()))
-            .chain(bucket(schema::META, self.meta()))
+    fn items_after_key_bucket(&self) -> impl Iterator<Item = BackendItem> + Send {
+        bucket_items(schema::LEASE, self.leases.iter().map(lease_item))
+            .chain(bucket_items(schema::MEMBERS, self.members_bucket()))
+            .chain(bucket_items(
+                schema::MEMBERS_REMOVED,
+                self.members_removed_bucket(),
+            ))
+            .chain(bucket_items(schema::META, self.meta_bucket()))
     }
 
-    fn alarms(&self) -> Vec<Item> {
+    fn alarm_bucket(&self) -> Vec<BackendItem> {
         let raised = self.view.cluster.alarms.list(AlarmType::None as i32);
-        sorted(raised.iter().map(|alarm| (alarm.encode_to_vec(), vec![])))
+        sorted_items(raised.iter().map(|alarm| (alarm.encode_to_vec(), vec![])))
     }
 
     /// etcd stores only the revision until authentication is enabled.
     ///
     /// Source: etcd v3.7.1, `server/auth/store.go` (`NewAuthStore`).
-    fn auth(&self) -> Vec<Item> {
+    fn auth_bucket(&self) -> Vec<BackendItem> {
         let status = self.view.cluster.auth.status();
         let enabled = status
             .enabled
             .then(|| (schema::auth::ENABLED.to_vec(), schema::auth::ON.to_vec()));
-        let revision = schema::number(status.revision).to_vec();
+        let revision = schema::encode_number(status.revision).to_vec();
         let revision = (schema::auth::REVISION.to_vec(), revision);
-        sorted(enabled.into_iter().chain([revision]))
+        sorted_items(enabled.into_iter().chain([revision]))
     }
 
     /// Capped, because a server rejects a cluster version newer than its own.
@@ -285,57 +308,57 @@ impl Backend {
         version.map(|version| version.min(self.version))
     }
 
-    fn cluster(&self) -> Vec<Item> {
+    fn cluster_bucket(&self) -> Vec<BackendItem> {
         let cluster = &self.view.cluster;
         let version = self.cluster_version().map(|version| {
             let key = schema::cluster::CLUSTER_VERSION.to_vec();
             (key, version.to_string().into_bytes())
         });
         let downgrade = cluster.downgrade.target.as_deref();
-        let downgrade = downgrade.filter(|target| self.knows_downgrade(target));
+        let downgrade = downgrade.filter(|target| self.format_supports_downgrade_to(target));
         let downgrade = downgrade.map(|target| {
-            let running = RunningDowngrade {
+            let running = ExportedDowngradeInfo {
                 target_version: target,
                 enabled: true,
             };
-            (schema::cluster::DOWNGRADE.to_vec(), json(&running))
+            (schema::cluster::DOWNGRADE.to_vec(), to_json(&running))
         });
-        sorted(version.into_iter().chain(downgrade))
+        sorted_items(version.into_iter().chain(downgrade))
     }
 
     /// A server older than the target of a running downgrade refuses to start.
-    fn knows_downgrade(&self, target: &str) -> bool {
+    fn format_supports_downgrade_to(&self, target: &str) -> bool {
         let target = target.parse::<Version>();
         target.map_or(self.version == STORAGE_VERSION, |it| it <= self.version)
     }
 
-    fn changes(&self) -> impl Iterator<Item = Result<Piece<'_>, Damage>> + Send {
-        self.view.keys.stored().map(|stored| {
+    fn key_bucket(&self) -> impl Iterator<Item = Result<BorrowedItem<'_>, SegmentDamage>> + Send {
+        self.view.keys.db_records().map(|stored| {
             let stored = stored?;
-            Ok(Piece::Change {
+            Ok(BorrowedItem::Change {
                 key: revision_key(&stored),
                 pair: stored.pair,
             })
         })
     }
 
-    fn members(&self) -> Vec<Item> {
-        let members = self.view.cluster.roster.members();
-        sorted(members.map(|member| {
+    fn members_bucket(&self) -> Vec<BackendItem> {
+        let members = self.view.cluster.membership.members();
+        sorted_items(members.map(|member| {
             let key = schema::member_key(member.id());
-            (key.into_bytes(), member.context())
+            (key.into_bytes(), member.to_json())
         }))
     }
 
-    fn removed(&self) -> Vec<Item> {
-        let removed = self.view.cluster.roster.removed();
-        sorted(removed.map(|id| {
+    fn members_removed_bucket(&self) -> Vec<BackendItem> {
+        let removed = self.view.cluster.membership.removed_ids();
+        sorted_items(removed.map(|id| {
             let key = schema::member_key(id);
             (key.into_bytes(), schema::REMOVED.to_vec())
         }))
     }
 
-    fn meta(&self) -> Vec<Item> {
+    fn meta_bucket(&self) -> Vec<BackendItem> {
         use schema::meta;
         let ReadView {
             keys,
@@ -343,14 +366,14 @@ impl Backend {
             term,
             ..
         } = &self.view;
-        let consistent = schema::number(applied.0).to_vec();
+        let consistent = schema::encode_number(applied.0).to_vec();
         let mut pairs = vec![(meta::CONSISTENT_INDEX, consistent)];
         if self.version >= WITH_TERM {
-            pairs.push((meta::TERM, schema::number(term.0).to_vec()));
-            pairs.push((meta::CONF_STATE, self.conf_state()));
+            pairs.push((meta::TERM, schema::encode_number(term.0).to_vec()));
+            pairs.push((meta::CONF_STATE, self.conf_state_json()));
         }
         if self.version >= WITH_VERSION {
-            pairs.push((meta::STORAGE_VERSION, self.version().into_bytes()));
+            pairs.push((meta::STORAGE_VERSION, self.storage_version().into_bytes()));
         }
         // -1: nothing was ever compacted.
         if keys.compact_revision() >= 0 {
@@ -362,16 +385,16 @@ impl Backend {
             pairs.push((meta::SCHEDULED_COMPACT, compacted.encode()));
             pairs.push((meta::FINISHED_COMPACT, compacted.encode()));
         }
-        sorted(pairs.into_iter().map(|(key, value)| (key.to_vec(), value)))
+        sorted_items(pairs.into_iter().map(|(key, value)| (key.to_vec(), value)))
     }
 
     /// Derived from the membership, which changes in the same entry as Raft's configuration.
-    fn conf_state(&self) -> Vec<u8> {
-        let membership = &self.view.cluster.roster;
+    fn conf_state_json(&self) -> Vec<u8> {
+        let membership = &self.view.cluster.membership;
         let learners = membership.members().filter(|member| member.is_learner);
-        json(&ConfState {
-            voters: membership.voters().map(id_of).collect(),
-            learners: learners.map(id_of).collect(),
+        to_json(&ConfStateJson {
+            voters: membership.voters().map(raw_member_id).collect(),
+            learners: learners.map(raw_member_id).collect(),
             auto_leave: false,
         })
     }
@@ -380,7 +403,7 @@ impl Backend {
 /// `raftpb.ConfState` as etcd 3.7.1 serializes it. Joint consensus is never used, so its two lists are
 /// omitted and `auto_leave` is false.
 #[derive(Serialize)]
-struct ConfState {
+struct ConfStateJson {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     voters: Vec<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -390,17 +413,17 @@ struct ConfState {
 
 /// Source: etcd v3.7.1, `server/etcdserver/version/downgrade.go` (`DowngradeInfo`).
 #[derive(Serialize)]
-struct RunningDowngrade<'a> {
+struct ExportedDowngradeInfo<'a> {
     #[serde(rename = "target-version")]
     target_version: &'a str,
     enabled: bool,
 }
 
-fn json(value: &impl Serialize) -> Vec<u8> {
+fn to_json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("strings and numbers always serialize")
 }
 
-fn revision_key(stored: &Stored<'_>) -> RevisionKey {
+fn revision_key(stored: &DbRecord<'_>) -> RevisionKey {
     RevisionKey {
         main: stored.mod_revision.main,
         sub: stored.mod_revision.sub,
@@ -408,11 +431,11 @@ fn revision_key(stored: &Stored<'_>) -> RevisionKey {
     }
 }
 
-fn id_of(member: &Member) -> u64 {
+fn raw_member_id(member: &ClusterMember) -> u64 {
     member.id().0
 }
 
-fn leases(grants: &Grants) -> Vec<leasepb::Lease> {
+fn leases_in_bucket_order(grants: &LeaseTable) -> Vec<leasepb::Lease> {
     let mut leases = Vec::with_capacity(grants.len());
     leases.extend(grants.iter().map(|(id, grant)| leasepb::Lease {
         id: id.0,
@@ -425,24 +448,24 @@ fn leases(grants: &Grants) -> Vec<leasepb::Lease> {
     leases
 }
 
-fn lease(lease: &leasepb::Lease) -> Item {
-    Item::Pair {
+fn lease_item(lease: &leasepb::Lease) -> BackendItem {
+    BackendItem::Pair {
         key: schema::lease_key(LeaseId(lease.id)).to_vec(),
         value: lease.encode_to_vec().into(),
     }
 }
 
-fn bucket(
+fn bucket_items(
     name: &'static [u8],
-    pairs: impl IntoIterator<Item = Item>,
-) -> impl Iterator<Item = Item> {
-    std::iter::once(Item::Bucket(name)).chain(pairs)
+    pairs: impl IntoIterator<Item = BackendItem>,
+) -> impl Iterator<Item = BackendItem> {
+    std::iter::once(BackendItem::Bucket(name)).chain(pairs)
 }
 
-fn sorted(pairs: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Vec<Item> {
+fn sorted_items(pairs: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Vec<BackendItem> {
     let mut pairs: Vec<_> = pairs.collect();
     pairs.sort_unstable();
-    let item = |(key, value): (Vec<u8>, Vec<u8>)| Item::Pair {
+    let item = |(key, value): (Vec<u8>, Vec<u8>)| BackendItem::Pair {
         key,
         value: value.into(),
     };

@@ -19,60 +19,60 @@ use kvorum_proto::raftpb::{self, EntryType};
 use kvorum_storage::bolt;
 
 use super::*;
-use crate::apply::{Apply, Input, Local};
-use crate::cluster::{Change, Roster};
+use crate::apply::{Apply, ApplyInput, LocalIdentity};
+use crate::cluster::{Membership, MembershipChange};
 
 const TERM: u64 = 5;
 
-struct World(Apply);
+struct ExportFixture(Apply);
 
-impl World {
+impl ExportFixture {
     fn new() -> Self {
-        Self(Apply::new(Local {
+        Self(Apply::new(LocalIdentity {
             member: MemberId(1),
             first_request: RequestId(1 << 48),
         }))
     }
 
-    fn entry(&mut self, kind: EntryType, data: Vec<u8>) {
+    fn apply_entry(&mut self, kind: EntryType, data: Vec<u8>) {
         let entry = raftpb::Entry {
             r#type: Some(kind as i32),
             term: Some(TERM),
-            index: Some(self.0.applied().0 + 1),
+            index: Some(self.0.applied_index().0 + 1),
             data: Some(data.into()),
         };
-        self.0.input(Input::Committed(vec![entry]));
+        self.0.input(ApplyInput::Committed(vec![entry]));
         while self.0.take_effect().is_some() {}
     }
 
-    fn apply(&mut self, payload: Payload) {
+    fn apply_request(&mut self, payload: Payload) {
         let request = InternalRaftRequest {
             header: None,
             id: 7,
             payload: Some(payload),
         };
-        self.entry(EntryType::EntryNormal, request.encode_to_vec());
+        self.apply_entry(EntryType::EntryNormal, request.encode_to_vec());
     }
 
-    fn change(&mut self, change: &Change) {
-        let change = change.to_wire(0, &Roster::new());
-        self.entry(EntryType::EntryConfChange, change.encode_to_vec());
+    fn change_membership(&mut self, change: &MembershipChange) {
+        let change = change.to_wire(0, &Membership::new());
+        self.apply_entry(EntryType::EntryConfChange, change.encode_to_vec());
     }
 
     fn put(&mut self, key: &'static str, value: &[u8]) {
-        self.apply(Payload::Put(put(key, value)));
+        self.apply_request(Payload::Put(put(key, value)));
     }
 
     fn compact(&mut self, revision: i64) {
         let physical = false;
-        self.apply(Payload::Compaction(CompactionRequest {
+        self.apply_request(Payload::Compaction(CompactionRequest {
             revision,
             physical,
         }));
     }
 
-    fn grant(&mut self, id: i64, ttl: i64) {
-        self.apply(Payload::LeaseGrant(LeaseGrantRequest { ttl, id }));
+    fn grant_lease(&mut self, id: i64, ttl: i64) {
+        self.apply_request(Payload::LeaseGrant(LeaseGrantRequest { ttl, id }));
     }
 }
 
@@ -84,39 +84,47 @@ fn put(key: &'static str, value: &[u8]) -> PutRequest {
     }
 }
 
-fn file(backend: &Backend, chunk_bytes: usize) -> Vec<Vec<u8>> {
-    let mut sizing = Sizing::new(backend);
+fn encode_in_chunks(backend: &BackendExport, chunk_bytes: usize) -> Vec<Vec<u8>> {
+    let mut sizing = BackendSizer::new(backend);
     while sizing.step(1).unwrap() {}
     let layout = sizing.finish().unwrap();
-    let mut encoding = Encoding::new(backend, layout).unwrap();
+    let mut encoding = BackendEncoder::new(backend, layout).unwrap();
     let mut chunks = Vec::new();
-    while let Some(blob) = encoding.blob(chunk_bytes).unwrap() {
+    while let Some(blob) = encoding.next_chunk(chunk_bytes).unwrap() {
         chunks.push(blob.to_vec());
     }
-    assert_eq!(encoding.blob(chunk_bytes).unwrap(), None, "no chunk after the end");
+    assert_eq!(
+        encoding.next_chunk(chunk_bytes).unwrap(),
+        None,
+        "no chunk after the end"
+    );
     let length: usize = chunks.iter().map(Vec::len).sum();
-    assert_eq!(length as u64, layout.file_bytes(), "size must match the layout");
+    assert_eq!(
+        length as u64,
+        layout.file_bytes(),
+        "size must match the layout"
+    );
     chunks
 }
 
 /// One line per bucket and per pair.
-fn show(backend: &Backend) -> String {
-    let file = file(backend, usize::MAX).concat();
-    let reader = bolt::Reader::open(file.as_slice()).unwrap();
+fn dump_buckets(backend: &BackendExport) -> String {
+    let file = encode_in_chunks(backend, usize::MAX).concat();
+    let reader = bolt::BoltReader::open(file.as_slice()).unwrap();
     let mut dump = String::new();
     let mut buckets = reader.buckets().unwrap();
     while let Some(bucket) = buckets.next().unwrap() {
-        writeln!(dump, "{}", text(bucket.name())).unwrap();
+        writeln!(dump, "{}", ascii_or_hex(bucket.name())).unwrap();
         let mut pairs = reader.pairs(&bucket).unwrap();
         while let Some((key, value)) = pairs.next().unwrap() {
-            let pair = format!("  {} = {}", text(key), text(value));
+            let pair = format!("  {} = {}", ascii_or_hex(key), ascii_or_hex(value));
             writeln!(dump, "{}", pair.trim_end()).unwrap();
         }
     }
     dump
 }
 
-fn text(bytes: &[u8]) -> String {
+fn ascii_or_hex(bytes: &[u8]) -> String {
     if bytes.iter().all(|byte| (b' '..=b'~').contains(byte)) {
         return String::from_utf8_lossy(bytes).into_owned();
     }
@@ -124,8 +132,8 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[track_caller]
-fn check(fixture: &World, expected: &str) {
-    let shown = show(&Backend::new(&fixture.0));
+fn assert_buckets(fixture: &ExportFixture, expected: &str) {
+    let shown = dump_buckets(&BackendExport::new(&fixture.0));
     let expected: Vec<_> = expected
         .lines()
         .map(|line| line.strip_prefix("        ").unwrap_or(line))
@@ -138,9 +146,9 @@ fn check(fixture: &World, expected: &str) {
 }
 
 #[test]
-fn an_empty_member_has_every_bucket() {
-    check(
-        &World::new(),
+fn empty_state_exports_every_bucket() {
+    assert_buckets(
+        &ExportFixture::new(),
         r#"
         alarm
         auth
@@ -162,9 +170,10 @@ fn an_empty_member_has_every_bucket() {
 }
 
 #[test]
-fn state_beside_keys_stands_in_its_bucket_in_order_of_bytes() {
-    let mut fixture = World::new();
-    let member = |id, learner| Member::new(MemberId(id), vec![format!("http://m:{id}")], learner);
+fn metadata_buckets_are_exported_in_byte_order() {
+    let mut fixture = ExportFixture::new();
+    let member =
+        |id, learner| ClusterMember::new(MemberId(id), vec![format!("http://m:{id}")], learner);
     for (id, learner) in [
         (0xa, false),
         (0x10, false),
@@ -172,12 +181,12 @@ fn state_beside_keys_stands_in_its_bucket_in_order_of_bytes() {
         (0xc, false),
         (0x11, false),
     ] {
-        fixture.change(&Change::Add(member(id, learner)));
+        fixture.change_membership(&MembershipChange::Add(member(id, learner)));
     }
     for id in [0xc, 0x11] {
-        fixture.change(&Change::Remove(MemberId(id)));
+        fixture.change_membership(&MembershipChange::Remove(MemberId(id)));
     }
-    fixture.apply(Payload::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
+    fixture.apply_request(Payload::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
         member_id: 0xa,
         member_attributes: Some(Attributes {
             name: "ten".to_owned(),
@@ -185,16 +194,16 @@ fn state_beside_keys_stands_in_its_bucket_in_order_of_bytes() {
         }),
     }));
     let ver = "3.7.0".to_owned();
-    fixture.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
+    fixture.apply_request(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
     let (enabled, ver) = (true, "3.6.0".to_owned());
-    fixture.apply(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
+    fixture.apply_request(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
         enabled,
         ver,
     }));
     for id in [-2, 9, 1 << 40] {
-        fixture.grant(id, 1000);
+        fixture.grant_lease(id, 1000);
     }
-    fixture.apply(Payload::LeaseCheckpoint(LeaseCheckpointRequest {
+    fixture.apply_request(Payload::LeaseCheckpoint(LeaseCheckpointRequest {
         checkpoints: vec![LeaseCheckpoint {
             id: 9,
             remaining_ttl: 77,
@@ -202,13 +211,13 @@ fn state_beside_keys_stands_in_its_bucket_in_order_of_bytes() {
     }));
     // Alarms come last, because `CORRUPT` blocks lease grants.
     for alarm in [2, 1] {
-        fixture.apply(Payload::Alarm(AlarmRequest {
+        fixture.apply_request(Payload::Alarm(AlarmRequest {
             action: AlarmAction::Activate as i32,
             member_id: 0xa,
             alarm,
         }));
     }
-    check(
+    assert_buckets(
         &fixture,
         r#"
         alarm
@@ -243,18 +252,18 @@ fn state_beside_keys_stands_in_its_bucket_in_order_of_bytes() {
 }
 
 #[test]
-fn file_has_the_format_of_the_version_of_the_cluster() {
+fn file_format_follows_the_cluster_version() {
     let check = |version: Option<&str>, expected: &[&str]| {
-        let mut fixture = World::new();
+        let mut fixture = ExportFixture::new();
         if let Some(ver) = version.map(str::to_owned) {
-            fixture.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
+            fixture.apply_request(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
         }
         let (enabled, ver) = (true, "3.6.0".to_owned());
-        fixture.apply(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
+        fixture.apply_request(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
             enabled,
             ver,
         }));
-        let shown = show(&Backend::new(&fixture.0).written_for_cluster());
+        let shown = dump_buckets(&BackendExport::new(&fixture.0).with_cluster_format_version());
         let versions = ["clusterVersion", "storageVersion", "downgrade"];
         let versions = shown
             .lines()
@@ -275,24 +284,24 @@ fn file_has_the_format_of_the_version_of_the_cluster() {
 }
 
 #[test]
-fn keys_stand_under_their_revisions_and_compacted_ones_are_not_there() {
-    let mut fixture = World::new();
+fn key_bucket_omits_compacted_revisions() {
+    let mut fixture = ExportFixture::new();
     fixture.put("a", b"1");
     fixture.put("b", b"1");
     let puts = [("a", b"2"), ("c", b"2")].map(|(key, value)| RequestOp {
         request: Some(Request::RequestPut(put(key, value))),
     });
-    fixture.apply(Payload::Txn(TxnRequest {
+    fixture.apply_request(Payload::Txn(TxnRequest {
         success: puts.to_vec(),
         ..TxnRequest::default()
     }));
     fixture.compact(4);
-    fixture.apply(Payload::DeleteRange(DeleteRangeRequest {
+    fixture.apply_request(Payload::DeleteRange(DeleteRangeRequest {
         key: "b".into(),
         ..DeleteRangeRequest::default()
     }));
     assert!(fixture.0.compaction_pending(), "nothing was removed yet");
-    check(
+    assert_buckets(
         &fixture,
         r#"
         alarm
@@ -321,15 +330,15 @@ fn keys_stand_under_their_revisions_and_compacted_ones_are_not_there() {
 }
 
 #[test]
-fn blobs_are_one_file_however_it_is_cut() {
-    let mut fixture = World::new();
+fn chunk_size_does_not_change_the_file() {
+    let mut fixture = ExportFixture::new();
     for length in [3, 70_000, 0, 5_000] {
         fixture.put("k", &vec![length as u8; length]);
     }
-    let backend = Backend::new(&fixture.0);
-    let whole = file(&backend, usize::MAX).concat();
+    let backend = BackendExport::new(&fixture.0);
+    let whole = encode_in_chunks(&backend, usize::MAX).concat();
     for chunk_bytes in [1, 4_095, 4_096, 32_768, whole.len()] {
-        let chunks = file(&backend, chunk_bytes);
+        let chunks = encode_in_chunks(&backend, chunk_bytes);
         let (last, others) = chunks.split_last().unwrap();
         assert!(others.iter().all(|chunk| chunk.len() == chunk_bytes));
         assert!((1..=chunk_bytes).contains(&last.len()));
@@ -338,24 +347,24 @@ fn blobs_are_one_file_however_it_is_cut() {
 }
 
 #[test]
-fn what_is_applied_later_is_not_in_the_file() {
-    let mut fixture = World::new();
-    fixture.grant(1, 10);
+fn export_excludes_entries_applied_later() {
+    let mut fixture = ExportFixture::new();
+    fixture.grant_lease(1, 10);
     for number in 0..200_u8 {
         fixture.put("k", &[number; 100]);
     }
     fixture.compact(50);
-    let backend = Backend::new(&fixture.0);
-    let before = file(&backend, usize::MAX);
-    fixture.grant(2, 10);
+    let backend = BackendExport::new(&fixture.0);
+    let before = encode_in_chunks(&backend, usize::MAX);
+    fixture.grant_lease(2, 10);
     fixture.put("other", b"1");
     fixture.compact(150);
     while fixture.0.compaction_pending() {
-        fixture.0.input(Input::CompactStep { records_max: 7 });
+        fixture.0.input(ApplyInput::CompactStep { records_max: 7 });
     }
     assert!(
-        file(&backend, usize::MAX) == before,
+        encode_in_chunks(&backend, usize::MAX) == before,
         "later writes changed the export"
     );
-    assert!(file(&Backend::new(&fixture.0), usize::MAX) != before);
+    assert!(encode_in_chunks(&BackendExport::new(&fixture.0), usize::MAX) != before);
 }

@@ -13,13 +13,13 @@ use kvorum_proto::ids::MemberId;
 use kvorum_v2_store::snapshot::NEVER;
 use serde_json::{Map, Value, json};
 
-use crate::cluster::{Change, Member, Roster, Version};
+use crate::cluster::{ClusterMember, Membership, MembershipChange, Version};
 
 /// Capacity of the event history, whose empty slots are part of the JSON.
-const EVENTS: usize = 1000;
+const EVENT_HISTORY_CAPACITY: usize = 1000;
 
 /// Builds a v2 store without client keys or events.
-pub(crate) fn encode(membership: &Roster, version: Option<Version>) -> Value {
+pub(crate) fn encode_membership(membership: &Membership, version: Option<Version>) -> Value {
     let mut member_nodes = BTreeMap::new();
     for member in membership.members() {
         let path = format!("/0/members/{:x}", member.id().0);
@@ -28,20 +28,24 @@ pub(crate) fn encode(membership: &Roster, version: Option<Version>) -> Value {
             raft["isLearner"] = true.into();
         }
         let mut leaves = BTreeMap::new();
-        leaves.insert("raftAttributes", leaf(&path, "raftAttributes", raft));
+        leaves.insert("raftAttributes", json_leaf(&path, "raftAttributes", raft));
         if member.is_started() {
             let attributes = json!({ "name": member.name, "clientURLs": member.client_urls });
-            leaves.insert("attributes", leaf(&path, "attributes", attributes));
+            leaves.insert("attributes", json_leaf(&path, "attributes", attributes));
         }
-        member_nodes.insert(format!("{:x}", member.id().0), node(&path, json!(leaves)));
+        member_nodes.insert(
+            format!("{:x}", member.id().0),
+            store_node(&path, json!(leaves)),
+        );
     }
-    let mut cluster_nodes = BTreeMap::from([("members", node("/0/members", json!(member_nodes)))]);
+    let mut cluster_nodes =
+        BTreeMap::from([("members", store_node("/0/members", json!(member_nodes)))]);
     if let Some(version) = version {
         let version = text_leaf("/0/version", version.to_string());
         cluster_nodes.insert("version", version);
     }
     let mut removed = BTreeMap::new();
-    for id in membership.removed() {
+    for id in membership.removed_ids() {
         let id = format!("{:x}", id.0);
         let path = format!("/0/removed_members/{id}");
         removed.insert(id, text_leaf(&path, String::new()));
@@ -49,14 +53,15 @@ pub(crate) fn encode(membership: &Roster, version: Option<Version>) -> Value {
     if !removed.is_empty() {
         cluster_nodes.insert(
             "removed_members",
-            node("/0/removed_members", json!(removed)),
+            store_node("/0/removed_members", json!(removed)),
         );
     }
-    let root = json!({ "0": node("/0", json!(cluster_nodes)), "1": node("/1", json!({})) });
+    let root =
+        json!({ "0": store_node("/0", json!(cluster_nodes)), "1": store_node("/1", json!({})) });
     json!({
-        "Root": node("/", root),
+        "Root": store_node("/", root),
         "WatcherHub": { "EventHistory": {
-            "Queue": { "Events": vec![(); EVENTS], "Size": 0, "Front": 0, "Back": 0, "Capacity": EVENTS },
+            "Queue": { "Events": vec![(); EVENT_HISTORY_CAPACITY], "Size": 0, "Front": 0, "Back": 0, "Capacity": EVENT_HISTORY_CAPACITY },
             "StartIndex": 0, "LastIndex": 0,
         } },
         "CurrentIndex": 0,
@@ -67,7 +72,7 @@ pub(crate) fn encode(membership: &Roster, version: Option<Version>) -> Value {
 
 /// Reasons a v2 store cannot be decoded.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum V2StoreError {
     /// The store or a member's attributes are invalid JSON.
     #[error("invalid v2 store: {0}")]
     Json(#[from] serde_json::Error),
@@ -76,16 +81,16 @@ pub enum StoreError {
     Id(String),
 }
 
-/// The members and removed ids in a store, as [`encode`] or an official member writes it.
+/// The members and removed ids in a store, as [`encode_membership`] or an official member writes it.
 ///
 /// # Errors
 ///
-/// [`StoreError`].
-pub(crate) fn decode(store: &[u8]) -> Result<Roster, StoreError> {
+/// [`V2StoreError`].
+pub(crate) fn decode_membership(store: &[u8]) -> Result<Membership, V2StoreError> {
     let store: Value = serde_json::from_slice(store)?;
     let cluster = &store["Root"]["Children"]["0"]["Children"];
     let children = |name: &str| cluster[name]["Children"].as_object().into_iter().flatten();
-    let mut membership = Roster::new();
+    let mut membership = Membership::new();
     for (id, member) in children("members") {
         let mut fields = Map::from_iter([("id".to_owned(), decode_id(id)?.into())]);
         for leaf in ["raftAttributes", "attributes"] {
@@ -93,30 +98,30 @@ pub(crate) fn decode(store: &[u8]) -> Result<Roster, StoreError> {
                 fields.extend(serde_json::from_str::<Map<String, Value>>(text)?);
             }
         }
-        let member: Member = serde_json::from_value(fields.into())?;
-        membership.apply(Change::Add(member));
+        let member: ClusterMember = serde_json::from_value(fields.into())?;
+        membership.apply(MembershipChange::Add(member));
     }
     for (id, _) in children("removed_members") {
-        membership.apply(Change::Remove(MemberId(decode_id(id)?)));
+        membership.apply(MembershipChange::Remove(MemberId(decode_id(id)?)));
     }
     Ok(membership)
 }
 
-fn decode_id(text: &str) -> Result<u64, StoreError> {
-    u64::from_str_radix(text, 16).map_err(|_| StoreError::Id(text.to_owned()))
+fn decode_id(text: &str) -> Result<u64, V2StoreError> {
+    u64::from_str_radix(text, 16).map_err(|_| V2StoreError::Id(text.to_owned()))
 }
 
-fn leaf(parent: &str, name: &str, value: Value) -> Value {
+fn json_leaf(parent: &str, name: &str, value: Value) -> Value {
     text_leaf(&format!("{parent}/{name}"), value.to_string())
 }
 
 fn text_leaf(path: &str, value: String) -> Value {
-    let mut leaf = node(path, Value::Null);
+    let mut leaf = store_node(path, Value::Null);
     leaf["Value"] = value.into();
     leaf
 }
 
-fn node(path: &str, children: Value) -> Value {
+fn store_node(path: &str, children: Value) -> Value {
     json!({
         "Path": path, "CreatedIndex": 0, "ModifiedIndex": 0, "ExpireTime": NEVER, "Value": "",
         "Children": children,
@@ -127,7 +132,7 @@ fn node(path: &str, children: Value) -> Value {
 mod tests {
     use super::*;
 
-    fn value<'a>(store: &'a Value, path: &str) -> &'a str {
+    fn value_at_path<'a>(store: &'a Value, path: &str) -> &'a str {
         let at = path.split('/').skip(1);
         let node = at.fold(&store["Root"], |node, name| &node["Children"][name]);
         assert_eq!(node["Path"], path);
@@ -135,25 +140,28 @@ mod tests {
     }
 
     #[test]
-    fn a_file_names_the_members_and_has_no_keys_of_users() {
-        let mut membership = Roster::new();
+    fn encoded_store_has_members_but_no_client_keys() {
+        let mut membership = Membership::new();
         for (id, is_learner) in [(0xab, false), (0xc, true), (0xd, false)] {
             let url = format!("http://p:{id}");
-            let mut member = Member::new(MemberId(id), vec![url], is_learner);
+            let mut member = ClusterMember::new(MemberId(id), vec![url], is_learner);
             if id == 0xab {
                 member.name = "m".to_owned();
                 member.client_urls = vec!["http://c:1".to_owned()];
             }
-            membership.apply(Change::Add(member));
+            membership.apply(MembershipChange::Add(member));
         }
-        membership.apply(Change::Remove(MemberId(0xd)));
+        membership.apply(MembershipChange::Remove(MemberId(0xd)));
         let version = Version {
             major: 3,
             minor: 5,
             patch: 0,
         };
-        let store = encode(&membership, Some(version));
-        assert_eq!(decode(store.to_string().as_bytes()).unwrap(), membership);
+        let store = encode_membership(&membership, Some(version));
+        assert_eq!(
+            decode_membership(store.to_string().as_bytes()).unwrap(),
+            membership
+        );
         for (path, expected) in [
             (
                 "/0/members/ab/raftAttributes",
@@ -170,12 +178,16 @@ mod tests {
             ("/0/removed_members/d", ""),
             ("/0/version", "3.5.0"),
         ] {
-            assert_eq!(value(&store, path), expected, "{path}");
+            assert_eq!(value_at_path(&store, path), expected, "{path}");
         }
         let zero = &store["Root"]["Children"]["0"]["Children"];
         assert_eq!(zero["members"]["Children"].as_object().unwrap().len(), 2);
         let learner = &zero["members"]["Children"]["c"]["Children"];
-        assert_eq!(learner.as_object().unwrap().len(), 1, "an unstarted member has no attributes");
+        assert_eq!(
+            learner.as_object().unwrap().len(),
+            1,
+            "an unstarted member has no attributes"
+        );
         assert_eq!(store["Root"]["Children"]["1"]["Children"], json!({}));
     }
 }

@@ -20,17 +20,17 @@ use kvorum_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 use crate::request_error::RequestError;
 
 /// Checks both branches of a transaction.
-pub(super) fn check(txn: &TxnRequest) -> Result<(), RequestError> {
+pub(super) fn check_duplicate_keys(txn: &TxnRequest) -> Result<(), RequestError> {
     for branch in [&txn.success, &txn.failure] {
-        if may_repeat(branch) {
-            writes(branch)?;
+        if may_have_duplicates(branch) {
+            collect_writes(branch)?;
         }
     }
     Ok(())
 }
 
 /// Lets the common single-operation branch skip the check.
-fn may_repeat(operations: &[RequestOp]) -> bool {
+fn may_have_duplicates(operations: &[RequestOp]) -> bool {
     match operations {
         [] => false,
         [operation] => matches!(operation.request, Some(Request::RequestTxn(_))),
@@ -40,13 +40,13 @@ fn may_repeat(operations: &[RequestOp]) -> bool {
 
 /// The keys that a branch may write.
 #[derive(Default)]
-struct Writes<'a> {
+struct WriteSet<'a> {
     puts: BTreeSet<&'a Bytes>,
-    deletes: Intervals,
+    deletes: IntervalSet,
 }
 
-impl<'a> Writes<'a> {
-    fn put(&mut self, key: &'a Bytes) -> Result<(), RequestError> {
+impl<'a> WriteSet<'a> {
+    fn add_put(&mut self, key: &'a Bytes) -> Result<(), RequestError> {
         if self.deletes.contains(key) || !self.puts.insert(key) {
             return Err(RequestError::DuplicateKey);
         }
@@ -54,8 +54,8 @@ impl<'a> Writes<'a> {
     }
 }
 
-fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, RequestError> {
-    let mut all = Writes::default();
+fn collect_writes(operations: &[RequestOp]) -> Result<WriteSet<'_>, RequestError> {
+    let mut all = WriteSet::default();
     let requests = || {
         operations
             .iter()
@@ -68,10 +68,10 @@ fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, RequestError> {
     }
     for request in requests() {
         if let Request::RequestTxn(nested) = request {
-            let success = writes(&nested.success)?;
-            let failure = writes(&nested.failure)?;
+            let success = collect_writes(&nested.success)?;
+            let failure = collect_writes(&nested.failure)?;
             for key in success.puts.union(&failure.puts) {
-                all.put(key)?;
+                all.add_put(key)?;
             }
             all.deletes.extend(success.deletes);
             all.deletes.extend(failure.deletes);
@@ -79,7 +79,7 @@ fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, RequestError> {
     }
     for request in requests() {
         if let Request::RequestPut(put) = request {
-            all.put(&put.key)?;
+            all.add_put(&put.key)?;
         }
     }
     Ok(all)
@@ -87,9 +87,9 @@ fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, RequestError> {
 
 /// A set of keys as disjoint half-open intervals, start to end.
 #[derive(Default)]
-pub(crate) struct Intervals(BTreeMap<Bytes, Bytes>);
+pub(crate) struct IntervalSet(BTreeMap<Bytes, Bytes>);
 
-impl Intervals {
+impl IntervalSet {
     /// Adds the keys of a delete that has an end. An end at or before the start adds none.
     pub(crate) fn insert_delete(&mut self, delete: &DeleteRangeRequest) {
         let end = if delete.range_end.is_empty() {

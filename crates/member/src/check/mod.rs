@@ -18,7 +18,7 @@ use kvorum_proto::etcdserverpb::{
     TxnRequest,
 };
 
-pub(crate) use duplicate::Intervals;
+pub(crate) use duplicate::IntervalSet;
 
 use crate::lease::{TTL_SECONDS_MAX, ttl_seconds_min};
 use crate::request_error::RequestError;
@@ -33,11 +33,11 @@ pub const TXN_DEPTH_MAX: usize = 32;
 
 /// How a request is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
+pub enum RequestRoute {
     /// From the published state, which may be stale.
-    Local,
+    Serializable,
     /// From the published state, once it contains a confirmed read index.
-    Confirmed,
+    Linearizable,
     /// Through the log.
     Propose,
 }
@@ -45,7 +45,7 @@ pub enum Route {
 /// # Errors
 /// `EmptyKey` or `InvalidSortOption`.
 pub fn range(request: &RangeRequest) -> Result<(), RequestError> {
-    key(&request.key)?;
+    require_nonempty_key(&request.key)?;
     let known = SortOrder::try_from(request.sort_order).is_ok()
         && SortTarget::try_from(request.sort_target).is_ok();
     if known {
@@ -56,18 +56,18 @@ pub fn range(request: &RangeRequest) -> Result<(), RequestError> {
 }
 
 /// Decides how a range is served.
-pub fn range_route(request: &RangeRequest) -> Route {
+pub fn range_route(request: &RangeRequest) -> RequestRoute {
     if request.serializable {
-        Route::Local
+        RequestRoute::Serializable
     } else {
-        Route::Confirmed
+        RequestRoute::Linearizable
     }
 }
 
 /// # Errors
 /// `EmptyKey`, `ValueProvided` or `LeaseProvided`.
 pub fn put(request: &PutRequest) -> Result<(), RequestError> {
-    key(&request.key)?;
+    require_nonempty_key(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {
         return Err(RequestError::ValueProvided);
     }
@@ -80,7 +80,7 @@ pub fn put(request: &PutRequest) -> Result<(), RequestError> {
 /// # Errors
 /// `EmptyKey`.
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), RequestError> {
-    key(&request.key)
+    require_nonempty_key(&request.key)
 }
 
 /// `ops_max` limits the comparisons and each branch. For a nested transaction it is reduced by the length of
@@ -89,11 +89,15 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), RequestError> {
 /// # Errors
 /// `TooManyOps`, `KeyNotFound` for an empty operation, `DuplicateKey`, or the error of an operation.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), RequestError> {
-    txn_at(request, ops_max, 1)?;
-    duplicate::check(request)
+    check_txn_at_depth(request, ops_max, 1)?;
+    duplicate::check_duplicate_keys(request)
 }
 
-fn txn_at(request: &TxnRequest, ops_max: usize, depth: usize) -> Result<(), RequestError> {
+fn check_txn_at_depth(
+    request: &TxnRequest,
+    ops_max: usize,
+    depth: usize,
+) -> Result<(), RequestError> {
     let longest = request
         .compare
         .len()
@@ -103,14 +107,16 @@ fn txn_at(request: &TxnRequest, ops_max: usize, depth: usize) -> Result<(), Requ
         return Err(RequestError::TooManyOps);
     }
     for compare in &request.compare {
-        key(&compare.key)?;
+        require_nonempty_key(&compare.key)?;
     }
     for RequestOp { request } in request.success.iter().chain(&request.failure) {
         match request {
             Some(Request::RequestRange(request)) => range(request)?,
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
-            Some(Request::RequestTxn(request)) => txn_at(request, ops_max - longest, depth + 1)?,
+            Some(Request::RequestTxn(request)) => {
+                check_txn_at_depth(request, ops_max - longest, depth + 1)?
+            }
             None => return Err(RequestError::KeyNotFound),
         }
     }
@@ -119,13 +125,13 @@ fn txn_at(request: &TxnRequest, ops_max: usize, depth: usize) -> Result<(), Requ
 
 /// Decides how a transaction is served. It bypasses the log if it has only ranges, and is serializable if all
 /// of them are (or there are none).
-pub fn txn_route(request: &TxnRequest) -> Route {
-    let mut route = Route::Local;
+pub fn txn_route(request: &TxnRequest) -> RequestRoute {
+    let mut route = RequestRoute::Serializable;
     for operation in request.success.iter().chain(&request.failure) {
         match &operation.request {
             Some(Request::RequestRange(range)) if range.serializable => {}
-            Some(Request::RequestRange(_)) => route = Route::Confirmed,
-            _ => return Route::Propose,
+            Some(Request::RequestRange(_)) => route = RequestRoute::Linearizable,
+            _ => return RequestRoute::Propose,
         }
     }
     route
@@ -158,7 +164,7 @@ pub fn alarm(request: &AlarmRequest) -> Result<(), RequestError> {
 ///
 /// # Errors
 /// `RequestTooLarge`.
-pub fn proposal(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
+pub fn proposal_size(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
     if bytes > bytes_max {
         Err(RequestError::RequestTooLarge)
     } else {
@@ -166,7 +172,7 @@ pub fn proposal(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
     }
 }
 
-fn key(key: &[u8]) -> Result<(), RequestError> {
+fn require_nonempty_key(key: &[u8]) -> Result<(), RequestError> {
     if key.is_empty() {
         Err(RequestError::EmptyKey)
     } else {

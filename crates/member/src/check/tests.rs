@@ -39,7 +39,7 @@ fn range_op(key: &'static str, serializable: bool) -> RequestOp {
     }
 }
 
-fn branches(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
+fn txn_with_branches(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
     TxnRequest {
         success,
         failure,
@@ -47,14 +47,14 @@ fn branches(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
     }
 }
 
-fn nested(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
+fn nested_txn_op(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
     RequestOp {
-        request: Some(Request::RequestTxn(branches(success, failure))),
+        request: Some(Request::RequestTxn(txn_with_branches(success, failure))),
     }
 }
 
 #[test]
-fn requests_are_refused_with_the_official_errors() {
+fn invalid_requests_return_etcd_errors() {
     let check_range = |key: &'static str, sort_order, sort_target| {
         range(&RangeRequest {
             key: key.into(),
@@ -66,7 +66,10 @@ fn requests_are_refused_with_the_official_errors() {
     assert_eq!(check_range("k", 2, 4), Ok(()));
     assert_eq!(check_range("", 9, 9), Err(RequestError::EmptyKey));
     assert_eq!(check_range("k", 3, 0), Err(RequestError::InvalidSortOption));
-    assert_eq!(check_range("k", 0, -1), Err(RequestError::InvalidSortOption));
+    assert_eq!(
+        check_range("k", 0, -1),
+        Err(RequestError::InvalidSortOption)
+    );
 
     let plain = PutRequest {
         key: "k".into(),
@@ -101,12 +104,12 @@ fn requests_are_refused_with_the_official_errors() {
         (check_alarm(2), check_alarm(3)),
         (Ok(()), Err(RequestError::UnknownMethod))
     );
-    assert_eq!(proposal(10, 10), Ok(()));
-    assert_eq!(proposal(11, 10), Err(RequestError::RequestTooLarge));
+    assert_eq!(proposal_size(10, 10), Ok(()));
+    assert_eq!(proposal_size(11, 10), Err(RequestError::RequestTooLarge));
 }
 
 #[test]
-fn short_leases_are_raised_and_long_ones_refused() {
+fn short_ttls_are_raised_and_excessive_ttls_rejected() {
     let check = |ttl: i64| {
         let mut request = LeaseGrantRequest { ttl, id: 1 };
         lease_grant(&mut request, Duration::from_secs(1)).map(|()| request.ttl)
@@ -117,20 +120,23 @@ fn short_leases_are_raised_and_long_ones_refused() {
 }
 
 #[test]
-fn nested_transactions_get_what_the_enclosing_one_leaves() {
+fn nested_txns_share_the_operation_limit() {
     let puts = |names: &[&'static str]| names.iter().copied().map(put_op).collect::<Vec<_>>();
-    let outer = branches(vec![put_op("x"), nested(puts(&["a", "b"]), vec![])], vec![]);
+    let outer = txn_with_branches(
+        vec![put_op("x"), nested_txn_op(puts(&["a", "b"]), vec![])],
+        vec![],
+    );
     assert_eq!(txn(&outer, 4), Ok(()));
     assert_eq!(txn(&outer, 3), Err(RequestError::TooManyOps));
     let compares = TxnRequest {
-        compare: vec![compare("k"); 3],
+        compare: vec![compare_on_key("k"); 3],
         ..TxnRequest::default()
     };
     assert_eq!(txn(&compares, 3), Ok(()));
     assert_eq!(txn(&compares, 2), Err(RequestError::TooManyOps));
 }
 
-fn compare(key: &'static str) -> Compare {
+fn compare_on_key(key: &'static str) -> Compare {
     Compare {
         key: key.into(),
         ..Compare::default()
@@ -138,15 +144,18 @@ fn compare(key: &'static str) -> Compare {
 }
 
 #[test]
-fn the_parts_of_a_transaction_are_checked() {
+fn txn_comparisons_and_operations_are_validated() {
     let empty_compare = TxnRequest {
-        compare: vec![compare("")],
+        compare: vec![compare_on_key("")],
         ..TxnRequest::default()
     };
     assert_eq!(txn(&empty_compare, 9), Err(RequestError::EmptyKey));
-    let no_content = branches(vec![], vec![RequestOp { request: None }]);
+    let no_content = txn_with_branches(vec![], vec![RequestOp { request: None }]);
     assert_eq!(txn(&no_content, 9), Err(RequestError::KeyNotFound));
-    let deep_inside = branches(vec![nested(vec![], vec![range_op("", false)])], vec![]);
+    let deep_inside = txn_with_branches(
+        vec![nested_txn_op(vec![], vec![range_op("", false)])],
+        vec![],
+    );
     assert_eq!(txn(&deep_inside, 9), Err(RequestError::EmptyKey));
 }
 
@@ -156,12 +165,12 @@ fn the_deepest_accepted_transaction_decodes_in_a_log_entry() {
     use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
     use prost::Message as _;
 
-    let mut innermost = branches(vec![put_op("k")], vec![]);
+    let mut innermost = txn_with_branches(vec![put_op("k")], vec![]);
     for _ in 1..TXN_DEPTH_MAX {
         let inner = RequestOp {
             request: Some(Request::RequestTxn(innermost)),
         };
-        innermost = branches(vec![inner], vec![]);
+        innermost = txn_with_branches(vec![inner], vec![]);
     }
     assert_eq!(txn(&innermost, TXN_OPS_MAX_DEFAULT), Ok(()));
     let entry = InternalRaftRequest {
@@ -175,7 +184,7 @@ fn the_deepest_accepted_transaction_decodes_in_a_log_entry() {
     let deeper = RequestOp {
         request: Some(Request::RequestTxn(innermost)),
     };
-    let deeper = branches(vec![deeper], vec![]);
+    let deeper = txn_with_branches(vec![deeper], vec![]);
     assert_eq!(
         txn(&deeper, TXN_OPS_MAX_DEFAULT),
         Err(RequestError::TooManyOps)
@@ -183,17 +192,17 @@ fn the_deepest_accepted_transaction_decodes_in_a_log_entry() {
 }
 
 #[test]
-fn a_branch_writes_a_key_once() {
+fn duplicate_keys_in_a_branch_are_rejected() {
     let check = |success: Vec<RequestOp>, is_accepted: bool| {
         let expected = if is_accepted {
             Ok(())
         } else {
             Err(RequestError::DuplicateKey)
         };
-        let request = branches(vec![], success.clone());
+        let request = txn_with_branches(vec![], success.clone());
         assert_eq!(txn(&request, 99), expected, "failure branch {success:?}");
         assert_eq!(
-            txn(&branches(success.clone(), vec![]), 99),
+            txn(&txn_with_branches(success.clone(), vec![]), 99),
             expected,
             "{success:?}"
         );
@@ -216,24 +225,36 @@ fn a_branch_writes_a_key_once() {
     check(vec![delete_op("a", "c"), delete_op("b", "d")], true);
     check(vec![put_op("a"), range_op("a", false)], true);
     // A nested transaction counts as part of its parent's branch, but its own branches may overlap.
-    check(vec![put_op("a"), nested(vec![], vec![put_op("a")])], false);
     check(
-        vec![delete_op("a", "c"), nested(vec![put_op("b")], vec![])],
+        vec![put_op("a"), nested_txn_op(vec![], vec![put_op("a")])],
         false,
     );
     check(
-        vec![nested(vec![delete_op("a", "c")], vec![]), put_op("b")],
+        vec![
+            delete_op("a", "c"),
+            nested_txn_op(vec![put_op("b")], vec![]),
+        ],
         false,
     );
-    check(vec![nested(vec![put_op("a")], vec![put_op("a")])], true);
     check(
-        vec![nested(vec![put_op("a")], vec![delete_op("a", "")])],
+        vec![
+            nested_txn_op(vec![delete_op("a", "c")], vec![]),
+            put_op("b"),
+        ],
+        false,
+    );
+    check(
+        vec![nested_txn_op(vec![put_op("a")], vec![put_op("a")])],
+        true,
+    );
+    check(
+        vec![nested_txn_op(vec![put_op("a")], vec![delete_op("a", "")])],
         true,
     );
     check(
         vec![
-            nested(vec![put_op("a")], vec![]),
-            nested(vec![put_op("a")], vec![]),
+            nested_txn_op(vec![put_op("a")], vec![]),
+            nested_txn_op(vec![put_op("a")], vec![]),
         ],
         false,
     );
@@ -241,13 +262,13 @@ fn a_branch_writes_a_key_once() {
 
 /// etcd accepts these, and clients may rely on that.
 #[test]
-fn the_two_gaps_of_the_duplicate_rule_are_kept() {
-    let check = |success: Vec<RequestOp>| txn(&branches(success, vec![]), 99);
+fn duplicate_check_allows_the_same_overlaps_as_etcd() {
+    let check = |success: Vec<RequestOp>| txn(&txn_with_branches(success, vec![]), 99);
     assert_eq!(check(vec![delete_op("a", "\0"), put_op("b")]), Ok(()));
     assert_eq!(check(vec![delete_op("c", "a"), put_op("b")]), Ok(()));
     let put_first = vec![
-        nested(vec![put_op("b")], vec![]),
-        nested(vec![delete_op("a", "c")], vec![]),
+        nested_txn_op(vec![put_op("b")], vec![]),
+        nested_txn_op(vec![delete_op("a", "c")], vec![]),
     ];
     assert_eq!(check(put_first.clone()), Ok(()));
     let delete_first = put_first.into_iter().rev().collect();
@@ -255,31 +276,38 @@ fn the_two_gaps_of_the_duplicate_rule_are_kept() {
 }
 
 #[test]
-fn only_ranges_are_answered_without_the_log() {
+fn only_read_only_txns_bypass_the_log() {
     let check = |success, failure, expected| {
-        assert_eq!(txn_route(&branches(success, failure)), expected);
+        assert_eq!(txn_route(&txn_with_branches(success, failure)), expected);
     };
-    check(vec![], vec![], Route::Local);
+    check(vec![], vec![], RequestRoute::Serializable);
     check(
         vec![range_op("a", true)],
         vec![range_op("b", true)],
-        Route::Local,
+        RequestRoute::Serializable,
     );
     check(
         vec![range_op("a", true)],
         vec![range_op("b", false)],
-        Route::Confirmed,
+        RequestRoute::Linearizable,
     );
-    check(vec![range_op("a", true)], vec![put_op("b")], Route::Propose);
     check(
-        vec![nested(vec![range_op("a", true)], vec![])],
+        vec![range_op("a", true)],
+        vec![put_op("b")],
+        RequestRoute::Propose,
+    );
+    check(
+        vec![nested_txn_op(vec![range_op("a", true)], vec![])],
         vec![],
-        Route::Propose,
+        RequestRoute::Propose,
     );
     let serializable = RangeRequest {
         serializable: true,
         ..RangeRequest::default()
     };
-    assert_eq!(range_route(&serializable), Route::Local);
-    assert_eq!(range_route(&RangeRequest::default()), Route::Confirmed);
+    assert_eq!(range_route(&serializable), RequestRoute::Serializable);
+    assert_eq!(
+        range_route(&RangeRequest::default()),
+        RequestRoute::Linearizable
+    );
 }

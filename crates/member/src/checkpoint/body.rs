@@ -1,34 +1,34 @@
 //! The body of a manifest: the store's metadata, all buckets of etcd's database except `key`, and cached
 //! segment hashes.
 //!
-//! The buckets go through [`Backend`] and [`Imported`], so anything added to snapshots is checkpointed too.
+//! The buckets go through [`BackendExport`] and [`Imported`], so anything added to snapshots is checkpointed too.
 //! See `docs/formats/checkpoint.md` for the format.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kvorum_mvcc::{HashKv, KeptSection, Sizes, StoreImage};
+use kvorum_mvcc::{CachedSegmentHash, DbSize, HashKv, StoreImage};
 use kvorum_storage::bolt::schema;
 use kvorum_storage::checkpoint::Manifest;
 use kvorum_storage::segment::SegmentId;
 use kvorum_v2_store::LegacyStore;
 
-use crate::backend::import::{Imported, PairDamage};
-use crate::backend::{Backend, Item};
+use crate::backend::import::{BackendMetadata, InvalidPair};
+use crate::backend::{BackendExport, BackendItem};
 
-/// Used instead of a bucket number to mark a [`KeptSection`].
-const SECTION: u8 = u8::MAX;
+/// Used instead of a bucket number to mark a [`CachedSegmentHash`].
+const SECTION_TAG: u8 = u8::MAX;
 /// Used instead of a bucket number to mark a pair of the [`LegacyStore`].
-const LEGACY_V2: u8 = SECTION - 1;
+const LEGACY_V2_TAG: u8 = SECTION_TAG - 1;
 /// A `u32` hash and a `u64` length.
 const SECTION_BYTES: usize = 12;
 
 /// Reasons a manifest body with a valid checksum cannot be decoded.
 #[derive(Debug, thiserror::Error)]
-pub enum BodyError {
+pub enum ManifestBodyError {
     /// The body ends unexpectedly.
     #[error("manifest body is truncated")]
-    Short,
+    Truncated,
     /// A bucket that this release does not know.
     #[error("manifest body refers to unknown bucket {0}")]
     Bucket(u8),
@@ -38,35 +38,35 @@ pub enum BodyError {
         /// Name of the bucket.
         bucket: String,
         /// The cause.
-        damage: PairDamage,
+        damage: InvalidPair,
     },
 }
 
-pub(super) fn encode_body(backend: &Backend, image: &StoreImage) -> Bytes {
+pub(super) fn encode_body(backend: &BackendExport, image: &StoreImage) -> Bytes {
     let mut out = BytesMut::new();
-    put_image(image, &mut out);
+    encode_store_image(image, &mut out);
     let mut number = 0;
     for item in backend.items_without_keys() {
         match item {
-            Item::Bucket(name) => {
+            BackendItem::Bucket(name) => {
                 let found = schema::BUCKETS.iter().position(|bucket| *bucket == name);
                 number = found.expect("items are in buckets of the schema") as u8;
             }
-            Item::Pair { key, value } => {
+            BackendItem::Pair { key, value } => {
                 out.put_u8(number);
-                put_bytes(&key, &mut out);
-                put_bytes(&value, &mut out);
+                put_length_prefixed(&key, &mut out);
+                put_length_prefixed(&value, &mut out);
             }
         }
     }
     for (key, value) in backend.legacy_v2().into_iter().flat_map(LegacyStore::pairs) {
-        out.put_u8(LEGACY_V2);
-        put_bytes(key, &mut out);
-        put_bytes(value, &mut out);
+        out.put_u8(LEGACY_V2_TAG);
+        put_length_prefixed(key, &mut out);
+        put_length_prefixed(value, &mut out);
     }
-    for kept in &image.sections {
-        out.put_u8(SECTION);
-        put_bytes(&kept.segment.0.to_le_bytes(), &mut out);
+    for kept in &image.segment_hashes {
+        out.put_u8(SECTION_TAG);
+        put_length_prefixed(&kept.segment.0.to_le_bytes(), &mut out);
         out.put_u32_le(SECTION_BYTES as u32);
         out.put_u32_le(kept.hash);
         out.put_u64_le(kept.bytes);
@@ -74,29 +74,31 @@ pub(super) fn encode_body(backend: &Backend, image: &StoreImage) -> Bytes {
     out.freeze()
 }
 
-pub(super) fn decode(manifest: &Manifest) -> Result<(StoreImage, Imported), BodyError> {
+pub(super) fn decode_body(
+    manifest: &Manifest,
+) -> Result<(StoreImage, BackendMetadata), ManifestBodyError> {
     let mut body = manifest.body.clone();
-    let mut image = take_image(manifest, &mut body).ok_or(BodyError::Short)?;
-    let mut imported = Imported::default();
+    let mut image = decode_store_image(manifest, &mut body).ok_or(ManifestBodyError::Truncated)?;
+    let mut imported = BackendMetadata::default();
     let mut legacy_v2 = BTreeMap::new();
     while body.has_remaining() {
         let number = body.get_u8();
-        if number == SECTION {
-            let kept = take_section(&mut body).ok_or(BodyError::Short)?;
-            image.sections.push(kept);
+        if number == SECTION_TAG {
+            let kept = decode_section(&mut body).ok_or(ManifestBodyError::Truncated)?;
+            image.segment_hashes.push(kept);
             continue;
         }
-        if number == LEGACY_V2 {
-            let mut next = || take_bytes(&mut body).ok_or(BodyError::Short);
+        if number == LEGACY_V2_TAG {
+            let mut next = || take_length_prefixed(&mut body).ok_or(ManifestBodyError::Truncated);
             legacy_v2.insert(next()?, next()?);
             continue;
         }
         let bucket = schema::BUCKETS.get(usize::from(number));
-        let bucket = *bucket.ok_or(BodyError::Bucket(number))?;
-        let key = take_bytes(&mut body).ok_or(BodyError::Short)?;
-        let value = take_bytes(&mut body).ok_or(BodyError::Short)?;
-        let result = imported.pair(bucket, &key, &value);
-        result.map_err(|damage| BodyError::Pair {
+        let bucket = *bucket.ok_or(ManifestBodyError::Bucket(number))?;
+        let key = take_length_prefixed(&mut body).ok_or(ManifestBodyError::Truncated)?;
+        let value = take_length_prefixed(&mut body).ok_or(ManifestBodyError::Truncated)?;
+        let result = imported.import_pair(bucket, &key, &value);
+        result.map_err(|damage| ManifestBodyError::Pair {
             bucket: String::from_utf8_lossy(bucket).into_owned(),
             damage,
         })?;
@@ -107,7 +109,7 @@ pub(super) fn decode(manifest: &Manifest) -> Result<(StoreImage, Imported), Body
     Ok((image, imported))
 }
 
-fn put_image(image: &StoreImage, out: &mut BytesMut) {
+fn encode_store_image(image: &StoreImage, out: &mut BytesMut) {
     out.put_i64_le(image.current_revision);
     out.put_i64_le(image.compact_revision);
     out.put_u64_le(image.sizes.total_bytes);
@@ -120,10 +122,10 @@ fn put_image(image: &StoreImage, out: &mut BytesMut) {
     }
 }
 
-fn take_image(manifest: &Manifest, body: &mut Bytes) -> Option<StoreImage> {
+fn decode_store_image(manifest: &Manifest, body: &mut Bytes) -> Option<StoreImage> {
     let current_revision = body.try_get_i64_le().ok()?;
     let compact_revision = body.try_get_i64_le().ok()?;
-    let sizes = Sizes {
+    let sizes = DbSize {
         total_bytes: body.try_get_u64_le().ok()?,
         in_use_bytes: body.try_get_u64_le().ok()?,
     };
@@ -142,27 +144,27 @@ fn take_image(manifest: &Manifest, body: &mut Bytes) -> Option<StoreImage> {
         sizes,
         hashes,
         segments: manifest.segments.iter().map(|listed| listed.id).collect(),
-        sections: Vec::new(),
+        segment_hashes: Vec::new(),
         next_segment: manifest.next_segment,
     })
 }
 
-fn take_section(body: &mut Bytes) -> Option<KeptSection> {
-    let mut segment = take_bytes(body)?;
-    let mut section = take_bytes(body)?;
-    Some(KeptSection {
+fn decode_section(body: &mut Bytes) -> Option<CachedSegmentHash> {
+    let mut segment = take_length_prefixed(body)?;
+    let mut section = take_length_prefixed(body)?;
+    Some(CachedSegmentHash {
         segment: SegmentId(segment.try_get_u64_le().ok()?),
         hash: section.try_get_u32_le().ok()?,
         bytes: section.try_get_u64_le().ok()?,
     })
 }
 
-fn put_bytes(bytes: &[u8], out: &mut BytesMut) {
+fn put_length_prefixed(bytes: &[u8], out: &mut BytesMut) {
     out.put_u32_le(bytes.len() as u32);
     out.put_slice(bytes);
 }
 
-fn take_bytes(body: &mut Bytes) -> Option<Bytes> {
+fn take_length_prefixed(body: &mut Bytes) -> Option<Bytes> {
     let length = body.try_get_u32_le().ok()? as usize;
     (length <= body.len()).then(|| body.split_to(length))
 }

@@ -1,9 +1,9 @@
 //! Disk jobs for segments and manifests, and their executor.
 
-use kvorum_mvcc::{SegmentImage, StoreJob};
+use kvorum_mvcc::{SegmentEncoder, StoreJob};
 use kvorum_proto::ids::LogIndex;
-use kvorum_storage::checkpoint::{Directory, Manifest, StateError};
-use kvorum_storage::segment::{Damage, MergeStep, Segment, SegmentId};
+use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
+use kvorum_storage::segment::{Segment, SegmentChunk, SegmentDamage, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
 /// Bytes of a segment to encode or write per step.
@@ -13,20 +13,20 @@ const UNSYNCED_BYTES_MAX: usize = 1 << 20;
 
 /// A disk job. The jobs of a lane run in order, and a failure stops the process.
 #[derive(Debug)]
-pub enum Job {
+pub enum StateJob {
     /// Write or remove segments.
     Store(StoreJob),
     /// A background segment merge.
-    Copy(StoreJob),
+    Merge(StoreJob),
     /// Replace the manifest.
     Manifest(Box<Manifest>),
     /// Replace the current checkpoint with the received snapshot.
-    Adopt,
+    AdoptSnapshot,
 }
 
 /// The result of a finished job.
 #[derive(Debug)]
-pub enum Done {
+pub enum StateJobDone {
     /// A segment and its directory entry are durable.
     Written {
         /// The segment's ID.
@@ -44,149 +44,162 @@ pub enum Done {
 
 /// The queue that a job runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub enum StateLane {
     /// Jobs that a checkpoint may wait for.
     State,
     /// Background segment merges.
-    Copier,
+    Merge,
 }
 
-impl Job {
+impl StateJob {
     /// The lane for this job. Lanes run independently of each other.
     #[must_use]
-    pub fn lane(&self) -> Lane {
+    pub fn lane(&self) -> StateLane {
         match self {
-            Job::Copy(_) => Lane::Copier,
-            Job::Store(_) | Job::Manifest(_) | Job::Adopt => Lane::State,
+            StateJob::Merge(_) => StateLane::Merge,
+            StateJob::Store(_) | StateJob::Manifest(_) | StateJob::AdoptSnapshot => {
+                StateLane::State
+            }
         }
     }
 }
 
 /// Callbacks from a running job. Both may block.
-pub trait Progress {
+pub trait JobObserver {
     /// Called after each step of a segment; `bytes` is 0 if the step only read.
-    fn wrote(&mut self, bytes: usize);
+    fn on_bytes_written(&mut self, bytes: usize);
     /// Called when a file cannot be created. Returning false fails the job.
-    fn no_new_file(&mut self, error: &StateError) -> bool;
+    fn should_retry_create(&mut self, error: &CheckpointFileError) -> bool;
 }
 
 /// Throttles a job and never retries.
-struct Paced<F>(F);
+struct ThrottlingObserver<F>(F);
 
-impl<F: FnMut(usize)> Progress for Paced<F> {
-    fn wrote(&mut self, bytes: usize) {
+impl<F: FnMut(usize)> JobObserver for ThrottlingObserver<F> {
+    fn on_bytes_written(&mut self, bytes: usize) {
         (self.0)(bytes);
     }
 
-    fn no_new_file(&mut self, _: &StateError) -> bool {
+    fn should_retry_create(&mut self, _: &CheckpointFileError) -> bool {
         false
     }
 }
 
 /// Runs the jobs of one lane.
 #[derive(Clone, Debug)]
-pub struct Executor<V> {
-    directory: Directory<V>,
+pub struct StateJobExecutor<V> {
+    directory: CheckpointDir<V>,
 }
 
-impl<V: Vfs> Executor<V> {
+impl<V: Vfs> StateJobExecutor<V> {
     /// Creates an executor for a state directory.
-    pub fn new(directory: Directory<V>) -> Self {
-        Executor { directory }
+    pub fn new(directory: CheckpointDir<V>) -> Self {
+        StateJobExecutor { directory }
     }
 
-    pub(super) fn directory(&self) -> &Directory<V> {
+    pub(super) fn directory(&self) -> &CheckpointDir<V> {
         &self.directory
     }
 
-    pub(super) fn damaged(&self, damage: Damage) -> StateError {
-        self.directory.damaged(damage)
+    pub(super) fn corruption_error(&self, damage: SegmentDamage) -> CheckpointFileError {
+        self.directory.damaged_segment_error(damage)
     }
 
     /// Runs a job. `pace` is called with the bytes written by each step, and may block to throttle it.
     ///
     /// # Errors
     ///
-    /// [`StateError`]. Nothing is retried.
-    pub fn run(&self, job: Job, pace: impl FnMut(usize)) -> Result<Done, StateError> {
-        self.run_with(job, &mut Paced(pace))
+    /// [`CheckpointFileError`]. Nothing is retried.
+    pub fn run(
+        &self,
+        job: StateJob,
+        pace: impl FnMut(usize),
+    ) -> Result<StateJobDone, CheckpointFileError> {
+        self.run_with_observer(job, &mut ThrottlingObserver(pace))
     }
 
     /// Runs a job, retrying failed file creation for as long as `observer` asks.
     ///
     /// # Errors
     ///
-    /// [`StateError`]. Other failures are not retried.
-    pub fn run_with(&self, job: Job, observer: &mut impl Progress) -> Result<Done, StateError> {
+    /// [`CheckpointFileError`]. Other failures are not retried.
+    pub fn run_with_observer(
+        &self,
+        job: StateJob,
+        observer: &mut impl JobObserver,
+    ) -> Result<StateJobDone, CheckpointFileError> {
         match job {
-            Job::Store(job) | Job::Copy(job) => match job {
-                StoreJob::Write(image) => self.write(image, observer),
+            StateJob::Store(job) | StateJob::Merge(job) => match job {
+                StoreJob::Write(image) => self.write_segment(image, observer),
                 StoreJob::Remove(ids) => {
                     for id in ids {
                         self.directory.remove_segment(id)?;
                     }
-                    Ok(Done::Removed)
+                    Ok(StateJobDone::Removed)
                 }
             },
-            Job::Manifest(manifest) => {
-                until_created(observer, || self.directory.replace_manifest(&manifest))?;
-                Ok(Done::Manifest(manifest.index))
+            StateJob::Manifest(manifest) => {
+                retry_until_file_created(observer, || self.directory.replace_manifest(&manifest))?;
+                Ok(StateJobDone::Manifest(manifest.index))
             }
-            Job::Adopt => {
-                self.directory.adopt_received()?;
-                Ok(Done::Adopted)
+            StateJob::AdoptSnapshot => {
+                self.directory.install_received_manifest()?;
+                Ok(StateJobDone::Adopted)
             }
         }
     }
 
-    fn write(
+    fn write_segment(
         &self,
-        mut image: SegmentImage,
-        observer: &mut impl Progress,
-    ) -> Result<Done, StateError> {
+        mut image: SegmentEncoder,
+        observer: &mut impl JobObserver,
+    ) -> Result<StateJobDone, CheckpointFileError> {
         let id = image.id();
         let (mut offset, mut unsynced) = (0, 0);
         loop {
-            let step = image.step(STEP_BYTES);
-            let step = step.map_err(|damage| self.directory.damaged(damage))?;
+            let step = image.next_chunk(STEP_BYTES);
+            let step = step.map_err(|damage| self.directory.damaged_segment_error(damage))?;
             let (bytes, is_last) = match step {
-                MergeStep::Chunk(bytes) => (bytes, false),
-                MergeStep::Last(bytes) => (bytes, true),
-                MergeStep::Empty => return Ok(Done::Written { id, segment: None }),
+                SegmentChunk::Chunk(bytes) => (bytes, false),
+                SegmentChunk::Last(bytes) => (bytes, true),
+                SegmentChunk::Empty => return Ok(StateJobDone::Written { id, segment: None }),
             };
             for chunk in bytes.chunks(STEP_BYTES) {
-                until_created(observer, || self.directory.write_segment(id, offset, chunk))?;
+                retry_until_file_created(observer, || {
+                    self.directory.write_segment(id, offset, chunk)
+                })?;
                 offset += chunk.len() as u64;
                 unsynced += chunk.len();
                 if unsynced >= UNSYNCED_BYTES_MAX {
                     self.directory.sync_segment(id)?;
                     unsynced = 0;
                 }
-                observer.wrote(chunk.len());
+                observer.on_bytes_written(chunk.len());
             }
             if bytes.is_empty() {
-                observer.wrote(0);
+                observer.on_bytes_written(0);
             }
             if is_last {
                 break;
             }
         }
         let segment = self.directory.finish_segment(id)?;
-        self.directory.sync_names()?;
-        Ok(Done::Written {
+        self.directory.sync_directory()?;
+        Ok(StateJobDone::Written {
             id,
             segment: Some(segment),
         })
     }
 }
 
-fn until_created(
-    observer: &mut impl Progress,
-    mut write: impl FnMut() -> Result<(), StateError>,
-) -> Result<(), StateError> {
+fn retry_until_file_created(
+    observer: &mut impl JobObserver,
+    mut write: impl FnMut() -> Result<(), CheckpointFileError>,
+) -> Result<(), CheckpointFileError> {
     loop {
         match write() {
-            Err(error) if error.takes_no_file() && observer.no_new_file(&error) => {}
+            Err(error)
+                if error.is_disk_full_on_create() && observer.should_retry_create(&error) => {}
             done => return done,
         }
     }

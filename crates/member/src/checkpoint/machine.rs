@@ -5,47 +5,47 @@ use std::time::Duration;
 
 use kvorum_proto::ids::{LogIndex, Moment};
 use kvorum_proto::{raftpb, walpb};
-use kvorum_storage::checkpoint::{Listed, Manifest};
+use kvorum_storage::checkpoint::{ListedSegment, Manifest};
 use kvorum_storage::segment::{Segment, SegmentId};
-use kvorum_storage::wal::Ticket;
+use kvorum_storage::wal::AppendTicket;
 
-use super::seal::Sealed;
+use super::seal::CapturedCheckpoint;
 
 /// A checkpoint is due when `entries_min` and at least one of the other two thresholds are reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct CheckpointPolicy {
     /// Minimum number of entries between checkpoints (`--snapshot-count`).
     pub entries_min: u64,
     /// Bytes of entries since the last checkpoint. Bounds the replay at startup.
     pub log_bytes_max: u64,
     /// Time since the last checkpoint started. Limits checkpoint overhead under load.
-    pub pause: Duration,
+    pub interval: Duration,
 }
 
-impl Default for Policy {
+impl Default for CheckpointPolicy {
     /// 10,000 entries is etcd's default; 32 MiB replay in a fraction of a second.
     fn default() -> Self {
-        Policy {
+        CheckpointPolicy {
             entries_min: 10_000,
             log_bytes_max: 32 << 20,
-            pause: Duration::from_secs(5),
+            interval: Duration::from_secs(5),
         }
     }
 }
 
 /// Each phase starts only when the writes of the previous one are durable.
 #[derive(Debug)]
-enum Phase {
+enum CheckpointPhase {
     Idle,
-    Writing(Box<Sealed>),
-    Naming {
+    WritingSegments(Box<CapturedCheckpoint>),
+    WritingManifest {
         record: walpb::Snapshot,
         segments: Vec<SegmentId>,
     },
     /// `ticket` is set once the record has been submitted to the WAL.
-    Recording {
+    WritingWalRecord {
         index: LogIndex,
-        ticket: Option<Ticket>,
+        ticket: Option<AppendTicket>,
         segments: Vec<SegmentId>,
     },
 }
@@ -55,44 +55,44 @@ enum Phase {
 /// A manifest is written only after all its segments, and no file is released before the WAL record is
 /// durable.
 #[derive(Debug)]
-pub(crate) struct Checkpoints {
-    policy: Policy,
-    phase: Phase,
+pub(crate) struct Checkpointer {
+    policy: CheckpointPolicy,
+    phase: CheckpointPhase,
     /// The last checkpoint with a durable WAL record; initially the one opened at startup.
     last: LogIndex,
     /// The end of the policy's interval since the last checkpoint started.
     not_before: Option<Moment>,
     /// Bytes of entries since the last one began.
     log_bytes: u64,
-    is_asked: bool,
+    is_requested: bool,
     /// Written segments that still exist.
-    files: BTreeMap<SegmentId, Listed>,
+    files: BTreeMap<SegmentId, ListedSegment>,
 }
 
-impl Checkpoints {
+impl Checkpointer {
     /// `last` and `files` describe the checkpoint opened at startup.
-    pub(crate) fn new(last: LogIndex, files: &[Listed]) -> Self {
-        Checkpoints {
-            policy: Policy::default(),
-            phase: Phase::Idle,
+    pub(crate) fn new(last: LogIndex, files: &[ListedSegment]) -> Self {
+        Checkpointer {
+            policy: CheckpointPolicy::default(),
+            phase: CheckpointPhase::Idle,
             last,
             not_before: None,
             log_bytes: 0,
-            is_asked: false,
+            is_requested: false,
             files: files.iter().map(|file| (file.id, *file)).collect(),
         }
     }
 
-    pub(crate) fn set_policy(&mut self, policy: Policy) {
+    pub(crate) fn set_policy(&mut self, policy: CheckpointPolicy) {
         self.policy = policy;
     }
 
-    pub(crate) fn last(&self) -> LogIndex {
+    pub(crate) fn last_durable_index(&self) -> LogIndex {
         self.last
     }
 
     /// Called for entries that are passed to apply.
-    pub(crate) fn note_entries(&mut self, entries: &[raftpb::Entry]) {
+    pub(crate) fn count_entry_bytes(&mut self, entries: &[raftpb::Entry]) {
         let data = entries.iter().filter_map(|entry| entry.data.as_ref());
         self.log_bytes += data.map(|data| data.len() as u64).sum::<u64>();
     }
@@ -103,12 +103,12 @@ impl Checkpoints {
         let is_time = self.log_bytes >= self.policy.log_bytes_max
             || self.not_before.is_none_or(|moment| moment <= now);
         let is_due = entries >= self.policy.entries_min && is_time;
-        matches!(self.phase, Phase::Idle) && entries > 0 && (is_due || self.is_asked)
+        matches!(self.phase, CheckpointPhase::Idle) && entries > 0 && (is_due || self.is_requested)
     }
 
     /// Requests a checkpoint regardless of the policy, provided that there are new entries.
-    pub(crate) fn ask(&mut self) {
-        self.is_asked = true;
+    pub(crate) fn request_checkpoint(&mut self) {
+        self.is_requested = true;
     }
 
     /// When a checkpoint becomes due without any further entries.
@@ -117,26 +117,27 @@ impl Checkpoints {
         self.is_due(applied, earliest).then_some(earliest)
     }
 
-    pub(crate) fn begin(&mut self, sealed: Sealed, now: Moment) {
+    pub(crate) fn start_checkpoint(&mut self, sealed: CapturedCheckpoint, now: Moment) {
         assert!(
-            matches!(self.phase, Phase::Idle),
+            matches!(self.phase, CheckpointPhase::Idle),
             "a checkpoint is already in progress"
         );
         assert!(sealed.index > self.last, "checkpoint index must increase");
         tracing::debug!(index = sealed.index.0, "starting checkpoint");
         self.log_bytes = 0;
-        self.is_asked = false;
-        self.not_before = Some(now + self.policy.pause);
-        self.phase = Phase::Writing(Box::new(sealed));
+        self.is_requested = false;
+        self.not_before = Some(now + self.policy.interval);
+        self.phase = CheckpointPhase::WritingSegments(Box::new(sealed));
     }
 
     /// Called when a segment and its directory entry are durable.
-    pub(crate) fn written(&mut self, segment: &Segment) {
-        self.files.insert(segment.id(), Listed::of(segment));
+    pub(crate) fn on_segment_written(&mut self, segment: &Segment) {
+        self.files
+            .insert(segment.id(), ListedSegment::from_segment(segment));
     }
 
     /// Called before segments are removed.
-    pub(crate) fn removed(&mut self, ids: &[SegmentId]) {
+    pub(crate) fn forget_segments(&mut self, ids: &[SegmentId]) {
         for id in ids {
             self.files.remove(id);
         }
@@ -144,11 +145,11 @@ impl Checkpoints {
 
     /// The manifest, once all its segments are written.
     pub(crate) fn take_manifest(&mut self) -> Option<Manifest> {
-        let Phase::Writing(sealed) = &mut self.phase else {
+        let CheckpointPhase::WritingSegments(sealed) = &mut self.phase else {
             return None;
         };
         let listed = sealed.segments.iter().map(|id| self.files.get(id).copied());
-        let listed: Vec<Listed> = listed.collect::<Option<_>>()?;
+        let listed: Vec<ListedSegment> = listed.collect::<Option<_>>()?;
         let manifest = Manifest {
             index: sealed.index,
             term: sealed.term,
@@ -162,15 +163,15 @@ impl Checkpoints {
             conf_state: Some(sealed.conf_state.clone()),
         };
         let segments = std::mem::take(&mut sealed.segments);
-        self.phase = Phase::Naming { record, segments };
+        self.phase = CheckpointPhase::WritingManifest { record, segments };
         Some(manifest)
     }
 
     /// Returns the record to append to the WAL, or `None` if a snapshot has replaced the state meanwhile.
-    pub(crate) fn named(&mut self, index: LogIndex) -> Option<walpb::Snapshot> {
-        match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Naming { record, segments } if record.index() == index.0 => {
-                self.phase = Phase::Recording {
+    pub(crate) fn on_manifest_written(&mut self, index: LogIndex) -> Option<walpb::Snapshot> {
+        match std::mem::replace(&mut self.phase, CheckpointPhase::Idle) {
+            CheckpointPhase::WritingManifest { record, segments } if record.index() == index.0 => {
+                self.phase = CheckpointPhase::WritingWalRecord {
                     index,
                     ticket: None,
                     segments,
@@ -184,8 +185,8 @@ impl Checkpoints {
         }
     }
 
-    pub(crate) fn recording(&mut self, snapshot: LogIndex, wal_ticket: Ticket) {
-        if let Phase::Recording { index, ticket, .. } = &mut self.phase
+    pub(crate) fn on_wal_record_submitted(&mut self, snapshot: LogIndex, wal_ticket: AppendTicket) {
+        if let CheckpointPhase::WritingWalRecord { index, ticket, .. } = &mut self.phase
             && *index == snapshot
         {
             *ticket = Some(wal_ticket);
@@ -193,9 +194,12 @@ impl Checkpoints {
     }
 
     /// If this completes a checkpoint, returns its index and segments. Older files may then be released.
-    pub(crate) fn persisted(&mut self, up_to: Ticket) -> Option<(LogIndex, Vec<SegmentId>)> {
-        match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Recording {
+    pub(crate) fn on_wal_persisted(
+        &mut self,
+        up_to: AppendTicket,
+    ) -> Option<(LogIndex, Vec<SegmentId>)> {
+        match std::mem::replace(&mut self.phase, CheckpointPhase::Idle) {
+            CheckpointPhase::WritingWalRecord {
                 index,
                 ticket: Some(ticket),
                 segments,
@@ -212,9 +216,13 @@ impl Checkpoints {
     }
 
     /// Resets to the snapshot at `index`, stored in `files`. Returns the obsolete segments.
-    pub(crate) fn install(&mut self, index: LogIndex, files: &[Listed]) -> Vec<SegmentId> {
+    pub(crate) fn on_snapshot_installed(
+        &mut self,
+        index: LogIndex,
+        files: &[ListedSegment],
+    ) -> Vec<SegmentId> {
         let policy = self.policy;
-        let old = std::mem::replace(self, Checkpoints::new(index, files));
+        let old = std::mem::replace(self, Checkpointer::new(index, files));
         self.policy = policy;
         let kept = &self.files;
         old.files
@@ -224,8 +232,13 @@ impl Checkpoints {
     }
 
     pub(crate) fn check_invariants(&self, applied: LogIndex) {
-        assert!(self.last <= applied, "checkpoint is ahead of the applied index");
-        if let Phase::Naming { segments, .. } | Phase::Recording { segments, .. } = &self.phase {
+        assert!(
+            self.last <= applied,
+            "checkpoint is ahead of the applied index"
+        );
+        if let CheckpointPhase::WritingManifest { segments, .. }
+        | CheckpointPhase::WritingWalRecord { segments, .. } = &self.phase
+        {
             let all_written = segments.iter().all(|id| self.files.contains_key(id));
             assert!(all_written, "manifest lists an unwritten segment");
         }

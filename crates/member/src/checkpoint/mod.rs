@@ -16,7 +16,7 @@
 //! Startup ([`open()`]) loads the manifest and replays the WAL from N, discarding effects. The manifest may
 //! be newer than the WAL's snapshot record (after a crash between steps 2 and 3), but never older.
 //!
-//! A snapshot from the leader is read by [`take_in`] (etcd's database file) or [`stream`] (native segments).
+//! A snapshot from the leader is read by [`import_snapshot`] (etcd's database file) or [`stream`] (native segments).
 //! `persist_snapshot` stores it next to the current checkpoint, with its own segment IDs and manifest name.
 //! The WAL record {N} that follows is the commit point, so a crash at any step leaves a directory that opens.
 
@@ -28,13 +28,15 @@ mod receive;
 mod seal;
 pub mod stream;
 
-pub use body::BodyError;
-pub use executor::{Done, Executor, Job, Lane, Progress};
-pub use machine::Policy;
-pub use open::{OpenError, Opened, Prepared, open, open_prepared, prepare};
-pub use receive::{ReceiveError, import, receive, take_in};
+pub use body::ManifestBodyError;
+pub use executor::{JobObserver, StateJob, StateJobDone, StateJobExecutor, StateLane};
+pub use machine::CheckpointPolicy;
+pub use open::{
+    OpenError, OpenedCheckpoint, PreloadedCheckpoint, open, open_preloaded, preload_checkpoint,
+};
+pub use receive::{ReceiveError, import_database, import_snapshot, persist_snapshot};
 
-pub(crate) use machine::Checkpoints;
+pub(crate) use machine::Checkpointer;
 #[cfg(test)]
-pub(crate) use open::state_of;
-pub(crate) use seal::seal;
+pub(crate) use open::state_from_checkpoint;
+pub(crate) use seal::capture_checkpoint;

@@ -1,23 +1,23 @@
 //! Opens the current checkpoint at startup and aligns the WAL with it.
 
-use kvorum_mvcc::{RestoreError, Store};
+use kvorum_mvcc::{Store, StoreRestoreError};
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb;
-use kvorum_storage::checkpoint::{Directory, Manifest, StateError};
+use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
 use kvorum_storage::segment::Segment;
 use kvorum_storage::vfs::Vfs;
-use kvorum_storage::wal::Recovered;
+use kvorum_storage::wal::RecoveredRaftState;
 
-use super::body::{self, BodyError};
-use crate::apply::{Apply, Local};
-use crate::backend::import::Imported;
+use super::body::{self, ManifestBodyError};
+use crate::apply::{Apply, LocalIdentity};
+use crate::backend::import::BackendMetadata;
 
 /// Reasons a checkpoint cannot be opened. No files are modified.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// A corrupt file or an I/O error.
     #[error(transparent)]
-    State(#[from] StateError),
+    State(#[from] CheckpointFileError),
     /// The manifest has a valid checksum but cannot be decoded.
     #[error(
         "{file}: {error}; restore this member from its peers or a backup (the file was not modified)"
@@ -26,7 +26,7 @@ pub enum OpenError {
         /// The manifest.
         file: String,
         /// The cause.
-        error: BodyError,
+        error: ManifestBodyError,
     },
     /// The segments are intact but inconsistent with each other.
     #[error(
@@ -36,7 +36,7 @@ pub enum OpenError {
         /// The state directory.
         directory: String,
         /// The cause.
-        error: RestoreError,
+        error: StoreRestoreError,
     },
     /// Entries are missing between the checkpoint (if any) and the start of the WAL.
     #[error(
@@ -56,7 +56,7 @@ pub enum OpenError {
         "the state in {directory} ends at index {} of term {term}, which the write-ahead log does not have; \
          put the missing files back, or restore this member from its peers or a backup", index.0
     )]
-    OtherLog {
+    WalMismatch {
         /// The state directory.
         directory: String,
         /// The checkpoint's index.
@@ -68,11 +68,11 @@ pub enum OpenError {
 
 /// The result of opening a checkpoint.
 #[derive(Debug)]
-pub struct Opened {
+pub struct OpenedCheckpoint {
     /// The state; the empty one when there is no checkpoint.
     pub apply: Apply,
     /// The part of the WAL after the checkpoint.
-    pub recovered: Recovered,
+    pub recovered: RecoveredRaftState,
     /// Whether a received snapshot replaced the previous checkpoint.
     pub adopted: bool,
     /// Leftover files that were removed.
@@ -81,19 +81,19 @@ pub struct Opened {
 
 /// A checkpoint loaded speculatively, in parallel with reading the WAL.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreloadedCheckpoint {
     manifest: Manifest,
-    loaded: Loaded,
+    loaded: CheckpointContents,
 }
 
-type Loaded = (Imported, Store);
+type CheckpointContents = (BackendMetadata, Store);
 
-/// Loads the current manifest's checkpoint. Returns `None` if it is missing or unreadable; [`open_prepared`]
+/// Loads the current manifest's checkpoint. Returns `None` if it is missing or unreadable; [`open_preloaded`]
 /// reports the error if it matters.
-pub fn prepare<V: Vfs>(directory: &Directory<V>) -> Option<Prepared> {
-    let manifest = directory.manifest().ok()??;
-    let loaded = load(directory, &manifest).ok()?;
-    Some(Prepared { manifest, loaded })
+pub fn preload_checkpoint<V: Vfs>(directory: &CheckpointDir<V>) -> Option<PreloadedCheckpoint> {
+    let manifest = directory.load_manifest().ok()??;
+    let loaded = load_checkpoint(directory, &manifest).ok()?;
+    Some(PreloadedCheckpoint { manifest, loaded })
 }
 
 /// Opens the checkpoint in `directory` and drops the recovered entries that it covers.
@@ -102,11 +102,11 @@ pub fn prepare<V: Vfs>(directory: &Directory<V>) -> Option<Prepared> {
 ///
 /// [`OpenError`], with nothing changed.
 pub fn open<V: Vfs>(
-    directory: &Directory<V>,
-    recovered: Recovered,
-    local: Local,
-) -> Result<Opened, OpenError> {
-    open_prepared(directory, None, recovered, local)
+    directory: &CheckpointDir<V>,
+    recovered: RecoveredRaftState,
+    local: LocalIdentity,
+) -> Result<OpenedCheckpoint, OpenError> {
+    open_preloaded(directory, None, recovered, local)
 }
 
 /// Like [`open()`], but reuses a preloaded checkpoint if it is still the current one.
@@ -114,14 +114,14 @@ pub fn open<V: Vfs>(
 /// # Errors
 ///
 /// [`OpenError`], with nothing changed.
-pub fn open_prepared<V: Vfs>(
-    directory: &Directory<V>,
-    preloaded: Option<Prepared>,
-    mut recovered: Recovered,
-    local: Local,
-) -> Result<Opened, OpenError> {
+pub fn open_preloaded<V: Vfs>(
+    directory: &CheckpointDir<V>,
+    preloaded: Option<PreloadedCheckpoint>,
+    mut recovered: RecoveredRaftState,
+    local: LocalIdentity,
+) -> Result<OpenedCheckpoint, OpenError> {
     let directory_name = || directory.path().display().to_string();
-    let (manifest, adopted) = choose(directory, &recovered)?;
+    let (manifest, adopted) = select_manifest(directory, &recovered)?;
     let Some(manifest) = manifest else {
         if recovered.snapshot.index() > 0 {
             return Err(OpenError::Gap {
@@ -130,22 +130,22 @@ pub fn open_prepared<V: Vfs>(
                 state: LogIndex(0),
             });
         }
-        return Ok(Opened {
+        return Ok(OpenedCheckpoint {
             apply: Apply::new(local),
             recovered,
             adopted,
-            removed: directory.remove_unlisted(&[])?,
+            removed: directory.remove_leftover_files(&[])?,
         });
     };
     let (imported, store) = match preloaded {
         Some(preloaded) if preloaded.manifest == manifest => preloaded.loaded,
-        _ => load(directory, &manifest)?,
+        _ => load_checkpoint(directory, &manifest)?,
     };
     let apply = Apply::restore(local, imported, store, manifest.segments.clone());
-    follow(directory, &manifest, &mut recovered)?;
+    align_wal_with_checkpoint(directory, &manifest, &mut recovered)?;
     recovered.snapshot.conf_state = Some(apply.conf_state());
-    Ok(Opened {
-        removed: directory.remove_unlisted(apply.files())?,
+    Ok(OpenedCheckpoint {
+        removed: directory.remove_leftover_files(apply.segment_files())?,
         apply,
         recovered,
         adopted,
@@ -153,38 +153,43 @@ pub fn open_prepared<V: Vfs>(
 }
 
 /// Also returns whether the manifest is a received snapshot's, which takes effect once the WAL records it.
-fn choose<V: Vfs>(
-    directory: &Directory<V>,
-    recovered: &Recovered,
+fn select_manifest<V: Vfs>(
+    directory: &CheckpointDir<V>,
+    recovered: &RecoveredRaftState,
 ) -> Result<(Option<Manifest>, bool), OpenError> {
     let start = LogIndex(recovered.snapshot.index());
-    let own = directory.manifest()?;
+    let own = directory.load_manifest()?;
     if own.as_ref().is_some_and(|manifest| manifest.index >= start) {
         return Ok((own, false));
     }
-    let received = directory.received()?;
+    let received = directory.load_received_manifest()?;
     match received.filter(|manifest| manifest.index == start && start.0 > 0) {
         Some(received) => {
-            directory.adopt_received()?;
+            directory.install_received_manifest()?;
             Ok((Some(received), true))
         }
         None => Ok((own, false)),
     }
 }
 
-fn load<V: Vfs>(directory: &Directory<V>, manifest: &Manifest) -> Result<Loaded, OpenError> {
+fn load_checkpoint<V: Vfs>(
+    directory: &CheckpointDir<V>,
+    manifest: &Manifest,
+) -> Result<CheckpointContents, OpenError> {
     let segments = manifest
         .segments
         .iter()
         .map(|listed| directory.open_segment(listed));
     let segments = segments.collect::<Result<Vec<_>, _>>()?;
-    restore(manifest, segments).map_err(|error| match error {
-        StateOfError::Body(error) => OpenError::Body {
+    decode_checkpoint(manifest, segments).map_err(|error| match error {
+        CheckpointDecodeError::Body(error) => OpenError::Body {
             file: directory.manifest_path().display().to_string(),
             error,
         },
-        StateOfError::Store(RestoreError::Damaged(damage)) => directory.damaged(damage).into(),
-        StateOfError::Store(error) => OpenError::Store {
+        CheckpointDecodeError::Store(StoreRestoreError::Damaged(damage)) => {
+            directory.damaged_segment_error(damage).into()
+        }
+        CheckpointDecodeError::Store(error) => OpenError::Store {
             directory: directory.path().display().to_string(),
             error,
         },
@@ -192,32 +197,35 @@ fn load<V: Vfs>(directory: &Directory<V>, manifest: &Manifest) -> Result<Loaded,
 }
 
 #[derive(Debug)]
-pub(crate) enum StateOfError {
-    Body(BodyError),
-    Store(RestoreError),
+pub(crate) enum CheckpointDecodeError {
+    Body(ManifestBodyError),
+    Store(StoreRestoreError),
 }
 
-fn restore(manifest: &Manifest, segments: Vec<Segment>) -> Result<Loaded, StateOfError> {
-    let (image, imported) = body::decode(manifest).map_err(StateOfError::Body)?;
-    let store = Store::restore(&image, segments).map_err(StateOfError::Store)?;
+fn decode_checkpoint(
+    manifest: &Manifest,
+    segments: Vec<Segment>,
+) -> Result<CheckpointContents, CheckpointDecodeError> {
+    let (image, imported) = body::decode_body(manifest).map_err(CheckpointDecodeError::Body)?;
+    let store = Store::restore(&image, segments).map_err(CheckpointDecodeError::Store)?;
     Ok((imported, store))
 }
 
-pub(crate) fn state_of(
+pub(crate) fn state_from_checkpoint(
     manifest: &Manifest,
     segments: Vec<Segment>,
-    local: Local,
-) -> Result<Apply, StateOfError> {
-    let (imported, store) = restore(manifest, segments)?;
+    local: LocalIdentity,
+) -> Result<Apply, CheckpointDecodeError> {
+    let (imported, store) = decode_checkpoint(manifest, segments)?;
     let files = manifest.segments.clone();
     Ok(Apply::restore(local, imported, store, files))
 }
 
 /// Checks that the WAL continues the checkpoint, and drops the entries that the checkpoint covers.
-fn follow<V: Vfs>(
-    directory: &Directory<V>,
+fn align_wal_with_checkpoint<V: Vfs>(
+    directory: &CheckpointDir<V>,
     manifest: &Manifest,
-    recovered: &mut Recovered,
+    recovered: &mut RecoveredRaftState,
 ) -> Result<(), OpenError> {
     let (start, index) = (recovered.snapshot.index(), manifest.index.0);
     let directory_name = || directory.path().display().to_string();
@@ -239,7 +247,7 @@ fn follow<V: Vfs>(
         }
     };
     if term != manifest.term.0 {
-        return Err(OpenError::OtherLog {
+        return Err(OpenError::WalMismatch {
             directory: directory_name(),
             index: manifest.index,
             term: manifest.term.0,

@@ -2,41 +2,41 @@
 
 use std::ops::Range;
 
-use kvorum_mvcc::{ImportError as StoreError, Store};
+use kvorum_mvcc::{RecordImportError as StoreError, Store};
 use kvorum_proto::ids::LogIndex;
-use kvorum_storage::bolt::{Reader, Source};
-use kvorum_storage::checkpoint::{Listed, Manifest, StateError};
-use kvorum_storage::segment::{Damage, HISTORY_SEGMENT_BYTES, SegmentId};
+use kvorum_storage::bolt::{BoltReader, ReadAt};
+use kvorum_storage::checkpoint::{CheckpointFileError, ListedSegment, Manifest};
+use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentDamage, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
-use super::executor::{Done, Executor, Job};
-use super::seal::seal;
-use super::stream::StreamError;
-use crate::apply::{self, Apply, Local};
-use crate::backend::import::{Changes, ImportError, Imported};
-use crate::disk_space::{self, NoSpace};
+use super::executor::{StateJob, StateJobDone, StateJobExecutor};
+use super::seal::capture_checkpoint;
+use super::stream::SnapshotStreamError;
+use crate::apply::{self, Apply, LocalIdentity};
+use crate::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
+use crate::disk_space::{self, NoSpaceForSnapshot};
 
 /// A snapshot's segment IDs start at its index times this. Local IDs are lower, because there are fewer
 /// segments than entries and the snapshot is ahead of the local log.
-pub(super) const NUMBERS_PER_INDEX: u64 = 1 << 24;
+pub(super) const SEGMENT_IDS_PER_INDEX: u64 = 1 << 24;
 
-const STEP_RECORDS: usize = 10_000;
+const COMPACTION_STEP_RECORDS: usize = 10_000;
 
 /// Reasons a snapshot cannot be received. It is discarded in every case.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
     /// A local disk error. The process must stop.
     #[error(transparent)]
-    State(#[from] StateError),
+    State(#[from] CheckpointFileError),
     /// The file is corrupt or not an etcd database.
     #[error(transparent)]
-    File(#[from] ImportError),
+    File(#[from] BackendImportError),
     /// The key history is inconsistent.
     #[error(transparent)]
     History(#[from] StoreError),
     /// The snapshot's index differs from the announced one.
     #[error("snapshot has index {found}, expected {named}")]
-    OtherEntry {
+    IndexMismatch {
         /// The index in the snapshot.
         found: LogIndex,
         /// The index in the Raft message.
@@ -44,25 +44,25 @@ pub enum ReceiveError {
     },
     /// The snapshot stream is invalid.
     #[error(transparent)]
-    Stream(#[from] StreamError),
+    Stream(#[from] SnapshotStreamError),
     /// There is not enough disk space.
     #[error(transparent)]
-    NoSpace(#[from] NoSpace),
+    NoSpace(#[from] NoSpaceForSnapshot),
 }
 
 impl ReceiveError {
     /// Whether the local disk is in an unknown state, so that the process must stop.
     #[must_use]
-    pub fn is_of_own_disk(&self) -> bool {
+    pub fn is_fatal_disk_error(&self) -> bool {
         matches!(self, ReceiveError::State(_))
     }
 
     /// Whether the snapshot did not fit on the disk.
     #[must_use]
-    pub fn is_no_room(&self) -> bool {
+    pub fn is_out_of_space(&self) -> bool {
         match self {
             ReceiveError::NoSpace(_) => true,
-            ReceiveError::Stream(StreamError::Write(error)) => error.is_full_disk(),
+            ReceiveError::Stream(SnapshotStreamError::Write(error)) => error.is_disk_full(),
             _ => false,
         }
     }
@@ -74,20 +74,25 @@ impl ReceiveError {
 /// # Errors
 ///
 /// [`ReceiveError`]. Partial output is removed.
-pub fn take_in<V: Vfs, S: Source>(
-    executor: &Executor<V>,
+pub fn import_snapshot<V: Vfs, S: ReadAt>(
+    executor: &StateJobExecutor<V>,
     file: S,
     index: LogIndex,
-    local: Local,
+    local: LocalIdentity,
     segment_bytes: u64,
 ) -> Result<Option<Apply>, ReceiveError> {
-    if !is_needed(executor, index)? {
+    if !is_snapshot_needed(executor, index)? {
         return Ok(None);
     }
     let mut written = Vec::new();
-    let reader = Reader::open(file).map_err(ImportError::from)?;
-    let mut check_space = |bytes| Ok(disk_space::room(executor.directory().space()?, bytes)?);
-    let result = import_into(
+    let reader = BoltReader::open(file).map_err(BackendImportError::from)?;
+    let mut check_space = |bytes| {
+        Ok(disk_space::check_space_for_snapshot(
+            executor.directory().disk_space()?,
+            bytes,
+        )?)
+    };
+    let result = import_into_segments(
         executor,
         &reader,
         local,
@@ -95,12 +100,15 @@ pub fn take_in<V: Vfs, S: Source>(
         &mut written,
         &mut check_space,
     );
-    let result = result.and_then(|state| match state.applied() {
+    let result = result.and_then(|state| match state.applied_index() {
         found if found == index => Ok(Some(state)),
-        found => Err(ReceiveError::OtherEntry { found, named: index }),
+        found => Err(ReceiveError::IndexMismatch {
+            found,
+            named: index,
+        }),
     });
-    if matches!(&result, Err(error) if !error.is_of_own_disk()) {
-        remove(executor, &written)?;
+    if matches!(&result, Err(error) if !error.is_fatal_disk_error()) {
+        remove_segments(executor, &written)?;
     }
     result
 }
@@ -109,28 +117,33 @@ pub fn take_in<V: Vfs, S: Source>(
 ///
 /// First removes an earlier snapshot that consensus discarded after seeing a newer term. Otherwise the same
 /// snapshot from the new leader would count as already received and never be installed.
-pub(super) fn is_needed<V: Vfs>(
-    executor: &Executor<V>,
+pub(super) fn is_snapshot_needed<V: Vfs>(
+    executor: &StateJobExecutor<V>,
     index: LogIndex,
-) -> Result<bool, StateError> {
+) -> Result<bool, CheckpointFileError> {
     let directory = executor.directory();
-    if let Some(unwanted) = directory.received()? {
-        directory.remove_received()?;
-        directory.remove_segments(numbers(unwanted.index))?;
+    if let Some(unwanted) = directory.load_received_manifest()? {
+        directory.remove_received_manifest()?;
+        directory.remove_segments(snapshot_segment_ids(unwanted.index))?;
     }
-    Ok(own_entry(executor)? < Some(index))
+    Ok(current_checkpoint_index(executor)? < Some(index))
 }
 
-fn own_entry<V: Vfs>(executor: &Executor<V>) -> Result<Option<LogIndex>, StateError> {
-    let own = executor.directory().manifest()?;
+fn current_checkpoint_index<V: Vfs>(
+    executor: &StateJobExecutor<V>,
+) -> Result<Option<LogIndex>, CheckpointFileError> {
+    let own = executor.directory().load_manifest()?;
     Ok(own.map(|manifest| manifest.index))
 }
 
-pub(super) fn numbers(index: LogIndex) -> Range<SegmentId> {
-    first_number(index.0)..first_number(index.0.saturating_add(1))
+pub(super) fn snapshot_segment_ids(index: LogIndex) -> Range<SegmentId> {
+    first_snapshot_segment_id(index.0)..first_snapshot_segment_id(index.0.saturating_add(1))
 }
 
-fn remove<V: Vfs>(executor: &Executor<V>, files: &[Listed]) -> Result<(), StateError> {
+fn remove_segments<V: Vfs>(
+    executor: &StateJobExecutor<V>,
+    files: &[ListedSegment],
+) -> Result<(), CheckpointFileError> {
     for file in files {
         executor.directory().remove_segment(file.id)?;
     }
@@ -143,13 +156,13 @@ fn remove<V: Vfs>(executor: &Executor<V>, files: &[Listed]) -> Result<(), StateE
 /// # Errors
 ///
 /// [`ReceiveError`].
-pub fn import<V: Vfs, S: Source>(
-    executor: &Executor<V>,
-    file: &Reader<S>,
-    local: Local,
+pub fn import_database<V: Vfs, S: ReadAt>(
+    executor: &StateJobExecutor<V>,
+    file: &BoltReader<S>,
+    local: LocalIdentity,
 ) -> Result<Apply, ReceiveError> {
     let check_space = &mut |_| Ok(());
-    import_into(
+    import_into_segments(
         executor,
         file,
         local,
@@ -160,59 +173,64 @@ pub fn import<V: Vfs, S: Source>(
 }
 
 /// `files` collects the written segments, even on failure. `check_space` runs before each segment.
-fn import_into<V: Vfs, S: Source>(
-    executor: &Executor<V>,
-    file: &Reader<S>,
-    local: Local,
+fn import_into_segments<V: Vfs, S: ReadAt>(
+    executor: &StateJobExecutor<V>,
+    file: &BoltReader<S>,
+    local: LocalIdentity,
     segment_bytes: u64,
-    files: &mut Vec<Listed>,
+    files: &mut Vec<ListedSegment>,
     check_space: &mut dyn FnMut(u64) -> Result<(), ReceiveError>,
 ) -> Result<Apply, ReceiveError> {
-    let imported = Imported::read(file)?;
+    let imported = BackendMetadata::read(file)?;
     let mut store = Store::new();
     store.set_segment_bytes(segment_bytes);
-    store.number_segments_from(first_number(imported.applied.0));
-    let mut changes = Changes::new(file)?;
+    store.set_min_segment_id(first_snapshot_segment_id(imported.applied.0));
+    let mut changes = KeyBucketReader::new(file)?;
     let mut last = 0;
     while let Some(change) = changes.next()? {
         last = change.revision.main;
-        store.import(change.revision, change.is_tombstone, &change.stored)?;
+        store.import_record(change.revision, change.is_tombstone, &change.stored)?;
         while let Some(job) = store.take_job() {
             check_space(segment_bytes)?;
-            if let Done::Written { id, segment } = executor.run(Job::Store(job), |_| ())? {
-                files.extend(segment.as_ref().map(Listed::of));
-                store.written(id, segment);
+            if let StateJobDone::Written { id, segment } =
+                executor.run(StateJob::Store(job), |_| ())?
+            {
+                files.extend(segment.as_ref().map(ListedSegment::from_segment));
+                store.on_segment_written(id, segment);
             }
         }
     }
     let current = imported.current_revision(last);
     let compacted = imported.compact_revision();
     let finished = store.finish_import(current, compacted);
-    finished.map_err(|damage: Damage| executor.damaged(damage))?;
+    finished.map_err(|damage: SegmentDamage| executor.corruption_error(damage))?;
     Ok(Apply::restore(local, imported, store, files.clone()))
 }
 
-/// Makes a received snapshot durable next to the current checkpoint, as [`crate::core::Input::Snapshot`]
-/// requires. Must not be called before the previous snapshot's [`crate::core::Output::SnapshotDone`]. Returns
+/// Makes a received snapshot durable next to the current checkpoint, as [`crate::core::CoreInput::Snapshot`]
+/// requires. Must not be called before the previous snapshot's [`crate::core::CoreOutput::SnapshotDone`]. Returns
 /// false and removes the snapshot if the current checkpoint is at least as new.
 ///
 /// # Errors
 ///
 /// [`ReceiveError::State`]; the process must stop.
-pub fn receive<V: Vfs>(executor: &Executor<V>, state: &mut Apply) -> Result<bool, ReceiveError> {
-    if own_entry(executor)? >= Some(state.applied()) {
-        remove(executor, state.files())?;
+pub fn persist_snapshot<V: Vfs>(
+    executor: &StateJobExecutor<V>,
+    state: &mut Apply,
+) -> Result<bool, ReceiveError> {
+    if current_checkpoint_index(executor)? >= Some(state.applied_index()) {
+        remove_segments(executor, state.segment_files())?;
         return Ok(false);
     }
-    let first = first_number(state.applied().0);
-    state.store_mut().number_segments_from(first);
+    let first = first_snapshot_segment_id(state.applied_index().0);
+    state.store_mut().set_min_segment_id(first);
     finish_compaction(state);
-    let sealed = seal(state);
-    let mut files = state.files().to_vec();
+    let sealed = capture_checkpoint(state);
+    let mut files = state.segment_files().to_vec();
     while let Some(job) = state.store_mut().take_job() {
-        if let Done::Written { id, segment } = executor.run(Job::Store(job), |_| ())? {
-            files.extend(segment.as_ref().map(Listed::of));
-            state.store_written(id, segment);
+        if let StateJobDone::Written { id, segment } = executor.run(StateJob::Store(job), |_| ())? {
+            files.extend(segment.as_ref().map(ListedSegment::from_segment));
+            state.on_segment_written(id, segment);
         }
     }
     let listed = |id: &SegmentId| files.iter().find(|file| file.id == *id).copied();
@@ -228,18 +246,18 @@ pub fn receive<V: Vfs>(executor: &Executor<V>, state: &mut Apply) -> Result<bool
         sealed.segments.len(),
         "all segments must be written"
     );
-    executor.directory().write_received(&manifest)?;
-    state.set_files(manifest.segments);
+    executor.directory().write_received_manifest(&manifest)?;
+    state.set_segment_files(manifest.segments);
     Ok(true)
 }
 
 fn finish_compaction(state: &mut Apply) {
     while state.compaction_pending() {
-        let records_max = STEP_RECORDS;
-        state.input(apply::Input::CompactStep { records_max });
+        let records_max = COMPACTION_STEP_RECORDS;
+        state.input(apply::ApplyInput::CompactStep { records_max });
     }
 }
 
-pub(super) fn first_number(index: u64) -> SegmentId {
-    SegmentId(index.saturating_mul(NUMBERS_PER_INDEX))
+pub(super) fn first_snapshot_segment_id(index: u64) -> SegmentId {
+    SegmentId(index.saturating_mul(SEGMENT_IDS_PER_INDEX))
 }

@@ -6,12 +6,12 @@ use kvorum_proto::raftpb;
 use kvorum_storage::segment::SegmentId;
 
 use super::body::encode_body;
-use crate::apply::{Apply, Effect};
-use crate::backend::Backend;
+use crate::apply::{Apply, ApplyEffect};
+use crate::backend::BackendExport;
 
 /// The state at one entry. Some of its segments may not be written yet.
 #[derive(Debug)]
-pub(crate) struct Sealed {
+pub(crate) struct CapturedCheckpoint {
     pub(crate) index: LogIndex,
     pub(crate) term: Term,
     pub(crate) conf_state: raftpb::ConfState,
@@ -24,15 +24,15 @@ pub(crate) struct Sealed {
 }
 
 /// Captures the state at the last applied entry. This seals the in-memory run and queues a job to write it.
-pub(crate) fn seal(apply: &mut Apply) -> Sealed {
-    let image = apply.store_mut().image();
+pub(crate) fn capture_checkpoint(apply: &mut Apply) -> CapturedCheckpoint {
+    let image = apply.store_mut().checkpoint_image();
     let view = apply.read_view();
-    let backend = Backend::new(apply);
-    let metadata = backend.metadata();
+    let backend = BackendExport::new(apply);
+    let metadata = backend.snapshot_metadata();
     let term = view.term;
-    apply.push_effect(Effect::Published(view));
-    Sealed {
-        index: apply.applied(),
+    apply.push_effect(ApplyEffect::Published(view));
+    CapturedCheckpoint {
+        index: apply.applied_index(),
         term,
         conf_state: metadata.conf_state.unwrap_or_default(),
         body: encode_body(&backend, &image),

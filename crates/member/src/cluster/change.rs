@@ -3,25 +3,25 @@
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb::{ConfChange, ConfChangeType};
 
-use super::Member;
-use super::member::ChangeContext;
+use super::ClusterMember;
+use super::member::ConfChangeContext;
 
 /// A change to the cluster's membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum MembershipChange {
     /// Adds a voter or learner.
-    Add(Member),
+    Add(ClusterMember),
     /// Promotes a learner to a voter.
     Promote(MemberId),
     /// Updates a member's peer URLs. Raft's configuration is unaffected.
-    Update(Member),
+    Update(ClusterMember),
     /// Removes a member. Its ID can never be reused.
     Remove(MemberId),
 }
 
 /// Reasons a configuration change is malformed.
 #[derive(Debug, thiserror::Error)]
-pub enum ChangeError {
+pub enum InvalidConfChange {
     /// The change type is unknown.
     #[error("unknown kind of configuration change {0}")]
     Kind(i32),
@@ -30,7 +30,7 @@ pub enum ChangeError {
     Context(#[from] serde_json::Error),
     /// The context and the change have different member IDs.
     #[error("configuration change of member {change} carries member {context}")]
-    Differs {
+    IdMismatch {
         /// The member named by the change.
         change: MemberId,
         /// The member in its context.
@@ -38,22 +38,22 @@ pub enum ChangeError {
     },
 }
 
-impl Change {
+impl MembershipChange {
     /// Reads a change from a log entry.
     ///
     /// # Errors
-    /// [`ChangeError`], which means that the log is invalid.
-    pub fn from_wire(change: &ConfChange) -> Result<Self, ChangeError> {
+    /// [`InvalidConfChange`], which means that the log is invalid.
+    pub fn from_wire(change: &ConfChange) -> Result<Self, InvalidConfChange> {
         let id = MemberId(change.node_id());
         let number = change.r#type.unwrap_or_default();
-        let kind = ConfChangeType::try_from(number).map_err(|_| ChangeError::Kind(number))?;
+        let kind = ConfChangeType::try_from(number).map_err(|_| InvalidConfChange::Kind(number))?;
         if kind == ConfChangeType::ConfChangeRemoveNode {
             return Ok(Self::Remove(id));
         }
-        let context: ChangeContext = serde_json::from_slice(change.context())?;
+        let context: ConfChangeContext = serde_json::from_slice(change.context())?;
         let mut member = context.member;
         if member.id() != id {
-            return Err(ChangeError::Differs {
+            return Err(InvalidConfChange::IdMismatch {
                 change: id,
                 context: member.id(),
             });
@@ -69,40 +69,40 @@ impl Change {
     }
 
     /// Encodes the change for the log, with the request ID `request`.
-    pub fn to_wire(&self, request: u64, membership: &super::Roster) -> ConfChange {
+    pub fn to_wire(&self, request: u64, membership: &super::Membership) -> ConfChange {
         let (kind, context) = match self {
             Self::Add(member) if member.is_learner => (
                 ConfChangeType::ConfChangeAddLearnerNode,
-                member.change_context(false),
+                member.conf_change_context(false),
             ),
             Self::Add(member) => (
                 ConfChangeType::ConfChangeAddNode,
-                member.change_context(false),
+                member.conf_change_context(false),
             ),
             Self::Promote(id) => {
                 let mut member = membership
                     .member(*id)
                     .cloned()
-                    .unwrap_or_else(|| Member::new(*id, Vec::new(), false));
+                    .unwrap_or_else(|| ClusterMember::new(*id, Vec::new(), false));
                 member.is_learner = false;
                 (
                     ConfChangeType::ConfChangeAddNode,
-                    member.change_context(true),
+                    member.conf_change_context(true),
                 )
             }
-            Self::Update(member) => (ConfChangeType::ConfChangeUpdateNode, member.context()),
+            Self::Update(member) => (ConfChangeType::ConfChangeUpdateNode, member.to_json()),
             Self::Remove(_) => (ConfChangeType::ConfChangeRemoveNode, Vec::new()),
         };
         ConfChange {
             id: Some(request),
             r#type: Some(kind as i32),
-            node_id: Some(self.id().0),
+            node_id: Some(self.member_id().0),
             context: (!context.is_empty()).then(|| context.into()),
         }
     }
 
     /// The affected member.
-    pub fn id(&self) -> MemberId {
+    pub fn member_id(&self) -> MemberId {
         match self {
             Self::Add(member) | Self::Update(member) => member.id(),
             Self::Promote(id) | Self::Remove(id) => *id,

@@ -25,7 +25,7 @@ pub fn cluster_id(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
     for id in ids {
         hash.update(id.to_be_bytes());
     }
-    ClusterId(first_eight(hash))
+    ClusterId(truncate_to_u64(hash))
 }
 
 fn member_id(peer_urls: &[String], cluster_token: &str, time: &str) -> MemberId {
@@ -37,10 +37,10 @@ fn member_id(peer_urls: &[String], cluster_token: &str, time: &str) -> MemberId 
     }
     hash.update(cluster_token);
     hash.update(time);
-    MemberId(first_eight(hash))
+    MemberId(truncate_to_u64(hash))
 }
 
-fn first_eight(hash: Sha1) -> u64 {
+fn truncate_to_u64(hash: Sha1) -> u64 {
     hash.finalize()
         .iter()
         .take(8)

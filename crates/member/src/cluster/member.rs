@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 /// The JSON encoding is stored in log entries and must match etcd's.
 /// Source: etcd v3.7.1 server/etcdserver/api/membership/member.go (Member, ConfigChangeContext).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct ClusterMember {
     /// Never 0 for an actual member.
     #[serde(default)]
     id: u64,
@@ -36,7 +36,7 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
-impl Member {
+impl ClusterMember {
     /// Creates a member without a name or client URLs.
     pub fn new(id: MemberId, peer_urls: Vec<String>, is_learner: bool) -> Self {
         Self {
@@ -58,14 +58,14 @@ impl Member {
     }
 
     /// The context of a configuration change that adds this member at bootstrap or updates it.
-    pub fn context(&self) -> Vec<u8> {
+    pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a member always serializes")
     }
 
     /// The context of a configuration change that adds this member to a running cluster, or
     /// promotes it.
-    pub fn change_context(&self, is_promote: bool) -> Vec<u8> {
-        let context = ChangeContext {
+    pub fn conf_change_context(&self, is_promote: bool) -> Vec<u8> {
+        let context = ConfChangeContext {
             member: self.clone(),
             is_promote,
         };
@@ -86,9 +86,9 @@ impl Member {
 
 /// The JSON in `ConfChange::context`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct ChangeContext {
+pub(super) struct ConfChangeContext {
     #[serde(flatten)]
-    pub(super) member: Member,
+    pub(super) member: ClusterMember,
     #[serde(rename = "isPromote", default)]
     pub(super) is_promote: bool,
 }

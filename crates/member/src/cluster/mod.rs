@@ -1,6 +1,6 @@
 //! Cluster membership and versions.
 //!
-//! - [`Roster`]: the current members and the removed IDs. Changes only through the log.
+//! - [`Membership`]: the current members and the removed IDs. Changes only through the log.
 //! - [`Member`]: one member, and its JSON encoding in log entries.
 //! - [`identity`]: how IDs are computed.
 //! - [`Version`]: the cluster version and the rules for downgrades.
@@ -8,19 +8,21 @@
 mod change;
 pub mod identity;
 mod member;
+mod membership;
 mod reconfigure;
 mod replacement;
-mod roster;
 mod version;
 
-pub use change::{Change, ChangeError};
-pub use member::Member;
-pub use reconfigure::{move_leader, ready_to_add_voter, ready_to_promote, ready_to_remove_voter};
-pub use replacement::Replacement;
-pub use roster::Roster;
+pub use change::{InvalidConfChange, MembershipChange};
+pub use member::ClusterMember;
+pub use membership::Membership;
+pub use reconfigure::{
+    check_move_leader, ready_to_add_voter, ready_to_promote, ready_to_remove_voter,
+};
+pub use replacement::ReplacementInstructions;
 pub use version::{
-    CLUSTER_VERSION, Downgrade, SERVER_VERSION, STORAGE_VERSION, Version, check_downgrade,
-    downgrade_target,
+    CLUSTER_VERSION, DowngradeStatus, SERVER_VERSION, STORAGE_VERSION, Version, check_downgrade,
+    parse_downgrade_target,
 };
 
 #[cfg(test)]

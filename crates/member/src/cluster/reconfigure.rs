@@ -5,28 +5,29 @@
 
 use kvorum_proto::ids::MemberId;
 
-use super::{Member, Roster};
+use super::{ClusterMember, Membership};
 use crate::request_error::RequestError;
 
 /// Whether the started voters still form a quorum after adding an unstarted one. A single-member cluster may
 /// always add a second voter.
-pub fn ready_to_add_voter(membership: &Roster) -> bool {
-    let (started, voters) = count(membership.voters());
+pub fn ready_to_add_voter(membership: &Membership) -> bool {
+    let (started, voters) = count_started_and_total(membership.voters());
     (started == 1 && voters == 1) || started >= quorum(voters + 1)
 }
 
 /// Whether the started voters still form a quorum after the removal.
-pub fn ready_to_remove_voter(membership: &Roster, leaving: MemberId) -> bool {
-    let (started, voters) = count(membership.voters().filter(|member| member.id() != leaving));
+pub fn ready_to_remove_voter(membership: &Membership, leaving: MemberId) -> bool {
+    let (started, voters) =
+        count_started_and_total(membership.voters().filter(|member| member.id() != leaving));
     started >= quorum(voters)
 }
 
 /// Whether the started voters still form a quorum after the promotion.
-pub fn ready_to_promote(membership: &Roster, learner: MemberId) -> bool {
+pub fn ready_to_promote(membership: &Membership, learner: MemberId) -> bool {
     let counted = membership
         .members()
         .filter(|member| !member.is_learner || member.id() == learner);
-    let (started, voters) = count(counted);
+    let (started, voters) = count_started_and_total(counted);
     started >= quorum(voters)
 }
 
@@ -34,8 +35,8 @@ pub fn ready_to_promote(membership: &Roster, learner: MemberId) -> bool {
 ///
 /// # Errors
 /// `NotLeader`, or `BadLeaderTransferee` if the target is not a voter.
-pub fn move_leader(
-    membership: &Roster,
+pub fn check_move_leader(
+    membership: &Membership,
     local_id: MemberId,
     leader: MemberId,
     target: MemberId,
@@ -49,7 +50,7 @@ pub fn move_leader(
     }
 }
 
-fn count<'a>(voters: impl Iterator<Item = &'a Member>) -> (usize, usize) {
+fn count_started_and_total<'a>(voters: impl Iterator<Item = &'a ClusterMember>) -> (usize, usize) {
     voters.fold((0, 0), |(started, all), member| {
         (started + usize::from(member.is_started()), all + 1)
     })

@@ -4,30 +4,30 @@ use std::fmt;
 
 use kvorum_proto::ids::MemberId;
 
-use super::Member;
+use super::ClusterMember;
 
 /// The commands that remove a member and add it again, as text for an operator.
 ///
 /// A member that lost its votes and acknowledged entries must not rejoin under its old ID: it could help
 /// elect a leader that lacks acknowledged writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Replacement {
+pub struct ReplacementInstructions {
     /// The member to be replaced.
-    pub member: Member,
+    pub member: ClusterMember,
     /// Client URLs of the other members; empty when none is known.
     pub endpoints: Vec<String>,
 }
 
-impl Replacement {
+impl ReplacementInstructions {
     /// Builds the instructions for member `id`. `name` and `peer_urls` are fallbacks for data missing from
     /// `members`.
-    pub fn of<'a>(
+    pub fn for_member<'a>(
         id: MemberId,
-        members: impl IntoIterator<Item = &'a Member>,
+        members: impl IntoIterator<Item = &'a ClusterMember>,
         name: &str,
         peer_urls: &[String],
     ) -> Self {
-        let mut member = Member::new(id, peer_urls.to_vec(), false);
+        let mut member = ClusterMember::new(id, peer_urls.to_vec(), false);
         let mut endpoints = Vec::new();
         for other in members {
             if other.id() == id {
@@ -43,9 +43,9 @@ impl Replacement {
     }
 }
 
-impl fmt::Display for Replacement {
+impl fmt::Display for ReplacementInstructions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Member {
+        let ClusterMember {
             name,
             peer_urls,
             is_learner,
@@ -54,20 +54,20 @@ impl fmt::Display for Replacement {
         let learner = if *is_learner { " --learner" } else { "" };
         let mut endpoints = String::new();
         if !self.endpoints.is_empty() {
-            endpoints = format!(" --endpoints={}", quoted(&self.endpoints.join(",")));
+            endpoints = format!(" --endpoints={}", shell_quote(&self.endpoints.join(",")));
         }
         write!(
             f,
             "replace the member: `etcdctl member remove {}{endpoints}`, then `etcdctl member add {} --peer-urls={}{learner}{endpoints}`, \
              then start it with an empty data directory and --initial-cluster-state=existing",
             self.member.id(),
-            quoted(name),
-            quoted(&peer_urls.join(",")),
+            shell_quote(name),
+            shell_quote(&peer_urls.join(",")),
         )
     }
 }
 
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/,@%+=".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {
         word.to_owned()
@@ -80,8 +80,9 @@ fn quoted(word: &str) -> String {
 mod tests {
     use super::*;
 
-    fn member(id: u64, name: &str, client_urls: &[&str]) -> Member {
-        let mut member = Member::new(MemberId(id), vec![format!("http://m{id}:2380")], id == 3);
+    fn member(id: u64, name: &str, client_urls: &[&str]) -> ClusterMember {
+        let mut member =
+            ClusterMember::new(MemberId(id), vec![format!("http://m{id}:2380")], id == 3);
         name.clone_into(&mut member.name);
         member.client_urls = client_urls.iter().map(|&url| url.to_owned()).collect();
         member
@@ -90,7 +91,8 @@ mod tests {
     #[test]
     fn commands_have_id_name_urls_and_endpoints() {
         let members = [member(1, "a", &["http://m1:2379"]), member(3, "", &[])];
-        let text = Replacement::of(MemberId(3), &members, "it's", &[]).to_string();
+        let text =
+            ReplacementInstructions::for_member(MemberId(3), &members, "it's", &[]).to_string();
         let remove = "`etcdctl member remove 3 --endpoints=http://m1:2379`";
         assert!(text.contains(remove), "{text}");
         let add = r"`etcdctl member add 'it'\''s' --peer-urls=http://m3:2380 --learner --endpoints=http://m1:2379`";
@@ -98,9 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn unknown_members_are_named_by_their_flags() {
+    fn unknown_member_uses_configured_name_and_urls() {
         let urls = ["http://[::1]:2380".to_owned()];
-        let text = Replacement::of(MemberId(0xab), [], "n", &urls).to_string();
+        let text = ReplacementInstructions::for_member(MemberId(0xab), [], "n", &urls).to_string();
         assert!(text.contains("`etcdctl member remove ab`"), "{text}");
         let add = "`etcdctl member add n --peer-urls='http://[::1]:2380'`";
         assert!(text.contains(add), "{text}");

@@ -5,26 +5,26 @@ use super::identity::{added_member_id, cluster_id, initial_member_id};
 use super::*;
 use crate::request_error::RequestError;
 
-fn url(port: u16) -> Vec<String> {
+fn loopback_urls(port: u16) -> Vec<String> {
     vec![format!("http://127.0.0.1:{port}")]
 }
 
-fn member(id: u64, name: &str, is_learner: bool) -> Member {
-    let mut member = Member::new(MemberId(id), url(id as u16), is_learner);
+fn member(id: u64, name: &str, is_learner: bool) -> ClusterMember {
+    let mut member = ClusterMember::new(MemberId(id), loopback_urls(id as u16), is_learner);
     name.clone_into(&mut member.name);
     member
 }
 
-fn roster(members: &[Member]) -> Roster {
-    let mut membership = Roster::new();
+fn membership_with(members: &[ClusterMember]) -> Membership {
+    let mut membership = Membership::new();
     for member in members {
-        membership.apply(Change::Add(member.clone()));
+        membership.apply(MembershipChange::Add(member.clone()));
     }
     membership
 }
 
 #[test]
-fn ids_are_those_of_official_members() {
+fn member_and_cluster_ids_match_etcd() {
     let token = "etcd-cluster";
     let check = |urls: &[&str], members: &[u64], cluster: u64| {
         let ids: Vec<_> = urls
@@ -55,7 +55,7 @@ fn ids_are_those_of_official_members() {
 }
 
 #[test]
-fn an_added_member_id_depends_on_time_and_not_on_the_order_of_urls() {
+fn added_member_id_depends_on_time_not_url_order() {
     let urls = ["http://a:1".to_owned(), "http://b:1".to_owned()];
     let reversed = [urls[1].clone(), urls[0].clone()];
     assert_eq!(added_member_id(&urls, 5), added_member_id(&reversed, 5));
@@ -64,48 +64,48 @@ fn an_added_member_id_depends_on_time_and_not_on_the_order_of_urls() {
 }
 
 #[test]
-fn contexts_have_the_official_json() {
+fn conf_change_context_json_matches_etcd() {
     let mut full = member(15, "m1", true);
     full.client_urls = vec!["http://c:1".to_owned()];
-    let bare = Member::new(MemberId(15), url(15), false);
+    let bare = ClusterMember::new(MemberId(15), loopback_urls(15), false);
     let check = |found: Vec<u8>, expected: &str| {
         assert_eq!(String::from_utf8(found).unwrap(), expected);
     };
     check(
-        bare.context(),
+        bare.to_json(),
         r#"{"id":15,"peerURLs":["http://127.0.0.1:15"]}"#,
     );
     check(
-        full.context(),
+        full.to_json(),
         r#"{"id":15,"peerURLs":["http://127.0.0.1:15"],"isLearner":true,"name":"m1","clientURLs":["http://c:1"]}"#,
     );
     check(
-        bare.change_context(false),
+        bare.conf_change_context(false),
         r#"{"id":15,"peerURLs":["http://127.0.0.1:15"],"isPromote":false}"#,
     );
 }
 
 #[test]
-fn changes_read_back_what_they_wrote() {
-    let mut known = roster(&[member(1, "a", false), member(2, "b", true)]);
-    known.apply(Change::Remove(MemberId(9)));
+fn membership_changes_round_trip_through_wire_format() {
+    let mut known = membership_with(&[member(1, "a", false), member(2, "b", true)]);
+    known.apply(MembershipChange::Remove(MemberId(9)));
     let mut update = member(1, "", false);
-    update.peer_urls = url(77);
+    update.peer_urls = loopback_urls(77);
     for change in [
-        Change::Add(member(3, "", false)),
-        Change::Add(member(3, "", true)),
-        Change::Promote(MemberId(2)),
-        Change::Update(update),
-        Change::Remove(MemberId(1)),
+        MembershipChange::Add(member(3, "", false)),
+        MembershipChange::Add(member(3, "", true)),
+        MembershipChange::Promote(MemberId(2)),
+        MembershipChange::Update(update),
+        MembershipChange::Remove(MemberId(1)),
     ] {
         let wire = change.to_wire(42, &known);
         assert_eq!(wire.id(), 42);
-        assert_eq!(Change::from_wire(&wire).unwrap(), change);
+        assert_eq!(MembershipChange::from_wire(&wire).unwrap(), change);
     }
 }
 
 #[test]
-fn a_change_nobody_can_have_proposed_is_an_error() {
+fn malformed_conf_changes_are_rejected() {
     let change = |kind: i32, node: u64, context: &'static str| ConfChange {
         id: Some(1),
         r#type: Some(kind),
@@ -113,18 +113,18 @@ fn a_change_nobody_can_have_proposed_is_an_error() {
         context: Some(context.into()),
     };
     let add = ConfChangeType::ConfChangeAddNode as i32;
-    let read = |wire| Change::from_wire(&wire);
+    let read = |wire| MembershipChange::from_wire(&wire);
     assert!(matches!(
         read(change(9, 1, "{}")),
-        Err(ChangeError::Kind(9))
+        Err(InvalidConfChange::Kind(9))
     ));
     assert!(matches!(
         read(change(add, 1, "{")),
-        Err(ChangeError::Context(_))
+        Err(InvalidConfChange::Context(_))
     ));
     assert!(matches!(
         read(change(add, 1, r#"{"id":2}"#)),
-        Err(ChangeError::Differs { .. })
+        Err(InvalidConfChange::IdMismatch { .. })
     ));
     let nulls = read(change(
         add,
@@ -134,88 +134,112 @@ fn a_change_nobody_can_have_proposed_is_an_error() {
     .unwrap();
     assert_eq!(
         nulls,
-        Change::Add(Member::new(MemberId(2), Vec::new(), false))
+        MembershipChange::Add(ClusterMember::new(MemberId(2), Vec::new(), false))
     );
 }
 
 #[test]
-fn changes_are_refused_with_the_official_errors() {
-    let mut known = roster(&[
+fn invalid_membership_changes_return_etcd_errors() {
+    let mut known = membership_with(&[
         member(1, "a", false),
         member(2, "b", true),
         member(7, "c", false),
     ]);
-    known.apply(Change::Remove(MemberId(7)));
-    let at = |id: u64, port: u16| Member::new(MemberId(id), url(port), false);
-    let check = |change: Change, expected: Result<(), RequestError>| {
-        assert_eq!(known.check(&change), expected, "{change:?}");
+    known.apply(MembershipChange::Remove(MemberId(7)));
+    let at = |id: u64, port: u16| ClusterMember::new(MemberId(id), loopback_urls(port), false);
+    let check = |change: MembershipChange, expected: Result<(), RequestError>| {
+        assert_eq!(known.check_change(&change), expected, "{change:?}");
     };
-    check(Change::Add(at(3, 3)), Ok(()));
-    check(Change::Add(at(1, 3)), Err(RequestError::MemberExist));
-    check(Change::Add(at(3, 2)), Err(RequestError::PeerUrlExist));
-    check(Change::Add(at(3, 7)), Ok(()));
-    check(Change::Add(at(7, 3)), Err(RequestError::MemberNotFound));
-    check(Change::Promote(MemberId(2)), Ok(()));
+    check(MembershipChange::Add(at(3, 3)), Ok(()));
     check(
-        Change::Promote(MemberId(1)),
+        MembershipChange::Add(at(1, 3)),
+        Err(RequestError::MemberExist),
+    );
+    check(
+        MembershipChange::Add(at(3, 2)),
+        Err(RequestError::PeerUrlExist),
+    );
+    check(MembershipChange::Add(at(3, 7)), Ok(()));
+    check(
+        MembershipChange::Add(at(7, 3)),
+        Err(RequestError::MemberNotFound),
+    );
+    check(MembershipChange::Promote(MemberId(2)), Ok(()));
+    check(
+        MembershipChange::Promote(MemberId(1)),
         Err(RequestError::MemberNotLearner),
     );
     check(
-        Change::Promote(MemberId(3)),
+        MembershipChange::Promote(MemberId(3)),
         Err(RequestError::MemberNotFound),
     );
-    check(Change::Update(at(1, 1)), Ok(()));
-    check(Change::Update(at(1, 2)), Err(RequestError::PeerUrlExist));
-    check(Change::Update(at(3, 3)), Err(RequestError::MemberNotFound));
-    check(Change::Remove(MemberId(1)), Ok(()));
+    check(MembershipChange::Update(at(1, 1)), Ok(()));
     check(
-        Change::Remove(MemberId(3)),
-        Err(RequestError::MemberNotFound),
+        MembershipChange::Update(at(1, 2)),
+        Err(RequestError::PeerUrlExist),
     );
     check(
-        Change::Remove(MemberId(7)),
+        MembershipChange::Update(at(3, 3)),
         Err(RequestError::MemberNotFound),
     );
-    assert_eq!(known.check_learners(1), Err(RequestError::TooManyLearners));
-    assert_eq!(known.check_learners(2), Ok(()));
+    check(MembershipChange::Remove(MemberId(1)), Ok(()));
+    check(
+        MembershipChange::Remove(MemberId(3)),
+        Err(RequestError::MemberNotFound),
+    );
+    check(
+        MembershipChange::Remove(MemberId(7)),
+        Err(RequestError::MemberNotFound),
+    );
+    assert_eq!(
+        known.check_learner_limit(1),
+        Err(RequestError::TooManyLearners)
+    );
+    assert_eq!(known.check_learner_limit(2), Ok(()));
 }
 
 #[test]
-fn publishing_reaches_members_and_ignores_removed_ones() {
-    let mut known = roster(&[member(1, "", false), member(7, "c", false)]);
-    known.apply(Change::Remove(MemberId(7)));
-    assert!(known.publish(MemberId(1), "n".to_owned(), url(9)));
+fn set_attributes_updates_members_and_ignores_removed_ids() {
+    let mut known = membership_with(&[member(1, "", false), member(7, "c", false)]);
+    known.apply(MembershipChange::Remove(MemberId(7)));
+    assert!(known.set_attributes(MemberId(1), "n".to_owned(), loopback_urls(9)));
     assert!(known.member(MemberId(1)).unwrap().is_started());
-    assert!(known.publish(MemberId(7), "n".to_owned(), url(9)));
+    assert!(known.set_attributes(MemberId(7), "n".to_owned(), loopback_urls(9)));
     assert!(known.member(MemberId(7)).is_none());
-    assert!(!known.publish(MemberId(3), "n".to_owned(), url(9)));
+    assert!(!known.set_attributes(MemberId(3), "n".to_owned(), loopback_urls(9)));
 }
 
 #[test]
 fn changes_keep_a_quorum_of_started_members() {
-    let alone = roster(&[member(1, "a", false)]);
-    assert!(ready_to_add_voter(&alone), "a single voter may add a second");
+    let alone = membership_with(&[member(1, "a", false)]);
+    assert!(
+        ready_to_add_voter(&alone),
+        "a single voter may add a second"
+    );
     assert!(!ready_to_remove_voter(&alone, MemberId(1)));
-    assert!(!ready_to_add_voter(&roster(&[member(1, "", false)])));
-    let two = roster(&[member(1, "a", false), member(2, "", false)]);
+    assert!(!ready_to_add_voter(&membership_with(&[member(
+        1, "", false
+    )])));
+    let two = membership_with(&[member(1, "a", false), member(2, "", false)]);
     assert!(!ready_to_add_voter(&two));
     assert!(ready_to_remove_voter(&two, MemberId(2)));
     assert!(!ready_to_remove_voter(&two, MemberId(1)));
-    let started_learner = roster(&[member(1, "a", false), member(2, "b", true)]);
+    let started_learner = membership_with(&[member(1, "a", false), member(2, "b", true)]);
     assert!(ready_to_promote(&started_learner, MemberId(2)));
-    let unstarted_learner = roster(&[member(1, "a", false), member(2, "", true)]);
+    let unstarted_learner = membership_with(&[member(1, "a", false), member(2, "", true)]);
     assert!(!ready_to_promote(&unstarted_learner, MemberId(2)));
 }
 
 #[test]
 fn leadership_moves_only_from_the_leader_to_a_voter() {
-    let known = roster(&[
+    let known = membership_with(&[
         member(1, "a", false),
         member(2, "b", true),
         member(3, "c", false),
     ]);
-    let check =
-        |this: u64, target: u64| move_leader(&known, MemberId(this), MemberId(1), MemberId(target));
+    let check = |this: u64, target: u64| {
+        check_move_leader(&known, MemberId(this), MemberId(1), MemberId(target))
+    };
     assert_eq!(check(1, 1), Ok(true));
     assert_eq!(check(1, 3), Ok(false));
     assert_eq!(check(1, 2), Err(RequestError::BadLeaderTransferee));
@@ -224,13 +248,13 @@ fn leadership_moves_only_from_the_leader_to_a_voter() {
 }
 
 #[test]
-fn downgrades_go_one_minor_down() {
-    let none = Downgrade::default();
-    let running = Downgrade {
+fn downgrade_target_must_be_previous_minor_version() {
+    let none = DowngradeStatus::default();
+    let running = DowngradeStatus {
         target: Some("3.6.0".to_owned()),
     };
-    let check = |text: &str, cluster: Option<Version>, running: &Downgrade| {
-        check_downgrade(cluster, running, downgrade_target(text)?)
+    let check = |text: &str, cluster: Option<Version>, running: &DowngradeStatus| {
+        check_downgrade(cluster, running, parse_downgrade_target(text)?)
     };
     let ours = Some(CLUSTER_VERSION);
     assert_eq!(check("3.6", ours, &none), Ok(()));
@@ -256,6 +280,6 @@ fn downgrades_go_one_minor_down() {
         );
     }
     assert_eq!(SERVER_VERSION.to_string(), "3.7.1");
-    assert_eq!(CLUSTER_VERSION.short(), "3.7");
+    assert_eq!(CLUSTER_VERSION.major_minor_string(), "3.7");
     assert_eq!("3.7.0-rc.1+x".parse(), Ok(CLUSTER_VERSION));
 }

@@ -42,17 +42,17 @@ pub struct Version {
 
 impl Version {
     /// Sets the patch to 0, as in cluster versions.
-    pub fn of_cluster(self) -> Self {
+    pub fn without_patch(self) -> Self {
         Self { patch: 0, ..self }
     }
 
     /// Major and minor as text, such as `3.7`.
-    pub fn short(self) -> String {
+    pub fn major_minor_string(self) -> String {
         format!("{}.{}", self.major, self.minor)
     }
 
     /// The previous minor version, which is the only valid downgrade target.
-    pub fn below(self) -> Option<Self> {
+    pub fn previous_minor(self) -> Option<Self> {
         Some(Self {
             minor: self.minor.checked_sub(1)?,
             patch: 0,
@@ -102,19 +102,19 @@ impl FromStr for Version {
 
 /// The cluster's downgrade status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Downgrade {
+pub struct DowngradeStatus {
     /// The target version as logged; `None` if no downgrade is in progress.
     pub target: Option<String>,
 }
 
-impl Downgrade {
+impl DowngradeStatus {
     /// The target of the running downgrade, if there is a valid one.
     pub fn target_version(&self) -> Option<Version> {
-        downgrade_target(self.target.as_deref()?).ok()
+        parse_downgrade_target(self.target.as_deref()?).ok()
     }
 
     /// The target, once the cluster has that version. From then on members may be replaced by the older release.
-    pub fn reached(&self, cluster: Option<Version>) -> Option<Version> {
+    pub fn reached_target(&self, cluster: Option<Version>) -> Option<Version> {
         self.target_version()
             .filter(|target| Some(*target) == cluster)
     }
@@ -132,12 +132,12 @@ impl Downgrade {
 ///
 /// # Errors
 /// `WrongDowngradeVersionFormat`.
-pub fn downgrade_target(text: &str) -> Result<Version, RequestError> {
+pub fn parse_downgrade_target(text: &str) -> Result<Version, RequestError> {
     let version = text
         .parse::<Version>()
         .or_else(|_| format!("{text}.0").parse());
     version
-        .map(Version::of_cluster)
+        .map(Version::without_patch)
         .map_err(|_| RequestError::WrongDowngradeVersionFormat)
 }
 
@@ -147,11 +147,11 @@ pub fn downgrade_target(text: &str) -> Result<Version, RequestError> {
 /// `ClusterVersionUnavailable`, `InvalidDowngradeTargetVersion` or `DowngradeInProcess`.
 pub fn check_downgrade(
     cluster: Option<Version>,
-    running: &Downgrade,
+    running: &DowngradeStatus,
     target: Version,
 ) -> Result<(), RequestError> {
     let cluster = cluster.ok_or(RequestError::ClusterVersionUnavailable)?;
-    if cluster.of_cluster().below() != Some(target) {
+    if cluster.without_patch().previous_minor() != Some(target) {
         return Err(RequestError::InvalidDowngradeTargetVersion);
     }
     if running.target.is_some() {

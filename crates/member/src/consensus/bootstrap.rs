@@ -19,11 +19,11 @@ pub struct InitialMember {
 
 /// Reasons Raft cannot start from a recovered log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RestoreError {
+pub enum RaftRestoreError {
     /// The log has no hard state: the member stopped before its first write was durable. Nothing was
     /// acknowledged, so it is safe to bootstrap again.
     #[error("the log ends before its bootstrap was finished")]
-    Unfinished,
+    BootstrapUnfinished,
     /// The recorded commit index is not covered by the entries.
     #[error("commit index {commit} is outside the log, which has entries {first} to {last}")]
     Commit {
@@ -50,7 +50,7 @@ pub fn initial_entries(members: &[InitialMember]) -> (Vec<raftpb::Entry>, raftpb
     members.sort_by_key(|member| member.id);
     let entries: Vec<_> = (1..)
         .zip(members)
-        .map(|(index, member)| add(index, member))
+        .map(|(index, member)| add_member_entry(index, member))
         .collect();
     let hard_state = raftpb::HardState {
         term: Some(1),
@@ -60,7 +60,7 @@ pub fn initial_entries(members: &[InitialMember]) -> (Vec<raftpb::Entry>, raftpb
     (entries, hard_state)
 }
 
-fn add(index: u64, member: &InitialMember) -> raftpb::Entry {
+fn add_member_entry(index: u64, member: &InitialMember) -> raftpb::Entry {
     let change = raftpb::ConfChange {
         id: Some(0),
         r#type: Some(raftpb::ConfChangeType::ConfChangeAddNode as i32),
@@ -78,20 +78,20 @@ fn add(index: u64, member: &InitialMember) -> raftpb::Entry {
 /// Converts entries and hard state to raft-rs types, rejecting anything that would make it panic.
 ///
 /// # Errors
-/// See [`RestoreError`].
-pub(super) fn check(
+/// See [`RaftRestoreError`].
+pub(super) fn validate_and_convert_log(
     trimmed: (u64, u64),
     entries: Vec<raftpb::Entry>,
     hard_state: raftpb::HardState,
-) -> Result<(Vec<eraftpb::Entry>, eraftpb::HardState), RestoreError> {
+) -> Result<(Vec<eraftpb::Entry>, eraftpb::HardState), RaftRestoreError> {
     if hard_state.term() == 0 {
-        return Err(RestoreError::Unfinished);
+        return Err(RaftRestoreError::BootstrapUnfinished);
     }
-    convert::check_order(trimmed.0, trimmed.1, &entries)?;
+    convert::check_entry_order(trimmed.0, trimmed.1, &entries)?;
     let last = trimmed.0 + entries.len() as u64;
     let commit = hard_state.commit();
     if commit < trimmed.0 || commit > last {
-        return Err(RestoreError::Commit {
+        return Err(RaftRestoreError::Commit {
             commit,
             first: trimmed.0 + 1,
             last,
@@ -99,7 +99,7 @@ pub(super) fn check(
     }
     let entries = entries
         .into_iter()
-        .map(convert::entry_in)
+        .map(convert::entry_from_wire)
         .collect::<Result<Vec<_>, _>>()?;
     let hard_state = eraftpb::HardState {
         term: hard_state.term(),

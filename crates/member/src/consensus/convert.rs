@@ -6,7 +6,7 @@
 //! here first.
 //!
 //! raft-rs does decode a proposed configuration change, but only to see whether it leaves a joint
-//! configuration. It gets a placeholder with that one property ([`stand_in`]). The real bytes travel in the
+//! configuration. It gets a placeholder with that one property ([`conf_change_placeholder`]). The real bytes travel in the
 //! entry's `context` field, which etcd lacks, and are moved back on the way out.
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use prost::Message as _;
 use raft::eraftpb;
 
 /// A non-empty `ConfChangeV2` in raft-rs encoding: one change with all fields zero.
-const STAND_IN_CHANGE: &[u8] = &[0x12, 0x00];
+const PLACEHOLDER_CHANGE: &[u8] = &[0x12, 0x00];
 
 /// Reasons a message or entry cannot be passed to raft-rs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +68,7 @@ pub enum ConvertError {
 ///
 /// # Errors
 /// An unknown type, or a configuration change that does not parse or has unknown values.
-pub(crate) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertError> {
+pub(crate) fn entry_from_wire(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertError> {
     let kind = entry.r#type.unwrap_or_default();
     let mut out = eraftpb::Entry {
         term: entry.term(),
@@ -85,13 +85,13 @@ pub(crate) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertEr
         Ok(raftpb::EntryType::EntryConfChangeV2) => eraftpb::EntryType::EntryConfChangeV2,
         Err(_) => return Err(ConvertError::EntryType(kind)),
     };
-    out.data = stand_in(out.entry_type, &data, out.index)?;
+    out.data = conf_change_placeholder(out.entry_type, &data, out.index)?;
     out.context = data;
     Ok(out)
 }
 
 /// Like etcd, writes zero fields but omits empty data.
-pub(crate) fn entry_out(entry: eraftpb::Entry) -> raftpb::Entry {
+pub(crate) fn entry_to_wire(entry: eraftpb::Entry) -> raftpb::Entry {
     let (kind, data) = match entry.entry_type {
         eraftpb::EntryType::EntryNormal => (raftpb::EntryType::EntryNormal, entry.data),
         eraftpb::EntryType::EntryConfChange => (raftpb::EntryType::EntryConfChange, entry.context),
@@ -109,11 +109,15 @@ pub(crate) fn entry_out(entry: eraftpb::Entry) -> raftpb::Entry {
 
 /// Validates a configuration change and returns the placeholder for raft-rs, which is an empty change exactly
 /// if the real one is.
-fn stand_in(kind: eraftpb::EntryType, data: &Bytes, index: u64) -> Result<Bytes, ConvertError> {
+fn conf_change_placeholder(
+    kind: eraftpb::EntryType,
+    data: &Bytes,
+    index: u64,
+) -> Result<Bytes, ConvertError> {
     if kind == eraftpb::EntryType::EntryConfChange {
         let change = raftpb::ConfChange::decode(data.clone())
             .map_err(|_| ConvertError::ConfChange(index))?;
-        check_change(change.r#type)?;
+        parse_change_type(change.r#type)?;
         // raft-rs treats every V1 change as non-empty.
         return Ok(Bytes::new());
     }
@@ -124,17 +128,17 @@ fn stand_in(kind: eraftpb::EntryType, data: &Bytes, index: u64) -> Result<Bytes,
         return Err(ConvertError::Transition(transition));
     }
     for single in &change.changes {
-        check_change(single.r#type)?;
+        parse_change_type(single.r#type)?;
     }
     let empty = change.changes.is_empty();
     Ok(if empty {
         Bytes::new()
     } else {
-        Bytes::from_static(STAND_IN_CHANGE)
+        Bytes::from_static(PLACEHOLDER_CHANGE)
     })
 }
 
-fn check_change(kind: Option<i32>) -> Result<raftpb::ConfChangeType, ConvertError> {
+fn parse_change_type(kind: Option<i32>) -> Result<raftpb::ConfChangeType, ConvertError> {
     let kind = kind.unwrap_or_default();
     raftpb::ConfChangeType::try_from(kind).map_err(|_| ConvertError::ConfChangeType(kind))
 }
@@ -144,10 +148,10 @@ fn check_change(kind: Option<i32>) -> Result<raftpb::ConfChangeType, ConvertErro
 ///
 /// # Errors
 /// An unknown change type.
-pub(crate) fn change_in(
+pub(crate) fn conf_change_from_wire(
     change: &raftpb::ConfChange,
 ) -> Result<Option<eraftpb::ConfChange>, ConvertError> {
-    let kind = match check_change(change.r#type)? {
+    let kind = match parse_change_type(change.r#type)? {
         raftpb::ConfChangeType::ConfChangeUpdateNode => return Ok(None),
         raftpb::ConfChangeType::ConfChangeAddNode => eraftpb::ConfChangeType::AddNode,
         raftpb::ConfChangeType::ConfChangeRemoveNode => eraftpb::ConfChangeType::RemoveNode,
@@ -164,7 +168,7 @@ pub(crate) fn change_in(
     Ok(Some(out))
 }
 
-pub(crate) fn hard_state_out(state: &eraftpb::HardState) -> raftpb::HardState {
+pub(crate) fn hard_state_to_wire(state: &eraftpb::HardState) -> raftpb::HardState {
     raftpb::HardState {
         term: Some(state.term),
         vote: Some(state.vote),
@@ -173,7 +177,7 @@ pub(crate) fn hard_state_out(state: &eraftpb::HardState) -> raftpb::HardState {
 }
 
 /// Sorts the lists, which raft-rs returns in hash order.
-pub(crate) fn conf_state_out(state: &eraftpb::ConfState) -> raftpb::ConfState {
+pub(crate) fn conf_state_to_wire(state: &eraftpb::ConfState) -> raftpb::ConfState {
     let sorted = |ids: &[u64]| {
         let mut ids = ids.to_vec();
         ids.sort_unstable();
@@ -188,7 +192,7 @@ pub(crate) fn conf_state_out(state: &eraftpb::ConfState) -> raftpb::ConfState {
     }
 }
 
-pub(crate) fn conf_state_in(state: &raftpb::ConfState) -> eraftpb::ConfState {
+pub(crate) fn conf_state_from_wire(state: &raftpb::ConfState) -> eraftpb::ConfState {
     eraftpb::ConfState {
         voters: state.voters.clone(),
         learners: state.learners.clone(),
@@ -203,9 +207,11 @@ pub(crate) fn conf_state_in(state: &raftpb::ConfState) -> eraftpb::ConfState {
 ///
 /// # Errors
 /// [`ConvertError`] for anything that raft-rs would panic on or misinterpret.
-pub(crate) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, ConvertError> {
+pub(crate) fn message_from_wire(
+    message: raftpb::Message,
+) -> Result<eraftpb::Message, ConvertError> {
     let number = message.r#type.unwrap_or_default();
-    let kind = message_type_in(number)?;
+    let kind = message_type_from_wire(number)?;
     if message.from() == 0 {
         return Err(ConvertError::Sender);
     }
@@ -228,7 +234,7 @@ pub(crate) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
     let entries: Vec<_> = message
         .entries
         .into_iter()
-        .map(entry_in)
+        .map(entry_from_wire)
         .collect::<Result<_, ConvertError>>()?;
     out.set_entries(entries.into());
     out.context = message.context.unwrap_or_default();
@@ -239,7 +245,9 @@ pub(crate) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
 ///
 /// # Errors
 /// [`ConvertError`] for anything that raft-rs would panic on or misinterpret.
-pub(crate) fn snapshot_in(message: &raftpb::Message) -> Result<eraftpb::Message, ConvertError> {
+pub(crate) fn snapshot_message_from_wire(
+    message: &raftpb::Message,
+) -> Result<eraftpb::Message, ConvertError> {
     if message.r#type.unwrap_or_default() != raftpb::MessageType::MsgSnap as i32 {
         return Err(ConvertError::Snapshot);
     }
@@ -261,7 +269,7 @@ pub(crate) fn snapshot_in(message: &raftpb::Message) -> Result<eraftpb::Message,
         term: metadata.term(),
         ..Default::default()
     };
-    converted.set_conf_state(conf_state_in(&conf_state));
+    converted.set_conf_state(conf_state_from_wire(&conf_state));
     let mut snapshot = eraftpb::Snapshot::default();
     snapshot.set_metadata(converted);
     let mut out = eraftpb::Message {
@@ -299,7 +307,7 @@ fn check_entries(
         eraftpb::MessageType::MsgPropose => entries > 0,
         eraftpb::MessageType::MsgReadIndex | eraftpb::MessageType::MsgReadIndexResp => entries == 1,
         eraftpb::MessageType::MsgAppend => {
-            return check_order(message.index(), message.log_term(), &message.entries);
+            return check_entry_order(message.index(), message.log_term(), &message.entries);
         }
         _ => entries == 0,
     };
@@ -317,7 +325,7 @@ fn check_entries(
 ///
 /// # Errors
 /// [`ConvertError::EntryOrder`] with the first entry out of order.
-pub(crate) fn check_order(
+pub(crate) fn check_entry_order(
     index: u64,
     term: u64,
     entries: &[raftpb::Entry],
@@ -339,7 +347,7 @@ pub(crate) fn check_order(
 }
 
 /// Types up to 18 have the same numbers in both. Higher and local-only types are rejected.
-fn message_type_in(number: i32) -> Result<eraftpb::MessageType, ConvertError> {
+fn message_type_from_wire(number: i32) -> Result<eraftpb::MessageType, ConvertError> {
     use eraftpb::MessageType as Theirs;
     use raftpb::MessageType as Ours;
     let Ok(kind) = Ours::try_from(number) else {
@@ -374,33 +382,33 @@ fn message_type_in(number: i32) -> Result<eraftpb::MessageType, ConvertError> {
 }
 
 /// Converts only the metadata.
-fn snapshot_out(snapshot: &eraftpb::Snapshot) -> raftpb::Snapshot {
+fn snapshot_to_wire(snapshot: &eraftpb::Snapshot) -> raftpb::Snapshot {
     let metadata = snapshot.get_metadata();
     raftpb::Snapshot {
         data: None,
         metadata: Some(raftpb::SnapshotMetadata {
-            conf_state: Some(conf_state_out(metadata.get_conf_state())),
+            conf_state: Some(conf_state_to_wire(metadata.get_conf_state())),
             index: Some(metadata.index),
             term: Some(metadata.term),
         }),
     }
 }
 
-pub(crate) fn snapshot_record(snapshot: &eraftpb::Snapshot) -> walpb::Snapshot {
+pub(crate) fn snapshot_to_wal_record(snapshot: &eraftpb::Snapshot) -> walpb::Snapshot {
     let metadata = snapshot.get_metadata();
     walpb::Snapshot {
         index: Some(metadata.index),
         term: Some(metadata.term),
-        conf_state: Some(conf_state_out(metadata.get_conf_state())),
+        conf_state: Some(conf_state_to_wire(metadata.get_conf_state())),
     }
 }
 
 /// Drops the fields that only raft-rs has: priority, commit term and snapshot request.
-pub(crate) fn message_out(mut message: eraftpb::Message) -> raftpb::Message {
+pub(crate) fn message_to_wire(mut message: eraftpb::Message) -> raftpb::Message {
     let entries: Vec<_> = message.take_entries().into();
     let context = message.take_context();
     let is_snapshot = message.msg_type == eraftpb::MessageType::MsgSnapshot;
-    let snapshot = is_snapshot.then(|| snapshot_out(message.get_snapshot()));
+    let snapshot = is_snapshot.then(|| snapshot_to_wire(message.get_snapshot()));
     raftpb::Message {
         r#type: Some(message.msg_type as i32),
         to: Some(message.to),
@@ -408,7 +416,7 @@ pub(crate) fn message_out(mut message: eraftpb::Message) -> raftpb::Message {
         term: Some(message.term),
         log_term: Some(message.log_term),
         index: Some(message.index),
-        entries: entries.into_iter().map(entry_out).collect(),
+        entries: entries.into_iter().map(entry_to_wire).collect(),
         commit: Some(message.commit),
         snapshot,
         reject: Some(message.reject),
@@ -423,7 +431,7 @@ pub(crate) fn message_out(mut message: eraftpb::Message) -> raftpb::Message {
 mod tests {
     use super::*;
 
-    fn change_entry(kind: raftpb::EntryType, data: Vec<u8>) -> raftpb::Entry {
+    fn entry_with_data(kind: raftpb::EntryType, data: Vec<u8>) -> raftpb::Entry {
         raftpb::Entry {
             r#type: Some(kind as i32),
             term: Some(1),
@@ -452,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_back_as_they_went() {
+    fn entries_round_trip_through_conversion() {
         let v2 = raftpb::ConfChangeV2 {
             changes: vec![raftpb::ConfChangeSingle {
                 r#type: Some(3),
@@ -461,17 +469,17 @@ mod tests {
             ..Default::default()
         };
         for entry in [
-            change_entry(raftpb::EntryType::EntryNormal, vec![]),
-            change_entry(raftpb::EntryType::EntryNormal, b"put".to_vec()),
-            change_entry(
+            entry_with_data(raftpb::EntryType::EntryNormal, vec![]),
+            entry_with_data(raftpb::EntryType::EntryNormal, b"put".to_vec()),
+            entry_with_data(
                 raftpb::EntryType::EntryConfChange,
                 conf_change(2, 5).encode_to_vec(),
             ),
-            change_entry(raftpb::EntryType::EntryConfChangeV2, v2.encode_to_vec()),
-            change_entry(raftpb::EntryType::EntryConfChangeV2, vec![]),
+            entry_with_data(raftpb::EntryType::EntryConfChangeV2, v2.encode_to_vec()),
+            entry_with_data(raftpb::EntryType::EntryConfChangeV2, vec![]),
         ] {
-            let converted = entry_in(entry.clone()).expect("known types");
-            assert_eq!(entry_out(converted), entry);
+            let converted = entry_from_wire(entry.clone()).expect("known types");
+            assert_eq!(entry_to_wire(converted), entry);
         }
     }
 
@@ -481,29 +489,32 @@ mod tests {
             r#type: Some(kind),
             ..Default::default()
         };
-        assert_eq!(entry_in(normal(3)), Err(ConvertError::EntryType(3)));
-        assert_eq!(entry_in(normal(-1)), Err(ConvertError::EntryType(-1)));
-        let bad = change_entry(
+        assert_eq!(entry_from_wire(normal(3)), Err(ConvertError::EntryType(3)));
+        assert_eq!(
+            entry_from_wire(normal(-1)),
+            Err(ConvertError::EntryType(-1))
+        );
+        let bad = entry_with_data(
             raftpb::EntryType::EntryConfChange,
             conf_change(4, 5).encode_to_vec(),
         );
-        assert_eq!(entry_in(bad), Err(ConvertError::ConfChangeType(4)));
-        let torn = change_entry(raftpb::EntryType::EntryConfChange, vec![0x22, 0xff]);
-        assert_eq!(entry_in(torn), Err(ConvertError::ConfChange(1)));
+        assert_eq!(entry_from_wire(bad), Err(ConvertError::ConfChangeType(4)));
+        let torn = entry_with_data(raftpb::EntryType::EntryConfChange, vec![0x22, 0xff]);
+        assert_eq!(entry_from_wire(torn), Err(ConvertError::ConfChange(1)));
         let v2 = raftpb::ConfChangeV2 {
             transition: Some(3),
             ..Default::default()
         };
-        let bad = change_entry(raftpb::EntryType::EntryConfChangeV2, v2.encode_to_vec());
-        assert_eq!(entry_in(bad), Err(ConvertError::Transition(3)));
+        let bad = entry_with_data(raftpb::EntryType::EntryConfChangeV2, v2.encode_to_vec());
+        assert_eq!(entry_from_wire(bad), Err(ConvertError::Transition(3)));
         for kind in [24, -1, 0, 1, 10, 11, 12, 19, 20, 21, 22, 23] {
             assert_eq!(
-                message_in(message(kind, vec![])),
+                message_from_wire(message(kind, vec![])),
                 Err(ConvertError::MessageType(kind))
             );
         }
         assert_eq!(
-            change_in(&conf_change(9, 5)),
+            conf_change_from_wire(&conf_change(9, 5)),
             Err(ConvertError::ConfChangeType(9))
         );
     }
@@ -513,7 +524,7 @@ mod tests {
         for (kind, count) in [(2, 0), (15, 0), (15, 2), (8, 1)] {
             let entries = vec![raftpb::Entry::default(); count];
             assert_eq!(
-                message_in(message(kind, entries)),
+                message_from_wire(message(kind, entries)),
                 Err(ConvertError::EntryCount {
                     kind,
                     entries: count
@@ -526,7 +537,7 @@ mod tests {
             ..Default::default()
         }];
         assert_eq!(
-            message_in(message(3, gap)),
+            message_from_wire(message(3, gap)),
             Err(ConvertError::EntryOrder {
                 expected: 1,
                 found: 2,
@@ -537,13 +548,13 @@ mod tests {
             from: None,
             ..message(8, vec![])
         };
-        assert_eq!(message_in(sender), Err(ConvertError::Sender));
+        assert_eq!(message_from_wire(sender), Err(ConvertError::Sender));
     }
 
     #[test]
     fn conf_changes_are_numbered_as_etcd_numbers_them() {
         let kind = |number, node| {
-            change_in(&conf_change(number, node))
+            conf_change_from_wire(&conf_change(number, node))
                 .expect("known type")
                 .map(|c| c.change_type)
         };

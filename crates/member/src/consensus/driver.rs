@@ -1,87 +1,87 @@
 //! Drives raft-rs. See the parent module for an overview.
 
 mod inputs;
-mod turn;
+mod ready;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
 use kvorum_proto::{raftpb, walpb};
-use kvorum_storage::wal::{Append, Ticket};
+use kvorum_storage::wal::{AppendTicket, WalAppend};
 use raft::eraftpb::{self, ConfState, HardState};
 use raft::{RawNode, StateRole};
 
-use super::bootstrap::{self, InitialMember, RestoreError};
+use super::bootstrap::{self, InitialMember, RaftRestoreError};
+use super::commit_queue::CommitQueue;
 use super::fast_election::FastElection;
-use super::first_start::FirstStart;
-use super::flow::Flow;
-use super::gates::Gates;
+use super::first_start::FirstStartGuard;
 use super::memory::MemoryLog;
-use super::reads::Reads;
+use super::pending_appends::PendingAppends;
+use super::reads::PendingReads;
 use super::{
-    Config, Input, Leadership, MESSAGES_IN_FLIGHT_MAX, Output, PeerProgress, Proposal, Role,
-    SnapshotNumber, Status, UNCOMMITTED_BYTES_MAX, convert, report,
+    ConsensusInput, ConsensusOutput, Leadership, MESSAGES_IN_FLIGHT_MAX, PeerProgress, Proposal,
+    RaftConfig, RaftRole, RaftStatus, SnapshotNumber, UNCOMMITTED_BYTES_MAX, convert, raft_logger,
 };
-use crate::spare::Spare;
+use crate::spare::ReusableVec;
 
 /// One `Ready` may use at most this fraction of apply's credit.
-const TURNS_PER_CREDIT: u64 = 4;
+const READIES_PER_CREDIT: u64 = 4;
 
 /// The Raft state machine of one member. Call [`input`](Self::input), then [`poll`](Self::poll), then drain
 /// [`take_output`](Self::take_output).
 pub struct Consensus {
-    config: Config,
+    config: RaftConfig,
     node: RawNode<MemoryLog>,
     /// Ticks since the start.
     now: u64,
     /// Proposals not yet passed to raft-rs, with their arrival tick, oldest first.
-    held: VecDeque<(u64, Held)>,
-    held_bytes: usize,
-    reads: Reads,
-    gates: Gates,
-    flow: Flow,
+    queued: VecDeque<(u64, QueuedProposal)>,
+    queued_bytes: usize,
+    reads: PendingReads,
+    gates: PendingAppends,
+    flow: CommitQueue,
     /// The last index given to `flow`.
-    handed_out: LogIndex,
+    delivered: LogIndex,
     leadership: Leadership,
     /// Snapshots waiting for a WAL ticket to become durable, oldest first.
-    installing: VecDeque<(Ticket, LogIndex)>,
+    installing: VecDeque<(AppendTicket, LogIndex)>,
     /// A checkpoint that still needs its WAL record.
     checkpointed: Option<walpb::Snapshot>,
     /// The index of the last snapshot, whose configuration includes all earlier changes.
-    configured: LogIndex,
+    conf_snapshot_index: LogIndex,
     fast_election: Option<FastElection>,
     /// The commit index at startup.
     replay_end: LogIndex,
     /// The initial write of a new or forced new cluster. Nothing else happens until it is durable.
-    birth: Option<Ticket>,
+    bootstrap_ticket: Option<AppendTicket>,
     /// Set until the log is replayed and, for a single voter, the first campaign has started.
     starting: bool,
     /// Set while the log has nothing but the founding entries.
-    first_start: Option<FirstStart>,
+    first_start: Option<FirstStartGuard>,
     /// The peers whose logs match ours; `None` when no comparison is pending.
-    compared: Option<BTreeSet<u64>>,
+    verified_peers: Option<BTreeSet<u64>>,
     /// Set when the data turns out to be lost or outdated. All further inputs are ignored.
     halted: bool,
     /// Whether `poll` has run, which is needed once at startup.
     polled: bool,
     /// Numbers outgoing snapshots. The map holds the latest one in flight per peer.
     snapshots_sent: u64,
-    snapshots: BTreeMap<MemberId, SnapshotNumber>,
+    snapshots_in_flight: BTreeMap<MemberId, SnapshotNumber>,
     /// Reused allocations.
-    spare_proposals: Spare<Proposal>,
-    spare_ids: Spare<RequestId>,
-    outputs: VecDeque<Output>,
+    spare_proposals: ReusableVec<Proposal>,
+    spare_ids: ReusableVec<RequestId>,
+    outputs: VecDeque<ConsensusOutput>,
 }
 
-struct Held {
+struct QueuedProposal {
     id: RequestId,
     /// If set, the proposal is dropped unless this member is the leader in that term.
-    only_in: Option<u64>,
+    required_term: Option<u64>,
     entry: eraftpb::Entry,
 }
 
-impl Held {
-    fn bytes(&self) -> usize {
+impl QueuedProposal {
+    fn size_bytes(&self) -> usize {
         self.entry.data.len() + self.entry.context.len()
     }
 }
@@ -91,7 +91,10 @@ impl Consensus {
     ///
     /// # Errors
     /// If the configuration is invalid.
-    pub fn bootstrap(config: Config, members: &[InitialMember]) -> Result<Self, RestoreError> {
+    pub fn bootstrap(
+        config: RaftConfig,
+        members: &[InitialMember],
+    ) -> Result<Self, RaftRestoreError> {
         let (entries, hard_state) = bootstrap::initial_entries(members);
         let mut voters: Vec<u64> = members.iter().map(|member| member.id.0).collect();
         voters.sort_unstable();
@@ -99,17 +102,20 @@ impl Consensus {
             voters,
             ..Default::default()
         };
-        let (converted, state) = bootstrap::check((0, 0), entries.clone(), hard_state)?;
-        let mut consensus = Self::start(config, (0, 0), converted, state, conf_state)?;
+        let (converted, state) =
+            bootstrap::validate_and_convert_log((0, 0), entries.clone(), hard_state)?;
+        let mut consensus = Self::from_log(config, (0, 0), converted, state, conf_state)?;
         let ticket = consensus.gates.next_ticket();
-        consensus.birth = Some(ticket);
+        consensus.bootstrap_ticket = Some(ticket);
         consensus.replay_end = LogIndex(0);
-        consensus.outputs.push_back(Output::Append(Append {
-            ticket,
-            hard_state: Some(hard_state),
-            entries,
-            must_sync: true,
-        }));
+        consensus
+            .outputs
+            .push_back(ConsensusOutput::Append(WalAppend {
+                ticket,
+                hard_state: Some(hard_state),
+                entries,
+                must_sync: true,
+            }));
         Ok(consensus)
     }
 
@@ -117,26 +123,29 @@ impl Consensus {
     ///
     /// # Errors
     /// If the configuration is invalid.
-    pub fn join(config: Config) -> Result<Self, RestoreError> {
+    pub fn join(config: RaftConfig) -> Result<Self, RaftRestoreError> {
         let nothing = (HardState::default(), ConfState::default());
-        Self::start(config, (0, 0), Vec::new(), nothing.0, nothing.1)
+        Self::from_log(config, (0, 0), Vec::new(), nothing.0, nothing.1)
     }
 
     /// Restarts from the recovered WAL. The configuration comes from `snapshot`; without one, it is rebuilt
     /// by replaying configuration changes.
     ///
     /// # Errors
-    /// [`RestoreError`] if the log is invalid.
+    /// [`RaftRestoreError`] if the log is invalid.
     pub fn restore(
-        config: Config,
+        config: RaftConfig,
         snapshot: &walpb::Snapshot,
         hard_state: raftpb::HardState,
         entries: Vec<raftpb::Entry>,
-    ) -> Result<Self, RestoreError> {
+    ) -> Result<Self, RaftRestoreError> {
         let trimmed = (snapshot.index(), snapshot.term());
-        let (entries, state) = bootstrap::check(trimmed, entries, hard_state)?;
-        let conf_state = snapshot.conf_state.as_ref().map(convert::conf_state_in);
-        Self::start(
+        let (entries, state) = bootstrap::validate_and_convert_log(trimmed, entries, hard_state)?;
+        let conf_state = snapshot
+            .conf_state
+            .as_ref()
+            .map(convert::conf_state_from_wire);
+        Self::from_log(
             config,
             trimmed,
             entries,
@@ -149,14 +158,14 @@ impl Consensus {
     /// Nothing else happens until they are durable.
     ///
     /// # Errors
-    /// [`RestoreError`] if the log is invalid.
-    pub fn restore_alone(
-        config: Config,
+    /// [`RaftRestoreError`] if the log is invalid.
+    pub fn restore_as_single_member(
+        config: RaftConfig,
         snapshot: &walpb::Snapshot,
         mut hard_state: raftpb::HardState,
         mut entries: Vec<raftpb::Entry>,
         changes: Vec<raftpb::Entry>,
-    ) -> Result<Self, RestoreError> {
+    ) -> Result<Self, RaftRestoreError> {
         let Some(last) = changes.last().map(raftpb::Entry::index) else {
             return Self::restore(config, snapshot, hard_state, entries);
         };
@@ -164,24 +173,26 @@ impl Consensus {
         entries.extend(changes.iter().cloned());
         let mut consensus = Self::restore(config, snapshot, hard_state, entries)?;
         let ticket = consensus.gates.next_ticket();
-        consensus.birth = Some(ticket);
+        consensus.bootstrap_ticket = Some(ticket);
         consensus.first_start = None;
-        consensus.outputs.push_back(Output::Append(Append {
-            ticket,
-            hard_state: Some(hard_state),
-            entries: changes,
-            must_sync: true,
-        }));
+        consensus
+            .outputs
+            .push_back(ConsensusOutput::Append(WalAppend {
+                ticket,
+                hard_state: Some(hard_state),
+                entries: changes,
+                must_sync: true,
+            }));
         Ok(consensus)
     }
 
-    fn start(
-        config: Config,
+    fn from_log(
+        config: RaftConfig,
         trimmed: (u64, u64),
         entries: Vec<eraftpb::Entry>,
         hard_state: HardState,
         conf_state: ConfState,
-    ) -> Result<Self, RestoreError> {
+    ) -> Result<Self, RaftRestoreError> {
         let settings = raft::Config {
             id: config.member.0,
             election_tick: config.election_ticks,
@@ -194,72 +205,72 @@ impl Consensus {
             read_only_option: raft::ReadOnlyOption::Safe,
             batch_append: true,
             max_uncommitted_size: UNCOMMITTED_BYTES_MAX,
-            max_committed_size_per_ready: config.apply_credit_bytes / TURNS_PER_CREDIT,
+            max_committed_size_per_ready: config.apply_credit_bytes / READIES_PER_CREDIT,
             ..Default::default()
         };
         let commit = LogIndex(hard_state.commit);
         let credit = config.apply_credit_bytes;
         let log = MemoryLog::new(trimmed, entries, hard_state, conf_state);
-        let node = RawNode::new(&settings, log, &report::logger())
-            .map_err(|error| RestoreError::Raft(error.to_string()))?;
+        let node = RawNode::new(&settings, log, &raft_logger::logger())
+            .map_err(|error| RaftRestoreError::Raft(error.to_string()))?;
         let log = &node.raft.raft_log;
-        let first_start = FirstStart::of(log.last_index(), log.last_term());
+        let first_start = FirstStartGuard::from_last_entry(log.last_index(), log.last_term());
         let mut consensus = Consensus {
-            reads: Reads::new(config.member, config.boot_nonce),
+            reads: PendingReads::new(config.member, config.boot_nonce),
             config,
             node,
             now: 0,
-            held: VecDeque::new(),
-            held_bytes: 0,
-            gates: Gates::default(),
-            flow: Flow::new(commit, credit),
-            handed_out: LogIndex(trimmed.0),
+            queued: VecDeque::new(),
+            queued_bytes: 0,
+            gates: PendingAppends::default(),
+            flow: CommitQueue::new(commit, credit),
+            delivered: LogIndex(trimmed.0),
             installing: VecDeque::new(),
             checkpointed: None,
-            configured: LogIndex(trimmed.0),
+            conf_snapshot_index: LogIndex(trimmed.0),
             fast_election: None,
             leadership: Leadership::default(),
             replay_end: commit,
-            birth: None,
+            bootstrap_ticket: None,
             starting: true,
             first_start,
-            compared: None,
+            verified_peers: None,
             halted: false,
             polled: false,
             snapshots_sent: 0,
-            snapshots: BTreeMap::new(),
-            spare_proposals: Spare::default(),
-            spare_ids: Spare::default(),
+            snapshots_in_flight: BTreeMap::new(),
+            spare_proposals: ReusableVec::default(),
+            spare_ids: ReusableVec::default(),
             outputs: VecDeque::new(),
         };
         consensus.leadership = consensus.current_leadership();
-        consensus.settle_timeout();
+        consensus.set_seeded_election_timeout();
         Ok(consensus)
     }
 
     /// Records that the cluster was restored from a saved snapshot at the end of this log.
-    pub fn was_restored(&mut self) {
+    pub fn mark_restored_from_snapshot(&mut self) {
         if let Some(first) = &mut self.first_start {
-            first.restored();
+            first.mark_restored();
         }
     }
 
-    /// On a first start, blocks messages with each peer until [`Input::PeerRecord`] confirms that the peer
+    /// On a first start, blocks messages with each peer until [`ConsensusInput::PeerRecord`] confirms that the peer
     /// lists this member as unstarted. Returns whether the check is needed.
-    pub fn await_peers(&mut self) -> bool {
+    pub fn require_peer_records(&mut self) -> bool {
         let first = self.first_start.as_mut();
-        first.is_some_and(FirstStart::await_peers)
+        first.is_some_and(FirstStartGuard::require_peer_records)
     }
 
-    /// On a restart, blocks appends and elections until [`Input::History`] reports that the logs were
+    /// On a restart, blocks appends and elections until [`ConsensusInput::History`] reports that the logs were
     /// compared. Returns whether the check is needed; it is not for a new or forced new cluster.
     ///
     /// Peers restored from a snapshot while this member was down have a different history, possibly with the
     /// same terms and indexes. Raft would splice the two together.
-    pub fn await_histories(&mut self) -> bool {
+    pub fn require_history_check(&mut self) -> bool {
         let is_old = self.first_start.is_none() && self.node.raft.raft_log.last_index() > 0;
-        let is_needed = is_old && self.birth.is_none();
-        self.compared = is_needed.then(BTreeSet::new);
+        let is_needed = is_old && self.bootstrap_ticket.is_none();
+        self.verified_peers = is_needed.then(BTreeSet::new);
         is_needed
     }
 
@@ -269,70 +280,74 @@ impl Consensus {
     }
 
     /// Returns an empty list that reuses an earlier allocation.
-    pub fn spare_proposals(&mut self) -> Vec<Proposal> {
+    pub fn take_proposal_buffer(&mut self) -> Vec<Proposal> {
         self.spare_proposals.take()
     }
 
     /// Handles one input. Its outputs appear after [`poll`](Self::poll).
-    pub fn input(&mut self, input: Input) {
+    pub fn input(&mut self, input: ConsensusInput) {
         if self.halted {
             return;
         }
         match input {
-            Input::Tick => self.tick(),
-            Input::Propose(proposals) => self.propose(proposals),
-            Input::Intend(data) => self.intend(data),
-            Input::ProposeConfChange(change) => self.propose_conf_change(&change),
-            Input::Read(token) => {
+            ConsensusInput::Tick => self.tick(),
+            ConsensusInput::Propose(proposals) => self.propose(proposals),
+            ConsensusInput::ProposeAsLeader(data) => self.propose_as_leader(data),
+            ConsensusInput::ProposeConfChange(change) => self.propose_conf_change(&change),
+            ConsensusInput::Read(token) => {
                 if let Err(reason) = self.reads.push(self.now, token) {
                     self.outputs
-                        .push_back(Output::ReadRefused { token, reason });
+                        .push_back(ConsensusOutput::ReadRefused { token, reason });
                 }
             }
-            Input::Persisted(ticket) => self.persisted(ticket),
-            Input::Applied(index) => self.applied(index),
-            Input::Checkpointed(snapshot) => self.checkpointed = Some(snapshot),
-            Input::ConfChanged { index, change } => self.conf_changed(index, &change),
-            Input::Message(message) => self.message(*message),
-            Input::Snapshot(message) => self.snapshot(&message),
-            Input::Unreachable(peer) => self.node.report_unreachable(peer.0),
-            Input::SnapshotSent { number, received } => self.snapshot_sent(number, received),
-            Input::Closed(peer) => self.closed(peer),
-            Input::AdvanceElection => self.advance_election(),
-            Input::TransferLeader(to) => self.node.transfer_leader(to.0),
-            Input::Campaign => self.campaign(),
-            Input::PeerRecord(peer, record) => self.peer_record(peer, record),
-            Input::History(history) => self.history(history),
+            ConsensusInput::Persisted(ticket) => self.on_wal_persisted(ticket),
+            ConsensusInput::Applied(index) => self.on_applied(index),
+            ConsensusInput::Checkpointed(snapshot) => self.checkpointed = Some(snapshot),
+            ConsensusInput::ConfChanged { index, change } => {
+                self.on_conf_change_applied(index, &change)
+            }
+            ConsensusInput::Message(message) => self.on_peer_message(*message),
+            ConsensusInput::Snapshot(message) => self.on_snapshot_message(&message),
+            ConsensusInput::Unreachable(peer) => self.node.report_unreachable(peer.0),
+            ConsensusInput::SnapshotSent { number, received } => {
+                self.on_snapshot_sent(number, received)
+            }
+            ConsensusInput::PeerDisconnected(peer) => self.on_peer_disconnected(peer),
+            ConsensusInput::AdvanceElection => self.fast_forward_election_timer(),
+            ConsensusInput::TransferLeader(to) => self.node.transfer_leader(to.0),
+            ConsensusInput::Campaign => self.campaign(),
+            ConsensusInput::PeerRecord(peer, record) => self.on_peer_record(peer, record),
+            ConsensusInput::History(history) => self.on_history_check(history),
         }
-        self.settle_first_start();
-        self.settle_timeout();
+        self.update_first_start();
+        self.set_seeded_election_timeout();
     }
 
     /// Advances Raft and produces the outputs for all inputs so far.
     pub fn poll(&mut self) {
         self.polled = true;
-        if self.birth.is_some() || self.halted {
+        if self.bootstrap_ticket.is_some() || self.halted {
             return;
         }
-        self.finish_start();
-        self.settle_first_start();
-        self.note_leadership();
+        self.finish_startup();
+        self.update_first_start();
+        self.report_leadership_change();
         loop {
             self.flush_proposals();
-            self.begin_reads();
-            self.settle_timeout();
+            self.start_read_round();
+            self.set_seeded_election_timeout();
             if !self.node.has_ready() {
                 break;
             }
-            let progress = self.turn();
+            let progress = self.process_ready();
             if !progress && self.flow.is_backed_up() {
                 // Only committed entries remain, and apply is backlogged.
                 break;
             }
         }
-        self.record_checkpoint();
+        self.append_checkpoint_record();
         while let Some(batch) = self.flow.next_batch() {
-            self.outputs.push_back(Output::Commit(batch));
+            self.outputs.push_back(ConsensusOutput::Commit(batch));
         }
     }
 
@@ -342,21 +357,21 @@ impl Consensus {
     }
 
     /// Returns the next output, if any.
-    pub fn take_output(&mut self) -> Option<Output> {
+    pub fn take_output(&mut self) -> Option<ConsensusOutput> {
         self.outputs.pop_front()
     }
 
     /// The current leadership and log positions.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> RaftStatus {
         let raft = &self.node.raft;
         let log = &raft.raft_log;
-        Status {
+        RaftStatus {
             leadership: self.leadership,
             last: LogIndex(log.last_index()),
             persisted: LogIndex(log.persisted),
             committed: LogIndex(log.committed),
             applied: LogIndex(log.applied),
-            proposals_pending: self.held.len() as u64 + (log.last_index() - log.committed),
+            proposals_pending: self.queued.len() as u64 + (log.last_index() - log.committed),
         }
     }
 
@@ -364,18 +379,18 @@ impl Consensus {
     /// elections or timeouts.
     pub fn needs_ticks(&self) -> bool {
         let has_peers = self.node.raft.prs().iter().count() > 1;
-        let has_pending = !self.held.is_empty() || !self.reads.is_empty();
+        let has_pending = !self.queued.is_empty() || !self.reads.is_empty();
         has_peers || has_pending || !self.leadership.alone
     }
 
     /// Whether this member is the leader.
-    pub fn is_leading(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
     /// The last index that was trimmed from the in-memory log.
-    pub fn trimmed(&self) -> LogIndex {
-        LogIndex(self.node.store().trimmed())
+    pub fn trimmed_index(&self) -> LogIndex {
+        LogIndex(self.node.store().trimmed_index())
     }
 
     /// The commit index at startup, up to which entries are replayed.
@@ -385,12 +400,12 @@ impl Consensus {
 
     /// The voters and learners as of the last applied configuration change, each list ascending.
     pub fn conf_state(&self) -> raftpb::ConfState {
-        convert::conf_state_out(&self.node.raft.prs().conf().to_conf_state())
+        convert::conf_state_to_wire(&self.node.raft.prs().conf().to_conf_state())
     }
 
     /// Replication progress by ascending member ID; empty unless this member is the leader.
-    pub fn progress(&self) -> Vec<PeerProgress> {
-        if !self.is_leading() {
+    pub fn replication_progress(&self) -> Vec<PeerProgress> {
+        if !self.is_leader() {
             return Vec::new();
         }
         let local_id = self.config.member;
@@ -412,34 +427,40 @@ impl Consensus {
     /// The entry at this index, while it is in memory. For tests and the simulator.
     pub fn entry(&self, index: LogIndex) -> Option<raftpb::Entry> {
         let entry = self.node.store().entry(index.0)?;
-        Some(convert::entry_out(entry.clone()))
+        Some(convert::entry_to_wire(entry.clone()))
     }
 
     /// Panics if an invariant is violated. Scans the in-memory log; for tests and the simulator.
     pub fn check_invariants(&self) {
-        self.check_positions();
-        self.check_trimmed();
-        self.check_timeout();
-        assert!(self.gates.ascend(), "WAL tickets are out of order");
-        assert!(self.reads.is_consistent(), "read round covers more reads than are pending");
+        self.assert_index_order();
+        self.assert_log_trimming_is_valid();
+        self.assert_election_timeout_is_seeded();
+        assert!(
+            self.gates.tickets_are_ordered(),
+            "WAL tickets are out of order"
+        );
+        assert!(
+            self.reads.is_consistent(),
+            "read round covers more reads than are pending"
+        );
         assert!(
             self.node.store().is_ordered(),
             "log has a gap or a decreasing term"
         );
     }
 
-    fn check_positions(&self) {
+    fn assert_index_order(&self) {
         let log = &self.node.raft.raft_log;
         assert!(
-            log.applied <= self.handed_out.0,
+            log.applied <= self.delivered.0,
             "applied an entry that was not delivered"
         );
         assert!(
-            self.handed_out.0 <= log.committed,
+            self.delivered.0 <= log.committed,
             "delivered an uncommitted entry to apply"
         );
         assert!(
-            self.handed_out.0 <= log.persisted,
+            self.delivered.0 <= log.persisted,
             "delivered an unpersisted entry to apply"
         );
         assert!(
@@ -452,21 +473,24 @@ impl Consensus {
         );
     }
 
-    fn check_timeout(&self) {
-        let drawn = self.drawn_timeout();
+    fn assert_election_timeout_is_seeded(&self) {
+        let drawn = self.seeded_election_timeout();
         let timeout = self.node.raft.randomized_election_timeout();
-        assert_eq!(timeout, drawn, "the election timeout must come from the seed");
+        assert_eq!(
+            timeout, drawn,
+            "the election timeout must come from the seed"
+        );
     }
 
-    fn check_trimmed(&self) {
-        let trimmed = self.node.store().trimmed();
+    fn assert_log_trimming_is_valid(&self) {
+        let trimmed = self.node.store().trimmed_index();
         let applied = self.node.raft.raft_log.applied;
         assert!(
-            self.node.store().is_counted(),
+            self.node.store().applied_bytes_is_correct(),
             "wrong byte count for applied entries"
         );
         assert!(
-            trimmed <= applied || trimmed == self.configured.0,
+            trimmed <= applied || trimmed == self.conf_snapshot_index.0,
             "trimmed an entry that is neither applied nor in a snapshot"
         );
     }
@@ -481,17 +505,17 @@ impl Consensus {
             term: Term(raft.term),
             leader: MemberId(raft.leader_id),
             role: match raft.state {
-                StateRole::Follower => Role::Follower,
-                StateRole::PreCandidate => Role::PreCandidate,
-                StateRole::Candidate => Role::Candidate,
-                StateRole::Leader => Role::Leader,
+                StateRole::Follower => RaftRole::Follower,
+                StateRole::PreCandidate => RaftRole::PreCandidate,
+                StateRole::Candidate => RaftRole::Candidate,
+                StateRole::Leader => RaftRole::Leader,
             },
             settled,
-            alone: settled && self.is_alone(),
+            alone: settled && self.is_only_voter(),
         }
     }
 
-    fn is_alone(&self) -> bool {
+    fn is_only_voter(&self) -> bool {
         self.node.raft.promotable() && self.node.raft.prs().is_singleton()
     }
 
@@ -504,10 +528,10 @@ impl Consensus {
     /// also scans the unapplied entries, which are missing while a snapshot waits to be installed.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
-        if log.applied < self.node.store().trimmed() {
+        if log.applied < self.node.store().trimmed_index() {
             return false;
         }
-        if self.compared.is_some() && !self.is_alone() {
+        if self.verified_peers.is_some() && !self.is_only_voter() {
             return false;
         }
         if let Some(first) = &self.first_start {
@@ -516,19 +540,19 @@ impl Consensus {
                 return false;
             }
         }
-        !self.is_alone() || self.is_leading() || log.persisted == log.last_index()
+        !self.is_only_voter() || self.is_leader() || log.persisted == log.last_index()
     }
 
     /// raft-rs drops proposals when there is no leader or during a leadership transfer. See also
     /// `first_start`.
     fn may_propose(&self) -> bool {
         let raft = &self.node.raft;
-        let may_begin = self.birth.is_none() && self.first_start.is_none();
+        let may_begin = self.bootstrap_ticket.is_none() && self.first_start.is_none();
         may_begin && raft.leader_id != raft::INVALID_ID && raft.lead_transferee.is_none()
     }
 
     /// A read index needs a leader that has committed an entry in its term.
-    fn may_read(&self) -> bool {
+    fn may_request_read_index(&self) -> bool {
         let raft = &self.node.raft;
         match raft.state {
             StateRole::Leader => raft.commit_to_current_term(),
@@ -538,21 +562,22 @@ impl Consensus {
     }
 
     /// Only a durable entry proves after a restart that the first start is over.
-    fn settle_first_start(&mut self) {
+    fn update_first_start(&mut self) {
         let log = &self.node.raft.raft_log;
-        if self.first_start.is_some() && log.term(log.persisted).is_ok_and(FirstStart::is_over) {
+        if self.first_start.is_some() && log.term(log.persisted).is_ok_and(FirstStartGuard::is_over)
+        {
             self.first_start = None;
         }
     }
 
     /// Overrides the random timeout that raft-rs picks on every reset, for determinism.
-    fn settle_timeout(&mut self) {
-        let timeout = self.drawn_timeout();
+    fn set_seeded_election_timeout(&mut self) {
+        let timeout = self.seeded_election_timeout();
         self.node.raft.set_randomized_election_timeout(timeout);
     }
 
-    fn drawn_timeout(&self) -> usize {
-        let Config {
+    fn seeded_election_timeout(&self) -> usize {
+        let RaftConfig {
             seed,
             member,
             election_ticks,
@@ -562,8 +587,8 @@ impl Consensus {
     }
 }
 
-fn send(message: raftpb::Message) -> Output {
-    Output::Send(Box::new(message))
+fn to_send_output(message: raftpb::Message) -> ConsensusOutput {
+    ConsensusOutput::Send(Box::new(message))
 }
 
 /// A deterministic pseudo-random timeout in `ticks..2 * ticks`.

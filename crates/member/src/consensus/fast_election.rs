@@ -9,7 +9,7 @@
 use kvorum_proto::ids::{MemberId, Term};
 
 /// The second tick repeats the request for peers that had not yet noticed the leader's exit.
-const TURN_TICKS: u64 = 2;
+const SLOT_TICKS: u64 = 2;
 
 /// Slots per member before falling back to election timeouts.
 const ROUNDS: u64 = 3;
@@ -19,7 +19,7 @@ const ROUNDS: u64 = 3;
 pub(super) struct FastElection {
     /// The term whose leader is gone.
     pub(super) term: Term,
-    began: u64,
+    start_tick: u64,
     rank: u64,
     voters: u64,
 }
@@ -33,25 +33,29 @@ impl FastElection {
         old_leader: MemberId,
         voters: &[u64],
     ) -> Option<Self> {
-        let remaining: Vec<u64> = voters.iter().copied().filter(|id| *id != old_leader.0).collect();
+        let remaining: Vec<u64> = voters
+            .iter()
+            .copied()
+            .filter(|id| *id != old_leader.0)
+            .collect();
         let position = remaining.iter().position(|id| *id == member.0)? as u64;
         let voters = remaining.len() as u64;
         Some(FastElection {
             term,
-            began: now,
+            start_tick: now,
             rank: (position + term.0) % voters,
             voters,
         })
     }
 
-    pub(super) fn is_turn(&self, now: u64) -> bool {
-        let slot = (now - self.began) / TURN_TICKS;
+    pub(super) fn is_own_slot(&self, now: u64) -> bool {
+        let slot = (now - self.start_tick) / SLOT_TICKS;
         !self.is_over(now) && slot % self.voters == self.rank
     }
 
     /// Whether all slots have passed.
     pub(super) fn is_over(&self, now: u64) -> bool {
-        (now - self.began) / TURN_TICKS >= ROUNDS * self.voters
+        (now - self.start_tick) / SLOT_TICKS >= ROUNDS * self.voters
     }
 }
 
@@ -60,16 +64,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_member_at_a_time_has_a_turn_and_each_has_three() {
+    fn members_campaign_one_at_a_time_for_three_rounds() {
         let voters = [1, 2, 3, 4, 5];
-        let schedule = |member| FastElection::new(7, Term(4), MemberId(member), MemberId(3), &voters);
+        let schedule =
+            |member| FastElection::new(7, Term(4), MemberId(member), MemberId(3), &voters);
         assert_eq!(schedule(3), None, "the old leader has no slot");
         assert_eq!(schedule(9), None, "a non-voter has no slot");
         let all: Vec<FastElection> = [1, 2, 4, 5].into_iter().filter_map(schedule).collect();
         for now in 7..7 + 24 {
-            let campaigning = all.iter().filter(|election| election.is_turn(now)).count();
+            let campaigning = all
+                .iter()
+                .filter(|election| election.is_own_slot(now))
+                .count();
             assert_eq!(campaigning, 1, "tick {now}");
         }
-        assert!(all.iter().all(|election| election.is_over(31) && !election.is_turn(31)));
+        assert!(
+            all.iter()
+                .all(|election| election.is_over(31) && !election.is_own_slot(31))
+        );
     }
 }

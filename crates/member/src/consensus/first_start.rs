@@ -18,38 +18,38 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::{self, MessageType};
 
-use super::{PeerRecord, WrongDisk};
+use super::{DataDirMismatch, StartStatusAtPeer};
 
 /// The term of the founding entries.
 pub(crate) const FOUNDING_TERM: u64 = 1;
 
 /// Enforces the two rules until an entry of a later term is durable.
 #[derive(Debug)]
-pub(super) struct FirstStart {
-    founded: u64,
+pub(super) struct FirstStartGuard {
+    last_founding_index: u64,
     /// Whether the initial state was restored from a snapshot.
     is_restored: bool,
     /// The term and ID of the leader whose log is known to match the initial state.
     confirmed: Option<(u64, u64)>,
     /// How each peer lists this member; `None` if the check is disabled.
-    records: Option<BTreeMap<u64, PeerRecord>>,
+    records: Option<BTreeMap<u64, StartStatusAtPeer>>,
 }
 
 /// What to do with a message.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Take,
+pub(super) enum MessageVerdict {
+    Accept,
     Drop,
-    Restart,
+    RequestWholeLog,
     /// The local data does not belong to this cluster.
-    Stop(WrongDisk),
+    Stop(DataDirMismatch),
 }
 
-impl FirstStart {
+impl FirstStartGuard {
     /// Returns `None` if the member is joining or has participated before.
-    pub(super) fn of(last_index: u64, last_term: u64) -> Option<Self> {
+    pub(super) fn from_last_entry(last_index: u64, last_term: u64) -> Option<Self> {
         (last_index > 0 && last_term <= FOUNDING_TERM).then_some(Self {
-            founded: last_index,
+            last_founding_index: last_index,
             is_restored: false,
             confirmed: None,
             records: None,
@@ -60,18 +60,18 @@ impl FirstStart {
         last_term > FOUNDING_TERM
     }
 
-    pub(super) fn restored(&mut self) {
+    pub(super) fn mark_restored(&mut self) {
         self.is_restored = true;
     }
 
-    /// Blocks each peer until [`Self::peer_read`] is called for it. Returns whether there are peers; each
+    /// Blocks each peer until [`Self::set_peer_record`] is called for it. Returns whether there are peers; each
     /// member has one founding entry.
-    pub(super) fn await_peers(&mut self) -> bool {
+    pub(super) fn require_peer_records(&mut self) -> bool {
         self.records = Some(BTreeMap::new());
-        self.founded > 1
+        self.last_founding_index > 1
     }
 
-    pub(super) fn peer_read(&mut self, peer: u64, record: PeerRecord) {
+    pub(super) fn set_peer_record(&mut self, peer: u64, record: StartStatusAtPeer) {
         if let Some(records) = &mut self.records {
             records.insert(peer, record);
         }
@@ -83,35 +83,39 @@ impl FirstStart {
         records.is_none_or(|records| peers.all(|peer| records.contains_key(&peer)))
     }
 
-    fn is_read(&self, peer: u64) -> bool {
+    fn peer_lists_us_as_unstarted(&self, peer: u64) -> bool {
         let records = self.records.as_ref();
-        records.is_none_or(|records| records.get(&peer) == Some(&PeerRecord::NotStarted))
+        records.is_none_or(|records| records.get(&peer) == Some(&StartStatusAtPeer::NotStarted))
     }
 
     /// `term` is the local term.
-    pub(super) fn judge(&mut self, message: &eraftpb::Message, term: u64) -> Verdict {
-        if !self.is_read(message.from) {
-            return Verdict::Drop;
+    pub(super) fn check_message(
+        &mut self,
+        message: &eraftpb::Message,
+        term: u64,
+    ) -> MessageVerdict {
+        if !self.peer_lists_us_as_unstarted(message.from) {
+            return MessageVerdict::Drop;
         }
         let source = (message.term, message.from);
         let is_append = message.msg_type == MessageType::MsgAppend && message.term >= term;
         if !is_append || self.confirmed == Some(source) {
-            return Verdict::Take;
+            return MessageVerdict::Accept;
         }
         if message.index == 0 && self.is_restored {
-            return Verdict::Stop(WrongDisk::Restored);
+            return MessageVerdict::Stop(DataDirMismatch::Restored);
         }
         // A leader that has committed only the founding entries starts from the same state.
-        if message.index == 0 || message.commit <= self.founded {
+        if message.index == 0 || message.commit <= self.last_founding_index {
             self.confirmed = Some(source);
-            return Verdict::Take;
+            return MessageVerdict::Accept;
         }
-        Verdict::Restart
+        MessageVerdict::RequestWholeLog
     }
 
     /// Raft would ignore a snapshot within the founding entries and keep a possibly different state.
     /// Rejecting it makes the leader send a newer one.
-    pub(super) fn may_install(&self, from: u64, index: u64) -> bool {
-        self.is_read(from) && index > self.founded
+    pub(super) fn may_install_snapshot(&self, from: u64, index: u64) -> bool {
+        self.peer_lists_us_as_unstarted(from) && index > self.last_founding_index
     }
 }

@@ -15,7 +15,7 @@ use raft::{GetEntriesContext, RaftState, StorageError};
 const ENTRY_OVERHEAD_BYTES: u64 = 24;
 
 /// The queue never shrinks below this many entries.
-const ENTRIES_KEPT_ROOM: usize = 4096;
+const RETAINED_CAPACITY: usize = 4096;
 
 /// The raft crate's view of the log.
 #[derive(Debug)]
@@ -52,15 +52,15 @@ impl MemoryLog {
         }
     }
 
-    pub(super) fn applied(&mut self, index: u64) {
-        let first = self.place_behind(self.applied);
-        let end = self.place_behind(index).max(first);
+    pub(super) fn set_applied(&mut self, index: u64) {
+        let first = self.count_entries_up_to(self.applied);
+        let end = self.count_entries_up_to(index).max(first);
         let bytes = self.entries.range(first..end).map(entry_bytes);
         self.applied_bytes += bytes.sum::<u64>();
         self.applied = index;
     }
 
-    pub(super) fn is_for_itself(&self) -> bool {
+    pub(super) fn is_single_member(&self) -> bool {
         let state = &self.conf_state;
         let others = [
             &state.learners,
@@ -70,11 +70,11 @@ impl MemoryLog {
         state.voters.len() == 1 && others.iter().all(|members| members.is_empty())
     }
 
-    pub(super) fn configured(&mut self, state: ConfState) {
+    pub(super) fn set_conf_state(&mut self, state: ConfState) {
         self.conf_state = state;
     }
 
-    pub(super) fn restore(&mut self, snapshot: &SnapshotMetadata) {
+    pub(super) fn reset_to_snapshot(&mut self, snapshot: &SnapshotMetadata) {
         self.entries.clear();
         self.applied_bytes = 0;
         self.trimmed_index = snapshot.index;
@@ -89,11 +89,11 @@ impl MemoryLog {
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(
-            first.index > self.trimmed_index && first.index <= self.last() + 1,
+            first.index > self.trimmed_index && first.index <= self.last_entry_index() + 1,
             "non-contiguous append: index {} after {}..={}",
             first.index,
             self.trimmed_index,
-            self.last()
+            self.last_entry_index()
         );
         self.entries
             .truncate((first.index - self.trimmed_index - 1) as usize);
@@ -102,18 +102,18 @@ impl MemoryLog {
 
     /// Drops the entries up to `index`, remembering only its term.
     pub(super) fn trim(&mut self, index: u64) {
-        if index <= self.trimmed_index || index > self.last() {
+        if index <= self.trimmed_index || index > self.last_entry_index() {
             return;
         }
-        let count = self.place_behind(index);
-        let applied = self.place_behind(self.applied).min(count);
+        let count = self.count_entries_up_to(index);
+        let applied = self.count_entries_up_to(self.applied).min(count);
         let bytes = self.entries.range(..applied).map(entry_bytes);
         self.applied_bytes -= bytes.sum::<u64>();
         self.trimmed_term = self.entries[count - 1].term;
         self.trimmed_index = index;
         self.entries.drain(..count);
         // Release capacity after a backlog, but not on normal fluctuations.
-        let kept = self.entries.len().max(ENTRIES_KEPT_ROOM);
+        let kept = self.entries.len().max(RETAINED_CAPACITY);
         if self.entries.capacity() > kept.saturating_mul(4) {
             self.entries.shrink_to(kept.saturating_mul(2));
         }
@@ -134,12 +134,12 @@ impl MemoryLog {
     }
 
     /// The last dropped index, or 0.
-    pub(super) fn trimmed(&self) -> u64 {
+    pub(super) fn trimmed_index(&self) -> u64 {
         self.trimmed_index
     }
 
     /// The last index, or the trimmed index if the log is empty.
-    pub(super) fn last(&self) -> u64 {
+    pub(super) fn last_entry_index(&self) -> u64 {
         self.trimmed_index + self.entries.len() as u64
     }
 
@@ -148,13 +148,13 @@ impl MemoryLog {
         self.entries.get(usize::try_from(position).ok()?)
     }
 
-    fn place_behind(&self, index: u64) -> usize {
+    fn count_entries_up_to(&self, index: u64) -> usize {
         let count = index.saturating_sub(self.trimmed_index);
         usize::try_from(count).map_or(self.entries.len(), |count| count.min(self.entries.len()))
     }
 
-    pub(super) fn is_counted(&self) -> bool {
-        let applied = self.entries.range(..self.place_behind(self.applied));
+    pub(super) fn applied_bytes_is_correct(&self) -> bool {
+        let applied = self.entries.range(..self.count_entries_up_to(self.applied));
         self.applied_bytes == applied.map(entry_bytes).sum::<u64>()
     }
 
@@ -187,7 +187,7 @@ impl raft::Storage for MemoryLog {
         if low <= self.trimmed_index {
             return Err(StorageError::Compacted.into());
         }
-        if high > self.last() + 1 {
+        if high > self.last_entry_index() + 1 {
             return Err(StorageError::Unavailable.into());
         }
         let first = (low - self.trimmed_index - 1) as usize;
@@ -224,7 +224,7 @@ impl raft::Storage for MemoryLog {
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.last())
+        Ok(self.last_entry_index())
     }
 
     /// Returns only metadata; the core attaches the state.
@@ -272,7 +272,12 @@ mod tests {
         MemoryLog::new((0, 0), entries, HardState::default(), ConfState::default())
     }
 
-    fn read(log: &MemoryLog, low: u64, high: u64, budget: u64) -> raft::Result<Vec<u64>> {
+    fn read_entry_indexes(
+        log: &MemoryLog,
+        low: u64,
+        high: u64,
+        budget: u64,
+    ) -> raft::Result<Vec<u64>> {
         let entries = log.entries(low, high, budget, GetEntriesContext::empty(false))?;
         Ok(entries.into_iter().map(|entry| entry.index).collect())
     }
@@ -281,7 +286,7 @@ mod tests {
     fn append_replaces_the_tail() {
         let mut log = log(&[(1, 1), (2, 1), (3, 1)]);
         log.append(&[entry(2, 2)]);
-        assert_eq!((log.last(), log.term(2)), (2, Ok(2)));
+        assert_eq!((log.last_entry_index(), log.term(2)), (2, Ok(2)));
         assert!(log.is_ordered());
     }
 
@@ -290,50 +295,66 @@ mod tests {
         let mut log = log(&[(1, 1), (2, 2), (3, 2)]);
         log.trim(2);
         assert_eq!(
-            (log.trimmed(), log.last(), log.first_index()),
+            (
+                log.trimmed_index(),
+                log.last_entry_index(),
+                log.first_index()
+            ),
             (2, 3, Ok(3))
         );
         assert_eq!(log.term(2), Ok(2));
         assert_eq!(log.term(1), Err(StorageError::Compacted.into()));
-        assert_eq!(read(&log, 2, 3, 1000), Err(StorageError::Compacted.into()));
+        assert_eq!(
+            read_entry_indexes(&log, 2, 3, 1000),
+            Err(StorageError::Compacted.into())
+        );
         log.trim(9);
-        assert_eq!(log.trimmed(), 2, "trimming past the end is ignored");
+        assert_eq!(log.trimmed_index(), 2, "trimming past the end is ignored");
     }
 
     #[test]
-    fn applied_entries_go_by_their_bytes_and_others_stay() {
+    fn trim_to_bytes_drops_only_applied_entries() {
         let mut log = log(&[(1, 1), (2, 1), (3, 2), (4, 2), (5, 2)]);
         log.trim_to_bytes(0);
-        assert_eq!(log.trimmed(), 0, "nothing is applied");
-        log.applied(4);
+        assert_eq!(log.trimmed_index(), 0, "nothing is applied");
+        log.set_applied(4);
         log.trim_to_bytes(399);
-        assert_eq!(log.trimmed(), 1, "an entry counts 100 bytes");
+        assert_eq!(log.trimmed_index(), 1, "an entry counts 100 bytes");
         log.trim_to_bytes(300);
-        assert_eq!(log.trimmed(), 1);
+        assert_eq!(log.trimmed_index(), 1);
         log.trim(2);
         log.trim_to_bytes(200);
-        assert_eq!(log.trimmed(), 2);
+        assert_eq!(log.trimmed_index(), 2);
         log.append(&[entry(5, 3), entry(6, 3)]);
         log.trim_to_bytes(0);
-        assert_eq!((log.trimmed(), log.last(), log.term(4)), (4, 6, Ok(2)));
-        log.restore(&SnapshotMetadata {
+        assert_eq!(
+            (log.trimmed_index(), log.last_entry_index(), log.term(4)),
+            (4, 6, Ok(2))
+        );
+        log.reset_to_snapshot(&SnapshotMetadata {
             index: 9,
             ..Default::default()
         });
-        log.applied(9);
+        log.set_applied(9);
         log.append(&[entry(10, 3)]);
-        log.applied(10);
-        assert!(log.is_counted());
+        log.set_applied(10);
+        assert!(log.applied_bytes_is_correct());
         log.trim_to_bytes(99);
-        assert_eq!((log.trimmed(), log.is_counted()), (10, true));
+        assert_eq!(
+            (log.trimmed_index(), log.applied_bytes_is_correct()),
+            (10, true)
+        );
     }
 
     #[test]
-    fn reads_stop_at_the_budget_but_give_one_entry() {
+    fn size_limited_reads_return_at_least_one_entry() {
         let log = log(&[(1, 1), (2, 1), (3, 1)]);
-        assert_eq!(read(&log, 1, 4, 0), Ok(vec![1]));
-        assert_eq!(read(&log, 1, 4, 200), Ok(vec![1, 2]));
-        assert_eq!(read(&log, 1, 4, u64::MAX), Ok(vec![1, 2, 3]));
-        assert_eq!(read(&log, 1, 5, 0), Err(StorageError::Unavailable.into()));
+        assert_eq!(read_entry_indexes(&log, 1, 4, 0), Ok(vec![1]));
+        assert_eq!(read_entry_indexes(&log, 1, 4, 200), Ok(vec![1, 2]));
+        assert_eq!(read_entry_indexes(&log, 1, 4, u64::MAX), Ok(vec![1, 2, 3]));
+        assert_eq!(
+            read_entry_indexes(&log, 1, 5, 0),
+            Err(StorageError::Unavailable.into())
+        );
     }
 }

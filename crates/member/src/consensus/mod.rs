@@ -6,10 +6,10 @@
 //!
 //! # Ordering
 //!
-//! New entries are emitted as [`Output::Append`] with increasing [`Ticket`]s. On [`Input::Persisted`] the
+//! New entries are emitted as [`ConsensusOutput::Append`] with increasing [`AppendTicket`]s. On [`ConsensusInput::Persisted`] the
 //! local copy counts towards the quorum, and votes and acknowledgements are sent. Entries that are both
-//! committed and locally durable are emitted as [`Output::Commit`]. Apply reports its progress with
-//! [`Input::Applied`].
+//! committed and locally durable are emitted as [`ConsensusOutput::Commit`]. Apply reports its progress with
+//! [`ConsensusInput::Applied`].
 //!
 //! ```text
 //! Propose ─► Append(ticket) ─► Persisted(ticket) ─► Commit(entries) ─► Applied(index)
@@ -24,12 +24,12 @@
 //!
 //! raft-rs silently drops proposals when there is no leader or during a leadership transfer, and read index
 //! requests before the leader's first commit in its term. We queue both instead, and reject them when the
-//! queue is full or the request times out. The leader's own proposals ([`Input::Intend`]) are valid only in
+//! queue is full or the request times out. The leader's own proposals ([`ConsensusInput::ProposeAsLeader`]) are valid only in
 //! its current term.
 //!
 //! # Leader failure
 //!
-//! When the leader's connections close ([`Input::Closed`]), the others start pre-votes one at a time without
+//! When the leader's connections close ([`ConsensusInput::PeerDisconnected`]), the others start pre-votes one at a time without
 //! waiting for the election timeout; see `fast_election`. A leader that loses its quorum steps down.
 //!
 //! # Invariants
@@ -40,24 +40,24 @@
 //! * a read context is never reused, even across restarts (it contains the boot nonce)
 
 mod bootstrap;
+mod commit_queue;
 mod convert;
 mod driver;
 mod fast_election;
 mod first_start;
-mod flow;
-mod gates;
 mod memory;
+mod pending_appends;
+mod raft_logger;
 mod reads;
-mod report;
 #[cfg(test)]
 mod tests;
 
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
 use kvorum_proto::{raftpb, walpb};
-use kvorum_storage::wal::{Append, Ticket};
+use kvorum_storage::wal::{AppendTicket, WalAppend};
 
-pub use bootstrap::{InitialMember, RestoreError, initial_entries};
+pub use bootstrap::{InitialMember, RaftRestoreError, initial_entries};
 pub use convert::ConvertError;
 pub use driver::Consensus;
 pub(crate) use first_start::FOUNDING_TERM;
@@ -103,7 +103,7 @@ pub const READS_WAITING_MAX: usize = 262_144;
 
 /// A member's Raft configuration.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct RaftConfig {
     /// This member; never 0.
     pub member: MemberId,
     /// Seeds the election timeouts, together with member ID and term.
@@ -133,10 +133,10 @@ pub struct Config {
     pub unsafe_disk: bool,
 }
 
-impl Config {
+impl RaftConfig {
     /// etcd's defaults for the member, with ticks of 100 ms.
     pub fn new(member: MemberId, seed: u64, boot_nonce: u64) -> Self {
-        Config {
+        RaftConfig {
             member,
             seed,
             boot_nonce,
@@ -169,23 +169,23 @@ pub struct ReadToken(pub u64);
 
 /// An input to [`Consensus`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Input {
+pub enum ConsensusInput {
     /// One heartbeat interval has passed.
     Tick,
     /// Proposes requests, in this order.
     Propose(Vec<Proposal>),
     /// An internal proposal of the leader. It is appended in the current term or dropped, never forwarded: it
     /// may be wrong under another leader.
-    Intend(Bytes),
+    ProposeAsLeader(Bytes),
     /// Proposes a membership change. Its ID is the request ID.
     ProposeConfChange(raftpb::ConfChange),
     /// Requests a read index.
     Read(ReadToken),
     /// All appends up to this ticket are durable.
-    Persisted(Ticket),
+    Persisted(AppendTicket),
     /// Everything up to this index is applied.
     Applied(LogIndex),
-    /// A checkpoint is durable. [`Output::AppendSnapshot`] records it in the WAL, after all entries that it
+    /// A checkpoint is durable. [`ConsensusOutput::AppendSnapshot`] records it in the WAL, after all entries that it
     /// covers.
     Checkpointed(walpb::Snapshot),
     /// A membership change was applied, or rejected if the node ID is 0. Precedes the `Applied` that covers
@@ -198,12 +198,12 @@ pub enum Input {
     },
     /// A peer's message, other than a snapshot.
     Message(Box<raftpb::Message>),
-    /// The message of a completely received snapshot. Results in [`Output::Install`] or
-    /// [`Output::SnapshotRefused`].
+    /// The message of a completely received snapshot. Results in [`ConsensusOutput::Install`] or
+    /// [`ConsensusOutput::SnapshotRefused`].
     Snapshot(Box<raftpb::Message>),
     /// A message to this peer was dropped, or its connection is down.
     Unreachable(MemberId),
-    /// The outcome of an [`Output::SendSnapshot`].
+    /// The outcome of an [`ConsensusOutput::SendSnapshot`].
     SnapshotSent {
         /// Identifies the snapshot.
         number: SnapshotNumber,
@@ -212,7 +212,7 @@ pub enum Input {
     },
     /// This peer has closed all its connections. If it is the leader, it has probably died and a fast
     /// election starts.
-    Closed(MemberId),
+    PeerDisconnected(MemberId),
     /// The peers are connected, or have had enough time to connect. If no leader is known, most of the first
     /// election timeout counts as elapsed (`--initial-election-tick-advance`).
     /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `adjustTicks`.
@@ -221,17 +221,17 @@ pub enum Input {
     TransferLeader(MemberId),
     /// Try to become leader now.
     Campaign,
-    /// How this peer lists the local member; see [`Consensus::await_peers`].
-    PeerRecord(MemberId, PeerRecord),
-    /// The result of comparing logs with a peer; see [`Consensus::await_histories`].
-    History(History),
+    /// How this peer lists the local member; see [`Consensus::require_peer_records`].
+    PeerRecord(MemberId, StartStatusAtPeer),
+    /// The result of comparing logs with a peer; see [`Consensus::require_history_check`].
+    History(HistoryCheck),
 }
 
 /// The result of comparing committed entries with peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum History {
+pub enum HistoryCheck {
     /// This peer has the same committed entry at an index, or nothing to compare.
-    Fits(MemberId),
+    Matches(MemberId),
     /// A peer has a different committed entry at this index.
     Differs(LogIndex),
     /// All peers were asked.
@@ -240,7 +240,7 @@ pub enum History {
 
 /// The local member's status according to a peer's member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerRecord {
+pub enum StartStatusAtPeer {
     /// The peer is not responding.
     Unreachable,
     /// This member has never published its attributes.
@@ -252,7 +252,7 @@ pub enum PeerRecord {
 /// Ways in which the data directory can differ from what the cluster expects. The member may have lost votes
 /// and acknowledged entries, so it must not vote again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WrongDisk {
+pub enum DataDirMismatch {
     /// A peer lists this member as started, but its log has only the founding entries.
     #[error(
         "this member has already been bootstrapped: its data directory was lost, or restored from a snapshot while the cluster runs"
@@ -286,14 +286,14 @@ pub enum WrongDisk {
 
 /// An output of [`Consensus`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Output {
-    /// Append this to the WAL and report it with [`Input::Persisted`].
-    Append(Append),
+pub enum ConsensusOutput {
+    /// Append this to the WAL and report it with [`ConsensusInput::Persisted`].
+    Append(WalAppend),
     /// Append the WAL record for a checkpoint or received snapshot. Shares its ticket sequence with
-    /// [`Output::Append`].
+    /// [`ConsensusOutput::Append`].
     AppendSnapshot {
-        /// Comes back in [`Input::Persisted`].
-        ticket: Ticket,
+        /// Comes back in [`ConsensusInput::Persisted`].
+        ticket: AppendTicket,
         /// The record, which supersedes all earlier entries.
         snapshot: walpb::Snapshot,
         /// A hard state whose commit index covers the record.
@@ -320,26 +320,26 @@ pub enum Output {
         /// The request.
         id: RequestId,
         /// The reason.
-        reason: Refusal,
+        reason: RejectReason,
     },
     /// The read cannot be confirmed.
     ReadRefused {
         /// The read.
         token: ReadToken,
         /// The reason.
-        reason: Refusal,
+        reason: RejectReason,
     },
     /// Send this message to its recipient.
     Send(Box<raftpb::Message>),
     /// Send this message with a snapshot, because the peer needs trimmed entries. Replication to the peer
-    /// pauses until [`Input::SnapshotSent`].
+    /// pauses until [`ConsensusInput::SnapshotSent`].
     SendSnapshot(SnapshotNumber, Box<raftpb::Message>),
     /// Term, leader or role changed.
     Leadership(Leadership),
     /// An invariant broke; the process must stop.
     Stop(String),
     /// The process must stop and the member must be replaced. No more outputs follow.
-    WrongDisk(WrongDisk),
+    WrongDisk(DataDirMismatch),
 }
 
 /// Counts the snapshots that a member has sent since its start, from 1.
@@ -348,7 +348,7 @@ pub struct SnapshotNumber(pub u64);
 
 /// Reasons a proposal or read is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RejectReason {
     /// The member is overloaded.
     TooManyRequests,
     /// The request timed out waiting for a leader.
@@ -361,7 +361,7 @@ pub enum Refusal {
 
 /// A member's Raft role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Role {
+pub enum RaftRole {
     /// Follows a leader, or waits for one.
     #[default]
     Follower,
@@ -381,7 +381,7 @@ pub struct Leadership {
     /// The leader of that term; 0 while unknown.
     pub leader: MemberId,
     /// This member's role.
-    pub role: Role,
+    pub role: RaftRole,
     /// This member is the leader and has applied an entry of its own term, so all entries of earlier leaders
     /// are resolved.
     pub settled: bool,
@@ -408,7 +408,7 @@ pub struct PeerProgress {
 
 /// Raft's state, for status responses and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct RaftStatus {
     /// The term, leader and role.
     pub leadership: Leadership,
     /// The last index in the log.

@@ -15,18 +15,18 @@ use std::collections::VecDeque;
 
 use kvorum_proto::ids::{MemberId, Term};
 
-use super::{READS_WAITING_MAX, ReadToken, Refusal};
+use super::{READS_WAITING_MAX, ReadToken, RejectReason};
 
 /// A round is retried after this many ticks (500 ms by default).
 /// Source: etcd 3.7.1 `server/etcdserver/v3_server.go`, `readIndexRetryTime`.
 const ROUND_TICKS_MAX: u64 = 5;
 
 /// Identifies a round across the cluster: member ID, boot nonce, counter and term, each big-endian.
-pub(super) type Context = [u8; 32];
+pub(super) type ReadContext = [u8; 32];
 
 /// Returns `None` for a context from etcd.
-pub(super) fn asker(context: &[u8]) -> Option<(MemberId, Term)> {
-    let context: &Context = context.try_into().ok()?;
+pub(super) fn parse_requester_and_term(context: &[u8]) -> Option<(MemberId, Term)> {
+    let context: &ReadContext = context.try_into().ok()?;
     let (member, _) = context.split_first_chunk()?;
     let (_, term) = context.split_last_chunk()?;
     Some((
@@ -36,26 +36,26 @@ pub(super) fn asker(context: &[u8]) -> Option<(MemberId, Term)> {
 }
 
 #[derive(Debug)]
-pub(super) struct Reads {
+pub(super) struct PendingReads {
     member: MemberId,
     nonce: u64,
     counter: u64,
     /// With their arrival tick, oldest first.
     waiting: VecDeque<(u64, ReadToken)>,
-    round: Option<Round>,
+    round: Option<ReadIndexRound>,
 }
 
 #[derive(Debug)]
-struct Round {
-    context: Context,
-    begun: u64,
+struct ReadIndexRound {
+    context: ReadContext,
+    start_tick: u64,
     /// The round covers this many reads at the front of `waiting`.
-    serves: usize,
+    read_count: usize,
 }
 
-impl Reads {
+impl PendingReads {
     pub(super) fn new(member: MemberId, nonce: u64) -> Self {
-        Reads {
+        PendingReads {
             member,
             nonce,
             counter: 0,
@@ -68,9 +68,9 @@ impl Reads {
     ///
     /// # Errors
     /// If the queue is full.
-    pub(super) fn push(&mut self, now: u64, token: ReadToken) -> Result<(), Refusal> {
+    pub(super) fn push(&mut self, now: u64, token: ReadToken) -> Result<(), RejectReason> {
         if self.waiting.len() >= READS_WAITING_MAX {
-            return Err(Refusal::TooManyRequests);
+            return Err(RejectReason::TooManyRequests);
         }
         self.waiting.push_back((now, token));
         Ok(())
@@ -82,29 +82,29 @@ impl Reads {
 
     /// Starts a round unless one is in flight or no reads are pending. This member must not have voted after
     /// `term`.
-    pub(super) fn begin(&mut self, now: u64, term: Term) -> Option<Context> {
+    pub(super) fn start_round(&mut self, now: u64, term: Term) -> Option<ReadContext> {
         if self.round.is_some() || self.waiting.is_empty() {
             return None;
         }
         self.counter += 1;
-        let mut context = Context::default();
+        let mut context = ReadContext::default();
         let words = [self.member.0, self.nonce, self.counter, term.0];
         for (slot, word) in context.chunks_exact_mut(8).zip(words) {
             slot.copy_from_slice(&word.to_be_bytes());
         }
-        self.round = Some(Round {
+        self.round = Some(ReadIndexRound {
             context,
-            begun: now,
-            serves: self.waiting.len(),
+            start_tick: now,
+            read_count: self.waiting.len(),
         });
         Some(context)
     }
 
     /// Returns the confirmed reads, or nothing if `context` is not the current round's.
-    pub(super) fn finish(&mut self, context: &[u8]) -> Vec<ReadToken> {
+    pub(super) fn finish_round(&mut self, context: &[u8]) -> Vec<ReadToken> {
         match &self.round {
             Some(round) if round.context == context => {
-                let count = round.serves;
+                let count = round.read_count;
                 self.round = None;
                 self.waiting
                     .drain(..count)
@@ -116,22 +116,24 @@ impl Reads {
     }
 
     /// Its reads join the next round.
-    pub(super) fn restart(&mut self) {
+    pub(super) fn abandon_round(&mut self) {
         self.round = None;
     }
 
     /// Abandons a timed-out round, and returns the reads that arrived before `oldest`.
-    pub(super) fn tick(&mut self, now: u64, oldest: u64) -> Vec<ReadToken> {
+    pub(super) fn expire_reads(&mut self, now: u64, oldest: u64) -> Vec<ReadToken> {
         if self
             .round
             .as_ref()
-            .is_some_and(|round| now - round.begun >= ROUND_TICKS_MAX)
+            .is_some_and(|round| now - round.start_tick >= ROUND_TICKS_MAX)
         {
             self.round = None;
         }
-        let stale = self.waiting.partition_point(|&(arrived, _)| arrived < oldest);
+        let stale = self
+            .waiting
+            .partition_point(|&(arrived, _)| arrived < oldest);
         if let Some(round) = &mut self.round {
-            round.serves = round.serves.saturating_sub(stale);
+            round.read_count = round.read_count.saturating_sub(stale);
         }
         self.waiting
             .drain(..stale)
@@ -143,7 +145,7 @@ impl Reads {
     pub(super) fn is_consistent(&self) -> bool {
         self.round
             .as_ref()
-            .is_none_or(|round| round.serves <= self.waiting.len())
+            .is_none_or(|round| round.read_count <= self.waiting.len())
     }
 }
 
@@ -151,63 +153,76 @@ impl Reads {
 mod tests {
     use super::*;
 
-    fn push(reads: &mut Reads, now: u64, token: u64) {
-        reads.push(now, ReadToken(token)).expect("the queue is not full");
+    fn push(reads: &mut PendingReads, now: u64, token: u64) {
+        reads
+            .push(now, ReadToken(token))
+            .expect("the queue is not full");
     }
 
     #[test]
-    fn a_round_serves_those_who_waited_when_it_began() {
-        let mut reads = Reads::new(MemberId(1), 7);
+    fn read_round_covers_only_reads_queued_before_it() {
+        let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
         push(&mut reads, 0, 2);
-        let first = reads.begin(0, Term(3)).expect("reads are pending");
+        let first = reads.start_round(0, Term(3)).expect("reads are pending");
         push(&mut reads, 0, 3);
-        assert_eq!(reads.begin(0, Term(3)), None, "one round at a time");
-        assert_eq!(reads.finish(&first), [ReadToken(1), ReadToken(2)]);
-        assert_eq!(reads.finish(&first), [], "answered once");
-        let second = reads.begin(0, Term(3)).expect("one read is still pending");
+        assert_eq!(reads.start_round(0, Term(3)), None, "one round at a time");
+        assert_eq!(reads.finish_round(&first), [ReadToken(1), ReadToken(2)]);
+        assert_eq!(reads.finish_round(&first), [], "answered once");
+        let second = reads
+            .start_round(0, Term(3))
+            .expect("one read is still pending");
         assert_ne!(first, second);
-        assert_eq!(reads.finish(&second), [ReadToken(3)]);
+        assert_eq!(reads.finish_round(&second), [ReadToken(3)]);
     }
 
     #[test]
-    fn a_context_tells_who_asks_in_which_term() {
-        let mut reads = Reads::new(MemberId(1), 7);
+    fn read_context_encodes_requester_and_term() {
+        let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
-        let context = reads.begin(0, Term(3)).expect("a read is pending");
-        assert_eq!(asker(&context), Some((MemberId(1), Term(3))));
-        assert_eq!(asker(&context[..8]), None, "etcd's contexts carry no term");
+        let context = reads.start_round(0, Term(3)).expect("a read is pending");
+        assert_eq!(
+            parse_requester_and_term(&context),
+            Some((MemberId(1), Term(3)))
+        );
+        assert_eq!(
+            parse_requester_and_term(&context[..8]),
+            None,
+            "etcd's contexts carry no term"
+        );
     }
 
     #[test]
-    fn a_late_answer_to_an_old_round_serves_nobody() {
-        let mut reads = Reads::new(MemberId(1), 7);
+    fn late_response_to_abandoned_read_round_is_ignored() {
+        let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
-        let old = reads.begin(0, Term(3)).expect("reads are pending");
-        assert_eq!(reads.tick(ROUND_TICKS_MAX, 0), []);
-        let new = reads.begin(ROUND_TICKS_MAX, Term(3)).expect("the round is retried");
-        assert_eq!(reads.finish(&old), []);
-        assert_eq!(reads.finish(&new), [ReadToken(1)]);
+        let old = reads.start_round(0, Term(3)).expect("reads are pending");
+        assert_eq!(reads.expire_reads(ROUND_TICKS_MAX, 0), []);
+        let new = reads
+            .start_round(ROUND_TICKS_MAX, Term(3))
+            .expect("the round is retried");
+        assert_eq!(reads.finish_round(&old), []);
+        assert_eq!(reads.finish_round(&new), [ReadToken(1)]);
     }
 
     #[test]
-    fn more_reads_than_may_wait_are_refused() {
-        let mut reads = Reads::new(MemberId(1), 7);
+    fn reads_beyond_the_queue_limit_are_rejected() {
+        let mut reads = PendingReads::new(MemberId(1), 7);
         for token in 0..READS_WAITING_MAX as u64 {
             push(&mut reads, 0, token);
         }
         let refused = reads.push(0, ReadToken(0));
-        assert_eq!(refused, Err(Refusal::TooManyRequests));
+        assert_eq!(refused, Err(RejectReason::TooManyRequests));
     }
 
     #[test]
-    fn old_reads_are_given_back() {
-        let mut reads = Reads::new(MemberId(1), 7);
+    fn timed_out_reads_are_removed_from_the_queue() {
+        let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
         push(&mut reads, 4, 2);
-        let round = reads.begin(4, Term(3)).expect("reads are pending");
-        assert_eq!(reads.tick(5, 3), [ReadToken(1)]);
+        let round = reads.start_round(4, Term(3)).expect("reads are pending");
+        assert_eq!(reads.expire_reads(5, 3), [ReadToken(1)]);
         assert!(reads.is_consistent());
-        assert_eq!(reads.finish(&round), [ReadToken(2)]);
+        assert_eq!(reads.finish_round(&round), [ReadToken(2)]);
     }
 }

@@ -6,13 +6,13 @@ mod cluster;
 mod command;
 mod member;
 mod random_disks;
+mod render;
 mod scripts;
-mod show;
 
 use kvorum_proto::{raftpb, walpb};
 
-use super::{Consensus, ConvertError, Input, ReadToken, RestoreError};
-use cluster::Cluster;
+use super::{Consensus, ConsensusInput, ConvertError, RaftRestoreError, ReadToken};
+use cluster::RaftTestCluster;
 use member::{TestMember, config};
 
 #[test]
@@ -35,12 +35,12 @@ fn unusable_logs_are_rejected() {
     check(
         raftpb::HardState::default(),
         vec![entry(1, 1)],
-        RestoreError::Unfinished,
+        RaftRestoreError::BootstrapUnfinished,
     );
     check(
         state(1, 2),
         vec![entry(1, 1)],
-        RestoreError::Commit {
+        RaftRestoreError::Commit {
             commit: 2,
             first: 1,
             last: 1,
@@ -69,12 +69,15 @@ fn unusable_logs_are_rejected() {
 
 /// Returns what the leader sends when a follower's read index request arrives with its context modified by
 /// `change`.
-fn leader_sends(members: u64, change: impl Fn(&mut Vec<u8>)) -> Vec<raftpb::MessageType> {
-    let mut cluster = Cluster::new(members);
-    let leader = cluster.elect();
+fn leader_messages_after_read_request(
+    members: u64,
+    change: impl Fn(&mut Vec<u8>),
+) -> Vec<raftpb::MessageType> {
+    let mut cluster = RaftTestCluster::new(members);
+    let leader = cluster.elect_leader();
     let follower = (leader + 1) % members as usize;
-    cluster.members[follower].input(Input::Read(ReadToken(5)));
-    for mut request in cluster.take_sent() {
+    cluster.members[follower].input(ConsensusInput::Read(ReadToken(5)));
+    for mut request in cluster.take_sent_messages() {
         let mut context = request.entries[0].data().to_vec();
         change(&mut context);
         request.entries[0].data = Some(context.into());
@@ -82,42 +85,54 @@ fn leader_sends(members: u64, change: impl Fn(&mut Vec<u8>)) -> Vec<raftpb::Mess
     }
     let sent = cluster.members[leader].sent.iter();
     let sent = sent.map(raftpb::Message::r#type).collect();
-    cluster.settle();
+    cluster.run_until_idle();
     sent
 }
 
 #[test]
-fn leader_answers_a_read_at_once_if_the_asker_completes_a_quorum() {
+fn read_skips_heartbeats_when_requester_completes_a_quorum() {
     use raftpb::MessageType::{MsgHeartbeat, MsgReadIndexResp};
-    assert_eq!(leader_sends(2, |_| {}), [MsgReadIndexResp]);
-    assert_eq!(leader_sends(3, |_| {}), [MsgReadIndexResp]);
+    assert_eq!(
+        leader_messages_after_read_request(2, |_| {}),
+        [MsgReadIndexResp]
+    );
+    assert_eq!(
+        leader_messages_after_read_request(3, |_| {}),
+        [MsgReadIndexResp]
+    );
     let round = [MsgHeartbeat; 4];
     assert_eq!(
-        leader_sends(4, |_| {}),
+        leader_messages_after_read_request(4, |_| {}),
         round[..3],
         "two of four are not a quorum"
     );
-    assert_eq!(leader_sends(5, |_| {}), round);
+    assert_eq!(leader_messages_after_read_request(5, |_| {}), round);
     let official = |context: &mut Vec<u8>| context.truncate(8);
     assert_eq!(
-        leader_sends(3, official),
+        leader_messages_after_read_request(3, official),
         round[..2],
         "etcd's contexts carry no term"
     );
     let earlier_term = |context: &mut Vec<u8>| context[31] -= 1;
-    assert_eq!(leader_sends(3, earlier_term), round[..2]);
+    assert_eq!(
+        leader_messages_after_read_request(3, earlier_term),
+        round[..2]
+    );
     let other_member = |context: &mut Vec<u8>| context[7] ^= 3;
-    assert_eq!(leader_sends(3, other_member), round[..2]);
+    assert_eq!(
+        leader_messages_after_read_request(3, other_member),
+        round[..2]
+    );
 }
 
 #[test]
 fn the_same_inputs_give_the_same_outputs() {
     let run = || {
-        let mut cluster = Cluster::new(3);
-        let leader = cluster.elect();
+        let mut cluster = RaftTestCluster::new(3);
+        let leader = cluster.elect_leader();
         cluster.members[leader].propose(1, b"x");
-        cluster.members[leader].input(Input::Read(ReadToken(1)));
-        cluster.settle();
+        cluster.members[leader].input(ConsensusInput::Read(ReadToken(1)));
+        cluster.run_until_idle();
         for _ in 0..30 {
             cluster.tick();
         }

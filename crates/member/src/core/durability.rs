@@ -4,14 +4,14 @@ use kvorum_mvcc::StoreJob;
 use kvorum_proto::ids::{LogIndex, Moment};
 
 use super::router::INSTALLED_TOKENS;
-use super::{Core, Output};
-use crate::apply::Effect;
-use crate::checkpoint::{self, Done, Job, Policy};
+use super::{Core, CoreOutput};
+use crate::apply::ApplyEffect;
+use crate::checkpoint::{self, CheckpointPolicy, StateJob, StateJobDone};
 use crate::consensus::{self, ReadToken};
 
 impl Core {
     /// Sets when checkpoints are taken.
-    pub fn set_checkpoint_policy(&mut self, policy: Policy) {
+    pub fn set_checkpoint_policy(&mut self, policy: CheckpointPolicy) {
         self.checkpoints.set_policy(policy);
     }
 
@@ -23,129 +23,131 @@ impl Core {
 
     /// The index from which a restart would replay the log.
     pub fn last_checkpoint(&self) -> LogIndex {
-        self.checkpoints.last()
+        self.checkpoints.last_durable_index()
     }
 
     /// Requests a checkpoint regardless of the policy.
-    pub fn ask_for_checkpoint(&mut self) {
-        self.checkpoints.ask();
+    pub fn request_checkpoint(&mut self) {
+        self.checkpoints.request_checkpoint();
     }
 
     /// No checkpoints are taken during replay.
     pub(super) fn checkpoint_is_due(&self, now: Moment) -> bool {
-        self.may_checkpoint() && self.checkpoints.is_due(self.apply.applied(), now)
+        self.may_checkpoint() && self.checkpoints.is_due(self.apply.applied_index(), now)
     }
 
     pub(super) fn checkpoint_deadline(&self) -> Option<Moment> {
-        let deadline = || self.checkpoints.deadline(self.apply.applied());
+        let deadline = || self.checkpoints.deadline(self.apply.applied_index());
         self.may_checkpoint().then(deadline).flatten()
     }
 
     fn may_checkpoint(&self) -> bool {
-        self.replay().is_none()
+        self.replay_progress().is_none()
     }
 
     pub(super) fn step_checkpoint(&mut self, now: Moment) {
         while let Some(done) = self.queues.state_done.pop_front() {
-            self.state_done(done);
+            self.on_state_job_done(done);
         }
         if self.checkpoint_is_due(now) {
-            let sealed = checkpoint::seal(&mut self.apply);
-            self.checkpoints.begin(sealed, now);
+            let sealed = checkpoint::capture_checkpoint(&mut self.apply);
+            self.checkpoints.start_checkpoint(sealed, now);
         }
         if let Some(manifest) = self.checkpoints.take_manifest() {
-            self.state_job(Job::Manifest(Box::new(manifest)));
+            self.submit_state_job(StateJob::Manifest(Box::new(manifest)));
         }
-        self.plan_copy();
-        self.drain_apply(false, 0);
+        self.schedule_segment_merge();
+        self.route_apply_effects(false, 0);
     }
 
-    fn state_done(&mut self, done: Done) {
+    fn on_state_job_done(&mut self, done: StateJobDone) {
         match done {
-            Done::Written { id, segment } => {
+            StateJobDone::Written { id, segment } => {
                 if self.orphans.remove(&id) {
                     // It belongs to a state that a snapshot has replaced since.
-                    return self.state_job(Job::Store(StoreJob::Remove(vec![id])));
+                    return self.submit_state_job(StateJob::Store(StoreJob::Remove(vec![id])));
                 }
                 self.writing.remove(&id);
                 if let Some(segment) = &segment {
-                    self.checkpoints.written(segment);
+                    self.checkpoints.on_segment_written(segment);
                 }
-                self.apply.store_written(id, segment);
+                self.apply.on_segment_written(id, segment);
             }
-            Done::Manifest(index) => {
-                if let Some(record) = self.checkpoints.named(index) {
-                    let input = consensus::Input::Checkpointed(record);
+            StateJobDone::Manifest(index) => {
+                if let Some(record) = self.checkpoints.on_manifest_written(index) {
+                    let input = consensus::ConsensusInput::Checkpointed(record);
                     self.queues.consensus.push_back(input);
                 }
             }
-            Done::Adopted => {
+            StateJobDone::Adopted => {
                 if let Some(index) = self.adopting.pop_front() {
-                    self.snapshot_done(index, true);
+                    self.report_snapshot_done(index, true);
                 }
             }
-            Done::Removed => {}
+            StateJobDone::Removed => {}
         }
     }
 
-    pub(super) fn drain_store(&mut self) {
+    pub(super) fn submit_store_jobs(&mut self) {
         while let Some(job) = self.apply.store_mut().take_job() {
-            self.store_job(job, Job::Store);
+            self.submit_store_job(job, StateJob::Store);
         }
     }
 
-    pub(super) fn plan_copy(&mut self) {
-        self.drain_store();
-        if self.replay().is_none() && self.apply.store_mut().copy() {
+    pub(super) fn schedule_segment_merge(&mut self) {
+        self.submit_store_jobs();
+        if self.replay_progress().is_none() && self.apply.store_mut().try_start_merge() {
             while let Some(job) = self.apply.store_mut().take_job() {
-                self.store_job(job, Job::Copy);
+                self.submit_store_job(job, StateJob::Merge);
             }
         }
     }
 
-    fn store_job(&mut self, job: StoreJob, kind: impl FnOnce(StoreJob) -> Job) {
+    fn submit_store_job(&mut self, job: StoreJob, kind: impl FnOnce(StoreJob) -> StateJob) {
         match &job {
             StoreJob::Write(image) => {
                 self.writing.insert(image.id());
             }
-            StoreJob::Remove(ids) => self.checkpoints.removed(ids),
+            StoreJob::Remove(ids) => self.checkpoints.forget_segments(ids),
         }
-        self.state_job(kind(job));
+        self.submit_state_job(kind(job));
     }
 
-    fn state_job(&mut self, job: Job) {
-        self.outputs.push_back(Output::StateJob(job));
+    fn submit_state_job(&mut self, job: StateJob) {
+        self.outputs.push_back(CoreOutput::StateJob(job));
     }
 
     /// Releases older files once the checkpoint's WAL record is durable.
-    pub(super) fn checkpoint_recorded(&mut self) {
-        let Some((index, segments)) = self.checkpoints.persisted(self.durable) else {
+    pub(super) fn finish_checkpoint_if_durable(&mut self) {
+        let Some((index, segments)) = self.checkpoints.on_wal_persisted(self.durable) else {
             return;
         };
-        self.log.release(index);
-        self.apply.store_mut().checkpointed(&segments);
-        self.apply.push_effect(Effect::Checkpointed(index));
-        self.drain_log();
-        self.drain_apply(false, 0);
+        self.log.release_entries_through(index);
+        self.apply.store_mut().on_checkpoint_durable(&segments);
+        self.apply.push_effect(ApplyEffect::Checkpointed(index));
+        self.route_wal_outputs();
+        self.route_apply_effects(false, 0);
     }
 
     /// Called after apply has installed a snapshot whose WAL record is durable.
-    pub(super) fn state_installed(&mut self) {
-        let index = self.apply.applied();
-        let mut old = self.checkpoints.install(index, self.apply.files());
+    pub(super) fn on_snapshot_installed(&mut self) {
+        let index = self.apply.applied_index();
+        let mut old = self
+            .checkpoints
+            .on_snapshot_installed(index, self.apply.segment_files());
         self.orphans.append(&mut self.writing);
         old.retain(|id| !self.orphans.contains(id));
-        self.log.release(index);
+        self.log.release_entries_through(index);
         self.adopting.push_back(index);
-        self.state_job(Job::Adopt);
+        self.submit_state_job(StateJob::AdoptSnapshot);
         if !old.is_empty() {
-            self.state_job(Job::Store(StoreJob::Remove(old)));
+            self.submit_state_job(StateJob::Store(StoreJob::Remove(old)));
         }
         self.apply.store_mut().set_segment_bytes(self.segment_bytes);
-        self.drain_log();
+        self.route_wal_outputs();
         let token = ReadToken(INSTALLED_TOKENS | index.0);
         self.queues
             .consensus
-            .push_back(consensus::Input::Read(token));
+            .push_back(consensus::ConsensusInput::Read(token));
     }
 }

@@ -1,19 +1,21 @@
 //! The inputs and outputs of [`Core`](super::Core).
 
-use kvorum_mvcc::{Freed, watch};
+use kvorum_mvcc::{ReplacedRuns, watch};
 use kvorum_proto::ids::{LeaseId, LogIndex, MemberId, RequestId};
 use kvorum_proto::raftpb;
 use kvorum_storage::wal::{self, JobId};
 
-use crate::apply::{Apply, Effect, ReadView, RequestError, Response};
-use crate::backend::Backend;
+use crate::apply::{Apply, ApplyEffect, ApplyResponse, ReadView, RequestError};
+use crate::backend::BackendExport;
 use crate::checkpoint;
-use crate::consensus::{History, Leadership, PeerRecord, Proposal, ReadToken, SnapshotNumber};
+use crate::consensus::{
+    HistoryCheck, Leadership, Proposal, ReadToken, SnapshotNumber, StartStatusAtPeer,
+};
 use crate::lease;
 
 /// An input of a member.
 #[derive(Debug)]
-pub enum Input {
+pub enum CoreInput {
     /// One heartbeat interval has passed.
     Tick,
     /// Proposes requests, in this order.
@@ -22,29 +24,29 @@ pub enum Input {
     ProposeConfChange(raftpb::ConfChange),
     /// A linearizable read. The highest bit of the token must be 0.
     Read(ReadToken),
-    /// An [`Output::Job`] is done. A failed job is never reported: it stops the process.
+    /// An [`CoreOutput::Job`] is done. A failed job is never reported: it stops the process.
     JobDone(JobId),
-    /// An [`Output::StateJob`] is done.
-    StateDone(checkpoint::Done),
-    /// A client renews a lease. Answered by [`Output::Lease`].
+    /// An [`CoreOutput::StateJob`] is done.
+    StateDone(checkpoint::StateJobDone),
+    /// A client renews a lease. Answered by [`CoreOutput::Lease`].
     KeepAlive {
         /// Identifies the response.
-        token: lease::Token,
+        token: lease::LeaseRequestToken,
         /// The lease.
         id: LeaseId,
     },
-    /// A client asks for the remaining TTL of a lease. Answered by [`Output::Lease`].
+    /// A client asks for the remaining TTL of a lease. Answered by [`CoreOutput::Lease`].
     TimeToLive {
         /// Identifies the response.
-        token: lease::Token,
+        token: lease::LeaseRequestToken,
         /// The lease.
         id: LeaseId,
     },
     /// The client has canceled this lease request.
-    Forget(lease::Token),
-    /// A message from a peer. Snapshots arrive as [`Input::Snapshot`] instead.
+    CancelLeaseRequest(lease::LeaseRequestToken),
+    /// A message from a peer. Snapshots arrive as [`CoreInput::Snapshot`] instead.
     Message(Box<raftpb::Message>),
-    /// A snapshot from the leader that is already verified and durable. Results in [`Output::SnapshotDone`].
+    /// A snapshot from the leader that is already verified and durable. Results in [`CoreOutput::SnapshotDone`].
     Snapshot {
         /// The message that announced the snapshot.
         message: Box<raftpb::Message>,
@@ -53,7 +55,7 @@ pub enum Input {
     },
     /// A message to this peer was dropped, or its connection is down. Once per burst is enough.
     Unreachable(MemberId),
-    /// The outcome of an [`Output::SendSnapshot`].
+    /// The outcome of an [`CoreOutput::SendSnapshot`].
     SnapshotSent {
         /// Identifies the snapshot.
         number: SnapshotNumber,
@@ -61,7 +63,7 @@ pub enum Input {
         received: bool,
     },
     /// This peer has closed all its connections. If it is the leader, it has probably died.
-    Closed(MemberId),
+    PeerDisconnected(MemberId),
     /// The peers are connected, or have had enough time to connect: most of the first election timeout counts as
     /// elapsed (`--initial-election-tick-advance`).
     AdvanceElection,
@@ -72,32 +74,32 @@ pub enum Input {
     /// Requests a checkpoint regardless of the policy.
     Checkpoint,
     /// Whether the disk is nearly full. If so, a checkpoint is requested so that old files can be removed.
-    DiskShort(bool),
+    LowDiskSpace(bool),
     /// Writes what is still buffered in memory, because the process is about to exit.
     Flush,
-    /// What a peer's member list says about this member; see [`Core::await_peers`](super::Core::await_peers).
-    PeerRecord(MemberId, PeerRecord),
-    /// The result of comparing logs with the peers; see [`Core::await_histories`](super::Core::await_histories).
-    History(History),
+    /// What a peer's member list says about this member; see [`Core::require_peer_records`](super::Core::require_peer_records).
+    PeerRecord(MemberId, StartStatusAtPeer),
+    /// The result of comparing logs with the peers; see [`Core::require_history_check`](super::Core::require_history_check).
+    History(HistoryCheck),
 }
 
 /// An output of a member. The shell carries them out in order.
 #[derive(Debug)]
-pub enum Output {
-    /// Run this job on the disk and report it with [`Input::JobDone`]. If it fails, stop the process.
-    Job(wal::Job),
-    /// Run this job on the disk and report it with [`Input::StateDone`]. Jobs of one lane run one after the other. Only
+pub enum CoreOutput {
+    /// Run this job on the disk and report it with [`CoreInput::JobDone`]. If it fails, stop the process.
+    Job(wal::WalJob),
+    /// Run this job on the disk and report it with [`CoreInput::StateDone`]. Jobs of one lane run one after the other. Only
     /// the next start depends on them. If one fails, stop the process.
-    StateJob(checkpoint::Job),
+    StateJob(checkpoint::StateJob),
     /// The new view for readers. Comes before all outputs that depend on it.
     Publish(ReadView),
     /// The result of a request, at most one per request. A request that was lost with its leader never gets one and
-    /// times out. See also [`Output::AnswersLost`].
+    /// times out. See also [`CoreOutput::AnswersLost`].
     Reply {
         /// The request.
         id: RequestId,
         /// Its response, or the reason why it has none.
-        result: Result<Response, RequestError>,
+        result: Result<ApplyResponse, RequestError>,
     },
     /// A request has been applied. Its reply will follow, however long that takes.
     Accepted {
@@ -105,7 +107,7 @@ pub enum Output {
         id: RequestId,
     },
     /// A snapshot was installed and everything committed by then is applied. Proposals made before the last
-    /// [`Input::Snapshot`] that still have no reply are unlikely to get one: they are either in the snapshot
+    /// [`CoreInput::Snapshot`] that still have no reply are unlikely to get one: they are either in the snapshot
     /// or lost. Later proposals are unaffected.
     AnswersLost,
     /// These reads may run on the last published view.
@@ -118,21 +120,21 @@ pub enum Output {
         error: RequestError,
     },
     /// An input for the watch hub, which belongs to the shell.
-    Watch(watch::Input),
+    Watch(watch::WatchHubInput),
     /// The response to a keep-alive or TTL request.
-    Lease(lease::Output),
+    Lease(lease::LeaseOutput),
     /// A message for the peer named in it. Messages may be lost or reordered, but a proposal must never be duplicated.
     Send(Box<raftpb::Message>),
-    /// A message for the peer named in it, to be followed by the state. Answered by [`Input::SnapshotSent`].
+    /// A message for the peer named in it, to be followed by the state. Answered by [`CoreInput::SnapshotSent`].
     SendSnapshot {
         /// Identifies the snapshot in the answer.
         number: SnapshotNumber,
         /// The message, with the metadata of the state.
         message: Box<raftpb::Message>,
         /// The state.
-        state: Backend,
+        state: BackendExport,
     },
-    /// The outcome of an [`Input::Snapshot`].
+    /// The outcome of an [`CoreInput::Snapshot`].
     SnapshotDone {
         /// The index of the snapshot.
         index: LogIndex,
@@ -144,9 +146,9 @@ pub enum Output {
     /// The term, the leader or the role has changed.
     Leadership(Leadership),
     /// Memory to free, including the previous view. Drop it off the critical path.
-    Free(Freed),
+    Free(ReplacedRuns),
     /// An event for operators or metrics. The published view already contains it.
-    Notice(Effect),
+    Notice(ApplyEffect),
     /// The process must stop.
     Stop {
         /// The reason, for the log.

@@ -20,31 +20,33 @@ use kvorum_proto::{raftpb, walpb};
 use kvorum_storage::wal;
 use prost::Message as _;
 
-use super::Output;
-use crate::apply::{self, Effect, RequestError};
+use super::CoreOutput;
+use crate::apply::{self, ApplyEffect, RequestError};
 use crate::auth::{Principal, TokenChange};
-use crate::consensus::{self, Leadership, ReadToken, Refusal, SnapshotNumber, WrongDisk};
+use crate::consensus::{
+    self, DataDirMismatch, Leadership, ReadToken, RejectReason, SnapshotNumber,
+};
 use crate::lease;
 
-/// The reason in the [`Output::Stop`] of a removed member.
+/// The reason in the [`CoreOutput::Stop`] of a removed member.
 ///
 /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `applyAll`.
-pub const REMOVED: &str = "the member has been permanently removed from the cluster";
+pub const MEMBER_REMOVED: &str = "the member has been permanently removed from the cluster";
 
 /// An output together with its destination.
 #[derive(Debug)]
-pub(crate) enum Delivery {
-    Consensus(consensus::Input),
-    Append(LogInput),
+pub(crate) enum RoutedOutput {
+    Consensus(consensus::ConsensusInput),
+    Append(WalInput),
     /// Install the received snapshot at this index.
     Install(LogIndex),
-    Drop(LogIndex),
+    DiscardSnapshot(LogIndex),
     SendSnapshot(SnapshotNumber, Box<raftpb::Message>),
-    Apply(apply::Input),
-    Lease(lease::Input),
+    Apply(apply::ApplyInput),
+    Lease(lease::LeaseInput),
     /// The data directory is lost or outdated, so the member must be replaced.
-    WrongDisk(WrongDisk),
-    Outside(Output),
+    WrongDisk(DataDirMismatch),
+    Shell(CoreOutput),
 }
 
 /// Read tokens from here on confirm leadership for the lease deadlines. Lower ones belong to the shell.
@@ -55,10 +57,10 @@ pub(crate) const INSTALLED_TOKENS: u64 = CONFIRM_TOKENS | 1 << 62;
 
 /// An input of the log.
 #[derive(Debug)]
-pub(crate) enum LogInput {
-    Append(wal::Append),
+pub(crate) enum WalInput {
+    Append(wal::WalAppend),
     Snapshot {
-        ticket: wal::Ticket,
+        ticket: wal::AppendTicket,
         snapshot: walpb::Snapshot,
         hard_state: raftpb::HardState,
         received: bool,
@@ -84,164 +86,193 @@ impl Router {
         }
     }
 
-    pub(crate) fn route_consensus(&mut self, output: consensus::Output, to: &mut Vec<Delivery>) {
-        use consensus::Output as From;
+    pub(crate) fn route_consensus(
+        &mut self,
+        output: consensus::ConsensusOutput,
+        to: &mut Vec<RoutedOutput>,
+    ) {
+        use consensus::ConsensusOutput as From;
         to.push(match output {
-            From::Append(append) => Delivery::Append(LogInput::Append(append)),
+            From::Append(append) => RoutedOutput::Append(WalInput::Append(append)),
             From::AppendSnapshot {
                 ticket,
                 snapshot,
                 hard_state,
                 received,
-            } => Delivery::Append(LogInput::Snapshot {
+            } => RoutedOutput::Append(WalInput::Snapshot {
                 ticket,
                 snapshot,
                 hard_state,
                 received,
             }),
-            From::Install(index) => Delivery::Install(index),
-            From::SnapshotRefused(index) => Delivery::Drop(index),
-            From::SendSnapshot(number, message) => Delivery::SendSnapshot(number, message),
-            From::Commit(entries) => Delivery::Apply(apply::Input::Committed(entries)),
+            From::Install(index) => RoutedOutput::Install(index),
+            From::SnapshotRefused(index) => RoutedOutput::DiscardSnapshot(index),
+            From::SendSnapshot(number, message) => RoutedOutput::SendSnapshot(number, message),
+            From::Commit(entries) => RoutedOutput::Apply(apply::ApplyInput::Committed(entries)),
             From::ReadReady { tokens, index } => {
-                Delivery::Apply(apply::Input::ReadAt { tokens, index })
+                RoutedOutput::Apply(apply::ApplyInput::ReadAt { tokens, index })
             }
             From::Refused {
                 id: RequestId(0), ..
             } => return,
-            From::Refused { id, reason } => Delivery::Outside(Output::Reply {
+            From::Refused { id, reason } => RoutedOutput::Shell(CoreOutput::Reply {
                 id,
-                result: Err(refusal(reason)),
+                result: Err(to_request_error(reason)),
             }),
             // Without a leader there is no way to tell which proposals the snapshot covers, so stop waiting.
             From::ReadRefused { token, .. } if token.0 >= INSTALLED_TOKENS => {
-                Delivery::Outside(Output::AnswersLost)
+                RoutedOutput::Shell(CoreOutput::AnswersLost)
             }
-            From::ReadRefused { token, .. } if token.0 >= CONFIRM_TOKENS => {
-                Delivery::Lease(lease::Input::Unconfirmed(round_of(token)))
-            }
-            From::ReadRefused { token, reason } => Delivery::Outside(Output::ReadRefused {
+            From::ReadRefused { token, .. } if token.0 >= CONFIRM_TOKENS => RoutedOutput::Lease(
+                lease::LeaseInput::Unconfirmed(lease_round_from_token(token)),
+            ),
+            From::ReadRefused { token, reason } => RoutedOutput::Shell(CoreOutput::ReadRefused {
                 token,
-                error: refusal(reason),
+                error: to_request_error(reason),
             }),
-            From::Send(message) => Delivery::Outside(Output::Send(message)),
-            From::Leadership(leadership) => return self.leadership(leadership, to),
-            From::Stop(reason) => Delivery::Outside(Output::Stop { reason }),
-            From::WrongDisk(reason) => Delivery::WrongDisk(reason),
+            From::Send(message) => RoutedOutput::Shell(CoreOutput::Send(message)),
+            From::Leadership(leadership) => return self.route_leadership_change(leadership, to),
+            From::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
+            From::WrongDisk(reason) => RoutedOutput::WrongDisk(reason),
         });
     }
 
-    fn leadership(&mut self, leadership: Leadership, to: &mut Vec<Delivery>) {
+    fn route_leadership_change(&mut self, leadership: Leadership, to: &mut Vec<RoutedOutput>) {
         if self.primary != leadership.settled {
             self.primary = leadership.settled;
             let input = if self.primary {
-                lease::Input::Promoted
+                lease::LeaseInput::Promoted
             } else {
-                lease::Input::Demoted
+                lease::LeaseInput::Demoted
             };
-            to.push(Delivery::Lease(input));
+            to.push(RoutedOutput::Lease(input));
         }
         let (term, has_leader) = (leadership.term, leadership.leader != MemberId(0));
         if self.watch_leadership != (term, has_leader) {
             self.watch_leadership = (term, has_leader);
-            to.push(watch(watch::Input::Leadership { term, has_leader }));
+            to.push(to_watch_hub(watch::WatchHubInput::Leadership {
+                term,
+                has_leader,
+            }));
         }
-        to.push(Delivery::Outside(Output::Leadership(leadership)));
+        to.push(RoutedOutput::Shell(CoreOutput::Leadership(leadership)));
     }
 
     /// `replayed` entries were committed before the restart, so their replies and events are dropped.
-    pub(crate) fn route_apply(&mut self, effect: Effect, replayed: bool) -> Option<Delivery> {
+    pub(crate) fn route_apply(
+        &mut self,
+        effect: ApplyEffect,
+        replayed: bool,
+    ) -> Option<RoutedOutput> {
         Some(match effect {
-            Effect::Published(view) => {
+            ApplyEffect::Published(view) => {
                 self.keys = view.keys.clone();
-                Delivery::Outside(Output::Publish(view))
+                RoutedOutput::Shell(CoreOutput::Publish(view))
             }
-            Effect::Reply { .. } | Effect::Accepted { .. } | Effect::Events(_) if replayed => {
+            ApplyEffect::Reply { .. }
+            | ApplyEffect::ReplyDeferred { .. }
+            | ApplyEffect::Events(_)
+                if replayed =>
+            {
                 return None;
             }
             // The log does not say whether these tokens have expired since.
-            Effect::Tokens(TokenChange::Issue { .. }) if replayed => return None,
-            Effect::Accepted { id } => Delivery::Outside(Output::Accepted { id }),
-            Effect::Reply { id, result } => Delivery::Outside(Output::Reply { id, result }),
-            Effect::Events(batch) => self.route_events(vec![batch]),
-            // `Core` has already removed the internal tokens.
-            Effect::ReadReady(tokens) => Delivery::Outside(Output::ReadReady(tokens)),
-            Effect::Lease(input) => Delivery::Lease(input),
-            Effect::ConfChanged { index, change } => {
-                Delivery::Consensus(consensus::Input::ConfChanged { index, change })
+            ApplyEffect::Tokens(TokenChange::Issue { .. }) if replayed => return None,
+            ApplyEffect::ReplyDeferred { id } => RoutedOutput::Shell(CoreOutput::Accepted { id }),
+            ApplyEffect::Reply { id, result } => {
+                RoutedOutput::Shell(CoreOutput::Reply { id, result })
             }
-            Effect::Applied(index) => Delivery::Consensus(consensus::Input::Applied(index)),
-            Effect::CompactionScheduled { .. } => watch(watch::Input::Compacted {
-                view: self.keys.clone(),
+            ApplyEffect::Events(batch) => self.route_events(vec![batch]),
+            // `Core` has already removed the internal tokens.
+            ApplyEffect::ReadReady(tokens) => RoutedOutput::Shell(CoreOutput::ReadReady(tokens)),
+            ApplyEffect::Lease(input) => RoutedOutput::Lease(input),
+            ApplyEffect::ConfChanged { index, change } => {
+                RoutedOutput::Consensus(consensus::ConsensusInput::ConfChanged { index, change })
+            }
+            ApplyEffect::Applied(index) => {
+                RoutedOutput::Consensus(consensus::ConsensusInput::Applied(index))
+            }
+            ApplyEffect::CompactionScheduled { .. } => {
+                to_watch_hub(watch::WatchHubInput::Compacted {
+                    view: self.keys.clone(),
+                })
+            }
+            ApplyEffect::Removed => RoutedOutput::Shell(CoreOutput::Stop {
+                reason: MEMBER_REMOVED.to_owned(),
             }),
-            Effect::Removed => Delivery::Outside(Output::Stop {
-                reason: REMOVED.to_owned(),
-            }),
-            Effect::Stop(reason) => Delivery::Outside(Output::Stop { reason }),
-            notice @ (Effect::RosterChanged
-            | Effect::Tokens(_)
-            | Effect::AlarmsChanged
-            | Effect::ClusterVersionChanged { .. }
-            | Effect::Checkpointed(_)
-            | Effect::CompactionFinished { .. }) => Delivery::Outside(Output::Notice(notice)),
+            ApplyEffect::Stop(reason) => RoutedOutput::Shell(CoreOutput::Stop { reason }),
+            notice @ (ApplyEffect::MembershipChanged
+            | ApplyEffect::Tokens(_)
+            | ApplyEffect::AlarmsChanged
+            | ApplyEffect::ClusterVersionChanged { .. }
+            | ApplyEffect::Checkpointed(_)
+            | ApplyEffect::CompactionFinished { .. }) => {
+                RoutedOutput::Shell(CoreOutput::Notice(notice))
+            }
         })
     }
 
     /// Sends the changes of a batch of entries to the watchers as one input.
-    pub(crate) fn route_events(&self, batches: Vec<EventBatch>) -> Delivery {
-        watch(watch::Input::Events {
+    pub(crate) fn route_events(&self, batches: Vec<EventBatch>) -> RoutedOutput {
+        to_watch_hub(watch::WatchHubInput::Events {
             batches,
             view: self.keys.clone(),
         })
     }
 
-    pub(crate) fn route_log(&self, output: wal::Output) -> Delivery {
+    pub(crate) fn route_log(&self, output: wal::WalOutput) -> RoutedOutput {
         match output {
-            wal::Output::Job(job) => Delivery::Outside(Output::Job(job)),
-            wal::Output::Persisted(ticket) => {
-                Delivery::Consensus(consensus::Input::Persisted(ticket))
+            wal::WalOutput::Job(job) => RoutedOutput::Shell(CoreOutput::Job(job)),
+            wal::WalOutput::Persisted(ticket) => {
+                RoutedOutput::Consensus(consensus::ConsensusInput::Persisted(ticket))
             }
         }
     }
 
-    pub(crate) fn route_lease(&self, output: lease::Output) -> Delivery {
+    pub(crate) fn route_lease(&self, output: lease::LeaseOutput) -> RoutedOutput {
         match output {
-            lease::Output::Confirm(round) => {
+            lease::LeaseOutput::Confirm(round) => {
                 let token = ReadToken(CONFIRM_TOKENS | round.0);
-                Delivery::Consensus(consensus::Input::Read(token))
+                RoutedOutput::Consensus(consensus::ConsensusInput::Read(token))
             }
-            lease::Output::Revoke(id) => intent(revoke(id)),
-            lease::Output::ClearCheckpoint(id) => intent(checkpoints(&[(id, 0)])),
-            lease::Output::WriteRests(ttls) => intent(checkpoints(&ttls)),
-            response => Delivery::Outside(Output::Lease(response)),
+            lease::LeaseOutput::Revoke(id) => leader_proposal(lease_revoke_request(id)),
+            lease::LeaseOutput::ClearCheckpoint(id) => {
+                leader_proposal(lease_checkpoint_request(&[(id, 0)]))
+            }
+            lease::LeaseOutput::CheckpointTtls(ttls) => {
+                leader_proposal(lease_checkpoint_request(&ttls))
+            }
+            response => RoutedOutput::Shell(CoreOutput::Lease(response)),
         }
     }
 }
 
-fn watch(input: watch::Input) -> Delivery {
-    Delivery::Outside(Output::Watch(input))
+fn to_watch_hub(input: watch::WatchHubInput) -> RoutedOutput {
+    RoutedOutput::Shell(CoreOutput::Watch(input))
 }
 
 /// The round of the lease deadlines that this read confirms.
-pub(crate) fn round_of(token: ReadToken) -> lease::Round {
-    lease::Round(token.0 - CONFIRM_TOKENS)
+pub(crate) fn lease_round_from_token(token: ReadToken) -> lease::LeadershipCheckId {
+    lease::LeadershipCheckId(token.0 - CONFIRM_TOKENS)
 }
 
 /// An internal proposal, which is dropped if this member is no longer the leader. Its originator retries.
-fn intent(payload: Payload) -> Delivery {
+fn leader_proposal(payload: Payload) -> RoutedOutput {
     let request = InternalRaftRequest {
         header: Some(Principal::SERVER.to_header(RequestId(0))),
         payload: Some(payload),
         ..Default::default()
     };
-    Delivery::Consensus(consensus::Input::Intend(request.encode_to_vec().into()))
+    RoutedOutput::Consensus(consensus::ConsensusInput::ProposeAsLeader(
+        request.encode_to_vec().into(),
+    ))
 }
 
-fn revoke(id: LeaseId) -> Payload {
+fn lease_revoke_request(id: LeaseId) -> Payload {
     Payload::LeaseRevoke(LeaseRevokeRequest { id: id.0 })
 }
 
-fn checkpoints(remaining_ttls: &[(LeaseId, i64)]) -> Payload {
+fn lease_checkpoint_request(remaining_ttls: &[(LeaseId, i64)]) -> Payload {
     let checkpoint = |(id, remaining_ttl): &(LeaseId, i64)| LeaseCheckpoint {
         id: id.0,
         remaining_ttl: *remaining_ttl,
@@ -251,12 +282,12 @@ fn checkpoints(remaining_ttls: &[(LeaseId, i64)]) -> Payload {
     })
 }
 
-fn refusal(reason: Refusal) -> RequestError {
+fn to_request_error(reason: RejectReason) -> RequestError {
     match reason {
-        Refusal::TooManyRequests => RequestError::TooManyRequests,
+        RejectReason::TooManyRequests => RequestError::TooManyRequests,
         // In etcd, a request without a leader times out.
-        Refusal::NoLeader => RequestError::Timeout,
-        Refusal::Removed => RequestError::Stopped,
-        Refusal::Malformed => RequestError::UnknownMethod,
+        RejectReason::NoLeader => RequestError::Timeout,
+        RejectReason::Removed => RequestError::Stopped,
+        RejectReason::Malformed => RequestError::UnknownMethod,
     }
 }

@@ -4,10 +4,10 @@ use kvorum_mvcc::EventBatch;
 use kvorum_proto::ids::{LogIndex, Moment};
 use kvorum_proto::raftpb;
 
-use super::router::{self, CONFIRM_TOKENS, Delivery, INSTALLED_TOKENS, LogInput};
-use super::{Core, Output};
-use crate::apply::{self, Effect};
-use crate::backend::Backend;
+use super::router::{self, CONFIRM_TOKENS, INSTALLED_TOKENS, RoutedOutput, WalInput};
+use super::{Core, CoreOutput};
+use crate::apply::{self, ApplyEffect};
+use crate::backend::BackendExport;
 use crate::consensus::{self, ReadToken, SnapshotNumber};
 use crate::lease;
 
@@ -19,10 +19,12 @@ impl Core {
         // Progress comes after the other inputs: consensus must know a membership change before the applied index that
         // covers it, and entries that become durable only now must not get earlier requests refused.
         if let Some(index) = self.queues.applied.take() {
-            self.consensus.input(consensus::Input::Applied(index));
+            self.consensus
+                .input(consensus::ConsensusInput::Applied(index));
         }
         if let Some(ticket) = self.queues.persisted.take() {
-            self.consensus.input(consensus::Input::Persisted(ticket));
+            self.consensus
+                .input(consensus::ConsensusInput::Persisted(ticket));
         }
         self.consensus.poll();
         let mut deliveries = self.deliveries.take();
@@ -39,15 +41,15 @@ impl Core {
         // Appends come first, so that the group that starts when a job is done includes them.
         while let Some(append) = self.queues.appends.pop_front() {
             match append {
-                LogInput::Append(append) => self.log.append(append),
-                LogInput::Snapshot {
+                WalInput::Append(append) => self.log.append(append),
+                WalInput::Snapshot {
                     ticket,
                     snapshot,
                     hard_state,
                     received,
                 } => {
                     self.checkpoints
-                        .recording(LogIndex(snapshot.index()), ticket);
+                        .on_wal_record_submitted(LogIndex(snapshot.index()), ticket);
                     if received {
                         self.log
                             .append_received_snapshot(ticket, &snapshot, hard_state);
@@ -59,16 +61,16 @@ impl Core {
             }
         }
         while let Some(job) = self.queues.jobs_done.pop_front() {
-            self.log.done(job);
+            self.log.on_job_done(job);
         }
         if std::mem::take(&mut self.queues.flush) {
             self.log.flush();
         }
-        self.drain_log();
-        self.checkpoint_recorded();
+        self.route_wal_outputs();
+        self.finish_checkpoint_if_durable();
     }
 
-    pub(super) fn drain_log(&mut self) {
+    pub(super) fn route_wal_outputs(&mut self) {
         while let Some(output) = self.log.take_output() {
             let delivery = self.router.route_log(output);
             self.deliver(delivery);
@@ -77,39 +79,40 @@ impl Core {
 
     pub(super) fn step_apply(&mut self) {
         if let Some(input) = self.queues.apply.pop_front() {
-            let replayed = self.replay().is_some();
-            let installs = matches!(input, apply::Input::Install(_));
+            let replayed = self.replay_progress().is_some();
+            let installs = matches!(input, apply::ApplyInput::InstallSnapshot(_));
             let entries = match &input {
-                apply::Input::Committed(entries) => entries.len(),
+                apply::ApplyInput::Committed(entries) => entries.len(),
                 _ => 0,
             };
             self.apply.input(input);
             if installs {
-                self.state_installed();
+                self.on_snapshot_installed();
             }
-            self.drain_apply(replayed, entries);
+            self.route_apply_effects(replayed, entries);
         }
     }
 
     pub(super) fn step_compaction(&mut self) {
         let records_max = self.compact_step_records;
-        self.apply.input(apply::Input::CompactStep { records_max });
-        self.drain_apply(false, 0);
+        self.apply
+            .input(apply::ApplyInput::CompactStep { records_max });
+        self.route_apply_effects(false, 0);
         if !self.apply.compaction_pending() {
-            self.plan_copy();
+            self.schedule_segment_merge();
         }
     }
 
     /// `entries` is the number of applied entries, each of which creates at most one revision.
-    pub(super) fn drain_apply(&mut self, replayed: bool, entries: usize) {
+    pub(super) fn route_apply_effects(&mut self, replayed: bool, entries: usize) {
         let mut batches = Vec::new();
         while let Some(effect) = self.apply.take_effect() {
             match effect {
-                Effect::ReadReady(tokens) => {
-                    self.reads_ready(tokens);
+                ApplyEffect::ReadReady(tokens) => {
+                    self.route_ready_reads(tokens);
                     continue;
                 }
-                Effect::Events(batch) if !replayed => {
+                ApplyEffect::Events(batch) if !replayed => {
                     if batches.is_empty() {
                         // Another thread frees the list, so it cannot be reused.
                         batches.reserve(entries);
@@ -118,7 +121,7 @@ impl Core {
                     continue;
                 }
                 // Watchers must get changes before they learn that these are compacted.
-                Effect::CompactionScheduled { .. } => self.deliver_events(&mut batches),
+                ApplyEffect::CompactionScheduled { .. } => self.deliver_events(&mut batches),
                 _ => {}
             }
             if let Some(delivery) = self.router.route_apply(effect, replayed) {
@@ -126,9 +129,9 @@ impl Core {
             }
         }
         self.deliver_events(&mut batches);
-        self.drain_store();
-        let freed = std::iter::from_fn(|| self.apply.store_mut().take_freed());
-        self.outputs.extend(freed.map(Output::Free));
+        self.submit_store_jobs();
+        let freed = std::iter::from_fn(|| self.apply.store_mut().take_replaced_runs());
+        self.outputs.extend(freed.map(CoreOutput::Free));
     }
 
     fn deliver_events(&mut self, batches: &mut Vec<EventBatch>) {
@@ -139,17 +142,19 @@ impl Core {
     }
 
     /// Handles internal read tokens and passes the others to the shell.
-    fn reads_ready(&mut self, mut tokens: Vec<ReadToken>) {
+    fn route_ready_reads(&mut self, mut tokens: Vec<ReadToken>) {
         for token in tokens.extract_if(.., |token| token.0 >= CONFIRM_TOKENS) {
             if token.0 >= INSTALLED_TOKENS {
-                self.outputs.push_back(Output::AnswersLost);
+                self.outputs.push_back(CoreOutput::AnswersLost);
                 continue;
             }
-            let round = router::round_of(token);
-            self.queues.lease.push_back(lease::Input::Confirmed(round));
+            let round = router::lease_round_from_token(token);
+            self.queues
+                .lease
+                .push_back(lease::LeaseInput::Confirmed(round));
         }
         if !tokens.is_empty() {
-            self.outputs.push_back(Output::ReadReady(tokens));
+            self.outputs.push_back(CoreOutput::ReadReady(tokens));
         }
     }
 
@@ -159,7 +164,7 @@ impl Core {
         }
         if self.lease_is_due(now) {
             self.lease_ticked = Some(now);
-            self.lease.input(now, lease::Input::Tick);
+            self.lease.input(now, lease::LeaseInput::Tick);
         }
         while let Some(output) = self.lease.take_output() {
             let delivery = self.router.route_lease(output);
@@ -177,70 +182,75 @@ impl Core {
     }
 
     /// Passes a received snapshot to apply and discards older ones.
-    fn install(&mut self, index: LogIndex) {
+    fn install_snapshot(&mut self, index: LogIndex) {
         let newer = self.received.split_off(&LogIndex(index.0 + 1));
         let mut older = std::mem::replace(&mut self.received, newer);
         let state = older.remove(&index);
         for index in older.into_keys() {
-            self.snapshot_done(index, false);
+            self.report_snapshot_done(index, false);
         }
         match state {
             Some(state) => {
-                self.queues.apply.push_back(apply::Input::Install(state));
+                self.queues
+                    .apply
+                    .push_back(apply::ApplyInput::InstallSnapshot(state));
             }
-            None => self.outputs.push_back(Output::Stop {
-                reason: format!("cannot install snapshot {}: its data was never received", index.0),
+            None => self.outputs.push_back(CoreOutput::Stop {
+                reason: format!(
+                    "cannot install snapshot {}: its data was never received",
+                    index.0
+                ),
             }),
         }
     }
 
-    pub(super) fn snapshot_done(&mut self, index: LogIndex, installed: bool) {
+    pub(super) fn report_snapshot_done(&mut self, index: LogIndex, installed: bool) {
         self.outputs
-            .push_back(Output::SnapshotDone { index, installed });
+            .push_back(CoreOutput::SnapshotDone { index, installed });
     }
 
     /// Uses the state's own metadata, which may be newer than Raft's applied index.
     fn send_snapshot(&mut self, number: SnapshotNumber, mut message: Box<raftpb::Message>) {
-        let state = Backend::new(&self.apply);
+        let state = BackendExport::new(&self.apply);
         message.snapshot = Some(raftpb::Snapshot {
             data: None,
-            metadata: Some(state.metadata()),
+            metadata: Some(state.snapshot_metadata()),
         });
-        self.outputs.push_back(Output::SendSnapshot {
+        self.outputs.push_back(CoreOutput::SendSnapshot {
             number,
             message,
             state,
         });
     }
 
-    fn deliver(&mut self, delivery: Delivery) {
+    fn deliver(&mut self, delivery: RoutedOutput) {
         let queues = &mut self.queues;
         match delivery {
-            Delivery::Consensus(consensus::Input::Persisted(ticket)) => {
+            RoutedOutput::Consensus(consensus::ConsensusInput::Persisted(ticket)) => {
                 queues.persisted = queues.persisted.max(Some(ticket));
                 self.durable = self.durable.max(ticket);
             }
-            Delivery::Consensus(consensus::Input::Applied(index)) => {
+            RoutedOutput::Consensus(consensus::ConsensusInput::Applied(index)) => {
                 queues.applied = queues.applied.max(Some(index));
             }
-            Delivery::Consensus(input) => queues.consensus.push_back(input),
-            Delivery::Append(append) => queues.appends.push_back(append),
-            Delivery::Install(index) => self.install(index),
-            Delivery::Drop(index) => {
+            RoutedOutput::Consensus(input) => queues.consensus.push_back(input),
+            RoutedOutput::Append(append) => queues.appends.push_back(append),
+            RoutedOutput::Install(index) => self.install_snapshot(index),
+            RoutedOutput::DiscardSnapshot(index) => {
                 if self.received.remove(&index).is_some() {
-                    self.snapshot_done(index, false);
+                    self.report_snapshot_done(index, false);
                 }
             }
-            Delivery::SendSnapshot(number, message) => self.send_snapshot(number, message),
-            Delivery::Apply(input) => {
-                if let apply::Input::Committed(entries) = &input {
-                    self.checkpoints.note_entries(entries);
+            RoutedOutput::SendSnapshot(number, message) => self.send_snapshot(number, message),
+            RoutedOutput::Apply(input) => {
+                if let apply::ApplyInput::Committed(entries) = &input {
+                    self.checkpoints.count_entry_bytes(entries);
                 }
                 queues.apply.push_back(input);
             }
-            Delivery::Lease(input) => queues.lease.push_back(input),
-            Delivery::WrongDisk(reason) => self.wrong_disk(reason),
-            Delivery::Outside(output) => self.outputs.push_back(output),
+            RoutedOutput::Lease(input) => queues.lease.push_back(input),
+            RoutedOutput::WrongDisk(reason) => self.stop_for_data_dir_mismatch(reason),
+            RoutedOutput::Shell(output) => self.outputs.push_back(output),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Tests a complete member on an in-memory disk, stepped manually.
 
-mod alone;
+mod checkpoints;
 mod disk;
-mod files;
-mod overtaken;
+mod force_new_cluster;
+mod lost_replies;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -17,125 +17,134 @@ use kvorum_proto::etcdserverpb::{
     CompactionRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RequestHeader,
 };
 use kvorum_proto::ids::{ClusterId, LeaseId, MemberId, RequestId};
-use kvorum_storage::checkpoint::Directory;
-use kvorum_storage::wal::{BackgroundExecutor, Executor, Lane, Metadata, Options};
+use kvorum_storage::checkpoint::CheckpointDir;
+use kvorum_storage::wal::{BackgroundExecutor, WalExecutor, WalJobLane, WalMetadata, WalOptions};
 use prost::Message as _;
 
 use super::*;
-use crate::apply::{Local, ReadView, RequestError, Response};
+use crate::apply::{ApplyResponse, LocalIdentity, ReadView, RequestError};
 use crate::cluster;
-use crate::consensus::{ReadToken, Role};
+use crate::consensus::{RaftRole, ReadToken};
 use disk::MemoryDisk;
 
 const MEMBER: MemberId = MemberId(1);
 const WAL: &str = "/wal";
 const STATE: &str = "/state";
 /// Disables automatic checkpoints.
-const POLICY: checkpoint::Policy = checkpoint::Policy {
+const POLICY: checkpoint::CheckpointPolicy = checkpoint::CheckpointPolicy {
     entries_min: u64::MAX,
     log_bytes_max: u64::MAX,
-    pause: Duration::ZERO,
+    interval: Duration::ZERO,
 };
-const OPTIONS: Options = Options {
-    segment_bytes: 4096,
-    ahead_bytes: 1024,
+const OPTIONS: WalOptions = WalOptions {
+    file_bytes: 4096,
+    zero_fill_bytes: 1024,
     max_wals: 2,
 };
 
 /// A member, its disk and its recorded outputs.
-struct World {
+struct CoreFixture {
     disk: MemoryDisk,
     core: Core,
-    executor: Executor<MemoryDisk>,
-    state: checkpoint::Executor<MemoryDisk>,
+    executor: WalExecutor<MemoryDisk>,
+    state: checkpoint::StateJobExecutor<MemoryDisk>,
     background: BackgroundExecutor<MemoryDisk>,
     /// Foreground WAL jobs that have not run yet.
-    jobs: VecDeque<wal::Job>,
+    jobs: VecDeque<wal::WalJob>,
     now: Moment,
     next_request: u64,
     view: ReadView,
-    replies: BTreeMap<u64, Result<Response, RequestError>>,
+    replies: BTreeMap<u64, Result<ApplyResponse, RequestError>>,
     reads: Vec<u64>,
-    lease_answers: Vec<lease::Output>,
+    lease_responses: Vec<lease::LeaseOutput>,
     sent: Vec<raftpb::Message>,
     /// All outputs as text, in order.
     trace: Vec<String>,
     stopped: Option<String>,
 }
 
-fn config() -> consensus::Config {
-    consensus::Config::new(MEMBER, 42, 7)
+fn config() -> consensus::RaftConfig {
+    consensus::RaftConfig::new(MEMBER, 42, 7)
 }
 
-fn initial() -> Vec<InitialMember> {
-    let member = cluster::Member::new(MEMBER, vec!["http://localhost:2380".to_owned()], false);
+fn single_initial_member() -> Vec<InitialMember> {
+    let member =
+        cluster::ClusterMember::new(MEMBER, vec!["http://localhost:2380".to_owned()], false);
     vec![InitialMember {
         id: MEMBER,
-        context: member.context().into(),
+        context: member.to_json().into(),
     }]
 }
 
-fn machines(run: u64) -> (Apply, Deadlines) {
+fn new_apply_and_deadlines(run: u64) -> (Apply, LeaseDeadlines) {
     let first_request = RequestId((1 << 48) + run * 1_000_000);
-    let apply = Apply::new(Local {
+    let apply = Apply::new(LocalIdentity {
         member: MEMBER,
         first_request,
     });
-    (apply, Deadlines::new(Duration::from_secs(1)))
+    (apply, LeaseDeadlines::new(Duration::from_secs(1)))
 }
 
 /// Views are abbreviated to their position.
-fn line(output: &Output) -> String {
+fn format_output(output: &CoreOutput) -> String {
     let at = |view: &kvorum_mvcc::View| view.current_revision();
     match output {
-        Output::Publish(view) => format!("Publish {:?} {}", view.applied, at(&view.keys)),
-        Output::Watch(watch::Input::Events { batches, view }) => {
+        CoreOutput::Publish(view) => format!("Publish {:?} {}", view.applied, at(&view.keys)),
+        CoreOutput::Watch(watch::WatchHubInput::Events { batches, view }) => {
             format!("Events {batches:?} {}", at(view))
         }
-        Output::Watch(watch::Input::Compacted { view }) => format!("Compacted {}", at(view)),
+        CoreOutput::Watch(watch::WatchHubInput::Compacted { view }) => {
+            format!("Compacted {}", at(view))
+        }
         other => format!("{other:?}"),
     }
 }
 
-impl World {
-    fn new(run: u64, disk: MemoryDisk, opened: wal::Opened<MemoryDisk>) -> Self {
-        World::begin(run, disk, opened, |recovered, log, apply, lease| {
+impl CoreFixture {
+    fn new(run: u64, disk: MemoryDisk, opened: wal::OpenWal<MemoryDisk>) -> Self {
+        CoreFixture::with_core_constructor(run, disk, opened, |recovered, log, apply, lease| {
             if recovered.hard_state.term() == 0 {
-                Core::bootstrap(config(), &initial(), log, apply, lease)
+                Core::bootstrap(config(), &single_initial_member(), log, apply, lease)
             } else {
                 Core::restore(config(), recovered, log, apply, lease)
             }
         })
     }
 
-    fn begin(
+    fn with_core_constructor(
         run: u64,
         disk: MemoryDisk,
-        opened: wal::Opened<MemoryDisk>,
-        start: impl FnOnce(wal::Recovered, wal::Log, Apply, Deadlines) -> Result<Core, RestoreError>,
+        opened: wal::OpenWal<MemoryDisk>,
+        start: impl FnOnce(
+            wal::RecoveredRaftState,
+            wal::WriteAheadLog,
+            Apply,
+            LeaseDeadlines,
+        ) -> Result<Core, RaftRestoreError>,
     ) -> Self {
-        let (empty, lease) = machines(run);
-        let wal::Opened {
+        let (empty, lease) = new_apply_and_deadlines(run);
+        let wal::OpenWal {
             recovered,
             log,
             executor,
             background,
             ..
         } = opened;
-        let state = Directory::new(disk.clone(), STATE.into());
-        let found = checkpoint::open(&state, recovered, empty.local()).expect("the checkpoint is intact");
-        let checkpoint::Opened {
+        let state = CheckpointDir::new(disk.clone(), STATE.into());
+        let found = checkpoint::open(&state, recovered, empty.local_identity())
+            .expect("the checkpoint is intact");
+        let checkpoint::OpenedCheckpoint {
             apply, recovered, ..
         } = found;
         let view = apply.read_view();
         let mut core = start(recovered, log, apply, lease).expect("the log is intact");
         core.set_checkpoint_policy(POLICY);
         core.set_segment_bytes(512);
-        World {
+        CoreFixture {
             disk,
             core,
             executor,
-            state: checkpoint::Executor::new(state),
+            state: checkpoint::StateJobExecutor::new(state),
             background,
             jobs: VecDeque::new(),
             now: Moment::default(),
@@ -143,37 +152,37 @@ impl World {
             view,
             replies: BTreeMap::new(),
             reads: Vec::new(),
-            lease_answers: Vec::new(),
+            lease_responses: Vec::new(),
             sent: Vec::new(),
             trace: Vec::new(),
             stopped: None,
         }
     }
 
-    fn unborn() -> Self {
+    fn before_first_write() -> Self {
         let disk = MemoryDisk::default();
-        let metadata = Metadata {
+        let metadata = WalMetadata {
             node: MEMBER,
             cluster: ClusterId(9),
         };
         let opened = wal::create(&disk, Path::new(WAL), metadata, OPTIONS).expect("an empty disk");
-        World::new(0, disk, opened)
+        CoreFixture::new(0, disk, opened)
     }
 
-    fn leading() -> Self {
-        let mut fixture = World::unborn();
-        fixture.settle();
-        assert_eq!(fixture.core.status().leadership.role, Role::Leader);
+    fn single_leader() -> Self {
+        let mut fixture = CoreFixture::before_first_write();
+        fixture.run_until_idle();
+        assert_eq!(fixture.core.status().leadership.role, RaftRole::Leader);
         assert_eq!(fixture.core.status().applied, LogIndex(2));
         fixture
     }
 
-    fn crash(self, run: u64) -> Self {
+    fn crash_and_restart(self, run: u64) -> Self {
         let (disk, opened) = self.lose_power();
-        World::new(run, disk, opened)
+        CoreFixture::new(run, disk, opened)
     }
 
-    fn lose_power(self) -> (MemoryDisk, wal::Opened<MemoryDisk>) {
+    fn lose_power(self) -> (MemoryDisk, wal::OpenWal<MemoryDisk>) {
         drop(self.executor);
         drop(self.background);
         self.disk.crash();
@@ -182,77 +191,79 @@ impl World {
     }
 
     /// Runs until idle, leaving foreground WAL jobs and compaction pending.
-    fn run(&mut self) {
+    fn run_without_wal_writes(&mut self) {
         let busy = |core: &Core, now| {
-            core.ready(now)
-                .any(|machine| machine != Machine::Compaction)
+            core.ready_machines(now)
+                .any(|machine| machine != StateMachineKind::Compaction)
         };
         loop {
-            self.core.run(self.now);
-            self.collect();
+            self.core.run_until_idle(self.now);
+            self.drain_outputs();
             if !busy(&self.core, self.now) {
                 return;
             }
         }
     }
 
-    fn collect(&mut self) {
+    fn drain_outputs(&mut self) {
         self.core.check_invariants();
         while let Some(output) = self.core.take_output() {
-            self.trace.push(line(&output));
-            self.take(output);
+            self.trace.push(format_output(&output));
+            self.handle_output(output);
         }
     }
 
-    fn take(&mut self, output: Output) {
+    fn handle_output(&mut self, output: CoreOutput) {
         match output {
-            Output::Job(job) if job.lane() == Lane::Foreground => self.jobs.push_back(job),
-            Output::Job(job) => {
+            CoreOutput::Job(job) if job.lane() == WalJobLane::Foreground => {
+                self.jobs.push_back(job)
+            }
+            CoreOutput::Job(job) => {
                 self.background.run(&job).expect("the disk works");
-                self.core.input(Input::JobDone(job.id));
+                self.core.input(CoreInput::JobDone(job.id));
             }
-            Output::StateJob(job) => {
+            CoreOutput::StateJob(job) => {
                 let done = self.state.run(job, |_| ()).expect("the disk works");
-                self.core.input(Input::StateDone(done));
+                self.core.input(CoreInput::StateDone(done));
             }
-            Output::Publish(view) => {
+            CoreOutput::Publish(view) => {
                 assert!(self.view.applied <= view.applied, "a view moved backwards");
                 self.view = view;
             }
-            Output::Reply { id, result } => {
+            CoreOutput::Reply { id, result } => {
                 assert!(
                     self.replies.insert(id.0, result).is_none(),
                     "duplicate reply for {id}"
                 );
             }
-            Output::ReadReady(tokens) => self.reads.extend(tokens.iter().map(|token| token.0)),
-            Output::Lease(response) => self.lease_answers.push(response),
-            Output::Send(message) => self.sent.push(*message),
-            Output::Stop { reason } => self.stopped = Some(reason),
-            Output::Accepted { .. }
-            | Output::AnswersLost
-            | Output::Free(_)
-            | Output::ReadRefused { .. }
-            | Output::Watch(_)
-            | Output::SendSnapshot { .. }
-            | Output::SnapshotDone { .. }
-            | Output::Leadership(_)
-            | Output::Notice(_) => {}
+            CoreOutput::ReadReady(tokens) => self.reads.extend(tokens.iter().map(|token| token.0)),
+            CoreOutput::Lease(response) => self.lease_responses.push(response),
+            CoreOutput::Send(message) => self.sent.push(*message),
+            CoreOutput::Stop { reason } => self.stopped = Some(reason),
+            CoreOutput::Accepted { .. }
+            | CoreOutput::AnswersLost
+            | CoreOutput::Free(_)
+            | CoreOutput::ReadRefused { .. }
+            | CoreOutput::Watch(_)
+            | CoreOutput::SendSnapshot { .. }
+            | CoreOutput::SnapshotDone { .. }
+            | CoreOutput::Leadership(_)
+            | CoreOutput::Notice(_) => {}
         }
     }
 
-    fn disk_turn(&mut self) {
+    fn run_one_wal_job(&mut self) {
         if let Some(job) = self.jobs.pop_front() {
             self.executor.run(&job).expect("the disk works");
-            self.core.input(Input::JobDone(job.id));
+            self.core.input(CoreInput::JobDone(job.id));
         }
-        self.run();
+        self.run_without_wal_writes();
     }
 
-    fn settle(&mut self) {
-        self.run();
-        while !self.jobs.is_empty() || self.core.ready(self.now).next().is_some() {
-            self.disk_turn();
+    fn run_until_idle(&mut self) {
+        self.run_without_wal_writes();
+        while !self.jobs.is_empty() || self.core.ready_machines(self.now).next().is_some() {
+            self.run_one_wal_job();
         }
     }
 
@@ -271,7 +282,7 @@ impl World {
             id: RequestId(id),
             data: request.encode_to_vec().into(),
         };
-        self.core.input(Input::Propose(vec![proposal]));
+        self.core.input(CoreInput::Propose(vec![proposal]));
         id
     }
 
@@ -290,7 +301,7 @@ impl World {
 
     /// Every record of the store, encoded.
     fn records(&self) -> Vec<Bytes> {
-        let view = self.core.apply().read_view().keys;
+        let view = self.core.applied_state().read_view().keys;
         view.records()
             .map(|record| record.unwrap().encoded().clone())
             .collect()
@@ -303,25 +314,25 @@ impl World {
 }
 
 #[test]
-fn a_put_is_answered_once_and_only_after_the_disk_has_it() {
-    let mut fixture = World::leading();
+fn put_is_acknowledged_once_after_it_is_durable() {
+    let mut fixture = CoreFixture::single_leader();
     let id = fixture.put("a", "1");
-    fixture.run();
+    fixture.run_without_wal_writes();
     assert_eq!((fixture.jobs.len(), fixture.replies.len()), (1, 0));
     assert_eq!(fixture.value("a"), None);
-    fixture.disk_turn();
-    assert!(matches!(fixture.replies[&id], Ok(Response::Put(_))));
+    fixture.run_one_wal_job();
+    assert!(matches!(fixture.replies[&id], Ok(ApplyResponse::Put(_))));
     assert_eq!(fixture.value("a").as_deref(), Some("1"));
-    fixture.settle();
+    fixture.run_until_idle();
     assert_eq!(fixture.replies.len(), 1);
 }
 
 #[test]
 fn the_view_is_published_before_the_reply() {
-    let mut fixture = World::leading();
+    let mut fixture = CoreFixture::single_leader();
     fixture.trace.clear();
     fixture.put("a", "1");
-    fixture.settle();
+    fixture.run_until_idle();
     let position = |start: &str| {
         fixture
             .trace
@@ -334,71 +345,75 @@ fn the_view_is_published_before_the_reply() {
 }
 
 #[test]
-fn a_lone_member_needs_ticks_until_its_commit_index_is_written() {
-    let mut fixture = World::leading();
+fn single_member_needs_ticks_until_commit_index_is_written() {
+    let mut fixture = CoreFixture::single_leader();
     for value in ["1", "2"] {
         fixture.put("a", value);
-        fixture.settle();
+        fixture.run_until_idle();
         let mut ticks = 0;
         while fixture.core.needs_ticks() {
-            fixture.core.input(Input::Tick);
-            fixture.settle();
+            fixture.core.input(CoreInput::Tick);
+            fixture.run_until_idle();
             ticks += 1;
         }
         assert_eq!(ticks, 2);
     }
-    let mut fixture = fixture.crash(1);
-    fixture.run();
-    assert_eq!(fixture.core.replay(), None, "the replay has finished");
+    let mut fixture = fixture.crash_and_restart(1);
+    fixture.run_without_wal_writes();
+    assert_eq!(
+        fixture.core.replay_progress(),
+        None,
+        "the replay has finished"
+    );
     assert_eq!(fixture.core.status().committed, LogIndex(4));
 }
 
 #[test]
-fn puts_that_come_during_a_write_share_the_next_one() {
-    let mut fixture = World::leading();
+fn puts_arriving_during_a_wal_write_are_batched() {
+    let mut fixture = CoreFixture::single_leader();
     fixture.put("a", "1");
-    fixture.run();
+    fixture.run_without_wal_writes();
     for value in ["2", "3", "4"] {
         fixture.put("a", value);
-        fixture.run();
+        fixture.run_without_wal_writes();
     }
     assert_eq!((fixture.jobs.len(), fixture.replies.len()), (1, 0));
-    fixture.disk_turn();
+    fixture.run_one_wal_job();
     assert_eq!((fixture.jobs.len(), fixture.replies.len()), (1, 1));
-    fixture.disk_turn();
+    fixture.run_one_wal_job();
     assert_eq!(fixture.replies.len(), 4);
 }
 
 #[test]
-fn a_read_runs_without_a_write_and_sees_what_was_answered_before() {
-    let mut fixture = World::leading();
+fn read_sees_acknowledged_writes_without_writing_to_disk() {
+    let mut fixture = CoreFixture::single_leader();
     fixture.put("a", "1");
-    fixture.settle();
-    fixture.core.input(Input::Read(ReadToken(7)));
-    fixture.run();
+    fixture.run_until_idle();
+    fixture.core.input(CoreInput::Read(ReadToken(7)));
+    fixture.run_without_wal_writes();
     assert_eq!(fixture.reads, [7]);
     assert!(fixture.jobs.is_empty());
     assert_eq!(fixture.value("a").as_deref(), Some("1"));
 }
 
 #[test]
-fn what_was_answered_survives_a_crash_and_nobody_is_answered_again() {
-    let mut fixture = World::leading();
+fn acknowledged_writes_survive_crash_without_duplicate_replies() {
+    let mut fixture = CoreFixture::single_leader();
     for number in 0..100 {
         fixture.put(&format!("key{number}"), "kept");
-        fixture.settle();
+        fixture.run_until_idle();
     }
     let records = fixture.records();
     fixture.put("a", "lost");
-    fixture.run();
-    let mut fixture = fixture.crash(1);
+    fixture.run_without_wal_writes();
+    let mut fixture = fixture.crash_and_restart(1);
     assert_eq!(
-        fixture.core.replay().map(|replay| replay.applied),
+        fixture.core.replay_progress().map(|replay| replay.applied),
         Some(LogIndex(0))
     );
-    fixture.core.input(Input::Read(ReadToken(1)));
-    fixture.settle();
-    assert_eq!(fixture.core.replay(), None);
+    fixture.core.input(CoreInput::Read(ReadToken(1)));
+    fixture.run_until_idle();
+    assert_eq!(fixture.core.replay_progress(), None);
     assert_eq!(fixture.replies, BTreeMap::new());
     assert_eq!(fixture.records(), records);
     assert_eq!(
@@ -407,140 +422,151 @@ fn what_was_answered_survives_a_crash_and_nobody_is_answered_again() {
     );
     assert_eq!(fixture.reads, [1]);
     // The last put's commit index was not durable, so that put does not count as replay.
-    let events = fixture.trace.iter().filter(|line| line.starts_with("Events"));
+    let events = fixture
+        .trace
+        .iter()
+        .filter(|line| line.starts_with("Events"));
     assert_eq!(events.count(), 1);
 }
 
 #[test]
-fn a_read_after_a_restart_waits_for_what_was_answered_before_it() {
-    let mut fixture = World::leading();
+fn read_after_restart_waits_for_previously_acknowledged_writes() {
+    let mut fixture = CoreFixture::single_leader();
     fixture.put("a", "1");
-    fixture.settle();
+    fixture.run_until_idle();
     // The commit index of the put is not on the disk; the put is.
-    let mut fixture = fixture.crash(1);
-    let end = fixture.core.replay().expect("entries to replay").end;
+    let mut fixture = fixture.crash_and_restart(1);
+    let end = fixture
+        .core
+        .replay_progress()
+        .expect("entries to replay")
+        .end;
     assert_eq!(end, LogIndex(2));
-    fixture.core.input(Input::Read(ReadToken(1)));
-    fixture.run();
+    fixture.core.input(CoreInput::Read(ReadToken(1)));
+    fixture.run_without_wal_writes();
     assert_eq!(fixture.reads, [0; 0], "the term has committed nothing yet");
     assert_eq!(fixture.value("a"), None);
-    fixture.settle();
+    fixture.run_until_idle();
     assert_eq!(fixture.reads, [1]);
     assert_eq!(fixture.value("a").as_deref(), Some("1"));
 }
 
 #[test]
-fn a_birth_that_was_cut_short_is_begun_again() {
-    let mut fixture = World::unborn();
-    fixture.run();
+fn interrupted_bootstrap_is_retried() {
+    let mut fixture = CoreFixture::before_first_write();
+    fixture.run_without_wal_writes();
     assert_eq!(fixture.jobs.len(), 1);
-    let mut fixture = fixture.crash(1);
-    fixture.settle();
+    let mut fixture = fixture.crash_and_restart(1);
+    fixture.run_until_idle();
     assert_eq!(fixture.core.status().applied, LogIndex(2));
     fixture.put("a", "1");
-    fixture.settle();
+    fixture.run_until_idle();
     assert_eq!(fixture.replies.len(), 1);
 }
 
 #[test]
-fn flush_writes_down_the_commit_index() {
-    let mut fixture = World::leading();
+fn flush_persists_the_commit_index() {
+    let mut fixture = CoreFixture::single_leader();
     fixture.put("a", "1");
-    fixture.settle();
-    fixture.core.input(Input::Flush);
-    fixture.settle();
-    let fixture = fixture.crash(1);
+    fixture.run_until_idle();
+    fixture.core.input(CoreInput::Flush);
+    fixture.run_until_idle();
+    let fixture = fixture.crash_and_restart(1);
     assert_eq!(
-        fixture.core.replay().map(|replay| replay.end),
+        fixture.core.replay_progress().map(|replay| replay.end),
         Some(LogIndex(3))
     );
 }
 
 #[test]
-fn a_lease_that_ends_takes_its_keys_along() {
-    let mut fixture = World::leading();
+fn lease_expiry_deletes_attached_keys() {
+    let mut fixture = CoreFixture::single_leader();
     fixture.propose(Payload::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 2 }));
     fixture.put_with_lease("a", "1", 5);
-    fixture.settle();
-    let (token, id) = (lease::Token(1), LeaseId(5));
-    fixture.core.input(Input::KeepAlive { token, id });
-    fixture.run();
-    let alive = lease::Output::KeptAlive {
+    fixture.run_until_idle();
+    let (token, id) = (lease::LeaseRequestToken(1), LeaseId(5));
+    fixture.core.input(CoreInput::KeepAlive { token, id });
+    fixture.run_without_wal_writes();
+    let alive = lease::LeaseOutput::KeptAlive {
         token,
         id,
         ttl_seconds: 2,
     };
-    assert_eq!(fixture.lease_answers, [alive]);
+    assert_eq!(fixture.lease_responses, [alive]);
     fixture.now = fixture.core.deadline().expect("the lease has a deadline");
     assert!(fixture.now >= Moment(Duration::from_secs(2)));
-    fixture.settle();
+    fixture.run_until_idle();
     assert_eq!(fixture.value("a"), None);
-    assert_eq!(fixture.core.leases().list(), []);
+    assert_eq!(fixture.core.leases().lease_ids_by_expiry(), []);
 }
 
 #[test]
-fn a_lease_lives_on_through_a_restart() {
-    let mut fixture = World::leading();
+fn lease_survives_restart() {
+    let mut fixture = CoreFixture::single_leader();
     fixture.propose(Payload::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 2 }));
-    fixture.settle();
-    let mut fixture = fixture.crash(1);
-    fixture.settle();
-    assert_eq!(fixture.core.leases().list(), [LeaseId(5)]);
-    let (token, id) = (lease::Token(1), LeaseId(5));
-    fixture.core.input(Input::KeepAlive { token, id });
-    fixture.run();
-    assert_eq!(fixture.lease_answers.len(), 1);
+    fixture.run_until_idle();
+    let mut fixture = fixture.crash_and_restart(1);
+    fixture.run_until_idle();
+    assert_eq!(fixture.core.leases().lease_ids_by_expiry(), [LeaseId(5)]);
+    let (token, id) = (lease::LeaseRequestToken(1), LeaseId(5));
+    fixture.core.input(CoreInput::KeepAlive { token, id });
+    fixture.run_without_wal_writes();
+    assert_eq!(fixture.lease_responses.len(), 1);
 }
 
 /// For a 1,000 s lease whose leader changes after 700 s.
-fn left_for_the_next_leader(checkpoint_ttls: bool) -> i64 {
-    let mut fixture = World::leading();
+fn remaining_ttl_after_leader_change(checkpoint_ttls: bool) -> i64 {
+    let mut fixture = CoreFixture::single_leader();
     if checkpoint_ttls {
-        fixture.core.lease.write_rests(Duration::from_secs(300));
+        fixture
+            .core
+            .lease
+            .enable_ttl_checkpoints(Duration::from_secs(300));
     }
     let grant = LeaseGrantRequest { id: 5, ttl: 1_000 };
     fixture.propose(Payload::LeaseGrant(grant));
-    fixture.settle();
+    fixture.run_until_idle();
     for second in 1..=700 {
         fixture.now = Moment(Duration::from_secs(second));
-        fixture.settle();
+        fixture.run_until_idle();
     }
     // The next leader uses its own clock, which restarts here.
-    let mut fixture = fixture.crash(1);
-    fixture.settle();
-    let (token, id) = (lease::Token(1), LeaseId(5));
-    fixture.core.input(Input::TimeToLive { token, id });
-    fixture.settle();
-    let Some(lease::Output::TimeToLive { ttl_seconds, .. }) = fixture.lease_answers.pop() else {
+    let mut fixture = fixture.crash_and_restart(1);
+    fixture.run_until_idle();
+    let (token, id) = (lease::LeaseRequestToken(1), LeaseId(5));
+    fixture.core.input(CoreInput::TimeToLive { token, id });
+    fixture.run_until_idle();
+    let Some(lease::LeaseOutput::TimeToLive { ttl_seconds, .. }) = fixture.lease_responses.pop()
+    else {
         panic!("expected a TimeToLive response");
     };
     ttl_seconds
 }
 
 #[test]
-fn the_rest_of_a_long_lease_survives_a_change_of_the_leader() {
+fn checkpointed_remaining_ttl_survives_leader_change() {
     // The TTL was last checkpointed at 600 s, and a new leader adds one election timeout (1 s).
-    let left = left_for_the_next_leader(true);
+    let left = remaining_ttl_after_leader_change(true);
     assert!((400..=401).contains(&left), "{left} s");
-    let left = left_for_the_next_leader(false);
+    let left = remaining_ttl_after_leader_change(false);
     assert!((1_000..=1_001).contains(&left), "{left} s");
 }
 
 /// Also guards against busy polling between steps: a pending compaction must not set the foreground deadline.
 #[test]
-fn compaction_goes_on_in_the_background() {
-    let mut fixture = World::leading();
+fn compaction_runs_in_the_background() {
+    let mut fixture = CoreFixture::single_leader();
     for _ in 0..3 * COMPACT_STEP_RECORDS {
         fixture.put("a", "1");
     }
-    fixture.settle();
+    fixture.run_until_idle();
     let revision = fixture.view.keys.current_revision();
     let id = fixture.propose(Payload::Compaction(CompactionRequest {
         revision,
         physical: true,
     }));
-    fixture.run();
-    fixture.disk_turn();
+    fixture.run_without_wal_writes();
+    fixture.run_one_wal_job();
     assert!(
         !fixture.replies.contains_key(&id),
         "records are left to be removed"
@@ -551,35 +577,35 @@ fn compaction_goes_on_in_the_background() {
         None,
         "a shell may pause between two steps"
     );
-    let before = fixture.core.apply().compaction_pending();
+    let before = fixture.core.applied_state().compaction_pending();
     fixture.put("b", "1");
-    fixture.settle();
+    fixture.run_until_idle();
     assert_eq!((before, fixture.core.deadline()), (true, None));
     assert!(matches!(
         fixture.replies[&id],
-        Ok(Response::Compaction { .. })
+        Ok(ApplyResponse::Compaction { .. })
     ));
 }
 
 #[test]
-fn a_compaction_takes_steps_of_the_size_it_is_told() {
+fn compaction_honors_the_configured_step_size() {
     let runs = |records_max: usize| {
-        let mut fixture = World::leading();
-        fixture.core.set_compact_step(records_max);
+        let mut fixture = CoreFixture::single_leader();
+        fixture.core.set_compaction_step_records(records_max);
         for _ in 0..12 {
             fixture.put("a", "1");
         }
-        fixture.settle();
+        fixture.run_until_idle();
         let revision = fixture.view.keys.current_revision();
         fixture.propose(Payload::Compaction(CompactionRequest {
             revision,
             physical: false,
         }));
-        fixture.run();
-        fixture.disk_turn();
+        fixture.run_without_wal_writes();
+        fixture.run_one_wal_job();
         let mut runs = 0;
-        while fixture.core.apply().compaction_pending() {
-            fixture.run();
+        while fixture.core.applied_state().compaction_pending() {
+            fixture.run_without_wal_writes();
             runs += 1;
         }
         runs
@@ -591,35 +617,35 @@ fn a_compaction_takes_steps_of_the_size_it_is_told() {
 
 #[test]
 fn too_many_requests_are_refused_with_etcds_error() {
-    let mut fixture = World::leading();
+    let mut fixture = CoreFixture::single_leader();
     for _ in 0..=consensus::PENDING_APPLY_ENTRIES_MAX + 1 {
         fixture.put("a", "1");
     }
     // Committed, but apply is never stepped.
     while fixture.core.status().committed.0 < 5000 {
-        fixture.core.step(Machine::Consensus, fixture.now);
-        fixture.core.step(Machine::Log, fixture.now);
-        fixture.collect();
+        fixture.core.step(StateMachineKind::Consensus, fixture.now);
+        fixture.core.step(StateMachineKind::Log, fixture.now);
+        fixture.drain_outputs();
         if let Some(job) = fixture.jobs.pop_front() {
             fixture.executor.run(&job).expect("the disk works");
-            fixture.core.input(Input::JobDone(job.id));
+            fixture.core.input(CoreInput::JobDone(job.id));
         }
     }
     let id = fixture.put("a", "late");
-    fixture.settle();
+    fixture.run_until_idle();
     assert_eq!(fixture.replies[&id], Err(RequestError::TooManyRequests));
     assert_eq!(fixture.stopped, None);
 }
 
 #[test]
-fn an_entry_that_cannot_be_stops_the_member() {
-    let mut fixture = World::leading();
+fn undecodable_entry_stops_the_member() {
+    let mut fixture = CoreFixture::single_leader();
     let data = Bytes::from_static(b"\xff");
-    fixture.core.input(Input::Propose(vec![Proposal {
+    fixture.core.input(CoreInput::Propose(vec![Proposal {
         id: RequestId(1),
         data,
     }]));
-    fixture.settle();
+    fixture.run_until_idle();
     assert!(
         fixture
             .stopped
@@ -629,8 +655,8 @@ fn an_entry_that_cannot_be_stops_the_member() {
 }
 
 /// Steps the state machines in random order, interleaved with puts, reads, ticks and WAL writes.
-fn random_walk(seed: u64) -> World {
-    let mut fixture = World::leading();
+fn run_random_schedule(seed: u64) -> CoreFixture {
+    let mut fixture = CoreFixture::single_leader();
     let mut state = seed;
     let mut draw = |below: u64| {
         state = state
@@ -643,29 +669,30 @@ fn random_walk(seed: u64) -> World {
             0 => {
                 fixture.put(&format!("key{}", draw(20)), &step.to_string());
             }
-            1 => fixture.core.input(Input::Read(ReadToken(step))),
-            2 => fixture.core.input(Input::Tick),
+            1 => fixture.core.input(CoreInput::Read(ReadToken(step))),
+            2 => fixture.core.input(CoreInput::Tick),
             3 => {
                 if let Some(job) = fixture.jobs.pop_front() {
                     fixture.executor.run(&job).expect("the disk works");
-                    fixture.core.input(Input::JobDone(job.id));
+                    fixture.core.input(CoreInput::JobDone(job.id));
                 }
             }
             _ => {
-                let machine = Machine::ALL[draw(Machine::ALL.len() as u64) as usize];
+                let machine =
+                    StateMachineKind::ALL[draw(StateMachineKind::ALL.len() as u64) as usize];
                 fixture.core.step(machine, fixture.now);
             }
         }
-        fixture.collect();
+        fixture.drain_outputs();
     }
-    fixture.settle();
+    fixture.run_until_idle();
     fixture
 }
 
 #[test]
-fn any_order_of_steps_ends_and_answers_everything_once() {
+fn any_step_order_replies_to_every_request_once() {
     for seed in 0..8 {
-        let fixture = random_walk(seed);
+        let fixture = run_random_schedule(seed);
         let proposed = fixture.next_request - (1 << 48);
         assert_eq!(fixture.replies.len() as u64, proposed, "seed {seed}");
         let mut reads = fixture.reads.clone();
@@ -677,13 +704,13 @@ fn any_order_of_steps_ends_and_answers_everything_once() {
             "seed {seed}: a read is answered once"
         );
         let records = fixture.records();
-        let mut fixture = fixture.crash(1);
-        fixture.settle();
+        let mut fixture = fixture.crash_and_restart(1);
+        fixture.run_until_idle();
         assert_eq!(fixture.records(), records, "seed {seed}");
     }
 }
 
 #[test]
 fn the_same_steps_give_the_same_outputs() {
-    assert_eq!(random_walk(3).trace, random_walk(3).trace);
+    assert_eq!(run_random_schedule(3).trace, run_random_schedule(3).trace);
 }

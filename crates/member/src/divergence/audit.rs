@@ -1,7 +1,7 @@
 //! Compares a member's entry digests with those of its peers.
 //!
-//! The shell calls [`Audit::begin_round`], sends the requests, passes each response to [`Audit::answer`]
-//! until it returns no follow-up request, and then acts on [`Audit::end_round`]. Any request may go
+//! The shell calls [`DivergenceAudit::begin_round`], sends the requests, passes each response to [`DivergenceAudit::on_response`]
+//! until it returns no follow-up request, and then acts on [`DivergenceAudit::end_round`]. Any request may go
 //! unanswered.
 
 use std::collections::BTreeMap;
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use kvorum_proto::ids::{LogIndex, MemberId, Moment};
 
-use super::trail::{EntrySpan, SpanDigest, TRAIL_ENTRIES_MAX, Trail};
-use super::vote::{Tally, tally};
-use crate::cluster::Roster;
+use super::digest_history::{DIGEST_HISTORY_ENTRIES_MAX, DigestHistory, EntrySpan, SpanDigest};
+use super::vote::{VoteResult, tally_votes};
+use crate::cluster::Membership;
 
 /// How long members may differ without a majority before the whole cluster counts as corrupt.
 pub const MAJORITY_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -23,11 +23,11 @@ const HASH_DELAY: Duration = Duration::from_secs(1);
 const HASH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Leaves out the oldest part of a full history, which would be evicted before the response arrives.
-const QUESTION_ENTRIES_MAX: u64 = TRAIL_ENTRIES_MAX as u64 / 4 * 3;
+const REQUEST_ENTRIES_MAX: u64 = DIGEST_HISTORY_ENTRIES_MAX as u64 / 4 * 3;
 
 /// A peer's response to a digest request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum DigestResponse {
     /// The digest of the part of the span that the peer has.
     Digest(SpanDigest),
     /// The peer knows that it has diverged, so its earlier responses are void.
@@ -36,21 +36,21 @@ pub enum Answer {
 
 /// The outcome of a round in which members differ at an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum DisputeOutcome {
     /// The majority's digest differs from this member's.
     Outvoted,
     /// This member is in the majority, and these peers are not. They find that out themselves.
     PeersOutvoted(Vec<MemberId>),
     /// Too few voters have a digest of the entry. The shell should hold a vote by HashKV, which official members take part
-    /// in, and call [`Audit::settle`] if this member wins it.
+    /// in, and call [`DivergenceAudit::close_dispute`] if this member wins it.
     NeedsHashes,
-    /// There has been no majority for [`MAJORITY_WAIT_MAX`]. Reported in every round until [`Audit::settle`] is called.
+    /// There has been no majority for [`MAJORITY_WAIT_MAX`]. Reported in every round until [`DivergenceAudit::close_dispute`] is called.
     NoMajority,
 }
 
 /// An entry for which members have different digests.
 #[derive(Clone, Debug)]
-pub struct Dispute {
+pub struct DisputedEntry {
     /// The entry.
     pub index: LogIndex,
     /// The state checksum reported by each member. Copied here because the entry may be evicted from the
@@ -63,27 +63,27 @@ pub struct Dispute {
 
 /// The progress of the comparison with one peer.
 #[derive(Debug, Default)]
-struct Progress {
+struct PeerAuditProgress {
     /// Entries up to here are equal, or cannot be compared.
     checked: LogIndex,
     /// While bisecting: an entry after `checked` and up to here differs.
     differs_by: Option<LogIndex>,
-    asked: Option<EntrySpan>,
+    requested: Option<EntrySpan>,
 }
 
 /// One member's side of the comparison. A member judges only itself.
 #[derive(Debug)]
-pub struct Audit {
+pub struct DivergenceAudit {
     local: MemberId,
     /// The origin of the digest history that `dispute` refers to.
     origin: LogIndex,
-    peers: BTreeMap<MemberId, Progress>,
-    dispute: Option<Dispute>,
+    peers: BTreeMap<MemberId, PeerAuditProgress>,
+    dispute: Option<DisputedEntry>,
     next_hashes: Moment,
     verified: LogIndex,
 }
 
-impl Audit {
+impl DivergenceAudit {
     /// An audit of this member that has compared nothing yet.
     pub fn new(local: MemberId) -> Self {
         Self {
@@ -97,36 +97,45 @@ impl Audit {
     }
 
     /// The newest entry for which a peer had the same digest; 0 if there is none.
-    pub fn verified(&self) -> LogIndex {
+    pub fn verified_index(&self) -> LogIndex {
         self.verified
     }
 
     /// Returns the first span to request from each peer. An idle cluster has none.
-    pub fn begin_round(&mut self, history: &Trail, membership: &Roster) -> Vec<(MemberId, EntrySpan)> {
-        self.follow(history);
+    pub fn begin_round(
+        &mut self,
+        history: &DigestHistory,
+        membership: &Membership,
+    ) -> Vec<(MemberId, EntrySpan)> {
+        self.reset_after_snapshot(history);
         self.peers.retain(|id, _| membership.member(*id).is_some());
         let disputed = self.dispute.as_ref().map(|it| EntrySpan::single(it.index));
-        let last = history.last();
-        let too_old = last.0.saturating_sub(QUESTION_ENTRIES_MAX);
+        let last = history.last_index();
+        let too_old = last.0.saturating_sub(REQUEST_ENTRIES_MAX);
         let mut requests = Vec::new();
         for peer in membership.members().filter(|peer| peer.id() != self.local) {
             let progress = self.peers.entry(peer.id()).or_default();
             let first = LogIndex(progress.checked.0.max(too_old) + 1);
             let unchecked = history.digest(EntrySpan { first, last });
             progress.differs_by = None;
-            progress.asked = disputed.or(unchecked.map(|digest| digest.span));
-            requests.extend(progress.asked.map(|span| (peer.id(), span)));
+            progress.requested = disputed.or(unchecked.map(|digest| digest.span));
+            requests.extend(progress.requested.map(|span| (peer.id(), span)));
         }
         requests
     }
 
     /// Handles a peer's response. While bisecting, returns the next span to request from it.
-    pub fn answer(&mut self, history: &Trail, peer: MemberId, response: Answer) -> Option<EntrySpan> {
-        self.follow(history);
+    pub fn on_response(
+        &mut self,
+        history: &DigestHistory,
+        peer: MemberId,
+        response: DigestResponse,
+    ) -> Option<EntrySpan> {
+        self.reset_after_snapshot(history);
         let progress = self.peers.get_mut(&peer)?;
-        let requested = progress.asked.take()?;
-        let Answer::Digest(SpanDigest { span, sums: theirs }) = response else {
-            progress.checked = history.last();
+        let requested = progress.requested.take()?;
+        let DigestResponse::Digest(SpanDigest { span, sums: theirs }) = response else {
+            progress.checked = history.last_index();
             self.dispute.as_mut()?.digests.remove(&peer);
             return None;
         };
@@ -154,7 +163,7 @@ impl Audit {
             progress.differs_by = Some(span.last);
         } else {
             if self.dispute.as_ref().is_none_or(|it| span.first < it.index) {
-                self.dispute = Some(Dispute {
+                self.dispute = Some(DisputedEntry {
                     index: span.first,
                     digests: [(self.local, ours.state), (peer, theirs.state)].into(),
                     log_sum: ours.log,
@@ -166,57 +175,59 @@ impl Audit {
         let first = LogIndex(progress.checked.0 + 1);
         let end = progress.differs_by.filter(|end| first <= *end)?;
         let last = LogIndex(first.0.midpoint(end.0));
-        progress.asked = Some(EntrySpan { first, last });
-        progress.asked
+        progress.requested = Some(EntrySpan { first, last });
+        progress.requested
     }
 
     /// Counts the votes on the disputed entry, if there is one, and returns what the shell has to act on.
     pub fn end_round(
         &mut self,
-        history: &Trail,
-        membership: &Roster,
+        history: &DigestHistory,
+        membership: &Membership,
         now: Moment,
-    ) -> Option<(Finding, Dispute)> {
-        self.follow(history);
+    ) -> Option<(DisputeOutcome, DisputedEntry)> {
+        self.reset_after_snapshot(history);
         let dispute = self.dispute.as_mut()?;
         let age = now.since(*dispute.since.get_or_insert(now));
         let dispute = dispute.clone();
-        let finding = match tally(membership, &dispute.digests) {
-            Tally::Majority { outvoted } if outvoted.contains(&self.local) => Finding::Outvoted,
-            Tally::Majority { outvoted } if !outvoted.is_empty() => {
-                self.settle(history);
-                Finding::PeersOutvoted(outvoted)
+        let finding = match tally_votes(membership, &dispute.digests) {
+            VoteResult::Majority { outvoted } if outvoted.contains(&self.local) => {
+                DisputeOutcome::Outvoted
+            }
+            VoteResult::Majority { outvoted } if !outvoted.is_empty() => {
+                self.close_dispute(history);
+                DisputeOutcome::PeersOutvoted(outvoted)
             }
             // The differing peer has reported its own divergence or was removed.
-            Tally::Majority { .. } | Tally::TooFew => {
-                self.settle(history);
+            VoteResult::Majority { .. } | VoteResult::TooFew => {
+                self.close_dispute(history);
                 return None;
             }
-            Tally::Split if age >= HASH_DELAY && now >= self.next_hashes => {
+            VoteResult::Split if age >= HASH_DELAY && now >= self.next_hashes => {
                 self.next_hashes = now + HASH_INTERVAL;
-                Finding::NeedsHashes
+                DisputeOutcome::NeedsHashes
             }
-            Tally::Split if age >= MAJORITY_WAIT_MAX => Finding::NoMajority,
-            Tally::Split => return None,
+            VoteResult::Split if age >= MAJORITY_WAIT_MAX => DisputeOutcome::NoMajority,
+            VoteResult::Split => return None,
         };
         Some((finding, dispute))
     }
 
     /// Ends the dispute. Peers that differed are compared again from the next entry that is applied.
-    pub fn settle(&mut self, history: &Trail) {
-        let Some(Dispute { digests, .. }) = self.dispute.take() else {
+    pub fn close_dispute(&mut self, history: &DigestHistory) {
+        let Some(DisputedEntry { digests, .. }) = self.dispute.take() else {
             return;
         };
         let ours = digests.get(&self.local);
         for (peer, progress) in &mut self.peers {
             if digests.get(peer).is_some_and(|theirs| Some(theirs) != ours) {
-                progress.checked = history.last();
+                progress.checked = history.last_index();
             }
         }
     }
 
     /// Drops a dispute about a state that a snapshot has replaced.
-    fn follow(&mut self, history: &Trail) {
+    fn reset_after_snapshot(&mut self, history: &DigestHistory) {
         if std::mem::replace(&mut self.origin, history.origin()) != history.origin() {
             self.dispute = None;
         }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use kvorum_proto::ids::MemberId;
 
-use crate::cluster::Roster;
+use crate::cluster::Membership;
 
 /// The result of a vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Tally {
+pub enum VoteResult {
     /// More than half of all voters reported the same value.
     Majority {
         /// The members that reported another one, learners included. Empty if all agree.
@@ -22,7 +22,7 @@ pub enum Tally {
 
 /// Counts the values that members reported. A majority is one of *all* voters, including those that reported nothing:
 /// two of five members may share a bug. Values of removed members are ignored.
-pub fn tally<T: Eq>(membership: &Roster, values: &BTreeMap<MemberId, T>) -> Tally {
+pub fn tally_votes<T: Eq>(membership: &Membership, values: &BTreeMap<MemberId, T>) -> VoteResult {
     let reported = || {
         values
             .iter()
@@ -39,10 +39,10 @@ pub fn tally<T: Eq>(membership: &Roster, values: &BTreeMap<MemberId, T>) -> Tall
     };
     if let Some((_, value)) = reported().find(|(_, value)| has_majority(value)) {
         let outvoted = dissenters(value);
-        return Tally::Majority { outvoted };
+        return VoteResult::Majority { outvoted };
     }
     match reported().next() {
-        Some((_, value)) if !dissenters(value).is_empty() => Tally::Split,
-        _ => Tally::TooFew,
+        Some((_, value)) if !dissenters(value).is_empty() => VoteResult::Split,
+        _ => VoteResult::TooFew,
     }
 }

@@ -1,7 +1,7 @@
 //! Lease expiry, which runs only on the leader.
 //!
 //! A lease expires one TTL after its grant or last keep-alive. Every [`CHECK_INTERVAL`], up to
-//! [`PICKED_PER_CHECK_MAX`] expired leases are collected and their revokes proposed, at most
+//! [`EXPIRED_PER_CHECK_MAX`] expired leases are collected and their revokes proposed, at most
 //! [`REVOKES_IN_FLIGHT_MAX`] at a time. A lease exists until its revoke is applied; the proposal is retried
 //! after [`REVOKE_RETRY`].
 //!
@@ -16,7 +16,7 @@
 //! A lease with a checkpointed remaining TTL is renewed only after the checkpoint is cleared through the log.
 //! Otherwise the next leader would start from the old value and expire the lease early.
 //!
-//! Checkpointing is optional ([`Deadlines::write_rests`]). Without it every leader change resets all TTLs, so
+//! Checkpointing is optional ([`LeaseDeadlines::enable_ttl_checkpoints`]). Without it every leader change resets all TTLs, so
 //! a long lease may never expire. An in-flight checkpoint is treated like an applied one. None is proposed
 //! while a clear is in flight, so an applied clear always follows all checkpoints. As in etcd, a lease ID
 //! that is reused before its revoke is acknowledged may inherit the old remaining TTL.
@@ -33,14 +33,16 @@ use std::time::Duration;
 
 use kvorum_proto::ids::{LeaseId, Moment};
 
-use super::messages::{Input, Output, Restored, Round, Token};
+use super::messages::{
+    LeadershipCheckId, LeaseInput, LeaseOutput, LeaseRequestToken, RestoredLease,
+};
 use super::ttl_seconds_min;
 
 /// Interval between checks for expired leases.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of leases expired per check. Twelve times etcd's limit, so 100,000 leases that expire
 /// together are revoked within 10 s.
-pub const PICKED_PER_CHECK_MAX: usize = 6_000;
+pub const EXPIRED_PER_CHECK_MAX: usize = 6_000;
 /// Maximum number of in-flight revokes. Such a batch applies in well under a millisecond, so it barely delays
 /// other requests.
 pub const REVOKES_IN_FLIGHT_MAX: usize = 64;
@@ -48,43 +50,43 @@ pub const REVOKES_IN_FLIGHT_MAX: usize = 64;
 pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
 /// Maximum number of lease checkpoints per log entry.
 /// Source: etcd v3.7.1 server/lease/lessor.go, `maxLeaseCheckpointBatchSize`.
-const RESTS_PER_ENTRY_MAX: usize = 1_000;
+const CHECKPOINTS_PER_ENTRY_MAX: usize = 1_000;
 /// With at least this many leases, a new leader spreads out their expiry times.
 const SPREAD_LEASES_MIN: usize = 1_000;
 /// Maximum expiries per second after spreading.
 const SPREAD_PER_SECOND_MAX: usize = 750;
 
 #[derive(Clone, Copy, Debug)]
-struct Lease {
+struct LeaseTimer {
     ttl_seconds: i64,
     remaining_seconds: i64,
     /// [`NEVER`] unless this member is the leader.
-    end: Moment,
+    expiry: Moment,
     /// When the pending checkpoint clear was last proposed.
-    clearing: Option<Moment>,
+    clear_proposed_at: Option<Moment>,
     /// [`NEVER`] if none is scheduled.
-    due: Moment,
+    next_checkpoint: Moment,
     /// This leader has proposed a checkpoint, which may not be applied yet.
-    written: bool,
+    checkpoint_proposed: bool,
     /// Checkpoint clears that this leader has proposed but not yet applied.
-    clears: u32,
+    clears_in_flight: u32,
 }
 
-impl Lease {
+impl LeaseTimer {
     fn new(ttl_seconds: i64, remaining_seconds: i64, end: Moment) -> Self {
         Self {
             ttl_seconds,
             remaining_seconds,
-            end,
-            clearing: None,
-            due: NEVER,
-            written: false,
-            clears: 0,
+            expiry: end,
+            clear_proposed_at: None,
+            next_checkpoint: NEVER,
+            checkpoint_proposed: false,
+            clears_in_flight: 0,
         }
     }
 
     /// The TTL that a new leader would start from.
-    fn rest_seconds(&self) -> i64 {
+    fn effective_ttl_seconds(&self) -> i64 {
         match self.remaining_seconds {
             0 => self.ttl_seconds,
             remaining => remaining,
@@ -94,16 +96,16 @@ impl Lease {
 
 /// A keep-alive that waits for a quorum to confirm leadership.
 #[derive(Clone, Copy, Debug)]
-struct KeepAlive {
-    round: Round,
-    came: Moment,
-    token: Token,
+struct PendingKeepAlive {
+    round: LeadershipCheckId,
+    arrived: Moment,
+    token: LeaseRequestToken,
     id: LeaseId,
 }
 
 /// Monotonic lease counters for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct LeaseCounters {
     /// Leases granted.
     pub granted: u64,
     /// Leases revoked for any reason.
@@ -124,31 +126,31 @@ const NEVER: Moment = Moment(Duration::MAX);
 /// - `checkpoint_schedule` has every lease with a `next_checkpoint`.
 /// - On a non-leader, all of these are empty except `expiries`.
 #[derive(Debug)]
-pub struct Deadlines {
+pub struct LeaseDeadlines {
     election_timeout: Duration,
     is_primary: bool,
-    leases: BTreeMap<LeaseId, Lease>,
-    ends: BTreeSet<(Moment, LeaseId)>,
-    picked: VecDeque<LeaseId>,
+    leases: BTreeMap<LeaseId, LeaseTimer>,
+    expiries: BTreeSet<(Moment, LeaseId)>,
+    expired: VecDeque<LeaseId>,
     /// When each revoke was proposed.
     in_flight: BTreeMap<LeaseId, Moment>,
     /// Leases whose checkpoint is being cleared.
     clearing: BTreeSet<LeaseId>,
     /// Keep-alives that wait for leadership confirmation, oldest first.
-    unconfirmed: VecDeque<KeepAlive>,
-    last_round: Round,
+    unconfirmed: VecDeque<PendingKeepAlive>,
+    last_round: LeadershipCheckId,
     /// Keep-alives that wait for a revoke or a checkpoint clear. At most one per stream.
-    waiting: BTreeSet<(LeaseId, Token)>,
-    waits_for: BTreeMap<Token, LeaseId>,
+    waiting: BTreeSet<(LeaseId, LeaseRequestToken)>,
+    waits_for: BTreeMap<LeaseRequestToken, LeaseId>,
     last_check: Option<Moment>,
     /// `None` disables checkpoints.
-    rests_every: Option<Duration>,
-    due: BTreeSet<(Moment, LeaseId)>,
-    counts: Counts,
-    outputs: VecDeque<Output>,
+    checkpoint_interval: Option<Duration>,
+    checkpoint_schedule: BTreeSet<(Moment, LeaseId)>,
+    counts: LeaseCounters,
+    outputs: VecDeque<LeaseOutput>,
 }
 
-impl Deadlines {
+impl LeaseDeadlines {
     /// Starts as a non-leader without leases. A new leader extends every lease by `election_timeout`, and
     /// TTLs are raised to at least [`ttl_seconds_min`].
     pub fn new(election_timeout: Duration) -> Self {
@@ -156,66 +158,66 @@ impl Deadlines {
             election_timeout,
             is_primary: false,
             leases: BTreeMap::new(),
-            ends: BTreeSet::new(),
-            picked: VecDeque::new(),
+            expiries: BTreeSet::new(),
+            expired: VecDeque::new(),
             in_flight: BTreeMap::new(),
             clearing: BTreeSet::new(),
             unconfirmed: VecDeque::new(),
-            last_round: Round::default(),
+            last_round: LeadershipCheckId::default(),
             waiting: BTreeSet::new(),
             waits_for: BTreeMap::new(),
             last_check: None,
-            rests_every: None,
-            due: BTreeSet::new(),
-            counts: Counts::default(),
+            checkpoint_interval: None,
+            checkpoint_schedule: BTreeSet::new(),
+            counts: LeaseCounters::default(),
             outputs: VecDeque::new(),
         }
     }
 
     /// From the next promotion on, checkpoints the remaining TTL of longer leases every `interval`.
-    pub fn write_rests(&mut self, interval: Duration) {
-        self.rests_every = Some(interval);
+    pub fn enable_ttl_checkpoints(&mut self, interval: Duration) {
+        self.checkpoint_interval = Some(interval);
     }
 
     /// Handles one input.
-    pub fn input(&mut self, now: Moment, input: Input) {
+    pub fn input(&mut self, now: Moment, input: LeaseInput) {
         match input {
-            Input::Granted { id, ttl_seconds } => self.granted(now, id, ttl_seconds),
-            Input::Revoked(id) => self.revoked(now, id),
-            Input::Checkpointed {
+            LeaseInput::Granted { id, ttl_seconds } => self.on_granted(now, id, ttl_seconds),
+            LeaseInput::Revoked(id) => self.on_revoked(now, id),
+            LeaseInput::Checkpointed {
                 id,
                 remaining_seconds,
             } => {
-                self.checkpointed(now, id, remaining_seconds);
+                self.on_checkpointed(now, id, remaining_seconds);
             }
-            Input::Restored(leases) => self.restored(leases),
-            Input::Promoted => self.promoted(now),
-            Input::Demoted => self.demoted(),
-            Input::KeepAlive { token, id } => self.keep_alive(now, token, id),
-            Input::TimeToLive { token, id } => self.time_to_live(now, token, id),
-            Input::Confirmed(round) => self.confirmed(now, round),
-            Input::Unconfirmed(round) => self.refuse_unconfirmed(round),
-            Input::Forget(token) => {
+            LeaseInput::Restored(leases) => self.replace_all_leases(leases),
+            LeaseInput::Promoted => self.on_became_leader(now),
+            LeaseInput::Demoted => self.on_lost_leadership(),
+            LeaseInput::KeepAlive { token, id } => self.keep_alive(now, token, id),
+            LeaseInput::TimeToLive { token, id } => self.time_to_live(now, token, id),
+            LeaseInput::Confirmed(round) => self.on_leadership_confirmed(now, round),
+            LeaseInput::Unconfirmed(round) => self.reject_unconfirmed_keep_alives(round),
+            LeaseInput::Cancel(token) => {
                 self.unconfirmed.retain(|waiting| waiting.token != token);
                 if let Some(id) = self.waits_for.remove(&token) {
                     self.waiting.remove(&(id, token));
                 }
             }
-            Input::Tick => self.tick(now),
+            LeaseInput::Tick => self.tick(now),
         }
     }
 
     /// The next output, if there is one.
-    pub fn take_output(&mut self) -> Option<Output> {
+    pub fn take_output(&mut self) -> Option<LeaseOutput> {
         self.outputs.pop_front()
     }
 
-    /// When the next [`Input::Tick`] is needed, if ever.
+    /// When the next [`LeaseInput::Tick`] is needed, if ever.
     pub fn next_deadline(&self) -> Option<Moment> {
         if !self.is_primary {
             return None;
         }
-        let check = self.ends.first().map(|(end, _)| match self.last_check {
+        let check = self.expiries.first().map(|(end, _)| match self.last_check {
             Some(last) => (last + CHECK_INTERVAL).max(*end),
             None => *end,
         });
@@ -227,36 +229,47 @@ impl Deadlines {
         let clear = self
             .clearing
             .iter()
-            .filter_map(|id| self.leases[id].clearing)
+            .filter_map(|id| self.leases[id].clear_proposed_at)
             .min();
         let clear = clear.map(|proposed| proposed + REVOKE_RETRY);
-        let checkpoint = self.due.first().map(|(due, _)| *due);
-        [check, revoke, clear, checkpoint].into_iter().flatten().min()
+        let checkpoint = self.checkpoint_schedule.first().map(|(due, _)| *due);
+        [check, revoke, clear, checkpoint]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// All leases in expiry order; by ID on a non-leader.
-    pub fn list(&self) -> Vec<LeaseId> {
-        let expired = self.picked.iter().chain(self.in_flight.keys());
-        let mut expired: Vec<_> = expired.map(|id| (self.leases[id].end, *id)).collect();
+    pub fn lease_ids_by_expiry(&self) -> Vec<LeaseId> {
+        let expired = self.expired.iter().chain(self.in_flight.keys());
+        let mut expired: Vec<_> = expired.map(|id| (self.leases[id].expiry, *id)).collect();
         expired.sort_unstable();
-        expired.iter().chain(&self.ends).map(|(_, id)| *id).collect()
+        expired
+            .iter()
+            .chain(&self.expiries)
+            .map(|(_, id)| *id)
+            .collect()
     }
 
     /// Counters since startup, including the log replay.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> LeaseCounters {
         self.counts
     }
 
     /// Panics when an invariant of this type is broken.
     pub fn check_invariants(&self) {
-        let places = self.ends.len() + self.picked.len() + self.in_flight.len();
-        assert_eq!(places, self.leases.len(), "each lease must be in exactly one queue");
-        let kept = |(end, id): &(Moment, LeaseId)| self.leases[id].end == *end;
+        let places = self.expiries.len() + self.expired.len() + self.in_flight.len();
+        assert_eq!(
+            places,
+            self.leases.len(),
+            "each lease must be in exactly one queue"
+        );
+        let kept = |(end, id): &(Moment, LeaseId)| self.leases[id].expiry == *end;
         assert!(
-            self.ends.iter().all(kept),
+            self.expiries.iter().all(kept),
             "expiry index is out of date"
         );
-        let mut ended = self.picked.iter().chain(self.in_flight.keys());
+        let mut ended = self.expired.iter().chain(self.in_flight.keys());
         assert!(
             ended.all(|id| self.leases.contains_key(id)),
             "an expired lease is missing"
@@ -270,7 +283,7 @@ impl Deadlines {
             self.waits_for.len(),
             "keep-alive indexes are out of sync"
         );
-        let known = |(id, token): &(LeaseId, Token)| {
+        let known = |(id, token): &(LeaseId, LeaseRequestToken)| {
             self.leases.contains_key(id) && self.waits_for.get(token) == Some(id)
         };
         assert!(
@@ -278,75 +291,85 @@ impl Deadlines {
             "a keep-alive waits for a missing lease"
         );
         let is_due = |(due, id): &(Moment, LeaseId)| {
-            self.leases.get(id).is_some_and(|lease| lease.due == *due)
+            self.leases
+                .get(id)
+                .is_some_and(|lease| lease.next_checkpoint == *due)
         };
-        assert!(self.due.iter().all(is_due), "checkpoint schedule is out of date");
-        let idle = self.picked.is_empty() && self.in_flight.is_empty() && self.waiting.is_empty();
-        let idle = idle && self.due.is_empty();
-        assert!(self.is_primary || idle, "a non-leader has pending lease work");
+        assert!(
+            self.checkpoint_schedule.iter().all(is_due),
+            "checkpoint schedule is out of date"
+        );
+        let idle = self.expired.is_empty() && self.in_flight.is_empty() && self.waiting.is_empty();
+        let idle = idle && self.checkpoint_schedule.is_empty();
+        assert!(
+            self.is_primary || idle,
+            "a non-leader has pending lease work"
+        );
     }
 
     #[cfg(test)]
-    pub(super) fn end(&self, id: LeaseId) -> Moment {
-        self.leases[&id].end
+    pub(super) fn expiry_time(&self, id: LeaseId) -> Moment {
+        self.leases[&id].expiry
     }
 
-    fn granted(&mut self, now: Moment, id: LeaseId, ttl_seconds: i64) {
+    fn on_granted(&mut self, now: Moment, id: LeaseId, ttl_seconds: i64) {
         self.counts.granted += 1;
-        let ttl = self.whole(ttl_seconds);
+        let ttl = self.ttl_with_minimum(ttl_seconds);
         let end = if self.is_primary { now + ttl } else { NEVER };
-        let old = self.leases.insert(id, Lease::new(ttl_seconds, 0, end));
+        let old = self.leases.insert(id, LeaseTimer::new(ttl_seconds, 0, end));
         assert!(old.is_none(), "lease was granted twice");
-        self.ends.insert((end, id));
+        self.expiries.insert((end, id));
         if self.is_primary {
-            self.schedule(now, id);
+            self.schedule_ttl_checkpoint(now, id);
         }
     }
 
-    fn revoked(&mut self, now: Moment, id: LeaseId) {
+    fn on_revoked(&mut self, now: Moment, id: LeaseId) {
         let Some(lease) = self.leases.remove(&id) else {
             return;
         };
         self.counts.revoked += 1;
-        if !self.ends.remove(&(lease.end, id)) && self.in_flight.remove(&id).is_none() {
-            self.picked.retain(|picked| *picked != id);
+        if !self.expiries.remove(&(lease.expiry, id)) && self.in_flight.remove(&id).is_none() {
+            self.expired.retain(|picked| *picked != id);
         }
         self.clearing.remove(&id);
-        self.due.remove(&(lease.due, id));
-        self.answer_waiting(id, 0);
-        self.ask_for_revokes(now);
+        self.checkpoint_schedule
+            .remove(&(lease.next_checkpoint, id));
+        self.complete_keep_alives(id, 0);
+        self.propose_revokes(now);
     }
 
-    fn checkpointed(&mut self, now: Moment, id: LeaseId, remaining_seconds: i64) {
+    fn on_checkpointed(&mut self, now: Moment, id: LeaseId, remaining_seconds: i64) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };
         lease.remaining_seconds = remaining_seconds;
         if remaining_seconds == 0 {
-            lease.clears = lease.clears.saturating_sub(1);
-            lease.written = false;
+            lease.clears_in_flight = lease.clears_in_flight.saturating_sub(1);
+            lease.checkpoint_proposed = false;
         }
-        if remaining_seconds > 0 || lease.clearing.take().is_none() {
+        if remaining_seconds > 0 || lease.clear_proposed_at.take().is_none() {
             return;
         }
         self.clearing.remove(&id);
-        if lease.end > now {
+        if lease.expiry > now {
             self.renew(now, id);
         }
     }
 
-    fn restored(&mut self, leases: Vec<Restored>) {
-        self.demoted();
-        let lease =
-            |lease: &Restored| Lease::new(lease.ttl_seconds, lease.remaining_seconds, NEVER);
+    fn replace_all_leases(&mut self, leases: Vec<RestoredLease>) {
+        self.on_lost_leadership();
+        let lease = |lease: &RestoredLease| {
+            LeaseTimer::new(lease.ttl_seconds, lease.remaining_seconds, NEVER)
+        };
         self.leases = leases.iter().map(|it| (it.id, lease(it))).collect();
-        self.ends = self.leases.keys().map(|id| (NEVER, *id)).collect();
+        self.expiries = self.leases.keys().map(|id| (NEVER, *id)).collect();
     }
 
-    fn promoted(&mut self, now: Moment) {
+    fn on_became_leader(&mut self, now: Moment) {
         if self.is_primary {
             // A new term: fail the old term's keep-alives so that they are retried.
-            self.demoted();
+            self.on_lost_leadership();
         }
         self.is_primary = true;
         let mut expiries: Vec<_> = self
@@ -354,8 +377,8 @@ impl Deadlines {
             .iter()
             .map(|(id, lease)| {
                 let remaining = match lease.remaining_seconds {
-                    0 => self.whole(lease.ttl_seconds),
-                    remaining => seconds(remaining),
+                    0 => self.ttl_with_minimum(lease.ttl_seconds),
+                    remaining => seconds_to_duration(remaining),
                 };
                 (now + remaining + self.election_timeout, *id)
             })
@@ -369,69 +392,71 @@ impl Deadlines {
         }
         for (end, id) in &expiries {
             if let Some(lease) = self.leases.get_mut(id) {
-                lease.end = *end;
+                lease.expiry = *end;
             }
         }
-        self.ends = expiries.into_iter().collect();
-        self.picked.clear();
+        self.expiries = expiries.into_iter().collect();
+        self.expired.clear();
         self.in_flight.clear();
         self.last_check = None;
         for id in self.leases.keys().copied().collect::<Vec<_>>() {
-            self.schedule(now, id);
+            self.schedule_ttl_checkpoint(now, id);
         }
     }
 
-    fn demoted(&mut self) {
+    fn on_lost_leadership(&mut self) {
         self.is_primary = false;
-        self.refuse_unconfirmed(self.last_round);
+        self.reject_unconfirmed_keep_alives(self.last_round);
         for token in std::mem::take(&mut self.waits_for).into_keys() {
-            self.outputs.push_back(Output::NotPrimary(token));
+            self.outputs.push_back(LeaseOutput::NotPrimary(token));
         }
         self.waiting.clear();
         self.clearing.clear();
-        self.picked.clear();
+        self.expired.clear();
         self.in_flight.clear();
-        self.due.clear();
+        self.checkpoint_schedule.clear();
         for lease in self.leases.values_mut() {
-            *lease = Lease::new(lease.ttl_seconds, lease.remaining_seconds, NEVER);
+            *lease = LeaseTimer::new(lease.ttl_seconds, lease.remaining_seconds, NEVER);
         }
-        self.ends = self.leases.keys().map(|id| (NEVER, *id)).collect();
+        self.expiries = self.leases.keys().map(|id| (NEVER, *id)).collect();
     }
 
-    fn keep_alive(&mut self, now: Moment, token: Token, id: LeaseId) {
+    fn keep_alive(&mut self, now: Moment, token: LeaseRequestToken, id: LeaseId) {
         if !self.is_primary {
-            self.outputs.push_back(Output::NotPrimary(token));
+            self.outputs.push_back(LeaseOutput::NotPrimary(token));
             return;
         }
-        self.last_round = Round(self.last_round.0 + 1);
-        self.unconfirmed.push_back(KeepAlive {
+        self.last_round = LeadershipCheckId(self.last_round.0 + 1);
+        self.unconfirmed.push_back(PendingKeepAlive {
             round: self.last_round,
-            came: now,
+            arrived: now,
             token,
             id,
         });
-        self.outputs.push_back(Output::Confirm(self.last_round));
+        self.outputs
+            .push_back(LeaseOutput::Confirm(self.last_round));
     }
 
     /// Also confirms all earlier rounds.
-    fn confirmed(&mut self, now: Moment, round: Round) {
+    fn on_leadership_confirmed(&mut self, now: Moment, round: LeadershipCheckId) {
         while let Some(keep_alive) = self.unconfirmed.pop_front_if(|it| it.round <= round) {
-            self.keep_alive_confirmed(now, keep_alive);
+            self.handle_confirmed_keep_alive(now, keep_alive);
         }
     }
 
-    fn refuse_unconfirmed(&mut self, round: Round) {
+    fn reject_unconfirmed_keep_alives(&mut self, round: LeadershipCheckId) {
         while let Some(keep_alive) = self.unconfirmed.pop_front_if(|it| it.round <= round) {
-            self.outputs.push_back(Output::NotPrimary(keep_alive.token));
+            self.outputs
+                .push_back(LeaseOutput::NotPrimary(keep_alive.token));
         }
     }
 
-    fn keep_alive_confirmed(&mut self, now: Moment, keep_alive: KeepAlive) {
-        let KeepAlive {
-            came: arrived, token, id, ..
+    fn handle_confirmed_keep_alive(&mut self, now: Moment, keep_alive: PendingKeepAlive) {
+        let PendingKeepAlive {
+            arrived, token, id, ..
         } = keep_alive;
         let Some(lease) = self.leases.get_mut(&id) else {
-            self.outputs.push_back(Output::KeptAlive {
+            self.outputs.push_back(LeaseOutput::KeptAlive {
                 token,
                 id,
                 ttl_seconds: 0,
@@ -440,32 +465,32 @@ impl Deadlines {
         };
         self.waiting.insert((id, token));
         self.waits_for.insert(token, id);
-        if lease.end <= now {
+        if lease.expiry <= now {
             return;
         }
-        if lease.remaining_seconds == 0 && !lease.written {
+        if lease.remaining_seconds == 0 && !lease.checkpoint_proposed {
             self.renew(arrived, id);
-        } else if lease.clearing.is_none() {
-            lease.clearing = Some(now);
-            lease.clears += 1;
+        } else if lease.clear_proposed_at.is_none() {
+            lease.clear_proposed_at = Some(now);
+            lease.clears_in_flight += 1;
             self.clearing.insert(id);
-            self.outputs.push_back(Output::ClearCheckpoint(id));
+            self.outputs.push_back(LeaseOutput::ClearCheckpoint(id));
         }
     }
 
-    fn time_to_live(&mut self, now: Moment, token: Token, id: LeaseId) {
+    fn time_to_live(&mut self, now: Moment, token: LeaseRequestToken, id: LeaseId) {
         let output = match self.leases.get(&id) {
-            _ if !self.is_primary => Output::NotPrimary(token),
-            None => Output::TimeToLive {
+            _ if !self.is_primary => LeaseOutput::NotPrimary(token),
+            None => LeaseOutput::TimeToLive {
                 token,
                 id,
                 ttl_seconds: -1,
                 granted_seconds: 0,
             },
-            Some(lease) => Output::TimeToLive {
+            Some(lease) => LeaseOutput::TimeToLive {
                 token,
                 id,
-                ttl_seconds: i64::try_from(lease.end.since(now).as_secs()).unwrap_or(i64::MAX),
+                ttl_seconds: i64::try_from(lease.expiry.since(now).as_secs()).unwrap_or(i64::MAX),
                 granted_seconds: lease.ttl_seconds,
             },
         };
@@ -480,7 +505,7 @@ impl Deadlines {
             .last_check
             .is_none_or(|last| now >= last + CHECK_INTERVAL)
         {
-            self.pick(now);
+            self.collect_expired_leases(now);
         }
         let is_late = |proposed: &Moment| now >= *proposed + REVOKE_RETRY;
         for (id, proposed) in self
@@ -490,91 +515,94 @@ impl Deadlines {
         {
             *proposed = now;
             self.counts.expired += 1;
-            self.outputs.push_back(Output::Revoke(*id));
+            self.outputs.push_back(LeaseOutput::Revoke(*id));
         }
         for id in &self.clearing {
             let Some(lease) = self.leases.get_mut(id) else {
                 continue;
             };
-            if lease.clearing.as_ref().is_some_and(is_late) {
-                lease.clearing = Some(now);
-                lease.clears += 1;
-                self.outputs.push_back(Output::ClearCheckpoint(*id));
+            if lease.clear_proposed_at.as_ref().is_some_and(is_late) {
+                lease.clear_proposed_at = Some(now);
+                lease.clears_in_flight += 1;
+                self.outputs.push_back(LeaseOutput::ClearCheckpoint(*id));
             }
         }
-        self.ask_for_revokes(now);
-        self.write_down(now);
+        self.propose_revokes(now);
+        self.propose_due_ttl_checkpoints(now);
     }
 
     /// Does nothing for a lease shorter than the interval.
-    fn schedule(&mut self, now: Moment, id: LeaseId) {
-        let (Some(interval), Some(lease)) = (self.rests_every, self.leases.get_mut(&id)) else {
+    fn schedule_ttl_checkpoint(&mut self, now: Moment, id: LeaseId) {
+        let (Some(interval), Some(lease)) = (self.checkpoint_interval, self.leases.get_mut(&id))
+        else {
             return;
         };
-        if seconds(lease.rest_seconds()) > interval {
-            self.due.remove(&(lease.due, id));
-            lease.due = now + interval;
-            self.due.insert((lease.due, id));
+        if seconds_to_duration(lease.effective_ttl_seconds()) > interval {
+            self.checkpoint_schedule
+                .remove(&(lease.next_checkpoint, id));
+            lease.next_checkpoint = now + interval;
+            self.checkpoint_schedule.insert((lease.next_checkpoint, id));
         }
     }
 
     /// Proposes at most one log entry per call.
-    fn write_down(&mut self, now: Moment) {
-        let Some(interval) = self.rests_every else {
+    fn propose_due_ttl_checkpoints(&mut self, now: Moment) {
+        let Some(interval) = self.checkpoint_interval else {
             return;
         };
         let mut checkpoints = Vec::new();
-        while checkpoints.len() < RESTS_PER_ENTRY_MAX
-            && let Some((due, id)) = self.due.first().copied()
+        while checkpoints.len() < CHECKPOINTS_PER_ENTRY_MAX
+            && let Some((due, id)) = self.checkpoint_schedule.first().copied()
             && due <= now
         {
-            self.due.pop_first();
+            self.checkpoint_schedule.pop_first();
             let Some(lease) = self.leases.get_mut(&id) else {
                 continue;
             };
-            lease.due = NEVER;
-            let left = lease.end.since(now);
+            lease.next_checkpoint = NEVER;
+            let left = lease.expiry.since(now);
             if left.is_zero() {
                 continue;
             }
             if left > interval {
-                lease.due = now + interval;
-                self.due.insert((lease.due, id));
+                lease.next_checkpoint = now + interval;
+                self.checkpoint_schedule.insert((lease.next_checkpoint, id));
             }
             // Round up, so that the next leader does not expire the lease early.
             let remaining_ttl = i64::try_from(left.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX);
-            if lease.clears == 0 && remaining_ttl < lease.ttl_seconds {
-                lease.written = true;
+            if lease.clears_in_flight == 0 && remaining_ttl < lease.ttl_seconds {
+                lease.checkpoint_proposed = true;
                 checkpoints.push((id, remaining_ttl));
             }
         }
         if !checkpoints.is_empty() {
-            self.outputs.push_back(Output::WriteRests(checkpoints));
+            self.outputs
+                .push_back(LeaseOutput::CheckpointTtls(checkpoints));
         }
     }
 
-    fn pick(&mut self, now: Moment) {
-        for _ in 0..PICKED_PER_CHECK_MAX {
-            let Some((end, id)) = self.ends.first().copied() else {
+    fn collect_expired_leases(&mut self, now: Moment) {
+        for _ in 0..EXPIRED_PER_CHECK_MAX {
+            let Some((end, id)) = self.expiries.first().copied() else {
                 break;
             };
             if end > now {
                 break;
             }
             self.last_check = Some(now);
-            self.ends.pop_first();
-            self.picked.push_back(id);
+            self.expiries.pop_first();
+            self.expired.push_back(id);
         }
     }
 
-    fn ask_for_revokes(&mut self, now: Moment) {
+    fn propose_revokes(&mut self, now: Moment) {
         while self.in_flight.len() < REVOKES_IN_FLIGHT_MAX {
-            let Some(id) = self.picked.pop_front() else {
+            let Some(id) = self.expired.pop_front() else {
                 break;
             };
             self.in_flight.insert(id, now);
             self.counts.expired += 1;
-            self.outputs.push_back(Output::Revoke(id));
+            self.outputs.push_back(LeaseOutput::Revoke(id));
         }
     }
 
@@ -583,22 +611,22 @@ impl Deadlines {
         let Some(lease) = self.leases.get(&id) else {
             return;
         };
-        let (old, ttl_seconds) = (lease.end, lease.ttl_seconds);
-        let end = old.max(from + self.whole(ttl_seconds));
+        let (old, ttl_seconds) = (lease.expiry, lease.ttl_seconds);
+        let end = old.max(from + self.ttl_with_minimum(ttl_seconds));
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.end = end;
+            lease.expiry = end;
         }
-        self.ends.remove(&(old, id));
-        self.ends.insert((end, id));
-        self.answer_waiting(id, ttl_seconds);
+        self.expiries.remove(&(old, id));
+        self.expiries.insert((end, id));
+        self.complete_keep_alives(id, ttl_seconds);
     }
 
-    fn answer_waiting(&mut self, id: LeaseId, ttl_seconds: i64) {
-        let all = (id, Token(0))..=(id, Token(u64::MAX));
+    fn complete_keep_alives(&mut self, id: LeaseId, ttl_seconds: i64) {
+        let all = (id, LeaseRequestToken(0))..=(id, LeaseRequestToken(u64::MAX));
         while let Some((_, token)) = self.waiting.range(all.clone()).next().copied() {
             self.waiting.remove(&(id, token));
             self.waits_for.remove(&token);
-            self.outputs.push_back(Output::KeptAlive {
+            self.outputs.push_back(LeaseOutput::KeptAlive {
                 token,
                 id,
                 ttl_seconds,
@@ -606,12 +634,12 @@ impl Deadlines {
         }
     }
 
-    fn whole(&self, ttl_seconds: i64) -> Duration {
-        seconds(ttl_seconds.max(ttl_seconds_min(self.election_timeout)))
+    fn ttl_with_minimum(&self, ttl_seconds: i64) -> Duration {
+        seconds_to_duration(ttl_seconds.max(ttl_seconds_min(self.election_timeout)))
     }
 }
 
 /// Negative values become zero.
-fn seconds(count: i64) -> Duration {
+fn seconds_to_duration(count: i64) -> Duration {
     Duration::from_secs(u64::try_from(count).unwrap_or(0))
 }

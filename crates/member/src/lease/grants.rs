@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kvorum_proto::ids::LeaseId;
 
-use super::messages::{Input, Restored};
+use super::messages::{LeaseInput, RestoredLease};
 
 /// One lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Grant {
+pub struct StoredLease {
     /// The granted TTL.
     pub ttl_seconds: i64,
     /// The last checkpointed remaining TTL; 0 means no checkpoint, so the full TTL applies.
@@ -17,7 +17,7 @@ pub struct Grant {
     keys: BTreeSet<Bytes>,
 }
 
-impl Grant {
+impl StoredLease {
     /// The attached keys, in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter()
@@ -28,35 +28,35 @@ impl Grant {
 ///
 /// Invariant: `lease_by_key` is the exact inverse of the leases' key sets, so a key has at most one lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Grants {
-    leases: BTreeMap<LeaseId, Grant>,
-    holders: BTreeMap<Bytes, LeaseId>,
+pub struct LeaseTable {
+    leases: BTreeMap<LeaseId, StoredLease>,
+    lease_by_key: BTreeMap<Bytes, LeaseId>,
 }
 
-impl Grants {
+impl LeaseTable {
     /// Creates an empty table.
     pub fn new() -> Self {
         Self::default()
     }
 
     /// The lease with this id.
-    pub fn lease(&self, id: LeaseId) -> Option<&Grant> {
+    pub fn lease(&self, id: LeaseId) -> Option<&StoredLease> {
         self.leases.get(&id)
     }
 
     /// All leases by ascending id.
-    pub fn iter(&self) -> impl Iterator<Item = (LeaseId, &Grant)> {
+    pub fn iter(&self) -> impl Iterator<Item = (LeaseId, &StoredLease)> {
         self.leases.iter().map(|(id, grant)| (*id, grant))
     }
 
     /// The input that loads all these leases into the lease deadlines.
-    pub fn to_deadlines(&self) -> Input {
-        let restored = |(id, grant): (LeaseId, &Grant)| Restored {
+    pub fn to_restore_input(&self) -> LeaseInput {
+        let restored = |(id, grant): (LeaseId, &StoredLease)| RestoredLease {
             id,
             ttl_seconds: grant.ttl_seconds,
             remaining_seconds: grant.remaining_seconds,
         };
-        Input::Restored(self.iter().map(restored).collect())
+        LeaseInput::Restored(self.iter().map(restored).collect())
     }
 
     /// How many leases there are.
@@ -76,16 +76,16 @@ impl Grants {
         }
         self.leases.insert(
             id,
-            Grant {
+            StoredLease {
                 ttl_seconds,
-                ..Grant::default()
+                ..StoredLease::default()
             },
         );
         true
     }
 
     /// Records a lease checkpoint. Returns false if the lease does not exist.
-    pub fn checkpoint(&mut self, id: LeaseId, remaining_seconds: i64) -> bool {
+    pub fn set_remaining_ttl(&mut self, id: LeaseId, remaining_seconds: i64) -> bool {
         let grant = self.leases.get_mut(&id);
         grant
             .map(|grant| grant.remaining_seconds = remaining_seconds)
@@ -96,14 +96,14 @@ impl Grants {
     pub fn revoke(&mut self, id: LeaseId) -> Option<BTreeSet<Bytes>> {
         let keys = self.leases.remove(&id)?.keys;
         for key in &keys {
-            self.holders.remove(key);
+            self.lease_by_key.remove(key);
         }
         Some(keys)
     }
 
     /// Attaches a key to a lease (0 for none), detaching it from its previous one.
     pub fn attach(&mut self, key: &[u8], id: LeaseId) {
-        if self.holders.get(key) == Some(&id) {
+        if self.lease_by_key.get(key) == Some(&id) {
             return;
         }
         self.detach(key);
@@ -111,14 +111,14 @@ impl Grants {
             // Copy, because a slice would keep the whole log entry alive.
             let key = Bytes::copy_from_slice(key);
             grant.keys.insert(key.clone());
-            self.holders.insert(key, id);
+            self.lease_by_key.insert(key, id);
         }
     }
 
     /// Detaches a key from its lease, if any.
     pub fn detach(&mut self, key: &[u8]) {
         let grant = self
-            .holders
+            .lease_by_key
             .remove(key)
             .and_then(|id| self.leases.get_mut(&id));
         if let Some(grant) = grant {
@@ -133,7 +133,11 @@ impl Grants {
             .flat_map(|(id, grant)| grant.keys().map(move |key| (key, id)));
         let mut held: Vec<_> = held.collect();
         held.sort_unstable();
-        let holders: Vec<_> = self.holders.iter().map(|(key, id)| (key, *id)).collect();
+        let holders: Vec<_> = self
+            .lease_by_key
+            .iter()
+            .map(|(key, id)| (key, *id))
+            .collect();
         assert_eq!(held, holders, "key-to-lease index is out of sync");
     }
 }
@@ -147,8 +151,8 @@ mod tests {
     }
 
     #[test]
-    fn a_key_hangs_on_the_lease_of_its_last_write() {
-        let mut grants = Grants::new();
+    fn key_is_attached_to_lease_of_last_write() {
+        let mut grants = LeaseTable::new();
         let (a, b, none) = (LeaseId(1), LeaseId(-2), LeaseId(0));
         assert!(grants.grant(a, 10) && grants.grant(b, 10) && !grants.grant(a, 20));
         for (lease, on_a, on_b) in [(a, 1, 0), (a, 1, 0), (b, 0, 1), (none, 0, 0), (b, 0, 1)] {
@@ -164,8 +168,8 @@ mod tests {
     }
 
     #[test]
-    fn revoking_gives_the_keys_in_order_and_forgets_them() {
-        let mut grants = Grants::new();
+    fn revoke_returns_sorted_keys_and_detaches_them() {
+        let mut grants = LeaseTable::new();
         grants.grant(LeaseId(7), 5);
         for text in ["b", "a", "c"] {
             grants.attach(&key(text), LeaseId(7));
@@ -174,7 +178,7 @@ mod tests {
         assert_eq!(keys, [key("a"), key("b"), key("c")]);
         grants.check_invariants();
         assert_eq!(grants.revoke(LeaseId(7)), None);
-        assert!(!grants.checkpoint(LeaseId(7), 1));
+        assert!(!grants.set_remaining_ttl(LeaseId(7), 1));
         assert!(grants.is_empty());
     }
 }

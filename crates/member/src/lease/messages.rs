@@ -4,15 +4,15 @@ use kvorum_proto::ids::LeaseId;
 
 /// Matches a response to its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Token(pub u64);
+pub struct LeaseRequestToken(pub u64);
 
 /// Identifies a request to confirm leadership with a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Round(pub u64);
+pub struct LeadershipCheckId(pub u64);
 
 /// A lease loaded from a checkpoint or snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoredLease {
     /// The lease.
     pub id: LeaseId,
     /// The granted TTL.
@@ -23,7 +23,7 @@ pub struct Restored {
 
 /// An input to the lease deadlines.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
+pub enum LeaseInput {
     /// A lease was granted.
     Granted {
         /// The lease.
@@ -41,7 +41,7 @@ pub enum Input {
         remaining_seconds: i64,
     },
     /// Replaces all leases with those of a checkpoint or snapshot. Never sent to a leader.
-    Restored(Vec<Restored>),
+    Restored(Vec<RestoredLease>),
     /// This member is the leader and has applied the first entry of its term.
     Promoted,
     /// This member is no longer the leader.
@@ -50,42 +50,42 @@ pub enum Input {
     /// order.
     KeepAlive {
         /// Identifies the response.
-        token: Token,
+        token: LeaseRequestToken,
         /// The lease.
         id: LeaseId,
     },
     /// A client requests the remaining TTL.
     TimeToLive {
         /// Identifies the response.
-        token: Token,
+        token: LeaseRequestToken,
         /// The lease.
         id: LeaseId,
     },
-    /// A quorum confirmed leadership after the [`Output::Confirm`].
-    Confirmed(Round),
+    /// A quorum confirmed leadership after the [`LeaseOutput::Confirm`].
+    Confirmed(LeadershipCheckId),
     /// Leadership could not be confirmed.
-    Unconfirmed(Round),
+    Unconfirmed(LeadershipCheckId),
     /// The client has canceled its request.
-    Forget(Token),
+    Cancel(LeaseRequestToken),
     /// Time has passed.
     Tick,
 }
 
 /// An output of the lease deadlines.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
-    /// Confirm leadership with a quorum, and report [`Input::Confirmed`] or [`Input::Unconfirmed`].
-    Confirm(Round),
+pub enum LeaseOutput {
+    /// Confirm leadership with a quorum, and report [`LeaseInput::Confirmed`] or [`LeaseInput::Unconfirmed`].
+    Confirm(LeadershipCheckId),
     /// Propose revoking an expired lease, in this leader's term only. Retried if dropped.
     Revoke(LeaseId),
     /// Propose a checkpoint of 0 for the lease. Retried if dropped.
     ClearCheckpoint(LeaseId),
     /// Propose checkpoints of these remaining TTLs, in seconds. May be dropped.
-    WriteRests(Vec<(LeaseId, i64)>),
+    CheckpointTtls(Vec<(LeaseId, i64)>),
     /// The response to a keep-alive.
     KeptAlive {
         /// The request's token.
-        token: Token,
+        token: LeaseRequestToken,
         /// The lease.
         id: LeaseId,
         /// The new TTL; 0 if the lease does not exist.
@@ -94,7 +94,7 @@ pub enum Output {
     /// The response to a TTL request.
     TimeToLive {
         /// The request's token.
-        token: Token,
+        token: LeaseRequestToken,
         /// The lease.
         id: LeaseId,
         /// The remaining TTL, rounded down; 0 if expired, -1 if the lease does not exist.
@@ -103,5 +103,5 @@ pub enum Output {
         granted_seconds: i64,
     },
     /// The request failed because this member is not the leader.
-    NotPrimary(Token),
+    NotPrimary(LeaseRequestToken),
 }

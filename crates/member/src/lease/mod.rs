@@ -1,8 +1,8 @@
 //! Leases, split into replicated state and leader-local timers.
 //!
-//! [`Grants`] is replicated: the leases, their TTLs and their attached keys. Only log entries change it.
+//! [`LeaseTable`] is replicated: the leases, their TTLs and their attached keys. Only log entries change it.
 //!
-//! [`Deadlines`] tracks expiry. It learns of grants and revokes from applied entries and, on the leader,
+//! [`LeaseDeadlines`] tracks expiry. It learns of grants and revokes from applied entries and, on the leader,
 //! proposes revokes through the log. Other members keep the list but run no timers.
 //!
 //! A lease lives at least its TTL after the last acknowledged keep-alive. It may expire late, because a new
@@ -13,10 +13,11 @@ mod grants;
 mod messages;
 
 pub use deadlines::{
-    CHECK_INTERVAL, Counts, Deadlines, PICKED_PER_CHECK_MAX, REVOKE_RETRY, REVOKES_IN_FLIGHT_MAX,
+    CHECK_INTERVAL, EXPIRED_PER_CHECK_MAX, LeaseCounters, LeaseDeadlines, REVOKE_RETRY,
+    REVOKES_IN_FLIGHT_MAX,
 };
-pub use grants::{Grant, Grants};
-pub use messages::{Input, Output, Restored, Round, Token};
+pub use grants::{LeaseTable, StoredLease};
+pub use messages::{LeadershipCheckId, LeaseInput, LeaseOutput, LeaseRequestToken, RestoredLease};
 
 use std::time::Duration;
 

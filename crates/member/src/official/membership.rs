@@ -10,18 +10,18 @@
 use kvorum_proto::raftpb::{ConfChange, Entry, EntryType, Snapshot, SnapshotMetadata};
 use prost::Message as _;
 
-use crate::backend::{StoreError, v2_store};
-use crate::cluster::{Change, Roster};
+use crate::backend::{V2StoreError, v2_store};
+use crate::cluster::{Membership, MembershipChange};
 
-pub(super) fn after(mut store: Roster, entries: &[Entry]) -> Roster {
+pub(super) fn apply_conf_changes(mut store: Membership, entries: &[Entry]) -> Membership {
     let changes = entries
         .iter()
         .filter(|entry| entry.r#type() == EntryType::EntryConfChange)
         .filter_map(|entry| ConfChange::decode(entry.data()).ok())
-        .filter_map(|change| Change::from_wire(&change).ok());
+        .filter_map(|change| MembershipChange::from_wire(&change).ok());
     for change in changes {
         // Every member rejects an invalid change.
-        if store.check(&change).is_ok() {
+        if store.check_change(&change).is_ok() {
             store.apply(change);
         }
     }
@@ -29,18 +29,18 @@ pub(super) fn after(mut store: Roster, entries: &[Entry]) -> Roster {
 }
 
 /// The v2 store decides who is a member or learner; the database has the newer attributes.
-pub(super) fn corrected(database: &Roster, store: &Roster) -> Roster {
-    let mut corrected = Roster::new();
+pub(super) fn reconcile_with_v2_store(database: &Membership, store: &Membership) -> Membership {
+    let mut corrected = Membership::new();
     for member in store.members() {
         let known = database.member(member.id()).unwrap_or(member);
         let mut known = known.clone();
         known.is_learner = member.is_learner;
-        corrected.apply(Change::Add(known));
+        corrected.apply(MembershipChange::Add(known));
     }
-    let removed = store.removed().chain(database.removed());
+    let removed = store.removed_ids().chain(database.removed_ids());
     for id in removed {
         if corrected.member(id).is_none() {
-            corrected.apply(Change::Remove(id));
+            corrected.apply(MembershipChange::Remove(id));
         }
     }
     corrected
@@ -52,19 +52,19 @@ pub(super) fn corrected(database: &Roster, store: &Roster) -> Roster {
 ///
 /// [`StoreError`] if a correction is needed and the snapshot's v2 store is corrupt.
 pub fn corrected_members(
-    database: &Roster,
+    database: &Membership,
     snapshot: &Snapshot,
-) -> Result<Option<Roster>, StoreError> {
+) -> Result<Option<Membership>, V2StoreError> {
     let metadata = snapshot.metadata.clone().unwrap_or_default();
     let store = snapshot.data.as_deref().unwrap_or_default();
-    if store.is_empty() || has_members(database, &metadata) {
+    if store.is_empty() || matches_conf_state(database, &metadata) {
         return Ok(None);
     }
-    let store = v2_store::decode(store)?;
-    Ok(Some(corrected(database, &store)))
+    let store = v2_store::decode_membership(store)?;
+    Ok(Some(reconcile_with_v2_store(database, &store)))
 }
 
-fn has_members(database: &Roster, metadata: &SnapshotMetadata) -> bool {
+fn matches_conf_state(database: &Membership, metadata: &SnapshotMetadata) -> bool {
     let state = metadata.conf_state.clone().unwrap_or_default();
     let same = |mut ids: Vec<u64>, is_learner: bool| {
         ids.sort_unstable();
@@ -81,18 +81,22 @@ mod tests {
     use kvorum_proto::raftpb::ConfState;
 
     use super::*;
-    use crate::cluster::Member;
+    use crate::cluster::ClusterMember;
 
-    fn roster(members: &[(u64, bool)]) -> Roster {
-        let mut membership = Roster::new();
+    fn membership_with(members: &[(u64, bool)]) -> Membership {
+        let mut membership = Membership::new();
         for (id, is_learner) in members {
             let urls = vec![format!("http://p:{id}")];
-            membership.apply(Change::Add(Member::new(MemberId(*id), urls, *is_learner)));
+            membership.apply(MembershipChange::Add(ClusterMember::new(
+                MemberId(*id),
+                urls,
+                *is_learner,
+            )));
         }
         membership
     }
 
-    fn snapshot(store: &Roster) -> Snapshot {
+    fn snapshot_with_members(store: &Membership) -> Snapshot {
         let ids = |is_learner: bool| {
             let members = store.members();
             let members = members.filter(|member| member.is_learner == is_learner);
@@ -104,7 +108,7 @@ mod tests {
             ..ConfState::default()
         };
         Snapshot {
-            data: Some(v2_store::encode(store, None).to_string().into()),
+            data: Some(v2_store::encode_membership(store, None).to_string().into()),
             metadata: Some(SnapshotMetadata {
                 conf_state: Some(conf_state),
                 index: Some(1),
@@ -114,33 +118,39 @@ mod tests {
     }
 
     #[test]
-    fn members_of_an_old_cluster_go_and_promotions_count() {
-        let mut database = roster(&[(1, false), (2, true), (3, false)]);
-        database.publish(MemberId(2), "two".to_owned(), Vec::new());
-        let store = roster(&[(1, false), (2, false)]);
-        let right = corrected_members(&database, &snapshot(&store)).unwrap();
+    fn v2_store_corrects_stale_members_and_missed_promotions() {
+        let mut database = membership_with(&[(1, false), (2, true), (3, false)]);
+        database.set_attributes(MemberId(2), "two".to_owned(), Vec::new());
+        let store = membership_with(&[(1, false), (2, false)]);
+        let right = corrected_members(&database, &snapshot_with_members(&store)).unwrap();
         let mut expected = store.clone();
-        expected.publish(MemberId(2), "two".to_owned(), Vec::new());
+        expected.set_attributes(MemberId(2), "two".to_owned(), Vec::new());
         assert_eq!(right, Some(expected));
-        assert_eq!(corrected_members(&store, &snapshot(&store)).unwrap(), None);
+        assert_eq!(
+            corrected_members(&store, &snapshot_with_members(&store)).unwrap(),
+            None
+        );
     }
 
     #[test]
-    fn changes_behind_the_snapshot_are_applied_to_its_members() {
-        let store = roster(&[(1, false)]);
-        let learner = Member::new(MemberId(2), vec!["http://p:2".to_owned()], true);
-        let same_url = Member::new(MemberId(3), vec!["http://p:2".to_owned()], false);
+    fn conf_changes_after_the_snapshot_update_its_membership() {
+        let store = membership_with(&[(1, false)]);
+        let learner = ClusterMember::new(MemberId(2), vec!["http://p:2".to_owned()], true);
+        let same_url = ClusterMember::new(MemberId(3), vec!["http://p:2".to_owned()], false);
         let changes = [
-            Change::Add(learner),
-            Change::Add(same_url),
-            Change::Promote(MemberId(2)),
+            MembershipChange::Add(learner),
+            MembershipChange::Add(same_url),
+            MembershipChange::Promote(MemberId(2)),
         ];
-        let entry = |change: &Change| Entry {
+        let entry = |change: &MembershipChange| Entry {
             r#type: Some(EntryType::EntryConfChange as i32),
             data: Some(change.to_wire(1, &store).encode_to_vec().into()),
             ..Entry::default()
         };
         let entries: Vec<Entry> = changes.iter().map(entry).collect();
-        assert_eq!(after(store, &entries), roster(&[(1, false), (2, false)]));
+        assert_eq!(
+            apply_conf_changes(store, &entries),
+            membership_with(&[(1, false), (2, false)])
+        );
     }
 }

@@ -16,7 +16,7 @@
 //!
 //! New files are written and synced under a staging name, then committed with one rename. A takeover moves
 //! etcd's files only after that. If both formats are present, after a crash or because etcd has run since,
-//! the one with the higher index wins. [`settle`] removes leftovers.
+//! the one with the higher index wins. [`clean_up_interrupted_conversion`] removes leftovers.
 //!
 //! ```text
 //! member/snap/db  member/wal                           official
@@ -25,13 +25,13 @@
 //! member/official-1/db  member/wal  member/state       ours
 //! ```
 
-mod fill;
-mod found;
-mod give_back;
+mod checkpoint_writer;
 mod membership;
+mod restore;
 mod snap;
 mod space;
 mod take_over;
+mod to_etcd;
 mod v2_data;
 
 use std::io;
@@ -39,24 +39,24 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kvorum_proto::ids::LogIndex;
-use kvorum_storage::bolt::ReadError;
-use kvorum_storage::checkpoint::StateError;
+use kvorum_storage::bolt::BoltReadError;
+use kvorum_storage::checkpoint::CheckpointFileError;
 use kvorum_storage::vfs::{OpenMode, Vfs, VfsFile as _};
 use kvorum_storage::wal::WalError;
 
-use crate::backend::import::ImportError;
+use crate::backend::import::BackendImportError;
 use crate::cluster::Version;
 
-pub use found::{Founding, Site, found, is_free};
-pub use give_back::{GivenBack, give_back};
 pub use membership::corrected_members;
-pub use snap::SnapDamage;
-pub use take_over::{TakenOver, Taking, settle, take_over};
-pub use v2_data::{V2Data, receive_v2_data};
+pub use restore::{RestoreClusterConfig, RestorePaths, is_empty_for_restore, restore_member};
+pub use snap::SnapFileError;
+pub use take_over::{TakeoverOutcome, TakeoverReport, clean_up_interrupted_conversion, take_over};
+pub use to_etcd::{MigrationReport, migrate_to_etcd};
+pub use v2_data::{V2DataPolicy, receive_v2_data};
 
 /// Reasons a data directory cannot be converted. Nothing is changed unless the disk itself failed.
 #[derive(Debug, thiserror::Error)]
-pub enum OfficialError {
+pub enum ConversionError {
     /// An I/O operation failed.
     #[error("{operation} {}", file.display())]
     Disk {
@@ -87,7 +87,7 @@ pub enum OfficialError {
         /// The database.
         file: PathBuf,
         /// The cause.
-        error: ImportError,
+        error: BackendImportError,
     },
     /// The database's key history is inconsistent.
     #[error("{}: {error}", file.display())]
@@ -95,7 +95,7 @@ pub enum OfficialError {
         /// The database.
         file: PathBuf,
         /// The cause.
-        error: kvorum_mvcc::ImportError,
+        error: kvorum_mvcc::RecordImportError,
     },
     /// A `.snap` file is damaged.
     #[error("{}: {damage}", file.display())]
@@ -103,11 +103,11 @@ pub enum OfficialError {
         /// The file.
         file: PathBuf,
         /// The cause.
-        damage: SnapDamage,
+        damage: SnapFileError,
     },
     /// There is v2 data, and the member would not keep it.
     #[error("{} or its log holds keys of the version 2 API; start with --enable-v2 to import them from etcd 3.4 or 3.5", directory.display())]
-    UserKeys {
+    HasV2Data {
         /// The directory of the `.snap` files.
         directory: PathBuf,
     },
@@ -124,7 +124,7 @@ pub enum OfficialError {
         "{} ends at index {}, and the log goes from {} to {}: files are missing",
         file.display(), applied.0, start.0, end.0
     )]
-    OtherLog {
+    WalMismatch {
         /// The database.
         file: PathBuf,
         /// The last entry in it.
@@ -152,7 +152,7 @@ pub enum OfficialError {
     },
     /// Our own state cannot be read or written.
     #[error(transparent)]
-    State(#[from] StateError),
+    State(#[from] CheckpointFileError),
     /// Our checkpoint cannot be opened.
     #[error(transparent)]
     Open(#[from] crate::checkpoint::OpenError),
@@ -168,8 +168,8 @@ fn megabytes(bytes: u64) -> u64 {
     bytes.div_ceil(MEGABYTE)
 }
 
-impl OfficialError {
-    fn disk(file: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> Self {
+impl ConversionError {
+    fn wrap_io_error(file: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> Self {
         let file = file.to_owned();
         move |source| Self::Disk {
             operation,
@@ -178,7 +178,7 @@ impl OfficialError {
         }
     }
 
-    fn database(file: &Path) -> impl Fn(ImportError) -> Self {
+    fn wrap_import_error(file: &Path) -> impl Fn(BackendImportError) -> Self {
         let file = file.to_owned();
         move |error| Self::Database {
             file: file.clone(),
@@ -186,15 +186,15 @@ impl OfficialError {
         }
     }
 
-    fn unreadable(file: &Path) -> impl Fn(ReadError) -> Self {
-        let failed = Self::database(file);
+    fn wrap_read_error(file: &Path) -> impl Fn(BoltReadError) -> Self {
+        let failed = Self::wrap_import_error(file);
         move |error| failed(error.into())
     }
 }
 
 /// Creates and syncs a small file, but not its directory entry.
-fn write_file<V: Vfs>(vfs: &V, path: &Path, content: &[u8]) -> Result<(), OfficialError> {
-    let failed = || OfficialError::disk(path, "write");
+fn write_file<V: Vfs>(vfs: &V, path: &Path, content: &[u8]) -> Result<(), ConversionError> {
+    let failed = || ConversionError::wrap_io_error(path, "write");
     let mode = OpenMode::CreateNew {
         mode: kvorum_storage::vfs::FILE_MODE,
     };
@@ -204,7 +204,7 @@ fn write_file<V: Vfs>(vfs: &V, path: &Path, content: &[u8]) -> Result<(), Offici
 }
 
 /// Reads a small file.
-fn read_file<V: Vfs>(vfs: &V, path: &Path) -> Result<Bytes, OfficialError> {
+fn read_file<V: Vfs>(vfs: &V, path: &Path) -> Result<Bytes, ConversionError> {
     let read = || -> io::Result<Bytes> {
         let file = vfs.open(path, OpenMode::Read)?;
         let length = usize::try_from(file.length()?).map_err(io::Error::other)?;
@@ -213,36 +213,36 @@ fn read_file<V: Vfs>(vfs: &V, path: &Path) -> Result<Bytes, OfficialError> {
         bytes.truncate(count);
         Ok(bytes.into())
     };
-    read().map_err(OfficialError::disk(path, "read"))
+    read().map_err(ConversionError::wrap_io_error(path, "read"))
 }
 
-fn exists<V: Vfs>(vfs: &V, path: &Path) -> Result<bool, OfficialError> {
+fn exists<V: Vfs>(vfs: &V, path: &Path) -> Result<bool, ConversionError> {
     vfs.exists(path)
-        .map_err(OfficialError::disk(path, "look for"))
+        .map_err(ConversionError::wrap_io_error(path, "look for"))
 }
 
-fn rename<V: Vfs>(vfs: &V, from: &Path, to: &Path) -> Result<(), OfficialError> {
+fn rename<V: Vfs>(vfs: &V, from: &Path, to: &Path) -> Result<(), ConversionError> {
     vfs.rename(from, to)
-        .map_err(OfficialError::disk(from, "rename"))
+        .map_err(ConversionError::wrap_io_error(from, "rename"))
 }
 
-fn sync_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), OfficialError> {
-    let failed = OfficialError::disk(directory, "sync");
+fn sync_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionError> {
+    let failed = ConversionError::wrap_io_error(directory, "sync");
     vfs.sync_directory(directory).map_err(failed)
 }
 
-fn empty_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), OfficialError> {
+fn recreate_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionError> {
     remove_directory(vfs, directory)?;
     vfs.create_directory(directory, kvorum_storage::vfs::DIRECTORY_MODE)
-        .map_err(OfficialError::disk(directory, "create"))
+        .map_err(ConversionError::wrap_io_error(directory, "create"))
 }
 
 /// Removes a directory with everything in it, if it is there.
-fn remove_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), OfficialError> {
+fn remove_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionError> {
     if !exists(vfs, directory)? {
         return Ok(());
     }
-    let failed = || OfficialError::disk(directory, "remove");
+    let failed = || ConversionError::wrap_io_error(directory, "remove");
     for name in vfs.list(directory).map_err(failed())? {
         let path = directory.join(name);
         if let Err(error) = vfs.remove(&path) {
@@ -255,7 +255,11 @@ fn remove_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), OfficialErr
 }
 
 /// Returns the first unused name of `stem-1`, `stem-2`, and so on.
-fn free_name<V: Vfs>(vfs: &V, directory: &Path, stem: &str) -> Result<String, OfficialError> {
+fn unused_numbered_name<V: Vfs>(
+    vfs: &V,
+    directory: &Path,
+    stem: &str,
+) -> Result<String, ConversionError> {
     let mut number = 1_u64;
     loop {
         let name = format!("{stem}-{number}");

@@ -13,12 +13,12 @@ use kvorum_proto::ids::{LogIndex, Term};
 use kvorum_proto::raftpb;
 use prost::Message;
 
-use crate::backend::StoreError;
+use crate::backend::V2StoreError;
 
 pub(super) const SUFFIX: &str = ".snap";
 
 #[derive(Clone, PartialEq, Message)]
-struct Envelope {
+struct SnapFileEnvelope {
     #[prost(uint32, optional, tag = "1")]
     crc: Option<u32>,
     #[prost(bytes = "bytes", optional, tag = "2")]
@@ -27,7 +27,7 @@ struct Envelope {
 
 /// Reasons a `.snap` file is invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum SnapDamage {
+pub enum SnapFileError {
     /// The envelope or the snapshot is invalid protobuf.
     #[error("offset 0: {0}")]
     Message(#[from] prost::DecodeError),
@@ -41,7 +41,7 @@ pub enum SnapDamage {
     },
     /// The v2 store cannot be decoded.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] V2StoreError),
 }
 
 pub(super) fn file_name(term: Term, index: LogIndex) -> String {
@@ -49,7 +49,7 @@ pub(super) fn file_name(term: Term, index: LogIndex) -> String {
 }
 
 /// The name of a database that etcd has received from a leader but not yet installed.
-pub(super) fn received_name(index: LogIndex) -> String {
+pub(super) fn received_database_name(index: LogIndex) -> String {
     format!("{:016x}.snap.db", index.0)
 }
 
@@ -57,20 +57,20 @@ pub(super) fn received_name(index: LogIndex) -> String {
 ///
 /// # Errors
 ///
-/// [`SnapDamage`].
-pub(super) fn v2_state(file: Bytes) -> Result<Bytes, SnapDamage> {
-    let envelope = Envelope::decode(file)?;
+/// [`SnapFileError`].
+pub(super) fn extract_v2_store_json(file: Bytes) -> Result<Bytes, SnapFileError> {
+    let envelope = SnapFileEnvelope::decode(file)?;
     let data = envelope.data.unwrap_or_default();
     let (found, expected) = (crc32c(&data), envelope.crc.unwrap_or_default());
     if found != expected {
-        return Err(SnapDamage::Checksum { found, expected });
+        return Err(SnapFileError::Checksum { found, expected });
     }
     Ok(raftpb::Snapshot::decode(data)?.data.unwrap_or_default())
 }
 
-pub(super) fn encode(snapshot: &raftpb::Snapshot) -> Vec<u8> {
+pub(super) fn encode_snap_file(snapshot: &raftpb::Snapshot) -> Vec<u8> {
     let data = snapshot.encode_to_vec();
-    let envelope = Envelope {
+    let envelope = SnapFileEnvelope {
         crc: Some(crc32c(&data)),
         data: Some(data.into()),
     };
@@ -86,26 +86,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_is_read_as_it_was_written_or_refused() {
+    fn snap_file_round_trips_and_detects_corruption() {
         let snapshot = raftpb::Snapshot {
             data: Some("state".into()),
             metadata: None,
         };
-        let file = encode(&snapshot);
-        assert_eq!(v2_state(file.clone().into()).unwrap(), "state");
+        let file = encode_snap_file(&snapshot);
+        assert_eq!(extract_v2_store_json(file.clone().into()).unwrap(), "state");
         let mut flipped = file;
         let last = flipped.len() - 1;
         flipped[last] ^= 1;
-        let damage = v2_state(flipped.into()).unwrap_err();
+        let damage = extract_v2_store_json(flipped.into()).unwrap_err();
         assert!(damage.to_string().contains("checksum"), "{damage}");
     }
 
     #[test]
-    fn names_are_those_of_official_servers() {
+    fn snap_file_names_match_etcd() {
         assert_eq!(
             file_name(Term(2), LogIndex(0x15)),
             "0000000000000002-0000000000000015.snap"
         );
-        assert_eq!(received_name(LogIndex(0x15)), "0000000000000015.snap.db");
+        assert_eq!(
+            received_database_name(LogIndex(0x15)),
+            "0000000000000015.snap.db"
+        );
     }
 }

@@ -5,22 +5,22 @@ use std::path::{Path, PathBuf};
 use kvorum_mvcc::{Revision, Store};
 use kvorum_proto::ids::{LogIndex, Term};
 use kvorum_proto::raftpb::Entry;
-use kvorum_storage::bolt::Reader;
-use kvorum_storage::checkpoint::{Directory, FORMAT_NAME, format_mark};
+use kvorum_storage::bolt::BoltReader;
+use kvorum_storage::checkpoint::{CheckpointDir, FORMAT_NAME, format_file_contents};
 use kvorum_storage::vfs::{OpenMode, Vfs};
-use kvorum_storage::wal::Recovered;
+use kvorum_storage::wal::RecoveredRaftState;
 
-use super::fill::Files;
-use super::give_back::NEW_SNAP;
-use super::v2_data::{self, V2Data};
+use super::checkpoint_writer::OfflineCheckpointWriter;
+use super::to_etcd::NEW_SNAP;
+use super::v2_data::{self, V2DataPolicy};
 use super::{
-    OfficialError, empty_directory, exists, free_name, membership, read_file, remove_directory,
-    rename, snap, space, sync_directory, write_file,
+    ConversionError, exists, membership, read_file, recreate_directory, remove_directory, rename,
+    snap, space, sync_directory, unused_numbered_name, write_file,
 };
-use crate::apply::{Apply, Effect, Input, Local};
-use crate::backend::import::{Changes, ImportError, Imported};
+use crate::apply::{Apply, ApplyEffect, ApplyInput, LocalIdentity};
+use crate::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
 use crate::backend::v2_store;
-use crate::cluster::{Roster, SERVER_VERSION, Version};
+use crate::cluster::{Membership, SERVER_VERSION, Version};
 use crate::consensus::FOUNDING_TERM;
 use crate::legacy_v2::has_v2_store;
 
@@ -34,20 +34,20 @@ const NEW_STATE: &str = "state.new";
 /// The state that is being replaced.
 const OLD_STATE: &str = "state.old";
 /// After a takeover, `snap` is kept as `official-N`.
-const KEPT: &str = "official";
+const BACKUP_PREFIX: &str = "official";
 
 /// The outcome of a takeover.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Taking {
+pub enum TakeoverOutcome {
     /// etcd's database was imported.
-    Over(TakenOver),
+    Imported(TakeoverReport),
     /// Our state is at least as new, so etcd's files were only moved to this path.
-    Aside(PathBuf),
+    MovedAside(PathBuf),
 }
 
 /// Details of an imported database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TakenOver {
+pub struct TakeoverReport {
     /// The original path of the database.
     pub database: PathBuf,
     /// Its storage or cluster version, if it had one.
@@ -68,8 +68,11 @@ pub struct TakenOver {
 ///
 /// # Errors
 ///
-/// [`OfficialError::Disk`].
-pub fn settle<V: Vfs>(vfs: &V, member: &Path) -> Result<(), OfficialError> {
+/// [`ConversionError::Disk`].
+pub fn clean_up_interrupted_conversion<V: Vfs>(
+    vfs: &V,
+    member: &Path,
+) -> Result<(), ConversionError> {
     let (state, old) = (member.join(STATE), member.join(OLD_STATE));
     if exists(vfs, &old)? {
         if exists(vfs, &state)? {
@@ -83,8 +86,8 @@ pub fn settle<V: Vfs>(vfs: &V, member: &Path) -> Result<(), OfficialError> {
     remove_directory(vfs, &member.join(NEW_SNAP))
 }
 
-fn set_aside<V: Vfs>(vfs: &V, member: &Path) -> Result<PathBuf, OfficialError> {
-    let kept = member.join(free_name(vfs, member, KEPT)?);
+fn move_etcd_files_aside<V: Vfs>(vfs: &V, member: &Path) -> Result<PathBuf, ConversionError> {
+    let kept = member.join(unused_numbered_name(vfs, member, BACKUP_PREFIX)?);
     rename(vfs, &member.join(SNAP), &kept)?;
     sync_directory(vfs, member)?;
     Ok(kept)
@@ -95,62 +98,67 @@ fn set_aside<V: Vfs>(vfs: &V, member: &Path) -> Result<PathBuf, OfficialError> {
 ///
 /// # Errors
 ///
-/// [`OfficialError`]. Existing data is left unchanged.
+/// [`ConversionError`]. Existing data is left unchanged.
 pub fn take_over<V: Vfs>(
     vfs: &V,
     member: &Path,
-    recovered: &Recovered,
-    local: Local,
-    v2: V2Data,
-) -> Result<Taking, OfficialError> {
-    let mut database = Database::open(vfs, &member.join(SNAP), recovered)?;
+    recovered: &RecoveredRaftState,
+    local: LocalIdentity,
+    v2: V2DataPolicy,
+) -> Result<TakeoverOutcome, ConversionError> {
+    let mut database = EtcdDatabase::open(vfs, &member.join(SNAP), recovered)?;
     let state = member.join(STATE);
-    let ours = Directory::new(vfs.clone(), state.clone()).manifest()?;
+    let ours = CheckpointDir::new(vfs.clone(), state.clone()).load_manifest()?;
     let ours = ours.map_or(LogIndex(0), |manifest| manifest.index);
     let is_as_new = ours >= database.imported.applied && ours.0 >= recovered.snapshot.index();
     let legacy_v2 = match is_as_new && ours.0 > 0 {
         true => None,
-        false => v2_data::read(vfs, &member.join(SNAP), recovered, &database.imported, v2)?,
+        false => {
+            v2_data::read_legacy_store(vfs, &member.join(SNAP), recovered, &database.imported, v2)?
+        }
     };
     if is_as_new {
         if legacy_v2.is_none() || recovered.hard_state.commit() == 0 {
-            return Ok(Taking::Aside(set_aside(vfs, member)?));
+            return Ok(TakeoverOutcome::MovedAside(move_etcd_files_aside(
+                vfs, member,
+            )?));
         }
         // The database of a member that only got v2 requests records no entry, so the whole log is replayed.
-        database.imported = Imported::default();
+        database.imported = BackendMetadata::default();
     }
     database.imported.cluster.legacy_v2 = legacy_v2;
-    database.imported.term = database.check(recovered)?;
-    database.correct_members(vfs, member, recovered)?;
-    let entries = behind(recovered, database.imported.applied);
+    database.imported.term = database.check_version_and_wal_match(recovered)?;
+    database.correct_membership_from_v2_store(vfs, member, recovered)?;
+    let entries = committed_entries_after(recovered, database.imported.applied);
     let entries_bytes = entries.iter().map(|entry| entry.data().len() as u64).sum();
-    space::check_for_state(vfs, member, &database.path, &database.reader, entries_bytes)?;
-    let kept = member.join(free_name(vfs, member, KEPT)?);
-    let report = make_state(vfs, member, database, entries, local);
+    space::check_space_for_import(vfs, member, &database.path, &database.reader, entries_bytes)?;
+    let kept = member.join(unused_numbered_name(vfs, member, BACKUP_PREFIX)?);
+    let report = write_staged_checkpoint(vfs, member, database, entries, local);
     // Report the original error. If cleanup fails, the next start repeats it.
     let report = report.inspect_err(|_| {
         let _ = remove_directory(vfs, &member.join(NEW_STATE));
     })?;
-    put_in_place(vfs, member, &kept).inspect_err(|_| {
-        let _ = undo(vfs, member, &kept);
+    switch_to_new_state(vfs, member, &kept).inspect_err(|_| {
+        let _ = roll_back_takeover(vfs, member, &kept);
     })?;
     // On failure, the next start retries.
-    let _ = settle(vfs, member);
-    Ok(Taking::Over(TakenOver { kept, ..report }))
+    let _ = clean_up_interrupted_conversion(vfs, member);
+    Ok(TakeoverOutcome::Imported(TakeoverReport { kept, ..report }))
 }
 
 /// Imports the database, replays `entries`, and writes a checkpoint to the staging directory.
-fn make_state<V: Vfs>(
+fn write_staged_checkpoint<V: Vfs>(
     vfs: &V,
     member: &Path,
-    database: Database<V::File>,
+    database: EtcdDatabase<V::File>,
     entries: Vec<Entry>,
-    local: Local,
-) -> Result<TakenOver, OfficialError> {
+    local: LocalIdentity,
+) -> Result<TakeoverReport, ConversionError> {
     let new = member.join(NEW_STATE);
-    empty_directory(vfs, &new)?;
-    let mut writer = Files::new(Directory::new(vfs.clone(), new.clone()), &[]);
-    let (store, changes) = fill(&database, &mut writer, 0)?;
+    recreate_directory(vfs, &new)?;
+    let mut writer =
+        OfflineCheckpointWriter::new(CheckpointDir::new(vfs.clone(), new.clone()), &[]);
+    let (store, changes) = import_key_history(&database, &mut writer, 0)?;
     let file = database.path;
     let applied = database.imported.applied;
     let version = database.version;
@@ -159,15 +167,19 @@ fn make_state<V: Vfs>(
     // The v2 store has these entries already, so an empty one absorbs them.
     let legacy_v2 = apply.cluster().legacy_v2.clone();
     apply.set_legacy_v2(legacy_v2.as_ref().map(|_| Default::default()));
-    replay(&mut apply, entries, &mut writer, &file)?;
+    replay_entries(&mut apply, entries, &mut writer, &file)?;
     apply.set_legacy_v2(
         legacy_v2.filter(|store| store.has_data() || has_v2_store(apply.cluster().version)),
     );
-    writer.checkpoint(&mut apply)?;
+    writer.write_checkpoint(&mut apply)?;
 
-    write_file(vfs, &new.join(FORMAT_NAME), format_mark().as_bytes())?;
+    write_file(
+        vfs,
+        &new.join(FORMAT_NAME),
+        format_file_contents().as_bytes(),
+    )?;
     sync_directory(vfs, &new)?;
-    Ok(TakenOver {
+    Ok(TakeoverReport {
         database: file,
         version,
         applied,
@@ -179,7 +191,7 @@ fn make_state<V: Vfs>(
 }
 
 /// Renames the new state into place, then moves etcd's files aside.
-fn put_in_place<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), OfficialError> {
+fn switch_to_new_state<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), ConversionError> {
     let state = member.join(STATE);
     if exists(vfs, &state)? {
         rename(vfs, &state, &member.join(OLD_STATE))?;
@@ -191,7 +203,7 @@ fn put_in_place<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), Offic
 }
 
 /// Reverts a partial `switch_to_new_state` and frees its space, so that etcd can start again.
-fn undo<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), OfficialError> {
+fn roll_back_takeover<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), ConversionError> {
     let [snap, state, new, old] = [SNAP, STATE, NEW_STATE, OLD_STATE].map(|name| member.join(name));
     if exists(vfs, kept)? {
         rename(vfs, kept, &snap)?;
@@ -208,16 +220,16 @@ fn undo<V: Vfs>(vfs: &V, member: &Path, kept: &Path) -> Result<(), OfficialError
 }
 
 /// An open etcd database and its metadata.
-pub(super) struct Database<F> {
+pub(super) struct EtcdDatabase<F> {
     path: PathBuf,
-    reader: Reader<F>,
-    pub(super) imported: Imported,
+    reader: BoltReader<F>,
+    pub(super) imported: BackendMetadata,
     version: Option<Version>,
     /// Such releases read the membership from the v2 store.
     is_before_3_6: bool,
 }
 
-impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
+impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
     /// Opens the database that matches the WAL: the current one, or a received snapshot that etcd had not
     /// installed yet.
     ///
@@ -225,30 +237,33 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
     fn open<V: Vfs<File = F>>(
         vfs: &V,
         snap: &Path,
-        recovered: &Recovered,
-    ) -> Result<Self, OfficialError> {
+        recovered: &RecoveredRaftState,
+    ) -> Result<Self, ConversionError> {
         let start = LogIndex(recovered.snapshot.index());
         let path = snap.join(DATABASE);
         let used = Self::open_at(vfs, path)?;
-        let received = snap.join(snap::received_name(start));
+        let received = snap.join(snap::received_database_name(start));
         if used.imported.applied < start && exists(vfs, &received)? {
             return Self::open_at(vfs, received);
         }
         Ok(used)
     }
 
-    fn open_at<V: Vfs<File = F>>(vfs: &V, path: PathBuf) -> Result<Self, OfficialError> {
+    fn open_at<V: Vfs<File = F>>(vfs: &V, path: PathBuf) -> Result<Self, ConversionError> {
         let file = vfs.open(&path, OpenMode::Read);
-        let file = file.map_err(OfficialError::disk(&path, "open"))?;
-        let reader = Reader::open(file).map_err(OfficialError::unreadable(&path))?;
-        Self::of(path, reader)
+        let file = file.map_err(ConversionError::wrap_io_error(&path, "open"))?;
+        let reader = BoltReader::open(file).map_err(ConversionError::wrap_read_error(&path))?;
+        Self::from_reader(path, reader)
     }
 
-    pub(super) fn of(path: PathBuf, reader: Reader<F>) -> Result<Self, OfficialError> {
-        let mut imported = match Imported::read(&reader) {
+    pub(super) fn from_reader(
+        path: PathBuf,
+        reader: BoltReader<F>,
+    ) -> Result<Self, ConversionError> {
+        let mut imported = match BackendMetadata::read(&reader) {
             // etcd leaves an empty database if it exits before applying anything.
-            Err(ImportError::NoBucket(_)) => Imported::default(),
-            read => read.map_err(OfficialError::database(&path))?,
+            Err(BackendImportError::NoBucket(_)) => BackendMetadata::default(),
+            read => read.map_err(ConversionError::wrap_import_error(&path))?,
         };
         let is_before_3_6 = imported.storage_version.is_none();
         let written = imported.storage_version.as_deref();
@@ -266,22 +281,27 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
     }
 
     /// Returns the term of the last applied entry, which databases before 3.5 do not record.
-    fn check(&self, recovered: &Recovered) -> Result<Term, OfficialError> {
+    fn check_version_and_wal_match(
+        &self,
+        recovered: &RecoveredRaftState,
+    ) -> Result<Term, ConversionError> {
         let file = || self.path.clone();
         for version in [self.version, self.imported.cluster.version] {
-            let newer = version.filter(|found| found.of_cluster() > SERVER_VERSION.of_cluster());
+            let newer =
+                version.filter(|found| found.without_patch() > SERVER_VERSION.without_patch());
             if let Some(version) = newer {
                 let file = file();
-                return Err(OfficialError::Newer { file, version });
+                return Err(ConversionError::Newer { file, version });
             }
         }
         let start = LogIndex(recovered.snapshot.index());
         let end = LogIndex(start.0 + recovered.entries.len() as u64);
         let applied = self.imported.applied;
         let stored_term = self.imported.term;
-        let term = term_at(recovered, applied).filter(|term| stored_term.0 == 0 || *term == stored_term);
+        let term =
+            term_at(recovered, applied).filter(|term| stored_term.0 == 0 || *term == stored_term);
         let Some(term) = term else {
-            return Err(OfficialError::OtherLog {
+            return Err(ConversionError::WalMismatch {
                 file: file(),
                 applied,
                 start,
@@ -292,24 +312,25 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
     }
 
     /// Before 3.6, the membership in the database may be stale.
-    fn correct_members<V: Vfs>(
+    fn correct_membership_from_v2_store<V: Vfs>(
         &mut self,
         vfs: &V,
         member: &Path,
-        recovered: &Recovered,
-    ) -> Result<(), OfficialError> {
+        recovered: &RecoveredRaftState,
+    ) -> Result<(), ConversionError> {
         let start = LogIndex(recovered.snapshot.index());
         let start_term = Term(recovered.snapshot.term.unwrap_or_default());
         let file = member.join(SNAP).join(snap::file_name(start_term, start));
-        let damaged = |damage| OfficialError::Snap {
+        let damaged = |damage| ConversionError::Snap {
             file: file.clone(),
             damage,
         };
-        let mut members = (start.0 == 0).then(Roster::new);
+        let mut members = (start.0 == 0).then(Membership::new);
         if start.0 > 0 && exists(vfs, &file)? {
-            let state = snap::v2_state(read_file(vfs, &file)?).map_err(damaged)?;
+            let state = snap::extract_v2_store_json(read_file(vfs, &file)?).map_err(damaged)?;
             if !state.is_empty() {
-                let store = v2_store::decode(&state).map_err(|error| damaged(error.into()))?;
+                let store =
+                    v2_store::decode_membership(&state).map_err(|error| damaged(error.into()))?;
                 members = Some(store);
             }
         }
@@ -317,14 +338,14 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
             let applied = self.imported.applied.0.saturating_sub(start.0);
             let applied = usize::try_from(applied).unwrap_or(usize::MAX);
             let entries = &recovered.entries[..applied.min(recovered.entries.len())];
-            let members = membership::after(members, entries);
+            let members = membership::apply_conf_changes(members, entries);
             let last_term = recovered.entries.last().map(|entry| Term(entry.term()));
-            let membership = &mut self.imported.cluster.roster;
+            let membership = &mut self.imported.cluster.membership;
             // With only founding entries, no member has published its attributes yet. Any in the database
             // belong to the cluster before a restore, possibly under the same IDs.
             *membership = match last_term.unwrap_or(start_term) <= Term(FOUNDING_TERM) {
                 true => members,
-                false => membership::corrected(membership, &members),
+                false => membership::reconcile_with_v2_store(membership, &members),
             };
         }
         Ok(())
@@ -332,7 +353,7 @@ impl<F: kvorum_storage::vfs::VfsFile> Database<F> {
 }
 
 /// The term of an entry of the log; none when the log does not have it.
-fn term_at(recovered: &Recovered, index: LogIndex) -> Option<Term> {
+fn term_at(recovered: &RecoveredRaftState, index: LogIndex) -> Option<Term> {
     let start = recovered.snapshot.index();
     match index.0.checked_sub(start)?.checked_sub(1) {
         None => Some(Term(recovered.snapshot.term.unwrap_or_default())),
@@ -345,47 +366,51 @@ fn term_at(recovered: &Recovered, index: LogIndex) -> Option<Term> {
 
 /// Streams the key history into segments and returns the store and its record count. A positive
 /// `bump_revision` raises the revision and compacts everything below.
-pub(super) fn fill<F: kvorum_storage::vfs::VfsFile, V: Vfs>(
-    database: &Database<F>,
-    writer: &mut Files<V>,
+pub(super) fn import_key_history<F: kvorum_storage::vfs::VfsFile, V: Vfs>(
+    database: &EtcdDatabase<F>,
+    writer: &mut OfflineCheckpointWriter<V>,
     bump_revision: i64,
-) -> Result<(Store, u64), OfficialError> {
-    let Database {
+) -> Result<(Store, u64), ConversionError> {
+    let EtcdDatabase {
         path,
         reader,
         imported,
         ..
     } = database;
-    let mut store = Files::<V>::new_store();
-    let failed = |error| OfficialError::History {
+    let mut store = OfflineCheckpointWriter::<V>::new_store();
+    let failed = |error| ConversionError::History {
         file: path.clone(),
         error,
     };
-    let mut changes = Changes::new(reader).map_err(OfficialError::database(path))?;
+    let mut changes =
+        KeyBucketReader::new(reader).map_err(ConversionError::wrap_import_error(path))?;
     let (mut count, mut last) = (0, 0);
-    while let Some(change) = changes.next().map_err(OfficialError::database(path))? {
+    while let Some(change) = changes
+        .next()
+        .map_err(ConversionError::wrap_import_error(path))?
+    {
         store
-            .import(change.revision, change.is_tombstone, &change.stored)
+            .import_record(change.revision, change.is_tombstone, &change.stored)
             .map_err(failed)?;
         count += 1;
         last = change.revision.main;
-        writer.write(&mut store)?;
+        writer.write_pending_segments(&mut store)?;
     }
     let mut compacted = imported.compact_revision();
     if bump_revision > 0 {
         last = last.saturating_add(bump_revision);
         let at = Revision::start_of(last);
-        store.import(at, false, &[]).map_err(failed)?;
+        store.import_record(at, false, &[]).map_err(failed)?;
         compacted = compacted.max(last);
     }
     store
         .finish_import(imported.current_revision(last), compacted)
         .map_err(|damage| failed(damage.into()))?;
-    writer.write(&mut store)?;
+    writer.write_pending_segments(&mut store)?;
     Ok((store, count))
 }
 
-fn behind(recovered: &Recovered, applied: LogIndex) -> Vec<Entry> {
+fn committed_entries_after(recovered: &RecoveredRaftState, applied: LogIndex) -> Vec<Entry> {
     let commit = recovered.hard_state.commit();
     let entries = recovered.entries.iter();
     entries
@@ -394,24 +419,26 @@ fn behind(recovered: &Recovered, applied: LogIndex) -> Vec<Entry> {
         .collect()
 }
 
-fn replay<V: Vfs>(
+fn replay_entries<V: Vfs>(
     apply: &mut Apply,
     entries: Vec<Entry>,
-    writer: &mut Files<V>,
+    writer: &mut OfflineCheckpointWriter<V>,
     file: &Path,
-) -> Result<(), OfficialError> {
+) -> Result<(), ConversionError> {
     /// Entries applied between segment writes.
     const BATCH: usize = 1000;
     let mut entries = entries.into_iter().peekable();
     while entries.peek().is_some() {
-        apply.input(Input::Committed(entries.by_ref().take(BATCH).collect()));
+        apply.input(ApplyInput::Committed(
+            entries.by_ref().take(BATCH).collect(),
+        ));
         while let Some(effect) = apply.take_effect() {
-            if let Effect::Stop(reason) = effect {
+            if let ApplyEffect::Stop(reason) = effect {
                 let file = file.to_owned();
-                return Err(OfficialError::Entry { file, reason });
+                return Err(ConversionError::Entry { file, reason });
             }
         }
-        writer.write(apply.store_mut())?;
+        writer.write_pending_segments(apply.store_mut())?;
     }
     Ok(())
 }

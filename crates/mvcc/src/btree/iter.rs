@@ -1,31 +1,31 @@
 //! Ordered iteration in either direction from any bound.
 
-use super::keys::{Cut, Keys};
-use super::node::{Child, Leaf, Node};
+use super::keys::{KeyBoundary, KeyList};
+use super::node::{BTreeNode, ChildLink, Leaf};
 
 /// Deep enough for any tree that fits in memory, so the path is allocated once.
-const DEPTH_USUAL: usize = 8;
+const PATH_CAPACITY: usize = 8;
 
 /// Entries of a tree in ascending or descending order.
 #[derive(Clone, Debug)]
-pub(crate) struct Iter<'a, Ks: Keys, V> {
+pub(crate) struct Iter<'a, Ks: KeyList, V> {
     /// The leaf's ancestors, each with the index of the current child.
-    path: Vec<(&'a [Child<Ks, V>], usize)>,
+    path: Vec<(&'a [ChildLink<Ks, V>], usize)>,
     leaf: Option<&'a Leaf<Ks, V>>,
     /// Index of the next entry when ascending, one past it when descending.
     at: usize,
     ascending: bool,
 }
 
-impl<'a, Ks: Keys, V> Iter<'a, Ks, V> {
+impl<'a, Ks: KeyList, V> Iter<'a, Ks, V> {
     /// Iterates over the entries after `cut` if ascending, else over those before it.
-    pub(super) fn start(
-        root: Option<&'a Node<Ks, V>>,
+    pub(super) fn seek(
+        root: Option<&'a BTreeNode<Ks, V>>,
         ascending: bool,
-        cut: Cut<'_, Ks::Key>,
+        cut: KeyBoundary<'_, Ks::Key>,
     ) -> Self {
         let mut iter = Iter {
-            path: Vec::with_capacity(DEPTH_USUAL),
+            path: Vec::with_capacity(PATH_CAPACITY),
             leaf: None,
             at: 0,
             ascending,
@@ -33,12 +33,12 @@ impl<'a, Ks: Keys, V> Iter<'a, Ks, V> {
         let Some(mut node) = root else { return iter };
         loop {
             match node {
-                Node::Inner(inner) => {
+                BTreeNode::Inner(inner) => {
                     let at = inner.separators.count_before(cut);
                     iter.path.push((&inner.children, at));
                     node = &inner.children[at].node;
                 }
-                Node::Leaf(leaf) => {
+                BTreeNode::Leaf(leaf) => {
                     iter.leaf = Some(leaf);
                     iter.at = leaf.keys.count_before(cut);
                     return iter;
@@ -48,7 +48,7 @@ impl<'a, Ks: Keys, V> Iter<'a, Ks, V> {
     }
 
     /// Moves to the neighbouring leaf; `None` at the end of the tree.
-    fn turn_leaf(&mut self) -> Option<&'a Leaf<Ks, V>> {
+    fn advance_leaf(&mut self) -> Option<&'a Leaf<Ks, V>> {
         self.leaf = None;
         loop {
             let (children, at) = self.path.pop()?;
@@ -64,10 +64,10 @@ impl<'a, Ks: Keys, V> Iter<'a, Ks, V> {
         }
     }
 
-    fn descend_to_edge(&mut self, mut node: &'a Node<Ks, V>) -> &'a Leaf<Ks, V> {
+    fn descend_to_edge(&mut self, mut node: &'a BTreeNode<Ks, V>) -> &'a Leaf<Ks, V> {
         loop {
             match node {
-                Node::Inner(inner) => {
+                BTreeNode::Inner(inner) => {
                     let at = if self.ascending {
                         0
                     } else {
@@ -76,7 +76,7 @@ impl<'a, Ks: Keys, V> Iter<'a, Ks, V> {
                     self.path.push((&inner.children, at));
                     node = &inner.children[at].node;
                 }
-                Node::Leaf(leaf) => {
+                BTreeNode::Leaf(leaf) => {
                     self.at = if self.ascending { 0 } else { leaf.values.len() };
                     self.leaf = Some(leaf);
                     return leaf;
@@ -92,7 +92,7 @@ thread_local! {
     pub(crate) static ENTRIES_YIELDED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
-impl<'a, Ks: Keys, V> Iterator for Iter<'a, Ks, V> {
+impl<'a, Ks: KeyList, V> Iterator for Iter<'a, Ks, V> {
     type Item = (Ks::Ref<'a>, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -101,17 +101,17 @@ impl<'a, Ks: Keys, V> Iterator for Iter<'a, Ks, V> {
         let mut leaf = self.leaf?;
         let at = if self.ascending {
             if self.at == leaf.values.len() {
-                leaf = self.turn_leaf()?;
+                leaf = self.advance_leaf()?;
             }
             self.at += 1;
             self.at - 1
         } else {
             if self.at == 0 {
-                leaf = self.turn_leaf()?;
+                leaf = self.advance_leaf()?;
             }
             self.at -= 1;
             self.at
         };
-        Some((leaf.keys.at(at), &leaf.values[at]))
+        Some((leaf.keys.key_at(at), &leaf.values[at]))
     }
 }

@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::fmt::Debug;
 
 /// A strictly ascending list of keys.
-pub(crate) trait Keys: Clone + Debug + Default {
+pub(crate) trait KeyList: Clone + Debug + Default {
     /// The lookup type.
     type Key: Ord + ?Sized;
     /// A key borrowed from the list.
@@ -16,7 +16,7 @@ pub(crate) trait Keys: Clone + Debug + Default {
     fn len(&self) -> usize;
 
     /// Panics if `at` is out of bounds.
-    fn at(&self, at: usize) -> Self::Ref<'_>;
+    fn key_at(&self, at: usize) -> Self::Ref<'_>;
 
     /// Returns the key's index, or its insertion point as the error.
     fn search(&self, key: &Self::Key) -> Result<usize, usize>;
@@ -32,55 +32,55 @@ pub(crate) trait Keys: Clone + Debug + Default {
     /// All keys of `right` must be greater than those in this list.
     fn append(&mut self, right: &Self);
 
-    /// Appends a greater key to a scratch list, which [`Keys::take_fitted`] drains.
+    /// Appends a greater key to a scratch list, which [`KeyList::take_exact_size`] drains.
     fn push(&mut self, key: &Self::Key);
 
     /// Moves all keys into a list without spare capacity. This list keeps its allocation.
-    fn take_fitted(&mut self) -> Self;
+    fn take_exact_size(&mut self) -> Self;
 
-    fn with_room(&self, capacity: usize) -> Self;
+    fn clone_with_capacity(&self, capacity: usize) -> Self;
 
     /// Whether the keys take too many bytes for one leaf.
-    fn is_heavy(&self) -> bool;
+    fn exceeds_byte_limit(&self) -> bool;
 
-    fn owned(&self, at: usize) -> Self::Owned;
+    fn owned_key_at(&self, at: usize) -> Self::Owned;
 
     /// Returns a key greater than all in this list and at most the first of `right`. Neither list may be
     /// empty.
     fn separator(&self, right: &Self) -> Self::Owned;
 
-    fn count_before(&self, cut: Cut<'_, Self::Key>) -> usize {
+    fn count_before(&self, cut: KeyBoundary<'_, Self::Key>) -> usize {
         match cut {
-            Cut::Start => 0,
-            Cut::Before(key) => self.search(key).unwrap_or_else(|at| at),
-            Cut::Behind(key) => self.search(key).map_or_else(|at| at, |at| at + 1),
-            Cut::End => self.len(),
+            KeyBoundary::Start => 0,
+            KeyBoundary::Before(key) => self.search(key).unwrap_or_else(|at| at),
+            KeyBoundary::After(key) => self.search(key).map_or_else(|at| at, |at| at + 1),
+            KeyBoundary::End => self.len(),
         }
     }
 }
 
 /// A position between two keys.
 #[derive(Debug)]
-pub(crate) enum Cut<'a, K: ?Sized> {
+pub(crate) enum KeyBoundary<'a, K: ?Sized> {
     Start,
     Before(&'a K),
-    Behind(&'a K),
+    After(&'a K),
     End,
 }
 
-impl<K: ?Sized> Clone for Cut<'_, K> {
+impl<K: ?Sized> Clone for KeyBoundary<'_, K> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<K: ?Sized> Copy for Cut<'_, K> {}
+impl<K: ?Sized> Copy for KeyBoundary<'_, K> {}
 
 /// Slots added when a node's array is full. Small, because most nodes never grow.
-pub(super) const GROWTH: usize = 4;
+pub(super) const GROWTH_STEP: usize = 4;
 
 /// Fixed-size keys, stored uncompressed.
-impl<K: Ord + Copy + Debug> Keys for Vec<K> {
+impl<K: Ord + Copy + Debug> KeyList for Vec<K> {
     type Key = K;
     type Ref<'a>
         = &'a K
@@ -92,7 +92,7 @@ impl<K: Ord + Copy + Debug> Keys for Vec<K> {
         Vec::len(self)
     }
 
-    fn at(&self, at: usize) -> &K {
+    fn key_at(&self, at: usize) -> &K {
         &self[at]
     }
 
@@ -109,7 +109,7 @@ impl<K: Ord + Copy + Debug> Keys for Vec<K> {
     }
 
     fn split_off(&mut self, at: usize, capacity: usize) -> Self {
-        split_with_room(self, at, capacity)
+        split_off_with_capacity(self, at, capacity)
     }
 
     fn append(&mut self, right: &Self) {
@@ -120,21 +120,21 @@ impl<K: Ord + Copy + Debug> Keys for Vec<K> {
         Vec::push(self, *key);
     }
 
-    fn take_fitted(&mut self) -> Self {
+    fn take_exact_size(&mut self) -> Self {
         let fitted = self.as_slice().to_vec();
         self.clear();
         fitted
     }
 
-    fn with_room(&self, capacity: usize) -> Self {
-        cloned_with_room(self, capacity)
+    fn clone_with_capacity(&self, capacity: usize) -> Self {
+        to_vec_with_capacity(self, capacity)
     }
 
-    fn is_heavy(&self) -> bool {
+    fn exceeds_byte_limit(&self) -> bool {
         false
     }
 
-    fn owned(&self, at: usize) -> K {
+    fn owned_key_at(&self, at: usize) -> K {
         self[at]
     }
 
@@ -143,23 +143,23 @@ impl<K: Ord + Copy + Debug> Keys for Vec<K> {
     }
 }
 
-pub(super) fn cloned_with_room<T: Clone>(items: &[T], capacity: usize) -> Vec<T> {
+pub(super) fn to_vec_with_capacity<T: Clone>(items: &[T], capacity: usize) -> Vec<T> {
     let mut copy = Vec::with_capacity(capacity.max(items.len()));
     copy.extend_from_slice(items);
     copy
 }
 
 /// Like `Vec::split_off`, but shrinks the left half, which would otherwise waste half its capacity.
-pub(super) fn split_with_room<T>(items: &mut Vec<T>, at: usize, capacity: usize) -> Vec<T> {
+pub(super) fn split_off_with_capacity<T>(items: &mut Vec<T>, at: usize, capacity: usize) -> Vec<T> {
     let mut right = Vec::with_capacity(capacity.max(items.len() - at));
     right.extend(items.drain(at..));
-    items.shrink_to(at + GROWTH);
+    items.shrink_to(at + GROWTH_STEP);
     right
 }
 
 pub(super) fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T) {
     if items.len() == items.capacity() {
-        items.reserve_exact(GROWTH);
+        items.reserve_exact(GROWTH_STEP);
     }
     items.insert(at, item);
 }

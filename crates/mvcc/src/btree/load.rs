@@ -3,87 +3,89 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-use super::keys::Keys;
-use super::node::{CHILDREN_MAX, Child, Inner, LEAF_ENTRIES_MAX, Leaf, Node, sum_of};
-use super::spare::Spare;
-use super::{Sum, Tree, Weigh};
+use super::keys::KeyList;
+use super::node::{
+    BTreeNode, CHILDREN_MAX, ChildLink, InnerNode, LEAF_ENTRIES_MAX, Leaf, count_and_weigh,
+};
+use super::node_pool::NodePool;
+use super::{CountAndWeight, CowBTree, Weighted};
 
 /// A node and the separator from its left neighbour (`None` for the leftmost node).
-struct Part<Ks: Keys, V> {
+struct Subtree<Ks: KeyList, V> {
     separator: Option<Ks::Owned>,
-    child: Child<Ks, V>,
+    child: ChildLink<Ks, V>,
 }
 
 /// Builds a tree from strictly ascending entries. Only the last node of each level is partly filled.
-pub(crate) struct Loader<Ks: Keys, V> {
-    leaves: Vec<Part<Ks, V>>,
-    before: Option<Arc<Ks>>,
+pub(crate) struct BulkLoader<Ks: KeyList, V> {
+    leaves: Vec<Subtree<Ks, V>>,
+    previous_leaf_keys: Option<Arc<Ks>>,
     /// The leaf that is being filled.
     keys: Ks,
     values: Vec<V>,
 }
 
-impl<Ks: Keys, V> Default for Loader<Ks, V> {
+impl<Ks: KeyList, V> Default for BulkLoader<Ks, V> {
     fn default() -> Self {
-        Loader {
+        BulkLoader {
             leaves: Vec::new(),
-            before: None,
+            previous_leaf_keys: None,
             keys: Ks::default(),
             values: Vec::new(),
         }
     }
 }
 
-impl<Ks: Keys, V: Clone + Weigh> Loader<Ks, V> {
+impl<Ks: KeyList, V: Clone + Weighted> BulkLoader<Ks, V> {
     pub(crate) fn push(&mut self, key: &Ks::Key, value: V) {
         if self.values.is_empty() {
             self.values.reserve_exact(LEAF_ENTRIES_MAX);
         }
         self.keys.push(key);
         self.values.push(value);
-        if self.values.len() == LEAF_ENTRIES_MAX || self.keys.is_heavy() {
-            self.end_leaf();
+        if self.values.len() == LEAF_ENTRIES_MAX || self.keys.exceeds_byte_limit() {
+            self.finish_leaf();
         }
     }
 
-    pub(crate) fn finish(mut self) -> Tree<Ks, V> {
+    pub(crate) fn finish(mut self) -> CowBTree<Ks, V> {
         if !self.values.is_empty() {
-            self.end_leaf();
+            self.finish_leaf();
         }
         let mut level = self.leaves;
         while level.len() > 1 {
             let mut parts = level.into_iter().peekable();
             let mut above = Vec::new();
             while parts.peek().is_some() {
-                above.push(inner(parts.by_ref().take(CHILDREN_MAX)));
+                above.push(build_inner_node(parts.by_ref().take(CHILDREN_MAX)));
             }
             level = above;
         }
         match level.pop() {
-            Some(Part { child, .. }) => Tree {
+            Some(Subtree { child, .. }) => CowBTree {
                 root: Some(child.node),
                 sum: child.sum,
-                spare: Spare::default(),
+                node_pool: NodePool::default(),
             },
-            None => Tree::default(),
+            None => CowBTree::default(),
         }
     }
 
-    fn end_leaf(&mut self) {
-        let keys = Arc::new(self.keys.take_fitted());
+    fn finish_leaf(&mut self) {
+        let keys = Arc::new(self.keys.take_exact_size());
         let mut values = std::mem::take(&mut self.values);
         values.shrink_to_fit();
-        let before = self.before.replace(Arc::clone(&keys));
+        let before = self.previous_leaf_keys.replace(Arc::clone(&keys));
         let separator = before.map(|before| before.separator(&keys));
-        let sum = sum_of(&values);
-        let node = Node::Leaf(Leaf { keys, values });
-        self.leaves.push(part(separator, node, sum));
+        let sum = count_and_weigh(&values);
+        let node = BTreeNode::Leaf(Leaf { keys, values });
+        self.leaves.push(new_subtree(separator, node, sum));
     }
 }
 
-fn inner<Ks: Keys, V>(parts: impl Iterator<Item = Part<Ks, V>>) -> Part<Ks, V> {
+fn build_inner_node<Ks: KeyList, V>(parts: impl Iterator<Item = Subtree<Ks, V>>) -> Subtree<Ks, V> {
     let (mut separators, mut children) = (Ks::default(), Vec::new());
-    let (mut sum, mut first) = (Sum::default(), None);
+    let (mut sum, mut first) = (CountAndWeight::default(), None);
     for part in parts {
         sum += part.child.sum;
         match part.separator {
@@ -94,15 +96,19 @@ fn inner<Ks: Keys, V>(parts: impl Iterator<Item = Part<Ks, V>>) -> Part<Ks, V> {
         children.push(part.child);
     }
     children.shrink_to_fit();
-    let node = Node::Inner(Inner {
-        separators: Arc::new(separators.take_fitted()),
+    let node = BTreeNode::Inner(InnerNode {
+        separators: Arc::new(separators.take_exact_size()),
         children,
     });
-    part(first, node, sum)
+    new_subtree(first, node, sum)
 }
 
-fn part<Ks: Keys, V>(separator: Option<Ks::Owned>, node: Node<Ks, V>, sum: Sum) -> Part<Ks, V> {
+fn new_subtree<Ks: KeyList, V>(
+    separator: Option<Ks::Owned>,
+    node: BTreeNode<Ks, V>,
+    sum: CountAndWeight,
+) -> Subtree<Ks, V> {
     let node = Arc::new(node);
-    let child = Child { node, sum };
-    Part { separator, child }
+    let child = ChildLink { node, sum };
+    Subtree { separator, child }
 }

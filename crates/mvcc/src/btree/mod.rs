@@ -7,10 +7,10 @@
 //! A node's keys ([`Keys`]) are reference-counted separately and copied only when the key set changes. Byte
 //! keys are prefix-compressed (see `packed`), and separators are as short as possible.
 //!
-//! Inner nodes store each child's entry count and total weight ([`Weigh`]), so counting any range takes two
+//! Inner nodes store each child's entry count and total weight ([`Weighted`]), so counting any range takes two
 //! descents.
 //!
-//! Invariants, checked by [`Tree::check_invariants`]:
+//! Invariants, checked by [`CowBTree::check_invariants`]:
 //! - all leaves are at the same depth, and no node is empty or overfull;
 //! - keys ascend strictly and lie between their ancestors' separators;
 //! - the totals in inner nodes match their subtrees.
@@ -22,8 +22,8 @@ mod iter;
 mod keys;
 mod load;
 mod node;
+mod node_pool;
 mod packed;
-mod spare;
 
 use std::ops::{AddAssign, Bound, SubAssign};
 use std::sync::Arc;
@@ -31,19 +31,19 @@ use std::sync::Arc;
 #[cfg(test)]
 pub(crate) use iter::ENTRIES_YIELDED;
 pub(crate) use iter::Iter;
-use keys::Cut;
-pub(crate) use keys::Keys;
-pub(crate) use load::Loader;
-use node::Node;
+use keys::KeyBoundary;
+pub(crate) use keys::KeyList;
+pub(crate) use load::BulkLoader;
+use node::BTreeNode;
+use node_pool::NodePool;
 pub use packed::KeyRef;
-pub(crate) use packed::Packed;
-use spare::Spare;
+pub(crate) use packed::PackedKeys;
 
-/// A value's contribution to the weight of a range. The weight may change only inside [`Tree::update`] and
-/// [`Tree::insert`], which maintain the totals.
-pub(crate) trait Weigh {
+/// A value's contribution to the weight of a range. The weight may change only inside [`CowBTree::update`] and
+/// [`CowBTree::insert`], which maintain the totals.
+pub(crate) trait Weighted {
     /// Whether entries are always appended. If so, leaves fill quickly and are allocated at full capacity.
-    const COMES_IN_ORDER: bool = false;
+    const APPEND_ONLY: bool = false;
 
     /// Whether to pool retired nodes. Pays off only for trees that are written constantly.
     const REUSES_NODES: bool = true;
@@ -54,20 +54,20 @@ pub(crate) trait Weigh {
 
 /// Entry count and total weight of a subtree or range. Negative when used as a delta.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sum {
+pub(crate) struct CountAndWeight {
     pub(crate) entries: i64,
     pub(crate) weight: i64,
 }
 
-impl AddAssign for Sum {
-    fn add_assign(&mut self, other: Sum) {
+impl AddAssign for CountAndWeight {
+    fn add_assign(&mut self, other: CountAndWeight) {
         self.entries += other.entries;
         self.weight += other.weight;
     }
 }
 
-impl SubAssign for Sum {
-    fn sub_assign(&mut self, other: Sum) {
+impl SubAssign for CountAndWeight {
+    fn sub_assign(&mut self, other: CountAndWeight) {
         self.entries -= other.entries;
         self.weight -= other.weight;
     }
@@ -75,24 +75,24 @@ impl SubAssign for Sum {
 
 /// An ordered map with cheap snapshots.
 #[derive(Clone, Debug)]
-pub(crate) struct Tree<Ks: Keys, V> {
-    root: Option<Arc<Node<Ks, V>>>,
-    sum: Sum,
-    spare: Spare<Ks, V>,
+pub(crate) struct CowBTree<Ks: KeyList, V> {
+    root: Option<Arc<BTreeNode<Ks, V>>>,
+    sum: CountAndWeight,
+    node_pool: NodePool<Ks, V>,
 }
 
-impl<Ks: Keys, V> Default for Tree<Ks, V> {
+impl<Ks: KeyList, V> Default for CowBTree<Ks, V> {
     fn default() -> Self {
-        Tree {
+        CowBTree {
             root: None,
-            sum: Sum::default(),
-            spare: Spare::default(),
+            sum: CountAndWeight::default(),
+            node_pool: NodePool::default(),
         }
     }
 }
 
-impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
-    pub(crate) fn sum(&self) -> Sum {
+impl<Ks: KeyList, V: Clone + Weighted> CowBTree<Ks, V> {
+    pub(crate) fn totals(&self) -> CountAndWeight {
         self.sum
     }
 
@@ -117,20 +117,20 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
     /// Inserts a value and returns the previous one.
     pub(crate) fn insert(&mut self, key: &Ks::Key, value: V) -> Option<V> {
         let Some(root) = &mut self.root else {
-            self.sum = Sum {
+            self.sum = CountAndWeight {
                 entries: 1,
                 weight: value.weight(),
             };
-            self.root = Some(Arc::new(Node::first(key, value)));
+            self.root = Some(Arc::new(BTreeNode::single_entry_leaf(key, value)));
             return None;
         };
-        self.spare.reclaim_after_snapshot(root);
-        let mut delta = Sum::default();
-        let (old, split) = Node::insert(root, key, value, &mut delta, &mut self.spare);
+        self.node_pool.reclaim_after_snapshot(root);
+        let mut delta = CountAndWeight::default();
+        let (old, split) = BTreeNode::insert(root, key, value, &mut delta, &mut self.node_pool);
         self.sum += delta;
         if let Some(split) = split {
             let left = Arc::clone(root);
-            self.root = Some(Arc::new(Node::above(left, self.sum, split)));
+            self.root = Some(Arc::new(BTreeNode::new_root(left, self.sum, split)));
         }
         old
     }
@@ -143,9 +143,9 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
         change_value: impl FnOnce(&mut V) -> R,
     ) -> Option<R> {
         let root = self.root.as_mut()?;
-        self.spare.reclaim_after_snapshot(root);
-        let mut delta = Sum::default();
-        let result = Node::update(root, key, change_value, &mut delta, &mut self.spare);
+        self.node_pool.reclaim_after_snapshot(root);
+        let mut delta = CountAndWeight::default();
+        let result = BTreeNode::update(root, key, change_value, &mut delta, &mut self.node_pool);
         self.sum += delta;
         result
     }
@@ -154,9 +154,9 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
     pub(crate) fn remove(&mut self, key: &Ks::Key) -> Option<V> {
         self.get(key)?;
         let root = self.root.as_mut()?;
-        self.spare.reclaim_after_snapshot(root);
-        let mut delta = Sum::default();
-        let removed = Node::remove(root, key, &mut delta, &mut self.spare);
+        self.node_pool.reclaim_after_snapshot(root);
+        let mut delta = CountAndWeight::default();
+        let removed = BTreeNode::remove(root, key, &mut delta, &mut self.node_pool);
         self.sum += delta;
         if root.len() == 0 {
             self.root = None;
@@ -170,31 +170,31 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
 
     /// Entries and weight of all keys before a bound: `Excluded(k)` leaves `k` out,
     /// `Included(k)` counts it, `Unbounded` counts everything.
-    pub(crate) fn sum_before(&self, bound: Bound<&Ks::Key>) -> Sum {
+    pub(crate) fn totals_before(&self, bound: Bound<&Ks::Key>) -> CountAndWeight {
         match (&self.root, bound) {
-            (None, _) => Sum::default(),
+            (None, _) => CountAndWeight::default(),
             (Some(_), Bound::Unbounded) => self.sum,
-            (Some(root), Bound::Included(key)) => root.sum_before(Cut::Behind(key)),
-            (Some(root), Bound::Excluded(key)) => root.sum_before(Cut::Before(key)),
+            (Some(root), Bound::Included(key)) => root.totals_before(KeyBoundary::After(key)),
+            (Some(root), Bound::Excluded(key)) => root.totals_before(KeyBoundary::Before(key)),
         }
     }
 
-    pub(crate) fn ascend(&self, from: Bound<&Ks::Key>) -> Iter<'_, Ks, V> {
+    pub(crate) fn iter_ascending(&self, from: Bound<&Ks::Key>) -> Iter<'_, Ks, V> {
         let cut = match from {
-            Bound::Unbounded => Cut::Start,
-            Bound::Included(key) => Cut::Before(key),
-            Bound::Excluded(key) => Cut::Behind(key),
+            Bound::Unbounded => KeyBoundary::Start,
+            Bound::Included(key) => KeyBoundary::Before(key),
+            Bound::Excluded(key) => KeyBoundary::After(key),
         };
-        Iter::start(self.root.as_deref(), true, cut)
+        Iter::seek(self.root.as_deref(), true, cut)
     }
 
-    pub(crate) fn descend(&self, from: Bound<&Ks::Key>) -> Iter<'_, Ks, V> {
+    pub(crate) fn iter_descending(&self, from: Bound<&Ks::Key>) -> Iter<'_, Ks, V> {
         let cut = match from {
-            Bound::Unbounded => Cut::End,
-            Bound::Included(key) => Cut::Behind(key),
-            Bound::Excluded(key) => Cut::Before(key),
+            Bound::Unbounded => KeyBoundary::End,
+            Bound::Included(key) => KeyBoundary::After(key),
+            Bound::Excluded(key) => KeyBoundary::Before(key),
         };
-        Iter::start(self.root.as_deref(), false, cut)
+        Iter::seek(self.root.as_deref(), false, cut)
     }
 
     /// Walks the whole tree and panics if an invariant is violated.
@@ -202,7 +202,9 @@ impl<Ks: Keys, V: Clone + Weigh> Tree<Ks, V> {
         let sum = self
             .root
             .as_deref()
-            .map_or(Sum::default(), |root| root.check(None, None).1);
+            .map_or(CountAndWeight::default(), |root| {
+                root.check_invariants(None, None).1
+            });
         assert_eq!(sum, self.sum, "tree totals must match its entries");
     }
 }

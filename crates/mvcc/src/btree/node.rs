@@ -3,9 +3,11 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-use super::keys::{Cut, GROWTH, Keys, cloned_with_room, insert_at, split_with_room};
-use super::spare::Spare;
-use super::{Sum, Weigh};
+use super::keys::{
+    GROWTH_STEP, KeyBoundary, KeyList, insert_at, split_off_with_capacity, to_vec_with_capacity,
+};
+use super::node_pool::NodePool;
+use super::{CountAndWeight, Weighted};
 
 /// A write copies one leaf, so small leaves favour writes and large ones favour scans. 32 pointer-sized
 /// values fill a few cache lines.
@@ -15,17 +17,17 @@ pub(super) const LEAF_ENTRIES_MAX: usize = 32;
 const ORDERED_LEAF_ENTRIES_MAX: usize = 2 * LEAF_ENTRIES_MAX;
 
 /// A leaf briefly holds one extra value before it splits.
-pub(super) const ORDERED_LEAF_ROOM: usize = ORDERED_LEAF_ENTRIES_MAX + 1;
+pub(super) const ORDERED_LEAF_CAPACITY: usize = ORDERED_LEAF_ENTRIES_MAX + 1;
 
 pub(super) const CHILDREN_MAX: usize = 32;
 
 /// Smaller nodes are merged with a neighbour if both fit in one node.
-const JOIN_BELOW: usize = 8;
+const MERGE_THRESHOLD: usize = 8;
 
 #[derive(Debug)]
-pub(super) enum Node<Ks: Keys, V> {
+pub(super) enum BTreeNode<Ks: KeyList, V> {
     Leaf(Leaf<Ks, V>),
-    Inner(Inner<Ks, V>),
+    Inner(InnerNode<Ks, V>),
 }
 
 #[derive(Debug)]
@@ -36,112 +38,120 @@ pub(super) struct Leaf<Ks, V> {
 
 /// `separators[i]` is above every key of child `i` and not above any key of child `i + 1`.
 #[derive(Debug)]
-pub(super) struct Inner<Ks: Keys, V> {
+pub(super) struct InnerNode<Ks: KeyList, V> {
     pub(super) separators: Arc<Ks>,
-    pub(super) children: Vec<Child<Ks, V>>,
+    pub(super) children: Vec<ChildLink<Ks, V>>,
 }
 
 #[derive(Debug)]
-pub(super) struct Child<Ks: Keys, V> {
-    pub(super) node: Arc<Node<Ks, V>>,
-    pub(super) sum: Sum,
+pub(super) struct ChildLink<Ks: KeyList, V> {
+    pub(super) node: Arc<BTreeNode<Ks, V>>,
+    pub(super) sum: CountAndWeight,
 }
 
 /// The right half of a split node, to be inserted into its parent.
-pub(super) struct Split<Ks: Keys, V> {
+pub(super) struct NodeSplit<Ks: KeyList, V> {
     separator: Ks::Owned,
-    right: Child<Ks, V>,
+    right: ChildLink<Ks, V>,
 }
 
-impl<Ks: Keys, V> Clone for Child<Ks, V> {
+impl<Ks: KeyList, V> Clone for ChildLink<Ks, V> {
     fn clone(&self) -> Self {
-        Child {
+        ChildLink {
             node: Arc::clone(&self.node),
             sum: self.sum,
         }
     }
 }
 
-fn room<V: Weigh>() -> usize {
-    if V::COMES_IN_ORDER {
-        ORDERED_LEAF_ROOM
+fn initial_leaf_capacity<V: Weighted>() -> usize {
+    if V::APPEND_ONLY {
+        ORDERED_LEAF_CAPACITY
     } else {
         0
     }
 }
 
-fn leaf_entries_max<V: Weigh>() -> usize {
-    if V::COMES_IN_ORDER {
+fn leaf_entries_max<V: Weighted>() -> usize {
+    if V::APPEND_ONLY {
         ORDERED_LEAF_ENTRIES_MAX
     } else {
         LEAF_ENTRIES_MAX
     }
 }
 
-impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
-    pub(super) fn first(key: &Ks::Key, value: V) -> Self {
-        Node::Leaf(Leaf {
-            keys: Arc::new(only::<Ks>(key).with_room(room::<V>())),
-            values: cloned_with_room(&[value], room::<V>()),
+impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
+    pub(super) fn single_entry_leaf(key: &Ks::Key, value: V) -> Self {
+        BTreeNode::Leaf(Leaf {
+            keys: Arc::new(
+                single_key_list::<Ks>(key).clone_with_capacity(initial_leaf_capacity::<V>()),
+            ),
+            values: to_vec_with_capacity(&[value], initial_leaf_capacity::<V>()),
         })
     }
 
     /// Creates the root above a split node. `sum` covers both halves.
-    pub(super) fn above(left: Arc<Node<Ks, V>>, mut sum: Sum, split: Split<Ks, V>) -> Self {
+    pub(super) fn new_root(
+        left: Arc<BTreeNode<Ks, V>>,
+        mut sum: CountAndWeight,
+        split: NodeSplit<Ks, V>,
+    ) -> Self {
         sum -= split.right.sum;
-        Node::Inner(Inner {
-            separators: Arc::new(only(split.separator.borrow())),
-            children: vec![Child { node: left, sum }, split.right],
+        BTreeNode::Inner(InnerNode {
+            separators: Arc::new(single_key_list(split.separator.borrow())),
+            children: vec![ChildLink { node: left, sum }, split.right],
         })
     }
 
-    pub(super) fn copy_with_room(&self, capacity: usize) -> Self {
+    pub(super) fn clone_with_capacity(&self, capacity: usize) -> Self {
         match self {
-            Node::Leaf(leaf) => Node::Leaf(Leaf {
+            BTreeNode::Leaf(leaf) => BTreeNode::Leaf(Leaf {
                 keys: Arc::clone(&leaf.keys),
-                values: cloned_with_room(&leaf.values, capacity),
+                values: to_vec_with_capacity(&leaf.values, capacity),
             }),
-            Node::Inner(inner) => Node::Inner(Inner {
+            BTreeNode::Inner(inner) => BTreeNode::Inner(InnerNode {
                 separators: Arc::clone(&inner.separators),
-                children: cloned_with_room(&inner.children, capacity),
+                children: to_vec_with_capacity(&inner.children, capacity),
             }),
         }
     }
 
-    pub(super) fn parts_of_copy(&self, additional: usize) -> usize {
+    pub(super) fn capacity_for_copy(&self, additional: usize) -> usize {
         match self {
-            Node::Leaf(leaf) => (leaf.values.len() + additional).max(room::<V>()),
-            Node::Inner(inner) => inner.children.len(),
+            BTreeNode::Leaf(leaf) => {
+                (leaf.values.len() + additional).max(initial_leaf_capacity::<V>())
+            }
+            BTreeNode::Inner(inner) => inner.children.len(),
         }
     }
 
-    pub(super) fn places(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         match self {
-            Node::Leaf(leaf) => leaf.values.capacity(),
-            Node::Inner(inner) => inner.children.capacity(),
+            BTreeNode::Leaf(leaf) => leaf.values.capacity(),
+            BTreeNode::Inner(inner) => inner.children.capacity(),
         }
     }
 
     /// Removes all values or children but keeps the allocation.
     pub(super) fn clear(&mut self) {
         match self {
-            Node::Leaf(leaf) => leaf.values.clear(),
-            Node::Inner(inner) => inner.children.clear(),
+            BTreeNode::Leaf(leaf) => leaf.values.clear(),
+            BTreeNode::Inner(inner) => inner.children.clear(),
         }
     }
 
     /// Copies `other` into this node, which must be empty and of the same kind.
-    pub(super) fn fill_with(&mut self, other: &Self) {
+    pub(super) fn copy_from(&mut self, other: &Self) {
         match (self, other) {
-            (Node::Leaf(leaf), Node::Leaf(other)) => {
+            (BTreeNode::Leaf(leaf), BTreeNode::Leaf(other)) => {
                 leaf.values.extend_from_slice(&other.values);
                 match Arc::get_mut(&mut leaf.keys) {
                     // Reuse the allocation: it has capacity for the next key.
-                    Some(keys) if V::COMES_IN_ORDER => keys.clone_from(&other.keys),
+                    Some(keys) if V::APPEND_ONLY => keys.clone_from(&other.keys),
                     _ => leaf.keys = Arc::clone(&other.keys),
                 }
             }
-            (Node::Inner(inner), Node::Inner(other)) => {
+            (BTreeNode::Inner(inner), BTreeNode::Inner(other)) => {
                 inner.separators = Arc::clone(&other.separators);
                 inner.children.extend_from_slice(&other.children);
             }
@@ -152,14 +162,14 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
     /// Number of values or children.
     pub(super) fn len(&self) -> usize {
         match self {
-            Node::Leaf(leaf) => leaf.values.len(),
-            Node::Inner(inner) => inner.children.len(),
+            BTreeNode::Leaf(leaf) => leaf.values.len(),
+            BTreeNode::Inner(inner) => inner.children.len(),
         }
     }
 
-    pub(super) fn only_child(&self) -> Option<Arc<Node<Ks, V>>> {
+    pub(super) fn only_child(&self) -> Option<Arc<BTreeNode<Ks, V>>> {
         match self {
-            Node::Inner(inner) if inner.children.len() == 1 => {
+            BTreeNode::Inner(inner) if inner.children.len() == 1 => {
                 Some(Arc::clone(&inner.children[0].node))
             }
             _ => None,
@@ -170,22 +180,27 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         let mut node = self;
         loop {
             match node {
-                Node::Inner(inner) => node = &inner.children[inner.child_of(key)].node,
-                Node::Leaf(leaf) => return leaf.keys.search(key).ok().map(|at| &leaf.values[at]),
+                BTreeNode::Inner(inner) => node = &inner.children[inner.child_index_for(key)].node,
+                BTreeNode::Leaf(leaf) => {
+                    return leaf.keys.search(key).ok().map(|at| &leaf.values[at]);
+                }
             }
         }
     }
 
     pub(super) fn floor(&self, key: &Ks::Key) -> Option<(Ks::Ref<'_>, &V)> {
         match self {
-            Node::Leaf(leaf) => {
-                let at = leaf.keys.count_before(Cut::Behind(key)).checked_sub(1)?;
-                Some((leaf.keys.at(at), &leaf.values[at]))
+            BTreeNode::Leaf(leaf) => {
+                let at = leaf
+                    .keys
+                    .count_before(KeyBoundary::After(key))
+                    .checked_sub(1)?;
+                Some((leaf.keys.key_at(at), &leaf.values[at]))
             }
-            Node::Inner(inner) => {
+            BTreeNode::Inner(inner) => {
                 // After removals the child may hold only greater keys. The floor is then the last entry of
                 // its left sibling.
-                let at = inner.child_of(key);
+                let at = inner.child_index_for(key);
                 let before = at.checked_sub(1).map(|left| &inner.children[left].node);
                 inner.children[at]
                     .node
@@ -197,11 +212,11 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
 
     pub(super) fn last(&self) -> Option<(Ks::Ref<'_>, &V)> {
         match self {
-            Node::Leaf(leaf) => {
+            BTreeNode::Leaf(leaf) => {
                 let at = leaf.values.len().checked_sub(1)?;
-                Some((leaf.keys.at(at), &leaf.values[at]))
+                Some((leaf.keys.key_at(at), &leaf.values[at]))
             }
-            Node::Inner(inner) => inner.children.last()?.node.last(),
+            BTreeNode::Inner(inner) => inner.children.last()?.node.last(),
         }
     }
 
@@ -210,17 +225,20 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         this: &mut Arc<Self>,
         key: &Ks::Key,
         value: V,
-        delta: &mut Sum,
-        pool: &mut Spare<Ks, V>,
-    ) -> (Option<V>, Option<Split<Ks, V>>) {
+        delta: &mut CountAndWeight,
+        pool: &mut NodePool<Ks, V>,
+    ) -> (Option<V>, Option<NodeSplit<Ks, V>>) {
         match pool.make_mut(this, 1) {
-            Node::Leaf(leaf) => leaf.insert(key, value, delta),
-            Node::Inner(inner) => {
-                let at = inner.child_of(key);
+            BTreeNode::Leaf(leaf) => leaf.insert(key, value, delta),
+            BTreeNode::Inner(inner) => {
+                let at = inner.child_index_for(key);
                 let child = &mut inner.children[at];
-                let (old, split) = Node::insert(&mut child.node, key, value, delta, pool);
+                let (old, split) = BTreeNode::insert(&mut child.node, key, value, delta, pool);
                 child.sum += *delta;
-                (old, split.and_then(|split| inner.take_in(at, split)))
+                (
+                    old,
+                    split.and_then(|split| inner.insert_split_child(at, split)),
+                )
             }
         }
     }
@@ -229,11 +247,11 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
         this: &mut Arc<Self>,
         key: &Ks::Key,
         change_value: impl FnOnce(&mut V) -> R,
-        delta: &mut Sum,
-        pool: &mut Spare<Ks, V>,
+        delta: &mut CountAndWeight,
+        pool: &mut NodePool<Ks, V>,
     ) -> Option<R> {
         match pool.make_mut(this, 0) {
-            Node::Leaf(leaf) => {
+            BTreeNode::Leaf(leaf) => {
                 let at = leaf.keys.search(key).ok()?;
                 let value = &mut leaf.values[at];
                 delta.weight -= value.weight();
@@ -241,10 +259,10 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
                 delta.weight += value.weight();
                 Some(result)
             }
-            Node::Inner(inner) => {
-                let at = inner.child_of(key);
+            BTreeNode::Inner(inner) => {
+                let at = inner.child_index_for(key);
                 let child = &mut inner.children[at];
-                let result = Node::update(&mut child.node, key, change_value, delta, pool);
+                let result = BTreeNode::update(&mut child.node, key, change_value, delta, pool);
                 child.sum += *delta;
                 result
             }
@@ -255,45 +273,45 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
     pub(super) fn remove(
         this: &mut Arc<Self>,
         key: &Ks::Key,
-        delta: &mut Sum,
-        pool: &mut Spare<Ks, V>,
+        delta: &mut CountAndWeight,
+        pool: &mut NodePool<Ks, V>,
     ) -> Option<V> {
         match pool.make_mut(this, 0) {
-            Node::Leaf(leaf) => {
+            BTreeNode::Leaf(leaf) => {
                 let at = leaf.keys.search(key).ok()?;
                 Arc::make_mut(&mut leaf.keys).remove(at);
                 let value = leaf.values.remove(at);
-                *delta = Sum {
+                *delta = CountAndWeight {
                     entries: -1,
                     weight: -value.weight(),
                 };
                 Some(value)
             }
-            Node::Inner(inner) => {
-                let at = inner.child_of(key);
+            BTreeNode::Inner(inner) => {
+                let at = inner.child_index_for(key);
                 let child = &mut inner.children[at];
-                let removed = Node::remove(&mut child.node, key, delta, pool);
+                let removed = BTreeNode::remove(&mut child.node, key, delta, pool);
                 child.sum += *delta;
-                inner.mend(at, pool);
+                inner.rebalance_child(at, pool);
                 removed
             }
         }
     }
 
-    pub(super) fn sum_before(&self, cut: Cut<'_, Ks::Key>) -> Sum {
-        let mut sum = Sum::default();
+    pub(super) fn totals_before(&self, cut: KeyBoundary<'_, Ks::Key>) -> CountAndWeight {
+        let mut sum = CountAndWeight::default();
         let mut node = self;
         loop {
             match node {
-                Node::Inner(inner) => {
+                BTreeNode::Inner(inner) => {
                     let at = inner.separators.count_before(cut);
                     for child in &inner.children[..at] {
                         sum += child.sum;
                     }
                     node = &inner.children[at].node;
                 }
-                Node::Leaf(leaf) => {
-                    sum += sum_of(&leaf.values[..leaf.keys.count_before(cut)]);
+                BTreeNode::Leaf(leaf) => {
+                    sum += count_and_weigh(&leaf.values[..leaf.keys.count_before(cut)]);
                     return sum;
                 }
             }
@@ -303,11 +321,11 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
     /// Appends a right neighbour of the same height.
     fn append(&mut self, separator: &Ks::Key, right: &Self) {
         match (self, right) {
-            (Node::Leaf(left), Node::Leaf(right)) => {
+            (BTreeNode::Leaf(left), BTreeNode::Leaf(right)) => {
                 Arc::make_mut(&mut left.keys).append(&right.keys);
                 left.values.extend_from_slice(&right.values);
             }
-            (Node::Inner(left), Node::Inner(right)) => {
+            (BTreeNode::Inner(left), BTreeNode::Inner(right)) => {
                 let separators = Arc::make_mut(&mut left.separators);
                 separators.insert(separators.len(), separator);
                 separators.append(&right.separators);
@@ -318,25 +336,29 @@ impl<Ks: Keys, V: Clone + Weigh> Node<Ks, V> {
     }
 
     /// Returns the subtree's height and totals.
-    pub(super) fn check(&self, low: Option<&Ks::Key>, high: Option<&Ks::Key>) -> (usize, Sum) {
+    pub(super) fn check_invariants(
+        &self,
+        low: Option<&Ks::Key>,
+        high: Option<&Ks::Key>,
+    ) -> (usize, CountAndWeight) {
         match self {
-            Node::Leaf(leaf) => {
+            BTreeNode::Leaf(leaf) => {
                 let count = leaf.values.len();
                 assert_eq!(leaf.keys.len(), count, "each key of a leaf has a value");
                 assert!(
                     (1..=leaf_entries_max::<V>()).contains(&count),
                     "leaf is empty or overfull"
                 );
-                check_keys(leaf.keys.as_ref(), low, high);
-                (0, sum_of(&leaf.values))
+                assert_sorted_within(leaf.keys.as_ref(), low, high);
+                (0, count_and_weigh(&leaf.values))
             }
-            Node::Inner(inner) => inner.check(low, high),
+            BTreeNode::Inner(inner) => inner.check_invariants(low, high),
         }
     }
 }
 
-fn check_keys<Ks: Keys>(keys: &Ks, low: Option<&Ks::Key>, high: Option<&Ks::Key>) {
-    let owned: Vec<Ks::Owned> = (0..keys.len()).map(|at| keys.owned(at)).collect();
+fn assert_sorted_within<Ks: KeyList>(keys: &Ks, low: Option<&Ks::Key>, high: Option<&Ks::Key>) {
+    let owned: Vec<Ks::Owned> = (0..keys.len()).map(|at| keys.owned_key_at(at)).collect();
     let keys = || owned.iter().map(|key| key.borrow());
     assert!(keys().is_sorted_by(|a, b| a < b), "keys ascend");
     let inside =
@@ -344,13 +366,13 @@ fn check_keys<Ks: Keys>(keys: &Ks, low: Option<&Ks::Key>, high: Option<&Ks::Key>
     assert!(keys().all(inside), "keys lie between their separators");
 }
 
-impl<Ks: Keys, V: Clone + Weigh> Leaf<Ks, V> {
+impl<Ks: KeyList, V: Clone + Weighted> Leaf<Ks, V> {
     fn insert(
         &mut self,
         key: &Ks::Key,
         value: V,
-        delta: &mut Sum,
-    ) -> (Option<V>, Option<Split<Ks, V>>) {
+        delta: &mut CountAndWeight,
+    ) -> (Option<V>, Option<NodeSplit<Ks, V>>) {
         match self.keys.search(key) {
             Ok(at) => {
                 let old = std::mem::replace(&mut self.values[at], value);
@@ -358,12 +380,13 @@ impl<Ks: Keys, V: Clone + Weigh> Leaf<Ks, V> {
                 (Some(old), None)
             }
             Err(at) => {
-                *delta = Sum {
+                *delta = CountAndWeight {
                     entries: 1,
                     weight: value.weight(),
                 };
                 if Arc::get_mut(&mut self.keys).is_none() {
-                    self.keys = Arc::new(self.keys.with_room(room::<V>()));
+                    self.keys =
+                        Arc::new(self.keys.clone_with_capacity(initial_leaf_capacity::<V>()));
                 }
                 Arc::make_mut(&mut self.keys).insert(at, key);
                 insert_at(&mut self.values, at, value);
@@ -372,24 +395,24 @@ impl<Ks: Keys, V: Clone + Weigh> Leaf<Ks, V> {
         }
     }
 
-    fn split_when_full(&mut self, inserted: usize) -> Option<Split<Ks, V>> {
+    fn split_when_full(&mut self, inserted: usize) -> Option<NodeSplit<Ks, V>> {
         let length = self.values.len();
-        if length <= leaf_entries_max::<V>() && (length == 1 || !self.keys.is_heavy()) {
+        if length <= leaf_entries_max::<V>() && (length == 1 || !self.keys.exceeds_byte_limit()) {
             return None;
         }
         let at = split_point(length, inserted);
         let left = Arc::make_mut(&mut self.keys);
-        let keys = left.split_off(at, room::<V>());
-        let values = split_with_room(&mut self.values, at, room::<V>());
-        let sum = sum_of(&values);
+        let keys = left.split_off(at, initial_leaf_capacity::<V>());
+        let values = split_off_with_capacity(&mut self.values, at, initial_leaf_capacity::<V>());
+        let sum = count_and_weigh(&values);
         let separator = left.separator(&keys);
-        let right = Node::Leaf(Leaf {
+        let right = BTreeNode::Leaf(Leaf {
             keys: Arc::new(keys),
             values,
         });
-        Some(Split {
+        Some(NodeSplit {
             separator,
-            right: Child {
+            right: ChildLink {
                 node: Arc::new(right),
                 sum,
             },
@@ -397,27 +420,31 @@ impl<Ks: Keys, V: Clone + Weigh> Leaf<Ks, V> {
     }
 }
 
-impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
-    fn child_of(&self, key: &Ks::Key) -> usize {
-        self.separators.count_before(Cut::Behind(key))
+impl<Ks: KeyList, V: Clone + Weighted> InnerNode<Ks, V> {
+    fn child_index_for(&self, key: &Ks::Key) -> usize {
+        self.separators.count_before(KeyBoundary::After(key))
     }
 
-    fn check(&self, low: Option<&Ks::Key>, high: Option<&Ks::Key>) -> (usize, Sum) {
+    fn check_invariants(
+        &self,
+        low: Option<&Ks::Key>,
+        high: Option<&Ks::Key>,
+    ) -> (usize, CountAndWeight) {
         let (count, separators) = (self.children.len(), self.separators.len());
         assert_eq!(separators + 1, count, "wrong number of separators");
         assert!(
             (1..=CHILDREN_MAX).contains(&count),
             "inner node is empty or overfull"
         );
-        check_keys(self.separators.as_ref(), low, high);
+        assert_sorted_within(self.separators.as_ref(), low, high);
         let owned: Vec<Ks::Owned> = (0..separators)
-            .map(|at| self.separators.owned(at))
+            .map(|at| self.separators.owned_key_at(at))
             .collect();
-        let (mut heights, mut total) = (Vec::new(), Sum::default());
+        let (mut heights, mut total) = (Vec::new(), CountAndWeight::default());
         for (at, child) in self.children.iter().enumerate() {
             let left = at.checked_sub(1).map(|left| owned[left].borrow());
             let right = owned.get(at).map(|right| right.borrow());
-            let (height, sum) = child.node.check(left.or(low), right.or(high));
+            let (height, sum) = child.node.check_invariants(left.or(low), right.or(high));
             assert_eq!(sum, child.sum, "child totals must match its subtree");
             heights.push(height);
             total += sum;
@@ -430,11 +457,15 @@ impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
     }
 
     /// Inserts the right half of child `at`, and splits this node if it overflows.
-    fn take_in(&mut self, at: usize, split: Split<Ks, V>) -> Option<Split<Ks, V>> {
+    fn insert_split_child(
+        &mut self,
+        at: usize,
+        split: NodeSplit<Ks, V>,
+    ) -> Option<NodeSplit<Ks, V>> {
         self.children[at].sum -= split.right.sum;
         if Arc::get_mut(&mut self.separators).is_none() {
-            let capacity = self.separators.len() + GROWTH;
-            self.separators = Arc::new(self.separators.with_room(capacity));
+            let capacity = self.separators.len() + GROWTH_STEP;
+            self.separators = Arc::new(self.separators.clone_with_capacity(capacity));
         }
         Arc::make_mut(&mut self.separators).insert(at, split.separator.borrow());
         insert_at(&mut self.children, at + 1, split.right);
@@ -446,19 +477,19 @@ impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
         let children = self.children.split_off(middle);
         let separators = Arc::make_mut(&mut self.separators);
         let right_separators = separators.split_off(middle, 0);
-        let separator = separators.owned(middle - 1);
+        let separator = separators.owned_key_at(middle - 1);
         separators.remove(middle - 1);
-        let mut sum = Sum::default();
+        let mut sum = CountAndWeight::default();
         for child in &children {
             sum += child.sum;
         }
-        let right = Node::Inner(Inner {
+        let right = BTreeNode::Inner(InnerNode {
             separators: Arc::new(right_separators),
             children,
         });
-        Some(Split {
+        Some(NodeSplit {
             separator,
-            right: Child {
+            right: ChildLink {
                 node: Arc::new(right),
                 sum,
             },
@@ -466,7 +497,7 @@ impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
     }
 
     /// Removes child `at` if it is empty, or merges it with a neighbour if it is small.
-    fn mend(&mut self, at: usize, pool: &mut Spare<Ks, V>) {
+    fn rebalance_child(&mut self, at: usize, pool: &mut NodePool<Ks, V>) {
         let length = self.children[at].node.len();
         if length == 0 {
             self.children.remove(at);
@@ -475,7 +506,7 @@ impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
             }
             return;
         }
-        if length >= JOIN_BELOW || self.children.len() < 2 {
+        if length >= MERGE_THRESHOLD || self.children.len() < 2 {
             return;
         }
         let left = at.saturating_sub(1);
@@ -484,7 +515,7 @@ impl<Ks: Keys, V: Clone + Weigh> Inner<Ks, V> {
             return;
         }
         let right = self.children.remove(left + 1);
-        let separator = self.separators.owned(left);
+        let separator = self.separators.owned_key_at(left);
         Arc::make_mut(&mut self.separators).remove(left);
         let child = &mut self.children[left];
         let left = pool.make_mut(&mut child.node, right.node.len());
@@ -502,15 +533,15 @@ fn split_point(length: usize, inserted: usize) -> usize {
     }
 }
 
-fn only<Ks: Keys>(key: &Ks::Key) -> Ks {
+fn single_key_list<Ks: KeyList>(key: &Ks::Key) -> Ks {
     let mut keys = Ks::default();
     keys.insert(0, key);
     keys
 }
 
-pub(super) fn sum_of<V: Weigh>(values: &[V]) -> Sum {
-    let weight = values.iter().map(Weigh::weight).sum();
-    Sum {
+pub(super) fn count_and_weigh<V: Weighted>(values: &[V]) -> CountAndWeight {
+    let weight = values.iter().map(Weighted::weight).sum();
+    CountAndWeight {
         entries: values.len() as i64,
         weight,
     }

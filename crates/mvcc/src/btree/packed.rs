@@ -21,7 +21,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use super::keys::{GROWTH, Keys, insert_at};
+use super::keys::{GROWTH_STEP, KeyList, insert_at};
 
 /// A leaf splits above this many key bytes, even if it has few keys.
 const KEY_BYTES_MAX: usize = 8 * 1024;
@@ -29,34 +29,34 @@ const KEY_BYTES_MAX: usize = 8 * 1024;
 /// A borrowed key, split into prefix and suffix.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyRef<'a> {
-    common: &'a [u8],
-    rest: &'a [u8],
+    prefix: &'a [u8],
+    suffix: &'a [u8],
 }
 
 impl<'a> KeyRef<'a> {
     /// Wraps a contiguous key.
-    pub fn whole(key: &'a [u8]) -> Self {
+    pub fn from_slice(key: &'a [u8]) -> Self {
         KeyRef {
-            common: &[],
-            rest: key,
+            prefix: &[],
+            suffix: key,
         }
     }
 
     /// Returns the prefix and the suffix. Either may be empty.
     pub fn parts(&self) -> [&'a [u8]; 2] {
-        [self.common, self.rest]
+        [self.prefix, self.suffix]
     }
 
     /// Length in bytes.
     #[expect(clippy::len_without_is_empty, reason = "no key in the store is empty")]
     pub fn len(&self) -> usize {
-        self.common.len() + self.rest.len()
+        self.prefix.len() + self.suffix.len()
     }
 
     /// Returns the key as one slice, copying if necessary.
     pub fn to_slice(&self) -> Cow<'a, [u8]> {
-        if self.common.is_empty() {
-            return Cow::Borrowed(self.rest);
+        if self.prefix.is_empty() {
+            return Cow::Borrowed(self.suffix);
         }
         Cow::Owned(self.parts().concat())
     }
@@ -69,15 +69,15 @@ impl<'a> KeyRef<'a> {
 
 /// Strictly ascending, prefix-compressed byte keys.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Packed {
-    common: u32,
+pub(crate) struct PackedKeys {
+    prefix_len: u32,
     ends: Vec<u32>,
     bytes: Vec<u8>,
 }
 
-impl Packed {
+impl PackedKeys {
     /// All keys must share their first `prefix_len` bytes.
-    fn of<'a>(prefix_len: usize, keys: impl Iterator<Item = KeyRef<'a>> + Clone) -> Self {
+    fn from_sorted<'a>(prefix_len: usize, keys: impl Iterator<Item = KeyRef<'a>> + Clone) -> Self {
         let mut first = None;
         let (mut count, mut length) = (0, prefix_len);
         for key in keys.clone() {
@@ -85,60 +85,60 @@ impl Packed {
             count += 1;
             length += key.len() - prefix_len;
         }
-        let mut packed = Packed {
-            common: offset(prefix_len),
+        let mut packed = PackedKeys {
+            prefix_len: to_u32_offset(prefix_len),
             ends: Vec::with_capacity(count),
             bytes: Vec::with_capacity(length),
         };
         if let Some(first) = first {
-            packed.extend_from(first, 0..prefix_len);
+            packed.append_key_bytes(first, 0..prefix_len);
         }
         for key in keys {
-            packed.extend_from(key, prefix_len..key.len());
-            packed.ends.push(offset(packed.bytes.len()));
+            packed.append_key_bytes(key, prefix_len..key.len());
+            packed.ends.push(to_u32_offset(packed.bytes.len()));
         }
         packed
     }
 
-    fn extend_from(&mut self, key: KeyRef<'_>, range: std::ops::Range<usize>) {
-        let middle = key.common.len();
+    fn append_key_bytes(&mut self, key: KeyRef<'_>, range: std::ops::Range<usize>) {
+        let middle = key.prefix.len();
         let front = range.start.min(middle)..range.end.min(middle);
         let back = range.start.max(middle) - middle..range.end.max(middle) - middle;
-        self.bytes.extend_from_slice(&key.common[front]);
-        self.bytes.extend_from_slice(&key.rest[back]);
+        self.bytes.extend_from_slice(&key.prefix[front]);
+        self.bytes.extend_from_slice(&key.suffix[back]);
     }
 
-    fn common(&self) -> &[u8] {
-        &self.bytes[..self.common as usize]
+    fn common_prefix(&self) -> &[u8] {
+        &self.bytes[..self.prefix_len as usize]
     }
 
     /// `at` may be one past the last key.
-    fn start(&self, at: usize) -> usize {
+    fn suffix_start(&self, at: usize) -> usize {
         let before = at.checked_sub(1).map(|before| self.ends[before]);
-        before.unwrap_or(self.common) as usize
+        before.unwrap_or(self.prefix_len) as usize
     }
 
-    fn rest(&self, at: usize) -> &[u8] {
-        &self.bytes[self.start(at)..self.ends[at] as usize]
+    fn suffix(&self, at: usize) -> &[u8] {
+        &self.bytes[self.suffix_start(at)..self.ends[at] as usize]
     }
 
     fn keys(&self, range: std::ops::Range<usize>) -> impl Iterator<Item = KeyRef<'_>> + Clone {
-        range.map(|at| self.at(at))
+        range.map(|at| self.key_at(at))
     }
 
     /// Copies a range of keys and recomputes their common prefix.
-    fn part(&self, range: std::ops::Range<usize>) -> Self {
+    fn repack_range(&self, range: std::ops::Range<usize>) -> Self {
         if range.is_empty() {
-            return Packed::default();
+            return PackedKeys::default();
         }
-        let (first, last) = (self.rest(range.start), self.rest(range.end - 1));
+        let (first, last) = (self.suffix(range.start), self.suffix(range.end - 1));
         // The keys are sorted, so all share the common prefix of the first and the last.
-        let common = self.common as usize + common_length(first, last);
-        Packed::of(common, self.keys(range))
+        let common = self.prefix_len as usize + common_prefix_len(first, last);
+        PackedKeys::from_sorted(common, self.keys(range))
     }
 }
 
-impl Keys for Packed {
+impl KeyList for PackedKeys {
     type Key = [u8];
     type Ref<'a> = KeyRef<'a>;
     type Owned = Vec<u8>;
@@ -147,22 +147,22 @@ impl Keys for Packed {
         self.ends.len()
     }
 
-    fn at(&self, at: usize) -> KeyRef<'_> {
+    fn key_at(&self, at: usize) -> KeyRef<'_> {
         KeyRef {
-            common: self.common(),
-            rest: self.rest(at),
+            prefix: self.common_prefix(),
+            suffix: self.suffix(at),
         }
     }
 
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let prefix = self.common();
+        let prefix = self.common_prefix();
         let Some(suffix) = key.strip_prefix(prefix) else {
             return Err(if key < prefix { 0 } else { self.len() });
         };
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
-            match self.rest(middle).cmp(suffix) {
+            match self.suffix(middle).cmp(suffix) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
@@ -173,32 +173,32 @@ impl Keys for Packed {
 
     fn insert(&mut self, at: usize, key: &[u8]) {
         if self.ends.is_empty() {
-            *self = Packed::of(key.len(), [KeyRef::whole(key)].into_iter());
+            *self = PackedKeys::from_sorted(key.len(), [KeyRef::from_slice(key)].into_iter());
             return;
         }
-        if !key.starts_with(self.common()) {
-            let common = common_length(self.common(), key);
-            *self = Packed::of(common, self.keys(0..self.len()));
+        if !key.starts_with(self.common_prefix()) {
+            let common = common_prefix_len(self.common_prefix(), key);
+            *self = PackedKeys::from_sorted(common, self.keys(0..self.len()));
         }
-        let suffix = &key[self.common as usize..];
+        let suffix = &key[self.prefix_len as usize..];
         if self.bytes.capacity() - self.bytes.len() < suffix.len() {
-            self.bytes.reserve_exact(suffix.len() * GROWTH);
+            self.bytes.reserve_exact(suffix.len() * GROWTH_STEP);
         }
-        let (start, end) = (self.start(at), self.bytes.len());
+        let (start, end) = (self.suffix_start(at), self.bytes.len());
         self.bytes.extend_from_slice(suffix);
         if start < end {
             self.bytes.copy_within(start..end, start + suffix.len());
             self.bytes[start..start + suffix.len()].copy_from_slice(suffix);
         }
-        insert_at(&mut self.ends, at, offset(start));
+        insert_at(&mut self.ends, at, to_u32_offset(start));
         for end in &mut self.ends[at..] {
-            *end += offset(suffix.len());
+            *end += to_u32_offset(suffix.len());
         }
     }
 
     fn remove(&mut self, at: usize) {
-        let suffix = self.start(at)..self.ends[at] as usize;
-        let length = offset(suffix.len());
+        let suffix = self.suffix_start(at)..self.ends[at] as usize;
+        let length = to_u32_offset(suffix.len());
         self.bytes.drain(suffix);
         self.ends.remove(at);
         for end in &mut self.ends[at..] {
@@ -207,58 +207,58 @@ impl Keys for Packed {
     }
 
     fn split_off(&mut self, at: usize, _: usize) -> Self {
-        let right = self.part(at..self.len());
-        *self = self.part(0..at);
+        let right = self.repack_range(at..self.len());
+        *self = self.repack_range(0..at);
         right
     }
 
     fn append(&mut self, right: &Self) {
         for at in 0..right.len() {
-            self.insert(self.len(), &right.at(at).to_slice());
+            self.insert(self.len(), &right.key_at(at).to_slice());
         }
     }
 
     fn push(&mut self, key: &[u8]) {
         if self.ends.is_empty() {
             // The prefix is computed once, in `take_exact_size`.
-            self.common = 0;
+            self.prefix_len = 0;
             self.bytes.clear();
         }
-        assert_eq!(self.common, 0, "push requires an uncompressed list");
+        assert_eq!(self.prefix_len, 0, "push requires an uncompressed list");
         self.bytes.extend_from_slice(key);
-        self.ends.push(offset(self.bytes.len()));
+        self.ends.push(to_u32_offset(self.bytes.len()));
     }
 
-    fn take_fitted(&mut self) -> Self {
-        let fitted = self.part(0..self.len());
+    fn take_exact_size(&mut self) -> Self {
+        let fitted = self.repack_range(0..self.len());
         self.ends.clear();
         self.bytes.clear();
-        self.common = 0;
+        self.prefix_len = 0;
         fitted
     }
 
-    fn with_room(&self, _: usize) -> Self {
+    fn clone_with_capacity(&self, _: usize) -> Self {
         // The length of future keys is unknown, so nothing is reserved.
         self.clone()
     }
 
-    fn is_heavy(&self) -> bool {
+    fn exceeds_byte_limit(&self) -> bool {
         self.bytes.len() > KEY_BYTES_MAX
     }
 
-    fn owned(&self, at: usize) -> Vec<u8> {
-        self.at(at).parts().concat()
+    fn owned_key_at(&self, at: usize) -> Vec<u8> {
+        self.key_at(at).parts().concat()
     }
 
     fn separator(&self, right: &Self) -> Vec<u8> {
-        let (last, mut first) = (self.owned(self.len() - 1), right.owned(0));
+        let (last, mut first) = (self.owned_key_at(self.len() - 1), right.owned_key_at(0));
         // The shortest separator is the common prefix plus one byte.
-        first.truncate(common_length(&last, &first) + 1);
+        first.truncate(common_prefix_len(&last, &first) + 1);
         first
     }
 }
 
-fn common_length(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     const STEP: usize = 16;
     let steps = a.chunks_exact(STEP).zip(b.chunks_exact(STEP));
     let matched = STEP * steps.take_while(|(a, b)| a == b).count();
@@ -266,7 +266,7 @@ fn common_length(a: &[u8], b: &[u8]) -> usize {
     matched + tails.take_while(|(a, b)| a == b).count()
 }
 
-fn offset(at: usize) -> u32 {
+fn to_u32_offset(at: usize) -> u32 {
     u32::try_from(at).expect("the request size limit keeps key offsets within u32")
 }
 
@@ -276,7 +276,7 @@ mod tests {
 
     use super::*;
 
-    fn key() -> impl Strategy<Value = Vec<u8>> {
+    fn key_strategy() -> impl Strategy<Value = Vec<u8>> {
         let front = prop_oneof![Just(""), Just("pods/"), Just("pods/default/"), Just("z")];
         (front, prop::collection::vec(0..3u8, 0..5)).prop_map(|(front, rest)| {
             let mut key = front.as_bytes().to_vec();
@@ -285,10 +285,10 @@ mod tests {
         })
     }
 
-    fn check(packed: &Packed, model: &[Vec<u8>], search_key: &[u8]) {
+    fn assert_matches_model(packed: &PackedKeys, model: &[Vec<u8>], search_key: &[u8]) {
         assert_eq!(packed.len(), model.len());
         for (at, key) in model.iter().enumerate() {
-            let actual = packed.at(at);
+            let actual = packed.key_at(at);
             assert_eq!(
                 (actual.to_bytes(), actual.len()),
                 (Bytes::from(key.clone()), key.len())
@@ -301,8 +301,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_packed_list_is_a_list(keys in prop::collection::vec((key(), any::<bool>()), 1..60), at in any::<prop::sample::Index>()) {
-            let (mut packed, mut model) = (Packed::default(), Vec::new());
+        fn packed_keys_behave_like_sorted_vec(keys in prop::collection::vec((key_strategy(), any::<bool>()), 1..60), at in any::<prop::sample::Index>()) {
+            let (mut packed, mut model) = (PackedKeys::default(), Vec::new());
             for (key, removes) in keys {
                 match model.binary_search(&key) {
                     Ok(at) if removes => {
@@ -315,24 +315,24 @@ mod tests {
                         model.insert(at, key.clone());
                     }
                 }
-                check(&packed, &model, &key);
+                assert_matches_model(&packed, &model, &key);
             }
             prop_assume!(model.len() > 1);
             let at = 1 + at.index(model.len() - 1);
             let right = packed.split_off(at, 0);
             let above = model.split_off(at);
-            check(&packed, &model, &above[0]);
-            check(&right, &above, &model[0]);
+            assert_matches_model(&packed, &model, &above[0]);
+            assert_matches_model(&right, &above, &model[0]);
             let separator = packed.separator(&right);
             prop_assert!(model.last() < Some(&separator) && separator <= above[0]);
             packed.append(&right);
-            let mut scratch = Packed::default();
+            let mut scratch = PackedKeys::default();
             model.extend(above);
-            check(&packed, &model, &separator);
+            assert_matches_model(&packed, &model, &separator);
             for _ in 0..2 {
                 model.iter().for_each(|key| scratch.push(key));
-                check(&scratch, &model, &separator);
-                check(&scratch.take_fitted(), &model, &separator);
+                assert_matches_model(&scratch, &model, &separator);
+                assert_matches_model(&scratch.take_exact_size(), &model, &separator);
             }
         }
     }

@@ -10,12 +10,12 @@
 //! There are three representations:
 //! - Most keys have one change, stored inline in the index leaf in 32 bytes.
 //! - A few changes are stored in an immutable array. Up to two plain overwrites follow inline as deltas (a
-//!   [`Tail`]), so only every third change replaces the array.
+//!   [`InlineDeltas`]), so only every third change replaces the array.
 //! - Longer histories use a [`Chunk`] with spare capacity, so most writes to a hot key do not allocate.
 //!
 //! Full chunks of the largest size move into a tree, so writes stay cheap even after a million changes.
 //!
-//! Invariants, checked by [`History::check`]:
+//! Invariants, checked by [`KeyHistory::check_invariants`]:
 //! - changes ascend within and across chunks;
 //! - no chunk or array is empty;
 //! - a single change is stored in an array only if it does not fit inline.
@@ -27,52 +27,52 @@ use std::sync::Arc;
 
 use kvorum_proto::ids::LeaseId;
 
-use crate::btree::{Tree, Weigh};
-use crate::{Change, Revision};
-use chunk::{Chunk, Held, Piece};
+use crate::btree::{CowBTree, Weighted};
+use crate::{ChangeMeta, Revision};
+use chunk::{ChangeBuffer, HistoryChunk, SlotRange};
 
 /// An array of this length is converted to chunks instead of growing.
-const FEW_CHANGES: usize = 16;
+const ARRAY_CHANGES_MAX: usize = 16;
 
 /// A chunk is converted to an array when compaction leaves at most this many changes.
-const FEW_LEFT: usize = 6;
+const SHRINK_TO_ARRAY_AT: usize = 6;
 
-const TAIL_CHANGES: usize = 2;
+const INLINE_DELTAS_MAX: usize = 2;
 
 /// Size of a history in an index leaf.
 const HISTORY_BYTES: usize = 32;
-const _: () = assert!(size_of::<History>() == HISTORY_BYTES);
+const _: () = assert!(size_of::<KeyHistory>() == HISTORY_BYTES);
 
 /// All kept changes of one key; never empty.
 #[derive(Clone, Debug)]
-pub(crate) enum History {
+pub(crate) enum KeyHistory {
     /// A single change whose numbers fit these narrow fields, as they nearly always do.
-    One {
+    Inline {
         main: i64,
         lease: LeaseId,
         /// `main` minus the create revision; 0 for a tombstone.
-        back: u32,
+        revisions_since_create: u32,
         /// 0 marks a tombstone.
         version: u32,
         stored_bytes: u32,
         sub: u16,
     },
     /// An array of changes, followed by inline deltas.
-    Few(Arc<[Change]>, Tail),
+    Array(Arc<[ChangeMeta]>, InlineDeltas),
     /// A history that has outgrown the array.
-    Many {
+    Chunked {
         /// All chunks but the newest. Each is keyed by its original first revision, so dropping its oldest
         /// changes does not move it.
-        older: Option<Arc<Older>>,
+        older: Option<Arc<OlderChunks>>,
         /// The newest chunk.
-        piece: Arc<Piece>,
-        held: Held,
+        buffer: Arc<ChangeBuffer>,
+        slots: SlotRange,
     },
 }
 
-type Older = Tree<Vec<Revision>, Chunk>;
+type OlderChunks = CowBTree<Vec<Revision>, HistoryChunk>;
 
-impl Weigh for Chunk {
+impl Weighted for HistoryChunk {
     const REUSES_NODES: bool = false;
 
     fn weight(&self) -> i64 {
@@ -82,64 +82,68 @@ impl Weigh for Chunk {
 
 /// Delta-encoded overwrites: same generation and lease, next version, sub revision 0.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tail {
+pub(crate) struct InlineDeltas {
     /// Each revision minus the previous one.
-    steps: [u32; TAIL_CHANGES],
+    revision_deltas: [u32; INLINE_DELTAS_MAX],
     /// 0 marks an unused slot.
-    stored_bytes: [u16; TAIL_CHANGES],
+    stored_bytes: [u16; INLINE_DELTAS_MAX],
 }
 
-impl Tail {
-    fn behind(self, base: Change) -> impl Iterator<Item = Change> {
-        let rows = self.steps.into_iter().zip(self.stored_bytes);
+impl InlineDeltas {
+    fn changes_after(self, base: ChangeMeta) -> impl Iterator<Item = ChangeMeta> {
+        let rows = self.revision_deltas.into_iter().zip(self.stored_bytes);
         let rows = rows.take_while(|(_, stored_bytes)| *stored_bytes != 0);
         rows.scan(base, |before, (step, stored_bytes)| {
-            *before = written_again(before, step, stored_bytes);
+            *before = apply_delta(before, step, stored_bytes);
             Some(*before)
         })
     }
 
     /// The newest of these changes and `base`.
-    fn newest(self, base: Change) -> Change {
-        self.behind(base).last().unwrap_or(base)
+    fn newest(self, base: ChangeMeta) -> ChangeMeta {
+        self.changes_after(base).last().unwrap_or(base)
     }
 
     /// The newest change at or below `at`, including `base`.
-    fn floor(self, base: Change, at: Revision) -> Option<Change> {
-        let all = std::iter::once(base).chain(self.behind(base));
+    fn floor(self, base: ChangeMeta, at: Revision) -> Option<ChangeMeta> {
+        let all = std::iter::once(base).chain(self.changes_after(base));
         all.take_while(|change| change.mod_revision() <= at).last()
     }
 
     /// Returns the changes after `base` followed by `change`, as an array and its used length.
-    fn and(self, base: Change, change: Change) -> ([Change; TAIL_CHANGES + 1], usize) {
-        let mut all = [change; TAIL_CHANGES + 1];
+    fn expand_and_append(
+        self,
+        base: ChangeMeta,
+        change: ChangeMeta,
+    ) -> ([ChangeMeta; INLINE_DELTAS_MAX + 1], usize) {
+        let mut all = [change; INLINE_DELTAS_MAX + 1];
         let mut count = 1;
-        for (index, expanded) in self.behind(base).enumerate() {
+        for (index, expanded) in self.changes_after(base).enumerate() {
             all[index] = expanded;
             count += 1;
         }
         (all, count)
     }
 
-    fn check(self) {
+    fn check_invariants(self) {
         let is_filled = self.stored_bytes.is_sorted_by(|a, b| *a != 0 || *b == 0);
         assert!(is_filled, "inline deltas must be contiguous");
     }
 
     /// Returns `None` if all slots are used or `change` is not a plain overwrite of `newest`.
-    fn with(mut self, newest: &Change, change: &Change) -> Option<Self> {
+    fn try_append(mut self, newest: &ChangeMeta, change: &ChangeMeta) -> Option<Self> {
         let slot = self.stored_bytes.iter().position(|bytes| *bytes == 0)?;
         let step = change.mod_revision().main - newest.mod_revision().main;
         let (step, stored_bytes) = (u32::try_from(step), u16::try_from(change.stored_bytes()));
-        (self.steps[slot], self.stored_bytes[slot]) = (step.ok()?, stored_bytes.ok()?);
-        let written = written_again(newest, self.steps[slot], self.stored_bytes[slot]);
+        (self.revision_deltas[slot], self.stored_bytes[slot]) = (step.ok()?, stored_bytes.ok()?);
+        let written = apply_delta(newest, self.revision_deltas[slot], self.stored_bytes[slot]);
         let follows = written == *change && !newest.is_tombstone();
         (follows && self.stored_bytes[slot] != 0).then_some(self)
     }
 }
 
-fn written_again(before: &Change, revision_delta: u32, stored_bytes: u16) -> Change {
-    Change::new(
+fn apply_delta(before: &ChangeMeta, revision_delta: u32, stored_bytes: u16) -> ChangeMeta {
+    ChangeMeta::new(
         Revision::start_of(before.mod_revision().main + i64::from(revision_delta)),
         before.create_revision(),
         before.version() + 1,
@@ -148,14 +152,14 @@ fn written_again(before: &Change, revision_delta: u32, stored_bytes: u16) -> Cha
     )
 }
 
-fn forget_older(
-    chunks: &mut Older,
-    is_dead: impl Fn(&Change) -> bool,
-    on_removed: &mut impl FnMut(&Change),
+fn remove_oldest_while(
+    chunks: &mut OlderChunks,
+    is_dead: impl Fn(&ChangeMeta) -> bool,
+    on_removed: &mut impl FnMut(&ChangeMeta),
 ) {
-    while let Some((first_revision, mut chunk)) = first_of(chunks) {
-        let Chunk { piece: buffer, held: slots } = &mut chunk;
-        let dead = buffer.count_while(*slots, &is_dead);
+    while let Some((first_revision, mut chunk)) = first_chunk(chunks) {
+        let HistoryChunk { buffer, slots } = &mut chunk;
+        let dead = buffer.partition_point(*slots, &is_dead);
         let changes = buffer.changes(*slots).take(dead);
         changes.for_each(|change| on_removed(&change));
         if dead == slots.len() {
@@ -170,27 +174,28 @@ fn forget_older(
     }
 }
 
-fn first_of(chunks: &Older) -> Option<(Revision, Chunk)> {
-    let (revision, chunk) = chunks.ascend(Bound::Unbounded).next()?;
+fn first_chunk(chunks: &OlderChunks) -> Option<(Revision, HistoryChunk)> {
+    let (revision, chunk) = chunks.iter_ascending(Bound::Unbounded).next()?;
     Some((*revision, chunk.clone()))
 }
 
-fn last(changes: &[Change]) -> Change {
+fn last_change(changes: &[ChangeMeta]) -> ChangeMeta {
     *changes.last().expect("a list of changes is not empty")
 }
 
-fn floor(changes: &[Change], at: Revision) -> Option<Change> {
+fn newest_at_or_below(changes: &[ChangeMeta], at: Revision) -> Option<ChangeMeta> {
     let after = changes.partition_point(|change| change.mod_revision() <= at);
     after.checked_sub(1).map(|index| changes[index])
 }
 
-impl History {
-    pub(crate) fn new(change: Change) -> Self {
-        History::short(&change).unwrap_or_else(|| History::few(Arc::from([change])))
+impl KeyHistory {
+    pub(crate) fn new(change: ChangeMeta) -> Self {
+        KeyHistory::try_inline(&change)
+            .unwrap_or_else(|| KeyHistory::from_array(Arc::from([change])))
     }
 
     /// Returns `None` if a number is too large for the inline form.
-    fn short(change: &Change) -> Option<Self> {
+    fn try_inline(change: &ChangeMeta) -> Option<Self> {
         let at = change.mod_revision();
         let back = match change.version() {
             0 => change.create_revision(),
@@ -199,10 +204,10 @@ impl History {
         if change.is_tombstone() && back != 0 {
             return None;
         }
-        Some(History::One {
+        Some(KeyHistory::Inline {
             main: at.main,
             lease: change.lease(),
-            back: u32::try_from(back).ok()?,
+            revisions_since_create: u32::try_from(back).ok()?,
             version: u32::try_from(change.version()).ok()?,
             stored_bytes: u32::try_from(change.stored_bytes()).ok()?,
             sub: u16::try_from(at.sub).ok()?,
@@ -210,35 +215,39 @@ impl History {
     }
 
     /// `changes` must ascend and fit in an array. Returns `None` if it is empty.
-    fn of(changes: &[Change]) -> Option<Self> {
+    fn from_changes(changes: &[ChangeMeta]) -> Option<Self> {
         match changes {
             [] => None,
-            [change] => Some(History::new(*change)),
-            _ => Some(History::few(Arc::from(changes))),
+            [change] => Some(KeyHistory::new(*change)),
+            _ => Some(KeyHistory::from_array(Arc::from(changes))),
         }
     }
 
-    fn few(changes: Arc<[Change]>) -> Self {
-        History::Few(changes, Tail::default())
+    fn from_array(changes: Arc<[ChangeMeta]>) -> Self {
+        KeyHistory::Array(changes, InlineDeltas::default())
     }
 
     /// `changes` must ascend and not be empty.
-    fn many(mut changes: impl Iterator<Item = Change>) -> Self {
+    fn new_chunked(mut changes: impl Iterator<Item = ChangeMeta>) -> Self {
         let first = changes.next().expect("a history has at least one change");
-        let Chunk { piece: buffer, held: slots } = Chunk::with_room(first, 1);
+        let HistoryChunk { buffer, slots } = HistoryChunk::with_capacity(first, 1);
         let older = None;
-        let mut history = History::Many { older, piece: buffer, held: slots };
+        let mut history = KeyHistory::Chunked {
+            older,
+            buffer,
+            slots,
+        };
         changes.for_each(|change| history.push(change));
         history
     }
 
     /// The newest change, maybe a tombstone.
-    pub(crate) fn newest(&self) -> Change {
+    pub(crate) fn newest(&self) -> ChangeMeta {
         match self {
-            History::One {
+            KeyHistory::Inline {
                 main,
                 lease,
-                back,
+                revisions_since_create: back,
                 version,
                 stored_bytes,
                 sub,
@@ -251,31 +260,35 @@ impl History {
                     main: *main,
                     sub: i64::from(*sub),
                 };
-                Change::new(at, create, i64::from(*version), *lease, *stored_bytes)
+                ChangeMeta::new(at, create, i64::from(*version), *lease, *stored_bytes)
             }
-            History::Few(changes, tail) => tail.newest(last(changes)),
-            History::Many { piece: buffer, held: slots, .. } => buffer.newest(*slots),
+            KeyHistory::Array(changes, tail) => tail.newest(last_change(changes)),
+            KeyHistory::Chunked { buffer, slots, .. } => buffer.newest(*slots),
         }
     }
 
     pub(crate) fn ends_with_tombstone(&self) -> bool {
         match self {
-            History::One { version, .. } => *version == 0,
+            KeyHistory::Inline { version, .. } => *version == 0,
             _ => self.newest().is_tombstone(),
         }
     }
 
     /// The newest change at or below `at`, which may be a tombstone.
-    pub(crate) fn floor(&self, at: Revision) -> Option<Change> {
+    pub(crate) fn floor(&self, at: Revision) -> Option<ChangeMeta> {
         match self {
-            History::One { .. } => Some(self.newest()).filter(|one| one.mod_revision() <= at),
-            History::Few(changes, tail) => {
-                let newer = tail.floor(last(changes), at);
-                newer.or_else(|| floor(changes, at))
+            KeyHistory::Inline { .. } => Some(self.newest()).filter(|one| one.mod_revision() <= at),
+            KeyHistory::Array(changes, tail) => {
+                let newer = tail.floor(last_change(changes), at);
+                newer.or_else(|| newest_at_or_below(changes, at))
             }
-            History::Many { older, piece: buffer, held: slots } => buffer.floor(*slots, at).or_else(|| {
+            KeyHistory::Chunked {
+                older,
+                buffer,
+                slots,
+            } => buffer.floor(*slots, at).or_else(|| {
                 let (_, chunk) = older.as_deref()?.floor(&at)?;
-                chunk.piece.floor(chunk.held, at)
+                chunk.buffer.floor(chunk.slots, at)
             }),
         }
     }
@@ -286,8 +299,8 @@ impl History {
     }
 
     /// The change visible at `revision`, or `None` if the key did not exist.
-    pub(crate) fn live_at(&self, revision: i64) -> Option<Change> {
-        if let History::One { main, version, .. } = self {
+    pub(crate) fn live_at(&self, revision: i64) -> Option<ChangeMeta> {
+        if let KeyHistory::Inline { main, version, .. } = self {
             return (*main <= revision && *version != 0).then(|| self.newest());
         }
         self.floor(Revision::end_of(revision))
@@ -297,7 +310,12 @@ impl History {
     /// Whether a change of this key still exists in a store compacted at `compacted`.
     ///
     /// Source: etcd v3.7.1, `server/storage/mvcc/key_index.go` (`compact`).
-    pub(crate) fn keeps(&self, at: Revision, is_tombstone: bool, compacted: i64) -> bool {
+    pub(crate) fn survives_compaction(
+        &self,
+        at: Revision,
+        is_tombstone: bool,
+        compacted: i64,
+    ) -> bool {
         if at.main > compacted {
             return true;
         }
@@ -306,56 +324,69 @@ impl History {
             && (!is_tombstone || at.main == compacted)
     }
 
-    pub(crate) fn push(&mut self, change: Change) {
+    pub(crate) fn push(&mut self, change: ChangeMeta) {
         let newest = self.newest();
         assert!(
             change.mod_revision() > newest.mod_revision(),
             "changes must be appended in revision order"
         );
         match self {
-            History::One { .. } => {
-                *self = match Tail::default().with(&newest, &change) {
-                    Some(tail) => History::Few(Arc::from([newest]), tail),
-                    None => History::few(Arc::from([newest, change])),
+            KeyHistory::Inline { .. } => {
+                *self = match InlineDeltas::default().try_append(&newest, &change) {
+                    Some(tail) => KeyHistory::Array(Arc::from([newest]), tail),
+                    None => KeyHistory::from_array(Arc::from([newest, change])),
                 };
             }
-            History::Few(changes, tail) => {
-                if let Some(longer) = tail.with(&newest, &change) {
+            KeyHistory::Array(changes, tail) => {
+                if let Some(longer) = tail.try_append(&newest, &change) {
                     *tail = longer;
                     return;
                 }
-                let (newer, count) = tail.and(last(changes), change);
+                let (newer, count) = tail.expand_and_append(last_change(changes), change);
                 let newer = &newer[..count];
                 let all = changes.iter().chain(newer).copied();
                 let length = changes.len() + count;
-                *self = match Chunk::of(all.clone(), length) {
-                    Some(Chunk { piece: buffer, held: slots }) => {
+                *self = match HistoryChunk::try_from_changes(all.clone(), length) {
+                    Some(HistoryChunk { buffer, slots }) => {
                         let older = None;
-                        History::Many { older, piece: buffer, held: slots }
+                        KeyHistory::Chunked {
+                            older,
+                            buffer,
+                            slots,
+                        }
                     }
                     // One chunk per change that cannot be delta-encoded would be larger than an array.
-                    None if changes.len() < FEW_CHANGES => History::few(all.collect()),
-                    None => History::many(all),
+                    None if changes.len() < ARRAY_CHANGES_MAX => {
+                        KeyHistory::from_array(all.collect())
+                    }
+                    None => KeyHistory::new_chunked(all),
                 };
             }
-            History::Many { older, piece: buffer, held: slots } => {
+            KeyHistory::Chunked {
+                older,
+                buffer,
+                slots,
+            } => {
                 if let Some(longer) = buffer.push(*slots, &change) {
                     *slots = longer;
                     return;
                 }
                 let is_full = buffer.is_full(*slots);
-                let grown = is_full.then(|| buffer.grown(*slots)).flatten();
+                let grown = is_full
+                    .then(|| buffer.copy_to_larger_buffer(*slots))
+                    .flatten();
                 if let Some(grown) = grown {
-                    (*buffer, *slots) = (grown.piece, grown.held);
+                    (*buffer, *slots) = (grown.buffer, grown.slots);
                     return self.push(change);
                 }
                 // If this change could not be delta-encoded, the next may not be either, so start small.
-                let next = Chunk::with_room(change, if is_full { usize::MAX } else { 1 });
-                let before = Chunk {
-                    piece: std::mem::replace(buffer, next.piece),
-                    held: std::mem::replace(slots, next.held),
+                let next =
+                    HistoryChunk::with_capacity(change, if is_full { usize::MAX } else { 1 });
+                let before = HistoryChunk {
+                    buffer: std::mem::replace(buffer, next.buffer),
+                    slots: std::mem::replace(slots, next.slots),
                 };
-                let first_revision = before.piece.oldest(before.held).mod_revision();
+                let first_revision = before.buffer.oldest(before.slots).mod_revision();
                 Arc::make_mut(older.get_or_insert_default()).insert(&first_revision, before);
             }
         }
@@ -363,27 +394,32 @@ impl History {
 
     /// Removes the changes before `at`, or through `at` if `inclusive`. Returns `false` if none remain, in
     /// which case the caller must remove the key.
-    pub(crate) fn forget(
+    pub(crate) fn remove_before(
         &mut self,
         at: Revision,
         inclusive: bool,
-        mut on_removed: impl FnMut(&Change),
+        mut on_removed: impl FnMut(&ChangeMeta),
     ) -> bool {
-        let is_dead = |change: &Change| {
+        let is_dead = |change: &ChangeMeta| {
             let revision = change.mod_revision();
             revision < at || (inclusive && revision == at)
         };
-        if let History::Many { older, piece: buffer, held } = self {
+        if let KeyHistory::Chunked {
+            older,
+            buffer,
+            slots: held,
+        } = self
+        {
             if let Some(chunks) = older {
                 let chunks = Arc::make_mut(chunks);
-                forget_older(chunks, is_dead, &mut on_removed);
+                remove_oldest_while(chunks, is_dead, &mut on_removed);
                 if !chunks.is_empty() {
                     return true;
                 }
                 *older = None;
             }
-            let dead = buffer.count_while(*held, is_dead);
-            if held.len() - dead > FEW_LEFT {
+            let dead = buffer.partition_point(*held, is_dead);
+            if held.len() - dead > SHRINK_TO_ARRAY_AT {
                 let changes = buffer.changes(*held).take(dead);
                 changes.for_each(|change| on_removed(&change));
                 *held = held.without_first(dead);
@@ -393,61 +429,71 @@ impl History {
         let held = self.changes();
         let dead = held.partition_point(is_dead);
         held[..dead].iter().for_each(&mut on_removed);
-        let left = History::of(&held[dead..]);
+        let left = KeyHistory::from_changes(&held[dead..]);
         let is_left = left.is_some();
         left.into_iter().for_each(|left| *self = left);
         is_left
     }
 
     /// All kept changes, ascending.
-    pub(crate) fn changes(&self) -> Vec<Change> {
+    pub(crate) fn changes(&self) -> Vec<ChangeMeta> {
         match self {
-            History::One { .. } => vec![self.newest()],
-            History::Few(changes, tail) => {
-                let newer = tail.behind(last(changes));
+            KeyHistory::Inline { .. } => vec![self.newest()],
+            KeyHistory::Array(changes, tail) => {
+                let newer = tail.changes_after(last_change(changes));
                 changes.iter().copied().chain(newer).collect()
             }
-            History::Many { older, piece: buffer, held: slots } => {
+            KeyHistory::Chunked {
+                older,
+                buffer,
+                slots,
+            } => {
                 let older = older.iter();
-                let chunks = older.flat_map(|chunks| chunks.ascend(Bound::Unbounded));
-                let older = chunks.flat_map(|(_, chunk)| chunk.piece.changes(chunk.held));
+                let chunks = older.flat_map(|chunks| chunks.iter_ascending(Bound::Unbounded));
+                let older = chunks.flat_map(|(_, chunk)| chunk.buffer.changes(chunk.slots));
                 older.chain(buffer.changes(*slots)).collect()
             }
         }
     }
 
-    pub(crate) fn check(&self) {
+    pub(crate) fn check_invariants(&self) {
         let changes = self.changes();
-        let revision = |change: &Change| change.mod_revision();
+        let revision = |change: &ChangeMeta| change.mod_revision();
         assert!(
             changes.is_sorted_by(|a, b| revision(a) < revision(b)),
             "changes ascend"
         );
         match self {
-            History::One { .. } => {}
-            History::Few(array, tail) => {
+            KeyHistory::Inline { .. } => {}
+            KeyHistory::Array(array, tail) => {
                 assert!(
-                    changes.len() > 1 || History::short(&array[0]).is_none(),
+                    changes.len() > 1 || KeyHistory::try_inline(&array[0]).is_none(),
                     "a single change must be inline if it fits"
                 );
                 assert!(
-                    array.len() <= FEW_CHANGES + TAIL_CHANGES,
+                    array.len() <= ARRAY_CHANGES_MAX + INLINE_DELTAS_MAX,
                     "change array is too long"
                 );
-                tail.check();
+                tail.check_invariants();
             }
-            History::Many { older, held: slots, .. } => {
+            KeyHistory::Chunked { older, slots, .. } => {
                 assert!(slots.len() > 0, "the newest chunk must not be empty");
                 let Some(chunks) = older else {
                     return;
                 };
                 chunks.check_invariants();
-                assert!(!chunks.is_empty(), "the tree of older chunks must not be empty");
-                for (tree_key, chunk) in chunks.ascend(Bound::Unbounded) {
-                    assert!(chunk.held.len() > 0, "no chunk is empty");
-                    let oldest = chunk.piece.oldest(chunk.held);
+                assert!(
+                    !chunks.is_empty(),
+                    "the tree of older chunks must not be empty"
+                );
+                for (tree_key, chunk) in chunks.iter_ascending(Bound::Unbounded) {
+                    assert!(chunk.slots.len() > 0, "no chunk is empty");
+                    let oldest = chunk.buffer.oldest(chunk.slots);
                     let is_key_valid = *tree_key <= revision(&oldest);
-                    assert!(is_key_valid, "chunk key must not exceed its oldest revision");
+                    assert!(
+                        is_key_valid,
+                        "chunk key must not exceed its oldest revision"
+                    );
                 }
             }
         }

@@ -8,49 +8,50 @@ mod history;
 
 use std::ops::Bound;
 
-use crate::btree::{KeyRef, Loader, Packed, Tree, Weigh};
-use crate::record::Outline;
-use crate::{Change, Interval, Record, Revision};
-pub(crate) use history::History;
+use crate::btree::{BulkLoader, CowBTree, KeyRef, PackedKeys, Weighted};
+use crate::record::RecordSummary;
+use crate::{ChangeMeta, Interval, KvRecord, Revision};
+pub(crate) use history::KeyHistory;
 
 /// Keys in order, each with its changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyIndex {
-    keys: Tree<Packed, History>,
+    keys: CowBTree<PackedKeys, KeyHistory>,
 }
 
 /// Builds an index from sorted keys.
-pub(crate) type IndexLoader = Loader<Packed, History>;
+pub(crate) type IndexLoader = BulkLoader<PackedKeys, KeyHistory>;
 
-impl Weigh for History {
+impl Weighted for KeyHistory {
     fn weight(&self) -> i64 {
         i64::from(!self.ends_with_tombstone())
     }
 }
 
 impl KeyIndex {
-    pub(crate) fn of_loaded(loader: IndexLoader) -> Self {
+    pub(crate) fn from_loader(loader: IndexLoader) -> Self {
         KeyIndex {
             keys: loader.finish(),
         }
     }
 
-    pub(crate) fn history(&self, key: &[u8]) -> Option<&History> {
+    pub(crate) fn history(&self, key: &[u8]) -> Option<&KeyHistory> {
         self.keys.get(key)
     }
 
     /// A record that is missing from the index was removed by an earlier compaction.
-    pub(crate) fn keeps(&self, record: &Record, compacted: i64) -> bool {
-        self.keeps_outlined(record.mod_revision(), &record.outline(), compacted)
+    pub(crate) fn survives_compaction(&self, record: &KvRecord, compacted: i64) -> bool {
+        self.summary_survives_compaction(record.mod_revision(), &record.summary(), compacted)
     }
 
-    pub(crate) fn keeps_outlined(
+    pub(crate) fn summary_survives_compaction(
         &self,
         at: Revision,
-        summary: &Outline<'_>,
+        summary: &RecordSummary<'_>,
         compacted: i64,
     ) -> bool {
-        let kept = |history: &History| history.keeps(at, summary.is_tombstone, compacted);
+        let kept =
+            |history: &KeyHistory| history.survives_compaction(at, summary.is_tombstone, compacted);
         at.main > compacted || self.history(summary.key).is_some_and(kept)
     }
 
@@ -60,28 +61,28 @@ impl KeyIndex {
     }
 
     /// The change visible at `revision`, or `None` if the key did not exist.
-    pub(crate) fn live_at(&self, key: &[u8], revision: i64) -> Option<Change> {
+    pub(crate) fn live_at(&self, key: &[u8], revision: i64) -> Option<ChangeMeta> {
         self.keys.get(key)?.live_at(revision)
     }
 
     /// The key must already be in the index.
-    pub(crate) fn push(&mut self, key: &[u8], change: Change) {
+    pub(crate) fn append_change(&mut self, key: &[u8], change: ChangeMeta) {
         let pushed = self.keys.update(key, |history| history.push(change));
         assert!(pushed.is_some(), "key must already be in the index");
     }
 
-    pub(crate) fn insert(&mut self, key: &[u8], change: Change) {
-        let before = self.keys.insert(key, History::new(change));
+    pub(crate) fn insert_new_key(&mut self, key: &[u8], change: ChangeMeta) {
+        let before = self.keys.insert(key, KeyHistory::new(change));
         assert!(before.is_none(), "key must not be in the index yet");
     }
 
     /// Removes a key's changes before `at`, or through `at` if `inclusive`. Removes the key if none remain.
-    pub(crate) fn forget(
+    pub(crate) fn remove_changes_before(
         &mut self,
         key: &[u8],
         at: Revision,
         inclusive: bool,
-        on_removed: impl FnMut(&Change),
+        on_removed: impl FnMut(&ChangeMeta),
     ) {
         // Usually there is nothing to remove. Check first, to avoid copying nodes.
         let Some(history) = self.history(key) else {
@@ -99,64 +100,69 @@ impl KeyIndex {
         if !oldest_dies {
             return;
         }
-        let left = self
-            .keys
-            .update(key, |history| history.forget(at, inclusive, on_removed));
+        let left = self.keys.update(key, |history| {
+            history.remove_before(at, inclusive, on_removed)
+        });
         if left == Some(false) {
             self.keys.remove(key);
         }
     }
 
-    pub(crate) fn ascend<'a>(
+    pub(crate) fn iter_ascending<'a>(
         &'a self,
         interval: &'a Interval,
-    ) -> impl Iterator<Item = (KeyRef<'a>, &'a History)> + use<'a> {
+    ) -> impl Iterator<Item = (KeyRef<'a>, &'a KeyHistory)> + use<'a> {
         // Counting once is cheaper than comparing each key with the end.
         self.keys
-            .ascend(Bound::Included(interval.start.as_ref()))
-            .take(self.count_known(interval) as usize)
+            .iter_ascending(Bound::Included(interval.start.as_ref()))
+            .take(self.count_including_deleted(interval) as usize)
     }
 
-    pub(crate) fn descend<'a>(
+    pub(crate) fn iter_descending<'a>(
         &'a self,
         interval: &'a Interval,
-    ) -> impl Iterator<Item = (KeyRef<'a>, &'a History)> + use<'a> {
+    ) -> impl Iterator<Item = (KeyRef<'a>, &'a KeyHistory)> + use<'a> {
         self.keys
-            .descend(interval.upper())
-            .take(self.count_known(interval) as usize)
+            .iter_descending(interval.upper_bound())
+            .take(self.count_including_deleted(interval) as usize)
     }
 
     /// Counts the keys in an interval that currently exist.
     pub(crate) fn count_live(&self, interval: &Interval) -> i64 {
-        self.between(interval, |sum| sum.weight)
+        self.sum_over_interval(interval, |sum| sum.weight)
     }
 
-    pub(crate) fn count_known(&self, interval: &Interval) -> i64 {
-        self.between(interval, |sum| sum.entries)
+    pub(crate) fn count_including_deleted(&self, interval: &Interval) -> i64 {
+        self.sum_over_interval(interval, |sum| sum.entries)
     }
 
-    pub(crate) fn known(&self) -> i64 {
-        self.keys.sum().entries
+    pub(crate) fn len_including_deleted(&self) -> i64 {
+        self.keys.totals().entries
     }
 
-    fn between(&self, interval: &Interval, select: fn(crate::btree::Sum) -> i64) -> i64 {
+    fn sum_over_interval(
+        &self,
+        interval: &Interval,
+        select: fn(crate::btree::CountAndWeight) -> i64,
+    ) -> i64 {
         if interval.is_empty() {
             return 0;
         }
-        let mut sum = self.keys.sum_before(interval.upper());
+        let mut sum = self.keys.totals_before(interval.upper_bound());
         sum -= self
             .keys
-            .sum_before(Bound::Excluded(interval.start.as_ref()));
+            .totals_before(Bound::Excluded(interval.start.as_ref()));
         select(sum)
     }
 
     /// All keys with their histories.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (KeyRef<'_>, &History)> {
-        self.keys.ascend(Bound::Unbounded)
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (KeyRef<'_>, &KeyHistory)> {
+        self.keys.iter_ascending(Bound::Unbounded)
     }
 
-    pub(crate) fn check_tree(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.keys.check_invariants();
-        self.iter().for_each(|(_, history)| history.check());
+        self.iter()
+            .for_each(|(_, history)| history.check_invariants());
     }
 }

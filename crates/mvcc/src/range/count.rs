@@ -1,8 +1,8 @@
 //! Counting the pairs of an interval without visiting them all.
 
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 
-use crate::interval::End;
+use crate::interval::IntervalEnd;
 use crate::{Interval, Revision, View};
 
 /// Number of pairs of an interval at a readable revision.
@@ -13,30 +13,38 @@ use crate::{Interval, Revision, View};
 ///
 /// # Errors
 ///
-/// [`Damage`] if a segment is corrupt.
-pub(super) fn count(view: &View, interval: &Interval, revision: i64) -> Result<i64, Damage> {
-    if interval.end == End::Single {
+/// [`SegmentDamage`] if a segment is corrupt.
+pub(super) fn count_keys(
+    view: &View,
+    interval: &Interval,
+    revision: i64,
+) -> Result<i64, SegmentDamage> {
+    if interval.end == IntervalEnd::Single {
         let live = view.index.live_at(&interval.start, revision);
         return Ok(i64::from(live.is_some()));
     }
     if revision == view.current {
         return Ok(view.index.count_live(interval));
     }
-    if view.log.count_above(revision) < view.index.count_known(interval) {
-        return count_back(view, interval, revision);
+    if view.log.count_above(revision) < view.index.count_including_deleted(interval) {
+        return count_by_undoing_changes(view, interval, revision);
     }
     let live = view
         .index
-        .ascend(interval)
+        .iter_ascending(interval)
         .filter(|(_, history)| history.live_at(revision).is_some());
     Ok(live.count() as i64)
 }
 
 /// Starts from the current count. The log has all changes above a readable revision, and each key is
 /// considered once, at its newest change.
-fn count_back(view: &View, interval: &Interval, revision: i64) -> Result<i64, Damage> {
+fn count_by_undoing_changes(
+    view: &View,
+    interval: &Interval,
+    revision: i64,
+) -> Result<i64, SegmentDamage> {
     let mut count = view.index.count_live(interval);
-    for change in view.log.from(Revision::start_of(revision + 1)) {
+    for change in view.log.iter_from(Revision::start_of(revision + 1)) {
         let change = change?;
         if !interval.contains(change.key()) {
             continue;

@@ -20,25 +20,25 @@ use std::cmp::Reverse;
 
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 use thiserror::Error;
 
 use crate::btree::KeyRef;
-use crate::index::History;
-use crate::interval::End;
-use crate::{Change, Few, Interval, ReadError, Record, View};
-use count::count;
-pub use pages::{Page, Pages, STREAM_FIRST_CHUNK_KEYS, StreamError};
-use reply::field_bytes;
-pub use reply::{RangeReply, ReplyPieces};
+use crate::index::KeyHistory;
+use crate::interval::IntervalEnd;
+use crate::{ChangeMeta, Interval, KvRecord, SmallList, StoreReadError, View};
+use count::count_keys;
+pub use pages::{RangePage, RangePageIter, RangeStreamError, STREAM_FIRST_CHUNK_KEYS};
+use reply::encoded_field_len;
+pub use reply::{RangeReply, RangeReplyChunks};
 
 /// A state that ranges can be read from: a view, or a transaction that sees its own writes.
-pub trait Reader {
+pub trait RangeSource {
     /// The state to read.
     fn view(&self) -> &View;
 }
 
-impl Reader for View {
+impl RangeSource for View {
     fn view(&self) -> &View {
         self
     }
@@ -49,12 +49,12 @@ impl Reader for View {
 ///
 /// # Errors
 ///
-/// [`ReadError`] if the revision is compacted or in the future, or a segment is corrupt.
-pub fn execute<R: Reader + ?Sized>(
+/// [`StoreReadError`] if the revision is compacted or in the future, or a segment is corrupt.
+pub fn execute<R: RangeSource + ?Sized>(
     reader: &R,
     request: &RangeRequest,
-) -> Result<RangeReply, ReadError> {
-    Ok(read(reader.view(), request, usize::MAX)?.0)
+) -> Result<RangeReply, StoreReadError> {
+    Ok(evaluate_range(reader.view(), request, usize::MAX)?.0)
 }
 
 /// Reasons a size-limited range fails.
@@ -62,7 +62,7 @@ pub fn execute<R: Reader + ?Sized>(
 pub enum RangeError {
     /// The revision cannot be read, or a file is damaged.
     #[error(transparent)]
-    Read(#[from] ReadError),
+    Read(#[from] StoreReadError),
     /// The pairs are larger than the limit.
     #[error("range response of {bytes} bytes exceeds the size limit")]
     TooLarge {
@@ -76,18 +76,18 @@ impl View {
     ///
     /// # Errors
     ///
-    /// [`ReadError`] when the revision cannot be read.
-    pub fn count(&self, interval: &Interval, revision: i64) -> Result<i64, ReadError> {
-        let revision = self.readable(revision)?;
-        Ok(count(self, interval, revision)?)
+    /// [`StoreReadError`] when the revision cannot be read.
+    pub fn count(&self, interval: &Interval, revision: i64) -> Result<i64, StoreReadError> {
+        let revision = self.resolve_read_revision(revision)?;
+        Ok(count_keys(self, interval, revision)?)
     }
 
     /// Evaluates a range request; see [`execute`].
     ///
     /// # Errors
     ///
-    /// [`ReadError`] when the revision cannot be read.
-    pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, ReadError> {
+    /// [`StoreReadError`] when the revision cannot be read.
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, StoreReadError> {
         execute(self, request)
     }
 
@@ -97,12 +97,12 @@ impl View {
     /// # Errors
     ///
     /// [`RangeError`].
-    pub fn range_within(
+    pub fn range_with_byte_limit(
         &self,
         request: &RangeRequest,
         bytes_max: usize,
     ) -> Result<RangeReply, RangeError> {
-        let (reply, bytes) = read(self, request, bytes_max)?;
+        let (reply, bytes) = evaluate_range(self, request, bytes_max)?;
         if bytes > bytes_max {
             return Err(RangeError::TooLarge { bytes });
         }
@@ -111,28 +111,28 @@ impl View {
 }
 
 /// Returns the reply and the size of its pairs. The pairs are omitted if they exceed `bytes_max`.
-fn read(
+fn evaluate_range(
     view: &View,
     request: &RangeRequest,
     bytes_max: usize,
-) -> Result<(RangeReply, usize), ReadError> {
-    let revision = view.readable(request.revision)?;
+) -> Result<(RangeReply, usize), StoreReadError> {
+    let revision = view.resolve_read_revision(request.revision)?;
     let interval = Interval::from_wire(request.key.clone(), request.range_end.clone());
     if request.count_only {
-        let count = count(view, &interval, revision)?;
-        return Ok((RangeReply::of_count(count), 0));
+        let count = count_keys(view, &interval, revision)?;
+        return Ok((RangeReply::count_only(count), 0));
     }
-    let plan = Plan::new(request, bytes_max);
-    let Fetched {
+    let plan = RangePlan::new(request, bytes_max);
+    let FetchedPairs {
         records,
         fetched,
         bytes,
-    } = plan.read(view, &interval, revision)?;
+    } = plan.read_pairs(view, &interval, revision)?;
     let whole = !plan.filtered && fetched < plan.fetch_max;
     let count = if whole {
         fetched as i64
     } else {
-        count(view, &interval, revision)?
+        count_keys(view, &interval, revision)?
     };
     let more = fetched > plan.limit;
     let reply = RangeReply {
@@ -143,9 +143,9 @@ fn read(
     Ok((reply, bytes))
 }
 
-struct Fetched {
+struct FetchedPairs {
     /// Empty if the byte limit was exceeded.
-    records: Few<Record>,
+    records: SmallList<KvRecord>,
     /// Number of pairs fetched before applying the limit.
     fetched: usize,
     /// Encoded size of the pairs to return. Pairs built from the index alone are not counted.
@@ -153,41 +153,52 @@ struct Fetched {
 }
 
 /// A key and the change visible at the read revision.
-type Found<'a> = (KeyRef<'a>, Change);
+type KeyAndChange<'a> = (KeyRef<'a>, ChangeMeta);
 
 /// The fields of each pair that the response includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Content {
+enum ReturnedFields {
     Full,
     WithoutValue,
     /// Key, revisions and version, as if read from the index alone.
     KeyOnly,
 }
 
-impl Content {
-    fn record(self, view: &View, (key, change): &Found<'_>) -> Result<Record, Damage> {
+impl ReturnedFields {
+    fn load_record(
+        self,
+        view: &View,
+        (key, change): &KeyAndChange<'_>,
+    ) -> Result<KvRecord, SegmentDamage> {
         match self {
-            Content::Full => view.log.read(change),
-            Content::WithoutValue => Ok(Record::without_value(*key, change, true)),
-            Content::KeyOnly => Ok(Record::without_value(*key, change, false)),
+            ReturnedFields::Full => view.log.read(change),
+            ReturnedFields::WithoutValue => Ok(KvRecord::without_value(*key, change, true)),
+            ReturnedFields::KeyOnly => Ok(KvRecord::without_value(*key, change, false)),
         }
     }
 
     /// A pair's size in the response; 0 if values are omitted.
-    fn bytes(self, change: &Change) -> usize {
+    fn response_bytes(self, change: &ChangeMeta) -> usize {
         match self {
-            Content::Full => field_bytes(change.stored_bytes() as usize),
-            Content::WithoutValue | Content::KeyOnly => 0,
+            ReturnedFields::Full => encoded_field_len(change.stored_bytes() as usize),
+            ReturnedFields::WithoutValue | ReturnedFields::KeyOnly => 0,
         }
     }
 
-    fn records(self, view: &View, found: &[Found<'_>]) -> Result<Few<Record>, Damage> {
-        found.iter().map(|found| self.record(view, found)).collect()
+    fn load_records(
+        self,
+        view: &View,
+        found: &[KeyAndChange<'_>],
+    ) -> Result<SmallList<KvRecord>, SegmentDamage> {
+        found
+            .iter()
+            .map(|found| self.load_record(view, found))
+            .collect()
     }
 }
 
 /// How a request is evaluated.
-struct Plan<'a> {
+struct RangePlan<'a> {
     request: &'a RangeRequest,
     target: SortTarget,
     descending: bool,
@@ -196,12 +207,12 @@ struct Plan<'a> {
     limit: usize,
     /// Maximum number of pairs to fetch; `usize::MAX` for all.
     fetch_max: usize,
-    content: Content,
+    content: ReturnedFields,
     /// Reading stops once the pairs exceed this size.
     bytes_max: usize,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> RangePlan<'a> {
     fn new(request: &'a RangeRequest, bytes_max: usize) -> Self {
         let target = SortTarget::try_from(request.sort_target).unwrap_or_default();
         let order = SortOrder::try_from(request.sort_order).unwrap_or_default();
@@ -218,13 +229,13 @@ impl<'a> Plan<'a> {
             usize::MAX
         };
         let content = match (request.keys_only, target) {
-            (false, _) => Content::Full,
+            (false, _) => ReturnedFields::Full,
             // etcd reads whole pairs to sort by value, so the lease is included.
-            (true, SortTarget::Value) => Content::WithoutValue,
-            (true, _) => Content::KeyOnly,
+            (true, SortTarget::Value) => ReturnedFields::WithoutValue,
+            (true, _) => ReturnedFields::KeyOnly,
         };
         let descending = order == SortOrder::Descend;
-        Plan {
+        RangePlan {
             request,
             target,
             descending,
@@ -236,12 +247,17 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn read(&self, view: &View, interval: &Interval, revision: i64) -> Result<Fetched, Damage> {
+    fn read_pairs(
+        &self,
+        view: &View,
+        interval: &Interval,
+        revision: i64,
+    ) -> Result<FetchedPairs, SegmentDamage> {
         if self.target == SortTarget::Key {
-            return self.read_in_order(view, interval, revision);
+            return self.read_in_key_order(view, interval, revision);
         }
         let mut found = Vec::new();
-        self.fetch(view, interval, revision, |pair| {
+        self.for_each_match(view, interval, revision, |pair| {
             found.push(pair);
             Ok(())
         })?;
@@ -249,8 +265,8 @@ impl<'a> Plan<'a> {
         if self.target == SortTarget::Value {
             let records = self.sorted_by_value(view, &found)?;
             let lengths = records.iter().map(|record| record.encoded().len());
-            let bytes = lengths.map(field_bytes).sum();
-            return Ok(Fetched {
+            let bytes = lengths.map(encoded_field_len).sum();
+            return Ok(FetchedPairs {
                 records,
                 fetched,
                 bytes,
@@ -258,40 +274,42 @@ impl<'a> Plan<'a> {
         }
         self.sort(&mut found);
         found.truncate(self.limit);
-        let bytes = found.iter().map(|(_, change)| self.content.bytes(change));
+        let bytes = found
+            .iter()
+            .map(|(_, change)| self.content.response_bytes(change));
         let bytes = bytes.sum();
         if bytes > self.bytes_max {
             found.clear();
         }
-        Ok(Fetched {
-            records: self.content.records(view, &found)?,
+        Ok(FetchedPairs {
+            records: self.content.load_records(view, &found)?,
             fetched,
             bytes,
         })
     }
 
     /// The index yields the requested order, so no buffering is needed.
-    fn read_in_order(
+    fn read_in_key_order(
         &self,
         view: &View,
         interval: &Interval,
         revision: i64,
-    ) -> Result<Fetched, Damage> {
-        let (mut records, mut fetched, mut bytes) = (Few::default(), 0, 0);
-        self.fetch(view, interval, revision, |found| {
+    ) -> Result<FetchedPairs, SegmentDamage> {
+        let (mut records, mut fetched, mut bytes) = (SmallList::default(), 0, 0);
+        self.for_each_match(view, interval, revision, |found| {
             fetched += 1;
             if fetched > self.limit {
                 return Ok(());
             }
-            bytes += self.content.bytes(&found.1);
+            bytes += self.content.response_bytes(&found.1);
             if bytes <= self.bytes_max {
-                records.push(self.content.record(view, &found)?);
+                records.push(self.content.load_record(view, &found)?);
             } else if !records.is_empty() {
-                records = Few::default();
+                records = SmallList::default();
             }
             Ok(())
         })?;
-        Ok(Fetched {
+        Ok(FetchedPairs {
             records,
             fetched,
             bytes,
@@ -299,32 +317,33 @@ impl<'a> Plan<'a> {
     }
 
     /// Visits up to `fetch_max` matching pairs in key order.
-    fn fetch<'v>(
+    fn for_each_match<'v>(
         &self,
         view: &'v View,
         interval: &'v Interval,
         revision: i64,
-        visit: impl FnMut(Found<'v>) -> Result<(), Damage>,
-    ) -> Result<(), Damage> {
-        let keep = |(_, change): &Found<'_>| !self.filtered || self.passes(change);
-        if interval.end == End::Single {
+        visit: impl FnMut(KeyAndChange<'v>) -> Result<(), SegmentDamage>,
+    ) -> Result<(), SegmentDamage> {
+        let keep =
+            |(_, change): &KeyAndChange<'_>| !self.filtered || self.passes_revision_filters(change);
+        if interval.end == IntervalEnd::Single {
             let key: &[u8] = &interval.start;
             let change = view.index.live_at(key, revision);
-            let found = change.map(|change| (KeyRef::whole(key), change));
+            let found = change.map(|change| (KeyRef::from_slice(key), change));
             return found.filter(keep).into_iter().try_for_each(visit);
         }
         let live =
-            |(key, history): (KeyRef<'v>, &'v History)| Some((key, history.live_at(revision)?));
+            |(key, history): (KeyRef<'v>, &'v KeyHistory)| Some((key, history.live_at(revision)?));
         if self.target == SortTarget::Key && self.descending {
-            let live = view.index.descend(interval).filter_map(live);
+            let live = view.index.iter_descending(interval).filter_map(live);
             return live.filter(keep).take(self.fetch_max).try_for_each(visit);
         }
-        let live = view.index.ascend(interval).filter_map(live);
+        let live = view.index.iter_ascending(interval).filter_map(live);
         live.filter(keep).take(self.fetch_max).try_for_each(visit)
     }
 
     /// A bound of 0 disables its filter.
-    fn passes(&self, change: &Change) -> bool {
+    fn passes_revision_filters(&self, change: &ChangeMeta) -> bool {
         let (modified, created) = (change.mod_revision().main, change.create_revision());
         let at_least = |min, revision| min == 0 || revision >= min;
         let at_most = |max, revision| max == 0 || revision <= max;
@@ -335,12 +354,12 @@ impl<'a> Plan<'a> {
     }
 
     /// The sort is stable, so ties stay in key order.
-    fn sort(&self, found: &mut [Found<'_>]) {
-        let by: fn(&Change) -> i64 = match self.target {
+    fn sort(&self, found: &mut [KeyAndChange<'_>]) {
+        let by: fn(&ChangeMeta) -> i64 = match self.target {
             // Keys are already sorted, and values are handled by `sorted_by_value`.
             SortTarget::Key | SortTarget::Value => return,
-            SortTarget::Version => Change::version,
-            SortTarget::Create => Change::create_revision,
+            SortTarget::Version => ChangeMeta::version,
+            SortTarget::Create => ChangeMeta::create_revision,
             SortTarget::Mod => |change| change.mod_revision().main,
         };
         if self.descending {
@@ -351,7 +370,11 @@ impl<'a> Plan<'a> {
     }
 
     /// Sorts by value and applies the limit. Ties stay in key order.
-    fn sorted_by_value(&self, view: &View, found: &[Found<'_>]) -> Result<Few<Record>, Damage> {
+    fn sorted_by_value(
+        &self,
+        view: &View,
+        found: &[KeyAndChange<'_>],
+    ) -> Result<SmallList<KvRecord>, SegmentDamage> {
         let mut pairs = Vec::with_capacity(found.len());
         for (key, change) in found {
             pairs.push((view.log.read(change)?, (*key, *change)));
@@ -362,11 +385,11 @@ impl<'a> Plan<'a> {
             pairs.sort_by(|(a, _), (b, _)| a.value().cmp(b.value()));
         }
         pairs.truncate(self.limit);
-        if self.content == Content::Full {
+        if self.content == ReturnedFields::Full {
             return Ok(pairs.into_iter().map(|(record, _)| record).collect());
         }
-        let found: Vec<Found<'_>> = pairs.into_iter().map(|(_, found)| found).collect();
-        self.content.records(view, &found)
+        let found: Vec<KeyAndChange<'_>> = pairs.into_iter().map(|(_, found)| found).collect();
+        self.content.load_records(view, &found)
     }
 }
 

@@ -8,20 +8,20 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 use thiserror::Error;
 
-use super::{Content, Found, Plan, RangeReply, count, has_revision_filter};
+use super::{KeyAndChange, RangePlan, RangeReply, ReturnedFields, count_keys, has_revision_filter};
 use crate::btree::KeyRef;
-use crate::interval::End;
-use crate::{Few, Interval, ReadError, Record, View};
+use crate::interval::IntervalEnd;
+use crate::{Interval, KvRecord, SmallList, StoreReadError, View};
 
 /// Maximum number of keys in the first chunk.
 pub const STREAM_FIRST_CHUNK_KEYS: usize = 10;
 
 /// A request that cannot be streamed. The texts are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum StreamError {
+pub enum RangeStreamError {
     /// The requested order is not ascending by key.
     #[error("RangeStream does not support custom sort orders")]
     SortOrder,
@@ -30,12 +30,12 @@ pub enum StreamError {
     RevisionFilter,
     /// The requested revision cannot be read.
     #[error(transparent)]
-    Read(#[from] ReadError),
+    Read(#[from] StoreReadError),
 }
 
 /// One message of the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct RangePage {
     /// The chunk. `more` and `count` are set in the last one only.
     pub reply: RangeReply,
     /// Whether this is the last message. Only that one carries a header.
@@ -44,46 +44,46 @@ pub struct Page {
 
 /// Lazily reads the chunks of one request.
 #[derive(Debug)]
-pub struct Pages {
+pub struct RangePageIter {
     view: View,
     revision: i64,
     interval: Interval,
-    rest: Option<Interval>,
+    unread_interval: Option<Interval>,
     /// `usize::MAX` for no limit.
-    left: usize,
+    remaining_limit: usize,
     chunk_keys: usize,
     chunk_bytes_target: usize,
-    content: Content,
+    content: ReturnedFields,
     count_only: bool,
 }
 
-impl Pages {
+impl RangePageIter {
     /// Begins a stream. `chunk_bytes_target` is `--max-request-bytes`.
     ///
     /// # Errors
     ///
-    /// [`StreamError`] when the request cannot be streamed or its revision cannot be read.
+    /// [`RangeStreamError`] when the request cannot be streamed or its revision cannot be read.
     pub fn new(
         view: View,
         request: &RangeRequest,
         chunk_bytes_target: usize,
-    ) -> Result<Self, StreamError> {
-        let plan = Plan::new(request, usize::MAX);
+    ) -> Result<Self, RangeStreamError> {
+        let plan = RangePlan::new(request, usize::MAX);
         let natural = request.sort_order == SortOrder::None as i32
             || (request.sort_order == SortOrder::Ascend as i32 && plan.target == SortTarget::Key);
         if !natural {
-            return Err(StreamError::SortOrder);
+            return Err(RangeStreamError::SortOrder);
         }
         if has_revision_filter(request) {
-            return Err(StreamError::RevisionFilter);
+            return Err(RangeStreamError::RevisionFilter);
         }
-        let revision = view.readable(request.revision)?;
+        let revision = view.resolve_read_revision(request.revision)?;
         let interval = Interval::from_wire(request.key.clone(), request.range_end.clone());
-        Ok(Pages {
+        Ok(RangePageIter {
             revision,
-            rest: Some(interval.clone()),
+            unread_interval: Some(interval.clone()),
             interval,
-            left: plan.limit,
+            remaining_limit: plan.limit,
             chunk_keys: STREAM_FIRST_CHUNK_KEYS,
             chunk_bytes_target,
             content: plan.content,
@@ -93,35 +93,39 @@ impl Pages {
     }
 
     /// Reads at most `keys` pairs, and checks whether more follow.
-    fn chunk(&self, rest: &Interval, keys: usize) -> Result<Chunk, Damage> {
-        let live = self.view.index.ascend(rest).filter_map(|(key, history)| {
-            let change = history.live_at(self.revision)?;
-            Some((key, change))
-        });
-        let mut found: Vec<Found<'_>> = live.take(keys.saturating_add(1)).collect();
+    fn read_chunk(&self, rest: &Interval, keys: usize) -> Result<RangeChunk, SegmentDamage> {
+        let live = self
+            .view
+            .index
+            .iter_ascending(rest)
+            .filter_map(|(key, history)| {
+                let change = history.live_at(self.revision)?;
+                Some((key, change))
+            });
+        let mut found: Vec<KeyAndChange<'_>> = live.take(keys.saturating_add(1)).collect();
         let more = found.len() > keys;
         found.truncate(keys);
-        Ok(Chunk {
+        Ok(RangeChunk {
             more,
-            rest: found.last().map(|(key, _)| after(*key, rest)),
-            records: self.content.records(&self.view, &found)?,
+            unread_interval: found.last().map(|(key, _)| interval_after_key(*key, rest)),
+            records: self.content.load_records(&self.view, &found)?,
         })
     }
 
-    fn page(&mut self, rest: &Interval) -> Result<Page, Damage> {
+    fn read_page(&mut self, rest: &Interval) -> Result<RangePage, SegmentDamage> {
         if self.count_only {
-            let count = count(&self.view, &self.interval, self.revision)?;
-            return Ok(Page {
-                reply: RangeReply::of_count(count),
+            let count = count_keys(&self.view, &self.interval, self.revision)?;
+            return Ok(RangePage {
+                reply: RangeReply::count_only(count),
                 last: true,
             });
         }
-        let keys = self.chunk_keys.min(self.left);
-        let chunk = self.chunk(rest, keys)?;
-        if self.left != usize::MAX {
-            self.left -= chunk.records.len();
+        let keys = self.chunk_keys.min(self.remaining_limit);
+        let chunk = self.read_chunk(rest, keys)?;
+        if self.remaining_limit != usize::MAX {
+            self.remaining_limit -= chunk.records.len();
         }
-        let last = !chunk.more || self.left == 0;
+        let last = !chunk.more || self.remaining_limit == 0;
         let mut reply = RangeReply {
             records: chunk.records,
             more: false,
@@ -129,15 +133,15 @@ impl Pages {
         };
         if last {
             reply.more = chunk.more;
-            reply.count = count(&self.view, &self.interval, self.revision)?;
+            reply.count = count_keys(&self.view, &self.interval, self.revision)?;
         } else {
-            self.adapt(reply.encoded_len(None));
-            self.rest = chunk.rest;
+            self.adjust_chunk_size(reply.encoded_len(None));
+            self.unread_interval = chunk.unread_interval;
         }
-        Ok(Page { reply, last })
+        Ok(RangePage { reply, last })
     }
 
-    fn adapt(&mut self, bytes: usize) {
+    fn adjust_chunk_size(&mut self, bytes: usize) {
         if bytes < self.chunk_bytes_target / 2 {
             self.chunk_keys = self.chunk_keys.saturating_mul(2);
         } else if bytes > self.chunk_bytes_target.saturating_mul(2) {
@@ -146,30 +150,30 @@ impl Pages {
     }
 }
 
-struct Chunk {
-    records: Few<Record>,
+struct RangeChunk {
+    records: SmallList<KvRecord>,
     more: bool,
-    rest: Option<Interval>,
+    unread_interval: Option<Interval>,
 }
 
-impl Iterator for Pages {
+impl Iterator for RangePageIter {
     /// Corruption ends the stream. Pages already sent are valid, but the process must stop.
-    type Item = Result<Page, Damage>;
+    type Item = Result<RangePage, SegmentDamage>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let rest = self.rest.take()?;
-        Some(self.page(&rest))
+        let rest = self.unread_interval.take()?;
+        Some(self.read_page(&rest))
     }
 }
 
 /// The smallest key after `key` is `key` plus a zero byte.
-fn after(key: KeyRef<'_>, interval: &Interval) -> Interval {
+fn interval_after_key(key: KeyRef<'_>, interval: &Interval) -> Interval {
     let mut start = BytesMut::with_capacity(key.len() + 1);
     key.parts().iter().for_each(|part| start.put_slice(part));
     start.put_u8(0);
     let end = match &interval.end {
         // Nothing follows a single key, so use an empty interval.
-        End::Single => End::Before(Bytes::new()),
+        IntervalEnd::Single => IntervalEnd::Before(Bytes::new()),
         other => other.clone(),
     };
     Interval {

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
-use crate::{Few, Record};
+use crate::{KvRecord, SmallList};
 
 /// Field numbers of `etcdserverpb.RangeResponse`.
 mod field {
@@ -18,13 +18,13 @@ mod field {
 const TAG_BYTES: usize = 1;
 
 /// Target size of a response chunk. A larger pair becomes a chunk of its own.
-const PIECE_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 
 /// The result of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeReply {
     /// The pairs, in the requested order and with only the requested fields.
-    pub records: Few<Record>,
+    pub records: SmallList<KvRecord>,
     /// Whether the limit truncated the result.
     pub more: bool,
     /// Number of pairs in the whole interval.
@@ -32,9 +32,9 @@ pub struct RangeReply {
 }
 
 impl RangeReply {
-    pub(crate) fn of_count(count: i64) -> Self {
+    pub(crate) fn count_only(count: i64) -> Self {
         RangeReply {
-            records: Few::default(),
+            records: SmallList::default(),
             more: false,
             count,
         }
@@ -42,11 +42,11 @@ impl RangeReply {
 
     /// Length of [`RangeReply::encode`].
     pub fn encoded_len(&self, header: Option<&[u8]>) -> usize {
-        let header = header.map_or(0, |header| field_bytes(header.len()));
+        let header = header.map_or(0, |header| encoded_field_len(header.len()));
         let pairs = self
             .records
             .iter()
-            .map(|record| field_bytes(record.encoded().len()));
+            .map(|record| encoded_field_len(record.encoded().len()));
         let more = if self.more { TAG_BYTES + 1 } else { 0 };
         let count = if self.count == 0 {
             0
@@ -70,21 +70,21 @@ impl RangeReply {
             put_header(header, out);
         }
         for record in &self.records {
-            put_front(record, out);
+            put_pair_tag_and_length(record, out);
             out.put_slice(record.encoded());
         }
-        put_end(self.more, self.count, out);
+        put_more_and_count(self.more, self.count, out);
     }
 
     /// Like [`RangeReply::encode`], but lazily and in chunks, so a large response to a slow client needs
     /// memory for only one chunk. Large pairs are not copied.
-    pub fn into_pieces(self, header: Option<&[u8]>) -> ReplyPieces {
+    pub fn into_chunks(self, header: Option<&[u8]>) -> RangeReplyChunks {
         let mut buffer = BytesMut::new();
         if let Some(header) = header {
             put_header(header, &mut buffer);
         }
-        ReplyPieces {
-            begun: buffer,
+        RangeReplyChunks {
+            buffer,
             large: None,
             records: self.records.into_vec().into_iter(),
             end: Some((self.more, self.count)),
@@ -93,7 +93,7 @@ impl RangeReply {
 
     /// The reply as a message; keys and values share the buffers of the records.
     pub fn to_message(&self, header: Option<ResponseHeader>) -> RangeResponse {
-        let kvs = self.records.iter().map(Record::to_key_value);
+        let kvs = self.records.iter().map(KvRecord::to_key_value);
         RangeResponse {
             header,
             kvs: kvs.collect(),
@@ -103,39 +103,39 @@ impl RangeReply {
     }
 }
 
-/// Encodes a response chunk by chunk; see [`RangeReply::into_pieces`].
+/// Encodes a response chunk by chunk; see [`RangeReply::into_chunks`].
 #[derive(Debug)]
-pub struct ReplyPieces {
-    begun: BytesMut,
+pub struct RangeReplyChunks {
+    buffer: BytesMut,
     /// A large pair whose tag and length ended the previous chunk.
     large: Option<Bytes>,
-    records: std::vec::IntoIter<Record>,
+    records: std::vec::IntoIter<KvRecord>,
     /// `more` and `count`, until they are written.
     end: Option<(bool, i64)>,
 }
 
-impl Iterator for ReplyPieces {
+impl Iterator for RangeReplyChunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
         if let Some(large) = self.large.take() {
             return Some(large);
         }
-        while self.begun.len() < PIECE_BYTES {
+        while self.buffer.len() < CHUNK_BYTES {
             let Some(record) = self.records.next() else {
                 if let Some((more, count)) = self.end.take() {
-                    put_end(more, count, &mut self.begun);
+                    put_more_and_count(more, count, &mut self.buffer);
                 }
                 break;
             };
-            put_front(&record, &mut self.begun);
-            if record.encoded().len() >= PIECE_BYTES {
+            put_pair_tag_and_length(&record, &mut self.buffer);
+            if record.encoded().len() >= CHUNK_BYTES {
                 self.large = Some(record.encoded().clone());
                 break;
             }
-            self.begun.put_slice(record.encoded());
+            self.buffer.put_slice(record.encoded());
         }
-        (!self.begun.is_empty()).then(|| self.begun.split().freeze())
+        (!self.buffer.is_empty()).then(|| self.buffer.split().freeze())
     }
 }
 
@@ -145,12 +145,12 @@ fn put_header(header: &[u8], out: &mut impl BufMut) {
     out.put_slice(header);
 }
 
-fn put_front(record: &Record, out: &mut impl BufMut) {
+fn put_pair_tag_and_length(record: &KvRecord, out: &mut impl BufMut) {
     encode_key(field::KVS, WireType::LengthDelimited, out);
     encode_varint(record.encoded().len() as u64, out);
 }
 
-fn put_end(more: bool, count: i64, out: &mut impl BufMut) {
+fn put_more_and_count(more: bool, count: i64, out: &mut impl BufMut) {
     if more {
         encode_key(field::MORE, WireType::Varint, out);
         encode_varint(1, out);
@@ -162,6 +162,6 @@ fn put_end(more: bool, count: i64, out: &mut impl BufMut) {
 }
 
 /// Size of a length-delimited field, including tag and length.
-pub(super) fn field_bytes(length: usize) -> usize {
+pub(super) fn encoded_field_len(length: usize) -> usize {
     TAG_BYTES + encoded_len_varint(length as u64) + length
 }

@@ -3,76 +3,79 @@
 //! Reading a record from a segment costs a cache miss. A block of changes that free no bytes contains no
 //! tombstones and has fixed-size frame headers, so its lengths follow from the segment's tables.
 
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 
-use super::run::{Checksums, OutlineIter, Records, Sealed};
+use super::run::{ChecksumMode, InMemoryRecords, RecordSummaryIter, SealedRun};
 use crate::Revision;
-use crate::record::Outline;
+use crate::record::RecordSummary;
 
 #[derive(Debug)]
-pub(crate) enum Glance<'a> {
+pub(crate) enum LengthOrSummary<'a> {
     /// The stored length of a put above the compacted revision.
-    Pair(usize),
+    Length(usize),
     /// Any other record. Its checksum is not verified.
-    Outline(Revision, Outline<'a>),
+    Summary(Revision, RecordSummary<'a>),
 }
 
 /// Yields a length or summary for each record of a run, in order.
 #[derive(Debug)]
-pub(super) struct GlanceIter<'a> {
-    outlines: OutlineIter<'a>,
+pub(super) struct RecordLengthIter<'a> {
+    summaries: RecordSummaryIter<'a>,
     compacted: i64,
     /// The row after the current block.
-    asked_until: usize,
+    block_end: usize,
     /// Whether the current block frees nothing and is above the compacted revision.
-    tables_tell: bool,
+    can_use_tables: bool,
 }
 
-impl<'a> GlanceIter<'a> {
-    pub(super) fn of_run(run: &'a Sealed, compacted: i64) -> Self {
-        Self::of(OutlineIter::of_run(run, Checksums::Ignored), compacted)
-    }
-
-    pub(super) fn of_records(records: &'a Records, compacted: i64) -> Self {
-        Self::of(OutlineIter::of_records(records), compacted)
-    }
-
-    fn of(summaries: OutlineIter<'a>, compacted: i64) -> Self {
-        GlanceIter {
-            outlines: summaries,
+impl<'a> RecordLengthIter<'a> {
+    pub(super) fn from_run(run: &'a SealedRun, compacted: i64) -> Self {
+        Self::new(
+            RecordSummaryIter::from_run(run, ChecksumMode::Skip),
             compacted,
-            asked_until: 0,
-            tables_tell: false,
+        )
+    }
+
+    pub(super) fn from_records(records: &'a InMemoryRecords, compacted: i64) -> Self {
+        Self::new(RecordSummaryIter::from_records(records), compacted)
+    }
+
+    fn new(summaries: RecordSummaryIter<'a>, compacted: i64) -> Self {
+        RecordLengthIter {
+            summaries,
+            compacted,
+            block_end: 0,
+            can_use_tables: false,
         }
     }
 
-    fn told(&mut self) -> Option<Result<usize, Damage>> {
-        let OutlineIter::File { segment, row, .. } = &mut self.outlines else {
+    fn next_length_from_tables(&mut self) -> Option<Result<usize, SegmentDamage>> {
+        let RecordSummaryIter::File { segment, row, .. } = &mut self.summaries else {
             return None;
         };
-        if *row == segment.changes() {
+        if *row == segment.change_count() {
             return None;
         }
-        if *row == self.asked_until {
-            let (until, is_freeing) = segment.frees_until(*row);
-            self.asked_until = until;
-            self.tables_tell = !is_freeing && segment.place(*row).main > self.compacted;
+        if *row == self.block_end {
+            let (until, is_freeing) = segment.block_end_and_frees_any(*row);
+            self.block_end = until;
+            self.can_use_tables = !is_freeing && segment.revision_at(*row).main > self.compacted;
         }
-        self.tables_tell.then(|| {
+        self.can_use_tables.then(|| {
             *row += 1;
-            segment.bytes_if_freeing_nothing(*row - 1)
+            segment.record_len_assuming_nothing_freed(*row - 1)
         })
     }
 }
 
-impl<'a> Iterator for GlanceIter<'a> {
-    type Item = Result<Glance<'a>, Damage>;
+impl<'a> Iterator for RecordLengthIter<'a> {
+    type Item = Result<LengthOrSummary<'a>, SegmentDamage>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(length) = self.told() {
-            return Some(length.map(Glance::Pair));
+        if let Some(length) = self.next_length_from_tables() {
+            return Some(length.map(LengthOrSummary::Length));
         }
-        let summary = self.outlines.next()?;
-        Some(summary.map(|(at, summary)| Glance::Outline(at, summary)))
+        let summary = self.summaries.next()?;
+        Some(summary.map(|(at, summary)| LengthOrSummary::Summary(at, summary)))
     }
 }

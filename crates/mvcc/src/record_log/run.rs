@@ -3,21 +3,23 @@
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
-use kvorum_storage::segment::{Ahead, Damage, Entry, Fault, Segment, SegmentId, Stored};
+use kvorum_storage::segment::{
+    ReadAhead, Segment, SegmentDamage, SegmentDamageKind, SegmentEntry, SegmentId, StoredChange,
+};
 
-use crate::btree::{Iter, Tree, Weigh};
-use crate::record::Outline;
-use crate::{Record, Revision};
+use crate::btree::{CowBTree, Iter, Weighted};
+use crate::record::RecordSummary;
+use crate::{KvRecord, Revision};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Logged {
-    pub(super) record: Record,
+pub(crate) struct RecordLogEntry {
+    pub(super) record: KvRecord,
     /// Logical bytes freed when this revision is compacted.
     pub(super) frees_bytes: u64,
 }
 
-impl Weigh for Logged {
-    const COMES_IN_ORDER: bool = true;
+impl Weighted for RecordLogEntry {
+    const APPEND_ONLY: bool = true;
 
     fn weight(&self) -> i64 {
         self.frees_bytes as i64
@@ -25,200 +27,207 @@ impl Weigh for Logged {
 }
 
 /// Records in memory, ascending by revision.
-pub(crate) type Records = Tree<Vec<Revision>, Logged>;
+pub(crate) type InMemoryRecords = CowBTree<Vec<Revision>, RecordLogEntry>;
 
 /// A run that accepts no more records.
 #[derive(Clone, Debug)]
-pub(crate) struct Sealed {
+pub(crate) struct SealedRun {
     /// The revision of the last record.
     pub(super) last: Revision,
     pub(super) id: SegmentId,
-    pub(super) held: RunRecords,
+    pub(super) records: RunRecords,
 }
 
 /// The records of one run, wherever they are stored. A clone costs a few reference counts.
 #[derive(Clone, Debug)]
 pub(crate) enum RunRecords {
     /// In memory, until the segment file is written.
-    Memory(Records),
+    Memory(InMemoryRecords),
     /// In a segment file.
     File(Arc<Segment>),
 }
 
-impl Sealed {
-    pub(super) fn of_segment(segment: Segment) -> Self {
-        Sealed {
-            last: segment.last().into(),
+impl SealedRun {
+    pub(super) fn from_segment(segment: Segment) -> Self {
+        SealedRun {
+            last: segment.last_revision().into(),
             id: segment.id(),
-            held: RunRecords::File(Arc::new(segment)),
+            records: RunRecords::File(Arc::new(segment)),
         }
     }
 
-    pub(super) fn first(&self) -> Revision {
-        match &self.held {
+    pub(super) fn first_revision(&self) -> Revision {
+        match &self.records {
             RunRecords::Memory(records) => {
-                let first = records.ascend(Bound::Unbounded).next();
+                let first = records.iter_ascending(Bound::Unbounded).next();
                 first.map_or(self.last, |(revision, _)| *revision)
             }
-            RunRecords::File(segment) => segment.first().into(),
+            RunRecords::File(segment) => segment.first_revision().into(),
         }
     }
 
     /// `at` must come from the index.
-    pub(super) fn read(&self, at: Revision) -> Result<Record, Damage> {
-        match &self.held {
+    pub(super) fn read(&self, at: Revision) -> Result<KvRecord, SegmentDamage> {
+        match &self.records {
             RunRecords::Memory(records) => Ok(read(records, at)),
             RunRecords::File(segment) => {
                 let stored = segment.find(at.into())?;
                 // The key table that the index was built from and the revision table disagree.
-                let stored = stored.ok_or_else(|| malformed(segment, at))?;
-                decode(segment, stored)
+                let stored = stored.ok_or_else(|| malformed_record_error(segment, at))?;
+                decode_record(segment, stored)
             }
         }
     }
 
-    pub(super) fn from(&self, start: Revision) -> RunIter<'_> {
-        match &self.held {
-            RunRecords::Memory(records) => RunIter::of_records(records, start),
+    pub(super) fn iter_from(&self, start: Revision) -> RunIter<'_> {
+        match &self.records {
+            RunRecords::Memory(records) => RunIter::from_records(records, start),
             RunRecords::File(segment) => RunIter::File {
                 segment,
                 row: segment.lower_bound(start.into()),
-                ahead: Ahead::default(),
+                read_ahead: ReadAhead::default(),
             },
         }
     }
 
     pub(super) fn count_from(&self, start: Revision) -> i64 {
-        match &self.held {
+        match &self.records {
             RunRecords::Memory(records) => count_from(records, start),
             RunRecords::File(segment) => {
-                (segment.changes() - segment.lower_bound(start.into())) as i64
+                (segment.change_count() - segment.lower_bound(start.into())) as i64
             }
         }
     }
 
-    pub(super) fn frees_bytes(&self, revisions: RangeInclusive<i64>) -> Result<u64, Damage> {
-        match &self.held {
-            RunRecords::Memory(records) => Ok(frees_bytes(records, revisions)),
-            RunRecords::File(segment) => segment.frees_bytes(revisions),
+    pub(super) fn bytes_freed_by_compacting(
+        &self,
+        revisions: RangeInclusive<i64>,
+    ) -> Result<u64, SegmentDamage> {
+        match &self.records {
+            RunRecords::Memory(records) => Ok(bytes_freed_by_compacting(records, revisions)),
+            RunRecords::File(segment) => segment.bytes_freed_by_compacting(revisions),
         }
     }
 }
 
 /// `at` must come from the index.
-pub(super) fn read(records: &Records, at: Revision) -> Record {
+pub(super) fn read(records: &InMemoryRecords, at: Revision) -> KvRecord {
     let logged = records.get(&at);
     let logged = logged.expect("every indexed change has a record");
     logged.record.clone()
 }
 
-pub(super) fn count_from(records: &Records, start: Revision) -> i64 {
-    records.sum().entries - records.sum_before(Bound::Excluded(&start)).entries
+pub(super) fn count_from(records: &InMemoryRecords, start: Revision) -> i64 {
+    records.totals().entries - records.totals_before(Bound::Excluded(&start)).entries
 }
 
-pub(super) fn frees_bytes(records: &Records, revisions: RangeInclusive<i64>) -> u64 {
+pub(super) fn bytes_freed_by_compacting(
+    records: &InMemoryRecords,
+    revisions: RangeInclusive<i64>,
+) -> u64 {
     let (first, last) = revisions.into_inner();
-    let mut sum = records.sum_before(Bound::Included(&Revision::end_of(last)));
-    sum -= records.sum_before(Bound::Excluded(&Revision::start_of(first)));
+    let mut sum = records.totals_before(Bound::Included(&Revision::end_of(last)));
+    sum -= records.totals_before(Bound::Excluded(&Revision::start_of(first)));
     sum.weight as u64
 }
 
-fn decode(segment: &Segment, stored: Stored) -> Result<Record, Damage> {
-    let at = stored.place.into();
-    Record::decode(at, stored.encoded).ok_or_else(|| malformed(segment, at))
+fn decode_record(segment: &Segment, stored: StoredChange) -> Result<KvRecord, SegmentDamage> {
+    let at = stored.revision.into();
+    KvRecord::decode(at, stored.encoded).ok_or_else(|| malformed_record_error(segment, at))
 }
 
 /// For a record with a valid checksum but invalid contents.
-fn malformed(segment: &Segment, at: Revision) -> Damage {
-    Damage {
+fn malformed_record_error(segment: &Segment, at: Revision) -> SegmentDamage {
+    SegmentDamage {
         segment: segment.id(),
         offset: 0,
-        fault: Fault::Frame {
+        fault: SegmentDamageKind::Frame {
             main: at.main,
             sub: at.sub,
         },
     }
 }
 
-pub(crate) fn entry(logged: &Logged) -> Entry<'_> {
+pub(crate) fn to_segment_entry(logged: &RecordLogEntry) -> SegmentEntry<'_> {
     let record = &logged.record;
-    let change = record.change();
-    Entry {
-        place: record.mod_revision().into(),
+    let change = record.change_meta();
+    SegmentEntry {
+        revision: record.mod_revision().into(),
         key: record.key(),
         create_revision: change.create_revision(),
         version: change.version(),
         lease: change.lease().0,
-        stored_bytes: record.stored().len() as u32,
+        stored_bytes: record.storage_encoding().len() as u32,
         frees_bytes: logged.frees_bytes,
         encoded: record.encoded(),
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Checksums {
-    Compared,
+pub(super) enum ChecksumMode {
+    Verify,
     /// For callers that detect corruption in a later pass.
-    Ignored,
+    Skip,
 }
 
 /// Summaries of one run's records, in order.
 #[derive(Debug)]
-pub(super) enum OutlineIter<'a> {
-    Memory(Iter<'a, Vec<Revision>, Logged>),
+pub(super) enum RecordSummaryIter<'a> {
+    Memory(Iter<'a, Vec<Revision>, RecordLogEntry>),
     File {
         segment: &'a Segment,
         row: usize,
-        ahead: Ahead,
-        checksums: Checksums,
+        read_ahead: ReadAhead,
+        checksums: ChecksumMode,
     },
 }
 
-impl<'a> OutlineIter<'a> {
-    pub(super) fn of_run(run: &'a Sealed, checksums: Checksums) -> Self {
-        match &run.held {
-            RunRecords::Memory(records) => OutlineIter::of_records(records),
-            RunRecords::File(segment) => OutlineIter::File {
+impl<'a> RecordSummaryIter<'a> {
+    pub(super) fn from_run(run: &'a SealedRun, checksums: ChecksumMode) -> Self {
+        match &run.records {
+            RunRecords::Memory(records) => RecordSummaryIter::from_records(records),
+            RunRecords::File(segment) => RecordSummaryIter::File {
                 segment,
                 row: 0,
-                ahead: Ahead::default(),
+                read_ahead: ReadAhead::default(),
                 checksums,
             },
         }
     }
 
-    pub(super) fn of_records(records: &'a Records) -> Self {
-        OutlineIter::Memory(records.ascend(Bound::Unbounded))
+    pub(super) fn from_records(records: &'a InMemoryRecords) -> Self {
+        RecordSummaryIter::Memory(records.iter_ascending(Bound::Unbounded))
     }
 }
 
-impl<'a> Iterator for OutlineIter<'a> {
-    type Item = Result<(Revision, Outline<'a>), Damage>;
+impl<'a> Iterator for RecordSummaryIter<'a> {
+    type Item = Result<(Revision, RecordSummary<'a>), SegmentDamage>;
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            OutlineIter::Memory(records) => {
+            RecordSummaryIter::Memory(records) => {
                 let (at, logged) = records.next()?;
-                Some(Ok((*at, logged.record.outline())))
+                Some(Ok((*at, logged.record.summary())))
             }
-            OutlineIter::File {
+            RecordSummaryIter::File {
                 segment,
                 row,
-                ahead,
+                read_ahead: ahead,
                 checksums,
             } => {
-                if *row == segment.changes() {
+                if *row == segment.change_count() {
                     return None;
                 }
-                ahead.reach(segment, *row);
+                ahead.prefetch_from(segment, *row);
                 *row += 1;
                 let read = match checksums {
-                    Checksums::Compared => segment.checked(*row - 1),
-                    Checksums::Ignored => segment.unchecked(*row - 1),
+                    ChecksumMode::Verify => segment.borrow_row(*row - 1),
+                    ChecksumMode::Skip => segment.borrow_row_unverified(*row - 1),
                 };
                 Some(read.and_then(|(place, encoded)| {
                     let at = place.into();
-                    let outline = Outline::of(encoded).ok_or_else(|| malformed(segment, at))?;
+                    let outline = RecordSummary::parse(encoded)
+                        .ok_or_else(|| malformed_record_error(segment, at))?;
                     Ok((at, outline))
                 }))
             }
@@ -229,22 +238,22 @@ impl<'a> Iterator for OutlineIter<'a> {
 /// Records of one run, ascending.
 #[derive(Debug)]
 pub(super) enum RunIter<'a> {
-    Memory(Iter<'a, Vec<Revision>, Logged>),
+    Memory(Iter<'a, Vec<Revision>, RecordLogEntry>),
     File {
         segment: &'a Segment,
         row: usize,
-        ahead: Ahead,
+        read_ahead: ReadAhead,
     },
 }
 
 impl<'a> RunIter<'a> {
-    pub(super) fn of_records(records: &'a Records, start: Revision) -> Self {
-        RunIter::Memory(records.ascend(Bound::Included(&start)))
+    pub(super) fn from_records(records: &'a InMemoryRecords, start: Revision) -> Self {
+        RunIter::Memory(records.iter_ascending(Bound::Included(&start)))
     }
 }
 
 impl Iterator for RunIter<'_> {
-    type Item = Result<Record, Damage>;
+    type Item = Result<KvRecord, SegmentDamage>;
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
@@ -252,15 +261,15 @@ impl Iterator for RunIter<'_> {
             RunIter::File {
                 segment,
                 row,
-                ahead,
+                read_ahead: ahead,
             } => {
-                if *row == segment.changes() {
+                if *row == segment.change_count() {
                     return None;
                 }
-                ahead.reach(segment, *row);
+                ahead.prefetch_from(segment, *row);
                 *row += 1;
-                let stored = segment.at(*row - 1);
-                Some(stored.and_then(|stored| decode(segment, stored)))
+                let stored = segment.read_row(*row - 1);
+                Some(stored.and_then(|stored| decode_record(segment, stored)))
             }
         }
     }

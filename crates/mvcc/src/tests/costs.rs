@@ -10,35 +10,39 @@ use crate::{Store, View};
 const KEYS: usize = 20_000;
 const PAGE: usize = 500;
 /// Both ends of a scan, plus one entry to detect whether more follow.
-const BESIDE_THE_PAGE: usize = 3;
+const PAGE_OVERHEAD: usize = 3;
 
-fn key(number: usize) -> Bytes {
+fn numbered_key(number: usize) -> Bytes {
     format!("key/{number:06}").into()
 }
 
-fn put(store: &mut Store, number: usize) {
+fn put_numbered_key(store: &mut Store, number: usize) {
     let mut txn = store.begin();
-    txn.put(&key(number), &Bytes::from_static(b"value"), LeaseId(0));
+    txn.put(
+        &numbered_key(number),
+        &Bytes::from_static(b"value"),
+        LeaseId(0),
+    );
     txn.finish();
 }
 
 /// Returns the number of pairs, the count and the number of entries visited.
-fn run(view: &View, request: &RangeRequest) -> (usize, i64, usize) {
+fn measure_range_cost(view: &View, request: &RangeRequest) -> (usize, i64, usize) {
     ENTRIES_YIELDED.set(0);
     let reply = view.range(request).expect("readable");
     (reply.records.len(), reply.count, ENTRIES_YIELDED.get())
 }
 
 #[test]
-fn a_page_costs_its_length_and_a_count_nothing_however_much_there_is() {
+fn page_and_count_costs_are_independent_of_store_size() {
     let mut store = Store::new();
-    (0..KEYS).for_each(|number| put(&mut store, number));
+    (0..KEYS).for_each(|number| put_numbered_key(&mut store, number));
     let old = store.current_revision();
     // A client lists page by page while others write.
-    (0..50).for_each(|number| put(&mut store, KEYS + number));
+    (0..50).for_each(|number| put_numbered_key(&mut store, KEYS + number));
     let from = KEYS / 3;
     let page = RangeRequest {
-        key: key(from),
+        key: numbered_key(from),
         range_end: Bytes::from_static(b"\0"),
         limit: PAGE as i64,
         ..RangeRequest::default()
@@ -62,20 +66,17 @@ fn a_page_costs_its_length_and_a_count_nothing_however_much_there_is() {
         };
         let view = store.view();
         let count = (KEYS - from + more) as i64;
-        let (pairs, counted, visited) = run(&view, &at(&count_only));
+        let (pairs, counted, visited) = measure_range_cost(&view, &at(&count_only));
         assert_eq!((pairs, counted), (0, count));
         // A count at an older revision visits the changes since then.
         let written_since = if revision == 0 { 0 } else { 50 + 1 };
-        assert!(
-            visited <= written_since,
-            "{visited} entries for a count"
-        );
+        assert!(visited <= written_since, "{visited} entries for a count");
         for request in [&page, &keys_only, &descending] {
-            let (pairs, counted, visited) = run(&view, &at(request));
+            let (pairs, counted, visited) = measure_range_cost(&view, &at(request));
             assert_eq!((pairs, counted), (PAGE, count));
             assert!(
                 // A descending scan must skip the keys created after the revision.
-                visited <= PAGE + BESIDE_THE_PAGE + 2 * written_since,
+                visited <= PAGE + PAGE_OVERHEAD + 2 * written_since,
                 "{visited} entries for a page of {PAGE}"
             );
         }

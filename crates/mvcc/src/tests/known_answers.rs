@@ -4,10 +4,10 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::ids::LeaseId;
 
-use crate::range::{Pages, StreamError};
+use crate::range::{RangePageIter, RangeStreamError};
 use crate::{
-    CompactError, Counts, HASHES_KEPT_MAX, HistoryBounds, Interval, ReadError, STORE_BASE_BYTES,
-    Store, View,
+    CompactError, HASHES_KEPT_MAX, HistoryPageLimits, Interval, STORE_BASE_BYTES, Store,
+    StoreCounters, StoreReadError, View,
 };
 
 fn put(store: &mut Store, key: &str, value: &str) {
@@ -31,9 +31,9 @@ fn finish_compaction(store: &mut Store) -> u64 {
     removed
 }
 
-fn keys(view: &View, request: &RangeRequest) -> Vec<String> {
+fn range_keys(view: &View, request: &RangeRequest) -> Vec<String> {
     let reply = view.range(request).expect("the revision can be read");
-    let key = |record: &crate::Record| String::from_utf8(record.key().to_vec()).expect("text");
+    let key = |record: &crate::KvRecord| String::from_utf8(record.key().to_vec()).expect("text");
     reply.records.iter().map(key).collect()
 }
 
@@ -50,7 +50,7 @@ fn example_store() -> Store {
 
 /// Seen on 3.4.23 and 3.5.1: `a@4` survives the compaction in the database but is not hashed.
 #[test]
-fn hash_leaves_out_what_a_compaction_kept_and_a_put_replaced() {
+fn hash_skips_compacted_record_overwritten_later() {
     let mut store = example_store();
     store.compact(6).expect("revision exists");
     put(&mut store, "a", "3");
@@ -69,7 +69,7 @@ fn hash_leaves_out_what_a_compaction_kept_and_a_put_replaced() {
 
 /// Two records of a database of 3.4.23, compacted at its current revision 26.
 #[test]
-fn hash_of_an_official_database_is_met() {
+fn hash_matches_etcd_database_sample() {
     let mut store = Store::new();
     while store.current_revision() < 12 {
         put(&mut store, "gone", "");
@@ -92,7 +92,7 @@ fn hash_of_an_official_database_is_met() {
 }
 
 #[test]
-fn hash_at_a_compaction_is_the_one_from_before_it() {
+fn hash_at_compaction_revision_is_unchanged_by_compacting() {
     let mut store = example_store();
     let before = store.view().hash_kv(6).expect("6 is the newest");
     store.compact(6).expect("revision exists");
@@ -117,8 +117,8 @@ fn the_last_ten_compactions_keep_their_hashes() {
     }
     let compacted = store.compact_revision();
     let first = compacted - HASHES_KEPT_MAX as i64;
-    let refused = Err(ReadError::Compacted {
-        asked: first,
+    let refused = Err(StoreReadError::Compacted {
+        requested: first,
         compacted,
     });
     assert_eq!(store.view().hash_kv(first), refused);
@@ -126,21 +126,21 @@ fn the_last_ten_compactions_keep_their_hashes() {
 }
 
 #[test]
-fn compaction_is_bounded_by_the_last_one_and_the_current_revision() {
+fn compact_rejects_compacted_and_future_revisions() {
     let mut store = example_store();
     assert_eq!(store.compact_revision(), -1);
     assert_eq!(store.compact(0), Ok(()));
     assert_eq!(
         store.compact(0),
         Err(CompactError::Compacted {
-            asked: 0,
+            requested: 0,
             compacted: 0
         })
     );
     assert_eq!(
         store.compact(7),
         Err(CompactError::Future {
-            asked: 7,
+            requested: 7,
             current: 6
         })
     );
@@ -148,64 +148,67 @@ fn compaction_is_bounded_by_the_last_one_and_the_current_revision() {
     assert_eq!(
         store.compact(5),
         Err(CompactError::Compacted {
-            asked: 5,
+            requested: 5,
             compacted: 6
         })
     );
-    assert!(store.view().readable(6).is_ok());
+    assert!(store.view().resolve_read_revision(6).is_ok());
     assert_eq!(
-        store.view().readable(5),
-        Err(ReadError::Compacted {
-            asked: 5,
+        store.view().resolve_read_revision(5),
+        Err(StoreReadError::Compacted {
+            requested: 5,
             compacted: 6
         })
     );
 }
 
 #[test]
-fn compaction_removes_what_no_read_can_see() {
+fn compaction_removes_only_unreadable_records() {
     let mut store = example_store();
     store.compact(5).expect("revision exists");
     // `a@2` and `b@3` are removed. The tombstone `b@5` is exactly at the compaction and stays.
     assert_eq!(finish_compaction(&mut store), 2);
-    assert_eq!(store.view().keys(), 3);
+    assert_eq!(store.view().indexed_key_count(), 3);
     store.compact(6).expect("revision exists");
     assert_eq!(finish_compaction(&mut store), 1);
-    assert_eq!(store.view().keys(), 2);
-    assert_eq!(store.counts().compacted_records, 3);
+    assert_eq!(store.view().indexed_key_count(), 2);
+    assert_eq!(store.counters().compacted_records, 3);
 }
 
 #[test]
-fn a_watch_from_the_compacted_revision_still_sees_its_delete() {
+fn watch_from_compacted_revision_sees_its_delete() {
     let mut store = example_store();
     store.compact(5).expect("revision exists");
     finish_compaction(&mut store);
-    let bounds = HistoryBounds {
+    let bounds = HistoryPageLimits {
         revisions_max: 1,
         bytes_max: usize::MAX,
     };
-    let history = store.view().history(5, bounds).expect("5 can be read");
+    let history = store.view().history_page(5, bounds).expect("5 can be read");
     assert_eq!(history.next_revision, 6);
     assert!(history.batches[0].events[0].is_delete());
     assert_eq!(
-        store.view().previous(&history.batches[0].events[0]),
+        store.view().previous_pair(&history.batches[0].events[0]),
         Ok(None),
         "4 is compacted"
     );
-    let refused = store.view().history(4, bounds).err();
+    let refused = store.view().history_page(4, bounds).err();
     assert_eq!(
         refused,
-        Some(ReadError::Compacted {
-            asked: 4,
+        Some(StoreReadError::Compacted {
+            requested: 4,
             compacted: 5
         })
     );
-    let beyond = store.view().history(9, bounds).expect("nothing there yet");
+    let beyond = store
+        .view()
+        .history_page(9, bounds)
+        .expect("nothing there yet");
     assert_eq!((beyond.batches.len(), beyond.next_revision), (0, 9));
 }
 
 #[test]
-fn a_request_that_changes_nothing_keeps_the_revision() {
+fn no_op_request_does_not_bump_revision() {
     let mut store = Store::new();
     assert_eq!(store.current_revision(), 1);
     assert!(!delete(&mut store, "a"));
@@ -213,28 +216,28 @@ fn a_request_that_changes_nothing_keeps_the_revision() {
     put(&mut store, "a", "1");
     put(&mut store, "a", "1");
     assert_eq!(store.current_revision(), 3);
-    let version = store.view().change(b"a").map(|pair| pair.version());
+    let version = store.view().key_metadata(b"a").map(|pair| pair.version());
     assert_eq!(version, Some(2));
 }
 
 #[test]
-fn a_range_in_a_transaction_may_not_ask_below_the_compacted_revision() {
+fn txn_range_below_compacted_revision_is_rejected() {
     let mut store = example_store();
     assert_eq!(store.view().check_txn_revision(-1), Ok(()));
-    let below = ReadError::Compacted {
-        asked: -2,
+    let below = StoreReadError::Compacted {
+        requested: -2,
         compacted: -1,
     };
     assert_eq!(store.view().check_txn_revision(-2), Err(below));
     store.compact(3).expect("revision exists");
-    let below = ReadError::Compacted {
-        asked: -1,
+    let below = StoreReadError::Compacted {
+        requested: -1,
         compacted: 3,
     };
     assert_eq!(store.view().check_txn_revision(-1), Err(below));
     assert_eq!(store.view().check_txn_revision(0), Ok(()));
-    let future = ReadError::Future {
-        asked: 7,
+    let future = StoreReadError::Future {
+        requested: 7,
         current: 6,
     };
     assert_eq!(store.view().check_txn_revision(7), Err(future));
@@ -242,7 +245,7 @@ fn a_range_in_a_transaction_may_not_ask_below_the_compacted_revision() {
 
 /// As in etcd, only the first limit + 1 pairs in key order are sorted.
 #[test]
-fn a_sort_target_without_order_sorts_the_first_keys_only() {
+fn sort_target_without_order_sorts_only_first_keys() {
     let mut store = Store::new();
     for key in ["s1", "s1", "s1", "s2", "s2", "s3"] {
         put(&mut store, key, "");
@@ -254,21 +257,21 @@ fn a_sort_target_without_order_sorts_the_first_keys_only() {
         sort_target: 1,
         ..Default::default()
     };
-    assert_eq!(keys(&store.view(), &request), ["s2"]);
+    assert_eq!(range_keys(&store.view(), &request), ["s2"]);
     request.sort_order = 1;
-    assert_eq!(keys(&store.view(), &request), ["s3"]);
+    assert_eq!(range_keys(&store.view(), &request), ["s3"]);
     request.sort_order = 2;
-    assert_eq!(keys(&store.view(), &request), ["s1"]);
+    assert_eq!(range_keys(&store.view(), &request), ["s1"]);
 }
 
 #[test]
-fn a_stream_refuses_orders_and_filters() {
+fn range_stream_rejects_custom_sort_and_revision_filters() {
     let view = example_store().view();
     let request = RangeRequest {
         key: Bytes::from_static(b"a"),
         ..Default::default()
     };
-    let error = |request: &RangeRequest| Pages::new(view.clone(), request, 1024).err();
+    let error = |request: &RangeRequest| RangePageIter::new(view.clone(), request, 1024).err();
     assert_eq!(error(&request), None);
     let by_value = RangeRequest {
         sort_target: 4,
@@ -284,25 +287,25 @@ fn a_stream_refuses_orders_and_filters() {
         min_mod_revision: 1,
         ..request.clone()
     };
-    assert_eq!(error(&sorted), Some(StreamError::SortOrder));
+    assert_eq!(error(&sorted), Some(RangeStreamError::SortOrder));
     let filtered = RangeRequest {
         min_mod_revision: 1,
         ..request.clone()
     };
-    assert_eq!(error(&filtered), Some(StreamError::RevisionFilter));
+    assert_eq!(error(&filtered), Some(RangeStreamError::RevisionFilter));
     let future = RangeRequest {
         revision: 7,
         ..request
     };
-    let refused = ReadError::Future {
-        asked: 7,
+    let refused = StoreReadError::Future {
+        requested: 7,
         current: 6,
     };
-    assert_eq!(error(&future), Some(StreamError::Read(refused)));
+    assert_eq!(error(&future), Some(RangeStreamError::Read(refused)));
 }
 
 #[test]
-fn chunks_of_a_stream_grow_while_they_are_small() {
+fn range_stream_chunks_adapt_to_target_size() {
     let mut store = Store::new();
     for key in 0..100 {
         put(&mut store, &format!("k{key:03}"), "");
@@ -313,7 +316,7 @@ fn chunks_of_a_stream_grow_while_they_are_small() {
         ..Default::default()
     };
     let sizes = |target| -> Vec<usize> {
-        let pages = Pages::new(store.view(), &request, target).expect("can be streamed");
+        let pages = RangePageIter::new(store.view(), &request, target).expect("can be streamed");
         pages
             .map(|page| page.expect("undamaged").reply.records.len())
             .collect()
@@ -323,7 +326,7 @@ fn chunks_of_a_stream_grow_while_they_are_small() {
 }
 
 #[test]
-fn a_chunk_goes_on_with_the_very_next_key() {
+fn range_stream_skips_no_key_between_chunks() {
     let mut store = Store::new();
     for key in [
         "0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "9\0", "9\0\0", "9\x01",
@@ -335,7 +338,7 @@ fn a_chunk_goes_on_with_the_very_next_key() {
         range_end: Bytes::from_static(b"\0"),
         ..Default::default()
     };
-    let pages = Pages::new(store.view(), &request, 1024).expect("can be streamed");
+    let pages = RangePageIter::new(store.view(), &request, 1024).expect("can be streamed");
     let sizes: Vec<usize> = pages
         .map(|page| page.expect("undamaged").reply.records.len())
         .collect();
@@ -345,7 +348,7 @@ fn a_chunk_goes_on_with_the_very_next_key() {
 /// Mirrors etcd's quota test: 13 pages fit a small put and a few of 4 KiB, and compaction plus
 /// defragmentation frees the space again.
 #[test]
-fn a_small_quota_is_usable_and_recovers() {
+fn compaction_and_defragmentation_free_a_small_quota() {
     const QUOTA_BYTES: u64 = 13 * 4096;
     let mut store = Store::new();
     assert_eq!(store.view().sizes().total_bytes, STORE_BASE_BYTES);
@@ -358,7 +361,9 @@ fn a_small_quota_is_usable_and_recovers() {
     }
     assert!((3..10).contains(&puts), "{puts} puts");
     let full = store.view().sizes();
-    store.compact(store.current_revision()).expect("revision exists");
+    store
+        .compact(store.current_revision())
+        .expect("revision exists");
     let compacted = store.view().sizes();
     assert_eq!(compacted.total_bytes, full.total_bytes);
     assert!(
@@ -372,7 +377,7 @@ fn a_small_quota_is_usable_and_recovers() {
 }
 
 #[test]
-fn a_key_written_often_is_read_at_each_revision() {
+fn hot_key_is_readable_at_every_revision() {
     let mut store = Store::new();
     for value in 0..500 {
         put(&mut store, "hot", &value.to_string());
@@ -389,7 +394,7 @@ fn a_key_written_often_is_read_at_each_revision() {
 }
 
 #[test]
-fn counts_follow_the_operations() {
+fn counters_track_puts_deletes_ranges_and_txns() {
     let mut store = Store::new();
     put(&mut store, "a", "123");
     let mut txn = store.begin();
@@ -401,7 +406,7 @@ fn counts_follow_the_operations() {
     };
     assert_eq!(txn.range(&all).expect("newest").count, 0);
     assert_eq!(txn.finish().expect("changed").events.len(), 3);
-    let expected = Counts {
+    let expected = StoreCounters {
         puts: 2,
         put_bytes: 6,
         deletes: 1,
@@ -409,5 +414,5 @@ fn counts_follow_the_operations() {
         txns: 1,
         compacted_records: 0,
     };
-    assert_eq!(store.counts(), expected);
+    assert_eq!(store.counters(), expected);
 }

@@ -6,7 +6,7 @@ use crate::{HashKv, Interval};
 
 /// One change; no value means a delete.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Change {
+pub(super) struct ModelChange {
     pub(super) main: i64,
     pub(super) sub: i64,
     pub(super) key: Vec<u8>,
@@ -18,32 +18,32 @@ pub(super) struct Change {
     pub(super) stored: Vec<u8>,
 }
 
-impl Change {
-    fn is_at(&self, other: &Change) -> bool {
+impl ModelChange {
+    fn has_same_revision(&self, other: &ModelChange) -> bool {
         (self.main, self.sub) == (other.main, other.sub)
     }
 }
 
 /// All changes ever made, and the rows that an etcd database would still contain.
 #[derive(Clone, Debug)]
-pub(super) struct Model {
-    pub(super) changes: Vec<Change>,
-    pub(super) rows: Vec<Change>,
+pub(super) struct StoreModel {
+    pub(super) changes: Vec<ModelChange>,
+    pub(super) rows: Vec<ModelChange>,
     pub(super) current: i64,
     pub(super) compacted: i64,
     pub(super) hashes: Vec<HashKv>,
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) struct Answer {
-    pub(super) pairs: Vec<Change>,
+pub(super) struct ExpectedRange {
+    pub(super) pairs: Vec<ModelChange>,
     pub(super) more: bool,
     pub(super) count: i64,
 }
 
-impl Model {
+impl StoreModel {
     pub(super) fn new() -> Self {
-        Model {
+        StoreModel {
             changes: vec![],
             rows: vec![],
             current: 1,
@@ -52,41 +52,41 @@ impl Model {
         }
     }
 
-    pub(super) fn push(&mut self, change: Change) {
+    pub(super) fn push(&mut self, change: ModelChange) {
         self.current = change.main;
         self.changes.push(change.clone());
         self.rows.push(change);
     }
 
-    fn newest(&self, key: &[u8], revision: i64) -> Option<&Change> {
+    fn newest_change_at(&self, key: &[u8], revision: i64) -> Option<&ModelChange> {
         self.changes
             .iter()
             .rev()
             .find(|c| c.key == key && c.main <= revision)
     }
 
-    pub(super) fn pair(&self, key: &[u8], revision: i64) -> Option<&Change> {
-        self.newest(key, revision)
+    pub(super) fn pair_at(&self, key: &[u8], revision: i64) -> Option<&ModelChange> {
+        self.newest_change_at(key, revision)
             .filter(|change| change.value.is_some())
     }
 
-    pub(super) fn live(&self, interval: &Interval, revision: i64) -> Vec<Change> {
+    pub(super) fn live_pairs_at(&self, interval: &Interval, revision: i64) -> Vec<ModelChange> {
         let mut keys: Vec<_> = self.changes.iter().map(|change| &change.key).collect();
         keys.sort();
         keys.dedup();
         let inside = keys.into_iter().filter(|key| interval.contains(key));
         inside
-            .filter_map(|key| self.pair(key, revision).cloned())
+            .filter_map(|key| self.pair_at(key, revision).cloned())
             .collect()
     }
 
     /// Follows etcd's evaluation order literally.
-    pub(super) fn range(&self, request: &RangeRequest, revision: i64) -> Answer {
+    pub(super) fn range(&self, request: &RangeRequest, revision: i64) -> ExpectedRange {
         let interval = Interval::from_wire(request.key.clone(), request.range_end.clone());
-        let mut pairs = self.live(&interval, revision);
+        let mut pairs = self.live_pairs_at(&interval, revision);
         let count = pairs.len() as i64;
         if request.count_only {
-            return Answer {
+            return ExpectedRange {
                 pairs: vec![],
                 more: false,
                 count,
@@ -110,7 +110,7 @@ impl Model {
         pairs.retain(|p| filters[1] == 0 || p.main <= filters[1]);
         pairs.retain(|p| filters[2] == 0 || p.create >= filters[2]);
         pairs.retain(|p| filters[3] == 0 || p.create <= filters[3]);
-        let by = |a: &Change, b: &Change| match request.sort_target {
+        let by = |a: &ModelChange, b: &ModelChange| match request.sort_target {
             0 => a.key.cmp(&b.key),
             1 => a.version.cmp(&b.version),
             2 => a.create.cmp(&b.create),
@@ -124,26 +124,26 @@ impl Model {
         }
         let more = pairs.len() > limit;
         pairs.truncate(limit);
-        Answer { pairs, more, count }
+        ExpectedRange { pairs, more, count }
     }
 
     /// The pair before a change: what a read one revision earlier sees.
-    pub(super) fn previous(&self, change: &Change) -> Option<&Change> {
+    pub(super) fn previous_pair(&self, change: &ModelChange) -> Option<&ModelChange> {
         let created = change.value.is_some() && change.create == change.main;
         if created || change.main - 1 < self.compacted {
             return None;
         }
-        self.pair(&change.key, change.main - 1)
+        self.pair_at(&change.key, change.main - 1)
     }
 
     pub(super) fn compact(&mut self, revision: i64) {
-        let keep: Vec<Change> = self
+        let keep: Vec<ModelChange> = self
             .rows
             .iter()
             .filter(|row| {
                 let newest = self
-                    .newest(&row.key, revision)
-                    .is_some_and(|n| n.is_at(row));
+                    .newest_change_at(&row.key, revision)
+                    .is_some_and(|n| n.has_same_revision(row));
                 newest && (row.value.is_some() || row.main == revision)
             })
             .cloned()
@@ -152,8 +152,9 @@ impl Model {
         if self.hashes.len() > 10 {
             self.hashes.remove(0);
         }
-        self.rows
-            .retain(|row| row.main > revision || keep.iter().any(|kept| kept.is_at(row)));
+        self.rows.retain(|row| {
+            row.main > revision || keep.iter().any(|kept| kept.has_same_revision(row))
+        });
         self.compacted = revision;
     }
 
@@ -161,14 +162,14 @@ impl Model {
         if let Some(hash) = self.hashes.iter().find(|hash| hash.revision == revision) {
             return *hash;
         }
-        self.hash_rows(revision, &self.live(&Interval::all(), revision))
+        self.hash_rows(revision, &self.live_pairs_at(&Interval::all(), revision))
     }
 
-    fn hash_rows(&self, revision: i64, keep: &[Change]) -> HashKv {
+    fn hash_rows(&self, revision: i64, keep: &[ModelChange]) -> HashKv {
         let mut bytes = b"key".to_vec();
         for row in self.rows.iter().filter(|row| row.main <= revision) {
             let old = row.main <= self.compacted;
-            if old && !keep.is_empty() && !keep.iter().any(|kept| kept.is_at(row)) {
+            if old && !keep.is_empty() && !keep.iter().any(|kept| kept.has_same_revision(row)) {
                 continue;
             }
             if row.main == self.compacted && row.value.is_none() {

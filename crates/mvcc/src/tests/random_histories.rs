@@ -8,15 +8,16 @@ use kvorum_proto::mvccpb::KeyValue;
 use proptest::prelude::*;
 use prost::Message;
 
-use super::disk::Disk;
-use super::model::{Change, Model};
-use crate::range::{Page, Pages};
+use super::disk::FakeSegmentDisk;
+use super::model::{ModelChange, StoreModel};
+use crate::range::{RangePage, RangePageIter};
 use crate::{
-    EventBatch, HistoryBounds, Interval, ReadError, Record, Store, StoredLength, View, WriteTxn,
+    DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, Store, StoreReadError, View,
+    WriteTxn,
 };
 
 #[derive(Clone, Debug)]
-enum Op {
+enum TxnOp {
     Put {
         key: Bytes,
         value: Bytes,
@@ -28,85 +29,100 @@ enum Op {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
-    Txn(Vec<Op>),
+enum StoreAction {
+    Txn(Vec<TxnOp>),
     /// Compacts this many revisions below the current one.
     Compact(i64),
-    Remove(usize),
-    View,
+    CompactStep(usize),
+    TakeView,
     Defragment,
     Seal,
-    Work(usize),
-    Copy,
+    RunJob(usize),
+    Merge,
     /// Starts a checkpoint, or commits the pending one.
     Checkpoint,
     Crash,
 }
 
-fn key() -> impl Strategy<Value = Bytes> {
+fn key_strategy() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(b'a'..=b'c', 1..=2).prop_map(Bytes::from)
 }
 
-fn interval() -> impl Strategy<Value = (Bytes, Bytes)> {
+fn interval_strategy() -> impl Strategy<Value = (Bytes, Bytes)> {
     let end = prop_oneof![
         2 => Just(Bytes::new()),
         1 => Just(Bytes::from_static(b"\0")),
-        3 => key(),
+        3 => key_strategy(),
     ];
-    (key(), end)
+    (key_strategy(), end)
 }
 
-fn op() -> impl Strategy<Value = Op> {
+fn txn_op_strategy() -> impl Strategy<Value = TxnOp> {
     prop_oneof![
-        5 => (key(), 0..4u8, 0..2i64).prop_map(|(key, value, lease)| {
+        5 => (key_strategy(), 0..4u8, 0..2i64).prop_map(|(key, value, lease)| {
             let value = Bytes::from(vec![b'v'; value.into()]);
-            Op::Put { key, value, lease }
+            TxnOp::Put { key, value, lease }
         }),
-        2 => interval().prop_map(|(key, end)| Op::Delete { interval: Interval::from_wire(key, end) }),
+        2 => interval_strategy().prop_map(|(key, end)| TxnOp::Delete { interval: Interval::from_wire(key, end) }),
     ]
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn action_strategy() -> impl Strategy<Value = StoreAction> {
     prop_oneof![
-        12 => prop::collection::vec(op(), 0..4).prop_map(Step::Txn),
-        2 => (0..12i64).prop_map(Step::Compact),
-        3 => (1..9usize).prop_map(Step::Remove),
-        2 => Just(Step::View),
-        1 => Just(Step::Defragment),
-        1 => Just(Step::Seal),
-        6 => (0..4usize).prop_map(Step::Work),
-        3 => Just(Step::Copy),
-        4 => Just(Step::Checkpoint),
-        1 => Just(Step::Crash),
+        12 => prop::collection::vec(txn_op_strategy(), 0..4).prop_map(StoreAction::Txn),
+        2 => (0..12i64).prop_map(StoreAction::Compact),
+        3 => (1..9usize).prop_map(StoreAction::CompactStep),
+        2 => Just(StoreAction::TakeView),
+        1 => Just(StoreAction::Defragment),
+        1 => Just(StoreAction::Seal),
+        6 => (0..4usize).prop_map(StoreAction::RunJob),
+        3 => Just(StoreAction::Merge),
+        4 => Just(StoreAction::Checkpoint),
+        1 => Just(StoreAction::Crash),
     ]
 }
 
-fn request() -> impl Strategy<Value = RangeRequest> {
+fn range_request_strategy() -> impl Strategy<Value = RangeRequest> {
     let filters = prop::collection::vec(prop_oneof![4 => Just(0), 1 => 1..40i64], 4);
     let flags = (any::<bool>(), prop::bool::weighted(0.1));
-    (interval(), -1..6i64, 0..3i32, 0..5i32, flags, filters).prop_map(
-        |((key, range_end), limit, sort_order, sort_target, (keys_only, count_only), filters)| {
-            RangeRequest {
-                key,
-                range_end,
+    (
+        interval_strategy(),
+        -1..6i64,
+        0..3i32,
+        0..5i32,
+        flags,
+        filters,
+    )
+        .prop_map(
+            |(
+                (key, range_end),
                 limit,
                 sort_order,
                 sort_target,
-                keys_only,
-                count_only,
-                min_mod_revision: filters[0],
-                max_mod_revision: filters[1],
-                min_create_revision: filters[2],
-                max_create_revision: filters[3],
-                ..Default::default()
-            }
-        },
-    )
+                (keys_only, count_only),
+                filters,
+            )| {
+                RangeRequest {
+                    key,
+                    range_end,
+                    limit,
+                    sort_order,
+                    sort_target,
+                    keys_only,
+                    count_only,
+                    min_mod_revision: filters[0],
+                    max_mod_revision: filters[1],
+                    min_create_revision: filters[2],
+                    max_create_revision: filters[3],
+                    ..Default::default()
+                }
+            },
+        )
 }
 
-fn change(record: &Record) -> Change {
+fn to_model_change(record: &KvRecord) -> ModelChange {
     let revision = record.mod_revision();
-    Change {
+    ModelChange {
         main: revision.main,
         sub: revision.sub,
         key: record.key().to_vec(),
@@ -114,12 +130,12 @@ fn change(record: &Record) -> Change {
         lease: record.lease().0,
         create: record.create_revision(),
         version: record.version(),
-        stored: record.stored().to_vec(),
+        stored: record.storage_encoding().to_vec(),
     }
 }
 
 /// The pair as a `keys_only` range returns it.
-fn without_value(pair: &Change, lease: i64) -> Change {
+fn without_value(pair: &ModelChange, lease: i64) -> ModelChange {
     let message = KeyValue {
         key: pair.key.clone().into(),
         create_revision: pair.create,
@@ -128,7 +144,7 @@ fn without_value(pair: &Change, lease: i64) -> Change {
         value: Bytes::new(),
         lease,
     };
-    Change {
+    ModelChange {
         value: Some(vec![]),
         lease,
         stored: message.encode_to_vec(),
@@ -136,12 +152,18 @@ fn without_value(pair: &Change, lease: i64) -> Change {
     }
 }
 
-fn apply(op: &Op, txn: &mut WriteTxn<'_>, model: &mut Model, main: i64, sub: &mut i64) {
+fn apply_to_store_and_model(
+    op: &TxnOp,
+    txn: &mut WriteTxn<'_>,
+    model: &mut StoreModel,
+    main: i64,
+    sub: &mut i64,
+) {
     match op {
-        Op::Put { key, value, lease } => {
+        TxnOp::Put { key, value, lease } => {
             let record = txn.put(key, value, LeaseId(*lease));
-            let before = model.pair(key, main);
-            let expected = Change {
+            let before = model.pair_at(key, main);
+            let expected = ModelChange {
                 main,
                 sub: *sub,
                 key: key.to_vec(),
@@ -149,20 +171,25 @@ fn apply(op: &Op, txn: &mut WriteTxn<'_>, model: &mut Model, main: i64, sub: &mu
                 lease: *lease,
                 create: before.map_or(main, |before| before.create),
                 version: before.map_or(1, |before| before.version + 1),
-                stored: record.stored().to_vec(),
+                stored: record.storage_encoding().to_vec(),
             };
-            assert_eq!(change(&record), expected);
+            assert_eq!(to_model_change(&record), expected);
             model.push(expected);
             *sub += 1;
         }
-        Op::Delete { interval } => {
-            let live = txn.view().live(interval);
-            let deleted: Vec<Change> = live.map(|pair| change(&pair.expect("undamaged"))).collect();
-            assert_eq!(deleted, model.live(interval, main));
+        TxnOp::Delete { interval } => {
+            let live = txn.view().live_records(interval);
+            let deleted: Vec<ModelChange> = live
+                .map(|pair| to_model_change(&pair.expect("undamaged")))
+                .collect();
+            assert_eq!(deleted, model.live_pairs_at(interval, main));
             let keys: Vec<_> = deleted.iter().map(|change| change.key.clone()).collect();
             let returned = txn.delete_range(interval);
             assert_eq!(
-                returned.iter().map(|(key, _)| key.to_vec()).collect::<Vec<_>>(),
+                returned
+                    .iter()
+                    .map(|(key, _)| key.to_vec())
+                    .collect::<Vec<_>>(),
                 keys
             );
             for before in deleted {
@@ -170,7 +197,7 @@ fn apply(op: &Op, txn: &mut WriteTxn<'_>, model: &mut Model, main: i64, sub: &mu
                 let (create, version, lease) = (0, 0, 0);
                 let key = before.key;
                 let sub_now = *sub;
-                model.push(Change {
+                model.push(ModelChange {
                     main,
                     sub: sub_now,
                     key,
@@ -186,13 +213,13 @@ fn apply(op: &Op, txn: &mut WriteTxn<'_>, model: &mut Model, main: i64, sub: &mu
     }
 }
 
-fn run_txn(ops: &[Op], store: &mut Store, model: &mut Model) {
+fn run_txn(ops: &[TxnOp], store: &mut Store, model: &mut StoreModel) {
     let main = store.current_revision() + 1;
     let written = model.changes.len();
     let mut sub = 0;
     let mut txn = store.begin();
     for op in ops {
-        apply(op, &mut txn, model, main, &mut sub);
+        apply_to_store_and_model(op, &mut txn, model, main, &mut sub);
         assert_eq!(txn.revision(), model.current);
         let all = RangeRequest {
             key: Bytes::from_static(b"\0"),
@@ -201,22 +228,22 @@ fn run_txn(ops: &[Op], store: &mut Store, model: &mut Model) {
         };
         let seen = txn.range(&all).expect("the newest revision can be read");
         assert_eq!(
-            seen.records.iter().map(change).collect::<Vec<_>>(),
+            seen.records.iter().map(to_model_change).collect::<Vec<_>>(),
             model.range(&all, main).pairs
         );
     }
-    let events: Vec<Change> = txn.finish().map_or(vec![], |batch| {
+    let events: Vec<ModelChange> = txn.finish().map_or(vec![], |batch| {
         assert_eq!(batch.revision, main);
         batch
             .events
             .iter()
-            .map(|event| change(&event.record))
+            .map(|event| to_model_change(&event.record))
             .collect()
     });
     assert_eq!(events, model.changes[written..]);
 }
 
-fn check_range(view: &View, model: &Model, request: &RangeRequest, revision: i64) {
+fn check_range(view: &View, model: &StoreModel, request: &RangeRequest, revision: i64) {
     let mut expected = model.range(request, revision);
     // With `keys_only`, the lease is returned only when sorting by value.
     if request.keys_only {
@@ -235,7 +262,7 @@ fn check_range(view: &View, model: &Model, request: &RangeRequest, revision: i64
             ..request.clone()
         })
         .expect("readable");
-    let pairs: Vec<Change> = reply.records.iter().map(change).collect();
+    let pairs: Vec<ModelChange> = reply.records.iter().map(to_model_change).collect();
     assert_eq!(
         (pairs, reply.more, reply.count),
         (expected.pairs, expected.more, expected.count)
@@ -243,7 +270,7 @@ fn check_range(view: &View, model: &Model, request: &RangeRequest, revision: i64
     for header in [None, Some(&b"\x18\x07"[..])] {
         let bytes = reply.encode(header);
         assert_eq!(bytes.len(), reply.encoded_len(header));
-        let chunks: Vec<Bytes> = reply.clone().into_pieces(header).collect();
+        let chunks: Vec<Bytes> = reply.clone().into_chunks(header).collect();
         assert_eq!(chunks.concat(), bytes);
         let message = RangeResponse::decode(bytes).expect("a response decodes");
         assert_eq!(message, reply.to_message(message.header));
@@ -254,16 +281,16 @@ fn check_range(view: &View, model: &Model, request: &RangeRequest, revision: i64
     }
 }
 
-fn check_pages(view: &View, request: &RangeRequest, revision: i64) {
+fn assert_stream_matches_range(view: &View, request: &RangeRequest, revision: i64) {
     let request = RangeRequest {
         revision,
         ..request.clone()
     };
     for target in [8, 1 << 20] {
-        let Ok(pages) = Pages::new(view.clone(), &request, target) else {
+        let Ok(pages) = RangePageIter::new(view.clone(), &request, target) else {
             return;
         };
-        let pages: Vec<Page> = pages.map(|page| page.expect("undamaged")).collect();
+        let pages: Vec<RangePage> = pages.map(|page| page.expect("undamaged")).collect();
         let (last, front) = pages.split_last().expect("there is a last message");
         assert!(last.last && front.iter().all(|page| !page.last && page.reply.count == 0));
         assert!(pages[0].reply.records.len() <= 10);
@@ -285,14 +312,20 @@ fn check_pages(view: &View, request: &RangeRequest, revision: i64) {
     }
 }
 
-fn check_history(view: &View, model: &Model, from: i64, revisions_max: usize, bytes_max: usize) {
-    let bounds = HistoryBounds {
+fn check_history(
+    view: &View,
+    model: &StoreModel,
+    from: i64,
+    revisions_max: usize,
+    bytes_max: usize,
+) {
+    let bounds = HistoryPageLimits {
         revisions_max,
         bytes_max,
     };
     let (mut next, mut batches) = (from, Vec::<EventBatch>::new());
     while next <= model.current {
-        let history = view.history(next, bounds).expect("not compacted");
+        let history = view.history_page(next, bounds).expect("not compacted");
         assert!(history.batches.len() <= revisions_max && history.next_revision > next);
         batches.extend(history.batches);
         next = history.next_revision;
@@ -301,14 +334,14 @@ fn check_history(view: &View, model: &Model, from: i64, revisions_max: usize, by
     for batch in &batches {
         for event in &batch.events {
             assert_eq!(event.record.mod_revision().main, batch.revision);
-            let seen = change(&event.record);
+            let seen = to_model_change(&event.record);
             assert_eq!(
-                view.previous(event)
+                view.previous_pair(event)
                     .expect("undamaged")
                     .as_ref()
-                    .map(change)
+                    .map(to_model_change)
                     .as_ref(),
-                model.previous(&seen),
+                model.previous_pair(&seen),
                 "{event:?}"
             );
             events.push(seen);
@@ -323,27 +356,27 @@ fn check_history(view: &View, model: &Model, from: i64, revisions_max: usize, by
     assert_eq!(events, rows);
 }
 
-fn check_view(view: &View, model: &Model, requests: &[RangeRequest]) {
+fn check_view(view: &View, model: &StoreModel, requests: &[RangeRequest]) {
     assert_eq!(view.current_revision(), model.current);
     assert_eq!(view.compact_revision(), model.compacted);
     let records = view
         .records()
-        .map(|record| change(&record.expect("undamaged")));
+        .map(|record| to_model_change(&record.expect("undamaged")));
     assert_eq!(records.collect::<Vec<_>>(), model.rows);
-    let lengths = view.stored().map(|stored| {
-        stored.map(|stored| StoredLength {
+    let lengths = view.db_records().map(|stored| {
+        stored.map(|stored| DbRecordLength {
             is_tombstone: stored.is_tombstone,
             pair_bytes: stored.pair.len(),
         })
     });
     assert!(
-        view.stored_lengths().eq(lengths),
+        view.db_record_lengths().eq(lengths),
         "lengths must match the stored records"
     );
     for revision in model.compacted.max(1)..=model.current {
         for request in requests {
             check_range(view, model, request, revision);
-            check_pages(view, request, revision);
+            assert_stream_matches_range(view, request, revision);
         }
         assert_eq!(view.hash_kv(revision), Ok(model.hash_kv(revision)));
         check_history(view, model, revision, 1 + revision as usize % 3, 40);
@@ -356,51 +389,54 @@ fn check_view(view: &View, model: &Model, requests: &[RangeRequest]) {
         let (compacted, kept) = (model.compacted, |hash: &crate::HashKv| {
             hash.revision == asked
         });
-        let refused = ReadError::Compacted { asked, compacted };
-        assert_eq!(view.readable(asked), Err(refused));
+        let refused = StoreReadError::Compacted {
+            requested: asked,
+            compacted,
+        };
+        assert_eq!(view.resolve_read_revision(asked), Err(refused));
         if !model.hashes.iter().any(kept) {
             assert_eq!(view.hash_kv(asked), Err(refused));
         }
     }
     let asked = model.current + 1;
-    let future = ReadError::Future {
-        asked,
+    let future = StoreReadError::Future {
+        requested: asked,
         current: model.current,
     };
     assert_eq!(view.hash_kv(asked), Err(future));
 }
 
-struct World {
+struct StoreHarness {
     store: Store,
-    disk: Disk,
-    model: Model,
+    disk: FakeSegmentDisk,
+    model: StoreModel,
     /// The model at the pending checkpoint and at the last durable one.
-    begun: Model,
-    durable: Model,
-    views: Vec<(View, Model)>,
+    pending: StoreModel,
+    durable: StoreModel,
+    views: Vec<(View, StoreModel)>,
     segment_bytes: u64,
 }
 
-impl World {
+impl StoreHarness {
     fn new(segment_bytes: u64) -> Self {
         let mut store = Store::new();
         store.set_segment_bytes(segment_bytes);
-        World {
+        StoreHarness {
             store,
-            disk: Disk::default(),
-            model: Model::new(),
-            begun: Model::new(),
-            durable: Model::new(),
+            disk: FakeSegmentDisk::default(),
+            model: StoreModel::new(),
+            pending: StoreModel::new(),
+            durable: StoreModel::new(),
             views: Vec::new(),
             segment_bytes,
         }
     }
 
-    fn step(&mut self, step: &Step) {
-        let World { store, model, .. } = self;
+    fn apply_action(&mut self, step: &StoreAction) {
+        let StoreHarness { store, model, .. } = self;
         match step {
-            Step::Txn(ops) => run_txn(ops, store, model),
-            Step::Compact(below) => {
+            StoreAction::Txn(ops) => run_txn(ops, store, model),
+            StoreAction::Compact(below) => {
                 let revision = model.current - below;
                 let accepted = store.compact(revision).is_ok();
                 assert_eq!(accepted, revision > model.compacted);
@@ -408,7 +444,7 @@ impl World {
                     model.compact(revision);
                 }
             }
-            Step::Remove(budget) => {
+            StoreAction::CompactStep(budget) => {
                 let step = store.compact_step(*budget).expect("undamaged");
                 if let Some(finished) = step.finished {
                     let kept = model.hashes.iter();
@@ -416,43 +452,45 @@ impl World {
                     assert!(kept.is_none_or(|kept| *kept == finished.hash));
                 }
             }
-            Step::View => self.views.push((store.view(), model.clone())),
-            Step::Defragment => {
+            StoreAction::TakeView => self.views.push((store.view(), model.clone())),
+            StoreAction::Defragment => {
                 store.defragment();
                 let sizes = store.view().sizes();
                 assert_eq!(sizes.total_bytes, sizes.in_use_bytes);
             }
-            Step::Seal => store.seal(),
-            Step::Work(index) => self.disk.work(store, *index),
-            Step::Copy => {
-                store.copy();
+            StoreAction::Seal => store.seal_active_run(),
+            StoreAction::RunJob(index) => self.disk.run_one_job(store, *index),
+            StoreAction::Merge => {
+                store.try_start_merge();
             }
-            Step::Checkpoint => self.checkpoint(),
-            Step::Crash => self.crash(),
+            StoreAction::Checkpoint => self.advance_checkpoint(),
+            StoreAction::Crash => self.crash_and_restore(),
         }
         self.store.check_invariants();
     }
 
-    fn checkpoint(&mut self) {
-        if self.disk.begun.is_some() {
-            if self.disk.checkpoint(&mut self.store) {
-                self.durable = self.begun.clone();
+    fn advance_checkpoint(&mut self) {
+        if self.disk.pending_checkpoint.is_some() {
+            if self.disk.try_commit_checkpoint(&mut self.store) {
+                self.durable = self.pending.clone();
             }
             return;
         }
-        self.take_image();
+        self.begin_checkpoint();
     }
 
-    fn take_image(&mut self) {
-        let image = self.store.image();
-        self.begun = self.model.clone();
+    fn begin_checkpoint(&mut self) {
+        let image = self.store.checkpoint_image();
+        self.pending = self.model.clone();
         // A crash loses unfinished hashes.
-        self.begun.hashes.retain(|hash| image.hashes.contains(hash));
-        self.disk.begun = Some(image);
+        self.pending
+            .hashes
+            .retain(|hash| image.hashes.contains(hash));
+        self.disk.pending_checkpoint = Some(image);
     }
 
-    fn crash(&mut self) {
-        self.store = self.disk.crash();
+    fn crash_and_restore(&mut self) {
+        self.store = self.disk.crash_and_restore();
         self.store.set_segment_bytes(self.segment_bytes);
         self.model = self.durable.clone();
     }
@@ -462,27 +500,27 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 120, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn a_random_history_reads_like_the_model(
+    fn random_history_matches_model(
         segment_bytes in prop_oneof![Just(u64::MAX), 1..400u64],
-        steps in prop::collection::vec(step(), 0..70),
-        requests in prop::collection::vec(request(), 4..8),
+        steps in prop::collection::vec(action_strategy(), 0..70),
+        requests in prop::collection::vec(range_request_strategy(), 4..8),
     ) {
-        let mut world = World::new(segment_bytes);
+        let mut world = StoreHarness::new(segment_bytes);
         for step in &steps {
-            world.step(step);
+            world.apply_action(step);
         }
         check_view(&world.store.view(), &world.model, &requests);
         while world.store.compact_step(3).expect("undamaged").pending {}
-        world.disk.finish(&mut world.store);
-        while world.store.copy() {
-            world.disk.finish(&mut world.store);
+        world.disk.run_all_jobs(&mut world.store);
+        while world.store.try_start_merge() {
+            world.disk.run_all_jobs(&mut world.store);
             world.store.check_invariants();
         }
         world.views.push((world.store.view(), world.model.clone()));
-        world.take_image();
-        world.disk.finish(&mut world.store);
-        world.checkpoint();
-        world.crash();
+        world.begin_checkpoint();
+        world.disk.run_all_jobs(&mut world.store);
+        world.advance_checkpoint();
+        world.crash_and_restore();
         world.store.check_invariants();
         world.views.push((world.store.view(), world.model.clone()));
         for (view, model) in &world.views {
@@ -491,8 +529,8 @@ proptest! {
     }
 }
 
-fn wide_put() -> impl Strategy<Value = Op> {
-    (prop::collection::vec(b'a'..=b'h', 2), 0..2i64).prop_map(|(key, lease)| Op::Put {
+fn many_keys_put_strategy() -> impl Strategy<Value = TxnOp> {
+    (prop::collection::vec(b'a'..=b'h', 2), 0..2i64).prop_map(|(key, lease)| TxnOp::Put {
         key: key.into(),
         value: Bytes::from_static(b"v"),
         lease,
@@ -500,14 +538,14 @@ fn wide_put() -> impl Strategy<Value = Op> {
 }
 
 /// Many compactions over many keys, so that most segments survive some of them unchanged.
-fn compacting_step() -> impl Strategy<Value = Step> {
+fn compaction_heavy_strategy() -> impl Strategy<Value = StoreAction> {
     prop_oneof![
-        12 => prop::collection::vec(wide_put(), 1..4).prop_map(Step::Txn),
-        1 => op().prop_map(|op| Step::Txn(vec![op])),
-        3 => (0..3i64).prop_map(Step::Compact),
-        12 => (1..40usize).prop_map(Step::Remove),
-        4 => (0..2usize).prop_map(Step::Work),
-        2 => Just(Step::Copy),
+        12 => prop::collection::vec(many_keys_put_strategy(), 1..4).prop_map(StoreAction::Txn),
+        1 => txn_op_strategy().prop_map(|op| StoreAction::Txn(vec![op])),
+        3 => (0..3i64).prop_map(StoreAction::Compact),
+        12 => (1..40usize).prop_map(StoreAction::CompactStep),
+        4 => (0..2usize).prop_map(StoreAction::RunJob),
+        2 => Just(StoreAction::Merge),
     ]
 }
 
@@ -515,16 +553,16 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn kept_hashes_of_segments_give_the_hash_of_the_model(
+    fn hash_from_cached_segment_hashes_matches_model(
         segment_bytes in 60..300u64,
-        steps in prop::collection::vec(compacting_step(), 150..250),
+        steps in prop::collection::vec(compaction_heavy_strategy(), 150..250),
     ) {
-        let mut world = World::new(segment_bytes);
+        let mut world = StoreHarness::new(segment_bytes);
         for step in &steps {
-            world.step(step);
+            world.apply_action(step);
         }
         while world.store.is_compacting() {
-            world.step(&Step::Remove(10));
+            world.apply_action(&StoreAction::CompactStep(10));
         }
     }
 }

@@ -5,12 +5,14 @@ use kvorum_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
 use kvorum_storage::segment::{Segment, SegmentId};
 
-use super::disk::Disk;
+use super::disk::FakeSegmentDisk;
 use crate::range::RangeError;
-use crate::watch::{Config, Input, Output, OutputAmount, StreamId, WatchHub};
+use crate::watch::{
+    MessagesAndBytes, StreamId, WatchHub, WatchHubConfig, WatchHubInput, WatchHubOutput,
+};
 use crate::{
-    CompactError, HistoryBounds, ImportError, Interval, ReadError, RestoreError, Revision, Scrub,
-    Store, StoreJob, UNWRITTEN_RUNS_MAX, View,
+    CompactError, HistoryPageLimits, Interval, RecordImportError, Revision, Store, StoreJob,
+    StoreReadError, StoreRestoreError, StoreScrubber, UNWRITTEN_RUNS_MAX, View,
 };
 
 const KEYS: usize = 20;
@@ -30,15 +32,15 @@ fn delete(store: &mut Store, key: usize) {
 }
 
 /// Puts every key six times, spread over several segments.
-fn written_store(disk: &mut Disk) -> Store {
+fn store_with_written_segments(disk: &mut FakeSegmentDisk) -> Store {
     let mut store = Store::new();
     store.set_segment_bytes(600);
     for round in 0..6 {
         (0..KEYS).for_each(|key| put(&mut store, key, round));
     }
     delete(&mut store, 3);
-    store.seal();
-    disk.finish(&mut store);
+    store.seal_active_run();
+    disk.run_all_jobs(&mut store);
     store.check_invariants();
     store
 }
@@ -48,13 +50,13 @@ fn compact(store: &mut Store, revision: i64) {
     while store.compact_step(100).expect("undamaged").pending {}
 }
 
-fn checkpoint(disk: &mut Disk, store: &mut Store) {
-    disk.begun = Some(store.image());
-    disk.finish(store);
-    assert!(disk.checkpoint(store));
+fn write_checkpoint(disk: &mut FakeSegmentDisk, store: &mut Store) {
+    disk.pending_checkpoint = Some(store.checkpoint_image());
+    disk.run_all_jobs(store);
+    assert!(disk.try_commit_checkpoint(store));
 }
 
-fn everything() -> RangeRequest {
+fn all_keys_request() -> RangeRequest {
     RangeRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
@@ -63,40 +65,40 @@ fn everything() -> RangeRequest {
 }
 
 #[test]
-fn replaced_files_stay_until_a_checkpoint_does_not_list_them() {
-    let mut disk = Disk::default();
-    let mut store = written_store(&mut disk);
-    checkpoint(&mut disk, &mut store);
+fn merged_segments_are_kept_while_checkpoint_lists_them() {
+    let mut disk = FakeSegmentDisk::default();
+    let mut store = store_with_written_segments(&mut disk);
+    write_checkpoint(&mut disk, &mut store);
     let before: Vec<_> = disk.files.keys().copied().collect();
     compact(&mut store, 100);
     // A checkpoint started before the merge lists the merge's sources.
-    disk.begun = Some(store.image());
-    assert!(store.copy());
-    disk.finish(&mut store);
+    disk.pending_checkpoint = Some(store.checkpoint_image());
+    assert!(store.try_start_merge());
+    disk.run_all_jobs(&mut store);
     let retired = store.segment_counts().retired;
     assert!(retired > 0);
-    assert!(disk.checkpoint(&mut store));
-    disk.finish(&mut store);
+    assert!(disk.try_commit_checkpoint(&mut store));
+    disk.run_all_jobs(&mut store);
     assert!(before.iter().all(|id| disk.files.contains_key(id)));
-    disk.crash().check_invariants();
+    disk.crash_and_restore().check_invariants();
 
-    checkpoint(&mut disk, &mut store);
-    disk.finish(&mut store);
+    write_checkpoint(&mut disk, &mut store);
+    disk.run_all_jobs(&mut store);
     let left = before.iter().filter(|id| disk.files.contains_key(id));
     assert_eq!(left.count(), before.len() - retired);
     assert_eq!(store.segment_counts().retired, 0);
-    disk.crash().check_invariants();
+    disk.crash_and_restore().check_invariants();
 }
 
 #[test]
-fn the_copier_leaves_little_that_is_dead_and_few_small_files() {
-    let mut disk = Disk::default();
-    let mut store = written_store(&mut disk);
+fn merging_drops_dead_records_and_combines_small_segments() {
+    let mut disk = FakeSegmentDisk::default();
+    let mut store = store_with_written_segments(&mut disk);
     let view = store.view();
-    let all = view.range(&everything()).expect("readable");
+    let all = view.range(&all_keys_request()).expect("readable");
     let old = view.range(&RangeRequest {
         revision: 50,
-        ..everything()
+        ..all_keys_request()
     });
     let newest = store.current_revision();
     compact(&mut store, newest);
@@ -105,8 +107,8 @@ fn the_copier_leaves_little_that_is_dead_and_few_small_files() {
         counts.segments > 5 && counts.live_bytes * 3 < counts.stored_bytes,
         "{counts:?}"
     );
-    while store.copy() {
-        disk.finish(&mut store);
+    while store.try_start_merge() {
+        disk.run_all_jobs(&mut store);
         store.check_invariants();
     }
     let counts = store.segment_counts();
@@ -114,11 +116,11 @@ fn the_copier_leaves_little_that_is_dead_and_few_small_files() {
         counts.segments <= 3 && counts.live_bytes * 10 > counts.stored_bytes * 7,
         "{counts:?}"
     );
-    assert_eq!(store.view().range(&everything()).as_ref(), Ok(&all));
+    assert_eq!(store.view().range(&all_keys_request()).as_ref(), Ok(&all));
     assert_eq!(
         view.range(&RangeRequest {
             revision: 50,
-            ..everything()
+            ..all_keys_request()
         }),
         old,
         "old views must not change"
@@ -126,41 +128,45 @@ fn the_copier_leaves_little_that_is_dead_and_few_small_files() {
 }
 
 #[test]
-fn a_segment_of_which_nothing_is_left_has_no_successor() {
-    let mut disk = Disk::default();
+fn merging_fully_dead_segment_writes_no_file() {
+    let mut disk = FakeSegmentDisk::default();
     let mut store = Store::new();
     put(&mut store, 1, 1);
     delete(&mut store, 1);
-    store.seal();
+    store.seal_active_run();
     put(&mut store, 2, 1);
-    store.seal();
-    disk.finish(&mut store);
+    store.seal_active_run();
+    disk.run_all_jobs(&mut store);
     let newest = store.current_revision();
     compact(&mut store, newest);
-    assert!(store.copy());
-    disk.finish(&mut store);
+    assert!(store.try_start_merge());
+    disk.run_all_jobs(&mut store);
     store.check_invariants();
     assert_eq!(store.segment_counts().segments, 1);
     assert_eq!(store.view().count(&Interval::all(), 0), Ok(1));
 }
 
 #[test]
-fn a_store_with_many_unwritten_runs_says_so() {
-    let mut disk = Disk::default();
+fn store_is_backlogged_with_too_many_unwritten_runs() {
+    let mut disk = FakeSegmentDisk::default();
     let mut store = Store::new();
     for run in 0..=UNWRITTEN_RUNS_MAX {
         assert!(!store.is_backlogged());
         put(&mut store, run, 1);
-        store.seal();
+        store.seal_active_run();
     }
     assert!(store.is_backlogged());
-    disk.work(&mut store, 2);
+    disk.run_one_job(&mut store, 2);
     assert!(!store.is_backlogged());
 }
 
 /// Returns `None` if the corruption is detected during the restore.
-fn damaged(disk: &Disk, store: &mut Store, mut corrupt: impl FnMut(&mut BytesMut)) -> Option<View> {
-    let image = store.image();
+fn restore_corrupted_view(
+    disk: &FakeSegmentDisk,
+    store: &mut Store,
+    mut corrupt: impl FnMut(&mut BytesMut),
+) -> Option<View> {
+    let image = store.checkpoint_image();
     let segments = image.segments.iter().map(|id| {
         let mut file = BytesMut::from(disk.files[id].clone());
         corrupt(&mut file);
@@ -172,39 +178,39 @@ fn damaged(disk: &Disk, store: &mut Store, mut corrupt: impl FnMut(&mut BytesMut
 
 /// Each flip is detected either on open or on read.
 #[test]
-fn a_flipped_bit_is_refused_and_never_served() {
-    let mut disk = Disk::default();
+fn flipped_bit_is_detected_and_never_served() {
+    let mut disk = FakeSegmentDisk::default();
     let mut store = Store::new();
     for round in 0..2 {
         (0..3).for_each(|key| put(&mut store, key, round));
     }
     delete(&mut store, 2);
-    store.seal();
-    disk.finish(&mut store);
+    store.seal_active_run();
+    disk.run_all_jobs(&mut store);
     let (length, intact) = (disk.files[&SegmentId(1)].len(), store.view());
-    let bounds = HistoryBounds {
+    let bounds = HistoryPageLimits {
         revisions_max: 100,
         bytes_max: usize::MAX,
     };
-    let history = |view: &View| view.history(2, bounds).map(|history| history.batches);
+    let history = |view: &View| view.history_page(2, bounds).map(|history| history.batches);
     let (mut at_open, mut at_read) = (0, 0);
     for bit in 0..length * 8 {
         let flip = |file: &mut BytesMut| file[bit / 8] ^= 1 << (bit % 8);
-        let Some(view) = damaged(&disk, &mut store, flip) else {
+        let Some(view) = restore_corrupted_view(&disk, &mut store, flip) else {
             at_open += 1;
             continue;
         };
         at_read += 1;
-        let refused = matches!(history(&view), Err(ReadError::Damaged(_)));
+        let refused = matches!(history(&view), Err(StoreReadError::Damaged(_)));
         assert!(refused, "bit {bit}");
         assert!(view.hash_kv(0).is_err() && view.records().any(|record| record.is_err()));
         for revision in 1..=intact.current_revision() {
             let request = RangeRequest {
                 revision,
-                ..everything()
+                ..all_keys_request()
             };
             match view.range(&request) {
-                Err(ReadError::Damaged(damage)) => assert_eq!(damage.segment, SegmentId(1)),
+                Err(StoreReadError::Damaged(damage)) => assert_eq!(damage.segment, SegmentId(1)),
                 result => assert_eq!(result, intact.range(&request), "bit {bit}"),
             }
         }
@@ -213,16 +219,16 @@ fn a_flipped_bit_is_refused_and_never_served() {
 }
 
 /// Any operation that succeeds on the result has read no values.
-fn without_values(disk: &Disk, store: &mut Store) -> Store {
-    without_values_in(disk, store, |_| true)
+fn restore_with_corrupt_values(disk: &FakeSegmentDisk, store: &mut Store) -> Store {
+    restore_with_corrupt_values_in(disk, store, |_| true)
 }
 
-fn without_values_in(
-    disk: &Disk,
+fn restore_with_corrupt_values_in(
+    disk: &FakeSegmentDisk,
     store: &mut Store,
     should_corrupt: impl Fn(SegmentId) -> bool,
 ) -> Store {
-    let image = store.image();
+    let image = store.checkpoint_image();
     let segments = image.segments.iter().map(|id| {
         let file = &disk.files[id];
         if !should_corrupt(*id) {
@@ -241,25 +247,25 @@ fn without_values_in(
 }
 
 #[test]
-fn what_frees_nothing_is_measured_without_a_look_at_it() {
-    let mut disk = Disk::default();
+fn first_put_lengths_are_computed_without_reading_records() {
+    let mut disk = FakeSegmentDisk::default();
     let mut store = Store::new();
     (0..200).for_each(|key| put(&mut store, key, 0));
     // These land in the last block, whose records must therefore be read.
     put(&mut store, 0, 1);
     delete(&mut store, 1);
-    store.seal();
-    disk.finish(&mut store);
-    let image = store.image();
+    store.seal_active_run();
+    disk.run_all_jobs(&mut store);
+    let image = store.checkpoint_image();
     let file = &disk.files[&image.segments[0]];
     let stored = |view: &View| -> Vec<usize> {
-        let lengths = view.stored_lengths();
+        let lengths = view.db_record_lengths();
         let lengths = lengths.map(|length| length.expect("undamaged").pair_bytes);
         lengths.collect()
     };
     let expected: Vec<usize> = store
         .view()
-        .stored()
+        .db_records()
         .map(|stored| stored.expect("undamaged").pair.len())
         .collect();
     assert_eq!(stored(&store.view()), expected);
@@ -271,32 +277,36 @@ fn what_frees_nothing_is_measured_without_a_look_at_it() {
     let segment = segment.expect("frames are checked when they are read");
     let store = Store::restore(&image, vec![segment]).expect("frames are not read");
     assert_eq!(stored(&store.view()), expected);
-    assert!(store.view().stored().any(|stored| stored.is_err()));
+    assert!(store.view().db_records().any(|stored| stored.is_err()));
 }
 
 #[test]
-fn keys_counts_and_writes_come_from_the_index_alone() {
-    let mut disk = Disk::default();
-    let mut store = written_store(&mut disk);
+fn key_listings_counts_and_writes_read_no_values() {
+    let mut disk = FakeSegmentDisk::default();
+    let mut store = store_with_written_segments(&mut disk);
     let keys_only = RangeRequest {
         keys_only: true,
         sort_order: 2,
         sort_target: 3,
-        ..everything()
+        ..all_keys_request()
     };
     let keys = store.view().range(&keys_only);
-    let whole = store.view().range(&everything()).expect("undamaged");
+    let whole = store.view().range(&all_keys_request()).expect("undamaged");
     let count_bytes = 2;
     let all = whole.encoded_len(None) - count_bytes;
-    let within = |limit| store.view().range_within(&everything(), limit);
+    let within = |limit| {
+        store
+            .view()
+            .range_with_byte_limit(&all_keys_request(), limit)
+    };
     assert_eq!(within(all), Ok(whole.clone()));
     assert_eq!(within(all - 1), Err(RangeError::TooLarge { bytes: all }));
-    let mut store = without_values(&disk, &mut store);
+    let mut store = restore_with_corrupt_values(&disk, &mut store);
     let view = store.view();
     assert_eq!(view.range(&keys_only), keys);
     let count_only = RangeRequest {
         count_only: true,
-        ..everything()
+        ..all_keys_request()
     };
     assert_eq!(
         view.range(&count_only).map(|reply| reply.count),
@@ -304,17 +314,17 @@ fn keys_counts_and_writes_come_from_the_index_alone() {
     );
     // The size of an oversized range also comes from the index.
     assert_eq!(
-        view.range_within(&everything(), 0),
+        view.range_with_byte_limit(&all_keys_request(), 0),
         Err(RangeError::TooLarge { bytes: all })
     );
-    assert_eq!(view.live_changes(&Interval::all()).count(), KEYS - 1);
-    assert!(view.get(b"key-00").is_err() && view.range(&everything()).is_err());
+    assert_eq!(view.live_keys(&Interval::all()).count(), KEYS - 1);
+    assert!(view.get(b"key-00").is_err() && view.range(&all_keys_request()).is_err());
     put(&mut store, 0, 7);
     delete(&mut store, 1);
     assert_eq!(
         store
             .view()
-            .change(b"key-00")
+            .key_metadata(b"key-00")
             .map(|change| change.version()),
         Some(7)
     );
@@ -325,11 +335,11 @@ fn keys_counts_and_writes_come_from_the_index_alone() {
 }
 
 #[test]
-fn damage_stops_compactions_copies_and_the_hub() {
-    let mut disk = Disk::default();
-    let mut intact = written_store(&mut disk);
-    let mut store = without_values(&disk, &mut intact);
-    let config = Config {
+fn corruption_stops_compaction_merge_and_watch_hub() {
+    let mut disk = FakeSegmentDisk::default();
+    let mut intact = store_with_written_segments(&mut disk);
+    let mut store = restore_with_corrupt_values(&disk, &mut intact);
+    let config = WatchHubConfig {
         cluster: kvorum_proto::ids::ClusterId(1),
         member: kvorum_proto::ids::MemberId(2),
         message_bytes_max: 1024,
@@ -338,12 +348,12 @@ fn damage_stops_compactions_copies_and_the_hub() {
         seed: 0,
     };
     let mut hub = WatchHub::new(config, View::default());
-    let window = OutputAmount {
+    let window = MessagesAndBytes {
         messages: 10,
         bytes: 1000,
     };
     let (stream, requires_leader) = (StreamId(1), false);
-    let opened = Input::StreamOpened {
+    let opened = WatchHubInput::StreamOpened {
         stream,
         window,
         requires_leader,
@@ -356,7 +366,7 @@ fn damage_stops_compactions_copies_and_the_hub() {
         ..Default::default()
     };
     let (view, denied) = (View::default(), None);
-    let create = Input::Create {
+    let create = WatchHubInput::Create {
         stream,
         request,
         view,
@@ -365,46 +375,49 @@ fn damage_stops_compactions_copies_and_the_hub() {
     hub.step(now, create);
     while hub.take_output().is_some() {}
     let view = store.view();
-    hub.step(now, Input::Compacted { view });
-    assert!(!hub.poll(usize::MAX));
+    hub.step(now, WatchHubInput::Compacted { view });
+    assert!(!hub.catch_up(usize::MAX));
     let outputs: Vec<_> = std::iter::from_fn(|| hub.take_output()).collect();
-    assert!(matches!(outputs[..], [Output::Damaged(_)]), "{outputs:?}");
+    assert!(
+        matches!(outputs[..], [WatchHubOutput::Damaged(_)]),
+        "{outputs:?}"
+    );
 
     let refused = store.compact(100);
     assert!(matches!(refused, Err(CompactError::Damaged(_))));
 
     compact(&mut intact, 92);
-    let mut store = without_values(&disk, &mut intact);
-    assert!(store.copy());
+    let mut store = restore_with_corrupt_values(&disk, &mut intact);
+    assert!(store.try_start_merge());
     let Some(StoreJob::Write(mut image)) = store.take_job() else {
         panic!("expected a write job for the merge");
     };
-    let mut steps = (0..100).map(|_| image.step(1000));
+    let mut steps = (0..100).map(|_| image.next_chunk(1000));
     assert!(steps.any(|step| step.is_err()));
 }
 
 /// The segment is corrupted, so any read of it would fail.
 #[test]
-fn a_compaction_reads_no_old_segment_in_which_nothing_dies() {
-    let mut disk = Disk::default();
+fn compaction_does_not_reread_unaffected_segments() {
+    let mut disk = FakeSegmentDisk::default();
     let mut store = Store::new();
     (0..KEYS).for_each(|key| put(&mut store, key, 0));
-    store.seal();
+    store.seal_active_run();
     (0..KEYS).for_each(|key| put(&mut store, KEYS + key, 1));
-    disk.finish(&mut store);
+    disk.run_all_jobs(&mut store);
     // The first compaction after a segment was written has to read it.
     for _ in 0..2 {
         let newest = store.current_revision();
         compact(&mut store, newest);
         put(&mut store, KEYS, 2);
     }
-    let [id] = store.image().segments[..1] else {
+    let [id] = store.checkpoint_image().segments[..1] else {
         panic!("expected a segment");
     };
     let mut corrupt = BytesMut::from(disk.files[&id].clone());
     corrupt[100] ^= 1;
-    let corrupt = super::disk::open(id, corrupt.freeze());
-    store.view.log.replace(&[id], Some(corrupt));
+    let corrupt = super::disk::open_segment(id, corrupt.freeze());
+    store.view.log.replace_runs(&[id], Some(corrupt));
     let newest = store.current_revision();
     compact(&mut store, newest);
 
@@ -418,11 +431,11 @@ fn a_compaction_reads_no_old_segment_in_which_nothing_dies() {
 }
 
 #[test]
-fn other_segments_than_the_listed_are_refused() {
-    let mut disk = Disk::default();
-    let mut store = written_store(&mut disk);
-    let image = store.image();
-    let open = |id: &SegmentId| super::disk::open(*id, disk.files[id].clone());
+fn restore_rejects_segments_that_do_not_match_checkpoint() {
+    let mut disk = FakeSegmentDisk::default();
+    let mut store = store_with_written_segments(&mut disk);
+    let image = store.checkpoint_image();
+    let open = |id: &SegmentId| super::disk::open_segment(*id, disk.files[id].clone());
     let all: Vec<Segment> = image.segments.iter().map(open).collect();
     let refused = |segments: &[usize]| {
         let segments = segments.iter().map(|number| all[*number].clone());
@@ -430,35 +443,35 @@ fn other_segments_than_the_listed_are_refused() {
     };
     let every: Vec<usize> = (0..all.len()).collect();
     assert_eq!(refused(&every), None);
-    let missing = RestoreError::OtherSegments {
+    let missing = StoreRestoreError::SegmentMismatch {
         found: SegmentId(0),
         listed: image.segments[all.len() - 1],
     };
     assert_eq!(refused(&every[..all.len() - 1]), Some(missing));
     assert!(matches!(
         refused(&[1, 0]),
-        Some(RestoreError::OtherSegments { .. })
+        Some(StoreRestoreError::SegmentMismatch { .. })
     ));
     let mut older = image.clone();
     older.current_revision = 20;
     let later = Store::restore(&older, all.clone()).err();
     assert!(
-        matches!(later, Some(RestoreError::OutOfOrder { .. })),
+        matches!(later, Some(StoreRestoreError::OutOfOrder { .. })),
         "{later:?}"
     );
     let mut smaller = image.clone();
     smaller.sizes.in_use_bytes -= 1;
     let other = Store::restore(&smaller, all.clone()).err();
     assert!(
-        matches!(other, Some(RestoreError::OtherSize { .. })),
+        matches!(other, Some(StoreRestoreError::SizeMismatch { .. })),
         "{other:?}"
     );
 }
 
 #[test]
-fn a_database_file_is_imported_with_its_hash() {
-    let mut disk = Disk::default();
-    let mut store = written_store(&mut disk);
+fn import_preserves_hash_and_contents() {
+    let mut disk = FakeSegmentDisk::default();
+    let mut store = store_with_written_segments(&mut disk);
     for compacted in [-1, 90, store.current_revision()] {
         if compacted > 0 {
             compact(&mut store, compacted);
@@ -468,7 +481,7 @@ fn a_database_file_is_imported_with_its_hash() {
         for record in store.view().records() {
             let record = record.expect("undamaged");
             let (at, is_tombstone) = (record.mod_revision(), record.is_tombstone());
-            let taken = imported.import(at, is_tombstone, record.stored());
+            let taken = imported.import_record(at, is_tombstone, record.storage_encoding());
             taken.expect("our own records are valid");
         }
         imported
@@ -481,19 +494,22 @@ fn a_database_file_is_imported_with_its_hash() {
         );
         let (view, before) = (imported.view(), store.view());
         assert_eq!(view.hash_kv(-1), before.hash_kv(-1));
-        assert_eq!(view.range(&everything()), before.range(&everything()));
+        assert_eq!(
+            view.range(&all_keys_request()),
+            before.range(&all_keys_request())
+        );
         assert_eq!(view.sizes().in_use_bytes, before.sizes().in_use_bytes);
         assert_eq!(view.current_revision(), before.current_revision());
     }
 }
 
 #[test]
-fn what_no_store_writes_is_not_imported() {
+fn import_rejects_malformed_and_unordered_records() {
     let check = |at: (i64, i64), is_tombstone, stored: &[u8]| {
         let mut store = Store::new();
         put(&mut store, 1, 1);
         let (main, sub) = at;
-        store.import(Revision { main, sub }, is_tombstone, stored)
+        store.import_record(Revision { main, sub }, is_tombstone, stored)
     };
     // key a, create 3, mod 3, version 1
     let pair = b"\x0a\x01a\x10\x03\x18\x03\x20\x01";
@@ -501,7 +517,7 @@ fn what_no_store_writes_is_not_imported() {
     assert_eq!(check((3, 0), true, b"\x0a\x01a"), Ok(()));
     assert!(matches!(
         check((2, 0), false, pair),
-        Err(ImportError::OutOfOrder { .. })
+        Err(RecordImportError::OutOfOrder { .. })
     ));
     for (at, is_tombstone, stored) in [
         ((4, 0), false, &pair[..]),
@@ -512,22 +528,22 @@ fn what_no_store_writes_is_not_imported() {
     ] {
         let refused = check(at, is_tombstone, stored);
         assert!(
-            matches!(refused, Err(ImportError::Malformed { .. })),
+            matches!(refused, Err(RecordImportError::Malformed { .. })),
             "{at:?} {stored:?}"
         );
     }
 }
 
 #[test]
-fn the_scrub_reads_all_files_round_after_round_while_they_change() {
-    let mut disk = Disk::default();
-    let mut store = written_store(&mut disk);
-    let mut scrub = Scrub::default();
+fn scrubber_repeats_covers_new_segments_and_finds_corruption() {
+    let mut disk = FakeSegmentDisk::default();
+    let mut store = store_with_written_segments(&mut disk);
+    let mut scrub = StoreScrubber::default();
     let mut full_pass = |store: &Store| {
         let (mut bytes, mut steps) = (0, 0);
         loop {
             let step = scrub.step(&store.view(), 50).expect("nothing is damaged");
-            if step.is_round {
+            if step.pass_complete {
                 return (bytes, steps);
             }
             bytes += step.bytes;
@@ -539,11 +555,11 @@ fn the_scrub_reads_all_files_round_after_round_while_they_change() {
     assert!(first.1 > 4, "a step is bounded: {first:?}");
     assert_eq!(full_pass(&store), first, "the next pass must start over");
     put(&mut store, 0, 9);
-    store.seal();
-    disk.finish(&mut store);
+    store.seal_active_run();
+    disk.run_all_jobs(&mut store);
     assert!(full_pass(&store).0 > first.0, "new files are read, too");
-    let damaged = without_values(&disk, &mut store);
-    let mut scrub = Scrub::default();
+    let damaged = restore_with_corrupt_values(&disk, &mut store);
+    let mut scrub = StoreScrubber::default();
     let found = std::iter::repeat_with(|| scrub.step(&damaged.view(), 50)).take(1000);
     assert!(
         found.into_iter().any(|step| step.is_err()),
@@ -552,21 +568,25 @@ fn the_scrub_reads_all_files_round_after_round_while_they_change() {
 }
 
 #[test]
-fn the_first_compaction_after_a_restart_reads_only_files_in_which_something_dies() {
-    let mut disk = Disk::default();
-    let mut store = written_store(&mut disk);
+fn cached_segment_hashes_survive_restart() {
+    let mut disk = FakeSegmentDisk::default();
+    let mut store = store_with_written_segments(&mut disk);
     // The second compaction caches the hashes of segments below the first.
     for key in [KEYS, KEYS + 1] {
         let newest = store.current_revision();
         compact(&mut store, newest);
         put(&mut store, key, 1);
     }
-    store.seal();
-    disk.finish(&mut store);
-    let image = store.image();
-    assert!(image.sections.len() > 5, "{:?}", image.sections);
-    let kept: Vec<SegmentId> = image.sections.iter().map(|kept| kept.segment).collect();
-    let restored = without_values_in(&disk, &mut store, |id| kept.contains(&id));
+    store.seal_active_run();
+    disk.run_all_jobs(&mut store);
+    let image = store.checkpoint_image();
+    assert!(image.segment_hashes.len() > 5, "{:?}", image.segment_hashes);
+    let kept: Vec<SegmentId> = image
+        .segment_hashes
+        .iter()
+        .map(|kept| kept.segment)
+        .collect();
+    let restored = restore_with_corrupt_values_in(&disk, &mut store, |id| kept.contains(&id));
     let finished = [restored, store].map(|mut store| {
         put(&mut store, KEYS + 2, 1);
         let newest = store.current_revision();

@@ -4,27 +4,27 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 
-use crate::ReadError;
+use crate::StoreReadError;
 
-use super::door::MessageKind;
 use super::hub::WatchHub;
+use super::interface::WatchResponseKind;
 use super::live::PAGE_BOUNDS;
-use super::page::Page;
-use super::slots::Slot;
-use super::stream::{Stream, Watcher};
-use super::targets::{Index, Target};
+use super::page::EventPage;
+use super::slab::SlabKey;
+use super::stream::{HubStream, WatcherState};
+use super::targets::{IntervalIndex, WatchTarget};
 
 /// Maximum number of watchers served in one step.
 const GROUP_WATCHERS_MAX: usize = 512;
 
-type Group = BTreeMap<Slot<Target>, Vec<Slot<Watcher>>>;
+type WatchersByTarget = BTreeMap<SlabKey<WatchTarget>, Vec<SlabKey<WatcherState>>>;
 
 impl WatchHub {
-    /// Whether [`WatchHub::poll`] has anything to do.
+    /// Whether [`WatchHub::catch_up`] has anything to do.
     pub fn has_work(&self) -> bool {
-        !self.stopped && (self.has_gap() || !self.turn.is_empty())
+        !self.stopped && (self.has_missed_revisions() || !self.ready_streams.is_empty())
     }
 
     /// Catches up lagging watchers for about `budget` events, and at least one step. Returns whether work
@@ -32,47 +32,55 @@ impl WatchHub {
     ///
     /// A step reads one page (1000 revisions, 1 MiB) for up to 512 watchers of one stream. Streams are served
     /// round-robin, so a large backlog delays the others by only one step.
-    pub fn poll(&mut self, budget: usize) -> bool {
+    pub fn catch_up(&mut self, budget: usize) -> bool {
         let mut spent = 0;
         while self.has_work() {
             // A step that finds no event still costs something.
-            spent += 1 + if self.has_gap() {
-                self.fill_gap()
+            spent += 1 + if self.has_missed_revisions() {
+                self.replay_missed_revisions()
             } else {
-                self.serve_next_stream()
+                self.catch_up_next_stream()
             };
             if spent >= budget {
                 break;
             }
         }
-        if self.turn.is_empty() {
-            self.page = None;
+        if self.ready_streams.is_empty() {
+            self.cached_page = None;
         }
         self.has_work()
     }
 
     /// Returns the step's cost in events.
-    fn serve_next_stream(&mut self) -> usize {
-        let after = (Bound::Excluded(self.turn_last), Bound::Unbounded);
-        let next = self.turn.range(after).next().or_else(|| self.turn.first());
+    fn catch_up_next_stream(&mut self) -> usize {
+        let after = (Bound::Excluded(self.last_served_stream), Bound::Unbounded);
+        let next = self
+            .ready_streams
+            .range(after)
+            .next()
+            .or_else(|| self.ready_streams.first());
         let Some(stream) = next.copied() else {
             return 0;
         };
-        self.turn_last = stream;
-        let first = self.streams[stream].behind.first();
+        self.last_served_stream = stream;
+        let first = self.streams[stream].lagging.first();
         let (first, _) = *first.expect("a ready stream has a lagging watcher");
-        let mut page = match self.page.take().filter(|page| page.covers(first)) {
+        let mut page = match self
+            .cached_page
+            .take()
+            .filter(|page| page.contains_revision(first))
+        {
             Some(page) => page,
-            None => match self.read_page(first) {
+            None => match self.read_history_page(first) {
                 Ok(page) => page,
-                Err(ReadError::Damaged(damage)) => return self.stop(damage),
-                Err(_) => return self.end_compacted(stream),
+                Err(StoreReadError::Damaged(damage)) => return self.stop_on_damage(damage),
+                Err(_) => return self.cancel_compacted_watchers(stream),
             },
         };
-        let group = self.group(stream, page.next());
+        let group = self.select_lagging_watchers(stream, page.next_revision());
         let cost = page.len() + group.len();
-        let served = self.serve(stream, &group, &mut page);
-        self.page = Some(page);
+        let served = self.send_page_to_watchers(stream, &group, &mut page);
+        self.cached_page = Some(page);
         self.stop_if_damaged(served);
         cost
     }
@@ -81,39 +89,45 @@ impl WatchHub {
     ///
     /// Source: etcd v3.7.1, `server/storage/mvcc/watcher_group.go` (`chooseAll`); the revision of
     /// the header is 0 there too.
-    fn end_compacted(&mut self, stream: Slot<Stream>) -> usize {
+    fn cancel_compacted_watchers(&mut self, stream: SlabKey<HubStream>) -> usize {
         let compacted = self.view.compact_revision();
-        let lost = self.streams[stream].behind.range(..(compacted, Slot::MIN));
+        let lost = self.streams[stream]
+            .lagging
+            .range(..(compacted, SlabKey::MIN));
         let lost: Vec<_> = lost
             .take(GROUP_WATCHERS_MAX)
             .map(|(_, slot)| *slot)
             .collect();
         for slot in &lost {
-            if !self.streams[stream].is_flowing() {
+            if !self.streams[stream].is_window_open() {
                 break;
             }
-            let mut end = self.head(0, self.watchers[*slot].id);
+            let mut end = self.new_response(0, self.watchers[*slot].id);
             end.canceled = true;
             end.compact_revision = compacted;
             self.remove_watcher(*slot);
-            self.send(stream, MessageKind::Compacted, &end, None);
+            self.send_response(stream, WatchResponseKind::Compacted, &end, None);
         }
         lost.len()
     }
 
-    fn read_page(&self, from: i64) -> Result<Page, ReadError> {
+    fn read_history_page(&self, from: i64) -> Result<EventPage, StoreReadError> {
         assert!(
-            !self.has_gap(),
+            !self.has_missed_revisions(),
             "gaps must be filled before watchers catch up"
         );
-        let history = self.view.history(from, PAGE_BOUNDS)?;
-        Ok(Page::new(from, history.next_revision, &history.batches))
+        let history = self.view.history_page(from, PAGE_BOUNDS)?;
+        Ok(EventPage::new(
+            from,
+            history.next_revision,
+            &history.batches,
+        ))
     }
 
     /// Selects the stream's most lagging watchers with a cursor below `next`.
-    fn group(&self, stream: Slot<Stream>, next: i64) -> Group {
-        let mut group = Group::new();
-        let behind = self.streams[stream].behind.range(..(next, Slot::MIN));
+    fn select_lagging_watchers(&self, stream: SlabKey<HubStream>, next: i64) -> WatchersByTarget {
+        let mut group = WatchersByTarget::new();
+        let behind = self.streams[stream].lagging.range(..(next, SlabKey::MIN));
         for (_, slot) in behind.take(GROUP_WATCHERS_MAX) {
             group
                 .entry(self.watchers[*slot].target)
@@ -124,41 +138,44 @@ impl WatchHub {
     }
 
     /// Sends each watcher its events and advances its cursor past the page. Stops when the window is full.
-    fn serve(
+    fn send_page_to_watchers(
         &mut self,
-        stream: Slot<Stream>,
-        group: &Group,
-        page: &mut Page,
-    ) -> Result<(), Damage> {
+        stream: SlabKey<HubStream>,
+        group: &WatchersByTarget,
+        page: &mut EventPage,
+    ) -> Result<(), SegmentDamage> {
         // Use a separate index, so that the cost does not depend on other watchers.
-        let mut index = Index::new();
+        let mut index = IntervalIndex::new();
         for (number, target) in group.keys().enumerate() {
             index.insert(&self.targets[*target].interval, number);
         }
         let mut matched: Vec<Vec<usize>> = vec![Vec::new(); group.len()];
         for (event_index, key) in page.keys().enumerate() {
-            index.matching(key, |number| matched[number].push(event_index));
+            index.for_each_containing(key, |number| matched[number].push(event_index));
         }
         for (watchers, event_indices) in group.values().zip(&matched) {
             let mut bodies = BTreeMap::new();
             for slot in watchers {
-                if !self.streams[stream].is_flowing() {
+                if !self.streams[stream].is_window_open() {
                     return Ok(());
                 }
                 let watcher = &self.watchers[*slot];
-                let cursor = watcher.cursor(self.live);
-                let seen = event_indices.partition_point(|event_index| page.revision(*event_index) < cursor);
+                let cursor = watcher.next_revision(self.live_revision);
+                let seen = event_indices
+                    .partition_point(|event_index| page.revision_at(*event_index) < cursor);
                 let selection = watcher.selection;
                 let body = match bodies.entry((seen, selection)) {
                     Entry::Occupied(entry) => entry.into_mut(),
-                    Entry::Vacant(entry) => {
-                        entry.insert(page.body(&event_indices[seen..], selection, &self.view)?)
-                    }
+                    Entry::Vacant(entry) => entry.insert(page.encode_events(
+                        &event_indices[seen..],
+                        selection,
+                        &self.view,
+                    )?),
                 };
                 if let Some(body) = body {
                     self.send_events(*slot, body);
                 }
-                self.place(*slot, page.next());
+                self.set_cursor(*slot, page.next_revision());
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Encodes watch responses, sharing event bytes between watchers.
 //!
 //! A `WatchResponse` is a head (header, watch ID, flags) followed by its events. Only the head differs
-//! between watchers, so the events are encoded once as a shared [`Body`], from the records' own bytes.
+//! between watchers, so the events are encoded once as a shared [`EncodedEvents`], from the records' own bytes.
 
 use bytes::{BufMut, Bytes};
 use kvorum_proto::etcdserverpb::WatchResponse;
@@ -9,7 +9,7 @@ use kvorum_proto::mvccpb::event::EventType;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
-use crate::{Event, Record};
+use crate::{KeyEvent, KvRecord};
 
 /// Field numbers.
 mod field {
@@ -31,7 +31,7 @@ const TAG_BYTES: usize = 1;
 pub(super) const SPLICE_BYTES_MAX: usize = 4096;
 
 /// The `events` field of one event in a `WatchResponse`, tag and length included.
-pub(super) fn event_field(event: &Event, previous: Option<&Record>) -> Bytes {
+pub(super) fn encode_event_field(event: &KeyEvent, previous: Option<&KvRecord>) -> Bytes {
     let kv = event.record.encoded();
     let type_bytes = if event.is_delete() { TAG_BYTES + 1 } else { 0 };
     let event_bytes =
@@ -63,20 +63,20 @@ fn put_bytes_field(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
 
 /// Encoded events, shared by all watchers that receive the same ones.
 #[derive(Clone, Debug)]
-pub(super) struct Body {
+pub(super) struct EncodedEvents {
     bytes: Bytes,
     /// Where each event ends in `bytes`; never empty.
     ends: Vec<usize>,
     /// The last response built. Watchers on different streams often have the same ID, and thus the same head.
-    message: Option<(WatchResponse, Encoded)>,
+    cached_response: Option<(WatchResponse, HeadAndBody)>,
 }
 
 /// An encoded response. The body may be empty.
-pub(super) type Encoded = (Bytes, Bytes);
+pub(super) type HeadAndBody = (Bytes, Bytes);
 
-impl Body {
+impl EncodedEvents {
     /// Returns `None` if there are no events.
-    pub(super) fn join(events: &[Bytes]) -> Option<Self> {
+    pub(super) fn concat(events: &[Bytes]) -> Option<Self> {
         let mut end = 0;
         let ends = (events.iter())
             .map(|event| {
@@ -92,29 +92,29 @@ impl Body {
         Some(Self {
             bytes,
             ends,
-            message: None,
+            cached_response: None,
         })
     }
 
-    pub(super) fn events(&self) -> usize {
+    pub(super) fn event_count(&self) -> usize {
         self.ends.len()
     }
 
-    pub(super) fn message(&mut self, head: &WatchResponse) -> Encoded {
-        if let Some((cached_head, message)) = &self.message
+    pub(super) fn encode_response(&mut self, head: &WatchResponse) -> HeadAndBody {
+        if let Some((cached_head, message)) = &self.cached_response
             && cached_head == head
         {
             return message.clone();
         }
-        let message = head_and_body(head, self.bytes.clone());
-        self.message = Some((head.clone(), message.clone()));
+        let message = encode_head_and_body(head, self.bytes.clone());
+        self.cached_response = Some((head.clone(), message.clone()));
         message
     }
 
-    fn whole(&self) -> Piece {
-        Piece {
+    fn as_single_fragment(&self) -> EventFragment {
+        EventFragment {
             bytes: self.bytes.clone(),
-            events: self.events(),
+            event_count: self.event_count(),
             fragment: false,
         }
     }
@@ -124,21 +124,24 @@ impl Body {
     /// flag, which counts towards the head.
     ///
     /// Source: etcd v3.7.1, `server/etcdserver/api/v3rpc/watch.go` (`sendFragments`).
-    pub(super) fn fragments(&self, head: usize, limit: usize) -> Vec<Piece> {
-        if head + self.bytes.len() < limit || self.events() < 2 {
-            return vec![self.whole()];
+    pub(super) fn split_into_fragments(&self, head: usize, limit: usize) -> Vec<EventFragment> {
+        if head + self.bytes.len() < limit || self.event_count() < 2 {
+            return vec![self.as_single_fragment()];
         }
-        let capacity = limit.saturating_sub(head + FRAGMENT_MARK_BYTES);
+        let capacity = limit.saturating_sub(head + FRAGMENT_FLAG_BYTES);
         let mut fragments = Vec::new();
         let (mut first, mut start) = (0, 0);
-        for next in 1..=self.events() {
-            let fits = self.ends.get(next).is_some_and(|end| end - start < capacity);
+        for next in 1..=self.event_count() {
+            let fits = self
+                .ends
+                .get(next)
+                .is_some_and(|end| end - start < capacity);
             if !fits {
                 let end = self.ends[next - 1];
-                let fragment = next < self.events();
-                fragments.push(Piece {
+                let fragment = next < self.event_count();
+                fragments.push(EventFragment {
                     bytes: self.bytes.slice(start..end),
-                    events: next - first,
+                    event_count: next - first,
                     fragment,
                 });
                 (first, start) = (next, end);
@@ -149,19 +152,19 @@ impl Body {
 }
 
 /// Encoded size of `fragment = true`.
-const FRAGMENT_MARK_BYTES: usize = TAG_BYTES + 1;
+const FRAGMENT_FLAG_BYTES: usize = TAG_BYTES + 1;
 
 /// The events of one message.
 #[derive(Debug)]
-pub(super) struct Piece {
+pub(super) struct EventFragment {
     pub(super) bytes: Bytes,
-    pub(super) events: usize,
+    pub(super) event_count: usize,
     /// Whether more fragments follow.
     pub(super) fragment: bool,
 }
 
 /// Small events are appended to the head, large ones returned as the body.
-pub(super) fn head_and_body(head: &WatchResponse, events: Bytes) -> Encoded {
+pub(super) fn encode_head_and_body(head: &WatchResponse, events: Bytes) -> HeadAndBody {
     let splice = events.len() <= SPLICE_BYTES_MAX;
     let spliced_bytes = if splice { events.len() } else { 0 };
     let mut out = Vec::with_capacity(head.encoded_len() + spliced_bytes);
@@ -177,40 +180,48 @@ pub(super) fn head_and_body(head: &WatchResponse, events: Bytes) -> Encoded {
 mod tests {
     use super::*;
 
-    fn body(lengths: &[usize]) -> Body {
+    fn events_with_lengths(lengths: &[usize]) -> EncodedEvents {
         let events: Vec<_> = lengths
             .iter()
             .map(|length| Bytes::from(vec![0; *length]))
             .collect();
-        Body::join(&events).unwrap()
+        EncodedEvents::concat(&events).unwrap()
     }
 
-    fn check(lengths: &[usize], head: usize, limit: usize, expected: &[usize]) {
-        let fragments = body(lengths).fragments(head, limit);
-        let events: Vec<_> = fragments.iter().map(|fragment| fragment.events).collect();
+    fn assert_events_per_fragment(
+        lengths: &[usize],
+        head: usize,
+        limit: usize,
+        expected: &[usize],
+    ) {
+        let fragments = events_with_lengths(lengths).split_into_fragments(head, limit);
+        let events: Vec<_> = fragments
+            .iter()
+            .map(|fragment| fragment.event_count)
+            .collect();
         assert_eq!(events, expected, "{lengths:?} head {head} limit {limit}");
         let (last, before) = fragments.split_last().unwrap();
         assert!(!last.fragment && before.iter().all(|fragment| fragment.fragment));
         let bytes: usize = fragments.iter().map(|fragment| fragment.bytes.len()).sum();
         assert_eq!(bytes, lengths.iter().sum::<usize>());
         for fragment in before {
-            let size = head + FRAGMENT_MARK_BYTES + fragment.bytes.len();
+            let size = head + FRAGMENT_FLAG_BYTES + fragment.bytes.len();
             assert!(
-                size < limit || fragment.events == 1,
+                size < limit || fragment.event_count == 1,
                 "{lengths:?} head {head} limit {limit}"
             );
         }
     }
 
     #[test]
-    fn a_body_is_cut_by_event_once_it_reaches_the_limit() {
-        check(&[10, 10, 10], 5, 36, &[3]);
-        check(&[10, 10, 10], 5, 35, &[2, 1]);
-        check(&[10, 10, 10], 5, 28, &[2, 1]);
-        check(&[10, 10, 10], 5, 27, &[1, 1, 1]);
-        check(&[10, 10, 10], 5, 1, &[1, 1, 1]);
-        check(&[100], 5, 1, &[1]);
-        check(&[100, 1, 1], 5, 20, &[1, 2]);
-        check(&[1, 100, 1, 1], 5, 20, &[1, 1, 2]);
+    fn oversized_response_is_fragmented_at_event_boundaries() {
+        assert_events_per_fragment(&[10, 10, 10], 5, 36, &[3]);
+        assert_events_per_fragment(&[10, 10, 10], 5, 35, &[2, 1]);
+        assert_events_per_fragment(&[10, 10, 10], 5, 28, &[2, 1]);
+        assert_events_per_fragment(&[10, 10, 10], 5, 27, &[1, 1, 1]);
+        assert_events_per_fragment(&[10, 10, 10], 5, 1, &[1, 1, 1]);
+        assert_events_per_fragment(&[100], 5, 1, &[1]);
+        assert_events_per_fragment(&[100, 1, 1], 5, 20, &[1, 2]);
+        assert_events_per_fragment(&[1, 100, 1, 1], 5, 20, &[1, 1, 2]);
     }
 }

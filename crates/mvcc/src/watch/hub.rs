@@ -6,18 +6,21 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb::watch_create_request::FilterType;
 use kvorum_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use kvorum_proto::ids::{Moment, Term};
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 use prost::Message as _;
 
 use crate::{Interval, View};
 
-use super::door::{Config, Counts, Input, Message, MessageKind, Output};
-use super::encode::{self, Body, Encoded, Piece};
-use super::page::{Page, Selection};
-use super::progress::Leader;
-use super::slots::{Slot, Slots};
-use super::stream::{OutputAmount, Position, Stream, StreamId, Watcher};
-use super::targets::{Targets, watched};
+use super::encode::{self, EncodedEvents, EventFragment, HeadAndBody};
+use super::interface::{
+    EncodedWatchResponse, WatchHubConfig, WatchHubInput, WatchHubOutput, WatchHubStats,
+    WatchResponseKind,
+};
+use super::page::{EventFilter, EventPage};
+use super::progress::LeaderPresence;
+use super::slab::{Slab, SlabKey};
+use super::stream::{HubStream, MessagesAndBytes, StreamId, WatcherCursor, WatcherState};
+use super::targets::{WatchTargets, interval_from_request};
 
 /// Bytes by which a response may exceed the maximum request size before it is fragmented.
 ///
@@ -28,7 +31,7 @@ pub const FRAGMENT_OVERHEAD_BYTES: usize = 512 * 1024;
 pub(super) const NO_WATCHER: i64 = -1;
 
 /// etcd's texts for rejected create requests.
-mod refusal {
+mod cancel_reasons {
     pub(super) const NEGATIVE_START: &str =
         "etcdserver: mvcc: required revision has been compacted";
     pub(super) const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -39,127 +42,132 @@ mod refusal {
 ///
 /// [`WatchHub::step`] handles an input, [`WatchHub::poll`] does bounded background work,
 /// [`WatchHub::take_output`] returns the results, and [`WatchHub::next_deadline`] says when an
-/// [`Input::Tick`] is due.
+/// [`WatchHubInput::Tick`] is due.
 #[derive(Debug)]
 pub struct WatchHub {
-    pub(super) config: Config,
+    pub(super) config: WatchHubConfig,
     pub(super) term: Term,
-    pub(super) leader: Leader,
+    pub(super) leader: LeaderPresence,
     pub(super) now: Moment,
     /// The newest view received.
     pub(super) view: View,
     /// The newest revision delivered to synced watchers; at most that of `view`.
-    pub(super) live: i64,
-    pub(super) streams: Slots<Stream>,
-    pub(super) names: BTreeMap<StreamId, Slot<Stream>>,
-    pub(super) watchers: Slots<Watcher>,
-    pub(super) targets: Targets,
+    pub(super) live_revision: i64,
+    pub(super) streams: Slab<HubStream>,
+    pub(super) streams_by_id: BTreeMap<StreamId, SlabKey<HubStream>>,
+    pub(super) watchers: Slab<WatcherState>,
+    pub(super) targets: WatchTargets,
     /// Streams with an open window and a lagging watcher.
-    pub(super) turn: BTreeSet<Slot<Stream>>,
+    pub(super) ready_streams: BTreeSet<SlabKey<HubStream>>,
     /// The round-robin position in `ready_streams`.
-    pub(super) turn_last: Slot<Stream>,
+    pub(super) last_served_stream: SlabKey<HubStream>,
     /// The last page read, for other streams at the same revision.
-    pub(super) page: Option<Page>,
+    pub(super) cached_page: Option<EventPage>,
     /// Each stream's next progress notification.
-    pub(super) timers: BTreeSet<(Moment, Slot<Stream>)>,
+    pub(super) timers: BTreeSet<(Moment, SlabKey<HubStream>)>,
     /// Number of jitter values drawn so far.
     pub(super) draws: u64,
-    pub(super) outputs: VecDeque<Output>,
-    pub(super) counts: Counts,
+    pub(super) outputs: VecDeque<WatchHubOutput>,
+    pub(super) counts: WatchHubStats,
     /// Set after corruption was detected. All further input is ignored.
     pub(super) stopped: bool,
 }
 
 impl WatchHub {
     /// Creates an empty hub. It assumes that there is no leader yet.
-    pub fn new(config: Config, view: View) -> Self {
+    pub fn new(config: WatchHubConfig, view: View) -> Self {
         Self {
             config,
             term: Term(0),
-            leader: Leader::Missing { deadline: None },
+            leader: LeaderPresence::Missing { deadline: None },
             now: Moment::default(),
-            live: view.current_revision(),
+            live_revision: view.current_revision(),
             view,
-            streams: Slots::new(),
-            names: BTreeMap::new(),
-            watchers: Slots::new(),
-            targets: Targets::new(),
-            turn: BTreeSet::new(),
-            turn_last: Slot::MIN,
-            page: None,
+            streams: Slab::new(),
+            streams_by_id: BTreeMap::new(),
+            watchers: Slab::new(),
+            targets: WatchTargets::new(),
+            ready_streams: BTreeSet::new(),
+            last_served_stream: SlabKey::MIN,
+            cached_page: None,
             timers: BTreeSet::new(),
             draws: 0,
             outputs: VecDeque::new(),
-            counts: Counts::default(),
+            counts: WatchHubStats::default(),
             stopped: false,
         }
     }
 
     /// Handles one input. Inputs for unknown streams are ignored, since the stream may have just ended.
-    pub fn step(&mut self, now: Moment, input: Input) {
+    pub fn step(&mut self, now: Moment, input: WatchHubInput) {
         self.now = self.now.max(now);
         if self.stopped {
             return;
         }
         match input {
-            Input::StreamOpened {
+            WatchHubInput::StreamOpened {
                 stream,
                 window,
                 requires_leader,
             } => {
-                self.open(stream, window, requires_leader);
+                self.open_stream(stream, window, requires_leader);
             }
-            Input::StreamClosed { stream } => self.close(stream),
-            Input::Create {
+            WatchHubInput::StreamClosed { stream } => self.close_stream(stream),
+            WatchHubInput::Create {
                 stream,
                 request,
                 view,
                 denied,
             } => {
-                self.create(stream, request, &view, denied);
+                self.handle_create_request(stream, request, &view, denied);
             }
-            Input::Cancel { stream, watch_id } => self.cancel(stream, watch_id),
-            Input::Progress { stream } => self.progress_requested(stream),
-            Input::Room { stream, gone: sent } => self.room(stream, sent),
-            Input::Events { batches, view } => self.events(&batches, view),
-            Input::Compacted { view } => self.adopt(view),
-            Input::Leadership { term, has_leader } => self.leadership(term, has_leader),
-            Input::Tick => self.tick(),
+            WatchHubInput::Cancel { stream, watch_id } => {
+                self.handle_cancel_request(stream, watch_id)
+            }
+            WatchHubInput::Progress { stream } => self.handle_progress_request(stream),
+            WatchHubInput::WindowFreed { stream, sent } => self.free_stream_window(stream, sent),
+            WatchHubInput::Events { batches, view } => self.handle_event_batches(&batches, view),
+            WatchHubInput::Compacted { view } => self.update_view_if_newer(view),
+            WatchHubInput::Leadership { term, has_leader } => {
+                self.handle_leader_change(term, has_leader)
+            }
+            WatchHubInput::Tick => self.fire_due_timers(),
         }
     }
 
     /// Returns the oldest queued output.
-    pub fn take_output(&mut self) -> Option<Output> {
+    pub fn take_output(&mut self) -> Option<WatchHubOutput> {
         let output = self.outputs.pop_front();
-        if let Some(Output::Message(message)) = &output {
+        if let Some(WatchHubOutput::Message(message)) = &output {
             self.counts.pending_events -= message.events;
         }
         output
     }
 
     /// Returns statistics for metrics.
-    pub fn counts(&self) -> Counts {
-        Counts {
+    pub fn stats(&self) -> WatchHubStats {
+        WatchHubStats {
             streams: self.streams.len(),
             watchers: self.watchers.len(),
             ..self.counts
         }
     }
 
-    fn open(&mut self, id: StreamId, window: OutputAmount, requires_leader: bool) {
-        if requires_leader && self.leader != Leader::Known {
-            self.outputs.push_back(Output::NoLeader { stream: id });
+    fn open_stream(&mut self, id: StreamId, window: MessagesAndBytes, requires_leader: bool) {
+        if requires_leader && self.leader != LeaderPresence::Known {
+            self.outputs
+                .push_back(WatchHubOutput::NoLeader { stream: id });
             return;
         }
         let stream = self
             .streams
-            .insert(Stream::new(id, window, requires_leader));
-        let before = self.names.insert(id, stream);
+            .insert(HubStream::new(id, window, requires_leader));
+        let before = self.streams_by_id.insert(id, stream);
         assert!(before.is_none(), "stream IDs must be unique");
     }
 
-    pub(super) fn close(&mut self, id: StreamId) {
-        let Some(slot) = self.names.remove(&id) else {
+    pub(super) fn close_stream(&mut self, id: StreamId) {
+        let Some(slot) = self.streams_by_id.remove(&id) else {
             return;
         };
         let watchers: Vec<_> = self.streams[slot].watchers.values().copied().collect();
@@ -167,62 +175,62 @@ impl WatchHub {
             self.remove_watcher(watcher);
         }
         let stream = self.streams.remove(slot);
-        self.turn.remove(&slot);
+        self.ready_streams.remove(&slot);
         if let Some(at) = stream.progress_at {
             self.timers.remove(&(at, slot));
         }
     }
 
-    fn create(
+    fn handle_create_request(
         &mut self,
         stream: StreamId,
         request: WatchCreateRequest,
         view: &View,
         denied: Option<String>,
     ) {
-        let Some(slot) = self.names.get(&stream).copied() else {
+        let Some(slot) = self.streams_by_id.get(&stream).copied() else {
             return;
         };
         let current = view.current_revision();
-        let mut response = self.head(current, NO_WATCHER);
+        let mut response = self.new_response(current, NO_WATCHER);
         response.created = true;
-        match self.checked(slot, &request, denied) {
+        match self.validate_create_request(slot, &request, denied) {
             Ok((id, interval)) => {
                 response.watch_id = id;
-                self.send(slot, MessageKind::Control, &response, None);
+                self.send_response(slot, WatchResponseKind::Control, &response, None);
                 self.add_watcher(slot, id, interval, &request, current);
             }
             Err(reason) => {
                 response.canceled = true;
                 response.cancel_reason = reason;
-                self.send(slot, MessageKind::Control, &response, None);
+                self.send_response(slot, WatchResponseKind::Control, &response, None);
             }
         }
     }
 
     /// Returns the new watcher's ID and keys, or the cancel reason. The checks are in etcd's order.
-    fn checked(
+    fn validate_create_request(
         &mut self,
-        stream: Slot<Stream>,
+        stream: SlabKey<HubStream>,
         request: &WatchCreateRequest,
         denied: Option<String>,
     ) -> Result<(i64, Interval), String> {
         if request.start_revision < 0 {
-            return Err(refusal::NEGATIVE_START.to_owned());
+            return Err(cancel_reasons::NEGATIVE_START.to_owned());
         }
         if let Some(reason) = denied {
             return Err(reason);
         }
-        let interval = watched(&request.key, &request.range_end)
-            .ok_or_else(|| refusal::EMPTY_RANGE.to_owned())?;
-        let id = (self.streams[stream].choose_id(request.watch_id))
-            .ok_or_else(|| refusal::DUPLICATE_ID.to_owned())?;
+        let interval = interval_from_request(&request.key, &request.range_end)
+            .ok_or_else(|| cancel_reasons::EMPTY_RANGE.to_owned())?;
+        let id = (self.streams[stream].allocate_watch_id(request.watch_id))
+            .ok_or_else(|| cancel_reasons::DUPLICATE_ID.to_owned())?;
         Ok((id, interval))
     }
 
     fn add_watcher(
         &mut self,
-        stream: Slot<Stream>,
+        stream: SlabKey<HubStream>,
         id: i64,
         interval: Interval,
         request: &WatchCreateRequest,
@@ -234,32 +242,32 @@ impl WatchHub {
             requested => (requested, requested),
         };
         let target = self.targets.acquire(interval);
-        let watcher = self.watchers.insert(Watcher {
+        let watcher = self.watchers.insert(WatcherState {
             stream,
             id,
             target,
-            selection: Selection {
+            selection: EventFilter {
                 puts: !filtered(FilterType::Noput),
                 deletes: !filtered(FilterType::Nodelete),
-                previous: request.prev_kv,
+                prev_kv: request.prev_kv,
             },
-            position: Position::Synced,
+            position: WatcherCursor::Synced,
             start,
-            promise_from: min_progress_revision,
+            min_progress_revision,
             fragment: request.fragment,
-            notify: request.progress_notify,
+            progress_notify: request.progress_notify,
             idle: true,
         });
         self.streams[stream].watchers.insert(id, watcher);
         self.targets[target].synced.insert(watcher);
-        self.place(watcher, start);
+        self.set_cursor(watcher, start);
         if request.progress_notify {
-            self.start_timer(stream);
+            self.start_progress_timer(stream);
         }
     }
 
-    fn cancel(&mut self, stream: StreamId, watch_id: i64) {
-        let Some(slot) = self.names.get(&stream).copied() else {
+    fn handle_cancel_request(&mut self, stream: StreamId, watch_id: i64) {
+        let Some(slot) = self.streams_by_id.get(&stream).copied() else {
             return;
         };
         let Some(watcher) = self.streams[slot].watchers.get(&watch_id).copied() else {
@@ -269,12 +277,12 @@ impl WatchHub {
     }
 
     /// Cancels the watchers of a stream for whose keys `denial` returns a reason.
-    pub fn cancel_denied(
+    pub fn cancel_unauthorized_watchers(
         &mut self,
         stream: StreamId,
         denial: impl Fn(&Interval) -> Option<String>,
     ) {
-        let Some(slot) = self.names.get(&stream).copied() else {
+        let Some(slot) = self.streams_by_id.get(&stream).copied() else {
             return;
         };
         let watchers: Vec<_> = self.streams[slot].watchers.values().copied().collect();
@@ -285,18 +293,18 @@ impl WatchHub {
         }
     }
 
-    fn cancel_watcher(&mut self, watcher: Slot<Watcher>, reason: String) {
-        let Watcher { stream, id, .. } = self.watchers[watcher];
+    fn cancel_watcher(&mut self, watcher: SlabKey<WatcherState>, reason: String) {
+        let WatcherState { stream, id, .. } = self.watchers[watcher];
         self.remove_watcher(watcher);
-        let mut response = self.head(self.view.current_revision(), id);
+        let mut response = self.new_response(self.view.current_revision(), id);
         response.canceled = true;
         response.cancel_reason = reason;
-        self.send(stream, MessageKind::Control, &response, None);
+        self.send_response(stream, WatchResponseKind::Control, &response, None);
     }
 
-    pub(super) fn remove_watcher(&mut self, slot: Slot<Watcher>) {
+    pub(super) fn remove_watcher(&mut self, slot: SlabKey<WatcherState>) {
         // Mark it synced first, which removes it from the stream's lagging set.
-        self.place(slot, i64::MAX);
+        self.set_cursor(slot, i64::MAX);
         let watcher = self.watchers.remove(slot);
         self.targets[watcher.target].synced.remove(&slot);
         self.targets.release(watcher.target);
@@ -305,74 +313,74 @@ impl WatchHub {
 
     /// The watcher lags if `next` is at or below the live revision, and is synced otherwise. All cursor
     /// changes go through here.
-    pub(super) fn place(&mut self, slot: Slot<Watcher>, next: i64) {
+    pub(super) fn set_cursor(&mut self, slot: SlabKey<WatcherState>, next: i64) {
         let watcher = &mut self.watchers[slot];
         let stream = &mut self.streams[watcher.stream];
         match watcher.position {
-            Position::Synced => self.targets[watcher.target].synced.remove(&slot),
-            Position::Behind(before) => stream.behind.remove(&(before, slot)),
+            WatcherCursor::Synced => self.targets[watcher.target].synced.remove(&slot),
+            WatcherCursor::Lagging(before) => stream.lagging.remove(&(before, slot)),
         };
-        self.counts.slow_watchers -= usize::from(watcher.position != Position::Synced);
-        if next > self.live {
-            watcher.position = Position::Synced;
+        self.counts.slow_watchers -= usize::from(watcher.position != WatcherCursor::Synced);
+        if next > self.live_revision {
+            watcher.position = WatcherCursor::Synced;
             self.targets[watcher.target].synced.insert(slot);
         } else {
-            watcher.position = Position::Behind(next);
-            stream.behind.insert((next, slot));
+            watcher.position = WatcherCursor::Lagging(next);
+            stream.lagging.insert((next, slot));
             self.counts.slow_watchers += 1;
         }
         let stream = watcher.stream;
-        self.take_turn_or_leave(stream);
+        self.update_stream_readiness(stream);
     }
 
-    fn take_turn_or_leave(&mut self, slot: Slot<Stream>) {
+    fn update_stream_readiness(&mut self, slot: SlabKey<HubStream>) {
         let stream = &self.streams[slot];
-        if stream.is_flowing() && !stream.behind.is_empty() {
-            self.turn.insert(slot);
+        if stream.is_window_open() && !stream.lagging.is_empty() {
+            self.ready_streams.insert(slot);
         } else {
-            self.turn.remove(&slot);
+            self.ready_streams.remove(&slot);
         }
     }
 
-    fn room(&mut self, stream: StreamId, sent: OutputAmount) {
-        let Some(slot) = self.names.get(&stream).copied() else {
+    fn free_stream_window(&mut self, stream: StreamId, sent: MessagesAndBytes) {
+        let Some(slot) = self.streams_by_id.get(&stream).copied() else {
             return;
         };
-        self.streams[slot].let_go(sent);
-        self.take_turn_or_leave(slot);
+        self.streams[slot].free_window(sent);
+        self.update_stream_readiness(slot);
     }
 
-    pub(super) fn adopt(&mut self, view: View) {
+    pub(super) fn update_view_if_newer(&mut self, view: View) {
         let newer = view.current_revision() >= self.view.current_revision()
             && view.compact_revision() >= self.view.compact_revision();
         if newer {
             if view.compact_revision() != self.view.compact_revision() {
-                self.page = None;
+                self.cached_page = None;
             }
             self.view = view;
             if self.watchers.len() == 0 {
                 // Without watchers there is no need to read the missed history.
-                self.live = self.view.current_revision();
+                self.live_revision = self.view.current_revision();
             }
         }
     }
 
     /// Stops the hub, because watchers must never skip events. Returns the step's cost.
-    pub(super) fn stop(&mut self, damage: Damage) -> usize {
+    pub(super) fn stop_on_damage(&mut self, damage: SegmentDamage) -> usize {
         if !self.stopped {
             self.stopped = true;
-            self.outputs.push_back(Output::Damaged(damage));
+            self.outputs.push_back(WatchHubOutput::Damaged(damage));
         }
         1
     }
 
-    pub(super) fn stop_if_damaged(&mut self, result: Result<(), Damage>) {
+    pub(super) fn stop_if_damaged(&mut self, result: Result<(), SegmentDamage>) {
         if let Err(damage) = result {
-            self.stop(damage);
+            self.stop_on_damage(damage);
         }
     }
 
-    pub(super) fn head(&self, revision: i64, watch_id: i64) -> WatchResponse {
+    pub(super) fn new_response(&self, revision: i64, watch_id: i64) -> WatchResponse {
         let header = ResponseHeader {
             cluster_id: self.config.cluster.0,
             member_id: self.config.member.0,
@@ -387,46 +395,58 @@ impl WatchHub {
     }
 
     /// Fragments large responses if the watcher allows it.
-    pub(super) fn send_events(&mut self, slot: Slot<Watcher>, body: &mut Body) {
+    pub(super) fn send_events(&mut self, slot: SlabKey<WatcherState>, body: &mut EncodedEvents) {
         self.watchers[slot].idle = false;
-        let Watcher {
+        let WatcherState {
             stream,
             id,
             fragment,
             ..
         } = self.watchers[slot];
-        let mut head = self.head(self.live, id);
+        let mut head = self.new_response(self.live_revision, id);
         if !fragment {
-            let message = body.message(&head);
-            self.hand_out(stream, MessageKind::Events, body.events(), message);
+            let message = body.encode_response(&head);
+            self.queue_encoded_response(
+                stream,
+                WatchResponseKind::Events,
+                body.event_count(),
+                message,
+            );
             return;
         }
         let limit = self.config.message_bytes_max;
-        for part in body.fragments(head.encoded_len(), limit) {
+        for part in body.split_into_fragments(head.encoded_len(), limit) {
             head.fragment = part.fragment;
-            self.send(stream, MessageKind::Events, &head, Some(part));
+            self.send_response(stream, WatchResponseKind::Events, &head, Some(part));
         }
     }
 
-    pub(super) fn send(
+    pub(super) fn send_response(
         &mut self,
-        slot: Slot<Stream>,
-        kind: MessageKind,
+        slot: SlabKey<HubStream>,
+        kind: WatchResponseKind,
         head: &WatchResponse,
-        fragment: Option<Piece>,
+        fragment: Option<EventFragment>,
     ) {
-        let (events, bytes) = fragment.map_or((0, Bytes::new()), |fragment| (fragment.events, fragment.bytes));
-        self.hand_out(slot, kind, events, encode::head_and_body(head, bytes));
+        let (events, bytes) = fragment.map_or((0, Bytes::new()), |fragment| {
+            (fragment.event_count, fragment.bytes)
+        });
+        self.queue_encoded_response(
+            slot,
+            kind,
+            events,
+            encode::encode_head_and_body(head, bytes),
+        );
     }
 
-    fn hand_out(
+    fn queue_encoded_response(
         &mut self,
-        slot: Slot<Stream>,
-        kind: MessageKind,
+        slot: SlabKey<HubStream>,
+        kind: WatchResponseKind,
         events: usize,
-        (head, body): Encoded,
+        (head, body): HeadAndBody,
     ) {
-        let message = Message {
+        let message = EncodedWatchResponse {
             stream: self.streams[slot].id,
             kind,
             head,
@@ -435,10 +455,10 @@ impl WatchHub {
         };
         self.counts.pending_events += events;
         self.counts.events_total += events as u64;
-        self.streams[slot].hold(message.bytes());
-        if !self.streams[slot].is_flowing() {
-            self.turn.remove(&slot);
+        self.streams[slot].consume_window(message.encoded_len());
+        if !self.streams[slot].is_window_open() {
+            self.ready_streams.remove(&slot);
         }
-        self.outputs.push_back(Output::Message(message));
+        self.outputs.push_back(WatchHubOutput::Message(message));
     }
 }

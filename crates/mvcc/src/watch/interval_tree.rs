@@ -8,18 +8,18 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use super::slots::{Slot, Slots};
+use super::slab::{Slab, SlabKey};
 
 /// The end of a range. The derived order matches key order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Upper {
+pub(super) enum UpperBound {
     /// Exclusive.
     Before(Bytes),
     Unbounded,
 }
 
-impl Upper {
-    fn is_behind(&self, key: &[u8]) -> bool {
+impl UpperBound {
+    fn is_above(&self, key: &[u8]) -> bool {
         match self {
             Self::Before(end) => key < &end[..],
             Self::Unbounded => true,
@@ -27,43 +27,43 @@ impl Upper {
     }
 }
 
-type Link<T> = Option<Slot<Node<T>>>;
+type NodeLink<T> = Option<SlabKey<TreapNode<T>>>;
 
 #[derive(Debug)]
-struct Node<T> {
+struct TreapNode<T> {
     start: Bytes,
-    end: Upper,
+    end: UpperBound,
     /// The largest `end` in the subtree of this node.
-    end_max: Upper,
+    end_max: UpperBound,
     /// At least that of both children.
     priority: u64,
-    left: Link<T>,
-    right: Link<T>,
+    left: NodeLink<T>,
+    right: NodeLink<T>,
     value: T,
 }
 
 /// A map from key ranges to values.
 #[derive(Debug)]
 pub(super) struct IntervalTree<T> {
-    nodes: Slots<Node<T>>,
-    root: Link<T>,
+    nodes: Slab<TreapNode<T>>,
+    root: NodeLink<T>,
     inserted: u64,
 }
 
 impl<T: Copy> IntervalTree<T> {
     pub(super) const fn new() -> Self {
         Self {
-            nodes: Slots::new(),
+            nodes: Slab::new(),
             root: None,
             inserted: 0,
         }
     }
 
-    pub(super) fn find(&self, start: &[u8], end: &Upper) -> Option<T> {
+    pub(super) fn get_exact(&self, start: &[u8], end: &UpperBound) -> Option<T> {
         let mut link = self.root;
         while let Some(at) = link {
             let node = &self.nodes[at];
-            link = match order(start, end, node) {
+            link = match compare_to_node(start, end, node) {
                 Ordering::Less => node.left,
                 Ordering::Greater => node.right,
                 Ordering::Equal => return Some(node.value),
@@ -73,11 +73,11 @@ impl<T: Copy> IntervalTree<T> {
     }
 
     /// The range must not be in the tree yet.
-    pub(super) fn insert(&mut self, start: Bytes, end: Upper, value: T) {
+    pub(super) fn insert(&mut self, start: Bytes, end: UpperBound, value: T) {
         self.inserted += 1;
-        let priority = super::mix(self.inserted);
+        let priority = super::splitmix64(self.inserted);
         let end_max = end.clone();
-        let node = Node {
+        let node = TreapNode {
             start,
             end,
             end_max,
@@ -87,62 +87,75 @@ impl<T: Copy> IntervalTree<T> {
             value,
         };
         let new = self.nodes.insert(node);
-        self.root = Some(self.insert_below(self.root, new));
+        self.root = Some(self.insert_into_subtree(self.root, new));
     }
 
-    pub(super) fn remove(&mut self, start: &[u8], end: &Upper) -> Option<T> {
+    pub(super) fn remove(&mut self, start: &[u8], end: &UpperBound) -> Option<T> {
         let mut removed = None;
-        self.root = self.remove_below(self.root, start, end, &mut removed);
+        self.root = self.remove_from_subtree(self.root, start, end, &mut removed);
         removed
     }
 
-    pub(super) fn stab(&self, key: &[u8], visit: &mut impl FnMut(T)) {
-        self.stab_below(self.root, key, visit);
+    pub(super) fn for_each_containing(&self, key: &[u8], visit: &mut impl FnMut(T)) {
+        self.for_each_containing_in_subtree(self.root, key, visit);
     }
 
-    fn stab_below(&self, link: Link<T>, key: &[u8], visit: &mut impl FnMut(T)) {
+    fn for_each_containing_in_subtree(
+        &self,
+        link: NodeLink<T>,
+        key: &[u8],
+        visit: &mut impl FnMut(T),
+    ) {
         let Some(at) = link else { return };
         let node = &self.nodes[at];
-        if !node.end_max.is_behind(key) {
+        if !node.end_max.is_above(key) {
             return;
         }
-        self.stab_below(node.left, key, visit);
+        self.for_each_containing_in_subtree(node.left, key, visit);
         if &node.start[..] <= key {
-            if node.end.is_behind(key) {
+            if node.end.is_above(key) {
                 visit(node.value);
             }
-            self.stab_below(node.right, key, visit);
+            self.for_each_containing_in_subtree(node.right, key, visit);
         }
     }
 
-    fn insert_below(&mut self, link: Link<T>, new: Slot<Node<T>>) -> Slot<Node<T>> {
+    fn insert_into_subtree(
+        &mut self,
+        link: NodeLink<T>,
+        new: SlabKey<TreapNode<T>>,
+    ) -> SlabKey<TreapNode<T>> {
         let Some(at) = link else { return new };
         if self.nodes[new].priority > self.nodes[at].priority {
             let (left, right) = self.split(link, new);
             self.nodes[new].left = left;
             self.nodes[new].right = right;
-            self.refresh(new);
+            self.update_end_max(new);
             return new;
         }
-        if order(
+        if compare_to_node(
             &self.nodes[new].start,
             &self.nodes[new].end,
             &self.nodes[at],
         )
         .is_lt()
         {
-            self.nodes[at].left = Some(self.insert_below(self.nodes[at].left, new));
+            self.nodes[at].left = Some(self.insert_into_subtree(self.nodes[at].left, new));
         } else {
-            self.nodes[at].right = Some(self.insert_below(self.nodes[at].right, new));
+            self.nodes[at].right = Some(self.insert_into_subtree(self.nodes[at].right, new));
         }
-        self.refresh(at);
+        self.update_end_max(at);
         at
     }
 
     /// Splits a subtree into the ranges before and after `pivot`.
-    fn split(&mut self, link: Link<T>, pivot: Slot<Node<T>>) -> (Link<T>, Link<T>) {
+    fn split(
+        &mut self,
+        link: NodeLink<T>,
+        pivot: SlabKey<TreapNode<T>>,
+    ) -> (NodeLink<T>, NodeLink<T>) {
         let Some(at) = link else { return (None, None) };
-        let parts = if order(
+        let parts = if compare_to_node(
             &self.nodes[pivot].start,
             &self.nodes[pivot].end,
             &self.nodes[at],
@@ -157,35 +170,37 @@ impl<T: Copy> IntervalTree<T> {
             self.nodes[at].right = before;
             (Some(at), after)
         };
-        self.refresh(at);
+        self.update_end_max(at);
         parts
     }
 
-    fn remove_below(
+    fn remove_from_subtree(
         &mut self,
-        link: Link<T>,
+        link: NodeLink<T>,
         start: &[u8],
-        end: &Upper,
+        end: &UpperBound,
         removed: &mut Option<T>,
-    ) -> Link<T> {
+    ) -> NodeLink<T> {
         let at = link?;
         let (left, right) = (self.nodes[at].left, self.nodes[at].right);
-        match order(start, end, &self.nodes[at]) {
-            Ordering::Less => self.nodes[at].left = self.remove_below(left, start, end, removed),
+        match compare_to_node(start, end, &self.nodes[at]) {
+            Ordering::Less => {
+                self.nodes[at].left = self.remove_from_subtree(left, start, end, removed)
+            }
             Ordering::Greater => {
-                self.nodes[at].right = self.remove_below(right, start, end, removed);
+                self.nodes[at].right = self.remove_from_subtree(right, start, end, removed);
             }
             Ordering::Equal => {
                 *removed = Some(self.nodes.remove(at).value);
                 return self.merge(left, right);
             }
         }
-        self.refresh(at);
+        self.update_end_max(at);
         Some(at)
     }
 
     /// All ranges in `left` must precede those in `right`.
-    fn merge(&mut self, left: Link<T>, right: Link<T>) -> Link<T> {
+    fn merge(&mut self, left: NodeLink<T>, right: NodeLink<T>) -> NodeLink<T> {
         let (Some(before), Some(after)) = (left, right) else {
             return left.or(right);
         };
@@ -196,16 +211,16 @@ impl<T: Copy> IntervalTree<T> {
             self.nodes[after].left = self.merge(left, self.nodes[after].left);
             after
         };
-        self.refresh(top);
+        self.update_end_max(top);
         Some(top)
     }
 
-    fn refresh(&mut self, at: Slot<Node<T>>) {
+    fn update_end_max(&mut self, at: SlabKey<TreapNode<T>>) {
         let end_max = self.largest_end(at).clone();
         self.nodes[at].end_max = end_max;
     }
 
-    fn largest_end(&self, at: Slot<Node<T>>) -> &Upper {
+    fn largest_end(&self, at: SlabKey<TreapNode<T>>) -> &UpperBound {
         let node = &self.nodes[at];
         let below = [node.left, node.right].into_iter().flatten();
         below
@@ -216,20 +231,24 @@ impl<T: Copy> IntervalTree<T> {
     /// Returns the number of ranges.
     pub(super) fn check_invariants(&self) -> usize {
         let mut seen = Vec::new();
-        self.check_below(self.root, u64::MAX, &mut seen);
+        self.check_subtree(self.root, u64::MAX, &mut seen);
         assert!(
             seen.windows(2).all(|pair| pair[0] < pair[1]),
             "ranges must be sorted and unique"
         );
-        assert_eq!(seen.len(), self.nodes.len(), "every node must be reachable from the root");
+        assert_eq!(
+            seen.len(),
+            self.nodes.len(),
+            "every node must be reachable from the root"
+        );
         seen.len()
     }
 
-    fn check_below<'a>(
+    fn check_subtree<'a>(
         &'a self,
-        link: Link<T>,
+        link: NodeLink<T>,
         priority_max: u64,
-        seen: &mut Vec<(&'a Bytes, &'a Upper)>,
+        seen: &mut Vec<(&'a Bytes, &'a UpperBound)>,
     ) {
         let Some(at) = link else { return };
         let node = &self.nodes[at];
@@ -242,13 +261,13 @@ impl<T: Copy> IntervalTree<T> {
             self.largest_end(at),
             "end_max must be the subtree's largest end"
         );
-        self.check_below(node.left, node.priority, seen);
+        self.check_subtree(node.left, node.priority, seen);
         seen.push((&node.start, &node.end));
-        self.check_below(node.right, node.priority, seen);
+        self.check_subtree(node.right, node.priority, seen);
     }
 }
 
-fn order<T>(start: &[u8], end: &Upper, node: &Node<T>) -> Ordering {
+fn compare_to_node<T>(start: &[u8], end: &UpperBound, node: &TreapNode<T>) -> Ordering {
     start.cmp(&node.start[..]).then_with(|| end.cmp(&node.end))
 }
 
@@ -257,18 +276,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stab_finds_what_a_plain_scan_finds_while_ranges_come_and_go() {
+    fn interval_tree_lookup_matches_linear_scan() {
         let mut tree = IntervalTree::new();
-        let mut model: Vec<(Bytes, Upper, usize)> = Vec::new();
+        let mut model: Vec<(Bytes, UpperBound, usize)> = Vec::new();
         for step in 0..3000_u64 {
-            let draw = super::super::mix(step);
+            let draw = super::super::splitmix64(step);
             let start = Bytes::from(vec![(draw % 23) as u8, (draw >> 8) as u8 % 5]);
             let end = match (draw >> 16) % 8 {
-                0 => Upper::Unbounded,
-                length => Upper::Before(Bytes::from(vec![(draw % 23 + length) as u8])),
+                0 => UpperBound::Unbounded,
+                length => UpperBound::Before(Bytes::from(vec![(draw % 23 + length) as u8])),
             };
             let existing = model.iter().position(|(s, e, _)| (s, e) == (&start, &end));
-            assert_eq!(tree.find(&start, &end), existing.map(|at| model[at].2));
+            assert_eq!(tree.get_exact(&start, &end), existing.map(|at| model[at].2));
             match existing {
                 Some(at) => {
                     assert_eq!(tree.remove(&start, &end), Some(model.swap_remove(at).2));
@@ -282,9 +301,9 @@ mod tests {
             assert_eq!(tree.check_invariants(), model.len());
             let key = [(draw >> 32) as u8 % 32];
             let mut found = Vec::new();
-            tree.stab(&key, &mut |value| found.push(value));
+            tree.for_each_containing(&key, &mut |value| found.push(value));
             let mut expected: Vec<_> = (model.iter())
-                .filter(|(start, end, _)| start[..] <= key[..] && end.is_behind(&key))
+                .filter(|(start, end, _)| start[..] <= key[..] && end.is_above(&key))
                 .map(|(_, _, value)| *value)
                 .collect();
             found.sort_unstable();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::hub::WatchHub;
-use super::stream::Position;
+use super::stream::WatcherCursor;
 
 impl WatchHub {
     /// Checks every invariant of the hub, at a cost that grows with the number of watchers.
@@ -13,31 +13,36 @@ impl WatchHub {
     /// If an invariant is violated.
     pub fn check_invariants(&self) {
         assert!(
-            self.live <= self.view.current_revision(),
+            self.live_revision <= self.view.current_revision(),
             "live revision must not exceed the view's"
         );
         self.targets.check_invariants();
-        self.check_places();
-        self.check_owners();
-        self.check_turn();
+        self.check_watcher_cursors();
+        self.check_cross_references();
+        self.check_ready_streams();
         self.check_timers();
     }
 
     /// Each watcher is either in its target's synced set or in its stream's lagging set.
-    fn check_places(&self) {
+    fn check_watcher_cursors(&self) {
         let mut slow = 0;
         for (slot, watcher) in self.watchers.iter() {
             let synced = self.targets[watcher.target].synced.contains(&slot);
             match watcher.position {
-                Position::Synced => assert!(synced, "synced watcher is missing from its target"),
-                Position::Behind(next) => {
-                    let behind = &self.streams[watcher.stream].behind;
+                WatcherCursor::Synced => {
+                    assert!(synced, "synced watcher is missing from its target")
+                }
+                WatcherCursor::Lagging(next) => {
+                    let behind = &self.streams[watcher.stream].lagging;
+                    assert!(!synced, "lagging watcher is in the synced set");
                     assert!(
-                        !synced,
-                        "lagging watcher is in the synced set"
+                        behind.contains(&(next, slot)),
+                        "lagging watcher is missing from its stream"
                     );
-                    assert!(behind.contains(&(next, slot)), "lagging watcher is missing from its stream");
-                    assert!(next <= self.live, "a cursor is at most the live revision");
+                    assert!(
+                        next <= self.live_revision,
+                        "a cursor is at most the live revision"
+                    );
                     slow += 1;
                 }
             }
@@ -45,26 +50,26 @@ impl WatchHub {
         let behind: usize = self
             .streams
             .iter()
-            .map(|(_, stream)| stream.behind.len())
+            .map(|(_, stream)| stream.lagging.len())
             .sum();
-        assert_eq!(
-            slow, behind,
-            "lagging sets have stale entries"
-        );
+        assert_eq!(slow, behind, "lagging sets have stale entries");
         assert_eq!(slow, self.counts.slow_watchers, "wrong slow watcher count");
     }
 
     /// Streams, watchers and targets point at each other.
-    fn check_owners(&self) {
+    fn check_cross_references(&self) {
         assert_eq!(
-            self.names.len(),
+            self.streams_by_id.len(),
             self.streams.len(),
             "each stream has exactly one ID"
         );
         let mut owned = 0;
-        for (stream_id, slot) in &self.names {
+        for (stream_id, slot) in &self.streams_by_id {
             let stream = &self.streams[*slot];
-            assert_eq!(stream.id, *stream_id, "stream is registered under the wrong ID");
+            assert_eq!(
+                stream.id, *stream_id,
+                "stream is registered under the wrong ID"
+            );
             for (id, watcher) in &stream.watchers {
                 let watcher = &self.watchers[*watcher];
                 assert_eq!(
@@ -75,7 +80,7 @@ impl WatchHub {
             }
             owned += stream.watchers.len();
             assert!(
-                stream.behind.len() <= stream.watchers.len(),
+                stream.lagging.len() <= stream.watchers.len(),
                 "stream has more lagging watchers than watchers"
             );
         }
@@ -87,13 +92,13 @@ impl WatchHub {
         for (slot, target) in self.targets.iter() {
             assert_eq!(
                 watching.get(&slot),
-                Some(&target.watchers),
+                Some(&target.watcher_count),
                 "wrong watcher count for target"
             );
             for watcher in &target.synced {
                 let watcher = self
                     .watchers
-                    .find(*watcher)
+                    .get(*watcher)
                     .expect("a target lists only existing watchers");
                 assert_eq!(
                     watcher.target, slot,
@@ -103,12 +108,12 @@ impl WatchHub {
         }
     }
 
-    fn check_turn(&self) {
+    fn check_ready_streams(&self) {
         let due = (self.streams.iter())
-            .filter(|(_, stream)| stream.is_flowing() && !stream.behind.is_empty())
+            .filter(|(_, stream)| stream.is_window_open() && !stream.lagging.is_empty())
             .map(|(slot, _)| slot);
         assert!(
-            due.eq(self.turn.iter().copied()),
+            due.eq(self.ready_streams.iter().copied()),
             "ready set must match the streams that can catch up"
         );
     }
@@ -130,7 +135,7 @@ impl WatchHub {
                     timers += 1;
                 }
                 None => assert!(
-                    !watchers.any(|watcher| watcher.notify),
+                    !watchers.any(|watcher| watcher.progress_notify),
                     "progress_notify watcher has no timer"
                 ),
             }

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 
-use crate::{EventBatch, HistoryBounds, ReadError, View};
+use crate::{EventBatch, HistoryPageLimits, StoreReadError, View};
 
 use super::hub::WatchHub;
-use super::page::Page;
-use super::slots::Slot;
-use super::stream::{Position, Watcher};
-use super::targets::Target;
+use super::page::EventPage;
+use super::slab::SlabKey;
+use super::stream::{WatcherCursor, WatcherState};
+use super::targets::WatchTarget;
 
 /// Revisions in one page of history. etcd sends at most this many in one message.
 pub(super) const PAGE_REVISIONS_MAX: usize = 1000;
@@ -22,7 +22,7 @@ pub(super) const PAGE_BYTES_MAX: usize = 1 << 20;
 /// A gap-filling step ends after this many events and responses.
 const GAP_STEP_MAX: usize = 10_000;
 
-pub(super) const PAGE_BOUNDS: HistoryBounds = HistoryBounds {
+pub(super) const PAGE_BOUNDS: HistoryPageLimits = HistoryPageLimits {
     revisions_max: PAGE_REVISIONS_MAX,
     bytes_max: PAGE_BYTES_MAX,
 };
@@ -30,32 +30,34 @@ pub(super) const PAGE_BOUNDS: HistoryBounds = HistoryBounds {
 impl WatchHub {
     /// Delivers the batches that directly follow the live revision. Any other is a duplicate or comes after a
     /// gap, in which case [`WatchHub::poll`] reads it from the history.
-    pub(super) fn events(&mut self, batches: &[EventBatch], view: View) {
-        self.adopt(view);
+    pub(super) fn handle_event_batches(&mut self, batches: &[EventBatch], view: View) {
+        self.update_view_if_newer(view);
         for batch in batches {
-            if batch.revision == self.live + 1 && batch.revision <= self.view.current_revision() {
-                let result = self.show(batch);
+            if batch.revision == self.live_revision + 1
+                && batch.revision <= self.view.current_revision()
+            {
+                let result = self.deliver_to_synced_watchers(batch);
                 self.stop_if_damaged(result);
             }
         }
     }
 
-    pub(super) fn has_gap(&self) -> bool {
-        self.live < self.view.current_revision()
+    pub(super) fn has_missed_revisions(&self) -> bool {
+        self.live_revision < self.view.current_revision()
     }
 
     /// Delivers one page of missed revisions. Returns the cost in events and responses.
-    pub(super) fn fill_gap(&mut self) -> usize {
-        let history = match self.view.history(self.live + 1, PAGE_BOUNDS) {
+    pub(super) fn replay_missed_revisions(&mut self) -> usize {
+        let history = match self.view.history_page(self.live_revision + 1, PAGE_BOUNDS) {
             Ok(history) => history,
-            Err(ReadError::Damaged(damage)) => return self.stop(damage),
-            Err(_) => return self.lose_compacted_history(),
+            Err(StoreReadError::Damaged(damage)) => return self.stop_on_damage(damage),
+            Err(_) => return self.skip_compacted_revisions(),
         };
         let outputs_before = self.outputs.len();
         let mut events = 0;
         for batch in &history.batches {
-            if let Err(damage) = self.show(batch) {
-                return self.stop(damage);
+            if let Err(damage) = self.deliver_to_synced_watchers(batch) {
+                return self.stop_on_damage(damage);
             }
             events += batch.events.len();
             let cost = events + self.outputs.len() - outputs_before;
@@ -63,39 +65,39 @@ impl WatchHub {
                 return cost;
             }
         }
-        self.live = history.next_revision - 1;
+        self.live_revision = history.next_revision - 1;
         events + self.outputs.len() - outputs_before
     }
 
     /// Watchers that needed one of the skipped revisions are marked as lagging, and catch-up then cancels
     /// them.
-    fn lose_compacted_history(&mut self) -> usize {
+    fn skip_compacted_revisions(&mut self) -> usize {
         let compacted = self.view.compact_revision();
-        let first_lost = self.live + 1;
-        self.live = compacted - 1;
+        let first_lost = self.live_revision + 1;
+        self.live_revision = compacted - 1;
         let affected: Vec<_> = (self.watchers.iter())
-            .filter(|(_, watcher)| watcher.position == Position::Synced)
+            .filter(|(_, watcher)| watcher.position == WatcherCursor::Synced)
             .map(|(slot, watcher)| (slot, watcher.start.max(first_lost)))
             .filter(|(_, next)| *next < compacted)
             .collect();
         for (slot, next) in &affected {
-            self.place(*slot, *next);
+            self.set_cursor(*slot, *next);
         }
         affected.len()
     }
 
-    fn show(&mut self, batch: &EventBatch) -> Result<(), Damage> {
-        self.live = batch.revision;
-        let mut matches: Vec<(Slot<Target>, usize)> = Vec::new();
+    fn deliver_to_synced_watchers(&mut self, batch: &EventBatch) -> Result<(), SegmentDamage> {
+        self.live_revision = batch.revision;
+        let mut matches: Vec<(SlabKey<WatchTarget>, usize)> = Vec::new();
         for (index, event) in batch.events.iter().enumerate() {
             self.targets
-                .matching(event.record.key(), |target| matches.push((target, index)));
+                .for_each_containing(event.record.key(), |target| matches.push((target, index)));
         }
         if matches.is_empty() {
             return Ok(());
         }
         matches.sort_unstable();
-        let mut page = Page::new(
+        let mut page = EventPage::new(
             batch.revision,
             batch.revision + 1,
             std::slice::from_ref(batch),
@@ -105,40 +107,42 @@ impl WatchHub {
         for matched in matches.chunk_by(|one, other| one.0 == other.0) {
             event_indices.clear();
             event_indices.extend(matched.iter().map(|(_, index)| *index));
-            self.show_target(matched[0].0, &mut page, &event_indices, &mut blocked)?;
+            self.deliver_to_target(matched[0].0, &mut page, &event_indices, &mut blocked)?;
         }
         for watcher in blocked {
-            self.place(watcher, batch.revision);
+            self.set_cursor(watcher, batch.revision);
         }
         Ok(())
     }
 
     /// Sends the events to a target's synced watchers. Those with a full window are added to `blocked`.
-    fn show_target(
+    fn deliver_to_target(
         &mut self,
-        target: Slot<Target>,
-        page: &mut Page,
+        target: SlabKey<WatchTarget>,
+        page: &mut EventPage,
         event_indices: &[usize],
-        blocked: &mut Vec<Slot<Watcher>>,
-    ) -> Result<(), Damage> {
+        blocked: &mut Vec<SlabKey<WatcherState>>,
+    ) -> Result<(), SegmentDamage> {
         let watchers: Vec<_> = self.targets[target].synced.iter().copied().collect();
         let mut bodies = BTreeMap::new();
         for slot in watchers {
-            let Watcher {
+            let WatcherState {
                 stream,
                 start,
                 selection,
                 ..
             } = self.watchers[slot];
-            if start > self.live {
+            if start > self.live_revision {
                 continue;
             }
             let body = match bodies.entry(selection) {
                 Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(page.body(event_indices, selection, &self.view)?),
+                Entry::Vacant(entry) => {
+                    entry.insert(page.encode_events(event_indices, selection, &self.view)?)
+                }
             };
             let Some(body) = body else { continue };
-            if self.streams[stream].is_flowing() {
+            if self.streams[stream].is_window_open() {
                 self.send_events(slot, body);
             } else {
                 blocked.push(slot);

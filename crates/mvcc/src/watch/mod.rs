@@ -13,7 +13,7 @@
 //! A slow client therefore costs only its cursors and delays nobody.
 //!
 //! Each stream has a window that limits its unsent messages and bytes. The shell reports sent messages with
-//! [`Input::Room`].
+//! [`WatchHubInput::WindowFreed`].
 //!
 //! Watchers of the same keys share a **target**. Events are matched against targets: single keys in a map,
 //! ranges in an interval tree. An event is encoded at most twice, with and without its previous pair.
@@ -41,30 +41,30 @@
 //! `server/etcdserver/api/v3rpc/watch.go`.
 
 mod catch_up;
-mod door;
 mod encode;
 mod hub;
+mod interface;
 mod interval_tree;
 mod invariants;
 mod live;
 mod page;
 mod progress;
-mod slots;
+mod slab;
 mod stream;
 mod targets;
 
 #[cfg(test)]
 mod tests;
 
-pub use door::{
-    Config, Counts, Input, Message, MessageKind, Output, PROGRESS_INTERVAL_DEFAULT,
-    PROGRESS_INTERVAL_MIN,
-};
 pub use hub::{FRAGMENT_OVERHEAD_BYTES, WatchHub};
-pub use stream::{OutputAmount, StreamId};
+pub use interface::{
+    EncodedWatchResponse, PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, WatchHubConfig,
+    WatchHubInput, WatchHubOutput, WatchHubStats, WatchResponseKind,
+};
+pub use stream::{MessagesAndBytes, StreamId};
 
 /// A fixed pseudo-random permutation.
-const fn mix(number: u64) -> u64 {
+const fn splitmix64(number: u64) -> u64 {
     let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,22 +1,22 @@
 //! A page of events that caches their encodings, with and without the previous pair.
 
 use bytes::Bytes;
-use kvorum_storage::segment::Damage;
+use kvorum_storage::segment::SegmentDamage;
 
-use crate::{Event, EventBatch, View};
+use crate::{EventBatch, KeyEvent, View};
 
-use super::encode::{self, Body};
+use super::encode::{self, EncodedEvents};
 
 /// The event types and fields that a watcher requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Selection {
+pub(super) struct EventFilter {
     pub(super) puts: bool,
     pub(super) deletes: bool,
-    pub(super) previous: bool,
+    pub(super) prev_kv: bool,
 }
 
-impl Selection {
-    fn wants(self, event: &Event) -> bool {
+impl EventFilter {
+    fn matches(self, event: &KeyEvent) -> bool {
         if event.is_delete() {
             self.deletes
         } else {
@@ -26,9 +26,9 @@ impl Selection {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CachedEvent {
     revision: i64,
-    event: Event,
+    event: KeyEvent,
     plain: Option<Bytes>,
     with_previous: Option<Bytes>,
 }
@@ -37,13 +37,13 @@ struct Entry {
 ///
 /// A live revision's page is shared by all watchers, a history page by all streams at that position.
 #[derive(Debug)]
-pub(super) struct Page {
+pub(super) struct EventPage {
     from: i64,
     next: i64,
-    entries: Vec<Entry>,
+    entries: Vec<CachedEvent>,
 }
 
-impl Page {
+impl EventPage {
     /// All batches must be within `from..next`.
     pub(super) fn new(from: i64, next: i64, batches: &[EventBatch]) -> Self {
         let mut entries = Vec::with_capacity(batches.iter().map(|batch| batch.events.len()).sum());
@@ -52,7 +52,7 @@ impl Page {
                 (from..next).contains(&batch.revision),
                 "batch is outside the page's revision range"
             );
-            entries.extend(batch.events.iter().map(|event| Entry {
+            entries.extend(batch.events.iter().map(|event| CachedEvent {
                 revision: batch.revision,
                 event: event.clone(),
                 plain: None,
@@ -66,11 +66,11 @@ impl Page {
         }
     }
 
-    pub(super) fn covers(&self, revision: i64) -> bool {
+    pub(super) fn contains_revision(&self, revision: i64) -> bool {
         (self.from..self.next).contains(&revision)
     }
 
-    pub(super) fn next(&self) -> i64 {
+    pub(super) fn next_revision(&self) -> i64 {
         self.next
     }
 
@@ -82,7 +82,7 @@ impl Page {
         self.entries.iter().map(|entry| entry.event.record.key())
     }
 
-    pub(super) fn revision(&self, index: usize) -> i64 {
+    pub(super) fn revision_at(&self, index: usize) -> i64 {
         self.entries[index].revision
     }
 
@@ -90,38 +90,38 @@ impl Page {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if a previous pair's segment is corrupt.
-    pub(super) fn body(
+    /// [`SegmentDamage`] if a previous pair's segment is corrupt.
+    pub(super) fn encode_events(
         &mut self,
         event_indices: &[usize],
-        filter: Selection,
+        filter: EventFilter,
         view: &View,
-    ) -> Result<Option<Body>, Damage> {
+    ) -> Result<Option<EncodedEvents>, SegmentDamage> {
         let mut events = Vec::with_capacity(event_indices.len());
         for index in event_indices {
             let entry = &mut self.entries[*index];
-            if filter.wants(&entry.event) {
-                events.push(entry.encoded(filter.previous, view)?);
+            if filter.matches(&entry.event) {
+                events.push(entry.encode_cached(filter.prev_kv, view)?);
             }
         }
-        Ok(Body::join(&events))
+        Ok(EncodedEvents::concat(&events))
     }
 }
 
-impl Entry {
-    fn encoded(&mut self, with_prev_kv: bool, view: &View) -> Result<Bytes, Damage> {
+impl CachedEvent {
+    fn encode_cached(&mut self, with_prev_kv: bool, view: &View) -> Result<Bytes, SegmentDamage> {
         let event = &self.event;
         // A create has no previous pair, so both encodings are the same.
         if !with_prev_kv || event.is_create() {
             let plain = self
                 .plain
-                .get_or_insert_with(|| encode::event_field(event, None));
+                .get_or_insert_with(|| encode::encode_event_field(event, None));
             return Ok(plain.clone());
         }
         if let Some(encoded) = &self.with_previous {
             return Ok(encoded.clone());
         }
-        let encoded = encode::event_field(event, view.previous(event)?.as_ref());
+        let encoded = encode::encode_event_field(event, view.previous_pair(event)?.as_ref());
         self.with_previous = Some(encoded.clone());
         Ok(encoded)
     }

@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use kvorum_proto::ids::{Moment, Term};
 
-use super::door::{MessageKind, Output, PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN};
 use super::hub::{NO_WATCHER, WatchHub};
-use super::slots::Slot;
-use super::stream::{Position, Stream, StreamId};
+use super::interface::{
+    PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, WatchHubOutput, WatchResponseKind,
+};
+use super::slab::SlabKey;
+use super::stream::{HubStream, StreamId, WatcherCursor};
 
 /// Jitter is less than the progress interval divided by this.
-const JITTER_PART: u64 = 10;
+const JITTER_DIVISOR: u64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Leader {
+pub(super) enum LeaderPresence {
     Known,
     Missing {
         /// When to end the streams that require a leader; `None` if that is already done.
@@ -26,27 +28,27 @@ impl WatchHub {
     pub fn next_deadline(&self) -> Option<Moment> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let leader = match self.leader {
-            Leader::Missing { deadline } => deadline,
-            Leader::Known => None,
+            LeaderPresence::Missing { deadline } => deadline,
+            LeaderPresence::Known => None,
         };
         timer.into_iter().chain(leader).min()
     }
 
-    pub(super) fn tick(&mut self) {
+    pub(super) fn fire_due_timers(&mut self) {
         while let Some((at, stream)) = self.timers.first().copied() {
             if at > self.now {
                 break;
             }
             self.timers.remove(&(at, stream));
             self.streams[stream].progress_at = None;
-            self.notify_idle(stream);
+            self.send_progress_to_idle_watchers(stream);
         }
-        if let Leader::Missing {
+        if let LeaderPresence::Missing {
             deadline: Some(deadline),
         } = self.leader
             && deadline <= self.now
         {
-            self.leader = Leader::Missing { deadline: None };
+            self.leader = LeaderPresence::Missing { deadline: None };
             self.end_streams_without_leader();
         }
     }
@@ -54,8 +56,8 @@ impl WatchHub {
     /// Responds only if all watchers of the stream are synced.
     ///
     /// Source: etcd v3.7.1, `server/storage/mvcc/watchable_store.go` (`progressIfSync`).
-    pub(super) fn progress_requested(&mut self, stream: StreamId) {
-        let Some(slot) = self.names.get(&stream).copied() else {
+    pub(super) fn handle_progress_request(&mut self, stream: StreamId) {
+        let Some(slot) = self.streams_by_id.get(&stream).copied() else {
             return;
         };
         let stream = &self.streams[slot];
@@ -64,66 +66,67 @@ impl WatchHub {
             .values()
             .map(|watcher| &self.watchers[*watcher]);
         let synced = !stream.watchers.is_empty()
-            && stream.behind.is_empty()
-            && watchers.all(|watcher| watcher.promise_from <= self.live);
+            && stream.lagging.is_empty()
+            && watchers.all(|watcher| watcher.min_progress_revision <= self.live_revision);
         if synced {
-            let notification = self.head(self.live, NO_WATCHER);
-            self.send(slot, MessageKind::Progress, &notification, None);
+            let notification = self.new_response(self.live_revision, NO_WATCHER);
+            self.send_response(slot, WatchResponseKind::Progress, &notification, None);
         }
     }
 
     /// Does nothing if the timer is already running.
-    pub(super) fn start_timer(&mut self, slot: Slot<Stream>) {
+    pub(super) fn start_progress_timer(&mut self, slot: SlabKey<HubStream>) {
         if self.streams[slot].progress_at.is_none() {
-            let at = self.now + self.progress_interval();
+            let at = self.now + self.jittered_progress_interval();
             self.streams[slot].progress_at = Some(at);
             self.timers.insert((at, slot));
         }
     }
 
     /// Jitter spreads out the notifications of clients that connected together.
-    fn progress_interval(&mut self) -> Duration {
+    fn jittered_progress_interval(&mut self) -> Duration {
         let interval = match self.config.progress_interval {
             Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
             interval => interval.max(PROGRESS_INTERVAL_MIN),
         };
         self.draws += 1;
-        let random = super::mix(self.config.seed ^ super::mix(self.draws));
-        let jitter_max = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX) / JITTER_PART;
+        let random = super::splitmix64(self.config.seed ^ super::splitmix64(self.draws));
+        let jitter_max = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX) / JITTER_DIVISOR;
         interval + Duration::from_nanos(random % jitter_max)
     }
 
     /// Notifies synced `progress_notify` watchers that got no event in this interval. Skips them if the
     /// window is full.
-    fn notify_idle(&mut self, stream: Slot<Stream>) {
+    fn send_progress_to_idle_watchers(&mut self, stream: SlabKey<HubStream>) {
         let watchers: Vec<_> = self.streams[stream].watchers.values().copied().collect();
         let mut needs_timer = false;
         for slot in watchers {
             let watcher = &mut self.watchers[slot];
-            if !watcher.notify {
+            if !watcher.progress_notify {
                 continue;
             }
             needs_timer = true;
             let was_idle = std::mem::replace(&mut watcher.idle, true);
-            let synced = watcher.position == Position::Synced && watcher.promise_from <= self.live;
-            if was_idle && synced && self.streams[stream].is_flowing() {
-                let notification = self.head(self.live, self.watchers[slot].id);
-                self.send(stream, MessageKind::Progress, &notification, None);
+            let synced = watcher.position == WatcherCursor::Synced
+                && watcher.min_progress_revision <= self.live_revision;
+            if was_idle && synced && self.streams[stream].is_window_open() {
+                let notification = self.new_response(self.live_revision, self.watchers[slot].id);
+                self.send_response(stream, WatchResponseKind::Progress, &notification, None);
             }
         }
         if needs_timer {
-            self.start_timer(stream);
+            self.start_progress_timer(stream);
         }
     }
 
     /// Starts or clears the deadline for streams that require a leader.
     ///
     /// Source: etcd v3.7.1, `server/etcdserver/api/v3rpc/interceptor.go` (`monitorLeader`).
-    pub(super) fn leadership(&mut self, term: Term, has_leader: bool) {
+    pub(super) fn handle_leader_change(&mut self, term: Term, has_leader: bool) {
         self.term = term;
         self.leader = match (has_leader, self.leader) {
-            (true, _) => Leader::Known,
-            (false, Leader::Known) => Leader::Missing {
+            (true, _) => LeaderPresence::Known,
+            (false, LeaderPresence::Known) => LeaderPresence::Missing {
                 deadline: Some(self.now + self.config.leaderless_max),
             },
             (false, missing) => missing,
@@ -137,8 +140,8 @@ impl WatchHub {
             .map(|stream| stream.id)
             .collect();
         for stream in ended {
-            self.close(stream);
-            self.outputs.push_back(Output::NoLeader { stream });
+            self.close_stream(stream);
+            self.outputs.push_back(WatchHubOutput::NoLeader { stream });
         }
     }
 }

@@ -5,9 +5,9 @@ use std::fmt;
 
 use kvorum_proto::ids::Moment;
 
-use super::page::Selection;
-use super::slots::Slot;
-use super::targets::Target;
+use super::page::EventFilter;
+use super::slab::SlabKey;
+use super::targets::WatchTarget;
 
 /// Identifies a watch stream. The shell never reuses an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,7 +21,7 @@ impl fmt::Display for StreamId {
 
 /// A number of messages and bytes: a stream's window, or the used or freed part of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct OutputAmount {
+pub struct MessagesAndBytes {
     /// Messages.
     pub messages: usize,
     /// Bytes, excluding framing.
@@ -29,105 +29,105 @@ pub struct OutputAmount {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Position {
+pub(super) enum WatcherCursor {
     /// Shares the hub's cursor, so events that do not match cost nothing.
     Synced,
     /// Needs this revision next, which the hub has already passed.
-    Behind(i64),
+    Lagging(i64),
 }
 
 #[derive(Debug)]
-pub(super) struct Watcher {
-    pub(super) stream: Slot<Stream>,
+pub(super) struct WatcherState {
+    pub(super) stream: SlabKey<HubStream>,
     /// Unique within the stream.
     pub(super) id: i64,
-    pub(super) target: Slot<Target>,
-    pub(super) selection: Selection,
+    pub(super) target: SlabKey<WatchTarget>,
+    pub(super) selection: EventFilter,
     /// A synced watcher is listed in its target, a lagging one in its stream.
-    pub(super) position: Position,
+    pub(super) position: WatcherCursor,
     /// The first revision to deliver.
     pub(super) start: i64,
     /// No progress is reported below this revision, which matters for watchers that start in the future.
-    pub(super) promise_from: i64,
+    pub(super) min_progress_revision: i64,
     /// Large messages may be split.
     pub(super) fragment: bool,
-    pub(super) notify: bool,
+    pub(super) progress_notify: bool,
     /// No event was sent since the progress timer last fired.
     pub(super) idle: bool,
 }
 
-impl Watcher {
-    pub(super) fn cursor(&self, live_revision: i64) -> i64 {
+impl WatcherState {
+    pub(super) fn next_revision(&self, live_revision: i64) -> i64 {
         match self.position {
-            Position::Synced => live_revision + 1,
-            Position::Behind(next) => next,
+            WatcherCursor::Synced => live_revision + 1,
+            WatcherCursor::Lagging(next) => next,
         }
     }
 }
 
 /// One stream: many watchers and the window they share.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct HubStream {
     pub(super) id: StreamId,
     pub(super) requires_leader: bool,
     /// By watch ID.
-    pub(super) watchers: BTreeMap<i64, Slot<Watcher>>,
+    pub(super) watchers: BTreeMap<i64, SlabKey<WatcherState>>,
     /// Where the search for an unused watch ID starts.
-    pub(super) id_next: i64,
+    pub(super) next_watch_id: i64,
     /// Ordered by cursor.
-    pub(super) behind: BTreeSet<(i64, Slot<Watcher>)>,
+    pub(super) lagging: BTreeSet<(i64, SlabKey<WatcherState>)>,
     /// Time of the next progress notification. Mirrored in the hub's timers.
     pub(super) progress_at: Option<Moment>,
-    window: OutputAmount,
+    window: MessagesAndBytes,
     /// Queued, but not yet reported as sent.
-    held: OutputAmount,
-    flowing: bool,
+    unsent: MessagesAndBytes,
+    window_open: bool,
 }
 
-impl Stream {
-    pub(super) fn new(id: StreamId, window: OutputAmount, requires_leader: bool) -> Self {
+impl HubStream {
+    pub(super) fn new(id: StreamId, window: MessagesAndBytes, requires_leader: bool) -> Self {
         Self {
             id,
             requires_leader,
             watchers: BTreeMap::new(),
-            id_next: 0,
-            behind: BTreeSet::new(),
+            next_watch_id: 0,
+            lagging: BTreeSet::new(),
             progress_at: None,
             window,
-            held: OutputAmount::default(),
-            flowing: true,
+            unsent: MessagesAndBytes::default(),
+            window_open: true,
         }
     }
 
     /// The window closes when full and reopens when half empty, so that history is read in large batches.
-    pub(super) fn is_flowing(&self) -> bool {
-        self.flowing
+    pub(super) fn is_window_open(&self) -> bool {
+        self.window_open
     }
 
-    pub(super) fn hold(&mut self, bytes: usize) {
-        self.held.messages += 1;
-        self.held.bytes += bytes;
-        if self.held.messages >= self.window.messages || self.held.bytes >= self.window.bytes {
-            self.flowing = false;
+    pub(super) fn consume_window(&mut self, bytes: usize) {
+        self.unsent.messages += 1;
+        self.unsent.bytes += bytes;
+        if self.unsent.messages >= self.window.messages || self.unsent.bytes >= self.window.bytes {
+            self.window_open = false;
         }
     }
 
-    pub(super) fn let_go(&mut self, sent: OutputAmount) {
-        self.held.messages = self.held.messages.saturating_sub(sent.messages);
-        self.held.bytes = self.held.bytes.saturating_sub(sent.bytes);
-        self.flowing |= self.held.messages <= self.window.messages / 2
-            && self.held.bytes <= self.window.bytes / 2;
+    pub(super) fn free_window(&mut self, sent: MessagesAndBytes) {
+        self.unsent.messages = self.unsent.messages.saturating_sub(sent.messages);
+        self.unsent.bytes = self.unsent.bytes.saturating_sub(sent.bytes);
+        self.window_open |= self.unsent.messages <= self.window.messages / 2
+            && self.unsent.bytes <= self.window.bytes / 2;
     }
 
     /// Returns `requested`, or an unused ID for 0. Returns `None` if the requested ID is taken.
-    pub(super) fn choose_id(&mut self, requested: i64) -> Option<i64> {
+    pub(super) fn allocate_watch_id(&mut self, requested: i64) -> Option<i64> {
         if requested != 0 {
             return (!self.watchers.contains_key(&requested)).then_some(requested);
         }
-        while self.watchers.contains_key(&self.id_next) {
-            self.id_next += 1;
+        while self.watchers.contains_key(&self.next_watch_id) {
+            self.next_watch_id += 1;
         }
-        self.id_next += 1;
-        Some(self.id_next - 1)
+        self.next_watch_id += 1;
+        Some(self.next_watch_id - 1)
     }
 }

@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::{End, Interval};
+use crate::{Interval, IntervalEnd};
 
-use super::interval_tree::{IntervalTree, Upper};
-use super::slots::{Slot, Slots};
-use super::stream::Watcher;
+use super::interval_tree::{IntervalTree, UpperBound};
+use super::slab::{Slab, SlabKey};
+use super::stream::WatcherState;
 
 /// Returns `None` if the range is empty.
 ///
 /// An empty key stands for the smallest one.
 ///
 /// Source: etcd v3.7.1, `server/etcdserver/api/v3rpc/watch.go` (`recvLoop`).
-pub(super) fn watched(key: &[u8], range_end: &[u8]) -> Option<Interval> {
+pub(super) fn interval_from_request(key: &[u8], range_end: &[u8]) -> Option<Interval> {
     let start = if key.is_empty() { &[0] } else { key };
     // Copy, because a slice would keep the whole request alive as long as the watcher.
     let start = Bytes::copy_from_slice(start);
@@ -26,12 +26,12 @@ pub(super) fn watched(key: &[u8], range_end: &[u8]) -> Option<Interval> {
 
 /// Finds the intervals that contain a key. Single keys are in a map, ranges in a tree.
 #[derive(Debug)]
-pub(super) struct Index<T> {
+pub(super) struct IntervalIndex<T> {
     keys: BTreeMap<Bytes, T>,
     ranges: IntervalTree<T>,
 }
 
-impl<T: Copy> Index<T> {
+impl<T: Copy> IntervalIndex<T> {
     pub(super) const fn new() -> Self {
         Self {
             keys: BTreeMap::new(),
@@ -41,7 +41,7 @@ impl<T: Copy> Index<T> {
 
     /// The interval must not be in the index yet.
     pub(super) fn insert(&mut self, interval: &Interval, value: T) {
-        match upper(interval) {
+        match range_upper_bound(interval) {
             None => {
                 self.keys.insert(interval.start.clone(), value);
             }
@@ -49,22 +49,22 @@ impl<T: Copy> Index<T> {
         }
     }
 
-    pub(super) fn matching(&self, key: &[u8], mut visit: impl FnMut(T)) {
+    pub(super) fn for_each_containing(&self, key: &[u8], mut visit: impl FnMut(T)) {
         if let Some(value) = self.keys.get(key) {
             visit(*value);
         }
-        self.ranges.stab(key, &mut visit);
+        self.ranges.for_each_containing(key, &mut visit);
     }
 
-    fn find(&self, interval: &Interval) -> Option<T> {
-        match upper(interval) {
+    fn get_exact(&self, interval: &Interval) -> Option<T> {
+        match range_upper_bound(interval) {
             None => self.keys.get(&interval.start).copied(),
-            Some(end) => self.ranges.find(&interval.start, &end),
+            Some(end) => self.ranges.get_exact(&interval.start, &end),
         }
     }
 
     fn remove(&mut self, interval: &Interval) {
-        match upper(interval) {
+        match range_upper_bound(interval) {
             None => self.keys.remove(&interval.start),
             Some(end) => self.ranges.remove(&interval.start, &end),
         };
@@ -77,72 +77,72 @@ impl<T: Copy> Index<T> {
 }
 
 /// Returns `None` for a single key.
-fn upper(interval: &Interval) -> Option<Upper> {
+fn range_upper_bound(interval: &Interval) -> Option<UpperBound> {
     match &interval.end {
-        End::Single => None,
-        End::Unbounded => Some(Upper::Unbounded),
-        End::Before(end) => Some(Upper::Before(end.clone())),
+        IntervalEnd::Single => None,
+        IntervalEnd::Unbounded => Some(UpperBound::Unbounded),
+        IntervalEnd::Before(end) => Some(UpperBound::Before(end.clone())),
     }
 }
 
 /// A watched interval and its watchers.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct WatchTarget {
     pub(super) interval: Interval,
     /// Lagging watchers are listed in their stream instead, so a stalled stream adds no cost per event.
-    pub(super) synced: BTreeSet<Slot<Watcher>>,
+    pub(super) synced: BTreeSet<SlabKey<WatcherState>>,
     /// Includes lagging watchers. Never zero.
-    pub(super) watchers: usize,
+    pub(super) watcher_count: usize,
 }
 
 /// All targets.
 ///
 /// A target exists and is indexed exactly as long as it has a watcher.
 #[derive(Debug)]
-pub(super) struct Targets {
-    all: Slots<Target>,
-    index: Index<Slot<Target>>,
+pub(super) struct WatchTargets {
+    all: Slab<WatchTarget>,
+    index: IntervalIndex<SlabKey<WatchTarget>>,
 }
 
-impl Targets {
+impl WatchTargets {
     pub(super) const fn new() -> Self {
         Self {
-            all: Slots::new(),
-            index: Index::new(),
+            all: Slab::new(),
+            index: IntervalIndex::new(),
         }
     }
 
     /// Increments the watcher count of the interval's target, creating the target if needed.
-    pub(super) fn acquire(&mut self, interval: Interval) -> Slot<Target> {
-        let slot = self.index.find(&interval).unwrap_or_else(|| {
-            let target = Target {
+    pub(super) fn acquire(&mut self, interval: Interval) -> SlabKey<WatchTarget> {
+        let slot = self.index.get_exact(&interval).unwrap_or_else(|| {
+            let target = WatchTarget {
                 interval: interval.clone(),
                 synced: BTreeSet::new(),
-                watchers: 0,
+                watcher_count: 0,
             };
             let slot = self.all.insert(target);
             self.index.insert(&interval, slot);
             slot
         });
-        self.all[slot].watchers += 1;
+        self.all[slot].watcher_count += 1;
         slot
     }
 
     /// Decrements the watcher count, and removes the target at zero.
-    pub(super) fn release(&mut self, slot: Slot<Target>) {
+    pub(super) fn release(&mut self, slot: SlabKey<WatchTarget>) {
         let target = &mut self.all[slot];
-        target.watchers -= 1;
-        if target.watchers == 0 {
+        target.watcher_count -= 1;
+        if target.watcher_count == 0 {
             let target = self.all.remove(slot);
             self.index.remove(&target.interval);
         }
     }
 
-    pub(super) fn matching(&self, key: &[u8], visit: impl FnMut(Slot<Target>)) {
-        self.index.matching(key, visit);
+    pub(super) fn for_each_containing(&self, key: &[u8], visit: impl FnMut(SlabKey<WatchTarget>)) {
+        self.index.for_each_containing(key, visit);
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Slot<Target>, &Target)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (SlabKey<WatchTarget>, &WatchTarget)> {
         self.all.iter()
     }
 
@@ -155,25 +155,25 @@ impl Targets {
         );
         for (slot, target) in self.all.iter() {
             assert_eq!(
-                self.index.find(&target.interval),
+                self.index.get_exact(&target.interval),
                 Some(slot),
                 "a target is found by its interval"
             );
-            assert!(target.watchers > 0, "target has no watchers");
+            assert!(target.watcher_count > 0, "target has no watchers");
         }
     }
 }
 
-impl std::ops::Index<Slot<Target>> for Targets {
-    type Output = Target;
+impl std::ops::Index<SlabKey<WatchTarget>> for WatchTargets {
+    type Output = WatchTarget;
 
-    fn index(&self, slot: Slot<Target>) -> &Target {
+    fn index(&self, slot: SlabKey<WatchTarget>) -> &WatchTarget {
         &self.all[slot]
     }
 }
 
-impl std::ops::IndexMut<Slot<Target>> for Targets {
-    fn index_mut(&mut self, slot: Slot<Target>) -> &mut Target {
+impl std::ops::IndexMut<SlabKey<WatchTarget>> for WatchTargets {
+    fn index_mut(&mut self, slot: SlabKey<WatchTarget>) -> &mut WatchTarget {
         &mut self.all[slot]
     }
 }

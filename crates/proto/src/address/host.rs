@@ -17,14 +17,14 @@ use super::punycode;
 const NAME_LENGTH_MAX: usize = 253;
 const LABEL_LENGTH_MAX: usize = 63;
 /// Characters that Go rejects in a host. They are reported first, to match its errors.
-const REFUSED_BY_GO: &str = " {}|\\^`";
+const REJECTED_BY_GO: &str = " {}|\\^`";
 /// Hint for `::1:2379`, which parses as an IPv6 address without a port.
 const BRACKETS_MISSING: &str = ": an IPv6 address needs brackets, as in [::1]:2379";
 
 /// A validated host name or IP address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
-    written: String,
+    url_form: String,
     resolvable: String,
 }
 
@@ -38,9 +38,9 @@ impl Host {
         match text.strip_prefix('[') {
             Some(inner) => {
                 let inner = inner.strip_suffix(']').ok_or("missing ']' in host")?;
-                ipv6(inner)
+                parse_ipv6(inner)
             }
-            None => name_or_ipv4(text),
+            None => parse_name_or_ipv4(text),
         }
     }
 
@@ -53,11 +53,11 @@ impl Host {
     /// The host in URL form, with brackets around an IPv6 address.
     #[must_use]
     pub fn written(&self) -> &str {
-        &self.written
+        &self.url_form
     }
 }
 
-fn ipv6(text: &str) -> Result<Host, String> {
+fn parse_ipv6(text: &str) -> Result<Host, String> {
     let (address, zone) = match text.split_once('%') {
         None => (text, None),
         Some((address, zone)) => (address, Some(zone.strip_prefix("25").unwrap_or(zone))),
@@ -69,7 +69,7 @@ fn ipv6(text: &str) -> Result<Host, String> {
     }
     let Some(zone) = zone else {
         return Ok(Host {
-            written: format!("[{text}]"),
+            url_form: format!("[{text}]"),
             resolvable: text.to_owned(),
         });
     };
@@ -77,51 +77,51 @@ fn ipv6(text: &str) -> Result<Host, String> {
         character.is_ascii_alphanumeric() || matches!(character, '-' | '.' | '_' | '~')
     };
     match zone.chars().find(|character| !is_legal(*character)) {
-        Some(character) => Err(invalid_character(character)),
+        Some(character) => Err(invalid_character_error(character)),
         None if zone.is_empty() => Err(format!(
             "invalid host: ParseAddr(\"{address}%\"): zone must be a non-empty string"
         )),
         None => Ok(Host {
-            written: format!("[{address}%25{zone}]"),
+            url_form: format!("[{address}%25{zone}]"),
             resolvable: format!("{address}%{zone}"),
         }),
     }
 }
 
-fn name_or_ipv4(text: &str) -> Result<Host, String> {
-    let name = unescaped(text)?;
+fn parse_name_or_ipv4(text: &str) -> Result<Host, String> {
+    let name = percent_decode_host(text)?;
     let is_legal =
         |character: char| character.is_alphanumeric() || matches!(character, '-' | '_' | '.');
-    let invalid = name.find(|character| REFUSED_BY_GO.contains(character));
+    let invalid = name.find(|character| REJECTED_BY_GO.contains(character));
     let invalid = invalid.or_else(|| name.find(|character| !is_legal(character)));
     if let Some(character) = invalid.and_then(|index| name[index..].chars().next()) {
-        return Err(invalid_character(character));
+        return Err(invalid_character_error(character));
     }
     let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
     let resolvable = if name.is_empty() {
         String::new()
     } else if !name.chars().all(is_numeric) {
-        ascii_name(&name).ok_or_else(|| format!("invalid host name {name:?}"))?
+        to_ascii_name(&name).ok_or_else(|| format!("invalid host name {name:?}"))?
     } else if name.parse::<Ipv4Addr>().is_ok() {
         name.clone()
     } else {
         return Err(format!("invalid IPv4 address {name:?}"));
     };
     Ok(Host {
-        written: escaped(&name),
+        url_form: percent_encode_non_ascii(&name),
         resolvable,
     })
 }
 
 /// Returns `None` if the name is not valid for DNS.
-fn ascii_name(name: &str) -> Option<String> {
+fn to_ascii_name(name: &str) -> Option<String> {
     // Check the length first, because Punycode encoding is quadratic.
     if name.chars().count() > NAME_LENGTH_MAX + 1 {
         return None;
     }
     let labels = name.strip_suffix('.').unwrap_or(name).split('.');
     let labels = labels.map(|label| {
-        let label = punycode::label(label)?;
+        let label = punycode::label_to_ascii(label)?;
         let fits = (1..=LABEL_LENGTH_MAX).contains(&label.len());
         (fits && !label.starts_with('-') && !label.ends_with('-')).then_some(label)
     });
@@ -130,17 +130,17 @@ fn ascii_name(name: &str) -> Option<String> {
     (ascii.len() <= NAME_LENGTH_MAX).then(|| ascii + end)
 }
 
-fn invalid_character(character: char) -> String {
+fn invalid_character_error(character: char) -> String {
     format!("invalid character {:?} in host name", character.to_string())
 }
 
 /// Only non-ASCII bytes may be percent-encoded in a host.
-fn unescaped(text: &str) -> Result<String, String> {
-    unescaped_where(text, |byte| !byte.is_ascii())
+fn percent_decode_host(text: &str) -> Result<String, String> {
+    percent_decode(text, |byte| !byte.is_ascii())
 }
 
 /// Fails on an escaped byte for which `is_allowed` is false.
-pub(super) fn unescaped_where(text: &str, is_allowed: fn(u8) -> bool) -> Result<String, String> {
+pub(super) fn percent_decode(text: &str, is_allowed: fn(u8) -> bool) -> Result<String, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('%') {
@@ -158,7 +158,7 @@ pub(super) fn unescaped_where(text: &str, is_allowed: fn(u8) -> bool) -> Result<
     String::from_utf8(bytes).map_err(|_| format!("{text:?} is not UTF-8"))
 }
 
-fn escaped(text: &str) -> String {
+fn percent_encode_non_ascii(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text.bytes() {
         if byte.is_ascii() {
@@ -204,7 +204,7 @@ impl Authority {
         }
         if !text.starts_with('[') {
             // Go quotes three characters of a bad escape, even if they extend into the port.
-            unescaped(text)?;
+            percent_decode_host(text)?;
         }
         Ok(Self {
             host: Host::parse(host)?,
@@ -218,7 +218,7 @@ mod tests {
     use super::{Authority, Host};
 
     #[test]
-    fn hosts_are_addresses_and_names_that_resolvers_know() {
+    fn valid_names_and_ip_addresses_are_parsed() {
         for (text, resolvable, written) in [
             ("10.0.0.2", "10.0.0.2", "10.0.0.2"),
             ("0.0.0.0", "0.0.0.0", "0.0.0.0"),
@@ -264,7 +264,7 @@ mod tests {
 
     /// Where Go also rejects a host, the error text is the same.
     #[test]
-    fn mistakes_and_what_templates_leave_are_refused_by_name() {
+    fn typos_and_unexpanded_template_variables_are_rejected() {
         for (text, error) in [
             ("10.0.0. 2", r#"invalid character " " in host name"#),
             ("${HOST}", r#"invalid character "{" in host name"#),
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_a_number_behind_the_last_colon() {
+    fn authority_parses_valid_ports_and_rejects_others() {
         for (text, host, port) in [
             ("a", "a", None),
             ("a:2379", "a", Some("2379")),

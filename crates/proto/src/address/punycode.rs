@@ -11,15 +11,15 @@ const INITIAL_BIAS: u32 = 72;
 const INITIAL_CODE: u32 = 128;
 
 /// ASCII labels are unchanged; others are lower-cased and encoded. Returns `None` on overflow.
-pub(super) fn label(label: &str) -> Option<String> {
+pub(super) fn label_to_ascii(label: &str) -> Option<String> {
     if label.is_ascii() {
         return Some(label.to_owned());
     }
     let letters: Vec<char> = label.to_lowercase().chars().collect();
-    Some(format!("xn--{}", encoded(&letters)?))
+    Some(format!("xn--{}", encode(&letters)?))
 }
 
-fn encoded(letters: &[char]) -> Option<String> {
+fn encode(letters: &[char]) -> Option<String> {
     let mut text: String = letters.iter().filter(|letter| letter.is_ascii()).collect();
     let plain = u32::try_from(text.len()).ok()?;
     let length = u32::try_from(letters.len()).ok()?;
@@ -39,8 +39,8 @@ fn encoded(letters: &[char]) -> Option<String> {
                 delta = delta.checked_add(1)?;
             }
             if other == code {
-                push_number(&mut text, delta, bias);
-                bias = adapted(delta, done + 1, done == plain);
+                push_variable_length_integer(&mut text, delta, bias);
+                bias = adapt_bias(delta, done + 1, done == plain);
                 delta = 0;
                 done += 1;
             }
@@ -52,7 +52,7 @@ fn encoded(letters: &[char]) -> Option<String> {
 }
 
 /// Appends a generalized variable-length integer (RFC 3492, section 3.3).
-fn push_number(text: &mut String, mut number: u32, bias: u32) {
+fn push_variable_length_integer(text: &mut String, mut number: u32, bias: u32) {
     let digit = |value: u32| char::from_digit(value, BASE).unwrap_or_default();
     // Punycode puts letters before digits.
     let digit = |value: u32| match value {
@@ -75,7 +75,7 @@ fn push_number(text: &mut String, mut number: u32, bias: u32) {
     }
 }
 
-fn adapted(delta: u32, letters: u32, is_first: bool) -> u32 {
+fn adapt_bias(delta: u32, letters: u32, is_first: bool) -> u32 {
     let mut delta = if is_first { delta / DAMP } else { delta / 2 };
     delta += delta / letters;
     let mut steps = 0;
@@ -88,11 +88,11 @@ fn adapted(delta: u32, letters: u32, is_first: bool) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::label;
+    use super::label_to_ascii;
 
     /// The expected texts are those of Go's `golang.org/x/net/idna`.
     #[test]
-    fn labels_are_encoded_as_by_others() {
+    fn encoding_matches_go_idna() {
         for (text, expected) in [
             ("plain", "plain"),
             ("Bücher", "xn--bcher-kva"),
@@ -104,7 +104,7 @@ mod tests {
             ("bücher-2", "xn--bcher-2-n2a"),
             ("ÄÖ", "xn--4ca0b"),
         ] {
-            assert_eq!(label(text).as_deref(), Some(expected), "{text}");
+            assert_eq!(label_to_ascii(text).as_deref(), Some(expected), "{text}");
         }
     }
 }

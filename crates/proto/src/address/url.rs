@@ -14,7 +14,7 @@ use std::error::Error;
 use std::fmt;
 use std::net::IpAddr;
 
-use super::host::{Authority, unescaped_where};
+use super::host::{Authority, percent_decode};
 use crate::list;
 
 /// A URL's transport.
@@ -60,7 +60,7 @@ impl Scheme {
 pub struct Url {
     scheme: Scheme,
     /// The text after `scheme:`.
-    written: String,
+    after_scheme: String,
     /// In resolver form; empty means all local addresses. For Unix sockets, the first part of the file name.
     host: String,
     /// Digits, or empty.
@@ -128,7 +128,7 @@ impl Url {
             return Err(UrlError::Scheme(text.to_owned()));
         };
         if scheme.is_unix() {
-            return Self::of_socket(scheme, rest).map_err(|reason| syntax(&reason));
+            return Self::parse_unix_socket(scheme, rest).map_err(|reason| syntax(&reason));
         }
         let hierarchy = rest.strip_prefix("//").unwrap_or("");
         let authority_end = hierarchy.find(['/', '?', '#']).unwrap_or(hierarchy.len());
@@ -145,8 +145,8 @@ impl Url {
         let host = address.host;
         Ok(Self {
             scheme,
-            written: format!("//{user}{}:{port}", host.written()),
-            address: with_port(host.resolvable(), &port),
+            after_scheme: format!("//{user}{}:{port}", host.written()),
+            address: join_host_port(host.resolvable(), &port),
             host: host.resolvable().to_owned(),
             port,
         })
@@ -154,7 +154,7 @@ impl Url {
 
     /// Accepts an absolute path, or a relative name after `//`. As in etcd, some host and port rules apply to
     /// the latter.
-    fn of_socket(scheme: Scheme, text: &str) -> Result<Self, String> {
+    fn parse_unix_socket(scheme: Scheme, text: &str) -> Result<Self, String> {
         let name = text.strip_prefix("//").unwrap_or(text);
         if name.is_empty() || !text.starts_with('/') {
             return Err("missing socket file name".to_owned());
@@ -171,10 +171,10 @@ impl Url {
         }
         Ok(Self {
             scheme,
-            written: text.to_owned(),
+            after_scheme: text.to_owned(),
             host: host.to_owned(),
             port: port.to_owned(),
-            address: unescaped_where(name, |_| true)?,
+            address: percent_decode(name, |_| true)?,
         })
     }
 
@@ -215,10 +215,10 @@ impl Url {
     #[must_use]
     pub fn tcp(scheme: Scheme, host: IpAddr, port: &str) -> Self {
         let host = host.to_string();
-        let address = with_port(&host, port);
+        let address = join_host_port(&host, port);
         Self {
             scheme,
-            written: format!("//{address}"),
+            after_scheme: format!("//{address}"),
             host,
             port: port.to_owned(),
             address,
@@ -265,11 +265,11 @@ impl Url {
 
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.scheme.name(), self.written)
+        write!(f, "{}:{}", self.scheme.name(), self.after_scheme)
     }
 }
 
-fn with_port(host: &str, port: &str) -> String {
+fn join_host_port(host: &str, port: &str) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
     } else {
@@ -302,7 +302,7 @@ fn split_scheme(text: &str) -> Result<Option<(&str, &str)>, &'static str> {
 mod tests {
     use super::Url;
 
-    fn check_refused(text: &str, error: &str) {
+    fn assert_rejected(text: &str, error: &str) {
         assert_eq!(
             Url::parse_list(text).unwrap_err().to_string(),
             error,
@@ -310,7 +310,7 @@ mod tests {
         );
     }
 
-    fn check(text: &str, address: &str, host: &str, port: &str) {
+    fn assert_parses_to(text: &str, address: &str, host: &str, port: &str) {
         let url = Url::parse(text).unwrap_or_else(|error| panic!("{text:?}: {error}"));
         assert_eq!(url.to_string(), text);
         assert_eq!(
@@ -321,88 +321,88 @@ mod tests {
     }
 
     #[test]
-    fn names_what_to_bind() {
-        check(
+    fn parse_extracts_address_host_and_port() {
+        assert_parses_to(
             "http://127.0.0.1:2379",
             "127.0.0.1:2379",
             "127.0.0.1",
             "2379",
         );
-        check("https://[::1]:2379", "[::1]:2379", "::1", "2379");
-        check("http://localhost:0", "localhost:0", "localhost", "0");
-        check("http://:2379", ":2379", "", "2379");
-        check("http://127.0.0.1:", "127.0.0.1:", "127.0.0.1", "");
-        check("http://user:word@a:1", "a:1", "a", "1");
-        check(
+        assert_parses_to("https://[::1]:2379", "[::1]:2379", "::1", "2379");
+        assert_parses_to("http://localhost:0", "localhost:0", "localhost", "0");
+        assert_parses_to("http://:2379", ":2379", "", "2379");
+        assert_parses_to("http://127.0.0.1:", "127.0.0.1:", "127.0.0.1", "");
+        assert_parses_to("http://user:word@a:1", "a:1", "a", "1");
+        assert_parses_to(
             "http://[fe80::1%25eth0]:1",
             "[fe80::1%eth0]:1",
             "fe80::1%eth0",
             "1",
         );
-        check(
+        assert_parses_to(
             "http://b%C3%BCcher.de:1",
             "xn--bcher-kva.de:1",
             "xn--bcher-kva.de",
             "1",
         );
-        check(
+        assert_parses_to(
             "unix://localhost:20000",
             "localhost:20000",
             "localhost",
             "20000",
         );
-        check("unix:///run/etcd.sock", "/run/etcd.sock", "", "");
-        check("unix:/run/etcd.sock", "/run/etcd.sock", "", "");
-        check("unixs://dir/a.sock", "dir/a.sock", "dir", "");
-        check("unix:///run/a%20b.sock", "/run/a b.sock", "", "");
+        assert_parses_to("unix:///run/etcd.sock", "/run/etcd.sock", "", "");
+        assert_parses_to("unix:/run/etcd.sock", "/run/etcd.sock", "", "");
+        assert_parses_to("unixs://dir/a.sock", "dir/a.sock", "dir", "");
+        assert_parses_to("unix:///run/a%20b.sock", "/run/a b.sock", "", "");
     }
 
     #[test]
-    fn refuses_with_the_texts_of_etcd() {
-        check_refused("", "URL scheme must be http, https, unix, or unixs: ");
-        check_refused(",", "URL scheme must be http, https, unix, or unixs: ,");
-        check_refused(
+    fn invalid_urls_fail_with_etcd_error_texts() {
+        assert_rejected("", "URL scheme must be http, https, unix, or unixs: ");
+        assert_rejected(",", "URL scheme must be http, https, unix, or unixs: ,");
+        assert_rejected(
             "tcp://a:1",
             "URL scheme must be http, https, unix, or unixs: tcp://a:1",
         );
-        check_refused(
+        assert_rejected(
             "localhost:1",
             "URL scheme must be http, https, unix, or unixs: localhost:1",
         );
-        check_refused(
+        assert_rejected(
             "http://a",
             "URL address does not have the form \"host:port\": http://a",
         );
-        check_refused("http://a:1/x", "URL must not contain a path: http://a:1/x");
-        check_refused(
+        assert_rejected("http://a:1/x", "URL must not contain a path: http://a:1/x");
+        assert_rejected(
             "http://a:1,http://b",
             "URL address does not have the form \"host:port\": http://b",
         );
-        check_refused(
+        assert_rejected(
             "127.0.0.1:2379",
             "parse \"127.0.0.1:2379\": first path segment in URL cannot contain colon",
         );
-        check_refused(":2379", "parse \":2379\": missing protocol scheme");
-        check_refused(
+        assert_rejected(":2379", "parse \":2379\": missing protocol scheme");
+        assert_rejected(
             "http://a:b",
             "parse \"http://a:b\": invalid port \":b\" after host",
         );
-        check_refused(
+        assert_rejected(
             "http://a\tb:1",
             "parse \"http://a\\tb:1\": net/url: invalid control character in URL",
         );
-        check_refused(
+        assert_rejected(
             "http://${POD_IP}:2379",
             "parse \"http://${POD_IP}:2379\": invalid character \"{\" in host name",
         );
-        check_refused(
+        assert_rejected(
             "unix://${DIR}/a.sock",
             "parse \"unix://${DIR}/a.sock\": invalid character \"{\" in host name",
         );
     }
 
     #[test]
-    fn lists_are_sorted_and_tidied() {
+    fn url_lists_are_sorted_and_normalized() {
         for text in [
             "http://b:1, HTTP://a:1",
             "http://a:1/,http://b:1/",
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn others_need_a_host_and_a_port_to_reach_a_member() {
+    fn member_url_requires_host_and_port() {
         for text in ["http://a:1", "https://[::1]:1", "unix:///run/a.sock"] {
             assert_eq!(Url::parse_member(text).expect(text).to_string(), text);
         }

@@ -21,7 +21,7 @@ pub struct User {
     #[prost(message, optional, tag = "4")]
     pub options: ::core::option::Option<UserAddOptions>,
 }
-/// Rights on one interval of keys.
+/// A permission on a key or key range.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Permission {
     /// Kind.

@@ -87,7 +87,7 @@ pub struct ConfChange {
     pub r#type: ::core::option::Option<i32>,
     #[prost(uint64, optional, tag = "3")]
     pub node_id: ::core::option::Option<u64>,
-    /// JSON of the member that the change is about.
+    /// The affected member, as JSON.
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub context: ::core::option::Option<::prost::bytes::Bytes>,
 }

@@ -4,7 +4,7 @@ pub struct CampaignRequest {
     /// Election name.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: ::prost::bytes::Bytes,
-    /// Lease of the candidate; 0 = server makes one with TTL 60 s.
+    /// Lease of the candidate; 0 = server creates one with TTL 60 s.
     #[prost(int64, tag = "2")]
     pub lease: i64,
     /// Initial proclaimed value.
@@ -27,7 +27,7 @@ pub struct LeaderKey {
     /// Candidate key.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: ::prost::bytes::Bytes,
-    /// Create_revision of the candidate key.
+    /// Create revision of the candidate key.
     #[prost(int64, tag = "3")]
     pub rev: i64,
     /// Lease of the candidate.
@@ -44,7 +44,7 @@ pub struct LeaderRequest {
 pub struct LeaderResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
-    /// Key and value of the present leader.
+    /// Key and value of the current leader.
     #[prost(message, optional, tag = "2")]
     pub kv: ::core::option::Option<super::mvccpb::KeyValue>,
 }

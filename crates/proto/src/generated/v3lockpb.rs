@@ -4,7 +4,7 @@ pub struct LockRequest {
     /// Lock name.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: ::prost::bytes::Bytes,
-    /// Lease that owns the lock; 0 = server makes one with TTL 60 s.
+    /// Lease that owns the lock; 0 = server creates one with TTL 60 s.
     #[prost(int64, tag = "2")]
     pub lease: i64,
 }

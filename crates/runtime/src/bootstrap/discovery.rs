@@ -21,12 +21,12 @@ use kvorum_proto::ids::MemberId;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use kvorum_config::{Config, Discovery, Url};
+use kvorum_config::{Config, DiscoveryConfig, Url};
 
-const REGISTRY: &str = "/_etcd/registry";
+const REGISTRY_PREFIX: &str = "/_etcd/registry";
 
 /// Upper bound of the exponential backoff between retries.
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(256);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(256);
 
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 
@@ -35,18 +35,18 @@ const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID
 pub enum DiscoveryError {
     /// The lookup found no usable SRV records.
     #[error("error setting up initial cluster: {0}")]
-    Records(String),
+    SrvLookup(String),
     /// The SRV records do not include this member.
     #[error("error setting up initial cluster: cannot find local etcd member {0:?} in SRV records")]
     NotInRecords(String),
     /// Discovery through a service failed.
     #[error("failed to join discovery cluster ({0})")]
-    Service(#[from] ServiceError),
+    Service(#[from] DiscoveryServiceError),
 }
 
 /// Errors from a discovery service or its keys.
 #[derive(Debug, thiserror::Error)]
-pub enum ServiceError {
+pub enum DiscoveryServiceError {
     /// The cluster size key is missing.
     #[error("discovery: size key not found")]
     NoSize,
@@ -71,17 +71,17 @@ pub enum ServiceError {
 ///
 /// # Errors
 /// See [`DiscoveryError`].
-pub(super) async fn by_records(config: &Config) -> Result<String, DiscoveryError> {
+pub(super) async fn discover_via_srv(config: &Config) -> Result<String, DiscoveryError> {
     let mut own = BTreeMap::new();
     for url in &config.initial_advertise_peer_urls {
-        let address = resolve(&url.address()).map_err(DiscoveryError::Records)?;
+        let address = resolve_preferring_ipv4(&url.address()).map_err(DiscoveryError::SrvLookup)?;
         own.insert(address, url.clone());
     }
     let mut parts = Vec::new();
     let mut failures = Vec::new();
     let mut unnamed = 0;
     for (service, scheme) in [("etcd-server-ssl", "https"), ("etcd-server", "http")] {
-        let Discovery { srv, srv_name, .. } = &config.discovery;
+        let DiscoveryConfig { srv, srv_name, .. } = &config.discovery;
         let dash = if srv_name.is_empty() { "" } else { "-" };
         let service = format!("{service}{dash}{srv_name}");
         let records = match look_up_service(&format!("_{service}._tcp.{srv}")).await {
@@ -102,8 +102,10 @@ pub(super) async fn by_records(config: &Config) -> Result<String, DiscoveryError
             }
             // Try the absolute name first, which bypasses search domains. Then retry without the trailing
             // dot, because `/etc/hosts` only matches that form.
-            let address = resolve(&format!("{target}:{port}"));
-            let Ok(address) = address.or_else(|_| resolve(&format!("{host}:{port}"))) else {
+            let address = resolve_preferring_ipv4(&format!("{target}:{port}"));
+            let Ok(address) =
+                address.or_else(|_| resolve_preferring_ipv4(&format!("{host}:{port}")))
+            else {
                 warn!(host, "cannot resolve SRV record target");
                 continue;
             };
@@ -124,7 +126,7 @@ pub(super) async fn by_records(config: &Config) -> Result<String, DiscoveryError
         }
     }
     if parts.is_empty() {
-        return Err(DiscoveryError::Records(failures.join("; ")));
+        return Err(DiscoveryError::SrvLookup(failures.join("; ")));
     }
     if !parts.iter().any(|(name, _)| *name == config.name) {
         return Err(DiscoveryError::NotInRecords(config.name.clone()));
@@ -138,7 +140,7 @@ pub(super) async fn by_records(config: &Config) -> Result<String, DiscoveryError
     Ok(list)
 }
 
-fn resolve(address: &str) -> Result<SocketAddr, String> {
+fn resolve_preferring_ipv4(address: &str) -> Result<SocketAddr, String> {
     let mut addresses: Vec<SocketAddr> = address
         .to_socket_addrs()
         .map_err(|error| format!("lookup {address}: {error}"))?
@@ -152,15 +154,24 @@ fn resolve(address: &str) -> Result<SocketAddr, String> {
 ///
 /// # Errors
 /// See [`DiscoveryError`].
-pub(super) async fn by_service(config: &Config, own: MemberId) -> Result<String, DiscoveryError> {
-    let registry = Registry::new(&config.discovery, own)?;
+pub(super) async fn discover_via_service(
+    config: &Config,
+    own: MemberId,
+) -> Result<String, DiscoveryError> {
+    let registry = DiscoveryRegistry::new(&config.discovery, own)?;
     let urls = config.initial_advertise_peer_urls.iter();
     let parts: Vec<String> = urls.map(|url| format!("{}={url}", config.name)).collect();
     // Detect a full cluster before writing anything.
-    registry.persist(|| registry.look()).await?;
+    registry
+        .retry_with_backoff(|| registry.read_registered_members())
+        .await?;
     let value = parts.join(",");
-    registry.persist(|| registry.register(&value)).await?;
-    let list = registry.persist(|| registry.wait()).await?;
+    registry
+        .retry_with_backoff(|| registry.register_local_member(&value))
+        .await?;
+    let list = registry
+        .retry_with_backoff(|| registry.wait_for_all_members())
+        .await?;
     info!(list, "discovered cluster members");
     Ok(list)
 }
@@ -168,7 +179,7 @@ pub(super) async fn by_service(config: &Config, own: MemberId) -> Result<String,
 /// Returns the TLS settings for the discovery service, or `None` if no flag asks for TLS.
 ///
 /// Source: etcd v3.7.1 `client/v3/config.go`, `newTLSConfig`.
-fn service_tls(settings: &Discovery) -> Result<Option<Tls>, kvorum_client::Error> {
+fn service_tls(settings: &DiscoveryConfig) -> Result<Option<Tls>, kvorum_client::Error> {
     let file = |path: &OsString| (!path.is_empty()).then(|| path.into());
     let options = TlsOptions {
         ca_file: file(&settings.cacert),
@@ -190,21 +201,21 @@ fn is_plaintext(endpoint: &str, has_tls: bool) -> bool {
 }
 
 /// One new cluster's keys in the discovery service.
-struct Registry {
+struct DiscoveryRegistry {
     client: Client,
     prefix: String,
-    own: String,
+    own_key: String,
 }
 
-struct Registered {
+struct RegisteredMembers {
     /// Name and URLs of up to `size` members, in registration order.
     members: Vec<String>,
     size: usize,
     revision: i64,
 }
 
-impl Registry {
-    fn new(settings: &Discovery, own: MemberId) -> Result<Self, ServiceError> {
+impl DiscoveryRegistry {
+    fn new(settings: &DiscoveryConfig, own: MemberId) -> Result<Self, DiscoveryServiceError> {
         let endpoints = settings.endpoints.iter().cloned();
         let (name, password) = match settings.user.split_once(':') {
             Some((name, password)) if settings.password.is_empty() => (name, password),
@@ -231,69 +242,69 @@ impl Registry {
             tls,
             ..defaults
         })?;
-        let prefix = format!("{REGISTRY}/{}", settings.token);
+        let prefix = format!("{REGISTRY_PREFIX}/{}", settings.token);
         Ok(Self {
             client: client.with_timeout(settings.request_timeout.to_duration()),
-            own: format!("{prefix}/members/{own}"),
+            own_key: format!("{prefix}/members/{own}"),
             prefix,
         })
     }
 
     /// Retries until the service responds. A wrong password or an error about the keys is not retried.
-    async fn persist<T, F: Future<Output = Result<T, ServiceError>>>(
+    async fn retry_with_backoff<T, F: Future<Output = Result<T, DiscoveryServiceError>>>(
         &self,
         call: impl Fn() -> F,
-    ) -> Result<T, ServiceError> {
+    ) -> Result<T, DiscoveryServiceError> {
         let mut pause = Duration::from_secs(1);
         loop {
             match call().await {
-                Err(ServiceError::Client(error)) if !error.says(WRONG_PASSWORD) => {
+                Err(DiscoveryServiceError::Client(error)) if !error.says(WRONG_PASSWORD) => {
                     let reason = match &error {
                         kvorum_client::Error::DeadlineExceeded { reason, .. } => reason.as_deref(),
                         _ => None,
                     };
                     warn!(%error, reason, pause = %format_args!("{pause:?}"), "cannot reach the discovery service; trying again");
                     sleep(pause).await;
-                    pause = (2 * pause).min(PAUSE_MAX);
+                    pause = (2 * pause).min(BACKOFF_MAX);
                 }
                 outcome => return outcome,
             }
         }
     }
 
-    async fn look(&self) -> Result<Registered, ServiceError> {
+    async fn read_registered_members(&self) -> Result<RegisteredMembers, DiscoveryServiceError> {
         let key = KeyRange::single(format!("{}/_config/size", self.prefix));
-        let size = self.range(key).await?;
-        let size = size.kvs.first().ok_or(ServiceError::NoSize)?;
+        let size = self.get_in_creation_order(key).await?;
+        let size = size.kvs.first().ok_or(DiscoveryServiceError::NoSize)?;
         let size = String::from_utf8_lossy(&size.value).trim().parse();
         let size: usize = size
             .ok()
             .filter(|it| *it > 0)
-            .ok_or(ServiceError::BadSize)?;
+            .ok_or(DiscoveryServiceError::BadSize)?;
         let response = self
-            .range(KeyRange::prefix(format!("{}/members/", self.prefix)))
+            .get_in_creation_order(KeyRange::prefix(format!("{}/members/", self.prefix)))
             .await?;
         let revision = response.header.map_or(0, |header| header.revision);
         let own_index = response
             .kvs
             .iter()
-            .position(|pair| pair.key == self.own.as_bytes());
+            .position(|pair| pair.key == self.own_key.as_bytes());
         if response.kvs.len() >= size && own_index.is_none_or(|own_index| own_index >= size) {
-            return Err(ServiceError::Full);
+            return Err(DiscoveryServiceError::Full);
         }
         let members = response.kvs.iter().take(size);
         let members = members.map(|pair| String::from_utf8_lossy(&pair.value).trim().to_owned());
-        Ok(Registered {
+        Ok(RegisteredMembers {
             members: members.collect(),
             size,
             revision,
         })
     }
 
-    async fn range(
+    async fn get_in_creation_order(
         &self,
         keys: KeyRange,
-    ) -> Result<kvorum_proto::etcdserverpb::RangeResponse, ServiceError> {
+    ) -> Result<kvorum_proto::etcdserverpb::RangeResponse, DiscoveryServiceError> {
         let request = RangeRequest {
             key: keys.key,
             range_end: keys.range_end,
@@ -304,22 +315,22 @@ impl Registry {
         Ok(self.client.range(&request).await?)
     }
 
-    async fn register(&self, value: &str) -> Result<(), ServiceError> {
+    async fn register_local_member(&self, value: &str) -> Result<(), DiscoveryServiceError> {
         let request = PutRequest {
-            key: self.own.clone().into(),
+            key: self.own_key.clone().into(),
             value: value.to_owned().into(),
             ..PutRequest::default()
         };
         self.client.put(&request).await?;
         info!(
-            key = self.own,
+            key = self.own_key,
             value, "registered with the discovery service"
         );
         Ok(())
     }
 
-    async fn wait(&self) -> Result<String, ServiceError> {
-        let mut registered = self.look().await?;
+    async fn wait_for_all_members(&self) -> Result<String, DiscoveryServiceError> {
+        let mut registered = self.read_registered_members().await?;
         let keys = KeyRange::prefix(format!("{}/members/", self.prefix));
         let mut watcher = self
             .client
@@ -338,14 +349,14 @@ impl Registry {
             );
             // Re-read the keys whether the watch delivered an event or ended.
             let _ = watcher.next().await?;
-            registered = self.look().await?;
+            registered = self.read_registered_members().await?;
         }
         let is_valid = |member: &String| {
             let mut parts = member.split(',').map(|part| part.split_once('='));
             parts.all(|part| part.is_some_and(|(_, url)| Url::parse_member(url).is_ok()))
         };
         if !registered.members.iter().all(is_valid) {
-            return Err(ServiceError::BadUrl);
+            return Err(DiscoveryServiceError::BadUrl);
         }
         Ok(registered.members.join(","))
     }

@@ -12,12 +12,12 @@ use std::time::Duration;
 use kvorum_config::{Config, Url};
 use kvorum_proto::address::Authority;
 use kvorum_proto::ids::MemberId;
-use kvorum_transport::{AnswerBody, OutgoingRequest};
+use kvorum_transport::{OutgoingHttpBody, OutgoingRequest};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::discovery::{DiscoveryError, PAUSE_MAX, ServiceError};
+use super::discovery::{BACKOFF_MAX, DiscoveryError, DiscoveryServiceError};
 use crate::peer::Dialer;
 
 /// Requests are retried after this timeout. That includes watches, whose connection may have died silently.
@@ -28,15 +28,17 @@ const WATCH_PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns the members as `--initial-cluster` would list them.
 pub(super) async fn find_members(config: &Config, own: MemberId) -> Result<String, DiscoveryError> {
-    let directory = Directory::new(&config.discovery.url, &config.discovery.proxy)?;
-    let size = directory.size().await?;
+    let directory = DiscoveryDirectory::new(&config.discovery.url, &config.discovery.proxy)?;
+    let size = directory.fetch_cluster_size().await?;
     let urls = config.initial_advertise_peer_urls.iter();
     let entry = urls
         .map(|url| format!("{}={url}", config.name))
         .collect::<Vec<_>>()
         .join(",");
     loop {
-        let listing = directory.call("GET", "?quorum=true", "").await?;
+        let listing = directory
+            .request_with_retry("GET", "?quorum=true", "")
+            .await?;
         let mut nodes: Vec<&Value> = listing.json["node"]["nodes"]
             .as_array()
             .into_iter()
@@ -49,9 +51,9 @@ pub(super) async fn find_members(config: &Config, own: MemberId) -> Result<Strin
             .take(size)
             .collect();
         match (entries.contains(&entry.as_str()), entries.len() == size) {
-            (true, true) => return Ok(join_entries(&entries)?),
-            (false, true) => return Err(ServiceError::Full.into()),
-            (false, false) => directory.register(own, &entry).await?,
+            (true, true) => return Ok(format_initial_cluster(&entries)?),
+            (false, true) => return Err(DiscoveryServiceError::Full.into()),
+            (false, false) => directory.register_local_member(own, &entry).await?,
             (true, false) => {
                 info!(
                     found = entries.len(),
@@ -63,25 +65,27 @@ pub(super) async fn find_members(config: &Config, own: MemberId) -> Result<Strin
                     listing.index.saturating_add(1)
                 );
                 // However the watch ends, the next listing shows the state.
-                let _ = directory.send("GET", &watch, "").await;
+                let _ = directory.request_once("GET", &watch, "").await;
             }
         }
         sleep(WATCH_PAUSE).await;
     }
 }
 
-fn join_entries(entries: &[&str]) -> Result<String, ServiceError> {
+fn format_initial_cluster(entries: &[&str]) -> Result<String, DiscoveryServiceError> {
     let mut names = BTreeSet::new();
     for entry in entries {
-        let (name, _) = entry.split_once('=').ok_or(ServiceError::BadUrl)?;
+        let (name, _) = entry.split_once('=').ok_or(DiscoveryServiceError::BadUrl)?;
         if !names.insert(name) {
-            return Err(ServiceError::V2(format!("found duplicate name {name:?}")));
+            return Err(DiscoveryServiceError::V2(format!(
+                "found duplicate name {name:?}"
+            )));
         }
     }
     Ok(entries.join(","))
 }
 
-struct Directory {
+struct DiscoveryDirectory {
     /// The service or the proxy.
     server: String,
     /// The HTTP request target: a path, or the absolute URL when using a proxy.
@@ -90,23 +94,23 @@ struct Directory {
     dialer: Dialer,
 }
 
-struct Response {
+struct DiscoveryResponse {
     status: u16,
     index: u64,
     json: Value,
 }
 
-impl Directory {
-    fn new(url: &str, proxy: &str) -> Result<Self, ServiceError> {
-        let (mut server, mut target) = split_url("--discovery", url)?;
+impl DiscoveryDirectory {
+    fn new(url: &str, proxy: &str) -> Result<Self, DiscoveryServiceError> {
+        let (mut server, mut target) = split_origin_and_path("--discovery", url)?;
         if !proxy.is_empty() {
             if server.starts_with("https:") {
-                return Err(ServiceError::V2(
+                return Err(DiscoveryServiceError::V2(
                     "--discovery-proxy works only with an http URL in --discovery".to_owned(),
                 ));
             }
             target.insert_str(0, &server);
-            server = split_url("--discovery-proxy", proxy)?.0;
+            server = split_origin_and_path("--discovery-proxy", proxy)?.0;
         }
         Ok(Self {
             server,
@@ -115,50 +119,59 @@ impl Directory {
         })
     }
 
-    async fn size(&self) -> Result<usize, ServiceError> {
-        let response = self.call("GET", "/_config/size", "").await?;
+    async fn fetch_cluster_size(&self) -> Result<usize, DiscoveryServiceError> {
+        let response = self.request_with_retry("GET", "/_config/size", "").await?;
         if response.status == 404 {
-            return Err(ServiceError::NoSize);
+            return Err(DiscoveryServiceError::NoSize);
         }
         let size = response.json["node"]["value"]
             .as_str()
             .and_then(|size| size.trim().parse().ok());
-        size.filter(|size| *size > 0).ok_or(ServiceError::BadSize)
+        size.filter(|size| *size > 0)
+            .ok_or(DiscoveryServiceError::BadSize)
     }
 
-    async fn register(&self, own: MemberId, entry: &str) -> Result<(), ServiceError> {
+    async fn register_local_member(
+        &self,
+        own: MemberId,
+        entry: &str,
+    ) -> Result<(), DiscoveryServiceError> {
         let escaped: Vec<String> = entry.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        self.call(
+        self.request_with_retry(
             "PUT",
             &format!("/{own}?prevExist=false"),
             &format!("value={}", escaped.concat()),
         )
         .await?;
         // A retried request finds its own key, so only a different value indicates a conflict.
-        let stored = self.call("GET", &format!("/{own}?quorum=true"), "").await?;
+        let stored = self
+            .request_with_retry("GET", &format!("/{own}?quorum=true"), "")
+            .await?;
         if stored.json["node"]["value"] != entry {
-            return Err(ServiceError::V2(format!("found duplicate id {own}")));
+            return Err(DiscoveryServiceError::V2(format!(
+                "found duplicate id {own}"
+            )));
         }
         Ok(())
     }
 
     /// Retries a request until the service is available.
-    async fn call(
+    async fn request_with_retry(
         &self,
         method: &'static str,
         suffix: &str,
         form: &str,
-    ) -> Result<Response, ServiceError> {
+    ) -> Result<DiscoveryResponse, DiscoveryServiceError> {
         let mut pause = Duration::from_secs(1);
         loop {
-            let error = match self.send(method, suffix, form).await {
+            let error = match self.request_once(method, suffix, form).await {
                 Ok(response) => match response.status {
                     200 | 201 | 404 | 412 if response.json.is_object() => return Ok(response),
                     status @ (429 | 500..) => format!("HTTP status {status}"),
                     status => {
                         let hint =
                             "--discovery must be the URL of a writable directory of a v2 API";
-                        return Err(ServiceError::V2(format!(
+                        return Err(DiscoveryServiceError::V2(format!(
                             "bad discovery endpoint (HTTP status {status}); {hint}"
                         )));
                     }
@@ -171,11 +184,16 @@ impl Directory {
                 "cannot reach the discovery service; trying again"
             );
             sleep(pause).await;
-            pause = (2 * pause).min(PAUSE_MAX);
+            pause = (2 * pause).min(BACKOFF_MAX);
         }
     }
 
-    async fn send(&self, method: &'static str, suffix: &str, form: &str) -> io::Result<Response> {
+    async fn request_once(
+        &self,
+        method: &'static str,
+        suffix: &str,
+        form: &str,
+    ) -> io::Result<DiscoveryResponse> {
         let request = OutgoingRequest {
             method,
             path: format!("{}{suffix}", self.target),
@@ -183,7 +201,7 @@ impl Directory {
                 "Content-Type",
                 "application/x-www-form-urlencoded".to_owned(),
             )],
-            body: AnswerBody::Whole(form.to_owned().into()),
+            body: OutgoingHttpBody::Whole(form.to_owned().into()),
         };
         let exchange = async {
             let mut connection = self.dialer.dial(&self.server, REQUEST_TIMEOUT).await?;
@@ -193,10 +211,10 @@ impl Directory {
                 .and_then(|index| index.parse().ok());
             let body = response
                 .body
-                .whole(RESPONSE_BYTES_MAX)
+                .read_to_end(RESPONSE_BYTES_MAX)
                 .await
                 .map_err(io::Error::other)?;
-            Ok(Response {
+            Ok(DiscoveryResponse {
                 status: response.status,
                 index: index.unwrap_or(0),
                 json: serde_json::from_slice(&body).unwrap_or_default(),
@@ -207,8 +225,8 @@ impl Directory {
 }
 
 /// Splits a URL into its origin, with an explicit port, and its path.
-fn split_url(flag: &str, url: &str) -> Result<(String, String), ServiceError> {
-    let invalid = |reason: String| ServiceError::V2(format!("invalid {flag}: {reason}"));
+fn split_origin_and_path(flag: &str, url: &str) -> Result<(String, String), DiscoveryServiceError> {
+    let invalid = |reason: String| DiscoveryServiceError::V2(format!("invalid {flag}: {reason}"));
     let url = url.trim().trim_end_matches('/');
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     if rest.contains(['?', '#', '@', ' ']) {

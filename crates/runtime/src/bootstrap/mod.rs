@@ -3,44 +3,44 @@
 //! As in etcd, an existing WAL overrides all bootstrap flags. An etcd data directory is taken over in place
 //! ([`official`]). A directory in an unknown format is rejected.
 
-mod answers;
-mod birth;
 mod discovery;
 mod discovery_v2;
+mod member_lists;
+mod new_member;
 mod restart;
 mod settings;
 
 use std::collections::BTreeMap;
 
-use kvorum_member::apply::{Apply, Local};
+use kvorum_member::apply::{Apply, LocalIdentity};
 use kvorum_member::checkpoint::{self, OpenError};
-use kvorum_member::cluster::Member as ClusterMember;
-use kvorum_member::consensus::{InitialMember, RestoreError};
+use kvorum_member::cluster::ClusterMember;
+use kvorum_member::consensus::{InitialMember, RaftRestoreError};
 use kvorum_member::core::Core;
-use kvorum_member::official::{self, OfficialError};
-use kvorum_member::rescue::RescueError;
+use kvorum_member::official::{self, ConversionError};
+use kvorum_member::rescue::ForceNewClusterError;
 use kvorum_proto::ids::{MemberId, RequestId};
-use kvorum_storage::checkpoint::Directory;
+use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
-use kvorum_storage::wal::{self, BackgroundExecutor, Executor, Metadata, WalError};
+use kvorum_storage::wal::{self, BackgroundExecutor, WalError, WalExecutor, WalMetadata};
 use tokio::runtime::Handle;
 use tracing::info;
 
-pub(crate) use answers::{is_started, record_of};
-pub use birth::BirthError;
-use birth::{Birth, Way};
-pub use discovery::{DiscoveryError, ServiceError};
+pub use discovery::{DiscoveryError, DiscoveryServiceError};
+pub(crate) use member_lists::{find_by_id_or_url, has_started_before};
+pub use new_member::NewMemberError;
+use new_member::{BootstrapMode, BootstrapPlan};
 pub use settings::{checkpoint_policy, election_timeout, request_timeout};
-use settings::{consensus_config, deadlines, options, vfs};
+use settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
 
-use crate::Identity;
+use crate::MemberIdentity;
 use crate::data_directory::DataDirectory;
 use crate::peer::Dialer;
 use kvorum_config::{BootstrapError, Config};
 
 /// Reasons a member cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum MemberStartError {
     /// The bootstrap flags are invalid.
     #[error(transparent)]
     Flags(#[from] BootstrapError),
@@ -49,16 +49,16 @@ pub enum StartError {
     Discovery(#[from] DiscoveryError),
     /// The member cannot found or join the cluster.
     #[error(transparent)]
-    Birth(#[from] BirthError),
+    NewMember(#[from] NewMemberError),
     /// The WAL cannot be opened or created.
     #[error(transparent)]
     Log(#[from] WalError),
     /// The WAL's contents are inconsistent.
     #[error(transparent)]
-    Restore(#[from] RestoreError),
+    Restore(#[from] RaftRestoreError),
     /// Takeover of an etcd data directory failed.
     #[error("cannot take over the data directory of an official etcd server")]
-    Official(#[from] OfficialError),
+    Official(#[from] ConversionError),
     /// An etcd data directory has a backend but no WAL.
     #[error(
         "{directory} holds the backend of an official etcd server (member/snap/db) and no write-ahead log; \
@@ -73,26 +73,26 @@ pub enum StartError {
     State(#[from] OpenError),
     /// `--force-new-cluster` failed.
     #[error(transparent)]
-    Rescue(#[from] RescueError),
+    Rescue(#[from] ForceNewClusterError),
 }
 
 /// A member's state machines and disk executors, ready to run.
-pub struct Booted {
+pub struct BootstrappedMember {
     /// The state machines.
     pub core: Core,
     /// Cluster and member ids.
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     /// When joining, the peers to contact until the membership is known from the log.
-    pub introduced: BTreeMap<MemberId, Vec<String>>,
+    pub initial_peers: BTreeMap<MemberId, Vec<String>>,
     /// This member as configured by its flags, if peers must still confirm that it has not run before. See
-    /// [`Core::await_peers`].
+    /// [`Core::begin_first_start_check`].
     pub first_start: Option<ClusterMember>,
     /// Runs latency-critical WAL jobs.
-    pub executor: Executor<OsVfs>,
+    pub executor: WalExecutor<OsVfs>,
     /// Runs background WAL jobs.
     pub background: BackgroundExecutor<OsVfs>,
     /// Runs checkpoint jobs.
-    pub state: checkpoint::Executor<OsVfs>,
+    pub state: checkpoint::StateJobExecutor<OsVfs>,
 }
 
 /// Whether the member already has a WAL.
@@ -100,8 +100,11 @@ pub struct Booted {
 /// # Errors
 ///
 /// When the directory cannot be read.
-pub fn is_initialized(config: &Config) -> Result<bool, StartError> {
-    Ok(wal::exists(&vfs(config), &config.wal_directory())?)
+pub fn is_initialized(config: &Config) -> Result<bool, MemberStartError> {
+    Ok(wal::exists(
+        &configured_vfs(config),
+        &config.wal_directory(),
+    )?)
 }
 
 /// Opens or creates the WAL and builds the state machines. `first_request` maps the member id to this run's
@@ -109,69 +112,73 @@ pub fn is_initialized(config: &Config) -> Result<bool, StartError> {
 ///
 /// # Errors
 ///
-/// See [`StartError`].
-pub fn boot(
+/// See [`MemberStartError`].
+pub fn bootstrap_member(
     config: &Config,
     directory: &DataDirectory,
     runtime: &Handle,
     dialer: &Dialer,
     first_request: impl FnOnce(MemberId) -> RequestId,
-) -> Result<Booted, StartError> {
-    official::settle(&vfs(config), directory.member())?;
+) -> Result<BootstrappedMember, MemberStartError> {
+    official::clean_up_interrupted_conversion(&configured_vfs(config), directory.member_path())?;
     if is_initialized(config)? {
-        restart::restart(config, directory, runtime, dialer, first_request)
+        restart::restart_from_wal(config, directory, runtime, dialer, first_request)
     } else if directory.has_official_backend() {
         let directory = config.data_dir.display().to_string();
-        Err(StartError::OfficialWithoutLog { directory })
+        Err(MemberStartError::OfficialWithoutLog { directory })
     } else {
-        found(config, directory, runtime, dialer, first_request)
+        bootstrap_new_member(config, directory, runtime, dialer, first_request)
     }
 }
 
-fn found(
+fn bootstrap_new_member(
     config: &Config,
     directory: &DataDirectory,
     runtime: &Handle,
     dialer: &Dialer,
     first_request: impl FnOnce(MemberId) -> RequestId,
-) -> Result<Booted, StartError> {
-    let plan = runtime.block_on(birth::find(config, dialer))?;
+) -> Result<BootstrappedMember, MemberStartError> {
+    let plan = runtime.block_on(new_member::plan_bootstrap(config, dialer))?;
     let identity = plan.identity;
     info!(
         cluster_id = %identity.cluster,
         local_member_id = %identity.member,
         "starting local member"
     );
-    let metadata = Metadata {
+    let metadata = WalMetadata {
         node: identity.member,
         cluster: identity.cluster,
     };
     let opened = wal::create(
-        &vfs(config),
+        &configured_vfs(config),
         &config.wal_directory(),
         metadata,
-        options(config),
+        wal_options(config),
     )?;
-    let apply = Apply::new(Local {
+    let apply = Apply::new(LocalIdentity {
         member: identity.member,
         first_request: first_request(identity.member),
     });
-    let mut core = begin(config, &plan, opened.log, apply)?;
-    Ok(Booted {
-        first_start: await_peers(config, identity, &mut core),
+    let mut core = build_initial_core(config, &plan, opened.log, apply)?;
+    Ok(BootstrappedMember {
+        first_start: begin_first_start_check(config, identity, &mut core),
         core,
         identity,
-        introduced: plan.introduced(),
+        initial_peers: plan.initial_peers(),
         executor: opened.executor,
         background: opened.background,
-        state: checkpoint::Executor::new(state_files(config, directory)),
+        state: checkpoint::StateJobExecutor::new(checkpoint_directory(config, directory)),
     })
 }
 
-fn await_peers(config: &Config, identity: Identity, core: &mut Core) -> Option<ClusterMember> {
+fn begin_first_start_check(
+    config: &Config,
+    identity: MemberIdentity,
+    core: &mut Core,
+) -> Option<ClusterMember> {
     let urls = config.initial_advertise_peer_urls.iter();
     let urls: Vec<String> = urls.map(ToString::to_string).collect();
-    core.await_peers(&config.name, &urls).then(|| {
+    core.require_peer_records(&config.name, &urls).then(|| {
         let mut member = ClusterMember::new(identity.member, urls, false);
         member.name.clone_from(&config.name);
         member
@@ -179,21 +186,28 @@ fn await_peers(config: &Config, identity: Identity, core: &mut Core) -> Option<C
 }
 
 /// Builds the state machines for a member with an empty WAL.
-fn begin(config: &Config, plan: &Birth, log: wal::Log, apply: Apply) -> Result<Core, StartError> {
+fn build_initial_core(
+    config: &Config,
+    plan: &BootstrapPlan,
+    log: wal::WriteAheadLog,
+    apply: Apply,
+) -> Result<Core, MemberStartError> {
     let settings = consensus_config(config, plan.identity.member);
-    Ok(match &plan.way {
-        Way::Found(members) => {
+    Ok(match &plan.mode {
+        BootstrapMode::NewCluster(members) => {
             let initial = members.iter().map(|member| InitialMember {
                 id: member.id(),
-                context: member.context().into(),
+                context: member.to_json().into(),
             });
             let initial: Vec<_> = initial.collect();
-            Core::bootstrap(settings, &initial, log, apply, deadlines(config))?
+            Core::bootstrap(settings, &initial, log, apply, new_lease_deadlines(config))?
         }
-        Way::Join(_) => Core::join(settings, log, apply, deadlines(config))?,
+        BootstrapMode::JoinExisting(_) => {
+            Core::join(settings, log, apply, new_lease_deadlines(config))?
+        }
     })
 }
 
-fn state_files(config: &Config, directory: &DataDirectory) -> Directory<OsVfs> {
-    Directory::new(vfs(config), directory.state())
+fn checkpoint_directory(config: &Config, directory: &DataDirectory) -> CheckpointDir<OsVfs> {
+    CheckpointDir::new(configured_vfs(config), directory.state_path())
 }

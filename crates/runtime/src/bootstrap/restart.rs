@@ -5,39 +5,42 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvorum_config::Config;
-use kvorum_member::apply::{Apply, Local};
+use kvorum_member::apply::{Apply, LocalIdentity};
 use kvorum_member::core::Core;
-use kvorum_member::official::{self, Taking};
+use kvorum_member::official::{self, TakeoverOutcome};
 use kvorum_member::{checkpoint, rescue};
 use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_proto::raftpb::Entry;
 use kvorum_storage::vfs::OsVfs;
-use kvorum_storage::wal::{self, Metadata, WalError};
+use kvorum_storage::wal::{self, WalError, WalMetadata};
 use tokio::runtime::Handle;
 use tracing::{info, warn};
 
-use super::settings::{consensus_config, deadlines, options, vfs};
-use super::{Booted, StartError, await_peers, begin, birth, state_files};
-use crate::Identity;
+use super::settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
+use super::{
+    BootstrappedMember, MemberStartError, begin_first_start_check, build_initial_core,
+    checkpoint_directory, new_member,
+};
+use crate::MemberIdentity;
 use crate::data_directory::DataDirectory;
 use crate::peer::Dialer;
 
 /// Retry interval while another process holds the WAL lock.
-const LOCK_RETRY: Duration = Duration::from_millis(100);
-const LOCK_TRIES_PER_LINE: u32 = 100;
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const LOCK_RETRIES_PER_WARNING: u32 = 100;
 
-pub(super) fn restart(
+pub(super) fn restart_from_wal(
     config: &Config,
     directory: &DataDirectory,
     runtime: &Handle,
     dialer: &Dialer,
     first_request: impl FnOnce(MemberId) -> RequestId,
-) -> Result<Booted, StartError> {
+) -> Result<BootstrappedMember, MemberStartError> {
     // Read the checkpoint and the WAL in parallel. With many keys they take about equally long.
-    let files = state_files(config, directory);
+    let files = checkpoint_directory(config, directory);
     let (opened, prepared) = std::thread::scope(|scope| {
-        let log = scope.spawn(|| open_waiting(config));
-        let prepared = checkpoint::prepare(&files);
+        let log = scope.spawn(|| open_wal_waiting_for_lock(config));
+        let prepared = checkpoint::preload_checkpoint(&files);
         (log.join(), prepared)
     });
     let opened = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -51,41 +54,41 @@ pub(super) fn restart(
         );
     }
     let recovered = opened.recovered;
-    let Metadata { node, cluster } = recovered.metadata;
-    let local = Local {
+    let WalMetadata { node, cluster } = recovered.metadata;
+    let local = LocalIdentity {
         member: node,
         first_request: first_request(node),
     };
     if directory.has_official_backend() {
-        take_over(config, directory, &recovered, local)?;
+        take_over_etcd_directory(config, directory, &recovered, local)?;
     }
     let wal_commit = recovered.hard_state.commit();
-    let state = checkpoint::open_prepared(&files, prepared, recovered, local)?;
+    let state = checkpoint::open_preloaded(&files, prepared, recovered, local)?;
     if !state.removed.is_empty() {
         info!(files = ?state.removed, "removed files not referenced by any checkpoint");
     }
-    let checkpoint::Opened {
+    let checkpoint::OpenedCheckpoint {
         apply,
         mut recovered,
         ..
     } = state;
-    let identity = Identity {
+    let identity = MemberIdentity {
         cluster,
         member: node,
     };
     let unfinished = recovered.entries.is_empty() && recovered.hard_state.term() == 0;
-    if is_restored(&apply, &recovered) && !config.force_new_cluster {
-        let members: Vec<_> = apply.cluster().roster.members().cloned().collect();
-        let check = birth::check_first_start(config, dialer, identity, &members);
+    if is_freshly_restored(&apply, &recovered) && !config.force_new_cluster {
+        let members: Vec<_> = apply.cluster().membership.members().cloned().collect();
+        let check = new_member::check_first_start(config, dialer, identity, &members);
         runtime.block_on(check)?;
     }
     let changes = if config.force_new_cluster && !unfinished {
-        go_alone(identity, &apply, &mut recovered, wal_commit)?
+        force_new_cluster(identity, &apply, &mut recovered, wal_commit)?
     } else {
         info!(
             cluster_id = %cluster,
             local_member_id = %node,
-            checkpoint_index = apply.applied().0,
+            checkpoint_index = apply.applied_index().0,
             commit_index = recovered.hard_state.commit(),
             entries = recovered.entries.len(),
             "restarting local member"
@@ -94,44 +97,45 @@ pub(super) fn restart(
     };
     let (mut core, initial_peers) = if unfinished {
         // The first start was interrupted before anything was durable. Bootstrap again on the same WAL.
-        let mut plan = runtime.block_on(birth::find(config, dialer))?;
+        let mut plan = runtime.block_on(new_member::plan_bootstrap(config, dialer))?;
         plan.identity = identity;
-        let core = begin(config, &plan, opened.log, apply)?;
-        (core, plan.introduced())
+        let core = build_initial_core(config, &plan, opened.log, apply)?;
+        (core, plan.initial_peers())
     } else {
         let settings = consensus_config(config, node);
         let log = opened.log;
-        let deadlines = deadlines(config);
-        let core = Core::restore_alone(settings, recovered, changes, log, apply, deadlines)?;
+        let deadlines = new_lease_deadlines(config);
+        let core =
+            Core::restore_as_single_member(settings, recovered, changes, log, apply, deadlines)?;
         (core, BTreeMap::new())
     };
-    Ok(Booted {
-        first_start: await_peers(config, identity, &mut core),
+    Ok(BootstrappedMember {
+        first_start: begin_first_start_check(config, identity, &mut core),
         core,
         identity,
-        introduced: initial_peers,
+        initial_peers,
         executor: opened.executor,
         background: opened.background,
-        state: checkpoint::Executor::new(state_files(config, directory)),
+        state: checkpoint::StateJobExecutor::new(checkpoint_directory(config, directory)),
     })
 }
 
 /// Whether the directory was restored from a snapshot and never used: the log holds only the founding entries
 /// (term 1), and the checkpoint covers them.
-fn is_restored(apply: &Apply, recovered: &wal::Recovered) -> bool {
+fn is_freshly_restored(apply: &Apply, recovered: &wal::RecoveredRaftState) -> bool {
     let last = recovered.entries.last().map(Entry::term);
-    apply.applied().0 > 0 && last.unwrap_or(recovered.snapshot.term()) == 1
+    apply.applied_index().0 > 0 && last.unwrap_or(recovered.snapshot.term()) == 1
 }
 
 /// Returns the entries that make this member the cluster's only one; see [`rescue`].
-fn go_alone(
-    identity: Identity,
+fn force_new_cluster(
+    identity: MemberIdentity,
     apply: &Apply,
-    recovered: &mut wal::Recovered,
+    recovered: &mut wal::RecoveredRaftState,
     wal_commit: u64,
-) -> Result<Vec<Entry>, StartError> {
-    let roster = &apply.cluster().roster;
-    let rescue = rescue::go_alone(identity.member, roster, recovered)?;
+) -> Result<Vec<Entry>, MemberStartError> {
+    let roster = &apply.cluster().membership;
+    let rescue = rescue::plan_force_new_cluster(identity.member, roster, recovered)?;
     if rescue.adopted > 0 {
         info!(
             "commit-index-from-wal" = wal_commit,
@@ -159,24 +163,24 @@ fn go_alone(
 }
 
 /// Converts etcd's backend into a checkpoint and logs where the original is kept.
-fn take_over(
+fn take_over_etcd_directory(
     config: &Config,
     directory: &DataDirectory,
-    recovered: &wal::Recovered,
-    local: Local,
-) -> Result<(), StartError> {
-    let member = directory.member();
+    recovered: &wal::RecoveredRaftState,
+    local: LocalIdentity,
+) -> Result<(), MemberStartError> {
+    let member = directory.member_path();
     info!(
         path = %member.join("snap").join("db").display(),
         "found the backend of an official etcd server"
     );
     let v2 = if config.enable_v2 {
-        official::V2Data::Keep
+        official::V2DataPolicy::Keep
     } else {
-        official::V2Data::Refuse
+        official::V2DataPolicy::Refuse
     };
-    match official::take_over(&vfs(config), member, recovered, local, v2)? {
-        Taking::Over(taken) => {
+    match official::take_over(&configured_vfs(config), member, recovered, local, v2)? {
+        TakeoverOutcome::Imported(taken) => {
             info!(
                 database = %taken.database.display(),
                 version = taken.version.map_or("unknown".to_owned(), |version| version.to_string()),
@@ -188,7 +192,7 @@ fn take_over(
                 "took over the data directory of an official etcd server"
             );
         }
-        Taking::Aside(kept) => info!(
+        TakeoverOutcome::MovedAside(kept) => info!(
             kept = %kept.display(),
             "moved the backend of an official etcd server aside: the existing checkpoint is at least as recent"
         ),
@@ -197,25 +201,25 @@ fn take_over(
 }
 
 /// Opens the WAL. Like etcd, waits and logs warnings while another process holds the lock.
-fn open_waiting(config: &Config) -> Result<wal::Opened<OsVfs>, StartError> {
+fn open_wal_waiting_for_lock(config: &Config) -> Result<wal::OpenWal<OsVfs>, MemberStartError> {
     let directory = config.wal_directory();
     let mut tries: u32 = 0;
     loop {
-        match wal::open(&vfs(config), &directory, options(config)) {
+        match wal::open(&configured_vfs(config), &directory, wal_options(config)) {
             Err(WalError::Locked { file }) => {
-                if tries.is_multiple_of(LOCK_TRIES_PER_LINE) {
-                    log_locked(&file);
+                if tries.is_multiple_of(LOCK_RETRIES_PER_WARNING) {
+                    warn_wal_locked(&file);
                 }
                 tries += 1;
                 // There is no notification when the lock is released, so poll.
-                std::thread::sleep(LOCK_RETRY);
+                std::thread::sleep(LOCK_RETRY_INTERVAL);
             }
             other => return Ok(other?),
         }
     }
 }
 
-fn log_locked(file: &Path) {
+fn warn_wal_locked(file: &Path) {
     warn!(
         file = %file.display(),
         "the write-ahead log is locked by another process; waiting for it to exit"

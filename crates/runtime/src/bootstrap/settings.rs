@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use kvorum_member::checkpoint::Policy;
+use kvorum_member::checkpoint::CheckpointPolicy;
 use kvorum_member::consensus;
-use kvorum_member::lease::Deadlines;
+use kvorum_member::lease::LeaseDeadlines;
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::vfs::{OsVfs, SyncMode};
 use kvorum_storage::wal;
 
-use kvorum_config::{Config, Gate};
+use kvorum_config::{Config, FeatureGate};
 
 /// How often the remaining TTL of long leases is persisted (feature gate `LeaseCheckpoint`).
 /// Source: etcd v3.7.1 `server/lease/lessor.go`, `defaultLeaseCheckpointInterval`.
-const RESTS_INTERVAL: Duration = Duration::from_secs(300);
+const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
-pub(super) fn vfs(config: &Config) -> OsVfs {
+pub(super) fn configured_vfs(config: &Config) -> OsVfs {
     OsVfs::new(if config.unsafe_no_fsync {
         SyncMode::Never
     } else {
@@ -23,33 +23,33 @@ pub(super) fn vfs(config: &Config) -> OsVfs {
     })
 }
 
-pub(super) fn options(config: &Config) -> wal::Options {
+pub(super) fn wal_options(config: &Config) -> wal::WalOptions {
     let max_wals = match config.max_wals {
         0 => usize::MAX,
         files => usize::try_from(files).unwrap_or(usize::MAX),
     };
-    wal::Options {
+    wal::WalOptions {
         max_wals,
-        ..wal::Options::default()
+        ..wal::WalOptions::default()
     }
 }
 
 /// Returns the policy that decides when to write a checkpoint.
 #[must_use]
-pub fn checkpoint_policy(config: &Config) -> Policy {
-    Policy {
+pub fn checkpoint_policy(config: &Config) -> CheckpointPolicy {
+    CheckpointPolicy {
         entries_min: config.snapshot_count,
-        pause: config.kvorum_checkpoint_pause.to_duration(),
-        ..Policy::default()
+        interval: config.kvorum_checkpoint_pause.to_duration(),
+        ..CheckpointPolicy::default()
     }
 }
 
-pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::Config {
+pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::RaftConfig {
     let started = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let nanoseconds = started.unwrap_or_default().as_nanos() as u64;
     let ticks = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
-    let defaults = consensus::Config::new(member, nanoseconds ^ member.0, nanoseconds);
-    consensus::Config {
+    let defaults = consensus::RaftConfig::new(member, nanoseconds ^ member.0, nanoseconds);
+    consensus::RaftConfig {
         election_ticks: ticks(config.election_ticks()),
         pre_vote: config.pre_vote,
         snapshot_count: config.snapshot_count,
@@ -61,10 +61,10 @@ pub(super) fn consensus_config(config: &Config, member: MemberId) -> consensus::
     }
 }
 
-pub(super) fn deadlines(config: &Config) -> Deadlines {
-    let mut deadlines = Deadlines::new(election_timeout(config));
-    if config.feature_gates.enabled(Gate::LeaseCheckpoint) {
-        deadlines.write_rests(RESTS_INTERVAL);
+pub(super) fn new_lease_deadlines(config: &Config) -> LeaseDeadlines {
+    let mut deadlines = LeaseDeadlines::new(election_timeout(config));
+    if config.feature_gates.enabled(FeatureGate::LeaseCheckpoint) {
+        deadlines.enable_ttl_checkpoints(LEASE_CHECKPOINT_INTERVAL);
     }
     deadlines
 }

@@ -10,13 +10,16 @@ use kvorum_proto::ids::MemberId;
 use tracing::{info, warn};
 
 /// Logs an entry that set the cluster version.
-pub(super) fn version_set(from: Option<Version>, to: Version) {
+pub(super) fn log_cluster_version_change(from: Option<Version>, to: Version) {
     match from {
-        None => info!(cluster_version = to.short(), "set initial cluster version"),
+        None => info!(
+            cluster_version = to.major_minor_string(),
+            "set initial cluster version"
+        ),
         Some(from) if from == to => {}
         Some(from) => info!(
-            from = from.short(),
-            to = to.short(),
+            from = from.major_minor_string(),
+            to = to.major_minor_string(),
             "updated cluster version"
         ),
     }
@@ -28,8 +31,8 @@ pub(super) fn version_set(from: Option<Version>, to: Version) {
 
 /// Logs changes that need an operator's attention. `before` is `None` after startup. Not called during
 /// replay.
-pub(super) fn changed(before: Option<&ClusterState>, now: &ClusterState) {
-    let reached = |cluster: &ClusterState| cluster.downgrade.reached(cluster.version);
+pub(super) fn log_cluster_state_change(before: Option<&ClusterState>, now: &ClusterState) {
+    let reached = |cluster: &ClusterState| cluster.downgrade.reached_target(cluster.version);
     if let Some(target) = reached(now)
         && before.and_then(reached) != Some(target)
     {

@@ -2,84 +2,98 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum_config::Span;
-use kvorum_logging::with_causes;
-use kvorum_member::apply::{Effect, RequestError, Response};
-use kvorum_member::consensus::{Leadership, Role};
-use kvorum_member::core::{self, Machine};
+use kvorum_config::GoDuration;
+use kvorum_logging::format_error_chain;
+use kvorum_member::apply::{ApplyEffect, ApplyResponse, RequestError};
+use kvorum_member::consensus::{Leadership, RaftRole};
+use kvorum_member::core::{self, StateMachineKind};
 use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_proto::raftpb;
-use kvorum_storage::wal::Job;
+use kvorum_storage::wal::WalJob;
 use kvorum_transport::completion;
 use tracing::{info, warn};
 
 use super::{CoreThread, StopReason, cluster_log};
 use crate::command::INLINE_COMMANDS_MAX;
-use crate::errors::status;
-use crate::waiters::{Proposed, Waiter};
+use crate::errors::to_grpc_status;
+use crate::waiters::{PendingProposal, ProposalWaiter};
 use crate::{elections, measure};
 
 impl CoreThread {
     /// Dispatches the outputs of one step and records its latency.
-    pub(super) fn carry_out(&mut self, machine: Machine, started: Instant, elapsed: Duration) {
-        completion::together(|| self.carry_out_all(started, elapsed));
-        if machine == Machine::Consensus && self.published.is_leader() {
+    pub(super) fn finish_machine_step(
+        &mut self,
+        machine: StateMachineKind,
+        started: Instant,
+        elapsed: Duration,
+    ) {
+        completion::with_deferred_wakeups(|| self.dispatch_outputs(started, elapsed));
+        if machine == StateMachineKind::Consensus && self.published.is_leader() {
             let (log, metrics) = (self.core.status(), self.published.metrics());
-            self.published
-                .latency()
-                .log_advanced(log.last, log.committed, started, metrics);
+            self.published.leader_latency().track_commit_latency(
+                log.last,
+                log.committed,
+                started,
+                metrics,
+            );
         }
-        if machine == Machine::Apply {
-            self.warn_if_slow(elapsed);
+        if machine == StateMachineKind::Apply {
+            self.warn_if_apply_was_slow(elapsed);
         }
     }
 
-    fn carry_out_all(&mut self, started: Instant, elapsed: Duration) {
+    fn dispatch_outputs(&mut self, started: Instant, elapsed: Duration) {
         while let Some(output) = self.core.take_output() {
             match output {
-                core::Output::Job(job) => self.start_job(job),
-                core::Output::Free(freed) => self.state.free(freed),
-                core::Output::StateJob(job) => self.state.submit(job),
-                core::Output::Publish(view) => self.published.publish(view),
-                core::Output::Reply { id, result } => self.reply(id, result, started, elapsed),
-                core::Output::Accepted { id } => self.waiters.keep(id),
-                core::Output::AnswersLost => self.answers_lost(),
-                core::Output::ReadReady(tokens) => {
+                core::CoreOutput::Job(job) => self.start_wal_job(job),
+                core::CoreOutput::Free(freed) => self.checkpoint_threads.free_in_background(freed),
+                core::CoreOutput::StateJob(job) => self.checkpoint_threads.submit_job(job),
+                core::CoreOutput::Publish(view) => self.published.publish_view(view),
+                core::CoreOutput::Reply { id, result } => {
+                    self.complete_proposal(id, result, started, elapsed)
+                }
+                core::CoreOutput::Accepted { id } => self.waiters.cancel_deadline(id),
+                core::CoreOutput::AnswersLost => self.fail_proposals_predating_snapshot(),
+                core::CoreOutput::ReadReady(tokens) => {
                     for token in tokens {
                         if let Some(waiter) = self.reads.take(token) {
                             waiter(Ok(()));
                         }
                     }
                 }
-                core::Output::ReadRefused { token, error } => {
+                core::CoreOutput::ReadRefused { token, error } => {
                     self.published.metrics().read_indexes_failed.increment();
                     if let Some(waiter) = self.reads.take(token) {
                         waiter(Err(error));
                     }
                 }
-                core::Output::Watch(input) => self.published.watch().tell(input),
-                core::Output::Lease(response) => {
-                    if let Some(waiter) = self.leases.remove(&answer_token(&response)) {
-                        waiter.take(Ok(response));
+                core::CoreOutput::Watch(input) => {
+                    self.published.watch_handle().forward_core_output(input)
+                }
+                core::CoreOutput::Lease(response) => {
+                    if let Some(waiter) = self.leases.remove(&lease_response_token(&response)) {
+                        waiter.deliver_result(Ok(response));
                     }
                 }
-                core::Output::Send(message) => self.send(message, started + elapsed),
-                core::Output::SendSnapshot {
+                core::CoreOutput::Send(message) => self.send_to_peer(message, started + elapsed),
+                core::CoreOutput::SendSnapshot {
                     number,
                     message,
                     state,
                 } => {
                     self.links.send_snapshot(number, message, state);
                 }
-                core::Output::SnapshotDone { .. } => {
+                core::CoreOutput::SnapshotDone { .. } => {
                     self.published.metrics().snapshot_applying.set(0.0);
-                    self.links.snapshot_done();
+                    self.links.release_snapshot_slot();
                 }
-                core::Output::Leadership(leadership) => self.leadership(leadership),
-                core::Output::Notice(effect) => self.notice(&effect),
-                core::Output::Stop { reason } if reason == core::REMOVED => self.removed(),
-                core::Output::Stop { reason } => self.broken(reason),
+                core::CoreOutput::Leadership(leadership) => self.on_leadership_change(leadership),
+                core::CoreOutput::Notice(effect) => self.handle_apply_effect(&effect),
+                core::CoreOutput::Stop { reason } if reason == core::MEMBER_REMOVED => {
+                    self.schedule_stop_after_removal()
+                }
+                core::CoreOutput::Stop { reason } => self.stop_with_fatal_error(reason),
             }
         }
     }
@@ -88,70 +102,74 @@ impl CoreThread {
     /// switches. A member with peers never does this, because it must stay responsive to them. Only the first
     /// group of an iteration is written inline: a chain of groups, as when many leases expire at once, would
     /// otherwise starve other commands.
-    fn start_job(&mut self, job: Job) {
-        let is_quiet = self.taken <= INLINE_COMMANDS_MAX && !self.wrote_here;
-        if !self.alone || !is_quiet || !job.is_small_write() {
-            return self.disks.submit(job);
+    fn start_wal_job(&mut self, job: WalJob) {
+        let is_quiet = self.commands_in_iteration <= INLINE_COMMANDS_MAX && !self.wrote_inline;
+        if !self.has_no_peers || !is_quiet || !job.is_small_write() {
+            return self.wal_threads.submit_job(job);
         }
-        self.wrote_here = true;
-        completion::wake_asleep();
-        match self.disks.run(&job) {
-            Ok(()) => self.job_done(job),
-            Err(error) => self.broken(with_causes(&error)),
+        self.wrote_inline = true;
+        completion::flush_wakeups();
+        match self.wal_threads.run_job_inline(&job) {
+            Ok(()) => self.on_wal_job_done(job),
+            Err(error) => self.stop_with_fatal_error(format_error_chain(&error)),
         }
     }
 
-    pub(super) fn job_done(&mut self, job: Job) {
-        self.core.input(core::Input::JobDone(job.id));
-        self.core.reuse(job);
+    pub(super) fn on_wal_job_done(&mut self, job: WalJob) {
+        self.core.input(core::CoreInput::JobDone(job.id));
+        self.core.recycle_wal_job(job);
     }
 
-    fn reply(
+    fn complete_proposal(
         &mut self,
         id: RequestId,
-        result: Result<Response, RequestError>,
+        result: Result<ApplyResponse, RequestError>,
         started: Instant,
         elapsed: Duration,
     ) {
         let applied = started + elapsed;
         let pending = self.waiters.take(id);
         let kind = pending.as_ref().map_or("unknown", |it| it.kind);
-        self.times
-            .applied(self.published.metrics(), kind, &result, elapsed);
-        let Some(Proposed {
+        self.request_histograms.record_apply_duration(
+            self.published.metrics(),
+            kind,
+            &result,
+            elapsed,
+        );
+        let Some(PendingProposal {
             waiter,
             kind,
-            since: received_at,
+            received_at,
         }) = pending
         else {
             return;
         };
         let result = match result {
-            Err(RequestError::Timeout) => Err(self.timeout(received_at)),
+            Err(RequestError::Timeout) => Err(self.timeout_error(received_at)),
             result => result,
         };
         // As in etcd, a request rejected at apply time still counts as a success.
         let took = applied.saturating_duration_since(received_at);
-        self.times
-            .requested(self.published.metrics(), kind, true, took);
+        self.request_histograms
+            .record_request_duration(self.published.metrics(), kind, true, took);
         match waiter {
-            Waiter::Client(reply) => {
+            ProposalWaiter::Client(reply) => {
                 reply.send(
                     result
-                        .map(|response| self.published.encode(&response))
-                        .map_err(status),
+                        .map(|response| self.published.encode_response(&response))
+                        .map_err(to_grpc_status),
                 );
             }
-            Waiter::Inside(callback) => callback(result),
+            ProposalWaiter::Internal(callback) => callback(result),
         }
     }
 
-    fn leadership(&mut self, leadership: Leadership) {
+    fn on_leadership_change(&mut self, leadership: Leadership) {
         self.published.set_leadership(&leadership);
-        self.alone = leadership.alone;
-        measure::leadership(
+        self.has_no_peers = leadership.alone;
+        measure::update_leader_gauges(
             self.published.metrics(),
-            leadership.role == Role::Leader,
+            leadership.role == RaftRole::Leader,
             leadership.leader,
         );
         if leadership.leader == self.leader {
@@ -159,12 +177,12 @@ impl CoreThread {
         }
         self.leader = leadership.leader;
         self.heartbeats.reset();
-        self.published.latency().reset(self.settings.tick);
+        self.published.leader_latency().reset(self.settings.tick);
         self.published
             .lock_elections()
-            .leader_changed(leadership.leader, leadership.term);
+            .record_leader_change(leadership.leader, leadership.term);
         if leadership.leader != MemberId(0) {
-            self.elected = Some(Instant::now());
+            self.leader_elected_at = Some(Instant::now());
         }
         self.published.metrics().leader_changes.increment();
         let id = self.published.identity().member;
@@ -178,14 +196,14 @@ impl CoreThread {
         }
     }
 
-    fn notice(&mut self, effect: &Effect) {
-        measure::notice(self.published.metrics(), effect);
+    fn handle_apply_effect(&mut self, effect: &ApplyEffect) {
+        measure::record_apply_effect(self.published.metrics(), effect);
         match effect {
-            Effect::Tokens(change) => self.published.authenticator().update_tokens(change),
-            Effect::RosterChanged => self.roster_changed = true,
-            Effect::CompactionFinished { revision, hash, .. } => {
+            ApplyEffect::Tokens(change) => self.published.authenticator().update_tokens(change),
+            ApplyEffect::MembershipChanged => self.membership_changed = true,
+            ApplyEffect::CompactionFinished { revision, hash, .. } => {
                 if let Some(since) = self.compacting_since.take() {
-                    measure::compacted(self.published.metrics(), since.elapsed());
+                    measure::record_compaction_duration(self.published.metrics(), since.elapsed());
                 }
                 info!(
                     compact_revision = revision,
@@ -193,72 +211,79 @@ impl CoreThread {
                     "finished scheduled compaction"
                 );
             }
-            Effect::ClusterVersionChanged { from, to } => cluster_log::version_set(*from, *to),
-            Effect::Checkpointed(_) => self.checkpoint_at = self.clock.now(),
-            Effect::Removed => self.stop = Some(StopReason::Removed),
+            ApplyEffect::ClusterVersionChanged { from, to } => {
+                cluster_log::log_cluster_version_change(*from, *to)
+            }
+            ApplyEffect::Checkpointed(_) => self.last_checkpoint_at = self.clock.now(),
+            ApplyEffect::Removed => self.stop = Some(StopReason::Removed),
             _ => {}
         }
     }
 
-    fn warn_if_slow(&self, elapsed: Duration) {
+    fn warn_if_apply_was_slow(&self, elapsed: Duration) {
         let limit = self.settings.warning_apply_duration;
         if elapsed <= limit {
             return;
         }
         self.published.metrics().slow_apply.increment();
         warn!(
-            took = %Span::from(elapsed),
-            expected_duration = %Span::from(limit),
+            took = %GoDuration::from(elapsed),
+            expected_duration = %GoDuration::from(limit),
             "apply request took too long"
         );
     }
 
     /// If the message is dropped, the peer is reported to consensus as unreachable, at most once per
     /// iteration.
-    fn send(&mut self, message: Box<raftpb::Message>, now: Instant) {
+    fn send_to_peer(&mut self, message: Box<raftpb::Message>, now: Instant) {
         let to = MemberId(message.to());
         if message.r#type() == raftpb::MessageType::MsgApp {
             self.published.metrics().appends_sent.increment();
         }
         if message.r#type() == raftpb::MessageType::MsgHeartbeat {
-            self.note_heartbeat(to);
+            self.record_heartbeat_sent(to);
         }
         if self.published.is_leader() {
-            self.published
-                .latency()
-                .sent(&message, now, self.published.metrics());
-        } else if let Some(candidate) = elections::vote_in(&message) {
+            self.published.leader_latency().on_message_sent(
+                &message,
+                now,
+                self.published.metrics(),
+            );
+        } else if let Some(candidate) = elections::candidate_voted_for(&message) {
             self.published.lock_elections().vote = Some(candidate);
         }
         if !self.links.send(message) && self.unreachable.insert(to) {
-            self.core.input(core::Input::Unreachable(to));
+            self.core.input(core::CoreInput::Unreachable(to));
         }
     }
 
-    fn note_heartbeat(&mut self, to: MemberId) {
+    fn record_heartbeat_sent(&mut self, to: MemberId) {
         let interval = self.settings.tick;
-        if let Some(late) = self.heartbeats.sent(to, self.clock.now(), interval) {
+        if let Some(late) = self
+            .heartbeats
+            .record_and_check_delay(to, self.clock.now(), interval)
+        {
             self.published.metrics().heartbeat_failures.increment();
             warn!(
                 %to,
-                "heartbeat-interval" = %Span::from(interval),
-                "expected-duration" = %Span::from(2 * interval),
-                "exceeded-duration" = %Span::from(late),
+                "heartbeat-interval" = %GoDuration::from(interval),
+                "expected-duration" = %GoDuration::from(2 * interval),
+                "exceeded-duration" = %GoDuration::from(late),
                 "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
             );
         }
     }
 }
 
-fn answer_token(response: &lease::Output) -> lease::Token {
+fn lease_response_token(response: &lease::LeaseOutput) -> lease::LeaseRequestToken {
     match response {
-        lease::Output::KeptAlive { token, .. }
-        | lease::Output::TimeToLive { token, .. }
-        | lease::Output::NotPrimary(token) => *token,
+        lease::LeaseOutput::KeptAlive { token, .. }
+        | lease::LeaseOutput::TimeToLive { token, .. }
+        | lease::LeaseOutput::NotPrimary(token) => *token,
         // The router turns these into proposals and reads.
-        lease::Output::Confirm(_)
-        | lease::Output::Revoke(_)
-        | lease::Output::WriteRests(_)
-        | lease::Output::ClearCheckpoint(_) => lease::Token(0),
+        lease::LeaseOutput::Confirm(_)
+        | lease::LeaseOutput::Revoke(_)
+        | lease::LeaseOutput::CheckpointTtls(_)
+        | lease::LeaseOutput::ClearCheckpoint(_) => lease::LeaseRequestToken(0),
     }
 }

@@ -6,15 +6,15 @@ use kvorum_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use kvorum_proto::ids::MemberId;
 use tracing::warn;
 
-use crate::Member;
+use crate::MemberHandle;
 
 /// The member id used in an alarm when no majority identifies the corrupt member.
 pub(super) const WHOLE_CLUSTER: MemberId = MemberId(0);
 
 /// Raises the alarm for `culprit`, and returns whether it is active now.
-pub(super) async fn raise(member: &Member, culprit: MemberId) -> bool {
+pub(super) async fn raise_corrupt_alarm(member: &MemberHandle, culprit: MemberId) -> bool {
     let alarm = AlarmType::Corrupt as i32;
-    if member.look(|view| view.cluster.alarms.contains(culprit, alarm)) {
+    if member.with_read_view(|view| view.cluster.alarms.contains(culprit, alarm)) {
         return true;
     }
     let request = AlarmRequest {

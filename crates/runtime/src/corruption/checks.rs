@@ -6,16 +6,16 @@
 
 use std::time::Duration;
 
-use kvorum_config::Span;
-use kvorum_member::divergence::Tally;
+use kvorum_config::GoDuration;
+use kvorum_member::divergence::VoteResult;
 use kvorum_mvcc::HashKv;
 use kvorum_proto::ids::MemberId;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::alarm;
-use super::survey::{Ballot, Survey, Topic};
-use crate::Member;
+use super::hash_comparison::{HashComparison, HashTarget, HashVote};
+use crate::MemberHandle;
 
 /// Delay before retrying an inconclusive initial check.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -23,38 +23,38 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// This member's data differs from a peer's, and no majority confirms it.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} found data inconsistency with peers")]
-pub struct Inconsistent(MemberId);
+pub struct DataInconsistencyError(MemberId);
 
 /// Compares data with all reachable peers after WAL replay (`InitialCorruptCheck`).
 ///
 /// # Errors
 /// The member must not serve clients.
-pub async fn check_at_start(member: &Member) -> Result<(), Inconsistent> {
+pub async fn check_at_start(member: &MemberHandle) -> Result<(), DataInconsistencyError> {
     let local = member.identity().member;
-    let timeout = Span::from(member.settings().request_timeout);
+    let timeout = GoDuration::from(member.settings().request_timeout);
     info!(local_member_id = %local, %timeout, "starting initial corruption check");
     member.wait_for_replay().await;
     let comparison = loop {
-        match survey(member, "initial", Topic::Current).await {
+        match compare_hashes_and_record_result(member, "initial", HashTarget::Current).await {
             Some(comparison) => break comparison,
             None if member.is_stopping() => return Ok(()),
             None => sleep(RETRY_PAUSE).await,
         }
     };
-    for (peer, _, theirs) in comparison.mismatches() {
+    for (peer, _, theirs) in comparison.mismatched_peers() {
         warn!(
             local_member_id = %local,
-            local_member_revision = comparison.ours.revision,
-            local_member_compact_revision = comparison.ours.compact_revision,
-            local_member_hash = comparison.ours.hash,
+            local_member_revision = comparison.local_hash.revision,
+            local_member_compact_revision = comparison.local_hash.compact_revision,
+            local_member_hash = comparison.local_hash.hash,
             remote_peer_id = %peer,
             remote_peer_revision = theirs.current_revision,
             remote_peer_hash = theirs.hash.hash,
             "found different hash values from remote peer"
         );
     }
-    if comparison.tally == Tally::Split || comparison.culprits().contains(&local) {
-        let error = Inconsistent(local);
+    if comparison.tally == VoteResult::Split || comparison.corrupt_members().contains(&local) {
+        let error = DataInconsistencyError(local);
         error!(%error, "checkInitialHashKV failed");
         return Err(error);
     }
@@ -63,27 +63,29 @@ pub async fn check_at_start(member: &Member) -> Result<(), Inconsistent> {
 }
 
 /// Compares the current data of all members at this interval, while this member leads (`--corrupt-check-time`).
-pub async fn check_periodically(member: Member, interval: Duration) {
+pub async fn check_periodically(member: MemberHandle, interval: Duration) {
     let local = member.identity().member;
-    info!(local_member_id = %local, interval = %Span::from(interval), "enabled corruption checking");
-    while member.next_turn_as_leader(interval).await {
-        let Some(comparison) = survey(&member, "periodic", Topic::Linearizable).await else {
+    info!(local_member_id = %local, interval = %GoDuration::from(interval), "enabled corruption checking");
+    while member.wait_for_interval_as_leader(interval).await {
+        let Some(comparison) =
+            compare_hashes_and_record_result(&member, "periodic", HashTarget::Linearizable).await
+        else {
             continue;
         };
-        for (peer, vote, theirs) in comparison.mismatches() {
+        for (peer, vote, theirs) in comparison.mismatched_peers() {
             let rule = match vote {
-                Ballot::Hash(_) => "same compact revision then hashes must match",
-                Ballot::RevisionAhead => {
+                HashVote::Hash(_) => "same compact revision then hashes must match",
+                HashVote::RevisionAhead => {
                     "revision from follower must be less than or equal to leader's"
                 }
-                Ballot::CompactionAhead => {
+                HashVote::CompactionAhead => {
                     "compact revision from follower must be less than or equal to leader's"
                 }
             };
             warn!(
-                leader_revision = comparison.ours.revision,
-                leader_compact_revision = comparison.ours.compact_revision,
-                leader_hash = comparison.ours.hash,
+                leader_revision = comparison.local_hash.revision,
+                leader_compact_revision = comparison.local_hash.compact_revision,
+                leader_hash = comparison.local_hash.hash,
                 follower_revision = theirs.current_revision,
                 follower_compact_revision = theirs.hash.compact_revision,
                 follower_hash = theirs.hash.hash,
@@ -93,24 +95,24 @@ pub async fn check_periodically(member: Member, interval: Duration) {
         }
         raise_alarms(&member, &comparison).await;
         info!(
-            number_of_peers_checked = comparison.ballots.len(),
+            number_of_peers_checked = comparison.votes.len(),
             "finished peer corruption check"
         );
     }
 }
 
 /// Compares the hashes of new compactions at this interval, while this member leads (`CompactHashCheck`).
-pub async fn check_compactions(member: Member, interval: Duration) {
+pub async fn check_compaction_hashes_periodically(member: MemberHandle, interval: Duration) {
     // The newest compaction that all members agreed on.
     let mut agreed = 0;
-    while member.next_turn_as_leader(interval).await {
+    while member.wait_for_interval_as_leader(interval).await {
         info!(local_member_id = %member.identity().member, "starting compact hash check");
-        let mut hashes = member.view().compaction_hashes();
+        let mut hashes = member.keys_view().compaction_hashes();
         hashes.retain(|hash| hash.revision > agreed);
         let mut checked = 0;
         for hash in hashes.into_iter().rev() {
             checked += 1;
-            match all_agree(&member, hash).await {
+            match members_agree_on_compaction_hash(&member, hash).await {
                 Some(true) => agreed = hash.revision,
                 Some(false) => {}
                 None => continue,
@@ -125,9 +127,11 @@ pub async fn check_compactions(member: Member, interval: Duration) {
 }
 
 /// Compares the hash of one compaction, and raises alarms. Returns `None` if some members could not be compared.
-async fn all_agree(member: &Member, hash: HashKv) -> Option<bool> {
-    let comparison = survey(member, "compaction", Topic::Compaction(hash)).await?;
-    for (peer, _, theirs) in comparison.mismatches() {
+async fn members_agree_on_compaction_hash(member: &MemberHandle, hash: HashKv) -> Option<bool> {
+    let comparison =
+        compare_hashes_and_record_result(member, "compaction", HashTarget::Compaction(hash))
+            .await?;
+    for (peer, _, theirs) in comparison.mismatched_peers() {
         error!(
             leader_id = %member.identity().member,
             leader_revision = hash.revision,
@@ -135,15 +139,15 @@ async fn all_agree(member: &Member, hash: HashKv) -> Option<bool> {
             leader_hash = hash.hash,
             peer_hash = theirs.hash.hash,
             peer_ids = %peer,
-            quorum_exist = comparison.tally != Tally::Split,
+            quorum_exist = comparison.tally != VoteResult::Split,
             "Detected compaction hash mismatch"
         );
     }
-    if !comparison.culprits().is_empty() {
+    if !comparison.corrupt_members().is_empty() {
         raise_alarms(member, &comparison).await;
         return Some(false);
     }
-    let (revision, number_of_peers_checked) = (hash.revision, comparison.ballots.len());
+    let (revision, number_of_peers_checked) = (hash.revision, comparison.votes.len());
     if comparison.skipped > 0 {
         warn!(
             revision,
@@ -160,21 +164,25 @@ async fn all_agree(member: &Member, hash: HashKv) -> Option<bool> {
 }
 
 /// Compares hashes and counts the result in the metric labeled `check`.
-async fn survey(member: &Member, check: &str, target: Topic) -> Option<Survey> {
-    let comparison = Survey::confirmed(member, target).await;
+async fn compare_hashes_and_record_result(
+    member: &MemberHandle,
+    check: &str,
+    target: HashTarget,
+) -> Option<HashComparison> {
+    let comparison = HashComparison::compare_and_confirm(member, target).await;
     let result = match &comparison {
-        Some(comparison) if !comparison.culprits().is_empty() => "mismatch",
+        Some(comparison) if !comparison.corrupt_members().is_empty() => "mismatch",
         Some(comparison) if comparison.skipped == 0 => "match",
         _ => "incomplete",
     };
     let counters = &member.metrics().corruption_checks;
-    counters.with(&[check, result]).increment();
+    counters.with_labels(&[check, result]).increment();
     comparison
 }
 
 /// An alarm that cannot be raised now is raised by the next check.
-async fn raise_alarms(member: &Member, comparison: &Survey) {
-    for &culprit in comparison.culprits() {
-        alarm::raise(member, culprit).await;
+async fn raise_alarms(member: &MemberHandle, comparison: &HashComparison) {
+    for &culprit in comparison.corrupt_members() {
+        alarm::raise_corrupt_alarm(member, culprit).await;
     }
 }

@@ -6,7 +6,10 @@
 mod alarm;
 mod checks;
 mod digest;
-mod survey;
+mod hash_comparison;
 
-pub use checks::{Inconsistent, check_at_start, check_compactions, check_periodically};
+pub use checks::{
+    DataInconsistencyError, check_at_start, check_compaction_hashes_periodically,
+    check_periodically,
+};
 pub use digest::compare_digests;

@@ -1,9 +1,9 @@
-//! Executes the decisions of [`Recovery`], which makes a full store writable again without an operator. Also
+//! Executes the decisions of [`NoSpaceRecovery`], which makes a full store writable again without an operator. Also
 //! logs which member's NOSPACE alarm is blocking writes.
 
 use std::time::Duration;
 
-use kvorum_member::quota::{self, RECOVERED_PERCENT, Recovery, Remedy, Usage};
+use kvorum_member::quota::{self, NoSpaceRecovery, QuotaUsage, RECOVERED_PERCENT, RecoveryAction};
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::MemberId;
@@ -11,50 +11,50 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::Member;
-use crate::clock::Clock;
+use crate::MemberHandle;
+use crate::clock::MonotonicClock;
 
 /// Defragmentation only recomputes sizes, so this expires only if the member hangs.
-const SHRINK_LIMIT: Duration = Duration::from_secs(5);
+const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(super) struct Recoverer {
-    recovery: Recovery,
-    clock: Clock,
+pub(super) struct NoSpaceRecoveryDriver {
+    recovery: NoSpaceRecovery,
+    clock: MonotonicClock,
     /// Members whose alarm has already been logged.
     reported: Vec<MemberId>,
 }
 
-impl Recoverer {
+impl NoSpaceRecoveryDriver {
     /// `was_disk_short` is true if the previous run ended with a nearly full disk.
     pub(super) fn new(was_disk_short: bool) -> Self {
         Self {
-            recovery: Recovery::new(was_disk_short),
-            clock: Clock::start(),
+            recovery: NoSpaceRecovery::new(was_disk_short),
+            clock: MonotonicClock::start(),
             reported: Vec::new(),
         }
     }
 
-    pub(super) fn look(&mut self, member: &Member, is_disk_short: bool) {
+    pub(super) fn check_usage_and_recover(&mut self, member: &MemberHandle, is_disk_short: bool) {
         // Without a leader, the alarms may be out of date and cannot be cleared.
         if !member.has_leader() {
             return;
         }
-        let (usage, alarms) = usage(member, is_disk_short);
-        self.report(member.identity().member, &usage, alarms);
-        let Some(remedy) = self.recovery.step(self.clock.now(), &usage) else {
+        let (usage, alarms) = read_usage_and_alarms(member, is_disk_short);
+        self.log_alarm_changes(member.identity().member, &usage, alarms);
+        let Some(remedy) = self.recovery.poll_action(self.clock.now(), &usage) else {
             return;
         };
         let member = member.clone();
         tokio::spawn(async move {
-            shrink(&member).await;
-            if remedy == Remedy::ShrinkAndDisarm {
-                disarm(&member, &usage);
+            defragment_and_wait(&member).await;
+            if remedy == RecoveryAction::ShrinkAndDisarm {
+                disarm_no_space_alarm(&member, &usage);
             }
         });
     }
 
-    fn report(&mut self, local: MemberId, usage: &Usage, alarms: Vec<MemberId>) {
+    fn log_alarm_changes(&mut self, local: MemberId, usage: &QuotaUsage, alarms: Vec<MemberId>) {
         if alarms == self.reported {
             return;
         }
@@ -69,7 +69,8 @@ impl Recoverer {
                      exceeded\" until the alarm is cleared; see that member's log for details"
                 );
             } else if !usage.is_disk_short {
-                let (in_use_mb, quota) = (usage.in_use_bytes / 1_000_000, usage.quota.shown());
+                let (in_use_mb, quota) =
+                    (usage.in_use_bytes / 1_000_000, usage.quota.reported_bytes());
                 warn!(
                     in_use_mb,
                     quota_bytes = quota,
@@ -87,12 +88,15 @@ impl Recoverer {
 }
 
 /// Returns the current usage and the members with a NOSPACE alarm.
-fn usage(member: &Member, is_disk_short: bool) -> (Usage, Vec<MemberId>) {
-    member.look(|view| {
+fn read_usage_and_alarms(
+    member: &MemberHandle,
+    is_disk_short: bool,
+) -> (QuotaUsage, Vec<MemberId>) {
+    member.with_read_view(|view| {
         let sizes = view.keys.sizes();
         let alarms = view.cluster.alarms.list(AlarmType::Nospace as i32);
         let alarms: Vec<_> = alarms.iter().map(|it| MemberId(it.member_id)).collect();
-        let usage = Usage {
+        let usage = QuotaUsage {
             quota: member.quota(),
             total_bytes: sizes.total_bytes,
             in_use_bytes: sizes.in_use_bytes,
@@ -105,16 +109,16 @@ fn usage(member: &Member, is_disk_short: bool) -> (Usage, Vec<MemberId>) {
 }
 
 /// Shrinks the reported size to the size in use, as `defrag` does.
-async fn shrink(member: &Member) {
+async fn defragment_and_wait(member: &MemberHandle) {
     let (done, is_done) = oneshot::channel();
     member.defragment(move || _ = done.send(()));
-    let _ = timeout(SHRINK_LIMIT, is_done).await;
+    let _ = timeout(DEFRAGMENT_TIMEOUT, is_done).await;
 }
 
-fn disarm(member: &Member, usage: &Usage) {
+fn disarm_no_space_alarm(member: &MemberHandle, usage: &QuotaUsage) {
     let in_use_bytes = usage.in_use_bytes;
-    let alarm = quota::end_of_alarm(member.identity().member);
-    member.propose_inside(Payload::Alarm(alarm), move |outcome| match outcome {
+    let alarm = quota::clear_nospace_request(member.identity().member);
+    member.propose_internal(Payload::Alarm(alarm), move |outcome| match outcome {
         Ok(_) => info!(
             in_use_bytes,
             "enough space was freed: cleared the NOSPACE alarm of this member"

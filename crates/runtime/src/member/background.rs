@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_member::core::Core;
 use kvorum_mvcc::{HashKv, View};
@@ -11,27 +11,31 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 
-use super::Member;
+use super::MemberHandle;
 
 /// Further hashes for corruption checks wait for a free slot.
-const HASHES_AT_ONCE_MAX: usize = 2;
+const CONCURRENT_HASHES_MAX: usize = 2;
 
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Member {
+impl MemberHandle {
     /// Runs `query` on the core thread, between two steps. Returns `None` if the member is stopping.
-    pub(crate) async fn query<T: Send + 'static>(
+    pub(crate) async fn query_core<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Core) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
-        self.inspect(move |core, _| _ = sender.send(query(core)));
+        self.inspect_core(move |core, _| _ = sender.send(query(core)));
         receiver.await.ok()
     }
 
     /// Waits until the entries that were committed before the start are applied, or the member stops.
     pub async fn wait_for_replay(&self) {
-        while self.query(|core| core.replay().is_some()).await == Some(true) {
+        while self
+            .query_core(|core| core.replay_progress().is_some())
+            .await
+            == Some(true)
+        {
             sleep(REPLAY_POLL_INTERVAL).await;
         }
     }
@@ -40,13 +44,13 @@ impl Member {
     pub(crate) async fn propose_and_wait(
         &self,
         payload: Payload,
-    ) -> Result<Response, RequestError> {
+    ) -> Result<ApplyResponse, RequestError> {
         self.propose_as(Principal::ANONYMOUS, payload).await
     }
 
     /// Sleeps for at least one `interval`, and keeps sleeping until this member leads. Returns false on
     /// shutdown.
-    pub(crate) async fn next_turn_as_leader(&self, interval: Duration) -> bool {
+    pub(crate) async fn wait_for_interval_as_leader(&self, interval: Duration) -> bool {
         loop {
             sleep(interval).await;
             if self.is_stopping() || self.is_leader() {
@@ -58,7 +62,7 @@ impl Member {
     /// Computes [`View::hash_kv`], which reads the whole store, on a thread that delays neither connections nor the exit
     /// of the process. A damaged file stops the member.
     pub(crate) async fn hash_kv(&self, keys: View, revision: i64) -> Result<HashKv, RequestError> {
-        static THREADS: Semaphore = Semaphore::const_new(HASHES_AT_ONCE_MAX);
+        static THREADS: Semaphore = Semaphore::const_new(CONCURRENT_HASHES_MAX);
         let permit = THREADS.acquire().await;
         let started = Instant::now();
         let (sender, receiver) = oneshot::channel();
@@ -74,7 +78,7 @@ impl Member {
                 .metrics()
                 .hash_revision
                 .observe_duration(started.elapsed()),
-            Err(RequestError::Damaged(damage)) => self.disk_failed(damage.to_string()),
+            Err(RequestError::Damaged(damage)) => self.stop_on_disk_failure(damage.to_string()),
             Err(_) => {}
         }
         hash
@@ -89,6 +93,6 @@ impl Member {
     /// Stops serving data. Watch streams end, so that their clients resume on another member.
     pub(crate) fn mark_diverged(&self) {
         self.0.diverged.store(true, Ordering::Relaxed);
-        self.watch().stop();
+        self.watch_handle().stop();
     }
 }

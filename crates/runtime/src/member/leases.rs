@@ -7,38 +7,46 @@ use kvorum_proto::ids::LeaseId;
 use kvorum_transport::Turn;
 use tokio::sync::oneshot;
 
-use super::Member;
-use crate::command::{Command, LeaseQuestion};
-use crate::turn::commands_of;
-use crate::waiters::{LeaseAnswer, LeaseWaiter};
+use super::MemberHandle;
+use crate::command::{CoreCommand, LeaseInputFn};
+use crate::turn::pending_commands_mut;
+use crate::waiters::{LeaseResult, LeaseWaiter};
 
-impl Member {
+impl MemberHandle {
     /// Generates a lease id for a client that did not supply one.
     #[must_use]
     pub fn next_lease_id(&self) -> LeaseId {
-        self.0.request_ids.next_lease()
+        self.0.request_ids.next_lease_id()
     }
 
     /// Sends a lease request. `callback` runs on the core thread.
-    pub fn ask_lease(
+    pub fn send_lease_request(
         &self,
         id: LeaseId,
-        make_input: LeaseQuestion,
-        callback: impl FnOnce(LeaseAnswer) + Send + 'static,
+        make_input: LeaseInputFn,
+        callback: impl FnOnce(LeaseResult) + Send + 'static,
     ) {
-        let callback = LeaseWaiter::Other(Box::new(callback));
-        self.0.queue.send(Command::Lease { id, ask: make_input, then: callback });
+        let callback = LeaseWaiter::Callback(Box::new(callback));
+        self.0.queue.send(CoreCommand::Lease {
+            id,
+            make_input,
+            waiter: callback,
+        });
     }
 
     /// Queues a lease request for the end of `turn`. `waiter` gets the response on the core thread.
-    pub fn ask_lease_for(
+    pub fn queue_lease_request(
         &self,
         turn: &mut Turn,
         id: LeaseId,
-        make_input: LeaseQuestion,
+        make_input: LeaseInputFn,
         waiter: LeaseWaiter,
     ) {
-        commands_of(turn).push(Command::Lease { id, ask: make_input, then: waiter });
+        pending_commands_mut(turn).push(CoreCommand::Lease {
+            id,
+            make_input,
+            waiter,
+        });
     }
 
     /// Sends a lease request and waits for the response.
@@ -46,21 +54,21 @@ impl Member {
     /// # Errors
     ///
     /// The member is stopping.
-    pub(crate) async fn lease_answer(
+    pub(crate) async fn send_lease_request_and_wait(
         &self,
         id: LeaseId,
-        make_input: LeaseQuestion,
-    ) -> Result<lease::Output, RequestError> {
+        make_input: LeaseInputFn,
+    ) -> Result<lease::LeaseOutput, RequestError> {
         let (sender, receiver) = oneshot::channel();
-        self.ask_lease(id, make_input, move |response| _ = sender.send(response));
+        self.send_lease_request(id, make_input, move |response| _ = sender.send(response));
         receiver.await.unwrap_or(Err(RequestError::Stopped))
     }
 
     /// The keys that are attached to a lease.
     pub(crate) async fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
         let (sender, receiver) = oneshot::channel();
-        self.inspect(move |core, _| {
-            let grant = core.apply().grants().lease(id);
+        self.inspect_core(move |core, _| {
+            let grant = core.applied_state().grants().lease(id);
             let keys = grant.map(|grant| grant.keys().cloned().collect());
             let _ = sender.send(keys.unwrap_or_default());
         });

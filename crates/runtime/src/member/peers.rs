@@ -2,32 +2,32 @@
 
 use kvorum_proto::ids::MemberId;
 
-use super::Member;
-use crate::peer::{Dialer, Links};
+use super::MemberHandle;
+use crate::peer::{Dialer, PeerLinks};
 
-impl Member {
+impl MemberHandle {
     /// The links to the peers; `None` only while the member is starting.
-    pub(crate) fn links(&self) -> Option<&Links> {
+    pub(crate) fn peer_links(&self) -> Option<&PeerLinks> {
         self.0.links.get()
     }
 
-    pub(crate) fn set_links(&self, links: Links) {
+    pub(crate) fn set_peer_links(&self, links: PeerLinks) {
         // Called once.
         let _ = self.0.links.set(links);
     }
 
     /// Whether the link to a peer works.
     #[must_use]
-    pub fn reaches(&self, peer: MemberId) -> bool {
-        self.links()
+    pub fn is_peer_reachable(&self, peer: MemberId) -> bool {
+        self.peer_links()
             .is_some_and(|links| links.active_since(peer).is_some())
     }
 
     /// Returns the dialer for peer connections. During startup it has no TLS settings.
     pub fn dialer(&self) -> Dialer {
-        let links = self.links();
+        let links = self.peer_links();
         links
-            .map(|links| links.local().dialer.clone())
+            .map(|links| links.local_context().dialer.clone())
             .unwrap_or_default()
     }
 }

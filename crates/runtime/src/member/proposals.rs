@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_member::check;
-use kvorum_member::cluster::Change;
+use kvorum_member::cluster::MembershipChange;
 use kvorum_member::core;
 use kvorum_member::quota::{self, Quota};
 use kvorum_proto::etcdserverpb::AlarmType;
@@ -15,14 +15,14 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_transport::{ReplySink, Turn};
 use tokio::sync::oneshot;
 
-use super::Member;
-use crate::command::Command;
-use crate::entry::Asked;
+use super::MemberHandle;
+use crate::command::CoreCommand;
+use crate::entry::RequestToPropose;
 use crate::measure;
-use crate::turn::commands_of;
-use crate::waiters::{Proposed, Waiter};
+use crate::turn::pending_commands_mut;
+use crate::waiters::{PendingProposal, ProposalWaiter};
 
-impl Member {
+impl MemberHandle {
     /// Proposes a client's request at the end of `turn`; the response is encoded into `reply`. `message` has the
     /// client's bytes if they can go into the log unchanged. `bytes_max` limits the size of the whole proposal.
     pub fn propose(
@@ -34,11 +34,17 @@ impl Member {
         reply: ReplySink,
     ) {
         let request = match message {
-            Some(message) => Asked::Sent(payload, message),
-            None => Asked::Made(payload.clone()),
+            Some(message) => RequestToPropose::Encoded(payload, message),
+            None => RequestToPropose::Unencoded(payload.clone()),
         };
-        let waiter = Waiter::Client(reply);
-        self.add_proposal(commands_of(turn), principal, request, bytes_max, waiter);
+        let waiter = ProposalWaiter::Client(reply);
+        self.check_quota_and_add_proposal(
+            pending_commands_mut(turn),
+            principal,
+            request,
+            bytes_max,
+            waiter,
+        );
     }
 
     /// Immediately proposes a request on behalf of `principal`. The future yields the result and may be
@@ -47,26 +53,30 @@ impl Member {
         &self,
         principal: Principal<'_>,
         payload: Payload,
-    ) -> impl Future<Output = Result<Response, RequestError>> + use<> {
+    ) -> impl Future<Output = Result<ApplyResponse, RequestError>> + use<> {
         let (sender, receiver) = oneshot::channel();
         let callback = move |outcome| _ = sender.send(outcome);
-        self.propose_now(principal, payload, Waiter::Inside(Box::new(callback)));
+        self.propose_now(
+            principal,
+            payload,
+            ProposalWaiter::Internal(Box::new(callback)),
+        );
         async move { receiver.await.unwrap_or(Err(RequestError::Stopped)) }
     }
 
     /// Immediately proposes a server-originated request that needs no permission.
-    pub fn propose_inside(
+    pub fn propose_internal(
         &self,
         payload: Payload,
-        callback: impl FnOnce(Result<Response, RequestError>) + Send + 'static,
+        callback: impl FnOnce(Result<ApplyResponse, RequestError>) + Send + 'static,
     ) {
-        let waiter = Waiter::Inside(Box::new(callback));
+        let waiter = ProposalWaiter::Internal(Box::new(callback));
         self.propose_now(Principal::ANONYMOUS, payload, waiter);
     }
 
-    fn propose_now(&self, principal: Principal<'_>, payload: Payload, waiter: Waiter) {
-        let (mut commands, request) = (Vec::new(), Asked::Made(payload));
-        self.add_proposal(&mut commands, principal, request, usize::MAX, waiter);
+    fn propose_now(&self, principal: Principal<'_>, payload: Payload, waiter: ProposalWaiter) {
+        let (mut commands, request) = (Vec::new(), RequestToPropose::Unencoded(payload));
+        self.check_quota_and_add_proposal(&mut commands, principal, request, usize::MAX, waiter);
         for command in commands {
             self.0.queue.send(command);
         }
@@ -74,45 +84,45 @@ impl Member {
 
     /// Adds the proposal of a request to `commands`. If it exceeds the quota or `bytes_max`, `waiter` gets the error. An
     /// exceeded quota also adds the `NOSPACE` alarm, after the proposals that were accepted before it.
-    fn add_proposal(
+    fn check_quota_and_add_proposal(
         &self,
-        commands: &mut Vec<Command>,
+        commands: &mut Vec<CoreCommand>,
         principal: Principal<'_>,
-        request: Asked<'_>,
+        request: RequestToPropose<'_>,
         bytes_max: usize,
-        waiter: Waiter,
+        waiter: ProposalWaiter,
     ) {
-        let cost = quota::cost(request.payload());
+        let cost = quota::request_cost(request.payload());
         // A full disk counts as an exhausted quota.
-        let quota = match self.0.disk_short.load(Ordering::Relaxed) {
+        let quota = match self.0.is_disk_low.load(Ordering::Relaxed) {
             true => Quota::Bytes(0),
             false => self.0.settings.quota,
         };
         if let Err(full) = quota::check(self.stored_bytes(), quota, cost) {
-            commands.extend(self.no_space_alarm());
-            return waiter.refuse(full);
+            commands.extend(self.no_space_alarm_proposal());
+            return waiter.send_error(full);
         }
-        commands.extend(self.proposal_beyond_quota(principal, request, bytes_max, waiter));
+        commands.extend(self.build_proposal_ignoring_quota(principal, request, bytes_max, waiter));
     }
 
-    fn proposal_beyond_quota(
+    fn build_proposal_ignoring_quota(
         &self,
         principal: Principal<'_>,
-        request: Asked<'_>,
+        request: RequestToPropose<'_>,
         bytes_max: usize,
-        waiter: Waiter,
-    ) -> Option<Command> {
-        let pending = Proposed {
+        waiter: ProposalWaiter,
+    ) -> Option<CoreCommand> {
+        let pending = PendingProposal {
             waiter,
-            kind: measure::kind(request.payload()),
-            since: Instant::now(),
+            kind: measure::request_type_label(request.payload()),
+            received_at: Instant::now(),
         };
         let id = self.0.request_ids.next();
-        let data = request.entry(principal.to_header(id));
-        match check::proposal(data.len(), bytes_max) {
-            Ok(()) => Some(Command::Propose { id, data, proposed: pending }),
+        let data = request.encode_log_entry(principal.to_header(id));
+        match check::proposal_size(data.len(), bytes_max) {
+            Ok(()) => Some(CoreCommand::Propose { id, data, pending }),
             Err(error) => {
-                pending.waiter.refuse(error);
+                pending.waiter.send_error(error);
                 None
             }
         }
@@ -120,21 +130,21 @@ impl Member {
 
     /// Records whether disk space is low. If so, raises the cluster-wide alarm, since every member must store
     /// every write.
-    pub(crate) fn set_disk_short(&self, is_low: bool) {
-        let was_low = self.0.disk_short.swap(is_low, Ordering::Relaxed);
+    pub(crate) fn set_disk_space_low(&self, is_low: bool) {
+        let was_low = self.0.is_disk_low.swap(is_low, Ordering::Relaxed);
         if is_low != was_low {
-            self.tell_machines(core::Input::DiskShort(is_low));
+            self.send_core_input(core::CoreInput::LowDiskSpace(is_low));
         }
         if is_low
             && self.has_leader()
-            && let Some(alarm) = self.no_space_alarm()
+            && let Some(alarm) = self.no_space_alarm_proposal()
         {
             self.0.queue.send(alarm);
         }
     }
 
     /// The proposal of a `NOSPACE` alarm for this member, unless one is raised already.
-    fn no_space_alarm(&self) -> Option<Command> {
+    fn no_space_alarm_proposal(&self) -> Option<CoreCommand> {
         let raised = self
             .read_view()
             .cluster
@@ -143,10 +153,10 @@ impl Member {
         if raised {
             return None;
         }
-        let alarm = quota::alarm(self.identity().member);
-        let waiter = Waiter::Inside(Box::new(|_| {}));
-        let request = Asked::Made(Payload::Alarm(alarm));
-        self.proposal_beyond_quota(Principal::ANONYMOUS, request, usize::MAX, waiter)
+        let alarm = quota::raise_nospace_request(self.identity().member);
+        let waiter = ProposalWaiter::Internal(Box::new(|_| {}));
+        let request = RequestToPropose::Unencoded(Payload::Alarm(alarm));
+        self.build_proposal_ignoring_quota(Principal::ANONYMOUS, request, usize::MAX, waiter)
     }
 
     /// Proposes a membership change and returns the resulting member list.
@@ -154,20 +164,23 @@ impl Member {
     /// # Errors
     ///
     /// The change was rejected, or its outcome is unknown.
-    pub(crate) async fn propose_change(&self, change: Change) -> Result<Response, RequestError> {
+    pub(crate) async fn propose_membership_change(
+        &self,
+        change: MembershipChange,
+    ) -> Result<ApplyResponse, RequestError> {
         let id = self.0.request_ids.next();
-        let change = change.to_wire(id.0, &self.read_view().cluster.roster);
+        let change = change.to_wire(id.0, &self.read_view().cluster.membership);
         let (sender, receiver) = oneshot::channel();
         let callback = move |outcome| _ = sender.send(outcome);
-        let pending = Proposed {
-            waiter: Waiter::Inside(Box::new(callback)),
+        let pending = PendingProposal {
+            waiter: ProposalWaiter::Internal(Box::new(callback)),
             kind: "ConfChange",
-            since: Instant::now(),
+            received_at: Instant::now(),
         };
-        self.0.queue.send(Command::ProposeChange {
+        self.0.queue.send(CoreCommand::ProposeChange {
             id,
             change,
-            proposed: pending,
+            pending,
         });
         receiver.await.unwrap_or(Err(RequestError::Stopped))
     }

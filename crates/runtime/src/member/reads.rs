@@ -4,11 +4,11 @@ use kvorum_member::apply::RequestError;
 use kvorum_transport::Turn;
 use tokio::sync::oneshot;
 
-use super::Member;
-use crate::command::Command;
-use crate::turn::commands_of;
+use super::MemberHandle;
+use crate::command::CoreCommand;
+use crate::turn::pending_commands_mut;
 
-impl Member {
+impl MemberHandle {
     /// Requests a read index at the end of `turn`, and calls `callback` once the latest view is safe to read.
     /// `callback` runs on this thread or the core thread and must not block.
     pub fn read_index(
@@ -16,15 +16,15 @@ impl Member {
         turn: &mut Turn,
         callback: impl FnOnce(Result<(), RequestError>) + Send + 'static,
     ) {
-        if self.reads_at_once() {
+        if self.can_skip_read_index() {
             return callback(Ok(()));
         }
-        commands_of(turn).push(Command::Read(Box::new(callback)));
+        pending_commands_mut(turn).push(CoreCommand::Read(Box::new(callback)));
     }
 
     /// Like [`read_index`](Self::read_index), outside of a connection's turn.
     pub fn read_index_now(&self, callback: impl FnOnce(Result<(), RequestError>) + Send + 'static) {
-        self.in_turn(|turn| self.read_index(turn, callback));
+        self.run_in_new_turn(|turn| self.read_index(turn, callback));
     }
 
     /// Waits until reading the newest view is linearizable.
@@ -32,7 +32,7 @@ impl Member {
     /// # Errors
     ///
     /// The read index request failed or timed out.
-    pub async fn confirm_read(&self) -> Result<(), RequestError> {
+    pub async fn wait_for_read_index(&self) -> Result<(), RequestError> {
         let (sender, receiver) = oneshot::channel();
         self.read_index_now(move |confirmed| _ = sender.send(confirmed));
         receiver.await.unwrap_or(Err(RequestError::Stopped))

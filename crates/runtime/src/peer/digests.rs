@@ -4,15 +4,17 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_member::divergence::{Answer, DIGEST_SCHEME, EntrySpan, SpanDigest, Sums};
+use kvorum_member::divergence::{
+    DIGEST_SCHEME, DigestResponse, EntryChecksums, EntrySpan, SpanDigest,
+};
 use kvorum_proto::ids::{LogIndex, MemberId};
-use kvorum_transport::{AnswerBody, HttpConnection, OutgoingRequest};
+use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::link::Link;
-use super::{Links, contact};
+use super::link::PeerLink;
+use super::{PeerLinks, dialing};
 
 pub(crate) const PATH: &str = "/kvorum/digest";
 
@@ -20,9 +22,9 @@ pub(crate) const PATH: &str = "/kvorum/digest";
 pub(crate) const STATUS_DIVERGED: u16 = 409;
 
 /// A hung peer delays each comparison by this much.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const ANSWER_BYTES_MAX: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// Fetches digests from one peer over a persistent connection.
 #[derive(Debug, Default)]
@@ -30,39 +32,49 @@ pub(crate) struct DigestClient(Option<HttpConnection>);
 
 impl DigestClient {
     /// Returns `None` if the peer is unreachable, has none of the entries, or has no digests of our scheme.
-    pub(crate) async fn ask(
+    pub(crate) async fn fetch_digest(
         &mut self,
-        links: &Links,
+        links: &PeerLinks,
         peer: MemberId,
         span: EntrySpan,
-    ) -> Option<Answer> {
+    ) -> Option<DigestResponse> {
         let link = links.link(peer).filter(|_| links.is_connected(peer))?;
-        self.exchange(&link, span).await.unwrap_or_else(|error| {
-            debug!(remote_peer_id = %peer, %error, "failed to get a digest");
-            None
-        })
+        self.send_digest_request(&link, span)
+            .await
+            .unwrap_or_else(|error| {
+                debug!(remote_peer_id = %peer, %error, "failed to get a digest");
+                None
+            })
     }
 
-    async fn exchange(&mut self, link: &Link, span: EntrySpan) -> io::Result<Option<Answer>> {
+    async fn send_digest_request(
+        &mut self,
+        link: &PeerLink,
+        span: EntrySpan,
+    ) -> io::Result<Option<DigestResponse>> {
         let mut connection = match self.0.take().filter(HttpConnection::is_open) {
             Some(connection) => connection,
-            None => timeout(contact::DIAL_TIMEOUT, link.dial()).await??,
+            None => timeout(dialing::DIAL_TIMEOUT, link.dial()).await??,
         };
         let EntrySpan { first, last } = span;
         let request = OutgoingRequest {
             method: "GET",
             path: format!("{PATH}?scheme={DIGEST_SCHEME}&from={first}&to={last}"),
-            headers: contact::headers(link.local(), Some(link.id)),
-            body: AnswerBody::Whole(Bytes::new()),
+            headers: dialing::peer_request_headers(link.local_context(), Some(link.id)),
+            body: OutgoingHttpBody::Whole(Bytes::new()),
         };
-        let response = timeout(ANSWER_LIMIT, connection.send(request)).await??;
-        let body = timeout(ANSWER_LIMIT, response.body.whole(ANSWER_BYTES_MAX)).await?;
+        let response = timeout(RESPONSE_TIMEOUT, connection.send(request)).await??;
+        let body = timeout(
+            RESPONSE_TIMEOUT,
+            response.body.read_to_end(RESPONSE_BYTES_MAX),
+        )
+        .await?;
         let body = body.map_err(io::Error::other)?;
         // Drop the connection after a rejection: another member may now own the peer's old address.
         self.0 = matches!(response.status, 200 | 404 | STATUS_DIVERGED).then_some(connection);
         Ok(match response.status {
-            200 => decode(&body).map(Answer::Digest),
-            STATUS_DIVERGED => Some(Answer::Diverged),
+            200 => decode_digest_json(&body).map(DigestResponse::Digest),
+            STATUS_DIVERGED => Some(DigestResponse::Diverged),
             _ => None,
         })
     }
@@ -78,12 +90,12 @@ pub(crate) fn parse_query(query: &str) -> Option<(u64, EntrySpan)> {
     Some((number("scheme")?, EntrySpan { first, last }))
 }
 
-pub(crate) fn encode(SpanDigest { span, sums }: SpanDigest) -> String {
+pub(crate) fn encode_digest_json(SpanDigest { span, sums }: SpanDigest) -> String {
     let (from, to) = (span.first.0, span.last.0);
     json!({"from": from, "to": to, "log": sums.log, "state": sums.state}).to_string()
 }
 
-fn decode(body: &[u8]) -> Option<SpanDigest> {
+fn decode_digest_json(body: &[u8]) -> Option<SpanDigest> {
     let fields: Value = serde_json::from_slice(body).ok()?;
     let index = |name: &str| fields[name].as_u64().map(LogIndex);
     let sum = |name: &str| u32::try_from(fields[name].as_u64()?).ok();
@@ -92,7 +104,7 @@ fn decode(body: &[u8]) -> Option<SpanDigest> {
             first: index("from")?,
             last: index("to")?,
         },
-        sums: Sums {
+        sums: EntryChecksums {
             log: sum("log")?,
             state: sum("state")?,
         },

@@ -3,17 +3,17 @@
 use bytes::BytesMut;
 use kvorum_proto::raftpb;
 
-use super::wire::{Decoder, Encoder, Frame, StreamKind, WireError};
+use super::wire::{Frame, RaftStreamDecoder, RaftStreamEncoder, StreamKind, WireError};
 
 /// Encodes `messages` and a link heartbeat as a valid stream of each kind.
 #[must_use]
 pub fn valid_streams(messages: &[raftpb::Message]) -> Vec<Vec<u8>> {
     let encode = |kind: StreamKind| {
-        let (mut encoder, mut bytes) = (Encoder::new(kind), BytesMut::new());
-        for message in messages.iter().filter(|message| kind.carries(message)) {
-            encoder.message(message, &mut bytes);
+        let (mut encoder, mut bytes) = (RaftStreamEncoder::new(kind), BytesMut::new());
+        for message in messages.iter().filter(|message| kind.can_carry(message)) {
+            encoder.encode_message(message, &mut bytes);
         }
-        encoder.heartbeat(&mut bytes);
+        encoder.encode_link_heartbeat(&mut bytes);
         bytes.to_vec()
     };
     StreamKind::ALL.map(encode).into()
@@ -23,22 +23,26 @@ pub fn valid_streams(messages: &[raftpb::Message]) -> Vec<Vec<u8>> {
 ///
 /// # Panics
 /// When the frames or the error depend on how the bytes are split.
-pub fn stream(bytes: &[u8]) -> bool {
+pub fn fuzz_stream_decoder(bytes: &[u8]) -> bool {
     let mut has_message = false;
     for kind in StreamKind::ALL {
-        let whole = read(kind, bytes, usize::MAX);
-        assert_eq!(whole, read(kind, bytes, 5));
+        let whole = decode_in_chunks(kind, bytes, usize::MAX);
+        assert_eq!(whole, decode_in_chunks(kind, bytes, 5));
         has_message |= whole.0.iter().any(|frame| *frame != Frame::Heartbeat);
     }
     has_message
 }
 
-fn read(kind: StreamKind, bytes: &[u8], chunk_bytes: usize) -> (Vec<Frame>, Result<(), WireError>) {
-    let mut decoder = Decoder::new(kind, 1, 2);
+fn decode_in_chunks(
+    kind: StreamKind,
+    bytes: &[u8],
+    chunk_bytes: usize,
+) -> (Vec<Frame>, Result<(), WireError>) {
+    let mut decoder = RaftStreamDecoder::new(kind, 1, 2);
     let mut frames = Vec::new();
     let end = bytes.chunks(chunk_bytes).try_for_each(|chunk| {
         decoder.push(chunk);
-        while let Some(frame) = decoder.frame()? {
+        while let Some(frame) = decoder.next_frame()? {
             frames.push(frame);
         }
         Ok(())

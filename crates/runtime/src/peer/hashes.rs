@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use kvorum_mvcc::HashKv;
 use kvorum_proto::ids::ClusterId;
-use kvorum_transport::{AnswerBody, OutgoingRequest};
+use kvorum_transport::{OutgoingHttpBody, OutgoingRequest};
 use serde_json::{Value, json};
 
 use super::Dialer;
-use super::ask::{send, unexpected};
+use super::rpc::{send_peer_request, unexpected_status_error};
 
 pub(crate) const PATH: &str = "/members/hashkv";
 
@@ -34,7 +34,7 @@ pub(crate) enum HashError {
 }
 
 /// Fetches a peer's hash at `revision` (0 for the latest). `timeout` applies to each of its URLs.
-pub(crate) async fn ask(
+pub(crate) async fn fetch_hash_kv(
     dialer: &Dialer,
     urls: &[String],
     cluster: ClusterId,
@@ -50,18 +50,18 @@ pub(crate) async fn ask(
                 ("Content-Type", "application/json".to_owned()),
                 ("X-Etcd-Cluster-ID", cluster.to_string()),
             ],
-            body: AnswerBody::Whole(json!({"revision": revision}).to_string().into()),
+            body: OutgoingHttpBody::Whole(json!({"revision": revision}).to_string().into()),
         };
-        failure = match send(dialer, url, request, timeout).await {
+        failure = match send_peer_request(dialer, url, request, timeout).await {
             Ok(response) if response.body.starts_with(FUTURE_REVISION.as_bytes()) => {
                 return Err(HashError::Behind);
             }
-            Ok(response) if response.status != 200 => unexpected(&response),
+            Ok(response) if response.status != 200 => unexpected_status_error(&response),
             // Early 3.5 releases do not check the request's cluster ID.
             Ok(response) if response.cluster != Some(cluster) => {
                 io::Error::other("cluster ID mismatch")
             }
-            Ok(response) => match decode(&response.body, revision) {
+            Ok(response) => match decode_hash_response(&response.body, revision) {
                 Some(hash) => return Ok(hash),
                 None => io::Error::other("malformed hash response"),
             },
@@ -72,13 +72,17 @@ pub(crate) async fn ask(
 }
 
 /// etcd omits fields that are 0, and does not report the hashed revision before 3.6.
-fn decode(body: &[u8], requested_revision: i64) -> Option<PeerHash> {
+fn decode_hash_response(body: &[u8], requested_revision: i64) -> Option<PeerHash> {
     let fields: Value = serde_json::from_slice(body).ok()?;
     let number = |name: &str| fields.get(name).map_or(Some(0), Value::as_i64);
     let current_revision = fields["header"]["revision"].as_i64()?;
     let hash = HashKv {
         hash: u32::try_from(number("hash")?).ok()?,
-        revision: if requested_revision == 0 { current_revision } else { requested_revision },
+        revision: if requested_revision == 0 {
+            current_revision
+        } else {
+            requested_revision
+        },
         compact_revision: number("compact_revision")?,
     };
     Some(PeerHash {

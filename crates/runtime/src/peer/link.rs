@@ -16,86 +16,90 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
-use super::contact::Contact;
-use super::outbox::{Outbox, Refused, StreamBody};
+use super::dialing::PeerUrlPicker;
+use super::outbox::{OutboundStreamBody, OutboxPushError, PeerOutbox};
 use super::status::PeerStatus;
 use super::wire::StreamKind;
-use super::{Local, pipeline, probe, reader};
-use crate::command::Command;
+use super::{LocalMemberContext, pipeline, probe, reader};
+use crate::command::CoreCommand;
 use kvorum_metrics::{Counter, Histogram};
 use kvorum_transport::HttpConnection;
 
 /// Reading from a peer pauses while this many bytes from it are waiting for the core thread.
-const ARRIVED_BYTES_MAX: usize = 64 * 1024 * 1024;
+const INBOUND_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Charged against [`ARRIVED_BYTES_MAX`] per message, in addition to its entries.
+/// Charged against [`INBOUND_BYTES_MAX`] per message, in addition to its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
 /// How long a proposal may wait for a connection. Shorter than the request timeout, so that it is not sent
 /// after the client has given up.
-const UNSENT_MAX: Duration = Duration::from_secs(5);
+const UNSENT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Proposals that were never sent, with the time of the attempt.
-type Unsent = VecDeque<(Instant, Box<raftpb::Message>)>;
+type UnsentProposals = VecDeque<(Instant, Box<raftpb::Message>)>;
 
-pub(super) struct Link {
+pub(super) struct PeerLink {
     pub(super) id: MemberId,
-    pub(super) contact: Contact,
+    pub(super) urls: PeerUrlPicker,
     pub(super) status: PeerStatus,
     /// Notified on any request or response from the peer.
-    pub(super) heard_of: Notify,
+    pub(super) peer_alive: Notify,
     /// Notified when the peer opens a stream.
-    pub(super) attached: Notify,
+    pub(super) stream_opened: Notify,
     pub(super) received_bytes: Arc<Counter>,
     pub(super) sent_bytes: Arc<Counter>,
     pub(super) sent_failures: Arc<Counter>,
     pub(super) round_trip: Arc<Histogram>,
-    local: Arc<Local>,
-    streams: [Mutex<Option<Outbox>>; 2],
+    local: Arc<LocalMemberContext>,
+    streams: [Mutex<Option<PeerOutbox>>; 2],
     /// Lock order: the message stream first, then this.
-    unsent: Mutex<Unsent>,
+    unsent: Mutex<UnsentProposals>,
     pipeline: mpsc::Sender<Box<raftpb::Message>>,
-    reading: AtomicUsize,
-    arrived_bytes: Arc<Semaphore>,
+    inbound_stream_count: AtomicUsize,
+    inbound_capacity: Arc<Semaphore>,
     tasks: OnceLock<Vec<AbortHandle>>,
 }
 
-impl Link {
+impl PeerLink {
     /// Creates the link and spawns its tasks, which run until [`stop`](Self::stop).
-    pub(super) fn start(local: &Arc<Local>, id: MemberId, urls: Vec<String>) -> Arc<Self> {
+    pub(super) fn start(
+        local: &Arc<LocalMemberContext>,
+        id: MemberId,
+        urls: Vec<String>,
+    ) -> Arc<Self> {
         let metrics = local.published.metrics();
         let label = id.to_string();
         let (pipeline, queue) = mpsc::channel(pipeline::QUEUED_MESSAGES_MAX);
         let link = Arc::new(Self {
             id,
-            contact: Contact::new(urls.clone()),
+            urls: PeerUrlPicker::new(urls.clone()),
             status: PeerStatus::new(local.identity.member, id, metrics),
-            heard_of: Notify::new(),
-            attached: Notify::new(),
-            received_bytes: metrics.peer_received_bytes.with(&[&label]),
-            sent_bytes: metrics.peer_sent_bytes.with(&[&label]),
-            sent_failures: metrics.peer_sent_failures.with(&[&label]),
-            round_trip: metrics.peer_round_trip.with(&[&label]),
+            peer_alive: Notify::new(),
+            stream_opened: Notify::new(),
+            received_bytes: metrics.peer_received_bytes.with_labels(&[&label]),
+            sent_bytes: metrics.peer_sent_bytes.with_labels(&[&label]),
+            sent_failures: metrics.peer_sent_failures.with_labels(&[&label]),
+            round_trip: metrics.peer_round_trip.with_labels(&[&label]),
             local: Arc::clone(local),
             streams: Default::default(),
             unsent: Mutex::default(),
             pipeline,
-            reading: AtomicUsize::new(0),
-            arrived_bytes: Arc::new(Semaphore::new(ARRIVED_BYTES_MAX)),
+            inbound_stream_count: AtomicUsize::new(0),
+            inbound_capacity: Arc::new(Semaphore::new(INBOUND_BYTES_MAX)),
             tasks: OnceLock::new(),
         });
-        let queue: pipeline::Queue = Arc::new(tokio::sync::Mutex::new(queue));
+        let queue: pipeline::PipelineQueue = Arc::new(tokio::sync::Mutex::new(queue));
         let runtime = &local.runtime;
         let mut tasks = Vec::new();
         for kind in StreamKind::ALL {
-            let task = reader::run(Arc::clone(&link), kind);
+            let task = reader::read_stream_with_reconnect(Arc::clone(&link), kind);
             tasks.push(runtime.spawn(task).abort_handle());
         }
         for _ in 0..pipeline::CONNECTIONS {
-            let task = pipeline::run(Arc::clone(&link), Arc::clone(&queue));
+            let task = pipeline::send_queued_messages(Arc::clone(&link), Arc::clone(&queue));
             tasks.push(runtime.spawn(task).abort_handle());
         }
-        let task = probe::run(Arc::clone(&link));
+        let task = probe::probe_peer_periodically(Arc::clone(&link));
         tasks.push(runtime.spawn(task).abort_handle());
         // Cannot fail: the link was just created.
         let _ = link.tasks.set(tasks);
@@ -109,14 +113,14 @@ impl Link {
             task.abort();
         }
         for kind in StreamKind::ALL {
-            if let Some(outbox) = self.slot(kind).take() {
+            if let Some(outbox) = self.lock_outbox(kind).take() {
                 outbox.close();
             }
         }
         info!("remote-peer-id" = %self.id, "stopped remote peer");
     }
 
-    pub(super) fn local(&self) -> &Local {
+    pub(super) fn local_context(&self) -> &LocalMemberContext {
         &self.local
     }
 
@@ -125,10 +129,10 @@ impl Link {
     /// # Errors
     /// See [`Dialer::dial`](super::Dialer::dial).
     pub(super) async fn dial(&self) -> io::Result<HttpConnection> {
-        self.contact.dial(&self.local.dialer).await
+        self.urls.dial(&self.local.dialer).await
     }
 
-    fn slot(&self, kind: StreamKind) -> MutexGuard<'_, Option<Outbox>> {
+    fn lock_outbox(&self, kind: StreamKind) -> MutexGuard<'_, Option<PeerOutbox>> {
         // Nothing that can panic runs under this lock.
         self.streams[kind as usize]
             .lock()
@@ -137,13 +141,13 @@ impl Link {
 
     /// Returns the body for a stream that the peer has requested, and closes the previous stream of that
     /// kind.
-    pub(super) fn attach(&self, kind: StreamKind) -> StreamBody {
+    pub(super) fn open_outbound_stream(&self, kind: StreamKind) -> OutboundStreamBody {
         let heartbeat = self.local.read_timeout / 3;
-        let (outbox, body) = Outbox::new(kind, heartbeat, Arc::clone(&self.sent_bytes));
-        let mut slot = self.slot(kind);
+        let (outbox, body) = PeerOutbox::new(kind, heartbeat, Arc::clone(&self.sent_bytes));
+        let mut slot = self.lock_outbox(kind);
         if kind == StreamKind::Messages {
-            for (since, message) in std::mem::take(&mut *self.unsent()) {
-                if since.elapsed() < UNSENT_MAX {
+            for (since, message) in std::mem::take(&mut *self.lock_unsent_proposals()) {
+                if since.elapsed() < UNSENT_AGE_MAX {
                     // These always fit in a new, empty queue.
                     let _ = outbox.push(message);
                 }
@@ -154,9 +158,9 @@ impl Link {
         if let Some(previous) = previous {
             previous.close();
         }
-        self.status.activate();
-        self.heard_of.notify_waiters();
-        self.attached.notify_waiters();
+        self.status.mark_active();
+        self.peer_alive.notify_waiters();
+        self.stream_opened.notify_waiters();
         info!(
             "stream-writer-type" = kind.name(),
             "local-member-id" = %self.local.identity.member,
@@ -166,7 +170,7 @@ impl Link {
         body
     }
 
-    fn unsent(&self) -> MutexGuard<'_, Unsent> {
+    fn lock_unsent_proposals(&self) -> MutexGuard<'_, UnsentProposals> {
         // Nothing that can panic runs under this lock.
         self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -175,7 +179,9 @@ impl Link {
     pub(super) fn send(&self, message: Box<raftpb::Message>) -> bool {
         match self.send_on_stream(message) {
             Ok(sent) => sent,
-            Err(message) => self.pipeline.try_send(message).is_ok() || self.lost("pipeline"),
+            Err(message) => {
+                self.pipeline.try_send(message).is_ok() || self.record_dropped_message("pipeline")
+            }
         }
     }
 
@@ -189,17 +195,19 @@ impl Link {
     ) -> Result<bool, Box<raftpb::Message>> {
         let mut message = message;
         for kind in StreamKind::ALL {
-            if !kind.carries(&message) {
+            if !kind.can_carry(&message) {
                 continue;
             }
-            let slot = self.slot(kind);
+            let slot = self.lock_outbox(kind);
             let Some(outbox) = slot.as_ref() else {
                 continue;
             };
             match outbox.push(message) {
                 Ok(()) => return Ok(true),
-                Err((_, Refused::Full)) => return Ok(self.lost(kind.name())),
-                Err((back, Refused::Closed)) => message = back,
+                Err((_, OutboxPushError::Full)) => {
+                    return Ok(self.record_dropped_message(kind.name()));
+                }
+                Err((back, OutboxPushError::Closed)) => message = back,
             }
         }
         Err(message)
@@ -207,20 +215,20 @@ impl Link {
 
     /// Handles a message that found no connection. Raft does not retry proposals and a client is waiting, so
     /// they are held until the peer opens a stream. Returns false if the message was dropped.
-    pub(super) fn keep_unsent(&self, message: Box<raftpb::Message>) -> bool {
+    pub(super) fn requeue_unsent_message(&self, message: Box<raftpb::Message>) -> bool {
         // Hold the lock until the message is stored, so that a stream opening concurrently picks it up.
-        let slot = self.slot(StreamKind::Messages);
+        let slot = self.lock_outbox(StreamKind::Messages);
         let pushed = match slot.as_ref() {
             Some(outbox) => outbox.push(message),
-            None => Err((message, Refused::Closed)),
+            None => Err((message, OutboxPushError::Closed)),
         };
         let message = match pushed {
             Ok(()) => return true,
-            Err((_, Refused::Full)) => return false,
-            Err((message, Refused::Closed)) => message,
+            Err((_, OutboxPushError::Full)) => return false,
+            Err((message, OutboxPushError::Closed)) => message,
         };
-        let mut unsent = self.unsent();
-        unsent.retain(|(since, _)| since.elapsed() < UNSENT_MAX);
+        let mut unsent = self.lock_unsent_proposals();
+        unsent.retain(|(since, _)| since.elapsed() < UNSENT_AGE_MAX);
         let kept = message.r#type() == raftpb::MessageType::MsgProp
             && unsent.len() < pipeline::QUEUED_MESSAGES_MAX;
         if kept {
@@ -229,7 +237,7 @@ impl Link {
         kept
     }
 
-    fn lost(&self, through: &str) -> bool {
+    fn record_dropped_message(&self, through: &str) -> bool {
         self.sent_failures.increment();
         if self.status.active_since().is_some() {
             warn!("remote-peer-id" = %self.id, through, "dropped internal Raft message since sending buffer is full");
@@ -238,38 +246,44 @@ impl Link {
     }
 
     /// Waits while too much data from this peer is already queued.
-    pub(super) async fn arrived(&self, message: Box<raftpb::Message>) {
+    pub(super) async fn deliver_to_core(&self, message: Box<raftpb::Message>) {
         let entries = message.entries.iter().map(|entry| entry.data().len());
         let bytes = MESSAGE_OVERHEAD_BYTES + entries.sum::<usize>();
-        let permits = bytes.min(ARRIVED_BYTES_MAX) as u32;
-        let permit = Arc::clone(&self.arrived_bytes).acquire_many_owned(permits);
+        let permits = bytes.min(INBOUND_BYTES_MAX) as u32;
+        let permit = Arc::clone(&self.inbound_capacity).acquire_many_owned(permits);
         // The semaphore is never closed.
         let Ok(permit) = permit.await else { return };
         let permit = Some(permit);
-        self.local.queue.send(Command::Message { message, room: permit });
+        self.local
+            .queue
+            .send(CoreCommand::Message { message, permit });
     }
 
-    pub(super) fn unreachable(&self) {
-        self.local.tell_machines(core::Input::Unreachable(self.id));
+    pub(super) fn report_unreachable(&self) {
+        self.local
+            .send_core_input(core::CoreInput::Unreachable(self.id));
     }
 
-    pub(super) fn reading_begins(&self) {
-        self.reading.fetch_add(1, Ordering::AcqRel);
+    pub(super) fn on_inbound_stream_opened(&self) {
+        self.inbound_stream_count.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Notifies consensus if the peer closed its last stream, because its process has probably exited.
-    pub(super) fn reading_ends(&self, closed_by_peer: bool) {
-        let last = self.reading.fetch_sub(1, Ordering::AcqRel) == 1;
+    pub(super) fn on_inbound_stream_closed(&self, closed_by_peer: bool) {
+        let last = self.inbound_stream_count.fetch_sub(1, Ordering::AcqRel) == 1;
         if last && closed_by_peer {
-            self.local.tell_machines(core::Input::Closed(self.id));
+            self.local
+                .send_core_input(core::CoreInput::PeerDisconnected(self.id));
         }
     }
 
     /// Whether any stream to or from the peer is open.
     pub(super) fn is_connected(&self) -> bool {
-        let writes = StreamKind::ALL
-            .into_iter()
-            .any(|kind| self.slot(kind).as_ref().is_some_and(Outbox::is_open));
-        writes || self.reading.load(Ordering::Acquire) > 0
+        let writes = StreamKind::ALL.into_iter().any(|kind| {
+            self.lock_outbox(kind)
+                .as_ref()
+                .is_some_and(PeerOutbox::is_open)
+        });
+        writes || self.inbound_stream_count.load(Ordering::Acquire) > 0
     }
 }

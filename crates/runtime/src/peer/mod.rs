@@ -25,19 +25,19 @@
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp`.
 
-pub(crate) mod ask;
-mod contact;
+mod dialing;
 pub(crate) mod digests;
 pub mod fuzzing;
 pub(crate) mod hashes;
-mod intake;
 mod link;
 mod outbox;
 mod pipeline;
 mod probe;
 pub(crate) mod raft_requests;
 mod reader;
+pub(crate) mod rpc;
 mod snapshot;
+mod snapshot_slot;
 mod status;
 mod throttle;
 mod wire;
@@ -46,118 +46,122 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
-use kvorum_member::backend::Backend;
-use kvorum_member::cluster::Roster;
+use kvorum_member::backend::BackendExport;
+use kvorum_member::cluster::Membership;
 use kvorum_member::consensus::SnapshotNumber;
 use kvorum_member::core;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb;
 
-use crate::command::Command;
+use crate::command::CoreCommand;
 use crate::command_queue::CommandQueue;
-use crate::{Identity, Latency, PublishedState};
-use intake::Intake;
-use link::Link;
+use crate::{MemberIdentity, PublishedState, WalLatency};
+use link::PeerLink;
+use snapshot_slot::IncomingSnapshotSlot;
 
-pub use contact::{Dialer, MIN_CLUSTER_VERSION};
-pub(crate) use snapshot::{Piece, SnapshotRejection, TakeSnapshot};
+pub use dialing::{Dialer, MIN_CLUSTER_VERSION};
+pub(crate) use snapshot::{InstallSnapshot, SnapshotChunk, SnapshotRejection};
 
 /// The local member's state and settings, shared by all links.
-pub(crate) struct Local {
+pub(crate) struct LocalMemberContext {
     /// Provides the membership and metrics.
     pub(crate) published: Arc<PublishedState>,
     /// Delivers peer messages and events to the state machines.
     pub(crate) queue: Arc<CommandQueue>,
-    pub(crate) identity: Identity,
+    pub(crate) identity: MemberIdentity,
     /// This member's advertised peer URLs.
     pub(crate) peer_urls: Vec<String>,
     pub(crate) dialer: Dialer,
     /// A stream is closed after being idle this long (`--raft-read-timeout`).
     pub(crate) read_timeout: Duration,
-    pub(crate) snapshots: Option<Arc<dyn TakeSnapshot>>,
+    pub(crate) snapshot_installer: Option<Arc<dyn InstallSnapshot>>,
     /// Used to throttle outgoing snapshots.
-    pub(crate) latency: Latency,
+    pub(crate) latency: WalLatency,
     pub(crate) runtime: tokio::runtime::Handle,
 }
 
-impl Local {
-    fn tell_machines(&self, input: core::Input) {
-        self.queue.send(Command::Input(input));
+impl LocalMemberContext {
+    fn send_core_input(&self, input: core::CoreInput) {
+        self.queue.send(CoreCommand::Input(input));
     }
 
     /// Called when a peer reports that this member was removed from the cluster.
-    fn removed(&self) {
-        self.queue.send(Command::Removed);
+    fn stop_as_removed_member(&self) {
+        self.queue.send(CoreCommand::Removed);
     }
 }
 
 /// The links to all peers. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Links(Arc<LinksState>);
+pub(crate) struct PeerLinks(Arc<PeerLinksInner>);
 
-struct LinksState {
-    local: Arc<Local>,
-    links: RwLock<BTreeMap<MemberId, Arc<Link>>>,
+struct PeerLinksInner {
+    local: Arc<LocalMemberContext>,
+    links: RwLock<BTreeMap<MemberId, Arc<PeerLink>>>,
     /// Peers learned while joining, before the membership is known from the log.
-    introduced: BTreeMap<MemberId, Vec<String>>,
-    intake: Intake,
+    initial_peers: BTreeMap<MemberId, Vec<String>>,
+    snapshot_slot: IncomingSnapshotSlot,
 }
 
-impl Links {
-    pub(crate) fn start(local: Local, initial_peers: BTreeMap<MemberId, Vec<String>>) -> Self {
-        let links = Self(Arc::new(LinksState {
+impl PeerLinks {
+    pub(crate) fn start(
+        local: LocalMemberContext,
+        initial_peers: BTreeMap<MemberId, Vec<String>>,
+    ) -> Self {
+        let links = Self(Arc::new(PeerLinksInner {
             local: Arc::new(local),
             links: RwLock::default(),
-            introduced: initial_peers,
-            intake: Intake::new(),
+            initial_peers,
+            snapshot_slot: IncomingSnapshotSlot::new(),
         }));
-        links.follow(&Roster::new());
+        links.sync_with_membership(&Membership::new());
         links
     }
 
-    pub(crate) fn local(&self) -> &Local {
+    pub(crate) fn local_context(&self) -> &LocalMemberContext {
         &self.0.local
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<MemberId, Arc<Link>>> {
+    fn read_lock(&self) -> RwLockReadGuard<'_, BTreeMap<MemberId, Arc<PeerLink>>> {
         // A panic under this lock leaves the map valid.
         self.0.links.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<MemberId, Arc<Link>>> {
+    fn write_lock(&self) -> RwLockWriteGuard<'_, BTreeMap<MemberId, Arc<PeerLink>>> {
         self.0.links.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts, updates and stops links to match the membership.
-    pub(crate) fn follow(&self, membership: &Roster) {
+    pub(crate) fn sync_with_membership(&self, membership: &Membership) {
         let local = &self.0.local;
-        let initial_peers = self.0.introduced.iter();
+        let initial_peers = self.0.initial_peers.iter();
         let initial_peers = initial_peers.filter(|(id, _)| !membership.is_removed(**id));
-        let mut wanted: BTreeMap<MemberId, Vec<String>> =
-            initial_peers.map(|(id, urls)| (*id, urls.clone())).collect();
+        let mut wanted: BTreeMap<MemberId, Vec<String>> = initial_peers
+            .map(|(id, urls)| (*id, urls.clone()))
+            .collect();
         let members = membership.members();
         wanted.extend(members.map(|member| (member.id(), member.peer_urls.clone())));
         wanted.remove(&local.identity.member);
-        let mut links = self.write();
+        let mut links = self.write_lock();
         links.retain(|id, link| {
             let keep = wanted.contains_key(id);
             if !keep {
                 link.stop();
-                link.status.remove();
+                link.status.mark_removed();
             }
             keep
         });
         for (id, urls) in wanted {
             match links.get(&id) {
-                Some(link) => link.contact.update(urls),
-                None => drop(links.insert(id, Link::start(local, id, urls))),
+                Some(link) => link.urls.set_urls(urls),
+                None => drop(links.insert(id, PeerLink::start(local, id, urls))),
             }
         }
     }
 
     /// Queues a message for its recipient. Returns false if it was dropped.
     pub(crate) fn send(&self, message: Box<raftpb::Message>) -> bool {
-        let links = self.read();
+        let links = self.read_lock();
         match links.get(&MemberId(message.to())) {
             Some(link) => link.send(message),
             // The peer was removed or is not known yet. Consensus will retry.
@@ -170,27 +174,27 @@ impl Links {
         &self,
         number: SnapshotNumber,
         message: Box<raftpb::Message>,
-        state: Backend,
+        state: BackendExport,
     ) {
         let to = MemberId(message.to());
         match self.link(to) {
-            Some(link) => snapshot::send(&link, number, message, state),
+            Some(link) => snapshot::spawn_snapshot_sender(&link, number, message, state),
             None => {
                 let received = false;
                 self.0
                     .local
-                    .tell_machines(core::Input::SnapshotSent { number, received });
+                    .send_core_input(core::CoreInput::SnapshotSent { number, received });
             }
         }
     }
 
     /// Called once the state machines have finished with the last received snapshot.
-    pub(crate) fn snapshot_done(&self) {
-        self.0.intake.done();
+    pub(crate) fn release_snapshot_slot(&self) {
+        self.0.snapshot_slot.release_after_install();
     }
 
-    fn link(&self, id: MemberId) -> Option<Arc<Link>> {
-        self.read().get(&id).cloned()
+    fn link(&self, id: MemberId) -> Option<Arc<PeerLink>> {
+        self.read_lock().get(&id).cloned()
     }
 
     /// When the peer last became reachable. `None` if it is unreachable or is the local member.
@@ -204,7 +208,7 @@ impl Links {
     }
 
     pub(crate) fn stop(&self) {
-        for link in std::mem::take(&mut *self.write()).into_values() {
+        for link in std::mem::take(&mut *self.write_lock()).into_values() {
             link.stop();
         }
     }

@@ -12,9 +12,9 @@ use bytes::{Bytes, BytesMut};
 use kvorum_proto::raftpb;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use super::wire::{Encoder, StreamKind};
+use super::wire::{RaftStreamEncoder, StreamKind};
 use kvorum_metrics::Counter;
-use kvorum_transport::BodyPieces;
+use kvorum_transport::BodyChunkSource;
 
 /// Per stream. Source: etcd v3.7.1 `rafthttp/peer.go`, `streamBufSize`.
 const QUEUED_MESSAGES_MAX: usize = 4096;
@@ -23,42 +23,42 @@ const QUEUED_MESSAGES_MAX: usize = 4096;
 const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A body chunk is emitted once it reaches this size.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The producer side of the queue. Clones share it.
 #[derive(Clone, Debug)]
-pub(super) struct Outbox(Arc<Mutex<Queue>>);
+pub(super) struct PeerOutbox(Arc<Mutex<OutboxQueue>>);
 
 #[derive(Debug, Default)]
-struct Queue {
+struct OutboxQueue {
     messages: VecDeque<Box<raftpb::Message>>,
     bytes: usize,
     reader: Option<Waker>,
     closed: bool,
 }
 
-impl Outbox {
+impl PeerOutbox {
     /// Creates a queue and the body that drains it. The body emits a link heartbeat every `heartbeat`.
     pub(super) fn new(
         kind: StreamKind,
         heartbeat: Duration,
         sent_bytes: Arc<Counter>,
-    ) -> (Self, StreamBody) {
+    ) -> (Self, OutboundStreamBody) {
         let outbox = Self(Arc::default());
         let mut ticks = interval(heartbeat);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.reset();
-        let body = StreamBody {
+        let body = OutboundStreamBody {
             outbox: outbox.clone(),
-            encoder: Encoder::new(kind),
-            taken: VecDeque::new(),
+            encoder: RaftStreamEncoder::new(kind),
+            dequeued: VecDeque::new(),
             ticks,
             sent_bytes,
         };
         (outbox, body)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+    fn lock(&self) -> MutexGuard<'_, OutboxQueue> {
         // Nothing that can panic runs under this lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -71,16 +71,16 @@ impl Outbox {
     pub(super) fn push(
         &self,
         message: Box<raftpb::Message>,
-    ) -> Result<(), (Box<raftpb::Message>, Refused)> {
+    ) -> Result<(), (Box<raftpb::Message>, OutboxPushError)> {
         let mut queue = self.lock();
         if queue.closed {
-            return Err((message, Refused::Closed));
+            return Err((message, OutboxPushError::Closed));
         }
         let full = queue.messages.len() >= QUEUED_MESSAGES_MAX || queue.bytes >= QUEUED_BYTES_MAX;
         if full {
-            return Err((message, Refused::Full));
+            return Err((message, OutboxPushError::Full));
         }
-        queue.bytes += bytes_of(&message);
+        queue.bytes += entry_data_bytes(&message);
         queue.messages.push_back(message);
         let reader = queue.reader.take();
         drop(queue);
@@ -104,37 +104,37 @@ impl Outbox {
 
 /// Why a message was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refused {
+pub(super) enum OutboxPushError {
     /// The stream has ended.
     Closed,
     /// The peer does not read fast enough.
     Full,
 }
 
-fn bytes_of(message: &raftpb::Message) -> usize {
+fn entry_data_bytes(message: &raftpb::Message) -> usize {
     let data = message.entries.iter().map(|entry| entry.data().len());
     data.sum()
 }
 
-pub(super) struct StreamBody {
-    outbox: Outbox,
-    encoder: Encoder,
+pub(super) struct OutboundStreamBody {
+    outbox: PeerOutbox,
+    encoder: RaftStreamEncoder,
     /// Dequeued but not yet encoded.
-    taken: VecDeque<Box<raftpb::Message>>,
+    dequeued: VecDeque<Box<raftpb::Message>>,
     ticks: Interval,
     sent_bytes: Arc<Counter>,
 }
 
-impl BodyPieces for StreamBody {
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+impl BodyChunkSource for OutboundStreamBody {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut chunk = BytesMut::new();
         // Check the timer first, so that a busy stream still sends heartbeats.
         if self.ticks.poll_tick(cx).is_ready() {
-            self.encoder.heartbeat(&mut chunk);
+            self.encoder.encode_link_heartbeat(&mut chunk);
             // Poll again to register the waker for the next tick.
             let _ = self.ticks.poll_tick(cx);
         }
-        if self.taken.is_empty() {
+        if self.dequeued.is_empty() {
             let mut queue = self.outbox.lock();
             if queue.closed {
                 return Poll::Ready(None);
@@ -144,20 +144,20 @@ impl BodyPieces for StreamBody {
                 return Poll::Pending;
             }
             queue.bytes = 0;
-            std::mem::swap(&mut queue.messages, &mut self.taken);
+            std::mem::swap(&mut queue.messages, &mut self.dequeued);
         }
         // Encoded outside the lock: the core thread must not wait for it.
-        while chunk.len() < PIECE_BYTES
-            && let Some(message) = self.taken.pop_front()
+        while chunk.len() < CHUNK_BYTES
+            && let Some(message) = self.dequeued.pop_front()
         {
-            self.encoder.message(&message, &mut chunk);
+            self.encoder.encode_message(&message, &mut chunk);
         }
         self.sent_bytes.add(chunk.len() as u64);
         Poll::Ready(Some(chunk.freeze()))
     }
 }
 
-impl Drop for StreamBody {
+impl Drop for OutboundStreamBody {
     fn drop(&mut self) {
         self.outbox.close();
     }
@@ -170,11 +170,11 @@ mod tests {
 
     use kvorum_proto::raftpb;
 
-    use super::{Outbox, QUEUED_MESSAGES_MAX, Refused};
-    use crate::peer::wire::{Decoder, StreamKind};
-    use kvorum_transport::BodyPieces as _;
+    use super::{OutboxPushError, PeerOutbox, QUEUED_MESSAGES_MAX};
+    use crate::peer::wire::{RaftStreamDecoder, StreamKind};
+    use kvorum_transport::BodyChunkSource as _;
 
-    fn message(index: u64) -> Box<raftpb::Message> {
+    fn vote_message(index: u64) -> Box<raftpb::Message> {
         Box::new(raftpb::Message {
             r#type: Some(raftpb::MessageType::MsgVote as i32),
             from: Some(1),
@@ -184,38 +184,45 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_leaves_in_one_piece_and_in_order() {
-        let (outbox, mut body) = Outbox::new(
+    async fn queued_messages_are_batched_into_one_chunk() {
+        let (outbox, mut body) = PeerOutbox::new(
             StreamKind::Messages,
             Duration::from_secs(3600),
             Default::default(),
         );
         for index in 0..10 {
-            outbox.push(message(index)).expect("queue should have capacity");
+            outbox
+                .push(vote_message(index))
+                .expect("queue should have capacity");
         }
-        let chunk = poll_fn(|cx| body.poll_piece(cx)).await.expect("stream should be open");
-        let mut decoder = Decoder::new(StreamKind::Messages, 1, 2);
+        let chunk = poll_fn(|cx| body.poll_chunk(cx))
+            .await
+            .expect("stream should be open");
+        let mut decoder = RaftStreamDecoder::new(StreamKind::Messages, 1, 2);
         decoder.push(&chunk);
         let mut count = 0;
-        while decoder.frame().expect("valid stream").is_some() {
+        while decoder.next_frame().expect("valid stream").is_some() {
             count += 1;
         }
         assert_eq!(count, 10);
     }
 
     #[tokio::test]
-    async fn a_reader_that_does_not_read_costs_a_bounded_queue() {
-        let (outbox, body) = Outbox::new(
+    async fn push_fails_when_outbox_is_full_or_closed() {
+        let (outbox, body) = PeerOutbox::new(
             StreamKind::Messages,
             Duration::from_secs(3600),
             Default::default(),
         );
         for index in 0..QUEUED_MESSAGES_MAX as u64 {
-            outbox.push(message(index)).expect("queue should have capacity");
+            outbox
+                .push(vote_message(index))
+                .expect("queue should have capacity");
         }
-        let try_push = |outbox: &Outbox| outbox.push(message(0)).map_err(|(_, error)| error);
-        assert_eq!(try_push(&outbox), Err(Refused::Full));
+        let try_push =
+            |outbox: &PeerOutbox| outbox.push(vote_message(0)).map_err(|(_, error)| error);
+        assert_eq!(try_push(&outbox), Err(OutboxPushError::Full));
         drop(body);
-        assert_eq!(try_push(&outbox), Err(Refused::Closed));
+        assert_eq!(try_push(&outbox), Err(OutboxPushError::Closed));
     }
 }

@@ -12,9 +12,9 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::contact;
-use super::link::Link;
-use kvorum_transport::{AnswerBody, HttpConnection, OutgoingRequest};
+use super::dialing;
+use super::link::PeerLink;
+use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
 
 /// Source: as above, `pipelineBufSize`.
 pub(super) const QUEUED_MESSAGES_MAX: usize = 64;
@@ -22,20 +22,20 @@ pub(super) const QUEUED_MESSAGES_MAX: usize = 64;
 /// Maximum number of concurrent requests.
 pub(super) const CONNECTIONS: usize = 2;
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const REFUSAL_BYTES_MAX: usize = 4096;
+const ERROR_BODY_BYTES_MAX: usize = 4096;
 
-pub(super) type Queue = Arc<Mutex<mpsc::Receiver<Box<raftpb::Message>>>>;
+pub(super) type PipelineQueue = Arc<Mutex<mpsc::Receiver<Box<raftpb::Message>>>>;
 
 /// Sends queued messages one at a time until the link is stopped.
-pub(super) async fn run(link: Arc<Link>, queue: Queue) {
+pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQueue) {
     let mut idle_connection: Option<HttpConnection> = None;
     loop {
         let Some(message) = queue.lock().await.recv().await else {
             return;
         };
-        let stream_opened = link.attached.notified();
+        let stream_opened = link.stream_opened.notified();
         // The peer may have opened a stream since the message was queued.
         let Err(message) = link.send_on_stream(message) else {
             continue;
@@ -48,14 +48,14 @@ pub(super) async fn run(link: Arc<Link>, queue: Queue) {
             },
         };
         let posted = match connection {
-            Ok(connection) => post(&link, connection, &message).await,
+            Ok(connection) => post_raft_message(&link, connection, &message).await,
             Err(error) => {
                 if let Some(error) = error {
-                    link.status.deactivate("write", &error);
+                    link.status.mark_inactive("write", &error);
                 }
-                if !link.keep_unsent(message) {
+                if !link.requeue_unsent_message(message) {
                     link.sent_failures.increment();
-                    link.unreachable();
+                    link.report_unreachable();
                 }
                 continue;
             }
@@ -63,51 +63,51 @@ pub(super) async fn run(link: Arc<Link>, queue: Queue) {
         match posted {
             Ok(connection) => {
                 idle_connection = Some(connection);
-                link.status.activate();
-                link.heard_of.notify_waiters();
+                link.status.mark_active();
+                link.peer_alive.notify_waiters();
             }
             Err(error) => {
                 link.sent_failures.increment();
-                link.status.deactivate("write", &error);
-                link.unreachable();
+                link.status.mark_inactive("write", &error);
+                link.report_unreachable();
             }
         }
     }
 }
 
 /// Returns the connection for reuse once the peer has accepted the message.
-async fn post(
-    link: &Link,
+async fn post_raft_message(
+    link: &PeerLink,
     mut connection: HttpConnection,
     message: &raftpb::Message,
 ) -> io::Result<HttpConnection> {
-    let local = link.local();
+    let local = link.local_context();
     let body = message.encode_to_vec();
     let length = body.len() as u64;
-    let mut headers = contact::headers(local, None);
+    let mut headers = dialing::peer_request_headers(local, None);
     headers.push(("Content-Type", "application/protobuf".to_owned()));
     let request = OutgoingRequest {
         method: "POST",
         path: "/raft".to_owned(),
         headers,
-        body: AnswerBody::Whole(body.into()),
+        body: OutgoingHttpBody::Whole(body.into()),
     };
     let exchange = async {
         let response = connection.send(request).await?;
         let status = response.status;
-        let text = response.body.whole(REFUSAL_BYTES_MAX).await;
+        let text = response.body.read_to_end(ERROR_BODY_BYTES_MAX).await;
         io::Result::Ok((status, text.unwrap_or_default()))
     };
-    let (status, text) = timeout(ANSWER_TIMEOUT, exchange)
+    let (status, text) = timeout(RESPONSE_TIMEOUT, exchange)
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    check(link, status, &text)?;
+    check_post_response(link, status, &text)?;
     link.sent_bytes.add(length);
     Ok(connection)
 }
 
 /// Checks that the peer accepted a posted message or snapshot.
-pub(super) fn check(link: &Link, status: u16, text: &[u8]) -> io::Result<()> {
+pub(super) fn check_post_response(link: &PeerLink, status: u16, text: &[u8]) -> io::Result<()> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim();
     match status {
@@ -117,7 +117,7 @@ pub(super) fn check(link: &Link, status: u16, text: &[u8]) -> io::Result<()> {
             Err(io::Error::other(text.to_owned()))
         }
         403 if text.contains("removed member") => {
-            link.local().removed();
+            link.local_context().stop_as_removed_member();
             Err(io::Error::other(
                 "the member has been permanently removed from the cluster",
             ))

@@ -9,22 +9,26 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::link::Link;
-use kvorum_transport::{AnswerBody, HttpConnection, OutgoingRequest};
+use super::link::PeerLink;
+use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
 
 pub(super) const PATH: &str = "/raft/probing";
 
 /// Source: as above, `ConnReadTimeout - time.Second`.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-const ANSWER_BYTES_MAX: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
 
-pub(super) async fn run(link: Arc<Link>) {
+pub(super) async fn probe_peer_periodically(link: Arc<PeerLink>) {
     let mut idle_connection: Option<HttpConnection> = None;
     loop {
         sleep(INTERVAL).await;
-        let url = link.contact.picked();
-        let result = timeout(link.local().read_timeout, probe(&link, &mut idle_connection)).await;
+        let url = link.urls.current_url();
+        let result = timeout(
+            link.local_context().read_timeout,
+            measure_round_trip(&link, &mut idle_connection),
+        )
+        .await;
         let timed_out = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"));
         match result.unwrap_or_else(timed_out) {
             Ok(took) => link.round_trip.observe_duration(took),
@@ -41,7 +45,10 @@ pub(super) async fn run(link: Arc<Link>) {
     }
 }
 
-async fn probe(link: &Link, idle_connection: &mut Option<HttpConnection>) -> io::Result<Duration> {
+async fn measure_round_trip(
+    link: &PeerLink,
+    idle_connection: &mut Option<HttpConnection>,
+) -> io::Result<Duration> {
     let mut connection = match idle_connection.take().filter(HttpConnection::is_open) {
         Some(connection) => connection,
         None => link.dial().await?,
@@ -51,14 +58,14 @@ async fn probe(link: &Link, idle_connection: &mut Option<HttpConnection>) -> io:
         method: "GET",
         path: PATH.to_owned(),
         headers: Vec::new(),
-        body: AnswerBody::Whole(bytes::Bytes::new()),
+        body: OutgoingHttpBody::Whole(bytes::Bytes::new()),
     };
     let response = connection.send(request).await?;
     if response.status != 200 {
         let text = format!("unexpected http status {}", response.status);
         return Err(io::Error::other(text));
     }
-    let body = response.body.whole(ANSWER_BYTES_MAX).await;
+    let body = response.body.read_to_end(RESPONSE_BYTES_MAX).await;
     body.map_err(io::Error::other)?;
     *idle_connection = Some(connection);
     Ok(started.elapsed())

@@ -9,13 +9,15 @@ use kvorum_proto::raftpb;
 use prost::Message as _;
 use tracing::warn;
 
-use super::snapshot::{self, Form};
+use super::snapshot::{self, SnapshotFormat};
 use super::wire::{self, StreamKind};
-use super::{Links, contact, probe};
-use crate::Identity;
-use crate::command::Command;
-use kvorum_transport::answers;
-use kvorum_transport::{AnswerBody, HttpAnswer, HttpBody, HttpRequest, HttpResponse};
+use super::{PeerLinks, dialing, probe};
+use crate::MemberIdentity;
+use crate::command::CoreCommand;
+use kvorum_transport::http_responses;
+use kvorum_transport::{
+    HttpBody, HttpRequest, HttpResponse, OutgoingHttpBody, StreamingHttpResponse,
+};
 
 /// A posted message has the same size limit as a streamed one.
 const MESSAGE_BYTES_MAX: usize = wire::MESSAGE_BYTES_MAX as usize;
@@ -26,36 +28,55 @@ pub(crate) fn is_raft_path(path: &str) -> bool {
 }
 
 /// Handles a request whose path satisfies [`is_raft_path`].
-pub(crate) async fn answer(links: &Links, request: &HttpRequest, body: HttpBody) -> HttpAnswer {
+pub(crate) async fn handle_raft_request(
+    links: &PeerLinks,
+    request: &HttpRequest,
+    body: HttpBody,
+) -> StreamingHttpResponse {
     let response = match request.path.as_str() {
-        "/raft" => message(links, request, body).await,
-        "/raft/snapshot" => snapshot::receive(links, request, body, Form::Database).await,
-        snapshot::FILES_PATH if request.method == "GET" => snapshot::forms(links),
-        snapshot::FILES_PATH => snapshot::receive(links, request, body, Form::Files).await,
-        probe::PATH if request.method == "GET" => probing(),
-        probe::PATH => answers::method_not_allowed("GET"),
-        _ => return stream(links, request),
+        "/raft" => handle_posted_message(links, request, body).await,
+        "/raft/snapshot" => {
+            snapshot::handle_snapshot_request(links, request, body, SnapshotFormat::Database).await
+        }
+        snapshot::FILES_PATH if request.method == "GET" => {
+            snapshot::supported_format_response(links)
+        }
+        snapshot::FILES_PATH => {
+            snapshot::handle_snapshot_request(links, request, body, SnapshotFormat::Files).await
+        }
+        probe::PATH if request.method == "GET" => probe_response(),
+        probe::PATH => http_responses::method_not_allowed("GET"),
+        _ => return handle_stream_request(links, request),
     };
     response.into()
 }
 
-pub(crate) fn of_cluster(identity: Identity, mut response: HttpResponse) -> HttpResponse {
+pub(crate) fn with_cluster_id_header(
+    identity: MemberIdentity,
+    mut response: HttpResponse,
+) -> HttpResponse {
     let cluster = identity.cluster.to_string();
     response.headers.push(("X-Etcd-Cluster-ID", cluster));
     response
 }
 
 /// Checks that the sender belongs to this cluster and has a compatible version.
-pub(super) fn check_sender(links: &Links, request: &HttpRequest) -> Result<(), HttpResponse> {
-    let local = links.local();
+pub(super) fn check_sender_cluster_and_version(
+    links: &PeerLinks,
+    request: &HttpRequest,
+) -> Result<(), HttpResponse> {
+    let local = links.local_context();
     let sender = request.header("x-server-from").unwrap_or_default();
     let version_header = |name| request.header(name).unwrap_or("2.0.0").parse::<Version>();
-    let (theirs, their_min) = (version_header("x-server-version"), version_header("x-min-cluster-version"));
-    let our_min: Result<Version, _> = contact::MIN_CLUSTER_VERSION.parse();
+    let (theirs, their_min) = (
+        version_header("x-server-version"),
+        version_header("x-min-cluster-version"),
+    );
+    let our_min: Result<Version, _> = dialing::MIN_CLUSTER_VERSION.parse();
     let compatible = matches!(
         (theirs, their_min, our_min),
         (Ok(theirs), Ok(their_min), Ok(our_min))
-            if theirs.of_cluster() >= our_min && SERVER_VERSION >= their_min
+            if theirs.without_patch() >= our_min && SERVER_VERSION >= their_min
     );
     let refuse = |text: &str| {
         warn!(
@@ -63,9 +84,9 @@ pub(super) fn check_sender(links: &Links, request: &HttpRequest) -> Result<(), H
             error = text,
             "request from remote peer refused"
         );
-        Err(of_cluster(
-            links.local().identity,
-            answers::error(412, text),
+        Err(with_cluster_id_header(
+            links.local_context().identity,
+            http_responses::error(412, text),
         ))
     };
     if !compatible {
@@ -79,62 +100,92 @@ pub(super) fn check_sender(links: &Links, request: &HttpRequest) -> Result<(), H
 }
 
 /// Rejects a message that comes from a removed member or is addressed to another member.
-pub(super) fn check_message(links: &Links, message: &raftpb::Message) -> Result<(), HttpResponse> {
-    let local = links.local();
+pub(super) fn check_message_sender_and_recipient(
+    links: &PeerLinks,
+    message: &raftpb::Message,
+) -> Result<(), HttpResponse> {
+    let local = links.local_context();
     let from = MemberId(message.from());
-    if local.published.read_view().cluster.roster.is_removed(from) {
+    if local
+        .published
+        .read_view()
+        .cluster
+        .membership
+        .is_removed(from)
+    {
         warn!("removed-member-id" = %from, "rejected Raft message from removed member");
         let body = "{\"message\":\"cannot process message from removed member\"}";
-        let mut response = answers::ok("application/json", body);
+        let mut response = http_responses::ok("application/json", body);
         response.status = 403;
-        return Err(of_cluster(links.local().identity, response));
+        return Err(with_cluster_id_header(
+            links.local_context().identity,
+            response,
+        ));
     }
     if local.identity.member.0 != message.to() {
         warn!("mismatch-member-id" = %MemberId(message.to()), "rejected Raft message to mismatch member");
-        let response = answers::error(500, "error processing raft message");
-        return Err(of_cluster(links.local().identity, response));
+        let response = http_responses::error(500, "error processing raft message");
+        return Err(with_cluster_id_header(
+            links.local_context().identity,
+            response,
+        ));
     }
     Ok(())
 }
 
-async fn message(links: &Links, request: &HttpRequest, body: HttpBody) -> HttpResponse {
+async fn handle_posted_message(
+    links: &PeerLinks,
+    request: &HttpRequest,
+    body: HttpBody,
+) -> HttpResponse {
     if request.method != "POST" {
-        return answers::method_not_allowed("POST");
+        return http_responses::method_not_allowed("POST");
     }
-    if let Err(refused) = check_sender(links, request) {
+    if let Err(refused) = check_sender_cluster_and_version(links, request) {
         return refused;
     }
-    let refuse = |text| of_cluster(links.local().identity, answers::error(400, text));
-    let Ok(bytes) = body.whole(MESSAGE_BYTES_MAX).await else {
+    let refuse = |text| {
+        with_cluster_id_header(
+            links.local_context().identity,
+            http_responses::error(400, text),
+        )
+    };
+    let Ok(bytes) = body.read_to_end(MESSAGE_BYTES_MAX).await else {
         return refuse("error reading raft message");
     };
     let length = bytes.len() as u64;
     let Ok(message) = raftpb::Message::decode(bytes) else {
         return refuse("error unmarshalling raft message");
     };
-    let local = links.local();
+    let local = links.local_context();
     let label = MemberId(message.from()).to_string();
     let metrics = local.published.metrics();
-    metrics.peer_received_bytes.with(&[&label]).add(length);
-    if let Err(refused) = check_message(links, &message) {
-        metrics.peer_received_failures.with(&[&label]).increment();
+    metrics
+        .peer_received_bytes
+        .with_labels(&[&label])
+        .add(length);
+    if let Err(refused) = check_message_sender_and_recipient(links, &message) {
+        metrics
+            .peer_received_failures
+            .with_labels(&[&label])
+            .increment();
         return refused;
     }
     match links.link(MemberId(message.from())) {
         Some(link) => {
-            link.heard_of.notify_waiters();
-            link.arrived(Box::new(message)).await;
+            link.peer_alive.notify_waiters();
+            link.deliver_to_core(Box::new(message)).await;
         }
         // The sender is a new member whose addition has not been applied here yet.
-        None => local.queue.send(Command::Message {
+        None => local.queue.send(CoreCommand::Message {
             message: Box::new(message),
-            room: None,
+            permit: None,
         }),
     }
-    of_cluster(links.local().identity, empty(204))
+    with_cluster_id_header(links.local_context().identity, empty_response(204))
 }
 
-pub(super) fn empty(status: u16) -> HttpResponse {
+pub(super) fn empty_response(status: u16) -> HttpResponse {
     HttpResponse {
         status,
         headers: Vec::new(),
@@ -142,25 +193,25 @@ pub(super) fn empty(status: u16) -> HttpResponse {
     }
 }
 
-fn probing() -> HttpResponse {
-    let now = kvorum_logging::timestamp();
-    answers::ok(
+fn probe_response() -> HttpResponse {
+    let now = kvorum_logging::current_timestamp();
+    http_responses::ok(
         "application/json",
         format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"),
     )
 }
 
-fn stream(links: &Links, request: &HttpRequest) -> HttpAnswer {
-    let refuse = |response: HttpResponse| -> HttpAnswer {
-        let mut response = of_cluster(links.local().identity, response);
+fn handle_stream_request(links: &PeerLinks, request: &HttpRequest) -> StreamingHttpResponse {
+    let refuse = |response: HttpResponse| -> StreamingHttpResponse {
+        let mut response = with_cluster_id_header(links.local_context().identity, response);
         let version = SERVER_VERSION.to_string();
         response.headers.push(("X-Server-Version", version));
         response.into()
     };
     if request.method != "GET" {
-        return refuse(answers::method_not_allowed("GET"));
+        return refuse(http_responses::method_not_allowed("GET"));
     }
-    if let Err(refused) = check_sender(links, request) {
+    if let Err(refused) = check_sender_cluster_and_version(links, request) {
         return refused.into();
     }
     let (directory, name) = request.path.rsplit_once('/').unwrap_or_default();
@@ -168,29 +219,35 @@ fn stream(links: &Links, request: &HttpRequest) -> HttpAnswer {
         .into_iter()
         .find(|kind| kind.path() == directory);
     let Some(kind) = kind else {
-        return refuse(answers::error(404, "invalid path"));
+        return refuse(http_responses::error(404, "invalid path"));
     };
     let Ok(from) = u64::from_str_radix(name, 16).map(MemberId) else {
-        return refuse(answers::error(404, "invalid from"));
+        return refuse(http_responses::error(404, "invalid from"));
     };
-    let local = links.local();
-    if local.published.read_view().cluster.roster.is_removed(from) {
+    let local = links.local_context();
+    if local
+        .published
+        .read_view()
+        .cluster
+        .membership
+        .is_removed(from)
+    {
         warn!("remote-peer-id-stream-handler" = %local.identity.member, "remote-peer-id-from" = %from, "rejected stream from remote peer because it was removed");
-        return refuse(empty(410));
+        return refuse(empty_response(410));
     }
     let Some(link) = links.link(from) else {
         warn!("remote-peer-id-from" = %from, "failed to find remote peer in cluster");
-        return refuse(answers::error(404, "error sender not found"));
+        return refuse(http_responses::error(404, "error sender not found"));
     };
     if request.header("x-raft-to") != Some(local.identity.member.to_string().as_str()) {
-        return refuse(answers::error(412, "to field mismatch"));
+        return refuse(http_responses::error(412, "to field mismatch"));
     }
-    HttpAnswer {
+    StreamingHttpResponse {
         status: 200,
         headers: vec![
             ("X-Etcd-Cluster-ID", local.identity.cluster.to_string()),
             ("X-Server-Version", SERVER_VERSION.to_string()),
         ],
-        body: AnswerBody::Pieces(Box::new(link.attach(kind))),
+        body: OutgoingHttpBody::Chunked(Box::new(link.open_outbound_stream(kind))),
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::contact;
-use super::link::Link;
-use super::wire::{Decoder, Frame, StreamKind, WireError};
-use kvorum_transport::{AnswerBody, HttpConnection, IncomingResponse, OutgoingRequest};
+use super::dialing;
+use super::link::PeerLink;
+use super::wire::{Frame, RaftStreamDecoder, StreamKind, WireError};
+use kvorum_transport::{HttpConnection, IncomingResponse, OutgoingHttpBody, OutgoingRequest};
 
 /// Initial reconnect delay. It doubles with each failure, up to [`RETRY_MAX`].
 /// Source: etcd v3.7.1 `rafthttp/stream.go`, `streamReader.run` (a constant 100 ms).
@@ -19,11 +19,11 @@ const RETRY_MIN: Duration = Duration::from_millis(100);
 /// A request from the peer cuts the delay short.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-const REFUSAL_BYTES_MAX: usize = 4096;
+const ERROR_BODY_BYTES_MAX: usize = 4096;
 
 /// Why a stream ended or could not be opened.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum StreamError {
+pub(super) enum PeerStreamError {
     /// The peer cannot be reached, or the connection broke.
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -34,19 +34,19 @@ pub(super) enum StreamError {
     #[error("EOF")]
     Ended,
     #[error("i/o timeout")]
-    Silent,
+    TimedOut,
     /// The peer reports that this member was removed.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
     /// The peer does not know this member yet.
     #[error("member not found")]
-    Unknown,
+    UnknownToPeer,
     /// The peer has an unexpected member id or cluster id, or an incompatible version.
     #[error("{0}")]
     Refused(String),
 }
 
-impl StreamError {
+impl PeerStreamError {
     fn is_closed_by_peer(&self) -> bool {
         match self {
             Self::Ended => true,
@@ -57,21 +57,21 @@ impl StreamError {
 }
 
 /// Runs until the link is stopped.
-pub(super) async fn run(link: Arc<Link>, kind: StreamKind) {
+pub(super) async fn read_stream_with_reconnect(link: Arc<PeerLink>, kind: StreamKind) {
     let mut backoff = RETRY_MIN;
     loop {
-        match open(&link, kind).await {
+        match open_inbound_stream(&link, kind).await {
             Ok((connection, response)) => {
                 backoff = RETRY_MIN;
-                link.status.activate();
+                link.status.mark_active();
                 info!(
                     "stream-reader-type" = kind.name(),
-                    "local-member-id" = %link.local().identity.member,
+                    "local-member-id" = %link.local_context().identity.member,
                     "remote-peer-id" = %link.id,
                     "established TCP streaming connection with remote peer"
                 );
-                let guard = Reading::begin(&link);
-                let error = read(&link, kind, response).await;
+                let guard = ActiveInboundStream::register(&link);
+                let error = read_messages_until_closed(&link, kind, response).await;
                 drop(connection);
                 warn!(
                     "stream-reader-type" = kind.name(),
@@ -79,86 +79,90 @@ pub(super) async fn run(link: Arc<Link>, kind: StreamKind) {
                     error = %error,
                     "lost TCP streaming connection with remote peer"
                 );
-                link.status.deactivate("read", &error);
-                guard.end(&error);
+                link.status.mark_inactive("read", &error);
+                guard.unregister(&error);
             }
-            Err(StreamError::Removed) => return link.local().removed(),
+            Err(PeerStreamError::Removed) => return link.local_context().stop_as_removed_member(),
             Err(error) => {
-                link.status.deactivate("dial", &error);
-                if let StreamError::Refused(reason) = &error {
+                link.status.mark_inactive("dial", &error);
+                if let PeerStreamError::Refused(reason) = &error {
                     warn!("remote-peer-id" = %link.id, error = reason, "request sent was ignored by remote peer");
                 }
             }
         }
         // Reconnect early if the peer shows that it is back.
-        let _ = timeout(backoff, link.heard_of.notified()).await;
+        let _ = timeout(backoff, link.peer_alive.notified()).await;
         backoff = (2 * backoff).min(RETRY_MAX);
     }
 }
 
-struct Reading<'a>(&'a Link);
+struct ActiveInboundStream<'a>(&'a PeerLink);
 
-impl<'a> Reading<'a> {
-    fn begin(link: &'a Link) -> Self {
-        link.reading_begins();
+impl<'a> ActiveInboundStream<'a> {
+    fn register(link: &'a PeerLink) -> Self {
+        link.on_inbound_stream_opened();
         Self(link)
     }
 
-    fn end(self, error: &StreamError) {
-        self.0.reading_ends(error.is_closed_by_peer());
+    fn unregister(self, error: &PeerStreamError) {
+        self.0.on_inbound_stream_closed(error.is_closed_by_peer());
     }
 }
 
-async fn open(
-    link: &Link,
+async fn open_inbound_stream(
+    link: &PeerLink,
     kind: StreamKind,
-) -> Result<(HttpConnection, IncomingResponse), StreamError> {
-    let local = link.local();
+) -> Result<(HttpConnection, IncomingResponse), PeerStreamError> {
+    let local = link.local_context();
     let mut connection = link.dial().await?;
     let request = OutgoingRequest {
         method: "GET",
         path: format!("{}/{}", kind.path(), local.identity.member),
-        headers: contact::headers(local, Some(link.id)),
-        body: AnswerBody::Whole(bytes::Bytes::new()),
+        headers: dialing::peer_request_headers(local, Some(link.id)),
+        body: OutgoingHttpBody::Whole(bytes::Bytes::new()),
     };
-    let timed_out = |_| StreamError::Silent;
+    let timed_out = |_| PeerStreamError::TimedOut;
     let response = timeout(local.read_timeout, connection.send(request))
         .await
         .map_err(timed_out)??;
     match response.status {
         200 => Ok((connection, response)),
-        410 => Err(StreamError::Removed),
-        404 => Err(StreamError::Unknown),
+        410 => Err(PeerStreamError::Removed),
+        404 => Err(PeerStreamError::UnknownToPeer),
         412 => {
-            let body = response.body.whole(REFUSAL_BYTES_MAX);
+            let body = response.body.read_to_end(ERROR_BODY_BYTES_MAX);
             let text = timeout(local.read_timeout, body).await.map_err(timed_out)?;
             let text = text.unwrap_or_default();
             let text = String::from_utf8_lossy(&text).trim().to_owned();
-            Err(StreamError::Refused(text))
+            Err(PeerStreamError::Refused(text))
         }
-        status => Err(StreamError::Refused(format!(
+        status => Err(PeerStreamError::Refused(format!(
             "unexpected HTTP status {status} when opening the stream"
         ))),
     }
 }
 
-async fn read(link: &Link, kind: StreamKind, mut response: IncomingResponse) -> StreamError {
-    let local = link.local();
-    let mut decoder = Decoder::new(kind, link.id.0, local.identity.member.0);
+async fn read_messages_until_closed(
+    link: &PeerLink,
+    kind: StreamKind,
+    mut response: IncomingResponse,
+) -> PeerStreamError {
+    let local = link.local_context();
+    let mut decoder = RaftStreamDecoder::new(kind, link.id.0, local.identity.member.0);
     loop {
-        let chunk = match timeout(local.read_timeout, response.body.piece()).await {
-            Err(_) => return StreamError::Silent,
+        let chunk = match timeout(local.read_timeout, response.body.next_chunk()).await {
+            Err(_) => return PeerStreamError::TimedOut,
             Ok(Err(error)) => return error.into(),
-            Ok(Ok(None)) => return StreamError::Ended,
+            Ok(Ok(None)) => return PeerStreamError::Ended,
             Ok(Ok(Some(chunk))) => chunk,
         };
         link.received_bytes.add(chunk.len() as u64);
         decoder.push(&chunk);
         loop {
-            match decoder.frame() {
+            match decoder.next_frame() {
                 Ok(None) => break,
                 Ok(Some(Frame::Heartbeat)) => {}
-                Ok(Some(Frame::Message(message))) => link.arrived(message).await,
+                Ok(Some(Frame::Message(message))) => link.deliver_to_core(message).await,
                 Err(error) => return error.into(),
             }
         }

@@ -1,7 +1,7 @@
 //! Snapshot transfer to a lagging follower. It is one request, whose body is the Raft message's length (8
 //! bytes, big-endian), the message, and then the snapshot.
 //!
-//! There are two formats ([`Form`]): etcd's database file, which every member accepts, and our checkpoint
+//! There are two formats ([`SnapshotFormat`]): etcd's database file, which every member accepts, and our checkpoint
 //! files, which a Kvorum member installs faster. The sender negotiates before each transfer, because the
 //! software at an address can change. etcd does not know the negotiation request and gets the database file.
 //!
@@ -28,44 +28,44 @@ pub(super) const FILES_PATH: &str = "/kvorum/snapshot";
 
 /// How long either side may stall during a transfer.
 /// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/peer.go`, `ConnReadTimeout` and `ConnWriteTimeout`.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// "Insufficient Storage": the snapshot does not fit on the receiver's disk. etcd treats it like any other
 /// failure.
 const NO_SPACE_STATUS: u16 = 507;
 
-pub(super) use receiving::receive;
-pub(super) use sending::{forms, send};
+pub(super) use receiving::handle_snapshot_request;
+pub(super) use sending::{spawn_snapshot_sender, supported_format_response};
 
 /// Chunks that may wait between the producing and the consuming thread.
-const PIECES_AHEAD: usize = 8;
+const BUFFERED_CHUNKS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum SnapshotFormat {
     /// etcd's database file.
     Database,
     /// Our checkpoint files; see `checkpoint::stream`.
     Files,
 }
 
-impl Form {
+impl SnapshotFormat {
     fn name(self) -> &'static str {
         match self {
-            Form::Database => "database",
-            Form::Files => "files",
+            SnapshotFormat::Database => "database",
+            SnapshotFormat::Files => "files",
         }
     }
 
-    fn path(self) -> &'static str {
+    fn request_path(self) -> &'static str {
         match self {
-            Form::Database => "/raft/snapshot",
-            Form::Files => FILES_PATH,
+            SnapshotFormat::Database => "/raft/snapshot",
+            SnapshotFormat::Files => FILES_PATH,
         }
     }
 }
 
 /// `None` marks the end of the stream. If the channel closes without it, the transfer was aborted.
-pub(crate) type Piece = Option<Bytes>;
+pub(crate) type SnapshotChunk = Option<Bytes>;
 
 /// Why a received snapshot was not installed.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,48 +73,52 @@ pub(crate) enum SnapshotRejection {
     /// The disk has no space for it.
     NoSpace(String),
     /// Anything else.
-    Refused(String),
+    Other(String),
 }
 
 impl SnapshotRejection {
-    fn answer(&self) -> (u16, &str) {
+    fn http_status_and_message(&self) -> (u16, &str) {
         match self {
             SnapshotRejection::NoSpace(text) => (NO_SPACE_STATUS, text),
-            SnapshotRejection::Refused(text) => (500, text),
+            SnapshotRejection::Other(text) => (500, text),
         }
     }
 }
 
 impl From<String> for SnapshotRejection {
     fn from(text: String) -> Self {
-        SnapshotRejection::Refused(text)
+        SnapshotRejection::Other(text)
     }
 }
 
 /// Installs a received snapshot as the member's state.
-pub(crate) trait TakeSnapshot: Send + Sync + 'static {
-    fn directory(&self) -> &Path;
+pub(crate) trait InstallSnapshot: Send + Sync + 'static {
+    fn receive_directory(&self) -> &Path;
 
     /// Converts a database file, makes it durable and passes it to the state machines. Blocks. Returns false
     /// if the snapshot is no longer needed.
     ///
     /// # Errors
     /// The file is damaged, does not match the message, or does not fit on the disk.
-    fn take(&self, file: &Path, message: Box<raftpb::Message>) -> Result<bool, SnapshotRejection>;
+    fn install_from_database(
+        &self,
+        file: &Path,
+        message: Box<raftpb::Message>,
+    ) -> Result<bool, SnapshotRejection>;
 
     /// Like `install_from_database`, for a stream of checkpoint files that are written as they arrive.
     ///
     /// # Errors
     /// The stream was aborted, is damaged, does not match the message, or does not fit on the disk.
-    fn take_files(
+    fn install_from_file_stream(
         &self,
-        chunks: mpsc::Receiver<Piece>,
+        chunks: mpsc::Receiver<SnapshotChunk>,
         message: Box<raftpb::Message>,
     ) -> Result<bool, SnapshotRejection>;
 }
 
 /// The thread inherits the caller's priority.
-fn on_thread<T: Send + 'static>(
+fn run_on_new_thread<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<oneshot::Receiver<T>> {

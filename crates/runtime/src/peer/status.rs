@@ -11,13 +11,13 @@ use kvorum_metrics::{Counter, Gauge, Metrics};
 #[derive(Debug)]
 pub(super) struct PeerStatus {
     peer: MemberId,
-    reached: Mutex<Reached>,
+    reachability: Mutex<PeerReachability>,
     active: Arc<Gauge>,
     disconnected: Arc<Counter>,
 }
 
 #[derive(Debug, Default)]
-struct Reached {
+struct PeerReachability {
     /// When the peer last became reachable.
     since: Option<Instant>,
     /// Whether the peer was removed from the cluster.
@@ -30,15 +30,17 @@ impl PeerStatus {
         let labels = labels.each_ref().map(String::as_str);
         Self {
             peer,
-            reached: Mutex::default(),
-            active: metrics.active_peers.with(&labels),
-            disconnected: metrics.disconnected_peers.with(&labels),
+            reachability: Mutex::default(),
+            active: metrics.active_peers.with_labels(&labels),
+            disconnected: metrics.disconnected_peers.with_labels(&labels),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Reached> {
+    fn lock(&self) -> MutexGuard<'_, PeerReachability> {
         // Nothing that can panic runs under this lock.
-        self.reached.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reachability
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// When the peer last became reachable, or `None` if it is unreachable.
@@ -46,7 +48,7 @@ impl PeerStatus {
         self.lock().since
     }
 
-    pub(super) fn activate(&self) {
+    pub(super) fn mark_active(&self) {
         let mut state = self.lock();
         if state.since.is_none() && !state.is_removed {
             state.since = Some(Instant::now());
@@ -55,7 +57,7 @@ impl PeerStatus {
         }
     }
 
-    pub(super) fn deactivate(&self, action: &str, error: &dyn std::fmt::Display) {
+    pub(super) fn mark_inactive(&self, action: &str, error: &dyn std::fmt::Display) {
         let was_active = self.lock().since.take().is_some();
         if was_active {
             warn!("peer-id" = %self.peer, error = %format_args!("failed to {action} ({error})"), "peer became inactive (message send to peer failed)");
@@ -65,8 +67,8 @@ impl PeerStatus {
     }
 
     /// Late reports from the removed peer's tasks are ignored after this.
-    pub(super) fn remove(&self) {
+    pub(super) fn mark_removed(&self) {
         self.lock().is_removed = true;
-        self.deactivate("keep the connection", &"the peer was removed");
+        self.mark_inactive("keep the connection", &"the peer was removed");
     }
 }

@@ -1,11 +1,11 @@
 //! Limits the rate at which snapshots are sent.
 //!
 //! The rate is at most [`BYTES_PER_SECOND_MAX`], and drops while WAL writes are clearly slower than their
-//! baseline ([`Pace`]).
+//! baseline ([`IoThrottle`]).
 
 use std::time::{Duration, Instant};
 
-use crate::{Disturbance, Latency, Pace};
+use crate::{BackgroundIoGuard, IoThrottle, WalLatency};
 
 const BYTES_PER_SECOND_MAX: u64 = 1 << 30;
 
@@ -14,59 +14,60 @@ const BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 
 /// A few milliseconds at the maximum rate. Light write loads produce latency samples only about that often,
 /// and with more frequent adjustments the rate would recover between samples.
-const LOOK_BYTES: u64 = 4 << 20;
+const BYTES_PER_ADJUSTMENT: u64 = 4 << 20;
 
 /// After a stall, the sender may burst to make up for at most this much time.
-const CATCHING_UP: Duration = Duration::from_millis(20);
+const CATCH_UP_MAX: Duration = Duration::from_millis(20);
 
 /// Shorter delays are deferred, because sleeping is not that precise.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Computes the delay before each chunk. Counts as background I/O while it exists.
-pub(super) struct Throttle {
+pub(super) struct SnapshotThrottle {
     started: Instant,
-    schedule: Schedule,
-    _work: Disturbance,
+    schedule: SendSchedule,
+    _background_io: BackgroundIoGuard,
 }
 
-impl Throttle {
-    pub(super) fn new(latency: Latency) -> Self {
+impl SnapshotThrottle {
+    pub(super) fn new(latency: WalLatency) -> Self {
         Self {
             started: Instant::now(),
-            _work: latency.disturb(),
-            schedule: Schedule::new(latency),
+            _background_io: latency.begin_background_io(),
+            schedule: SendSchedule::new(latency),
         }
     }
 
-    pub(super) fn pause(&mut self, bytes: u64) -> Duration {
-        self.schedule.pause(bytes, self.started.elapsed())
+    pub(super) fn delay_before_sending(&mut self, bytes: u64) -> Duration {
+        self.schedule
+            .delay_before_sending(bytes, self.started.elapsed())
     }
 }
 
 /// The throttle's logic, with time as an input for testing.
-struct Schedule {
-    pace: Pace,
-    sent: u64,
-    due: Duration,
+struct SendSchedule {
+    pace: IoThrottle,
+    bytes_since_adjustment: u64,
+    next_send_at: Duration,
 }
 
-impl Schedule {
-    fn new(latency: Latency) -> Self {
+impl SendSchedule {
+    fn new(latency: WalLatency) -> Self {
         Self {
-            pace: Pace::between(latency, BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX),
-            sent: 0,
-            due: Duration::ZERO,
+            pace: IoThrottle::with_rate_bounds(latency, BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX),
+            bytes_since_adjustment: 0,
+            next_send_at: Duration::ZERO,
         }
     }
 
-    fn pause(&mut self, bytes: u64, now: Duration) -> Duration {
-        self.sent += bytes;
-        if self.sent >= LOOK_BYTES {
-            self.sent = 0;
-            self.pace.look();
+    fn delay_before_sending(&mut self, bytes: u64, now: Duration) -> Duration {
+        self.bytes_since_adjustment += bytes;
+        if self.bytes_since_adjustment >= BYTES_PER_ADJUSTMENT {
+            self.bytes_since_adjustment = 0;
+            self.pace.adjust_rate();
         }
-        let due = self.due.max(now.saturating_sub(CATCHING_UP));
-        self.due = due + self.pace.time_for(bytes);
+        let due = self.next_send_at.max(now.saturating_sub(CATCH_UP_MAX));
+        self.next_send_at = due + self.pace.transfer_time(bytes);
         let ahead = due.saturating_sub(now);
         if ahead < PAUSE_MIN {
             Duration::ZERO
@@ -80,63 +81,67 @@ impl Schedule {
 mod tests {
     use super::*;
 
-    const PIECE: u64 = 256 << 10;
+    const CHUNK_BYTES: u64 = 256 << 10;
 
-    fn takes(bytes: u64, time_per_chunk: Duration, wal_latency: Duration) -> Duration {
-        let latency = Latency::default();
-        (0..100).for_each(|_| latency.observe(Duration::from_micros(300)));
-        let _work = latency.disturb();
-        let mut schedule = Schedule::new(latency.clone());
+    fn simulate_transfer_time(
+        bytes: u64,
+        time_per_chunk: Duration,
+        wal_latency: Duration,
+    ) -> Duration {
+        let latency = WalLatency::default();
+        (0..100).for_each(|_| latency.record_write(Duration::from_micros(300)));
+        let _work = latency.begin_background_io();
+        let mut schedule = SendSchedule::new(latency.clone());
         let mut now = Duration::ZERO;
-        for _ in 0..bytes / PIECE {
-            latency.observe(wal_latency);
-            now += schedule.pause(PIECE, now);
+        for _ in 0..bytes / CHUNK_BYTES {
+            latency.record_write(wal_latency);
+            now += schedule.delay_before_sending(CHUNK_BYTES, now);
             now += time_per_chunk;
         }
         now
     }
 
     #[test]
-    fn a_state_is_sent_no_faster_than_the_limit_and_no_slower_when_clients_do_not_notice() {
+    fn snapshot_uses_maximum_rate_at_normal_wal_latency() {
         let quick = Duration::from_micros(300);
         for work in [0, 50, 200] {
-            let took = takes(1 << 30, Duration::from_micros(work), quick);
+            let took = simulate_transfer_time(1 << 30, Duration::from_micros(work), quick);
             assert!(took >= Duration::from_millis(970), "{took:?} for 1 GiB");
             assert!(took <= Duration::from_millis(1_100), "{took:?} for 1 GiB");
         }
     }
 
     #[test]
-    fn a_state_is_sent_slower_while_clients_notice() {
-        let took = takes(1 << 30, Duration::ZERO, Duration::from_millis(5));
+    fn snapshot_slows_down_at_high_wal_latency() {
+        let took = simulate_transfer_time(1 << 30, Duration::ZERO, Duration::from_millis(5));
         assert!(took > Duration::from_secs(40), "{took:?} for 1 GiB");
     }
 
     #[test]
-    fn a_few_clients_are_noticed_as_well_as_many() {
-        let latency = Latency::default();
-        (0..100).for_each(|_| latency.observe(Duration::from_micros(300)));
-        let _work = latency.disturb();
-        let mut schedule = Schedule::new(latency.clone());
+    fn infrequent_slow_wal_writes_still_throttle_snapshot() {
+        let latency = WalLatency::default();
+        (0..100).for_each(|_| latency.record_write(Duration::from_micros(300)));
+        let _work = latency.begin_background_io();
+        let mut schedule = SendSchedule::new(latency.clone());
         let (mut now, mut group) = (Duration::ZERO, Duration::ZERO);
-        for _ in 0..(256 << 20) / PIECE {
+        for _ in 0..(256 << 20) / CHUNK_BYTES {
             // 200 WAL writes per second.
             while group <= now {
-                latency.observe(Duration::from_millis(5));
+                latency.record_write(Duration::from_millis(5));
                 group += Duration::from_millis(5);
             }
-            now += schedule.pause(PIECE, now);
+            now += schedule.delay_before_sending(CHUNK_BYTES, now);
         }
         assert!(now > Duration::from_secs(2), "{now:?} for 256 MiB");
     }
 
     #[test]
-    fn time_that_a_slow_peer_took_is_not_made_up_for_at_once() {
-        let mut schedule = Schedule::new(Latency::default());
+    fn send_burst_after_a_stall_is_limited() {
+        let mut schedule = SendSchedule::new(WalLatency::default());
         let minute = Duration::from_secs(60);
-        schedule.pause(PIECE, Duration::ZERO);
+        schedule.delay_before_sending(CHUNK_BYTES, Duration::ZERO);
         let paused: Duration = (0..256)
-            .map(|_| schedule.pause(PIECE, minute))
+            .map(|_| schedule.delay_before_sending(CHUNK_BYTES, minute))
             .max()
             .unwrap_or_default();
         assert!(paused > Duration::from_millis(30), "{paused:?} for 64 MiB");

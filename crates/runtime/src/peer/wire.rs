@@ -31,7 +31,7 @@ const LENGTH_BYTES: usize = 8;
 
 const LINK_HEARTBEAT: u8 = 0;
 const ENTRIES: u8 = 1;
-const WHOLE: u8 = 2;
+const FULL_MESSAGE: u8 = 2;
 
 /// What a stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,27 +61,27 @@ impl StreamKind {
         }
     }
 
-    pub(super) fn carries(self, message: &raftpb::Message) -> bool {
+    pub(super) fn can_carry(self, message: &raftpb::Message) -> bool {
         match self {
-            Self::Appends => is(message, raftpb::MessageType::MsgApp),
+            Self::Appends => has_message_type(message, raftpb::MessageType::MsgApp),
             Self::Messages => true,
         }
     }
 }
 
-pub(super) fn is(message: &raftpb::Message, kind: raftpb::MessageType) -> bool {
+pub(super) fn has_message_type(message: &raftpb::Message, kind: raftpb::MessageType) -> bool {
     message.r#type.unwrap_or_default() == kind as i32
 }
 
 /// Where the last append ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Place {
+struct LastAppendPosition {
     index: u64,
     term: u64,
 }
 
-impl Place {
-    fn follow(&mut self, message: &raftpb::Message) {
+impl LastAppendPosition {
+    fn advance_past(&mut self, message: &raftpb::Message) {
         self.term = message.term();
         self.index = message
             .entries
@@ -91,31 +91,31 @@ impl Place {
 }
 
 #[derive(Debug)]
-pub(super) struct Encoder {
+pub(super) struct RaftStreamEncoder {
     kind: StreamKind,
-    place: Place,
+    position: LastAppendPosition,
 }
 
-impl Encoder {
+impl RaftStreamEncoder {
     pub(super) fn new(kind: StreamKind) -> Self {
         Self {
             kind,
-            place: Place::default(),
+            position: LastAppendPosition::default(),
         }
     }
 
     /// The stream's kind must be able to carry `message`.
-    pub(super) fn message(&mut self, message: &raftpb::Message, out: &mut BytesMut) {
+    pub(super) fn encode_message(&mut self, message: &raftpb::Message, out: &mut BytesMut) {
         if self.kind == StreamKind::Messages {
-            return whole(message, out);
+            return encode_length_prefixed(message, out);
         }
-        let continues = self.place.index == message.index()
-            && self.place.term == message.log_term()
+        let continues = self.position.index == message.index()
+            && self.position.term == message.log_term()
             && message.log_term() == message.term();
         if !continues {
-            out.put_u8(WHOLE);
-            whole(message, out);
-            return self.place.follow(message);
+            out.put_u8(FULL_MESSAGE);
+            encode_length_prefixed(message, out);
+            return self.position.advance_past(message);
         }
         out.put_u8(ENTRIES);
         out.put_u64(message.entries.len() as u64);
@@ -124,13 +124,13 @@ impl Encoder {
             entry.encode_raw(out);
         }
         out.put_u64(message.commit());
-        self.place.index += message.entries.len() as u64;
+        self.position.index += message.entries.len() as u64;
     }
 
-    pub(super) fn heartbeat(&self, out: &mut BytesMut) {
+    pub(super) fn encode_link_heartbeat(&self, out: &mut BytesMut) {
         match self.kind {
             StreamKind::Appends => out.put_u8(LINK_HEARTBEAT),
-            StreamKind::Messages => whole(
+            StreamKind::Messages => encode_length_prefixed(
                 &raftpb::Message {
                     r#type: Some(raftpb::MessageType::MsgHeartbeat as i32),
                     ..raftpb::Message::default()
@@ -141,7 +141,7 @@ impl Encoder {
     }
 }
 
-fn whole(message: &raftpb::Message, out: &mut BytesMut) {
+fn encode_length_prefixed(message: &raftpb::Message, out: &mut BytesMut) {
     let length = message.encoded_len();
     out.reserve(LENGTH_BYTES + length);
     out.put_u64(length as u64);
@@ -154,9 +154,9 @@ pub(super) enum WireError {
     #[error("frame of {0} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")]
     TooLong(u64),
     #[error("append of {0} entries exceeds the limit of {ENTRIES_MAX}")]
-    TooMany(u64),
+    TooManyEntries(u64),
     #[error("unknown frame type {0}")]
-    Kind(u8),
+    UnknownFrameType(u8),
     #[error("cannot decode frame: {0}")]
     Malformed(String),
 }
@@ -176,20 +176,20 @@ pub(super) enum Frame {
 
 /// Incrementally decodes one stream into frames.
 #[derive(Debug)]
-pub(super) struct Decoder {
+pub(super) struct RaftStreamDecoder {
     kind: StreamKind,
-    place: Place,
+    position: LastAppendPosition,
     /// Sender and recipient, which compact appends omit.
     from: u64,
     to: u64,
     buffer: BytesMut,
 }
 
-impl Decoder {
+impl RaftStreamDecoder {
     pub(super) fn new(kind: StreamKind, from: u64, to: u64) -> Self {
         Self {
             kind,
-            place: Place::default(),
+            position: LastAppendPosition::default(),
             from,
             to,
             buffer: BytesMut::new(),
@@ -204,37 +204,37 @@ impl Decoder {
     ///
     /// # Errors
     /// See [`WireError`]. The stream is unusable afterwards.
-    pub(super) fn frame(&mut self) -> Result<Option<Frame>, WireError> {
+    pub(super) fn next_frame(&mut self) -> Result<Option<Frame>, WireError> {
         match self.kind {
-            StreamKind::Messages => self.message(0),
+            StreamKind::Messages => self.decode_full_message(0),
             StreamKind::Appends => match self.buffer.first() {
                 None => Ok(None),
                 Some(&LINK_HEARTBEAT) => {
                     self.buffer.advance(1);
                     Ok(Some(Frame::Heartbeat))
                 }
-                Some(&WHOLE) => {
-                    let frame = self.message(1)?;
+                Some(&FULL_MESSAGE) => {
+                    let frame = self.decode_full_message(1)?;
                     if let Some(Frame::Message(message)) = &frame {
-                        self.place.follow(message);
+                        self.position.advance_past(message);
                     }
                     Ok(frame)
                 }
-                Some(&ENTRIES) => self.append(),
-                Some(&kind) => Err(WireError::Kind(kind)),
+                Some(&ENTRIES) => self.decode_compact_append(),
+                Some(&kind) => Err(WireError::UnknownFrameType(kind)),
             },
         }
     }
 
     /// Decodes a length-prefixed message at offset `skip`.
-    fn message(&mut self, skip: usize) -> Result<Option<Frame>, WireError> {
-        let Some(end) = block_end(&self.buffer, skip)? else {
+    fn decode_full_message(&mut self, skip: usize) -> Result<Option<Frame>, WireError> {
+        let Some(end) = length_prefixed_block_end(&self.buffer, skip)? else {
             return Ok(None);
         };
         let mut block = self.buffer.split_to(end).freeze();
         block.advance(skip + LENGTH_BYTES);
         let message = raftpb::Message::decode(block)?;
-        let is_heartbeat = is(&message, raftpb::MessageType::MsgHeartbeat)
+        let is_heartbeat = has_message_type(&message, raftpb::MessageType::MsgHeartbeat)
             && message.from() == 0
             && message.to() == 0;
         let frame = if is_heartbeat {
@@ -245,23 +245,23 @@ impl Decoder {
         Ok(Some(frame))
     }
 
-    fn append(&mut self) -> Result<Option<Frame>, WireError> {
-        let Some(count) = number(&self.buffer, 1) else {
+    fn decode_compact_append(&mut self) -> Result<Option<Frame>, WireError> {
+        let Some(count) = read_u64_be(&self.buffer, 1) else {
             return Ok(None);
         };
         if count > ENTRIES_MAX {
-            return Err(WireError::TooMany(count));
+            return Err(WireError::TooManyEntries(count));
         }
         let mut ends = Vec::new();
         let mut end = 1 + LENGTH_BYTES;
         for _ in 0..count {
-            let Some(next) = block_end(&self.buffer, end)? else {
+            let Some(next) = length_prefixed_block_end(&self.buffer, end)? else {
                 return Ok(None);
             };
             ends.push((end + LENGTH_BYTES, next));
             end = next;
         }
-        let Some(commit) = number(&self.buffer, end) else {
+        let Some(commit) = read_u64_be(&self.buffer, end) else {
             return Ok(None);
         };
         let frame: Bytes = self.buffer.split_to(end + LENGTH_BYTES).freeze();
@@ -273,21 +273,21 @@ impl Decoder {
             r#type: Some(raftpb::MessageType::MsgApp as i32),
             from: Some(self.from),
             to: Some(self.to),
-            term: Some(self.place.term),
-            log_term: Some(self.place.term),
-            index: Some(self.place.index),
+            term: Some(self.position.term),
+            log_term: Some(self.position.term),
+            index: Some(self.position.index),
             commit: Some(commit),
             entries,
             ..raftpb::Message::default()
         };
-        self.place.index = self.place.index.saturating_add(count);
+        self.position.index = self.position.index.saturating_add(count);
         Ok(Some(Frame::Message(Box::new(message))))
     }
 }
 
 /// Returns `None` if the block is incomplete.
-fn block_end(buffer: &[u8], start: usize) -> Result<Option<usize>, WireError> {
-    let Some(length) = number(buffer, start) else {
+fn length_prefixed_block_end(buffer: &[u8], start: usize) -> Result<Option<usize>, WireError> {
+    let Some(length) = read_u64_be(buffer, start) else {
         return Ok(None);
     };
     if length > MESSAGE_BYTES_MAX {
@@ -297,7 +297,7 @@ fn block_end(buffer: &[u8], start: usize) -> Result<Option<usize>, WireError> {
     Ok((end <= buffer.len()).then_some(end))
 }
 
-fn number(buffer: &[u8], start: usize) -> Option<u64> {
+fn read_u64_be(buffer: &[u8], start: usize) -> Option<u64> {
     let bytes = buffer.get(start..start + LENGTH_BYTES)?;
     Some(u64::from_be_bytes(bytes.try_into().ok()?))
 }
@@ -307,7 +307,7 @@ mod tests {
     use bytes::BytesMut;
     use kvorum_proto::raftpb;
 
-    use super::{Decoder, Encoder, Frame, StreamKind, WireError};
+    use super::{Frame, RaftStreamDecoder, RaftStreamEncoder, StreamKind, WireError};
 
     fn entry(index: u64, term: u64, data: &'static [u8]) -> raftpb::Entry {
         raftpb::Entry {
@@ -318,7 +318,7 @@ mod tests {
         }
     }
 
-    fn append(index: u64, log_term: u64, entries: Vec<raftpb::Entry>) -> raftpb::Message {
+    fn append_message(index: u64, log_term: u64, entries: Vec<raftpb::Entry>) -> raftpb::Message {
         raftpb::Message {
             r#type: Some(raftpb::MessageType::MsgApp as i32),
             from: Some(1),
@@ -333,17 +333,20 @@ mod tests {
     }
 
     /// Encodes the messages and decodes them byte by byte. Also returns the encoded size.
-    fn through(kind: StreamKind, messages: &[raftpb::Message]) -> (Vec<raftpb::Message>, usize) {
-        let (mut encoder, mut decoder) = (Encoder::new(kind), Decoder::new(kind, 1, 2));
+    fn round_trip(kind: StreamKind, messages: &[raftpb::Message]) -> (Vec<raftpb::Message>, usize) {
+        let (mut encoder, mut decoder) = (
+            RaftStreamEncoder::new(kind),
+            RaftStreamDecoder::new(kind, 1, 2),
+        );
         let mut bytes = BytesMut::new();
         for message in messages {
-            encoder.heartbeat(&mut bytes);
-            encoder.message(message, &mut bytes);
+            encoder.encode_link_heartbeat(&mut bytes);
+            encoder.encode_message(message, &mut bytes);
         }
         let mut decoded = Vec::new();
         for byte in &bytes {
             decoder.push(&[*byte]);
-            while let Some(frame) = decoder.frame().expect("valid stream") {
+            while let Some(frame) = decoder.next_frame().expect("valid stream") {
                 if let Frame::Message(message) = frame {
                     decoded.push(*message);
                 }
@@ -353,28 +356,28 @@ mod tests {
     }
 
     #[test]
-    fn messages_arrive_as_they_left() {
+    fn message_stream_round_trips() {
         let vote = raftpb::Message {
             r#type: Some(raftpb::MessageType::MsgVote as i32),
             from: Some(1),
             to: Some(2),
             ..raftpb::Message::default()
         };
-        let messages = [vote, append(3, 4, vec![entry(4, 5, b"a")])];
-        assert_eq!(through(StreamKind::Messages, &messages).0, messages);
+        let messages = [vote, append_message(3, 4, vec![entry(4, 5, b"a")])];
+        assert_eq!(round_trip(StreamKind::Messages, &messages).0, messages);
     }
 
     #[test]
-    fn appends_that_go_on_are_shortened() {
+    fn consecutive_appends_use_compact_encoding() {
         let messages = [
-            append(3, 4, vec![entry(4, 5, b"a"), entry(5, 5, b"b")]),
-            append(5, 5, vec![entry(6, 5, b"c")]),
-            append(6, 5, vec![]),
-            append(6, 5, vec![entry(7, 5, b"d")]),
-            append(3, 4, vec![]),
+            append_message(3, 4, vec![entry(4, 5, b"a"), entry(5, 5, b"b")]),
+            append_message(5, 5, vec![entry(6, 5, b"c")]),
+            append_message(6, 5, vec![]),
+            append_message(6, 5, vec![entry(7, 5, b"d")]),
+            append_message(3, 4, vec![]),
         ];
         for count in 1..=messages.len() {
-            let (decoded, _) = through(StreamKind::Appends, &messages[..count]);
+            let (decoded, _) = round_trip(StreamKind::Appends, &messages[..count]);
             let expected: Vec<_> = messages[..count]
                 .iter()
                 .map(|message| raftpb::Message {
@@ -384,24 +387,24 @@ mod tests {
                 .collect();
             assert_eq!(decoded, expected);
         }
-        let (_, first) = through(StreamKind::Appends, &messages[..1]);
-        let (_, both) = through(StreamKind::Appends, &messages[..2]);
+        let (_, first) = round_trip(StreamKind::Appends, &messages[..1]);
+        let (_, both) = round_trip(StreamKind::Appends, &messages[..2]);
         assert!(both - first < first, "second append should be shorter");
     }
 
     #[test]
-    fn what_cannot_be_meant_ends_the_stream() {
+    fn malformed_frames_are_decode_errors() {
         let cases: [(StreamKind, &[u8], WireError); 4] = [
             (
                 StreamKind::Messages,
                 &[0xff; 8],
                 WireError::TooLong(u64::MAX),
             ),
-            (StreamKind::Appends, &[7], WireError::Kind(7)),
+            (StreamKind::Appends, &[7], WireError::UnknownFrameType(7)),
             (
                 StreamKind::Appends,
                 &[1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
-                WireError::TooMany(u64::MAX),
+                WireError::TooManyEntries(u64::MAX),
             ),
             (
                 StreamKind::Appends,
@@ -410,12 +413,12 @@ mod tests {
             ),
         ];
         for (kind, bytes, error) in cases {
-            let mut decoder = Decoder::new(kind, 1, 2);
+            let mut decoder = RaftStreamDecoder::new(kind, 1, 2);
             decoder.push(bytes);
-            assert_eq!(decoder.frame().unwrap_err(), error);
+            assert_eq!(decoder.next_frame().unwrap_err(), error);
         }
-        let mut decoder = Decoder::new(StreamKind::Messages, 1, 2);
+        let mut decoder = RaftStreamDecoder::new(StreamKind::Messages, 1, 2);
         decoder.push(&[0, 0, 0, 0, 0, 0, 0, 2, 0xff, 0xff]);
-        assert!(matches!(decoder.frame(), Err(WireError::Malformed(_))));
+        assert!(matches!(decoder.next_frame(), Err(WireError::Malformed(_))));
     }
 }

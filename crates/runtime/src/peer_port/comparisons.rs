@@ -2,31 +2,31 @@
 
 use kvorum_member::apply::RequestError;
 use kvorum_member::divergence::DIGEST_SCHEME;
-use kvorum_transport::{HttpBody, HttpRequest, HttpResponse, answers};
+use kvorum_transport::{HttpBody, HttpRequest, HttpResponse, http_responses};
 use serde_json::{Value, json};
 
-use crate::Member;
+use crate::MemberHandle;
 use crate::peer::{digests, hashes};
 
-const HASH_BYTES_MAX: usize = 4 * 1024;
+const HASH_REQUEST_BYTES_MAX: usize = 4 * 1024;
 
-pub(super) async fn hash_kv(
-    member: &Member,
+pub(super) async fn handle_hash_kv_request(
+    member: &MemberHandle,
     request: &HttpRequest,
     body: HttpBody,
 ) -> HttpResponse {
-    if let Some(rejection) = refusal(member, request) {
+    if let Some(rejection) = reject_wrong_method_or_recipient(member, request) {
         return rejection;
     }
-    let Ok(bytes) = body.whole(HASH_BYTES_MAX).await else {
-        return answers::error(400, "error reading body");
+    let Ok(bytes) = body.read_to_end(HASH_REQUEST_BYTES_MAX).await else {
+        return http_responses::error(400, "error reading body");
     };
     let parsed = serde_json::from_slice::<Value>(&bytes).ok();
     let parsed = parsed.and_then(|parsed| parsed.get("revision").map_or(Some(0), Value::as_i64));
     let Some(revision) = parsed else {
-        return answers::error(400, "error unmarshalling request");
+        return http_responses::error(400, "error unmarshalling request");
     };
-    let keys = member.view();
+    let keys = member.keys_view();
     let current_revision = keys.current_revision();
     match member.hash_kv(keys, revision).await {
         Ok(hash) => {
@@ -41,48 +41,56 @@ pub(super) async fn hash_kv(
                 "compact_revision": hash.compact_revision,
                 "hash_revision": hash.revision,
             });
-            answers::ok("application/json", response.to_string())
+            http_responses::ok("application/json", response.to_string())
         }
         Err(RequestError::Compacted { .. }) => {
-            answers::error(400, "mvcc: required revision has been compacted")
+            http_responses::error(400, "mvcc: required revision has been compacted")
         }
-        Err(RequestError::FutureRevision { .. }) => answers::error(400, hashes::FUTURE_REVISION),
-        Err(error) => answers::error(500, &error.to_string()),
+        Err(RequestError::FutureRevision { .. }) => {
+            http_responses::error(400, hashes::FUTURE_REVISION)
+        }
+        Err(error) => http_responses::error(500, &error.to_string()),
     }
 }
 
-pub(super) async fn digest(member: &Member, request: &HttpRequest) -> HttpResponse {
-    if let Some(rejection) = refusal(member, request) {
+pub(super) async fn handle_digest_request(
+    member: &MemberHandle,
+    request: &HttpRequest,
+) -> HttpResponse {
+    if let Some(rejection) = reject_wrong_method_or_recipient(member, request) {
         return rejection;
     }
     let Some((scheme, span)) = digests::parse_query(&request.query) else {
-        return answers::error(400, "scheme, from and to must be numbers");
+        return http_responses::error(400, "scheme, from and to must be numbers");
     };
     if scheme != u64::from(DIGEST_SCHEME) || !member.settings().compares_digests {
-        return answers::error(404, "digest scheme is unsupported or digests are disabled");
+        return http_responses::error(404, "digest scheme is unsupported or digests are disabled");
     }
     if member.has_diverged() {
-        return answers::error(digests::STATUS_DIVERGED, "this member has diverged");
+        return http_responses::error(digests::STATUS_DIVERGED, "this member has diverged");
     }
-    let digest = member.query(move |core| core.apply().trail().digest(span));
+    let digest = member.query_core(move |core| core.applied_state().digest_history().digest(span));
     match digest.await.flatten() {
-        Some(digest) => answers::ok("application/json", digests::encode(digest)),
-        None => answers::error(404, "no digests for the requested log entries"),
+        Some(digest) => http_responses::ok("application/json", digests::encode_digest_json(digest)),
+        None => http_responses::error(404, "no digests for the requested log entries"),
     }
 }
 
 /// Rejects methods other than GET, and requests meant for another cluster or member.
-fn refusal(member: &Member, request: &HttpRequest) -> Option<HttpResponse> {
+fn reject_wrong_method_or_recipient(
+    member: &MemberHandle,
+    request: &HttpRequest,
+) -> Option<HttpResponse> {
     let differs = |header, own: String| {
         let named = request.header(header);
         named.is_some_and(|named| !named.is_empty() && named != own)
     };
     if request.method != "GET" {
-        Some(answers::method_not_allowed("GET"))
+        Some(http_responses::method_not_allowed("GET"))
     } else if differs("x-etcd-cluster-id", member.identity().cluster.to_string()) {
-        Some(answers::error(412, "cluster ID mismatch"))
+        Some(http_responses::error(412, "cluster ID mismatch"))
     } else if differs("x-raft-to", member.identity().member.to_string()) {
-        Some(answers::error(412, "to field mismatch"))
+        Some(http_responses::error(412, "to field mismatch"))
     } else {
         None
     }

@@ -8,10 +8,10 @@ use kvorum_member::auth::AuthStore;
 use kvorum_mvcc::watch::StreamId;
 use kvorum_proto::etcdserverpb::WatchCreateRequest;
 
-use super::Watchers;
+use super::WatchThread;
 use crate::errors::cancel_reason;
 
-impl Watchers {
+impl WatchThread {
     /// Records the stream's user if it may watch these keys. Otherwise returns the reason for the client.
     pub(super) fn check_new_watcher(
         &mut self,
@@ -24,7 +24,7 @@ impl Watchers {
             [] => &[0],
             key => key,
         };
-        let access = self.permissions.access(user.principal());
+        let access = self.permissions.permission_checker(user.principal());
         access
             .check_read(key, &request.range_end)
             .map_err(cancel_reason)?;
@@ -39,9 +39,9 @@ impl Watchers {
 
     pub(super) fn recheck_watchers(&mut self, permissions: Arc<AuthStore>) {
         for (id, stream) in &self.streams {
-            let access = permissions.access(stream.user.principal());
+            let access = permissions.permission_checker(stream.user.principal());
             if access.check_root().is_err() {
-                self.hub.cancel_denied(*id, |keys| {
+                self.hub.cancel_unauthorized_watchers(*id, |keys| {
                     let verdict = access.check_read(&keys.start, keys.range_end());
                     verdict.err().map(cancel_reason)
                 });

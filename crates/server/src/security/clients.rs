@@ -7,9 +7,12 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use super::{given, log_start, self_signed, with_protocols};
+use super::{
+    ensure_self_signed_certificate, log_tls_settings, tls_options_from_flags,
+    with_versions_and_ciphers,
+};
 use kvorum_config::{Config, Url};
-use kvorum_transport::{CertificateFile, Side, TlsOptions, TlsServer};
+use kvorum_transport::{CertificateFile, PortRole, TlsServer, TransportTlsOptions};
 
 /// The TLS servers of the client side.
 pub(crate) struct ClientSecurity {
@@ -26,7 +29,7 @@ impl ClientSecurity {
     ///
     /// # Errors
     /// A file cannot be used.
-    pub(crate) fn prepare(config: &Config) -> anyhow::Result<Self> {
+    pub(crate) fn from_config(config: &Config) -> anyhow::Result<Self> {
         let tls = &config.client_tls;
         let clients = || {
             let pages = &config.listen_client_http_urls;
@@ -34,29 +37,29 @@ impl ClientSecurity {
         };
         let options = if tls.auto && tls.is_empty() {
             let urls: Vec<Url> = clients().cloned().collect();
-            TlsOptions {
-                pair: Some(self_signed(config, "client", &urls)?),
-                ..TlsOptions::default()
+            TransportTlsOptions {
+                pair: Some(ensure_self_signed_certificate(config, "client", &urls)?),
+                ..TransportTlsOptions::default()
             }
         } else {
             if tls.auto {
                 warn!("ignoring client auto TLS since certs given");
             }
-            given(tls)
+            tls_options_from_flags(tls)
         };
-        let options = with_protocols(config, options)?;
+        let options = with_versions_and_ciphers(config, options)?;
         for url in clients().filter(|url| !url.is_tls()) {
-            warn_of_plain_port(url, &options);
+            warn_tls_ignored_for_plaintext_url(url, &options);
         }
         let has_tls = clients().any(Url::is_tls);
         let has_secure_metrics = config.listen_metrics_urls.iter().any(Url::is_tls);
         let mut certificates = Vec::new();
         if has_tls || has_secure_metrics {
             certificates = CertificateFile::open_all(&options);
-            log_start(Side::Client, config, tls, &options);
+            log_tls_settings(PortRole::Client, config, tls, &options);
         }
         // Only metrics ports compare the client's address with its certificate.
-        let for_clients = TlsOptions {
+        let for_clients = TransportTlsOptions {
             checks_address: false,
             ..options.clone()
         };
@@ -69,14 +72,14 @@ impl ClientSecurity {
     }
 }
 
-fn warn_of_plain_port(url: &Url, options: &TlsOptions) {
+fn warn_tls_ignored_for_plaintext_url(url: &Url, options: &TransportTlsOptions) {
     if options.pair.is_some() {
         warn!(
             "client-url" = %url,
             "scheme is http or unix while key and cert files are present; ignoring key and cert files"
         );
     }
-    if options.demands_certificate {
+    if options.requires_client_cert {
         warn!(
             "client-url" = %url,
             "scheme is http or unix while --client-cert-auth is enabled; ignoring client cert auth for this URL"

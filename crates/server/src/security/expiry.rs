@@ -14,7 +14,10 @@ const EXPIRY_WARNING_DAYS: i64 = 30;
 const DAY_SECONDS: f64 = 86_400.0;
 
 /// Runs for as long as the member does.
-pub(crate) async fn monitor(mut files: Vec<CertificateFile>, metrics: Arc<Metrics>) {
+pub(crate) async fn monitor_certificate_expiry(
+    mut files: Vec<CertificateFile>,
+    metrics: Arc<Metrics>,
+) {
     if files.is_empty() {
         return;
     }
@@ -30,7 +33,7 @@ pub(crate) async fn monitor(mut files: Vec<CertificateFile>, metrics: Arc<Metric
             };
             let path = file.path().display().to_string();
             let days = (not_after as f64 - now) / DAY_SECONDS;
-            metrics.certificate_expiry.with(&[&path]).set(days);
+            metrics.certificate_expiry.with_labels(&[&path]).set(days);
             let days = days.floor() as i64;
             if last_days.replace(days) == Some(days) {
                 continue;

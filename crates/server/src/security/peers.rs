@@ -7,10 +7,15 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use super::{given, log_start, self_signed, with_protocols};
+use super::{
+    ensure_self_signed_certificate, log_tls_settings, tls_options_from_flags,
+    with_versions_and_ciphers,
+};
 use kvorum_config::{Config, Scheme};
 use kvorum_runtime::peer::Dialer;
-use kvorum_transport::{CertificateFile, Side, TlsClient, TlsError, TlsOptions, TlsServer};
+use kvorum_transport::{
+    CertificateFile, PortRole, TlsClient, TlsError, TlsServer, TransportTlsOptions,
+};
 
 pub(crate) struct PeerSecurity {
     /// `None` without an https peer URL.
@@ -27,45 +32,45 @@ impl PeerSecurity {
     ///
     /// # Errors
     /// A file cannot be used.
-    pub(crate) fn prepare(config: &Config, initialized: bool) -> anyhow::Result<Self> {
+    pub(crate) fn from_config(config: &Config, initialized: bool) -> anyhow::Result<Self> {
         let tls = &config.peer_tls;
         let options = if tls.auto && tls.is_empty() {
-            own(config)?
+            auto_tls_options(config)?
         } else {
             if tls.auto {
                 warn!("ignoring peer auto TLS since certs given");
             }
-            given(tls)
+            tls_options_from_flags(tls)
         };
-        warn_of_plain_ports(config, &options);
-        let options = TlsOptions {
+        warn_tls_ignored_for_plaintext_urls(config, &options);
+        let options = TransportTlsOptions {
             // Peers discovered through SRV records are verified against the domain name.
             server_name: (!initialized && options.ca_file.is_none())
                 .then(|| config.discovery.srv.clone())
                 .filter(|domain| !domain.is_empty()),
-            ..with_protocols(config, options)?
+            ..with_versions_and_ciphers(config, options)?
         };
         let has_port = config.listen_peer_urls.iter().any(|url| url.is_tls());
         let server = has_port.then(|| TlsServer::new(&options)).transpose()?;
         let is_used = options.pair.is_some() || options.ca_file.is_some();
         if is_used {
-            log_start(Side::Peer, config, tls, &options);
+            log_tls_settings(PortRole::Peer, config, tls, &options);
         }
         let certificates = CertificateFile::open_all(&options);
         let client = TlsClient::new(options);
         if is_used {
-            client.check()?;
+            client.load_files()?;
         }
         Ok(Self {
             server: server.map(Arc::new),
-            dialer: Dialer::new(client, config.local_address()),
+            dialer: Dialer::new(client, config.peer_source_address()),
             certificates,
         })
     }
 }
 
 /// A self-signed certificate cannot be verified, so all verification flags are ignored.
-fn own(config: &Config) -> Result<TlsOptions, TlsError> {
+fn auto_tls_options(config: &Config) -> Result<TransportTlsOptions, TlsError> {
     let tls = &config.peer_tls;
     let ignored = [
         ("--peer-client-cert-auth", tls.client_cert_auth),
@@ -84,14 +89,18 @@ fn own(config: &Config) -> Result<TlsOptions, TlsError> {
             "ignored because of --peer-auto-tls, which verifies no certificates"
         );
     }
-    Ok(TlsOptions {
-        pair: Some(self_signed(config, "peer", &config.listen_peer_urls)?),
-        trusts_anybody: true,
-        ..TlsOptions::default()
+    Ok(TransportTlsOptions {
+        pair: Some(ensure_self_signed_certificate(
+            config,
+            "peer",
+            &config.listen_peer_urls,
+        )?),
+        skips_server_verification: true,
+        ..TransportTlsOptions::default()
     })
 }
 
-fn warn_of_plain_ports(config: &Config, options: &TlsOptions) {
+fn warn_tls_ignored_for_plaintext_urls(config: &Config, options: &TransportTlsOptions) {
     let plain = config.listen_peer_urls.iter();
     for url in plain.filter(|url| url.scheme() == Scheme::Http) {
         if options.pair.is_some() {
@@ -100,7 +109,7 @@ fn warn_of_plain_ports(config: &Config, options: &TlsOptions) {
                 "scheme is HTTP while key and cert files are present; ignoring key and cert files"
             );
         }
-        if options.demands_certificate {
+        if options.requires_client_cert {
             warn!(
                 "peer-url" = %url,
                 "scheme is HTTP while --peer-client-cert-auth is enabled; ignoring client cert auth for this URL"

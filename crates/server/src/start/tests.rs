@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 
-use kvorum_member::core::Input;
+use kvorum_member::core::CoreInput;
 use kvorum_member::lease::REVOKES_IN_FLIGHT_MAX;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
@@ -11,20 +11,20 @@ use kvorum_proto::etcdserverpb::{
     WatchResponse,
 };
 use kvorum_proto::ids::LeaseId;
-use kvorum_transport::{CallContext, Caller, Metadata, Peer, StreamEvent};
+use kvorum_transport::{CallContext, InProcessCaller, Metadata, RemoteClient, StreamEvent};
 use prost::Message as _;
 
 use super::*;
 use tempfile::TempDir;
 
-struct Lone {
-    running: Running,
+struct SingleMemberFixture {
+    running: RunningMember,
     /// Declared before the directory so that it is dropped first.
     runtime: tokio::runtime::Runtime,
     _folder: TempDir,
 }
 
-impl Lone {
+impl SingleMemberFixture {
     fn start(flags: &[&str]) -> Self {
         let folder = TempDir::new().expect("create temp directory");
         let mut arguments = vec![format!(
@@ -34,14 +34,15 @@ impl Lone {
         arguments.extend(flags.iter().map(|&flag| flag.to_owned()));
         let config = match config::parse(&arguments, &[]) {
             Ok(parsed) => parsed.config,
-            Err(exit) => panic!("status {}", exit.report()),
+            Err(exit) => panic!("status {}", exit.write_output()),
         };
         let runtime = tokio::runtime::Runtime::new().expect("create runtime");
-        let mut directory = DataDirectory::open(config.data_dir.as_ref()).expect("open data directory");
-        let security = PeerSecurity::prepare(&config, false).expect("load peer TLS settings");
+        let mut directory =
+            DataDirectory::open(config.data_dir.as_ref()).expect("open data directory");
+        let security = PeerSecurity::from_config(&config, false).expect("load peer TLS settings");
         let networking = (runtime.handle(), security.dialer);
         let metrics = Arc::new(Metrics::new(false));
-        let running = start(&config, &mut directory, &metrics, networking);
+        let running = bootstrap_and_start_member(&config, &mut directory, &metrics, networking);
         Self {
             running: running.expect("start member"),
             runtime,
@@ -51,16 +52,23 @@ impl Lone {
 }
 
 /// Sends (leases granted so far, live leases) once per core iteration, until the receiver is dropped.
-fn count_leases(member: Member, granted: Arc<AtomicUsize>, counts: Sender<(usize, usize)>) {
-    member.clone().inspect(move |core, _| {
-        let sample = (granted.load(Ordering::Relaxed), core.apply().grants().len());
+fn report_lease_counts_each_iteration(
+    member: MemberHandle,
+    granted: Arc<AtomicUsize>,
+    counts: Sender<(usize, usize)>,
+) {
+    member.clone().inspect_core(move |core, _| {
+        let sample = (
+            granted.load(Ordering::Relaxed),
+            core.applied_state().grants().len(),
+        );
         if counts.send(sample).is_ok() {
             // A command sent from here would join this iteration. One sent from a response callback joins the
             // next.
             let next_member = member.clone();
-            let make_input = |token, id| Input::TimeToLive { token, id };
-            member.ask_lease(LeaseId(1), make_input, move |_| {
-                count_leases(next_member, granted, counts);
+            let make_input = |token, id| CoreInput::TimeToLive { token, id };
+            member.send_lease_request(LeaseId(1), make_input, move |_| {
+                report_lease_counts_each_iteration(next_member, granted, counts);
             });
         }
     });
@@ -68,17 +76,17 @@ fn count_leases(member: Member, granted: Arc<AtomicUsize>, counts: Sender<(usize
 
 /// Other requests wait for the current iteration, so it must stay short.
 #[test]
-fn leases_that_end_together_are_revoked_over_many_turns() {
+fn simultaneously_expiring_leases_are_revoked_in_bounded_batches() {
     const LEASES: usize = 16 * REVOKES_IN_FLIGHT_MAX;
-    let fixture = Lone::start(&["--heartbeat-interval=10", "--election-timeout=50"]);
+    let fixture = SingleMemberFixture::start(&["--heartbeat-interval=10", "--election-timeout=50"]);
     let member = &fixture.running.member;
     let (sender, counts) = channel();
     let granted = Arc::<AtomicUsize>::default();
-    count_leases(member.clone(), Arc::clone(&granted), sender);
+    report_lease_counts_each_iteration(member.clone(), Arc::clone(&granted), sender);
     for id in 1..=LEASES as i64 {
         let grant = LeaseGrantRequest { id, ttl: 1 };
         let granted = Arc::clone(&granted);
-        member.propose_inside(Payload::LeaseGrant(grant), move |outcome| {
+        member.propose_internal(Payload::LeaseGrant(grant), move |outcome| {
             outcome.expect("grant lease");
             granted.fetch_add(1, Ordering::Relaxed);
         });
@@ -91,27 +99,33 @@ fn leases_that_end_together_are_revoked_over_many_turns() {
     });
     assert!(all_revoked, "{before} leases are left");
     // One group written inline, plus one that the WAL thread finished meanwhile.
-    assert!(largest_batch <= 2 * REVOKES_IN_FLIGHT_MAX, "{largest_batch} leases revoked in one iteration");
+    assert!(
+        largest_batch <= 2 * REVOKES_IN_FLIGHT_MAX,
+        "{largest_batch} leases revoked in one iteration"
+    );
     fixture.running.stop();
 }
 
 /// Calls services as a gateway would, without a connection.
 #[test]
-fn services_are_called_from_inside_the_process() {
-    let fixture = Lone::start(&[]);
-    let limits = Limits {
+fn grpc_services_can_be_called_in_process() {
+    let fixture = SingleMemberFixture::start(&[]);
+    let limits = RequestLimits {
         request_bytes_max: 1 << 20,
         txn_ops_max: 128,
         election_timeout: Duration::from_secs(1),
     };
-    let (member, runtime) = (fixture.running.member.clone(), fixture.runtime.handle().clone());
+    let (member, runtime) = (
+        fixture.running.member.clone(),
+        fixture.runtime.handle().clone(),
+    );
     let metrics = Arc::new(Metrics::new(false));
-    let api = Api::new(member, limits, Arc::clone(&metrics), runtime);
-    let caller = Caller::new(Arc::new(Services(api)), &metrics);
+    let api = GrpcApi::new(member, limits, Arc::clone(&metrics), runtime);
+    let caller = InProcessCaller::new(Arc::new(GrpcDispatcher(api)), &metrics);
     let context = || CallContext {
         metadata: Metadata::default(),
         deadline: None,
-        peer: Arc::new(Peer {
+        peer: Arc::new(RemoteClient {
             address: "inside".to_owned(),
             certificate_name: None,
         }),
@@ -125,7 +139,7 @@ fn services_are_called_from_inside_the_process() {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let mut watch = caller
-            .open("/etcdserverpb.Watch/Watch", context())
+            .open_stream("/etcdserverpb.Watch/Watch", context())
             .expect("open watch stream");
         watch.send(create.encode_to_vec().into());
         let mut next = async || match watch.next().await {
@@ -155,7 +169,8 @@ fn services_are_called_from_inside_the_process() {
             context(),
             range.encode_to_vec().into(),
         );
-        let response = RangeResponse::decode(range.await.expect("range should succeed")).expect("valid response");
+        let response = RangeResponse::decode(range.await.expect("range should succeed"))
+            .expect("valid response");
         assert_eq!(response.kvs[0].value, "1");
     });
     fixture.running.stop();

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::BATCH;
-use super::load::Load;
+use super::load::RequestWorkload;
 
 /// The client thread's name: the test's name, truncated to 15 bytes by the kernel.
 pub(crate) const THREAD: &str = "requests_take_f";
@@ -31,19 +31,19 @@ const PREFIX_BYTES: usize = 5;
 /// Fails the test if the server hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) struct Batch {
+pub(crate) struct EncodedRequestBatch {
     bytes: Vec<u8>,
     /// Offset of each frame's stream id, and the index of its request.
-    streams: Vec<(usize, u32)>,
-    streams_taken: u32,
+    stream_id_offsets: Vec<(usize, u32)>,
+    stream_count: u32,
     requests: usize,
 }
 
-pub(crate) struct Client {
+pub(crate) struct NonAllocatingGrpcClient {
     socket: UnixStream,
     next_stream: u32,
     buffer: Vec<u8>,
-    held: usize,
+    buffered_bytes: usize,
     /// Messages whose prefix was read, and streams that ended.
     messages: usize,
     ended: usize,
@@ -52,23 +52,23 @@ pub(crate) struct Client {
     prefix: Vec<u8>,
 }
 
-impl Client {
+impl NonAllocatingGrpcClient {
     pub(crate) fn connect(path: &Path) -> Result<Self> {
         let mut socket = UnixStream::connect(path)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         let mut first = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         let mut window = INITIAL_WINDOW_SIZE.to_be_bytes().to_vec();
         window.extend_from_slice(&WINDOW.to_be_bytes());
-        frame(&mut first, SETTINGS, 0, 0, &window);
-        frame(&mut first, SETTINGS, ACK, 0, &[]);
+        append_http2_frame(&mut first, SETTINGS, 0, 0, &window);
+        append_http2_frame(&mut first, SETTINGS, ACK, 0, &[]);
         let more = (WINDOW - INITIAL_WINDOW).to_be_bytes();
-        frame(&mut first, WINDOW_UPDATE, 0, 0, &more);
+        append_http2_frame(&mut first, WINDOW_UPDATE, 0, 0, &more);
         socket.write_all(&first)?;
         Ok(Self {
             socket,
             next_stream: 1,
             buffer: vec![0; 1 << 20],
-            held: 0,
+            buffered_bytes: 0,
             messages: 0,
             ended: 0,
             message_left: 0,
@@ -76,26 +76,34 @@ impl Client {
         })
     }
 
-    pub(crate) fn prepare(&mut self) {
-        for load in [Load::grant(), Load::put()] {
-            let mut batch = self.encode(&load, BATCH);
-            self.exchange(&mut batch);
+    pub(crate) fn create_leases_and_keys(&mut self) {
+        for load in [RequestWorkload::lease_grant(), RequestWorkload::put()] {
+            let mut batch = self.encode_batch(&load, BATCH);
+            self.send_batch_and_read_responses(&mut batch);
         }
     }
 
     /// For a streaming workload, this also opens the stream.
-    pub(crate) fn encode(&mut self, load: &Load, requests: usize) -> Batch {
-        let head = head(load.path);
-        let mut batch = Batch {
+    pub(crate) fn encode_batch(
+        &mut self,
+        load: &RequestWorkload,
+        requests: usize,
+    ) -> EncodedRequestBatch {
+        let head = encode_request_headers(load.path);
+        let mut batch = EncodedRequestBatch {
             bytes: Vec::new(),
-            streams: Vec::new(),
-            streams_taken: if load.streams { 0 } else { requests as u32 },
+            stream_id_offsets: Vec::new(),
+            stream_count: if load.is_streaming {
+                0
+            } else {
+                requests as u32
+            },
             requests,
         };
         let stream = self.next_stream;
-        if load.streams {
+        if load.is_streaming {
             let mut opening = Vec::new();
-            frame(&mut opening, HEADERS, END_HEADERS, stream, &head);
+            append_http2_frame(&mut opening, HEADERS, END_HEADERS, stream, &head);
             self.socket.write_all(&opening).unwrap();
             self.next_stream += 2;
         }
@@ -104,13 +112,15 @@ impl Client {
             let mut data = vec![0];
             data.extend_from_slice(&(message.len() as u32).to_be_bytes());
             data.extend_from_slice(&message);
-            if load.streams {
-                frame(&mut batch.bytes, DATA, 0, stream, &data);
+            if load.is_streaming {
+                append_http2_frame(&mut batch.bytes, DATA, 0, stream, &data);
                 continue;
             }
             let mut add = |kind, flags, payload: &[u8]| {
-                batch.streams.push((batch.bytes.len() + 5, number as u32));
-                frame(&mut batch.bytes, kind, flags, 0, payload);
+                batch
+                    .stream_id_offsets
+                    .push((batch.bytes.len() + 5, number as u32));
+                append_http2_frame(&mut batch.bytes, kind, flags, 0, payload);
             };
             add(HEADERS, END_HEADERS, &head);
             let mut rest = &data[..];
@@ -124,49 +134,57 @@ impl Client {
         batch
     }
 
-    pub(crate) fn exchange(&mut self, batch: &mut Batch) {
-        for (offset, number) in &batch.streams {
+    pub(crate) fn send_batch_and_read_responses(&mut self, batch: &mut EncodedRequestBatch) {
+        for (offset, number) in &batch.stream_id_offsets {
             let stream = self.next_stream + 2 * number;
             batch.bytes[*offset..*offset + 4].copy_from_slice(&stream.to_be_bytes());
         }
-        self.next_stream += 2 * batch.streams_taken;
+        self.next_stream += 2 * batch.stream_count;
         (self.messages, self.ended) = (0, 0);
         self.socket.write_all(&batch.bytes).unwrap();
-        while self.messages < batch.requests || self.ended < batch.streams_taken as usize {
-            let read = self.socket.read(&mut self.buffer[self.held..]).unwrap();
+        while self.messages < batch.requests || self.ended < batch.stream_count as usize {
+            let read = self
+                .socket
+                .read(&mut self.buffer[self.buffered_bytes..])
+                .unwrap();
             assert!(read > 0, "the server has closed the connection");
-            self.held += read;
-            self.take_frames();
+            self.buffered_bytes += read;
+            self.parse_buffered_frames();
             assert!(
                 self.ended <= self.messages,
                 "a call ended without a response"
             );
         }
-        assert_eq!(self.messages, batch.requests, "expected one response per request");
+        assert_eq!(
+            self.messages, batch.requests,
+            "expected one response per request"
+        );
     }
 
-    fn take_frames(&mut self) {
+    fn parse_buffered_frames(&mut self) {
         let mut at = 0;
-        while let Some(header) = self.buffer[at..self.held].first_chunk::<FRAME_HEADER_BYTES>() {
+        while let Some(header) =
+            self.buffer[at..self.buffered_bytes].first_chunk::<FRAME_HEADER_BYTES>()
+        {
             let [a, b, c, kind, flags, ..] = *header;
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
             let payload_start = at + FRAME_HEADER_BYTES;
-            if self.held < payload_start + length {
+            if self.buffered_bytes < payload_start + length {
                 break;
             }
             assert_ne!(kind, GOAWAY, "the server sent GOAWAY");
             if kind == DATA {
-                self.take_data(payload_start, payload_start + length);
+                self.count_grpc_messages(payload_start, payload_start + length);
             }
             let may_end = kind == DATA || kind == HEADERS;
             self.ended += usize::from(may_end && flags & END_STREAM != 0);
             at = payload_start + length;
         }
-        self.buffer.copy_within(at..self.held, 0);
-        self.held -= at;
+        self.buffer.copy_within(at..self.buffered_bytes, 0);
+        self.buffered_bytes -= at;
     }
 
-    fn take_data(&mut self, mut at: usize, end: usize) {
+    fn count_grpc_messages(&mut self, mut at: usize, end: usize) {
         while at < end {
             let passed = self.message_left.min(end - at);
             self.message_left -= passed;
@@ -187,7 +205,7 @@ impl Client {
 }
 
 /// Uses only HPACK literals.
-fn head(path: &str) -> Vec<u8> {
+fn encode_request_headers(path: &str) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in [
         (":method", "POST"),
@@ -207,7 +225,7 @@ fn head(path: &str) -> Vec<u8> {
     block
 }
 
-fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+fn append_http2_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     out.extend_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);
     out.extend_from_slice(&[kind, flags]);
     out.extend_from_slice(&stream.to_be_bytes());

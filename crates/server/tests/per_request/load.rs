@@ -14,18 +14,18 @@ const VALUE_BYTES: usize = 256;
 const LARGE_VALUE_BYTES: usize = 64 << 10;
 
 /// One kind of request: request `number` of a batch is `message(number)`.
-pub(crate) struct Load {
+pub(crate) struct RequestWorkload {
     pub(crate) name: &'static str,
     pub(crate) path: &'static str,
     /// Whether all requests are messages of one stream.
-    pub(crate) streams: bool,
+    pub(crate) is_streaming: bool,
     pub(crate) message: fn(usize) -> Vec<u8>,
 }
 
-impl Load {
+impl RequestWorkload {
     pub(crate) fn put() -> Self {
         Self::unary("put", "/etcdserverpb.KV/Put", |number| {
-            put(number).encode_to_vec()
+            put_request(number).encode_to_vec()
         })
     }
 
@@ -34,7 +34,7 @@ impl Load {
         Self::unary("large put", "/etcdserverpb.KV/Put", |number| {
             PutRequest {
                 value: vec![b'v'; LARGE_VALUE_BYTES].into(),
-                ..put(number)
+                ..put_request(number)
             }
             .encode_to_vec()
         })
@@ -43,7 +43,7 @@ impl Load {
     pub(crate) fn range() -> Self {
         Self::unary("range", "/etcdserverpb.KV/Range", |number| {
             RangeRequest {
-                key: key(number).into(),
+                key: numbered_key(number).into(),
                 ..RangeRequest::default()
             }
             .encode_to_vec()
@@ -56,14 +56,14 @@ impl Load {
             let exists = Compare {
                 result: CompareResult::Greater.into(),
                 target: CompareTarget::Version.into(),
-                key: key(number).into(),
+                key: numbered_key(number).into(),
                 target_union: Some(TargetUnion::Version(0)),
                 ..Compare::default()
             };
             TxnRequest {
                 compare: vec![exists],
                 success: vec![RequestOp {
-                    request: Some(Request::RequestPut(put(number))),
+                    request: Some(Request::RequestPut(put_request(number))),
                 }],
                 ..TxnRequest::default()
             }
@@ -73,7 +73,7 @@ impl Load {
 
     pub(crate) fn keep_alive() -> Self {
         Self {
-            streams: true,
+            is_streaming: true,
             ..Self::unary("keep-alive", "/etcdserverpb.Lease/LeaseKeepAlive", |_| {
                 LeaseKeepAliveRequest { id: LEASE }.encode_to_vec()
             })
@@ -81,7 +81,7 @@ impl Load {
     }
 
     /// Setup only: grants the leases.
-    pub(crate) fn grant() -> Self {
+    pub(crate) fn lease_grant() -> Self {
         Self::unary("grant", "/etcdserverpb.Lease/LeaseGrant", |number| {
             LeaseGrantRequest {
                 id: LEASE + number as i64,
@@ -95,20 +95,20 @@ impl Load {
         Self {
             name,
             path,
-            streams: false,
+            is_streaming: false,
             message,
         }
     }
 }
 
-fn put(number: usize) -> PutRequest {
+fn put_request(number: usize) -> PutRequest {
     PutRequest {
-        key: key(number).into(),
+        key: numbered_key(number).into(),
         value: vec![b'v'; VALUE_BYTES].into(),
         ..PutRequest::default()
     }
 }
 
-fn key(number: usize) -> Vec<u8> {
+fn numbered_key(number: usize) -> Vec<u8> {
     format!("key-{number:04}").into_bytes()
 }

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
-use client::Client;
-use load::Load;
+use client::NonAllocatingGrpcClient;
+use load::RequestWorkload;
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -26,15 +26,15 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 /// Requests per socket write.
 const BATCH: usize = 64;
 /// Lets tables grow and threads start before measuring.
-const WARM_UP: usize = 50;
-const COUNTED: usize = 150;
+const WARM_UP_BATCHES: usize = 50;
+const MEASURED_BATCHES: usize = 150;
 
-struct Bound {
+struct PerRequestBudget {
     allocations: f64,
     wake_ups: f64,
 }
 
-impl Bound {
+impl PerRequestBudget {
     fn new(allocations: f64, wake_ups: f64) -> Self {
         Self {
             allocations,
@@ -44,29 +44,32 @@ impl Bound {
 }
 
 #[test]
-fn requests_take_few_allocations_and_no_wake_up_each() {
-    let server = Server::start();
+fn requests_take_few_allocations_and_wakeups() {
+    let server = InProcessServer::start();
     let mut client = server.connect();
-    client.prepare();
+    client.create_leases_and_keys();
     let mut report = Vec::new();
     for (load, budget) in [
-        (Load::put(), Bound::new(0.6, 0.2)),
-        (Load::txn(), Bound::new(0.5, 0.2)),
-        (Load::range(), Bound::new(0.06, 0.1)),
-        (Load::keep_alive(), Bound::new(0.1, 0.2)),
+        (RequestWorkload::put(), PerRequestBudget::new(0.6, 0.2)),
+        (RequestWorkload::txn(), PerRequestBudget::new(0.5, 0.2)),
+        (RequestWorkload::range(), PerRequestBudget::new(0.06, 0.1)),
+        (
+            RequestWorkload::keep_alive(),
+            PerRequestBudget::new(0.1, 0.2),
+        ),
     ] {
-        let mut batch = client.encode(&load, BATCH);
-        for _ in 0..WARM_UP {
-            client.exchange(&mut batch);
+        let mut batch = client.encode_batch(&load, BATCH);
+        for _ in 0..WARM_UP_BATCHES {
+            client.send_batch_and_read_responses(&mut batch);
         }
-        let (wake_ups, region) = (wake_ups(), Region::new(ALLOCATOR));
-        for _ in 0..COUNTED {
-            client.exchange(&mut batch);
+        let (wake_ups, region) = (count_server_wakeups(), Region::new(ALLOCATOR));
+        for _ in 0..MEASURED_BATCHES {
+            client.send_batch_and_read_responses(&mut batch);
         }
         let counted = region.change();
-        let per_request = |count: usize| count as f64 / (BATCH * COUNTED) as f64;
+        let per_request = |count: usize| count as f64 / (BATCH * MEASURED_BATCHES) as f64;
         let allocations = per_request(counted.allocations + counted.reallocations);
-        let woken = per_request(self::wake_ups() - wake_ups);
+        let woken = per_request(count_server_wakeups() - wake_ups);
         report.push(format!(
             "{}: {allocations:.2} allocations, {woken:.3} wake-ups",
             load.name
@@ -77,8 +80,11 @@ fn requests_take_few_allocations_and_no_wake_up_each() {
             load.name
         );
     }
-    for (load, all_max) in [(Load::put(), 2.0), (Load::large_put(), 3.0)] {
-        let (core, all) = lone_put(&mut client, &load, all_max);
+    for (load, all_max) in [
+        (RequestWorkload::put(), 2.0),
+        (RequestWorkload::large_put(), 3.0),
+    ] {
+        let (core, all) = check_sequential_put_wakeups(&mut client, &load, all_max);
         report.push(format!(
             "sequential {}: {all:.3} wake-ups, {core:.3} of the core thread",
             load.name
@@ -90,19 +96,23 @@ fn requests_take_few_allocations_and_no_wake_up_each() {
 /// Returns the wakeups per put of the core thread and of all threads. The connection should drive the state
 /// machines itself, and its own response must not wake it, which would make the runtime wake a second worker.
 /// Apart from the disk, thread switches dominate a single put's latency.
-fn lone_put(client: &mut Client, load: &Load, all_max: f64) -> (f64, f64) {
+fn check_sequential_put_wakeups(
+    client: &mut NonAllocatingGrpcClient,
+    load: &RequestWorkload,
+    all_max: f64,
+) -> (f64, f64) {
     const PUTS: usize = 500;
     const CORE_MAX: f64 = 0.5;
-    let mut batch = client.encode(load, 1);
-    client.exchange(&mut batch);
-    let (core, all) = (wake_ups_of(is_core), wake_ups());
+    let mut batch = client.encode_batch(load, 1);
+    client.send_batch_and_read_responses(&mut batch);
+    let (core, all) = (count_thread_wakeups(is_core_thread), count_server_wakeups());
     for _ in 0..PUTS {
-        client.exchange(&mut batch);
+        client.send_batch_and_read_responses(&mut batch);
     }
     let per_put = |count: usize| count as f64 / PUTS as f64;
     let woken = (
-        per_put(wake_ups_of(is_core) - core),
-        per_put(wake_ups() - all),
+        per_put(count_thread_wakeups(is_core_thread) - core),
+        per_put(count_server_wakeups() - all),
     );
     // A single CPU means a single worker, which must not block on the disk.
     let runs_inline = std::thread::available_parallelism().is_ok_and(|count| count.get() > 1);
@@ -114,17 +124,17 @@ fn lone_put(client: &mut Client, load: &Load, all_max: f64) -> (f64, f64) {
     woken
 }
 
-fn is_core(thread: &str) -> bool {
+fn is_core_thread(thread: &str) -> bool {
     thread == "core"
 }
 
 /// Voluntary context switches of all threads except the client's.
-fn wake_ups() -> usize {
-    wake_ups_of(|thread| thread != client::THREAD)
+fn count_server_wakeups() -> usize {
+    count_thread_wakeups(|thread| thread != client::THREAD)
 }
 
 /// `is_counted` selects threads by name.
-fn wake_ups_of(is_counted: impl Fn(&str) -> bool) -> usize {
+fn count_thread_wakeups(is_counted: impl Fn(&str) -> bool) -> usize {
     let mut sum = 0;
     for task in std::fs::read_dir("/proc/self/task").unwrap().flatten() {
         let read = |name| std::fs::read_to_string(task.path().join(name)).unwrap_or_default();
@@ -141,11 +151,11 @@ fn wake_ups_of(is_counted: impl Fn(&str) -> bool) -> usize {
 }
 
 /// Runs until the process exits.
-struct Server {
+struct InProcessServer {
     folder: PathBuf,
 }
 
-impl Server {
+impl InProcessServer {
     fn start() -> Self {
         let folder =
             std::env::temp_dir().join(format!("kvorum-per-request-{}", std::process::id()));
@@ -168,10 +178,10 @@ impl Server {
         Self { folder }
     }
 
-    fn connect(&self) -> Client {
+    fn connect(&self) -> NonAllocatingGrpcClient {
         // The test runner's timeout bounds this loop. Startup errors go to stderr.
         loop {
-            if let Ok(client) = Client::connect(&self.folder.join("client")) {
+            if let Ok(client) = NonAllocatingGrpcClient::connect(&self.folder.join("client")) {
                 return client;
             }
             std::thread::park_timeout(Duration::from_millis(10));
@@ -179,7 +189,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for InProcessServer {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all::<&Path>(&self.folder);
     }

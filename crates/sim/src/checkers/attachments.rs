@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::lease::Known;
-use crate::history::{Change, History, Outcome, Reply, Request};
+use super::lease::LeaseHistoryIndex;
+use crate::history::{ClientRequest, ClientResponse, KeyChange, RequestOutcome, RunHistory};
 
 /// The keys attached to each lease, replayed in revision order.
 #[derive(Default)]
-struct Attached<'a> {
+struct LeaseAttachments<'a> {
     lease_of: BTreeMap<&'a Bytes, i64>,
     keys_of: BTreeMap<i64, BTreeSet<&'a Bytes>>,
     ended: BTreeSet<i64>,
@@ -17,44 +17,46 @@ struct Attached<'a> {
 
 /// A lease's keys are deleted in one revision, none remains after an acknowledged revoke, and none is
 /// attached later. Relies on lease IDs never being reused.
-pub(super) fn right(history: &History) -> Result<(), String> {
-    let known = Known::new(history);
+pub(super) fn check_keys_deleted_with_lease(history: &RunHistory) -> Result<(), String> {
+    let known = LeaseHistoryIndex::new(history);
     let mut revokes = acknowledged_revokes(history);
-    let mut attached = Attached::default();
+    let mut attached = LeaseAttachments::default();
     for (revision, (at, changes)) in &history.published {
         // Check the revokes acknowledged at earlier revisions first.
         let later = revokes.split_off(revision);
-        attached.judge(std::mem::replace(&mut revokes, later))?;
+        attached.check_revokes(std::mem::replace(&mut revokes, later))?;
         let mut ended = BTreeSet::new();
         for change in changes {
             let key = change.key();
             let before = attached.detach(key);
             match change {
-                Change::Put(pair) if pair.lease != 0 => {
+                KeyChange::Put(pair) if pair.lease != 0 => {
                     attached
                         .attach(key, pair.lease)
                         .map_err(|details| format!("revision {revision}: {details}"))?;
                 }
-                Change::Put(_) => {}
-                Change::Delete(_) if known.somebody_deleted(key, *revision, *at) => {}
-                Change::Delete(_) => ended.extend(before),
+                KeyChange::Put(_) => {}
+                KeyChange::Delete(_) if known.client_may_have_deleted(key, *revision, *at) => {}
+                KeyChange::Delete(_) => ended.extend(before),
             }
         }
         for lease in ended {
             attached
-                .end(lease)
+                .end_lease(lease)
                 .map_err(|details| format!("revision {revision}: {details}"))?;
         }
     }
-    attached.judge(revokes)
+    attached.check_revokes(revokes)
 }
 
 /// Returns the revoked leases, keyed by the revision in the response.
-fn acknowledged_revokes(history: &History) -> BTreeMap<i64, Vec<i64>> {
+fn acknowledged_revokes(history: &RunHistory) -> BTreeMap<i64, Vec<i64>> {
     let mut revokes: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
     for operation in &history.operations {
-        if let (Request::Revoke { lease }, Outcome::Replied(Reply::Done { revision, .. })) =
-            (&operation.request, &operation.outcome)
+        if let (
+            ClientRequest::Revoke { lease },
+            RequestOutcome::Replied(ClientResponse::Done { revision, .. }),
+        ) = (&operation.request, &operation.outcome)
         {
             revokes.entry(*revision).or_default().push(*lease);
         }
@@ -62,7 +64,7 @@ fn acknowledged_revokes(history: &History) -> BTreeMap<i64, Vec<i64>> {
     revokes
 }
 
-impl<'a> Attached<'a> {
+impl<'a> LeaseAttachments<'a> {
     fn attach(&mut self, key: &'a Bytes, lease: i64) -> Result<(), String> {
         self.lease_of.insert(key, lease);
         self.keys_of.entry(lease).or_default().insert(key);
@@ -82,7 +84,7 @@ impl<'a> Attached<'a> {
         Some(lease)
     }
 
-    fn end(&mut self, lease: i64) -> Result<(), String> {
+    fn end_lease(&mut self, lease: i64) -> Result<(), String> {
         self.ended.insert(lease);
         match self.keys_of.remove(&lease) {
             Some(left) if !left.is_empty() => Err(format!(
@@ -92,10 +94,10 @@ impl<'a> Attached<'a> {
         }
     }
 
-    fn judge(&mut self, revokes: BTreeMap<i64, Vec<i64>>) -> Result<(), String> {
+    fn check_revokes(&mut self, revokes: BTreeMap<i64, Vec<i64>>) -> Result<(), String> {
         for (revision, leases) in revokes {
             for lease in leases {
-                let ended = self.end(lease);
+                let ended = self.end_lease(lease);
                 ended.map_err(|details| format!("acknowledged at {revision}: {details}"))?;
             }
         }

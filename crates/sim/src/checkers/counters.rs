@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::history::{Change, History};
-use crate::workload::counters::{KEYS, number};
+use crate::history::{KeyChange, RunHistory};
+use crate::workload::counters::{KEYS, parse_counter};
 
 /// Each write adds one to the previous value. A deleted counter restarts at zero.
-pub(super) fn go_up_by_one(history: &History) -> Result<(), String> {
+pub(super) fn check_increments(history: &RunHistory) -> Result<(), String> {
     let mut counters: BTreeMap<&Bytes, u64> = BTreeMap::new();
     for (revision, (_, changes)) in &history.published {
         for change in changes
             .iter()
             .filter(|it| it.key().starts_with(&[KEYS as u8]))
         {
-            let Change::Put(pair) = change else {
+            let KeyChange::Put(pair) = change else {
                 counters.remove(change.key());
                 continue;
             };
-            let now = number(&pair.value);
+            let now = parse_counter(&pair.value);
             let before = counters.insert(&pair.key, now).unwrap_or_default();
             if now != before + 1 {
                 return Err(format!(

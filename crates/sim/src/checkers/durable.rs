@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::history::{Change, History, Operation, Outcome, Reply, Request, Write};
+use crate::history::{
+    ClientOperation, ClientRequest, ClientResponse, KeyChange, RequestOutcome, RunHistory, TxnWrite,
+};
 
 /// Revisions are contiguous, starting at 2.
-pub(super) fn no_gap(history: &History) -> Result<(), String> {
+pub(super) fn check_contiguous_revisions(history: &RunHistory) -> Result<(), String> {
     for (expected, found) in (2..).zip(history.published.keys()) {
         if *found != expected {
             return Err(format!(
@@ -20,11 +22,11 @@ pub(super) fn no_gap(history: &History) -> Result<(), String> {
 
 /// Every published put comes from a request that was not refused, and appears only once. The lease checker
 /// covers deletes.
-pub(super) fn nothing_invented(history: &History) -> Result<(), String> {
-    let mut writers: BTreeMap<&Bytes, &Operation> = BTreeMap::new();
+pub(super) fn check_no_phantom_writes(history: &RunHistory) -> Result<(), String> {
+    let mut writers: BTreeMap<&Bytes, &ClientOperation> = BTreeMap::new();
     for operation in &history.operations {
-        for (_, value) in written(&operation.request) {
-            if !matches!(operation.outcome, Outcome::Refused(_)) {
+        for (_, value) in written_pairs(&operation.request) {
+            if !matches!(operation.outcome, RequestOutcome::Refused(_)) {
                 writers.insert(value, operation);
             }
         }
@@ -32,14 +34,16 @@ pub(super) fn nothing_invented(history: &History) -> Result<(), String> {
     let mut used: BTreeMap<&Bytes, i64> = BTreeMap::new();
     for (revision, (_, changes)) in &history.published {
         for change in changes {
-            let Change::Put(pair) = change else { continue };
+            let KeyChange::Put(pair) = change else {
+                continue;
+            };
             let Some(operation) = writers.get(&pair.value) else {
                 return Err(format!(
                     "revision {revision}: no client wrote {:?}",
                     pair.value
                 ));
             };
-            let was_requested = written(&operation.request)
+            let was_requested = written_pairs(&operation.request)
                 .iter()
                 .any(|(key, value)| *key == &pair.key && *value == &pair.value);
             if !was_requested {
@@ -60,12 +64,12 @@ pub(super) fn nothing_invented(history: &History) -> Result<(), String> {
 }
 
 /// Every acknowledged write is published in full at the revision in its response.
-pub(super) fn nothing_lost(history: &History) -> Result<(), String> {
+pub(super) fn check_no_lost_writes(history: &RunHistory) -> Result<(), String> {
     for operation in &history.operations {
-        let Outcome::Replied(reply) = &operation.outcome else {
+        let RequestOutcome::Replied(reply) = &operation.outcome else {
             continue;
         };
-        if !changed_something(&operation.request, reply) {
+        if !created_revision(&operation.request, reply) {
             continue;
         }
         let revision = reply.revision().unwrap_or_default();
@@ -74,10 +78,10 @@ pub(super) fn nothing_lost(history: &History) -> Result<(), String> {
                 "acknowledged revision {revision} was never published: {operation:?}"
             ));
         };
-        for (key, value) in written(&operation.request) {
+        for (key, value) in written_pairs(&operation.request) {
             let is_published = changes.iter().any(|change| match change {
-                Change::Put(pair) => pair.key == *key && pair.value == *value,
-                Change::Delete(_) => false,
+                KeyChange::Put(pair) => pair.key == *key && pair.value == *value,
+                KeyChange::Delete(_) => false,
             });
             if !is_published {
                 return Err(format!(
@@ -85,17 +89,19 @@ pub(super) fn nothing_lost(history: &History) -> Result<(), String> {
                 ));
             }
         }
-        if let Request::Txn(txn) = &operation.request
+        if let ClientRequest::Txn(txn) = &operation.request
             && txn.writes.len() != changes.len()
         {
             return Err(format!(
                 "revision {revision} contains {changes:?}, which does not match {operation:?}"
             ));
         }
-        if let (Request::Delete(keys), Reply::Done { deleted, .. }) = (&operation.request, reply) {
+        if let (ClientRequest::Delete(keys), ClientResponse::Done { deleted, .. }) =
+            (&operation.request, reply)
+        {
             let found = changes
                 .iter()
-                .filter(|change| matches!(change, Change::Delete(key) if keys.contains(key)))
+                .filter(|change| matches!(change, KeyChange::Delete(key) if keys.contains(key)))
                 .count();
             if found as i64 != *deleted || found != changes.len() {
                 return Err(format!(
@@ -107,14 +113,14 @@ pub(super) fn nothing_lost(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-fn written(request: &Request) -> Vec<(&Bytes, &Bytes)> {
+fn written_pairs(request: &ClientRequest) -> Vec<(&Bytes, &Bytes)> {
     match request {
-        Request::Put { key, value, .. } => vec![(key, value)],
-        Request::Txn(txn) => {
+        ClientRequest::Put { key, value, .. } => vec![(key, value)],
+        ClientRequest::Txn(txn) => {
             let writes = txn.writes.iter();
             let put = writes.filter_map(|write| match write {
-                Write::Put { key, value, .. } => Some((key, value)),
-                Write::Delete(_) => None,
+                TxnWrite::Put { key, value, .. } => Some((key, value)),
+                TxnWrite::Delete(_) => None,
             });
             put.collect()
         }
@@ -122,11 +128,11 @@ fn written(request: &Request) -> Vec<(&Bytes, &Bytes)> {
     }
 }
 
-fn changed_something(request: &Request, reply: &Reply) -> bool {
+fn created_revision(request: &ClientRequest, reply: &ClientResponse) -> bool {
     match (request, reply) {
-        (Request::Put { .. }, _) => true,
-        (Request::Txn(_), Reply::Txn { succeeded, .. }) => *succeeded,
-        (Request::Delete(_), Reply::Done { deleted, .. }) => *deleted > 0,
+        (ClientRequest::Put { .. }, _) => true,
+        (ClientRequest::Txn(_), ClientResponse::Txn { succeeded, .. }) => *succeeded,
+        (ClientRequest::Delete(_), ClientResponse::Done { deleted, .. }) => *deleted > 0,
         _ => false,
     }
 }

@@ -1,27 +1,29 @@
 //! Checks that only the oldest candidate of an election acts as its leader.
 
-use super::state::State;
-use crate::history::{Change, History, Keys};
-use crate::workload::elections::{CANDIDATES, SPEECH};
-use crate::workload::said;
+use super::state::ModelStore;
+use crate::history::{KeyChange, KeySpan, RunHistory};
+use crate::workload::elections::{CANDIDATES, PROCLAMATION_KEY};
+use crate::workload::value_payload;
 
 /// Every proclamation comes from the candidate with the lowest create revision.
-pub(super) fn the_first_speaks(history: &History) -> Result<(), String> {
-    let candidates = Keys {
+pub(super) fn check_oldest_candidate_leads(history: &RunHistory) -> Result<(), String> {
+    let candidates = KeySpan {
         start: CANDIDATES.into(),
         end: "e0".into(),
     };
-    let mut state = State::new(history);
+    let mut state = ModelStore::new(history);
     for (revision, (_, changes)) in &history.published {
         for change in changes {
-            let Change::Put(pair) = change else { continue };
-            if pair.key != SPEECH {
+            let KeyChange::Put(pair) = change else {
+                continue;
+            };
+            if pair.key != PROCLAMATION_KEY {
                 continue;
             }
-            state.go_to(revision - 1);
-            let current = state.select(&candidates);
+            state.seek_to_revision(revision - 1);
+            let current = state.pairs_in_range(&candidates);
             let first = current.iter().min_by_key(|pair| pair.create_revision);
-            if first.is_none_or(|first| first.key != said(&pair.value)) {
+            if first.is_none_or(|first| first.key != value_payload(&pair.value)) {
                 return Err(format!(
                     "revision {revision}: {:?} proclaimed, but the oldest candidate was {first:?}",
                     pair.value

@@ -2,14 +2,17 @@
 
 use kvorum_proto::ids::Moment;
 
-use super::state::State;
-use crate::history::{History, Holds, Operation, Outcome, Pair, Reply, Request, Txn};
+use super::state::ModelStore;
+use crate::history::{
+    ClientOperation, ClientRequest, ClientResponse, ClientTxn, ExpectedRevision, KeyValuePair,
+    RequestOutcome, RunHistory,
+};
 
 /// A response's revision lies between the newest published revisions at invocation and at return.
 ///
 /// A change is visible once it is published, so this is stricter than comparing responses with each other.
 /// Serializable reads may be stale.
-pub(super) fn respects_real_time(history: &History) -> Result<(), String> {
+pub(super) fn check_real_time_order(history: &RunHistory) -> Result<(), String> {
     let published: Vec<(Moment, i64)> = history
         .published
         .iter()
@@ -20,7 +23,7 @@ pub(super) fn respects_real_time(history: &History) -> Result<(), String> {
         known.checked_sub(1).map_or(1, |last| published[last].1)
     };
     for operation in &history.operations {
-        let Outcome::Replied(reply) = &operation.outcome else {
+        let RequestOutcome::Replied(reply) = &operation.outcome else {
             continue;
         };
         let (Some(revision), Some(returned)) = (reply.revision(), operation.returned) else {
@@ -29,7 +32,7 @@ pub(super) fn respects_real_time(history: &History) -> Result<(), String> {
         let before = newest_at(operation.invoked, false);
         let may_be_stale = matches!(
             operation.request,
-            Request::Range {
+            ClientRequest::Range {
                 serializable: true,
                 ..
             }
@@ -50,32 +53,38 @@ pub(super) fn respects_real_time(history: &History) -> Result<(), String> {
 }
 
 /// A read returns exactly the pairs that existed at its revision.
-pub(super) fn reads_match(history: &History) -> Result<(), String> {
-    let mut reads: Vec<(i64, &Operation)> = Vec::new();
+pub(super) fn check_read_results(history: &RunHistory) -> Result<(), String> {
+    let mut reads: Vec<(i64, &ClientOperation)> = Vec::new();
     for operation in &history.operations {
         if let (
-            Request::Range {
-                revision: requested, ..
+            ClientRequest::Range {
+                revision: requested,
+                ..
             },
-            Outcome::Replied(reply),
+            RequestOutcome::Replied(reply),
         ) = (&operation.request, &operation.outcome)
         {
             let answered = reply.revision().unwrap_or_default();
-            reads.push((if *requested > 0 { *requested } else { answered }, operation));
+            reads.push((
+                if *requested > 0 { *requested } else { answered },
+                operation,
+            ));
         }
     }
     reads.sort_by_key(|(revision, _)| *revision);
-    let mut state = State::new(history);
+    let mut state = ModelStore::new(history);
     for (revision, operation) in reads {
-        state.go_to(revision);
+        state.seek_to_revision(revision);
         let (
-            Request::Range { keys, limit, .. },
-            Outcome::Replied(Reply::Pairs { pairs, count, .. }),
+            ClientRequest::Range { keys, limit, .. },
+            RequestOutcome::Replied(ClientResponse::Pairs { pairs, count, .. }),
         ) = (&operation.request, &operation.outcome)
         else {
-            return Err(format!("unexpected response type for a read: {operation:?}"));
+            return Err(format!(
+                "unexpected response type for a read: {operation:?}"
+            ));
         };
-        let mut expected = state.select(keys);
+        let mut expected = state.pairs_in_range(keys);
         let total = expected.len();
         if *limit > 0 {
             expected.truncate(*limit as usize);
@@ -90,12 +99,12 @@ pub(super) fn reads_match(history: &History) -> Result<(), String> {
 }
 
 /// A transaction succeeds exactly if its conditions hold in the preceding state.
-pub(super) fn conditions_match(history: &History) -> Result<(), String> {
-    let mut transactions: Vec<(i64, &Txn, &Operation)> = Vec::new();
+pub(super) fn check_txn_conditions(history: &RunHistory) -> Result<(), String> {
+    let mut transactions: Vec<(i64, &ClientTxn, &ClientOperation)> = Vec::new();
     for operation in &history.operations {
         if let (
-            Request::Txn(txn),
-            Outcome::Replied(Reply::Txn {
+            ClientRequest::Txn(txn),
+            RequestOutcome::Replied(ClientResponse::Txn {
                 revision,
                 succeeded,
                 ..
@@ -107,25 +116,29 @@ pub(super) fn conditions_match(history: &History) -> Result<(), String> {
         }
     }
     transactions.sort_by_key(|(revision, ..)| *revision);
-    let mut state = State::new(history);
+    let mut state = ModelStore::new(history);
     for (revision, txn, operation) in transactions {
-        state.go_to(revision);
-        let Outcome::Replied(Reply::Txn {
+        state.seek_to_revision(revision);
+        let RequestOutcome::Replied(ClientResponse::Txn {
             succeeded, found, ..
         }) = &operation.outcome
         else {
             continue;
         };
-        let actual: Vec<Option<Pair>> = txn
+        let actual: Vec<Option<KeyValuePair>> = txn
             .conditions
             .iter()
             .map(|condition| state.get(&condition.key).cloned())
             .collect();
         let held = txn.conditions.iter().zip(&actual).all(|(condition, pair)| {
             let pair = pair.as_ref();
-            match condition.holds {
-                Holds::Modified(expected) => pair.map_or(0, |pair| pair.mod_revision) == expected,
-                Holds::Created(expected) => pair.map_or(0, |pair| pair.create_revision) == expected,
+            match condition.expected {
+                ExpectedRevision::Modified(expected) => {
+                    pair.map_or(0, |pair| pair.mod_revision) == expected
+                }
+                ExpectedRevision::Created(expected) => {
+                    pair.map_or(0, |pair| pair.create_revision) == expected
+                }
             }
         });
         if held != *succeeded || (!held && *found != actual) {

@@ -4,25 +4,32 @@ use std::collections::BTreeMap;
 
 use kvorum_proto::ids::Moment;
 
-use super::lease::Known;
-use super::state::State;
-use crate::history::{Change, History, Holds, Outcome, Reply, Request, Write};
-use crate::workload::locks::{FENCED, LOCK};
-use crate::workload::said;
+use super::lease::LeaseHistoryIndex;
+use super::state::ModelStore;
+use crate::history::{
+    ClientRequest, ClientResponse, ExpectedRevision, KeyChange, RequestOutcome, RunHistory,
+    TxnWrite,
+};
+use crate::workload::locks::{FENCED_KEY, LOCK_KEY};
+use crate::workload::value_payload;
 
 /// Each write under the lock carries the current lock's create revision, and these tokens never decrease.
-pub(super) fn fence(history: &History) -> Result<(), String> {
-    let mut state = State::new(history);
+pub(super) fn check_fencing_tokens(history: &RunHistory) -> Result<(), String> {
+    let mut state = ModelStore::new(history);
     let mut highest = 0;
     for (revision, (_, changes)) in &history.published {
         for change in changes {
-            let Change::Put(pair) = change else { continue };
-            if pair.key != FENCED {
+            let KeyChange::Put(pair) = change else {
+                continue;
+            };
+            if pair.key != FENCED_KEY {
                 continue;
             }
-            state.go_to(revision - 1);
-            let fence: i64 = said(&pair.value).parse().unwrap_or_default();
-            let held = state.get(LOCK.as_bytes()).map(|lock| lock.create_revision);
+            state.seek_to_revision(revision - 1);
+            let fence: i64 = value_payload(&pair.value).parse().unwrap_or_default();
+            let held = state
+                .get(LOCK_KEY.as_bytes())
+                .map(|lock| lock.create_revision);
             if held != Some(fence) || fence < highest {
                 return Err(format!(
                     "revision {revision} was written under fence {fence}, the lock had {held:?}, the highest was {highest}"
@@ -35,33 +42,34 @@ pub(super) fn fence(history: &History) -> Result<(), String> {
 }
 
 /// No client acquires the lock until the holder releases it or the holder's lease may have ended.
-pub(super) fn one_holder(history: &History) -> Result<(), String> {
-    let leases = Known::new(history);
+pub(super) fn check_mutual_exclusion(history: &RunHistory) -> Result<(), String> {
+    let leases = LeaseHistoryIndex::new(history);
     // Earliest possible release time, keyed by the lock's create revision.
     let mut releases: BTreeMap<i64, Moment> = BTreeMap::new();
     let mut acquisitions: Vec<(i64, i64)> = Vec::new();
     for operation in &history.operations {
-        let Request::Txn(txn) = &operation.request else {
+        let ClientRequest::Txn(txn) = &operation.request else {
             continue;
         };
         match (&txn.writes[..], &txn.conditions[..], &operation.outcome) {
-            ([Write::Delete(key)], [condition], outcome) if key == LOCK => {
-                if let (Holds::Created(fence), false) =
-                    (condition.holds, matches!(outcome, Outcome::Refused(_)))
-                {
+            ([TxnWrite::Delete(key)], [condition], outcome) if key == LOCK_KEY => {
+                if let (ExpectedRevision::Created(fence), false) = (
+                    condition.expected,
+                    matches!(outcome, RequestOutcome::Refused(_)),
+                ) {
                     let first = releases.entry(fence).or_insert(operation.invoked);
                     *first = operation.invoked.min(*first);
                 }
             }
             (
-                [Write::Put { key, lease, .. }],
+                [TxnWrite::Put { key, lease, .. }],
                 _,
-                Outcome::Replied(Reply::Txn {
+                RequestOutcome::Replied(ClientResponse::Txn {
                     revision,
                     succeeded: true,
                     ..
                 }),
-            ) if key == LOCK => acquisitions.push((*revision, *lease)),
+            ) if key == LOCK_KEY => acquisitions.push((*revision, *lease)),
             _ => {}
         }
     }
@@ -73,13 +81,13 @@ pub(super) fn one_holder(history: &History) -> Result<(), String> {
         };
         let is_released = releases.get(&fence).is_some_and(|first| first <= at);
         let deleted = history.operations.iter().any(|operation| {
-            matches!(&operation.request, Request::Delete(keys) if keys.contains(LOCK.as_bytes()))
+            matches!(&operation.request, ClientRequest::Delete(keys) if keys.contains(LOCK_KEY.as_bytes()))
         });
-        if is_released || deleted || leases.somebody_revoked(lease, *at) {
+        if is_released || deleted || leases.revoke_was_requested(lease, *at) {
             continue;
         }
-        let promise = leases.promised(lease, *at);
-        let until = promise.map_or(Moment::default(), |promise| promise.holds_until(history));
+        let promise = leases.longest_guarantee(lease, *at);
+        let until = promise.map_or(Moment::default(), |promise| promise.valid_until(history));
         if *at < until {
             return Err(format!(
                 "lock with token {fence} was held until {until:?}, but token {next} acquired it at {at:?}"

@@ -8,10 +8,10 @@
 
 mod appends;
 mod attachments;
+mod compaction;
 mod counters;
 mod durable;
 mod elections;
-mod kept;
 mod lease;
 mod linearizable;
 mod locks;
@@ -19,7 +19,7 @@ mod sets;
 mod state;
 mod watch;
 
-use crate::history::History;
+use crate::history::RunHistory;
 
 /// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,59 +27,89 @@ pub struct Violation {
     /// Name of the property.
     pub property: &'static str,
     /// Observed and expected behaviour.
-    pub story: String,
+    pub details: String,
 }
 
 /// Runs all checkers and returns their violations.
 #[must_use]
-pub fn check(history: &History) -> Vec<Violation> {
+pub fn check_history(history: &RunHistory) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut record = |property, result: Result<(), String>| {
         if let Err(details) = result {
-            violations.push(Violation { property, story: details });
+            violations.push(Violation { property, details });
         }
     };
-    record("revisions have no gap", durable::no_gap(history));
-    record("no phantom writes", durable::nothing_invented(history));
-    record("no acknowledged write is lost", durable::nothing_lost(history));
-    record("linearizable", linearizable::respects_real_time(history));
+    record(
+        "revisions have no gap",
+        durable::check_contiguous_revisions(history),
+    );
+    record(
+        "no phantom writes",
+        durable::check_no_phantom_writes(history),
+    );
+    record(
+        "no acknowledged write is lost",
+        durable::check_no_lost_writes(history),
+    );
+    record("linearizable", linearizable::check_real_time_order(history));
     record(
         "reads match their revision",
-        linearizable::reads_match(history),
+        linearizable::check_read_results(history),
     );
     record(
         "transaction conditions are correct",
-        linearizable::conditions_match(history),
+        linearizable::check_txn_conditions(history),
     );
     record(
         "watch events are ordered, unique, complete, atomic",
-        watch::complete(history),
+        watch::check_event_delivery(history),
     );
-    record("progress notifications are correct", watch::bookmarks(history));
-    record("watchers catch up", watch::caught_up(history));
+    record(
+        "progress notifications are correct",
+        watch::check_progress_notifications(history),
+    );
+    record(
+        "watchers catch up",
+        watch::check_watchers_caught_up(history),
+    );
     record(
         "only compaction cancels watches",
-        watch::ended_by_compactions(history),
+        watch::check_cancellations_match_compactions(history),
     );
-    record("leases never expire early", lease::never_early(history));
-    record("live leases are always found", lease::never_denied(history));
-    record("keys are deleted with their lease", attachments::right(history));
-    record("watch prev_kv is correct", watch::before(history));
+    record(
+        "leases never expire early",
+        lease::check_no_early_expiry(history),
+    );
+    record(
+        "live leases are always found",
+        lease::check_live_leases_are_found(history),
+    );
+    record(
+        "keys are deleted with their lease",
+        attachments::check_keys_deleted_with_lease(history),
+    );
+    record("watch prev_kv is correct", watch::check_prev_kv(history));
     record(
         "compaction retains later revisions",
-        kept::keeps_what_it_must(history),
+        compaction::check_retained_history(history),
     );
-    record("counters go up by one", counters::go_up_by_one(history));
-    record("sets lose no elements", sets::lose_nothing(history));
+    record("counters go up by one", counters::check_increments(history));
     record(
-        "lists are append-only",
-        appends::grow_at_their_end(history),
+        "sets lose no elements",
+        sets::check_no_lost_elements(history),
     );
-    record("lock fencing tokens are valid", locks::fence(history));
-    record("lock has one holder", locks::one_holder(history));
+    record("lists are append-only", appends::check_append_only(history));
+    record(
+        "lock fencing tokens are valid",
+        locks::check_fencing_tokens(history),
+    );
+    record(
+        "lock has one holder",
+        locks::check_mutual_exclusion(history),
+    );
     record(
         "the oldest candidate leads",
-        elections::the_first_speaks(history),
+        elections::check_oldest_candidate_leads(history),
     );
     violations
 }

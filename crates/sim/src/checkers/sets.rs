@@ -6,36 +6,38 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kvorum_proto::ids::Moment;
 
-use crate::history::{History, Keys, Operation, Outcome, Reply, Request, Write};
+use crate::history::{
+    ClientOperation, ClientRequest, ClientResponse, KeySpan, RequestOutcome, RunHistory, TxnWrite,
+};
 use crate::workload::sets::ELEMENTS;
 
 /// The interval in which an element was certainly in the set.
 #[derive(Debug)]
-struct Element {
-    asked: Moment,
-    added: Moment,
+struct ElementLifetime {
+    add_requested_at: Moment,
+    add_acknowledged_at: Moment,
     /// Earliest possible removal.
     until: Option<Moment>,
 }
 
 /// A read that starts after an insert sees the element, unless a removal may have taken effect.
-pub(super) fn lose_nothing(history: &History) -> Result<(), String> {
-    let mut elements: BTreeMap<&Bytes, Element> = BTreeMap::new();
+pub(super) fn check_no_lost_elements(history: &RunHistory) -> Result<(), String> {
+    let mut elements: BTreeMap<&Bytes, ElementLifetime> = BTreeMap::new();
     for operation in &history.operations {
-        note_added(operation, &mut elements);
+        record_insertions(operation, &mut elements);
     }
     for operation in &history.operations {
-        note_taken(operation, &mut elements);
+        record_removals(operation, &mut elements);
     }
     for operation in &history.operations {
         let (
-            Request::Range {
+            ClientRequest::Range {
                 keys,
                 revision: 0,
                 serializable: false,
                 limit: 0,
             },
-            Outcome::Replied(Reply::Pairs { pairs, .. }),
+            RequestOutcome::Replied(ClientResponse::Pairs { pairs, .. }),
             Some(returned),
         ) = (&operation.request, &operation.outcome, operation.returned)
         else {
@@ -45,7 +47,7 @@ pub(super) fn lose_nothing(history: &History) -> Result<(), String> {
             continue;
         }
         for (key, element) in &elements {
-            let was_there = element.added < operation.invoked
+            let was_there = element.add_acknowledged_at < operation.invoked
                 && element.until.is_none_or(|until| until > returned)
                 && keys.contains(key);
             if was_there && pairs.binary_search_by(|pair| pair.key.cmp(key)).is_err() {
@@ -56,10 +58,13 @@ pub(super) fn lose_nothing(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-fn note_added<'a>(operation: &'a Operation, elements: &mut BTreeMap<&'a Bytes, Element>) {
+fn record_insertions<'a>(
+    operation: &'a ClientOperation,
+    elements: &mut BTreeMap<&'a Bytes, ElementLifetime>,
+) {
     let (
-        Request::Txn(txn),
-        Outcome::Replied(Reply::Txn {
+        ClientRequest::Txn(txn),
+        RequestOutcome::Replied(ClientResponse::Txn {
             succeeded: true, ..
         }),
         Some(added),
@@ -68,16 +73,16 @@ fn note_added<'a>(operation: &'a Operation, elements: &mut BTreeMap<&'a Bytes, E
         return;
     };
     for write in &txn.writes {
-        if let Write::Put { key, .. } = write
+        if let TxnWrite::Put { key, .. } = write
             && key.starts_with(ELEMENTS.as_bytes())
         {
             let asked = operation.invoked;
             let until = None;
             elements.insert(
                 key,
-                Element {
-                    asked,
-                    added,
+                ElementLifetime {
+                    add_requested_at: asked,
+                    add_acknowledged_at: added,
                     until,
                 },
             );
@@ -86,13 +91,13 @@ fn note_added<'a>(operation: &'a Operation, elements: &mut BTreeMap<&'a Bytes, E
 }
 
 /// A removal may take effect as soon as it is sent, unless it returned before the insert was sent.
-fn note_taken(operation: &Operation, elements: &mut BTreeMap<&Bytes, Element>) {
-    let taken: Vec<Keys> = match &operation.request {
-        Request::Delete(keys) => vec![keys.clone()],
-        Request::Txn(txn) => {
-            let deleted = |write: &Write| match write {
-                Write::Delete(key) => Some(Keys::one(key.clone())),
-                Write::Put { .. } => None,
+fn record_removals(operation: &ClientOperation, elements: &mut BTreeMap<&Bytes, ElementLifetime>) {
+    let taken: Vec<KeySpan> = match &operation.request {
+        ClientRequest::Delete(keys) => vec![keys.clone()],
+        ClientRequest::Txn(txn) => {
+            let deleted = |write: &TxnWrite| match write {
+                TxnWrite::Delete(key) => Some(KeySpan::single_key(key.clone())),
+                TxnWrite::Put { .. } => None,
             };
             txn.writes.iter().filter_map(deleted).collect()
         }
@@ -103,7 +108,7 @@ fn note_taken(operation: &Operation, elements: &mut BTreeMap<&Bytes, Element>) {
         for (key, element) in &mut *elements {
             let was_before = operation
                 .returned
-                .is_some_and(|returned| returned < element.asked);
+                .is_some_and(|returned| returned < element.add_requested_at);
             if keys.contains(key) && !was_before && element.until.is_none_or(|until| until > at) {
                 element.until = Some(at);
             }

@@ -5,18 +5,18 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::history::{Change, History, Keys, Pair};
+use crate::history::{KeyChange, KeySpan, KeyValuePair, RunHistory};
 
 /// The store's contents at one revision.
-pub(super) struct State<'a> {
-    history: &'a History,
+pub(super) struct ModelStore<'a> {
+    history: &'a RunHistory,
     revision: i64,
-    pairs: BTreeMap<Bytes, Pair>,
+    pairs: BTreeMap<Bytes, KeyValuePair>,
 }
 
-impl<'a> State<'a> {
+impl<'a> ModelStore<'a> {
     /// The empty store at revision 1.
-    pub(super) fn new(history: &'a History) -> Self {
+    pub(super) fn new(history: &'a RunHistory) -> Self {
         Self {
             history,
             revision: 1,
@@ -25,7 +25,7 @@ impl<'a> State<'a> {
     }
 
     /// Seeking backwards replays from the start.
-    pub(super) fn go_to(&mut self, revision: i64) {
+    pub(super) fn seek_to_revision(&mut self, revision: i64) {
         if revision < self.revision {
             *self = Self::new(self.history);
         }
@@ -33,10 +33,10 @@ impl<'a> State<'a> {
         for (_, (_, changes)) in self.history.published.range(passed) {
             for change in changes {
                 match change {
-                    Change::Put(pair) => {
+                    KeyChange::Put(pair) => {
                         self.pairs.insert(pair.key.clone(), pair.clone());
                     }
-                    Change::Delete(key) => {
+                    KeyChange::Delete(key) => {
                         self.pairs.remove(key);
                     }
                 }
@@ -45,15 +45,15 @@ impl<'a> State<'a> {
         self.revision = revision;
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Pair> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<&KeyValuePair> {
         self.pairs.get(key)
     }
 
-    pub(super) fn all(&self) -> Vec<Pair> {
+    pub(super) fn all_pairs(&self) -> Vec<KeyValuePair> {
         self.pairs.values().cloned().collect()
     }
 
-    pub(super) fn select(&self, keys: &Keys) -> Vec<Pair> {
+    pub(super) fn pairs_in_range(&self, keys: &KeySpan) -> Vec<KeyValuePair> {
         self.pairs
             .values()
             .filter(|pair| keys.contains(&pair.key))

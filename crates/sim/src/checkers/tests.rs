@@ -5,18 +5,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_proto::ids::Moment;
 
-use super::check;
+use super::check_history;
 use crate::history::{
-    Change, Condition, History, Holds, Kept, Keys, Operation, Outcome, Pair, Reply, Request, Txn,
-    WatchMessage, Watched, Without, Write,
+    ClientOperation, ClientRequest, ClientResponse, ClientTxn, ExpectedRevision, KeyChange,
+    KeySpan, KeyValuePair, RequestOutcome, RevisionSample, RunHistory, TxnCondition, TxnWrite,
+    WatchFilter, WatchMessage, WatcherHistory,
 };
 
-fn at(seconds: u64) -> Moment {
+fn at_second(seconds: u64) -> Moment {
     Moment(Duration::from_secs(seconds))
 }
 
-fn pair(key: &'static str, value: &'static str, create: i64, revision: i64, version: i64) -> Pair {
-    Pair {
+fn pair(
+    key: &'static str,
+    value: &'static str,
+    create: i64,
+    revision: i64,
+    version: i64,
+) -> KeyValuePair {
+    KeyValuePair {
         key: Bytes::from_static(key.as_bytes()),
         value: Bytes::from_static(value.as_bytes()),
         create_revision: create,
@@ -26,34 +33,34 @@ fn pair(key: &'static str, value: &'static str, create: i64, revision: i64, vers
     }
 }
 
-fn operation(from: u64, to: u64, request: Request, reply: Reply) -> Operation {
-    Operation {
+fn operation(from: u64, to: u64, request: ClientRequest, reply: ClientResponse) -> ClientOperation {
+    ClientOperation {
         client: 0,
-        invoked: at(from),
-        returned: Some(at(to)),
+        invoked: at_second(from),
+        returned: Some(at_second(to)),
         request,
-        outcome: Outcome::Replied(reply),
+        outcome: RequestOutcome::Replied(reply),
     }
 }
 
-fn put(key: &'static str, value: &'static str) -> Request {
-    Request::Put {
+fn put(key: &'static str, value: &'static str) -> ClientRequest {
+    ClientRequest::Put {
         key: Bytes::from_static(key.as_bytes()),
         value: value.into(),
         lease: 0,
     }
 }
 
-fn done(revision: i64) -> Reply {
-    Reply::Done {
+fn done_reply(revision: i64) -> ClientResponse {
+    ClientResponse::Done {
         revision,
         deleted: 0,
         ttl_seconds: 0,
     }
 }
 
-fn succeeded(revision: i64) -> Reply {
-    Reply::Txn {
+fn successful_txn_reply(revision: i64) -> ClientResponse {
+    ClientResponse::Txn {
         revision,
         succeeded: true,
         found: Vec::new(),
@@ -61,38 +68,43 @@ fn succeeded(revision: i64) -> Reply {
 }
 
 /// Grants lease 7 for ten seconds. The response arrives at second 10.
-fn granted() -> Operation {
+fn grant_operation() -> ClientOperation {
     let (lease, ttl_seconds) = (7, 10);
-    let reply = Reply::Done {
+    let reply = ClientResponse::Done {
         revision: 3,
         deleted: 0,
         ttl_seconds,
     };
-    operation(9, 10, Request::Grant { lease, ttl_seconds }, reply)
+    operation(9, 10, ClientRequest::Grant { lease, ttl_seconds }, reply)
 }
 
 /// A keep-alive for lease 7 that reports the lease as missing.
-fn denied(from: u64, to: u64) -> Operation {
-    let reply = Reply::KeptAlive { ttl_seconds: 0 };
-    operation(from, to, Request::KeepAlive { lease: 7 }, reply)
+fn failed_keep_alive(from: u64, to: u64) -> ClientOperation {
+    let reply = ClientResponse::KeptAlive { ttl_seconds: 0 };
+    operation(from, to, ClientRequest::KeepAlive { lease: 7 }, reply)
 }
 
 /// A pair attached to lease 7.
-fn leased(key: &'static str, revision: i64) -> Pair {
-    Pair {
+fn leased_pair(key: &'static str, revision: i64) -> KeyValuePair {
+    KeyValuePair {
         lease: 7,
         ..pair(key, "leased", revision, revision, 1)
     }
 }
 
-fn read(from: u64, to: u64, revision: i64, pairs: Vec<Pair>) -> Operation {
-    let request = Request::Range {
-        keys: Keys::all(),
+fn read_all_operation(
+    from: u64,
+    to: u64,
+    revision: i64,
+    pairs: Vec<KeyValuePair>,
+) -> ClientOperation {
+    let request = ClientRequest::Range {
+        keys: KeySpan::all(),
         revision: 0,
         serializable: false,
         limit: 0,
     };
-    let reply = Reply::Pairs {
+    let reply = ClientResponse::Pairs {
         revision,
         count: pairs.len() as i64,
         pairs,
@@ -100,13 +112,18 @@ fn read(from: u64, to: u64, revision: i64, pairs: Vec<Pair>) -> Operation {
     operation(from, to, request, reply)
 }
 
-fn txn(condition: &'static str, holds: Holds, key: &'static str, value: &'static str) -> Request {
-    Request::Txn(Txn {
-        conditions: vec![Condition {
+fn conditional_put(
+    condition: &'static str,
+    holds: ExpectedRevision,
+    key: &'static str,
+    value: &'static str,
+) -> ClientRequest {
+    ClientRequest::Txn(ClientTxn {
+        conditions: vec![TxnCondition {
             key: condition.into(),
-            holds,
+            expected: holds,
         }],
-        writes: vec![Write::Put {
+        writes: vec![TxnWrite::Put {
             key: key.into(),
             value: value.into(),
             lease: 0,
@@ -115,44 +132,54 @@ fn txn(condition: &'static str, holds: Holds, key: &'static str, value: &'static
 }
 
 /// Two puts, each followed by a read, and a watcher on all keys.
-fn sound() -> History {
+fn valid_history() -> RunHistory {
     let first = pair("a", "1", 2, 2, 1);
     let second = pair("a", "2", 2, 3, 2);
-    let mut history = History::default();
-    publish(&mut history, 2, 1, vec![Change::Put(first.clone())]);
-    publish(&mut history, 3, 5, vec![Change::Put(second.clone())]);
+    let mut history = RunHistory::default();
+    publish_revision(&mut history, 2, 1, vec![KeyChange::Put(first.clone())]);
+    publish_revision(&mut history, 3, 5, vec![KeyChange::Put(second.clone())]);
     history.operations = vec![
-        operation(0, 2, put("a", "1"), done(2)),
-        read(3, 4, 2, vec![first.clone()]),
-        operation(4, 6, put("a", "2"), done(3)),
-        read(7, 8, 3, vec![second.clone()]),
+        operation(0, 2, put("a", "1"), done_reply(2)),
+        read_all_operation(3, 4, 2, vec![first.clone()]),
+        operation(4, 6, put("a", "2"), done_reply(3)),
+        read_all_operation(7, 8, 3, vec![second.clone()]),
     ];
-    history.watchers.push(Watched {
-        keys: Some(Keys::all()),
+    history.watchers.push(WatcherHistory {
+        keys: Some(KeySpan::all()),
         start_revision: 2,
-        without: Without::Nothing,
+        filter: WatchFilter::AllEvents,
         messages: vec![
-            WatchMessage::Events(vec![(2, Change::Put(first))]),
+            WatchMessage::Events(vec![(2, KeyChange::Put(first))]),
             WatchMessage::Progress(2),
-            WatchMessage::Events(vec![(3, Change::Put(second))]),
+            WatchMessage::Events(vec![(3, KeyChange::Put(second))]),
         ],
     });
     history
 }
 
-fn publish(history: &mut History, revision: i64, seconds: u64, changes: Vec<Change>) {
-    history.published.insert(revision, (at(seconds), changes));
+fn publish_revision(
+    history: &mut RunHistory,
+    revision: i64,
+    seconds: u64,
+    changes: Vec<KeyChange>,
+) {
+    history
+        .published
+        .insert(revision, (at_second(seconds), changes));
 }
 
-fn found(history: &History) -> Vec<&'static str> {
-    check(history).iter().map(|it| it.property).collect()
+fn violated_properties(history: &RunHistory) -> Vec<&'static str> {
+    check_history(history)
+        .iter()
+        .map(|it| it.property)
+        .collect()
 }
 
 /// Modifies the valid history and asserts that `property` is reported.
-fn broken(break_it: impl FnOnce(&mut History), property: &str) {
-    let mut history = sound();
+fn assert_violates(break_it: impl FnOnce(&mut RunHistory), property: &str) {
+    let mut history = valid_history();
     break_it(&mut history);
-    let found = found(&history);
+    let found = violated_properties(&history);
     assert!(
         found.contains(&property),
         "expected a violation of {property}, got {found:?}"
@@ -160,116 +187,126 @@ fn broken(break_it: impl FnOnce(&mut History), property: &str) {
 }
 
 /// Publishes a change that no client requested.
-fn invented(change: Change, property: &str) {
-    broken(|h| publish(h, 4, 9, vec![change]), property);
+fn assert_phantom_change_violates(change: KeyChange, property: &str) {
+    assert_violates(|h| publish_revision(h, 4, 9, vec![change]), property);
 }
 
 #[test]
-fn a_sound_history_passes() {
-    assert_eq!(check(&sound()), []);
+fn valid_history_passes() {
+    assert_eq!(check_history(&valid_history()), []);
 }
 
 #[test]
-fn a_lost_write_is_found() {
-    broken(
+fn reports_lost_write() {
+    assert_violates(
         |h| drop(h.published.remove(&3)),
         "no acknowledged write is lost",
     );
 }
 
 #[test]
-fn an_invented_write_is_found() {
-    let change = Change::Put(pair("b", "nobody", 4, 4, 1));
-    invented(change, "no phantom writes");
+fn reports_phantom_write() {
+    let change = KeyChange::Put(pair("b", "nobody", 4, 4, 1));
+    assert_phantom_change_violates(change, "no phantom writes");
 }
 
 #[test]
-fn a_write_that_happened_twice_is_found() {
-    let change = Change::Put(pair("a", "1", 2, 4, 3));
-    invented(change, "no phantom writes");
+fn reports_write_applied_twice() {
+    let change = KeyChange::Put(pair("a", "1", 2, 4, 3));
+    assert_phantom_change_violates(change, "no phantom writes");
 }
 
 #[test]
-fn a_deletion_that_nobody_asked_for_is_found() {
-    invented(Change::Delete("a".into()), "leases never expire early");
+fn reports_unrequested_delete() {
+    assert_phantom_change_violates(KeyChange::Delete("a".into()), "leases never expire early");
 }
 
 #[test]
-fn a_gap_in_revisions_is_found() {
-    broken(|h| drop(h.published.remove(&2)), "revisions have no gap");
+fn reports_revision_gap() {
+    assert_violates(|h| drop(h.published.remove(&2)), "revisions have no gap");
 }
 
 #[test]
-fn a_read_of_something_else_is_found() {
+fn reports_stale_future_and_inconsistent_reads() {
     let (older, newer) = (pair("a", "1", 2, 2, 1), pair("a", "2", 2, 3, 2));
-    let wrong = |read: Operation, property| broken(|h| h.operations.push(read), property);
-    wrong(read(9, 10, 2, vec![older.clone()]), "linearizable");
-    wrong(read(3, 4, 3, vec![newer]), "linearizable");
-    wrong(read(9, 10, 3, vec![older]), "reads match their revision");
+    let wrong =
+        |read: ClientOperation, property| assert_violates(|h| h.operations.push(read), property);
+    wrong(
+        read_all_operation(9, 10, 2, vec![older.clone()]),
+        "linearizable",
+    );
+    wrong(read_all_operation(3, 4, 3, vec![newer]), "linearizable");
+    wrong(
+        read_all_operation(9, 10, 3, vec![older]),
+        "reads match their revision",
+    );
 }
 
 #[test]
-fn a_watcher_left_behind_is_found() {
+fn reports_watcher_that_never_catches_up() {
     let rested = |newest: i64| {
-        let mut history = sound();
-        history.rested_at = Some(3);
+        let mut history = valid_history();
+        history.final_revision = Some(3);
         history.watchers[0].messages.truncate(newest as usize);
-        check(&history)
+        check_history(&history)
     };
     assert_eq!(rested(3), []);
     assert_eq!(rested(2)[0].property, "watchers catch up");
 }
 
 #[test]
-fn an_end_without_a_compaction_is_found() {
-    broken(
+fn reports_watch_canceled_without_compaction() {
+    assert_violates(
         |h| h.watchers[0].messages.push(WatchMessage::Compacted(3)),
         "only compaction cancels watches",
     );
 }
 
 #[test]
-fn a_lease_that_is_denied_while_it_lives_is_found() {
+fn reports_failed_keep_alive_of_live_lease() {
     let denied_at = |asked| {
-        let mut history = sound();
-        history.operations.extend([granted(), denied(asked, asked)]);
-        found(&history)
+        let mut history = valid_history();
+        history
+            .operations
+            .extend([grant_operation(), failed_keep_alive(asked, asked)]);
+        violated_properties(&history)
     };
     assert_eq!(denied_at(18), ["live leases are always found"]);
     assert_eq!(denied_at(20), Vec::<&str>::new());
 }
 
 #[test]
-fn a_condition_judged_wrongly_is_found() {
-    let request = txn("a", Holds::Modified(2), "a", "3");
-    broken(
+fn reports_wrongly_evaluated_txn_condition() {
+    let request = conditional_put("a", ExpectedRevision::Modified(2), "a", "3");
+    assert_violates(
         |h| {
-            publish(h, 4, 9, vec![Change::Put(pair("a", "3", 2, 4, 3))]);
-            h.operations.push(operation(9, 10, request, succeeded(4)));
+            publish_revision(h, 4, 9, vec![KeyChange::Put(pair("a", "3", 2, 4, 3))]);
+            h.operations
+                .push(operation(9, 10, request, successful_txn_reply(4)));
         },
         "transaction conditions are correct",
     );
 }
 
 #[test]
-fn a_watcher_that_misses_repeats_or_swaps_is_found() {
+fn reports_missing_duplicated_or_reordered_watch_events() {
     let property = "watch events are ordered, unique, complete, atomic";
-    broken(|h| drop(h.watchers[0].messages.remove(0)), property);
-    broken(
+    assert_violates(|h| drop(h.watchers[0].messages.remove(0)), property);
+    assert_violates(
         |h| {
             let again = h.watchers[0].messages[2].clone();
             h.watchers[0].messages.push(again);
         },
         property,
     );
-    broken(|h| h.watchers[0].messages.swap(0, 2), property);
+    assert_violates(|h| h.watchers[0].messages.swap(0, 2), property);
 }
 
 #[test]
-fn a_revision_in_parts_is_found() {
-    broken(
+fn reports_revision_split_across_watch_messages() {
+    assert_violates(
         |h| {
-            let other = Change::Put(pair("b", "x", 3, 3, 1));
+            let other = KeyChange::Put(pair("b", "x", 3, 3, 1));
             h.published.get_mut(&3).unwrap().1.push(other.clone());
             h.watchers[0]
                 .messages
@@ -280,117 +317,133 @@ fn a_revision_in_parts_is_found() {
 }
 
 #[test]
-fn a_bookmark_that_promises_too_much_is_found() {
-    broken(
+fn reports_progress_notification_ahead_of_events() {
+    assert_violates(
         |h| h.watchers[0].messages.insert(1, WatchMessage::Progress(3)),
         "progress notifications are correct",
     );
 }
 
 #[test]
-fn a_lease_that_ends_early_is_found() {
+fn reports_early_lease_expiry() {
     let deleted_at = |seconds| {
-        let mut history = sound();
-        let request = Request::Put {
+        let mut history = valid_history();
+        let request = ClientRequest::Put {
             key: "l".into(),
             value: "leased".into(),
             lease: 7,
         };
-        let attached = operation(10, 11, request, done(4));
-        history.operations.extend([granted(), attached]);
-        publish(&mut history, 4, 11, vec![Change::Put(leased("l", 4))]);
-        publish(&mut history, 5, seconds, vec![Change::Delete("l".into())]);
-        found(&history)
+        let attached = operation(10, 11, request, done_reply(4));
+        history.operations.extend([grant_operation(), attached]);
+        publish_revision(
+            &mut history,
+            4,
+            11,
+            vec![KeyChange::Put(leased_pair("l", 4))],
+        );
+        publish_revision(
+            &mut history,
+            5,
+            seconds,
+            vec![KeyChange::Delete("l".into())],
+        );
+        violated_properties(&history)
     };
     assert_eq!(deleted_at(19), Vec::<&str>::new());
     assert_eq!(deleted_at(18)[0], "leases never expire early");
 }
 
 #[test]
-fn what_a_lease_leaves_behind_is_found() {
-    let run = |changes: [Vec<Change>; 2]| {
-        let mut history = sound();
-        let attached = ["k", "l"].map(|key| Change::Put(leased(key, 4)));
-        publish(&mut history, 4, 11, attached.to_vec());
+fn reports_keys_that_outlive_their_lease() {
+    let run = |changes: [Vec<KeyChange>; 2]| {
+        let mut history = valid_history();
+        let attached = ["k", "l"].map(|key| KeyChange::Put(leased_pair(key, 4)));
+        publish_revision(&mut history, 4, 11, attached.to_vec());
         for (revision, changes) in (5..).zip(changes) {
             if !changes.is_empty() {
-                publish(&mut history, revision, 30, changes);
+                publish_revision(&mut history, revision, 30, changes);
             }
         }
-        let revoke = operation(30, 31, Request::Revoke { lease: 7 }, done(5));
+        let revoke = operation(30, 31, ClientRequest::Revoke { lease: 7 }, done_reply(5));
         history.operations.push(revoke);
-        found(&history).contains(&"keys are deleted with their lease")
+        violated_properties(&history).contains(&"keys are deleted with their lease")
     };
-    let gone = |key: &'static str| Change::Delete(key.into());
+    let gone = |key: &'static str| KeyChange::Delete(key.into());
     assert!(!run([vec![gone("k"), gone("l")], vec![]]));
     assert!(run([vec![gone("k")], vec![]]), "one key remains");
-    assert!(run([vec![gone("k")], vec![gone("l")]]), "one key is deleted late");
+    assert!(
+        run([vec![gone("k")], vec![gone("l")]]),
+        "one key is deleted late"
+    );
     assert!(run([vec![], vec![]]), "both keys remain");
     let comes_back = [
         vec![gone("k"), gone("l")],
-        vec![Change::Put(leased("l", 6))],
+        vec![KeyChange::Put(leased_pair("l", 6))],
     ];
     assert!(run(comes_back), "a key is attached after the revoke");
 }
 
-fn after(
+fn violations_after_two_writes(
     first: (&'static str, &'static str),
     second: (&'static str, &'static str),
 ) -> Vec<&'static str> {
-    let mut history = sound();
+    let mut history = valid_history();
     for (revision, (key, value)) in (4..).zip([first, second]) {
-        let request = txn("nothing", Holds::Created(0), key, value);
+        let request = conditional_put("nothing", ExpectedRevision::Created(0), key, value);
         let time = 10 * revision as u64;
-        let change = Change::Put(pair(key, value, 4, revision, revision - 3));
-        publish(&mut history, revision, time, vec![change]);
-        let write = operation(time - 1, time + 1, request, succeeded(revision));
+        let change = KeyChange::Put(pair(key, value, 4, revision, revision - 3));
+        publish_revision(&mut history, revision, time, vec![change]);
+        let write = operation(time - 1, time + 1, request, successful_txn_reply(revision));
         history.operations.push(write);
     }
-    found(&history)
+    violated_properties(&history)
 }
 
 #[test]
-fn what_a_kind_of_use_never_does_is_found() {
+fn reports_broken_workload_invariants() {
     let wrong = |property| vec![property];
-    assert_eq!(after(("c0", "1.1|1"), ("c0", "1.2|2")), Vec::<&str>::new());
     assert_eq!(
-        after(("c0", "1.1|1"), ("c0", "1.2|1")),
+        violations_after_two_writes(("c0", "1.1|1"), ("c0", "1.2|2")),
+        Vec::<&str>::new()
+    );
+    assert_eq!(
+        violations_after_two_writes(("c0", "1.1|1"), ("c0", "1.2|1")),
         wrong("counters go up by one")
     );
     assert_eq!(
-        after(("a00", "1.1|x"), ("a00", "1.2|x,y")),
+        violations_after_two_writes(("a00", "1.1|x"), ("a00", "1.2|x,y")),
         Vec::<&str>::new()
     );
     assert_eq!(
-        after(("a00", "1.1|x"), ("a00", "1.2|x,y,z")),
+        violations_after_two_writes(("a00", "1.1|x"), ("a00", "1.2|x,y,z")),
         wrong("lists are append-only")
     );
     assert_eq!(
-        after(("m/lock", "1.1|held"), ("m/fenced", "1.2|4")),
+        violations_after_two_writes(("m/lock", "1.1|held"), ("m/fenced", "1.2|4")),
         Vec::<&str>::new()
     );
     assert_eq!(
-        after(("m/lock", "1.1|held"), ("m/fenced", "1.2|3")),
+        violations_after_two_writes(("m/lock", "1.1|held"), ("m/fenced", "1.2|3")),
         wrong("lock fencing tokens are valid")
     );
     assert_eq!(
-        after(("e/1.1", "1.2|"), ("speech", "1.3|e/1.1")),
+        violations_after_two_writes(("e/1.1", "1.2|"), ("speech", "1.3|e/1.1")),
         Vec::<&str>::new()
     );
     assert_eq!(
-        after(("e/1.1", "1.2|"), ("speech", "1.3|e/1.9")),
+        violations_after_two_writes(("e/1.1", "1.2|"), ("speech", "1.3|e/1.9")),
         wrong("the oldest candidate leads")
     );
 }
 
 #[test]
-fn an_element_that_a_read_misses_is_found() {
-    let request = txn("s/1", Holds::Created(0), "s/1", "1.1");
-    let added = operation(9, 11, request, succeeded(4));
-    let missed = read(12, 13, 3, vec![pair("a", "2", 2, 3, 2)]);
-    broken(
+fn reports_set_element_missing_from_read() {
+    let request = conditional_put("s/1", ExpectedRevision::Created(0), "s/1", "1.1");
+    let added = operation(9, 11, request, successful_txn_reply(4));
+    let missed = read_all_operation(12, 13, 3, vec![pair("a", "2", 2, 3, 2)]);
+    assert_violates(
         |h| {
-            publish(h, 4, 10, vec![Change::Put(pair("s/1", "1.1", 4, 4, 1))]);
+            publish_revision(h, 4, 10, vec![KeyChange::Put(pair("s/1", "1.1", 4, 4, 1))]);
             h.operations.extend([added, missed]);
         },
         "sets lose no elements",
@@ -398,71 +451,86 @@ fn an_element_that_a_read_misses_is_found() {
 }
 
 #[test]
-fn a_lock_that_two_hold_is_found() {
+fn reports_lock_with_two_holders() {
     let taken_again_at = |second_at| {
-        let mut history = sound();
-        history.operations.push(granted());
+        let mut history = valid_history();
+        history.operations.push(grant_operation());
         for (revision, time, value) in [(4, 11, "1.1|held"), (5, second_at, "1.2|held")] {
-            let mut request = Txn::default();
-            request.writes.push(Write::Put {
+            let mut request = ClientTxn::default();
+            request.writes.push(TxnWrite::Put {
                 key: "m/lock".into(),
                 value: value.into(),
                 lease: 7,
             });
-            let change = Change::Put(pair("m/lock", value, revision, revision, 1));
-            publish(&mut history, revision, time, vec![change]);
-            let write = operation(time, time, Request::Txn(request), succeeded(revision));
+            let change = KeyChange::Put(pair("m/lock", value, revision, revision, 1));
+            publish_revision(&mut history, revision, time, vec![change]);
+            let write = operation(
+                time,
+                time,
+                ClientRequest::Txn(request),
+                successful_txn_reply(revision),
+            );
             history.operations.push(write);
         }
-        found(&history)
+        violated_properties(&history)
     };
     assert_eq!(taken_again_at(19), Vec::<&str>::new());
     assert_eq!(taken_again_at(18), ["lock has one holder"]);
 }
 
 #[test]
-fn what_a_compaction_should_have_kept_is_found() {
-    let kept = |pairs, compacted| Kept {
+fn reports_compaction_that_removes_too_much() {
+    let kept = |pairs, compacted| RevisionSample {
         member: 1,
         compacted,
         revision: 2,
         pairs,
     };
     let property = "compaction retains later revisions";
-    broken(|h| h.kept.push(kept(Vec::new(), 0)), property);
-    broken(
-        |h| h.kept.push(kept(vec![pair("a", "1", 2, 2, 1)], 2)),
+    assert_violates(|h| h.revision_samples.push(kept(Vec::new(), 0)), property);
+    assert_violates(
+        |h| {
+            h.revision_samples
+                .push(kept(vec![pair("a", "1", 2, 2, 1)], 2))
+        },
         property,
     );
 }
 
 #[test]
-fn an_event_that_tells_a_wrong_past_is_found() {
-    let before = |there| WatchMessage::Before(vec![(3, "a".into(), there)]);
-    let mut history = sound();
+fn reports_watch_event_with_wrong_prev_kv() {
+    let before = |there| WatchMessage::PreviousValues(vec![(3, "a".into(), there)]);
+    let mut history = valid_history();
     history.watchers[0]
         .messages
         .push(before(Some(pair("a", "1", 2, 2, 1))));
-    assert_eq!(check(&history), []);
-    broken(
+    assert_eq!(check_history(&history), []);
+    assert_violates(
         |h| h.watchers[0].messages.push(before(None)),
         "watch prev_kv is correct",
     );
 }
 
 #[test]
-fn a_filter_that_lets_something_through_is_found() {
-    broken(
-        |h| h.watchers[0].without = Without::Puts,
+fn reports_event_that_bypasses_watch_filter() {
+    assert_violates(
+        |h| h.watchers[0].filter = WatchFilter::NoPuts,
         "watch events are ordered, unique, complete, atomic",
     );
 }
 
 #[test]
-fn a_clock_that_was_put_ahead_takes_from_a_promise() {
-    let mut history = sound();
-    history.operations.extend([granted(), denied(11, 12)]);
-    assert_eq!(found(&history), ["live leases are always found"]);
-    history.clock_jumps.push((at(10), Duration::from_secs(8)));
-    assert_eq!(found(&history), Vec::<&str>::new());
+fn clock_jump_forward_shortens_lease() {
+    let mut history = valid_history();
+    history
+        .operations
+        .extend([grant_operation(), failed_keep_alive(11, 12)]);
+    assert_eq!(
+        violated_properties(&history),
+        ["live leases are always found"]
+    );
+    history
+        .clock_jumps
+        .push((at_second(10), Duration::from_secs(8)));
+    assert_eq!(violated_properties(&history), Vec::<&str>::new());
 }

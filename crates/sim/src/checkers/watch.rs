@@ -2,23 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use super::state::State;
-use crate::history::{Change, History, Outcome, Request, WatchMessage, Watched, Without};
+use super::state::ModelStore;
+use crate::history::{
+    ClientRequest, KeyChange, RequestOutcome, RunHistory, WatchFilter, WatchMessage, WatcherHistory,
+};
 
 /// Events are ordered, unique, complete, and atomic per revision.
-pub(super) fn complete(history: &History) -> Result<(), String> {
+pub(super) fn check_event_delivery(history: &RunHistory) -> Result<(), String> {
     history
         .watchers
         .iter()
-        .try_for_each(|watched| complete_one(history, watched))
+        .try_for_each(|watched| check_watcher_events(history, watched))
 }
 
-fn complete_one(history: &History, watched: &Watched) -> Result<(), String> {
+fn check_watcher_events(history: &RunHistory, watched: &WatcherHistory) -> Result<(), String> {
     let mut next = watched.start_revision;
     for message in &watched.messages {
         let events = match message {
             WatchMessage::Events(events) => events,
-            WatchMessage::Progress(_) | WatchMessage::Before(_) => continue,
+            WatchMessage::Progress(_) | WatchMessage::PreviousValues(_) => continue,
             WatchMessage::Compacted(revision) => {
                 // The watcher skips the compacted revisions and resumes after them.
                 next = next.max(*revision);
@@ -28,7 +30,7 @@ fn complete_one(history: &History, watched: &Watched) -> Result<(), String> {
         let Some((last, _)) = events.last() else {
             return Err(format!("a message without events: {watched:?}"));
         };
-        let expected = due(history, watched, next, *last);
+        let expected = expected_events(history, watched, next, *last);
         if *events != expected {
             return Err(format!(
                 "from {next} to {last} expected {expected:?}, got {events:?} (start {}, {:?})",
@@ -41,20 +43,22 @@ fn complete_one(history: &History, watched: &Watched) -> Result<(), String> {
 }
 
 /// A progress notification follows all events up to its revision.
-pub(super) fn bookmarks(history: &History) -> Result<(), String> {
+pub(super) fn check_progress_notifications(history: &RunHistory) -> Result<(), String> {
     for watched in &history.watchers {
         let mut next = watched.start_revision;
         for message in &watched.messages {
             match message {
-                WatchMessage::Before(_) => {}
+                WatchMessage::PreviousValues(_) => {}
                 WatchMessage::Events(events) => {
                     next = events.last().map_or(next, |(last, _)| last + 1);
                 }
                 WatchMessage::Compacted(revision) => next = next.max(*revision),
                 WatchMessage::Progress(revision) => {
-                    let missing = due(history, watched, next, *revision);
+                    let missing = expected_events(history, watched, next, *revision);
                     if !missing.is_empty() {
-                        return Err(format!("progress notification {revision} arrived before {missing:?}"));
+                        return Err(format!(
+                            "progress notification {revision} arrived before {missing:?}"
+                        ));
                     }
                     next = next.max(revision + 1);
                 }
@@ -65,8 +69,8 @@ pub(super) fn bookmarks(history: &History) -> Result<(), String> {
 }
 
 /// By the end of the run, every watcher has received all its events.
-pub(super) fn caught_up(history: &History) -> Result<(), String> {
-    let Some(newest) = history.rested_at else {
+pub(super) fn check_watchers_caught_up(history: &RunHistory) -> Result<(), String> {
+    let Some(newest) = history.final_revision else {
         return Ok(());
     };
     for watched in history
@@ -81,10 +85,10 @@ pub(super) fn caught_up(history: &History) -> Result<(), String> {
                 WatchMessage::Compacted(revision) | WatchMessage::Progress(revision) => {
                     next.max(*revision)
                 }
-                WatchMessage::Before(_) => next,
+                WatchMessage::PreviousValues(_) => next,
             };
         }
-        let missing = due(history, watched, next, newest);
+        let missing = expected_events(history, watched, next, newest);
         if !missing.is_empty() {
             let keys = &watched.keys;
             return Err(format!(
@@ -96,13 +100,13 @@ pub(super) fn caught_up(history: &History) -> Result<(), String> {
 }
 
 /// A watcher is only canceled with a compaction revision that a client requested.
-pub(super) fn ended_by_compactions(history: &History) -> Result<(), String> {
+pub(super) fn check_cancellations_match_compactions(history: &RunHistory) -> Result<(), String> {
     let compacted: BTreeSet<i64> = history
         .operations
         .iter()
-        .filter(|operation| !matches!(operation.outcome, Outcome::Refused(_)))
+        .filter(|operation| !matches!(operation.outcome, RequestOutcome::Refused(_)))
         .filter_map(|operation| match operation.request {
-            Request::Compact { revision } => Some(revision),
+            ClientRequest::Compact { revision } => Some(revision),
             _ => None,
         })
         .collect();
@@ -121,21 +125,21 @@ pub(super) fn ended_by_compactions(history: &History) -> Result<(), String> {
 }
 
 /// An event's `prev_kv` matches the preceding revision. It may be absent if that revision is compacted.
-pub(super) fn before(history: &History) -> Result<(), String> {
+pub(super) fn check_prev_kv(history: &RunHistory) -> Result<(), String> {
     let compacted = history.operations.iter();
     let compacted = compacted.filter_map(|operation| match operation.request {
-        Request::Compact { revision } => Some(revision),
+        ClientRequest::Compact { revision } => Some(revision),
         _ => None,
     });
     let compacted = compacted.max().unwrap_or_default();
     for watched in &history.watchers {
-        let mut state = State::new(history);
+        let mut state = ModelStore::new(history);
         for message in &watched.messages {
-            let WatchMessage::Before(events) = message else {
+            let WatchMessage::PreviousValues(events) = message else {
                 continue;
             };
             for (revision, key, actual) in events {
-                state.go_to(revision - 1);
+                state.seek_to_revision(revision - 1);
                 let expected = state.get(key);
                 if actual.as_ref() != expected && (actual.is_some() || *revision > compacted) {
                     return Err(format!(
@@ -149,16 +153,22 @@ pub(super) fn before(history: &History) -> Result<(), String> {
 }
 
 /// Returns the events the watcher must receive for revisions `from..=to`.
-fn due(history: &History, watched: &Watched, from: i64, to: i64) -> Vec<(i64, Change)> {
+fn expected_events(
+    history: &RunHistory,
+    watched: &WatcherHistory,
+    from: i64,
+    to: i64,
+) -> Vec<(i64, KeyChange)> {
     if from > to {
         return Vec::new();
     }
     let mut events = Vec::new();
     for (revision, (_, changes)) in history.published.range(from..=to) {
         for change in changes {
-            let is_kind = match (watched.without, change) {
-                (Without::Puts, Change::Put(_)) | (Without::Deletes, Change::Delete(_)) => false,
-                (Without::Nothing | Without::Puts | Without::Deletes, _) => true,
+            let is_kind = match (watched.filter, change) {
+                (WatchFilter::NoPuts, KeyChange::Put(_))
+                | (WatchFilter::NoDeletes, KeyChange::Delete(_)) => false,
+                (WatchFilter::AllEvents | WatchFilter::NoPuts | WatchFilter::NoDeletes, _) => true,
             };
             if is_kind
                 && watched

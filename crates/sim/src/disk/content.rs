@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use kvorum_storage::vfs::SECTOR_BYTES;
 
 use super::FaultCounts;
-use crate::random::Random;
+use crate::random::SimRng;
 
 /// All files, including unlinked ones.
 #[derive(Clone, Default)]
-pub(super) struct Content {
+pub(super) struct InodeTable {
     inodes: BTreeMap<u64, Inode>,
     next: u64,
 }
@@ -24,7 +24,7 @@ pub(super) struct Inode {
     dirty: BTreeSet<usize>,
     /// Sectors whose sync failed. The page cache treats them as clean, so later syncs skip them until they
     /// are rewritten. They may or may not be on disk.
-    forgotten: BTreeSet<usize>,
+    failed_sync_sectors: BTreeSet<usize>,
     reserved_bytes: u64,
     /// How many handles the running process has.
     pub(super) handles: u64,
@@ -32,15 +32,15 @@ pub(super) struct Inode {
     pub(super) locked_by: Option<u64>,
 }
 
-impl Content {
-    pub(super) fn create(&mut self) -> u64 {
+impl InodeTable {
+    pub(super) fn create_inode(&mut self) -> u64 {
         self.next += 1;
         self.inodes.insert(self.next, Inode::default());
         self.next
     }
 
     #[cfg(test)]
-    pub(super) fn files(&self) -> usize {
+    pub(super) fn inode_count(&self) -> usize {
         self.inodes.len()
     }
 
@@ -65,7 +65,7 @@ impl Content {
     }
 
     /// Frees files that are neither open nor in `named`.
-    pub(super) fn free(&mut self, snapshot_index: &BTreeSet<u64>) {
+    pub(super) fn free_unreferenced(&mut self, snapshot_index: &BTreeSet<u64>) {
         self.inodes
             .retain(|id, inode| inode.handles > 0 || snapshot_index.contains(id));
     }
@@ -79,7 +79,7 @@ impl Content {
     }
 
     /// Simulates a power loss. Files that are not in `alive` are dropped.
-    pub(super) fn crash(&mut self, alive: &[u64], random: &mut Random, counts: &mut FaultCounts) {
+    pub(super) fn crash(&mut self, alive: &[u64], random: &mut SimRng, counts: &mut FaultCounts) {
         self.inodes.retain(|inode, _| alive.contains(inode));
         for inode in self.inodes.values_mut() {
             inode.crash(random, counts);
@@ -88,7 +88,7 @@ impl Content {
 }
 
 impl Inode {
-    pub(super) fn taken_bytes(&self) -> u64 {
+    pub(super) fn allocated_bytes(&self) -> u64 {
         self.reserved_bytes.max(self.current.len() as u64)
     }
 
@@ -101,19 +101,19 @@ impl Inode {
             self.set_length(offset + bytes.len());
         }
         self.current[offset..offset + bytes.len()].copy_from_slice(bytes);
-        self.touch(offset, offset + bytes.len());
+        self.mark_dirty(offset, offset + bytes.len());
     }
 
     pub(super) fn set_length(&mut self, length: usize) {
         let old = self.current.len();
         self.current.resize(length, 0);
-        self.touch(old.min(length), old.max(length));
+        self.mark_dirty(old.min(length), old.max(length));
         self.reserved_bytes = self.reserved_bytes.min(length as u64);
     }
 
     pub(super) fn sync(&mut self) {
         let before = std::mem::replace(&mut self.durable, self.current.clone());
-        for sector in &self.forgotten {
+        for sector in &self.failed_sync_sectors {
             let start = sector * SECTOR_BYTES;
             let end = (start + SECTOR_BYTES).min(self.durable.len());
             for at in start..end {
@@ -124,8 +124,8 @@ impl Inode {
     }
 
     /// Like Linux, marks the dirty sectors clean although they were not written.
-    pub(super) fn forget_dirty(&mut self) {
-        self.forgotten.append(&mut self.dirty);
+    pub(super) fn mark_sync_failed(&mut self) {
+        self.failed_sync_sectors.append(&mut self.dirty);
     }
 
     /// Makes a byte range durable, extending the durable length if needed.
@@ -136,17 +136,17 @@ impl Inode {
         self.durable[start..end].copy_from_slice(&self.current[start..end]);
     }
 
-    fn touch(&mut self, start: usize, end: usize) {
+    fn mark_dirty(&mut self, start: usize, end: usize) {
         if start < end {
             for sector in start / SECTOR_BYTES..=(end - 1) / SECTOR_BYTES {
-                self.forgotten.remove(&sector);
+                self.failed_sync_sectors.remove(&sector);
                 self.dirty.insert(sector);
             }
         }
     }
 
     /// Keeps or loses each unsynced sector, and picks a length between the durable and the current one.
-    fn crash(&mut self, random: &mut Random, counts: &mut FaultCounts) {
+    fn crash(&mut self, random: &mut SimRng, counts: &mut FaultCounts) {
         let (low, high) = {
             let (durable, current) = (self.durable.len() as u64, self.current.len() as u64);
             (durable.min(current), durable.max(current))
@@ -159,7 +159,7 @@ impl Inode {
         let mut survivor = self.durable.clone();
         survivor.resize(length as usize, 0);
         let mut unsure = std::mem::take(&mut self.dirty);
-        unsure.append(&mut self.forgotten);
+        unsure.append(&mut self.failed_sync_sectors);
         // Includes 0 and 4, so that writes are also lost or kept entirely.
         let kept_of_four = random.below(5);
         let (mut kept, mut lost) = (0, 0);

@@ -19,19 +19,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use kvorum_storage::vfs::{OpenMode, Vfs, VfsFile};
 
-use crate::random::Random;
-use content::{Content, Inode};
-use names::Names;
+use crate::random::SimRng;
+use content::{Inode, InodeTable};
+use names::DirectoryTree;
 
 /// A fault injected into one disk call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum DiskFault {
     /// Power is lost before the call takes effect.
     CrashBefore,
     /// Power is lost after the call takes effect, but before it returns.
     CrashAfter,
     /// The call fails with an I/O error and makes nothing durable.
-    Fail,
+    IoError,
     /// The call is refused because the disk is full.
     Full,
 }
@@ -48,7 +48,7 @@ pub struct FaultCounts {
     /// Other calls that failed with an I/O error.
     pub failed_writes: u64,
     /// Syncs that were acknowledged and made nothing durable.
-    pub lies: u64,
+    pub ignored_syncs: u64,
     /// Calls refused because the disk was full.
     pub full: u64,
     /// Sectors whose unsynced bytes were lost in a crash.
@@ -66,20 +66,20 @@ pub struct FaultCounts {
 /// A simulated disk; clones share it.
 #[derive(Clone)]
 pub struct Disk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 #[derive(Clone)]
-struct State {
-    content: Content,
-    names: Names,
-    random: Random,
+struct DiskState {
+    content: InodeTable,
+    names: DirectoryTree,
+    random: SimRng,
     calls: u64,
-    plan: Vec<(u64, Fault)>,
+    scheduled_faults: Vec<(u64, DiskFault)>,
     capacity_bytes: u64,
     crashed: bool,
     /// Syncs are acknowledged and do nothing.
-    lies: bool,
+    ignores_syncs: bool,
     /// Incremented at each restart to invalidate the old process's handles.
     boot: u64,
     next_handle: u64,
@@ -91,16 +91,16 @@ struct State {
 impl Disk {
     /// Creates an empty disk of unlimited size. `random` decides what survives a crash.
     #[must_use]
-    pub fn new(random: Random) -> Self {
-        let state = State {
-            content: Content::default(),
-            names: Names::default(),
+    pub fn new(random: SimRng) -> Self {
+        let state = DiskState {
+            content: InodeTable::default(),
+            names: DirectoryTree::default(),
             random,
             calls: 0,
-            plan: Vec::new(),
+            scheduled_faults: Vec::new(),
             capacity_bytes: u64::MAX,
             crashed: false,
-            lies: false,
+            ignores_syncs: false,
             boot: 0,
             next_handle: 0,
             counts: FaultCounts::default(),
@@ -113,7 +113,7 @@ impl Disk {
 
     /// Returns an independent disk with the same contents and no open files.
     #[must_use]
-    pub fn copy(&self) -> Self {
+    pub fn deep_copy(&self) -> Self {
         let mut state = self.lock().clone();
         state.boot += 1;
         state.content.close_all();
@@ -124,18 +124,18 @@ impl Disk {
 
     /// Disk calls made so far, failed ones included.
     #[must_use]
-    pub fn calls(&self) -> u64 {
+    pub fn call_count(&self) -> u64 {
         self.lock().calls
     }
 
     /// Injects `fault` into the call with this zero-based number.
-    pub fn plan(&self, call: u64, fault: Fault) {
-        self.lock().plan.push((call, fault));
+    pub fn schedule_fault(&self, call: u64, fault: DiskFault) {
+        self.lock().scheduled_faults.push((call, fault));
     }
 
     /// Cancels all pending faults.
-    pub fn forget_plan(&self) {
-        self.lock().plan.clear();
+    pub fn clear_scheduled_faults(&self) {
+        self.lock().scheduled_faults.clear();
     }
 
     /// Sets the size of the disk; `u64::MAX` means without limit.
@@ -144,14 +144,14 @@ impl Disk {
     }
 
     /// From now on every sync is acknowledged and makes nothing durable.
-    pub fn lie(&self) {
-        self.lock().lies = true;
+    pub fn start_ignoring_syncs(&self) {
+        self.lock().ignores_syncs = true;
     }
 
     /// Whether syncs succeed without making anything durable.
     #[must_use]
-    pub fn lies(&self) -> bool {
-        self.lock().lies
+    pub fn ignores_syncs(&self) -> bool {
+        self.lock().ignores_syncs
     }
 
     /// Bytes currently allocated to files.
@@ -188,7 +188,7 @@ impl Disk {
 
     /// Returns the number of faults injected so far.
     #[must_use]
-    pub fn counts(&self) -> FaultCounts {
+    pub fn fault_counts(&self) -> FaultCounts {
         self.lock().counts
     }
 
@@ -212,7 +212,10 @@ impl Disk {
     /// If the file or byte does not exist.
     pub fn flip_bit(&self, path: &Path, byte: u64, bit: u8) {
         let mut state = self.lock();
-        let inode = state.names.file(path).expect("the file to damage exists");
+        let inode = state
+            .names
+            .lookup_inode(path)
+            .expect("the file to damage exists");
         state.content.flip_bit(inode, byte as usize, bit);
         state.counts.bits_flipped += 1;
     }
@@ -223,38 +226,40 @@ impl Disk {
         self.lock().trace.replace(Vec::new()).unwrap_or_default()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state
-            .lock()
-            .expect("disk mutex is not poisoned")
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock().expect("disk mutex is not poisoned")
     }
 }
 
-fn power_is_gone() -> io::Error {
+fn power_loss_error() -> io::Error {
     io::Error::other("simulated power loss")
 }
 
-impl State {
+impl DiskState {
     /// Counts a call and injects its fault, if any. `Ok(true)` means crash after the call.
-    fn begin(&mut self, operation: &str, path: &Path) -> io::Result<bool> {
+    fn begin_call(&mut self, operation: &str, path: &Path) -> io::Result<bool> {
         if self.crashed {
-            return Err(power_is_gone());
+            return Err(power_loss_error());
         }
         let number = self.calls;
         self.calls += 1;
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{number} {operation} {}", path.display()));
         }
-        let Some(position) = self.plan.iter().position(|(call, _)| *call == number) else {
+        let Some(position) = self
+            .scheduled_faults
+            .iter()
+            .position(|(call, _)| *call == number)
+        else {
             return Ok(false);
         };
-        match self.plan.swap_remove(position).1 {
-            Fault::CrashBefore => {
+        match self.scheduled_faults.swap_remove(position).1 {
+            DiskFault::CrashBefore => {
                 self.crash();
-                Err(power_is_gone())
+                Err(power_loss_error())
             }
-            Fault::CrashAfter => Ok(true),
-            Fault::Fail => {
+            DiskFault::CrashAfter => Ok(true),
+            DiskFault::IoError => {
                 *match operation {
                     "read" | "list" | "exists" | "length" | "open" => &mut self.counts.failed_reads,
                     "sync" | "sync range" | "sync directory" => &mut self.counts.failed_syncs,
@@ -262,7 +267,7 @@ impl State {
                 } += 1;
                 Err(io::Error::other("simulated input/output error"))
             }
-            Fault::Full => {
+            DiskFault::Full => {
                 self.counts.full += 1;
                 Err(io::ErrorKind::StorageFull.into())
             }
@@ -285,17 +290,17 @@ impl State {
     fn used_bytes(&self) -> u64 {
         self.names
             .files()
-            .map(|(_, inode)| self.content.inode(inode).taken_bytes())
+            .map(|(_, inode)| self.content.inode(inode).allocated_bytes())
             .sum()
     }
 
     /// Also counts the sync if it is ignored.
-    fn is_lie(&mut self) -> bool {
-        self.counts.lies += u64::from(self.lies);
-        self.lies
+    fn should_ignore_sync(&mut self) -> bool {
+        self.counts.ignored_syncs += u64::from(self.ignores_syncs);
+        self.ignores_syncs
     }
 
-    fn take_space(&mut self, more_bytes: u64) -> io::Result<()> {
+    fn check_free_space(&mut self, more_bytes: u64) -> io::Result<()> {
         if self.capacity_bytes == u64::MAX {
             return Ok(());
         }
@@ -308,14 +313,14 @@ impl State {
 }
 
 impl Disk {
-    fn call<T>(
+    fn call_with_faults<T>(
         &self,
         operation: &str,
         path: &Path,
-        action: impl FnOnce(&mut State) -> io::Result<T>,
+        action: impl FnOnce(&mut DiskState) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut state = self.lock();
-        let crash_after = state.begin(operation, path)?;
+        let crash_after = state.begin_call(operation, path)?;
         let result = action(&mut state);
         if !crash_after {
             return result;
@@ -324,7 +329,7 @@ impl Disk {
         // Dropping a newly opened file takes the lock, so release it first.
         drop(state);
         drop(result);
-        Err(power_is_gone())
+        Err(power_loss_error())
     }
 }
 
@@ -332,11 +337,11 @@ impl Vfs for Disk {
     type File = DiskFile;
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<DiskFile> {
-        self.call("open", path, |state| {
+        self.call_with_faults("open", path, |state| {
             let inode = match mode {
-                OpenMode::Read | OpenMode::ReadWrite => state.names.file(path)?,
+                OpenMode::Read | OpenMode::ReadWrite => state.names.lookup_inode(path)?,
                 OpenMode::CreateNew { .. } => {
-                    let inode = state.content.create();
+                    let inode = state.content.create_inode();
                     state.names.create_file(path, inode)?;
                     inode
                 }
@@ -354,38 +359,40 @@ impl Vfs for Disk {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
-        self.call("list", directory, |state| state.names.list(directory))
+        self.call_with_faults("list", directory, |state| state.names.list(directory))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.call("exists", path, |state| Ok(state.names.exists(path)))
+        self.call_with_faults("exists", path, |state| Ok(state.names.exists(path)))
     }
 
     fn create_directory(&self, path: &Path, _mode: u32) -> io::Result<()> {
-        self.call("create directory", path, |state| {
+        self.call_with_faults("create directory", path, |state| {
             state.names.create_directory(path)
         })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.call("rename", from, |state| state.names.rename(from, to))
+        self.call_with_faults("rename", from, |state| state.names.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.call("remove", path, |state| state.names.remove_file(path))
+        self.call_with_faults("remove", path, |state| state.names.remove_file(path))
     }
 
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        self.call("remove directory", path, |state| {
+        self.call_with_faults("remove directory", path, |state| {
             state.names.remove_directory(path)
         })
     }
 
     fn sync_directory(&self, directory: &Path) -> io::Result<()> {
-        self.call("sync directory", directory, |state| {
-            if !state.is_lie() && state.names.sync(directory) {
+        self.call_with_faults("sync directory", directory, |state| {
+            if !state.should_ignore_sync() && state.names.sync(directory) {
                 // Otherwise a long run keeps every file that it ever had in memory.
-                state.content.free(&state.names.inodes());
+                state
+                    .content
+                    .free_unreferenced(&state.names.linked_inodes());
             }
             Ok(())
         })
@@ -402,12 +409,12 @@ pub struct DiskFile {
 }
 
 impl DiskFile {
-    fn call<T>(
+    fn call_with_faults<T>(
         &self,
         operation: &str,
-        action: impl FnOnce(&mut State, &Self) -> io::Result<T>,
+        action: impl FnOnce(&mut DiskState, &Self) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.disk.call(operation, &self.path, |state| {
+        self.disk.call_with_faults(operation, &self.path, |state| {
             if state.boot != self.boot {
                 return Err(io::Error::other("this handle belongs to a dead process"));
             }
@@ -416,31 +423,31 @@ impl DiskFile {
     }
 
     /// If the sync failed, excludes its bytes from later syncs.
-    fn after_sync(&self, synced: io::Result<()>) -> io::Result<()> {
+    fn record_sync_result(&self, synced: io::Result<()>) -> io::Result<()> {
         if synced.is_err() {
             let mut state = self.disk.lock();
             if !state.crashed && state.boot == self.boot {
-                state.content.inode_mut(self.inode).forget_dirty();
+                state.content.inode_mut(self.inode).mark_sync_failed();
             }
         }
         synced
     }
 
-    fn take_space(state: &mut State, inode: u64, end: u64) -> io::Result<()> {
-        let taken = state.content.inode(inode).taken_bytes();
-        state.take_space(end.saturating_sub(taken))
+    fn check_space_to_grow(state: &mut DiskState, inode: u64, end: u64) -> io::Result<()> {
+        let taken = state.content.inode(inode).allocated_bytes();
+        state.check_free_space(end.saturating_sub(taken))
     }
 }
 
 impl VfsFile for DiskFile {
     fn length(&self) -> io::Result<u64> {
-        self.call("length", |state, file| {
+        self.call_with_faults("length", |state, file| {
             Ok(state.content.inode(file.inode).current.len() as u64)
         })
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.call("read", |state, file| {
+        self.call_with_faults("read", |state, file| {
             let current = &state.content.inode(file.inode).current;
             let start = (offset as usize).min(current.len());
             let count = buffer.len().min(current.len() - start);
@@ -450,8 +457,8 @@ impl VfsFile for DiskFile {
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.call("write", |state, file| {
-            Self::take_space(state, file.inode, offset + bytes.len() as u64)?;
+        self.call_with_faults("write", |state, file| {
+            Self::check_space_to_grow(state, file.inode, offset + bytes.len() as u64)?;
             state
                 .content
                 .inode_mut(file.inode)
@@ -463,28 +470,28 @@ impl VfsFile for DiskFile {
     fn write_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         // Write and sync are separate calls, so that a fault between them can tear a group commit.
         self.write_at(offset, bytes)?;
-        let synced = self.call("sync range", |state, file| {
+        let synced = self.call_with_faults("sync range", |state, file| {
             let end = offset as usize + bytes.len();
-            if !state.is_lie() {
+            if !state.should_ignore_sync() {
                 let inode = state.content.inode_mut(file.inode);
                 inode.sync_range(offset as usize, end);
             }
             Ok(())
         });
-        self.after_sync(synced)
+        self.record_sync_result(synced)
     }
 
     fn reserve(&mut self, length: u64) -> io::Result<()> {
-        self.call("reserve", |state, file| {
-            Self::take_space(state, file.inode, length)?;
+        self.call_with_faults("reserve", |state, file| {
+            Self::check_space_to_grow(state, file.inode, length)?;
             state.content.inode_mut(file.inode).reserve(length);
             Ok(())
         })
     }
 
     fn set_length(&mut self, length: u64) -> io::Result<()> {
-        self.call("set length", |state, file| {
-            Self::take_space(state, file.inode, length)?;
+        self.call_with_faults("set length", |state, file| {
+            Self::check_space_to_grow(state, file.inode, length)?;
             state
                 .content
                 .inode_mut(file.inode)
@@ -494,17 +501,17 @@ impl VfsFile for DiskFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let synced = self.call("sync", |state, file| {
-            if !state.is_lie() {
+        let synced = self.call_with_faults("sync", |state, file| {
+            if !state.should_ignore_sync() {
                 state.content.inode_mut(file.inode).sync();
             }
             Ok(())
         });
-        self.after_sync(synced)
+        self.record_sync_result(synced)
     }
 
     fn try_lock(&mut self) -> io::Result<bool> {
-        self.call("lock", |state, file| {
+        self.call_with_faults("lock", |state, file| {
             let inode: &mut Inode = state.content.inode_mut(file.inode);
             Ok(*inode.locked_by.get_or_insert(file.handle) == file.handle)
         })

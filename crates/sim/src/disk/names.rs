@@ -5,43 +5,43 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::FaultCounts;
-use crate::random::Random;
+use crate::random::SimRng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Node {
+enum DirectoryEntry {
     File(u64),
     Directory,
 }
 
 #[derive(Clone, Debug)]
-enum Change {
-    Set(PathBuf, Node),
+enum DirectoryChange {
+    Set(PathBuf, DirectoryEntry),
     Remove(PathBuf),
     /// Atomic across a crash. Both paths are in the same directory.
-    Rename(PathBuf, PathBuf, Node),
+    Rename(PathBuf, PathBuf, DirectoryEntry),
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Names {
-    current: BTreeMap<PathBuf, Node>,
-    durable: BTreeMap<PathBuf, Node>,
+pub(super) struct DirectoryTree {
+    current: BTreeMap<PathBuf, DirectoryEntry>,
+    durable: BTreeMap<PathBuf, DirectoryEntry>,
     /// Unsynced changes of each directory, in order.
-    pending: BTreeMap<PathBuf, Vec<Change>>,
+    pending: BTreeMap<PathBuf, Vec<DirectoryChange>>,
 }
 
-impl Names {
-    pub(super) fn file(&self, path: &Path) -> io::Result<u64> {
+impl DirectoryTree {
+    pub(super) fn lookup_inode(&self, path: &Path) -> io::Result<u64> {
         match self.current.get(path) {
-            Some(Node::File(inode)) => Ok(*inode),
-            Some(Node::Directory) => Err(io::ErrorKind::IsADirectory.into()),
+            Some(DirectoryEntry::File(inode)) => Ok(*inode),
+            Some(DirectoryEntry::Directory) => Err(io::ErrorKind::IsADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = (&Path, u64)> {
         self.current.iter().filter_map(|(path, node)| match node {
-            Node::File(inode) => Some((path.as_path(), *inode)),
-            Node::Directory => None,
+            DirectoryEntry::File(inode) => Some((path.as_path(), *inode)),
+            DirectoryEntry::Directory => None,
         })
     }
 
@@ -61,25 +61,31 @@ impl Names {
     }
 
     pub(super) fn create_file(&mut self, path: &Path, inode: u64) -> io::Result<()> {
-        self.create(path, Node::File(inode))
+        self.create_entry(path, DirectoryEntry::File(inode))
     }
 
     pub(super) fn create_directory(&mut self, path: &Path) -> io::Result<()> {
-        self.create(path, Node::Directory)
+        self.create_entry(path, DirectoryEntry::Directory)
     }
 
-    fn create(&mut self, path: &Path, node: Node) -> io::Result<()> {
+    fn create_entry(&mut self, path: &Path, node: DirectoryEntry) -> io::Result<()> {
         if self.exists(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         self.must_be_directory(parent(path))?;
-        self.change(parent(path).to_owned(), Change::Set(path.to_owned(), node));
+        self.record_change(
+            parent(path).to_owned(),
+            DirectoryChange::Set(path.to_owned(), node),
+        );
         Ok(())
     }
 
     pub(super) fn remove_file(&mut self, path: &Path) -> io::Result<()> {
-        self.file(path)?;
-        self.change(parent(path).to_owned(), Change::Remove(path.to_owned()));
+        self.lookup_inode(path)?;
+        self.record_change(
+            parent(path).to_owned(),
+            DirectoryChange::Remove(path.to_owned()),
+        );
         Ok(())
     }
 
@@ -87,7 +93,10 @@ impl Names {
         if !self.list(path)?.is_empty() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
-        self.change(parent(path).to_owned(), Change::Remove(path.to_owned()));
+        self.record_change(
+            parent(path).to_owned(),
+            DirectoryChange::Remove(path.to_owned()),
+        );
         Ok(())
     }
 
@@ -95,8 +104,8 @@ impl Names {
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let node = *self.current.get(from).ok_or(io::ErrorKind::NotFound)?;
         self.must_be_directory(parent(to))?;
-        let change = Change::Rename(from.to_owned(), to.to_owned(), node);
-        self.change(parent(from).to_owned(), change);
+        let change = DirectoryChange::Rename(from.to_owned(), to.to_owned(), node);
+        self.record_change(parent(from).to_owned(), change);
         Ok(())
     }
 
@@ -105,34 +114,36 @@ impl Names {
     pub(super) fn sync(&mut self, directory: &Path) -> bool {
         let changes = self.pending.remove(directory).unwrap_or_default();
         for change in &changes {
-            apply(&mut self.durable, change);
+            apply_change(&mut self.durable, change);
         }
-        changes.iter().any(|it| !matches!(it, Change::Set(..)))
+        changes
+            .iter()
+            .any(|it| !matches!(it, DirectoryChange::Set(..)))
     }
 
     /// Files that have a name, or may have one after a crash.
-    pub(super) fn inodes(&self) -> BTreeSet<u64> {
+    pub(super) fn linked_inodes(&self) -> BTreeSet<u64> {
         let snapshot_index = self.current.values().chain(self.durable.values());
         let pending = self.pending.values().flatten();
         let pending = pending.filter_map(|change| match change {
-            Change::Set(_, node) | Change::Rename(_, _, node) => Some(node),
-            Change::Remove(_) => None,
+            DirectoryChange::Set(_, node) | DirectoryChange::Rename(_, _, node) => Some(node),
+            DirectoryChange::Remove(_) => None,
         });
         let nodes = snapshot_index.chain(pending);
         let inodes = nodes.filter_map(|node| match node {
-            Node::File(inode) => Some(*inode),
-            Node::Directory => None,
+            DirectoryEntry::File(inode) => Some(*inode),
+            DirectoryEntry::Directory => None,
         });
         inodes.collect()
     }
 
     /// Keeps a random prefix of each directory's unsynced changes.
-    pub(super) fn crash(&mut self, random: &mut Random, counts: &mut FaultCounts) {
+    pub(super) fn crash(&mut self, random: &mut SimRng, counts: &mut FaultCounts) {
         for (_, changes) in std::mem::take(&mut self.pending) {
             let kept = random.between(0, changes.len() as u64) as usize;
             counts.names_lost += (changes.len() - kept) as u64;
             for change in &changes[..kept] {
-                apply(&mut self.durable, change);
+                apply_change(&mut self.durable, change);
             }
         }
         self.drop_orphans();
@@ -151,34 +162,34 @@ impl Names {
         self.durable.retain(|path, _| reachable.contains(path));
     }
 
-    fn change(&mut self, directory: PathBuf, change: Change) {
-        apply(&mut self.current, &change);
+    fn record_change(&mut self, directory: PathBuf, change: DirectoryChange) {
+        apply_change(&mut self.current, &change);
         self.pending.entry(directory).or_default().push(change);
     }
 
     fn must_be_directory(&self, path: &Path) -> io::Result<()> {
         match self.current.get(path) {
             _ if is_root(path) => Ok(()),
-            Some(Node::Directory) => Ok(()),
-            Some(Node::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
+            Some(DirectoryEntry::Directory) => Ok(()),
+            Some(DirectoryEntry::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }
 }
 
-fn apply(names: &mut BTreeMap<PathBuf, Node>, change: &Change) {
+fn apply_change(names: &mut BTreeMap<PathBuf, DirectoryEntry>, change: &DirectoryChange) {
     match change {
-        Change::Set(path, node) => {
+        DirectoryChange::Set(path, node) => {
             names.insert(path.clone(), *node);
         }
-        Change::Remove(path) => {
+        DirectoryChange::Remove(path) => {
             names.remove(path);
         }
-        Change::Rename(from, to, Node::File(inode)) => {
+        DirectoryChange::Rename(from, to, DirectoryEntry::File(inode)) => {
             names.remove(from);
-            names.insert(to.clone(), Node::File(*inode));
+            names.insert(to.clone(), DirectoryEntry::File(*inode));
         }
-        Change::Rename(from, to, node @ Node::Directory) => {
+        DirectoryChange::Rename(from, to, node @ DirectoryEntry::Directory) => {
             let inside: Vec<PathBuf> = names
                 .keys()
                 .filter(|path| path.starts_with(from))

@@ -3,13 +3,13 @@ use std::path::Path;
 
 use kvorum_storage::vfs::{OpenMode, Vfs, VfsFile};
 
-use super::{Disk, DiskFile, Fault};
-use crate::random::Random;
+use super::{Disk, DiskFault, DiskFile};
+use crate::random::SimRng;
 
 const NEW: OpenMode = OpenMode::CreateNew { mode: 0o600 };
 
 fn disk(seed: u64) -> Disk {
-    Disk::new(Random::new(seed))
+    Disk::new(SimRng::new(seed))
 }
 
 fn read_all(file: &DiskFile) -> Vec<u8> {
@@ -19,7 +19,7 @@ fn read_all(file: &DiskFile) -> Vec<u8> {
 }
 
 /// Returns, for each of many seeds, the contents of `/f` after `act` and a crash.
-fn survivors(act: impl Fn(&Disk, &mut DiskFile)) -> Vec<Option<Vec<u8>>> {
+fn contents_after_crash(act: impl Fn(&Disk, &mut DiskFile)) -> Vec<Option<Vec<u8>>> {
     (0..200)
         .map(|seed| {
             let disk = disk(seed);
@@ -34,8 +34,8 @@ fn survivors(act: impl Fn(&Disk, &mut DiskFile)) -> Vec<Option<Vec<u8>>> {
 }
 
 #[test]
-fn synced_bytes_and_names_survive() {
-    let outcomes = survivors(|disk, file| {
+fn synced_bytes_and_names_survive_crash() {
+    let outcomes = contents_after_crash(|disk, file| {
         file.write_at(0, b"abc").unwrap();
         file.sync().unwrap();
         disk.sync_directory(Path::new("/")).unwrap();
@@ -48,8 +48,8 @@ fn synced_bytes_and_names_survive() {
 }
 
 #[test]
-fn a_write_through_survives_with_its_length() {
-    let outcomes = survivors(|disk, file| {
+fn write_through_makes_bytes_and_length_durable() {
+    let outcomes = contents_after_crash(|disk, file| {
         disk.sync_directory(Path::new("/")).unwrap();
         file.write_through(2, b"abc").unwrap();
     });
@@ -62,7 +62,7 @@ fn a_write_through_survives_with_its_length() {
 
 #[test]
 fn unsynced_bytes_are_lost_kept_or_torn() {
-    let outcomes = survivors(|disk, file| {
+    let outcomes = contents_after_crash(|disk, file| {
         disk.sync_directory(Path::new("/")).unwrap();
         file.write_at(0, &[7; 1500]).unwrap();
     });
@@ -82,8 +82,8 @@ fn unsynced_bytes_are_lost_kept_or_torn() {
 }
 
 #[test]
-fn a_name_without_a_directory_sync_may_be_lost() {
-    let outcomes = survivors(|_, file| file.write_through(0, b"abc").unwrap());
+fn file_may_be_lost_without_directory_sync() {
+    let outcomes = contents_after_crash(|_, file| file.write_through(0, b"abc").unwrap());
     assert!(outcomes.iter().any(Option::is_none));
     assert!(
         outcomes
@@ -93,7 +93,7 @@ fn a_name_without_a_directory_sync_may_be_lost() {
 }
 
 #[test]
-fn a_rename_is_lost_or_kept_as_a_whole() {
+fn rename_is_atomic_across_crash() {
     for seed in 0..100 {
         let disk = disk(seed);
         let mut file = disk.open(Path::new("/f"), NEW).unwrap();
@@ -108,40 +108,40 @@ fn a_rename_is_lost_or_kept_as_a_whole() {
 }
 
 #[test]
-fn a_planned_crash_stops_every_later_call() {
-    for fault in [Fault::CrashBefore, Fault::CrashAfter] {
+fn calls_fail_after_crash_until_restart() {
+    for fault in [DiskFault::CrashBefore, DiskFault::CrashAfter] {
         let disk = disk(1);
         let mut file = disk.open(Path::new("/f"), NEW).unwrap();
-        disk.plan(disk.calls(), fault);
+        disk.schedule_fault(disk.call_count(), fault);
         assert!(file.write_at(0, b"abc").is_err());
         assert!(disk.is_crashed());
         assert!(disk.list(Path::new("/")).is_err());
         disk.restart();
         assert!(file.length().is_err(), "handles must not survive a restart");
         assert!(disk.list(Path::new("/")).is_ok());
-        assert_eq!(disk.counts().crashes, 1);
+        assert_eq!(disk.fault_counts().crashes, 1);
     }
 }
 
 #[test]
 fn a_failed_sync_makes_nothing_durable() {
-    let outcomes = survivors(|disk, file| {
+    let outcomes = contents_after_crash(|disk, file| {
         disk.sync_directory(Path::new("/")).unwrap();
         file.write_at(0, b"abc").unwrap();
-        disk.plan(disk.calls(), Fault::Fail);
+        disk.schedule_fault(disk.call_count(), DiskFault::IoError);
         assert!(file.sync().is_err());
     });
     assert!(outcomes.iter().any(|bytes| bytes.as_deref() == Some(b"")));
 }
 
 #[test]
-fn a_sync_after_a_failed_one_covers_only_what_was_written_again() {
-    let outcomes = survivors(|disk, file| {
+fn retried_sync_covers_only_rewritten_sectors() {
+    let outcomes = contents_after_crash(|disk, file| {
         file.write_at(0, &[0; 1024]).unwrap();
         file.sync().unwrap();
         disk.sync_directory(Path::new("/")).unwrap();
         file.write_at(0, &[7; 1024]).unwrap();
-        disk.plan(disk.calls(), Fault::Fail);
+        disk.schedule_fault(disk.call_count(), DiskFault::IoError);
         assert!(file.sync().is_err());
         file.write_at(512, &[7; 512]).unwrap();
         file.sync().unwrap();
@@ -164,11 +164,11 @@ fn a_full_disk_refuses_growth_only() {
         ErrorKind::StorageFull
     );
     file.write_at(0, b"xyz").unwrap();
-    assert_eq!(disk.counts().full, 1);
+    assert_eq!(disk.fault_counts().full, 1);
 }
 
 #[test]
-fn a_lock_is_exclusive_until_its_holder_is_gone() {
+fn file_lock_is_exclusive_until_dropped() {
     let disk = disk(1);
     let mut first = disk.open(Path::new("/f"), NEW).unwrap();
     let mut second = disk.open(Path::new("/f"), OpenMode::ReadWrite).unwrap();
@@ -194,9 +194,9 @@ fn same_seed_leaves_the_same_bytes() {
 }
 
 #[test]
-fn removed_files_are_freed_once_nobody_can_see_them() {
+fn removed_files_are_freed_once_unreferenced() {
     let disk = disk(1);
-    let held = || disk.lock().content.files();
+    let held = || disk.lock().content.inode_count();
     let root = Path::new("/");
     let mut file = disk.open(Path::new("/f"), NEW).unwrap();
     file.write_at(0, b"abc").unwrap();

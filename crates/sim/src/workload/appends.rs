@@ -1,8 +1,13 @@
 //! Appends elements to lists, each stored under one key.
 
-use super::{Pen, Workload, numbered, put_if, read, said};
-use crate::history::{Holds, Keys, Operation, Outcome, Pair, Reply, Request};
-use crate::random::Random;
+use super::{
+    ClientWorkload, UniqueValueGenerator, linearizable_read, numbered_key, put_if, value_payload,
+};
+use crate::history::{
+    ClientOperation, ClientRequest, ClientResponse, ExpectedRevision, KeySpan, KeyValuePair,
+    RequestOutcome,
+};
+use crate::random::SimRng;
 
 const LISTS: u64 = 2;
 /// A list restarts when it reaches this length.
@@ -11,39 +16,44 @@ const ELEMENTS_MAX: usize = 40;
 pub(crate) const KEYS: char = 'a';
 
 #[derive(Default)]
-pub(super) struct Appends {
-    which: u64,
-    read: Option<(i64, String)>,
+pub(super) struct AppendWorkload {
+    list_number: u64,
+    last_read: Option<(i64, String)>,
 }
 
-impl Workload for Appends {
-    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
-        let Some((modified, list)) = self.read.take() else {
-            self.which = random.below(LISTS);
-            return read(Keys::one(numbered(KEYS, self.which)));
+impl ClientWorkload for AppendWorkload {
+    fn next_request(
+        &mut self,
+        values: &mut UniqueValueGenerator,
+        random: &mut SimRng,
+    ) -> ClientRequest {
+        let Some((modified, list)) = self.last_read.take() else {
+            self.list_number = random.below(LISTS);
+            return linearizable_read(KeySpan::single_key(numbered_key(KEYS, self.list_number)));
         };
-        let element = values.name();
+        let element = values.unique_name();
         let longer = match list.split(',').count() {
             _ if list.is_empty() => element,
             ELEMENTS_MAX.. => element,
             _ => format!("{list},{element}"),
         };
-        let value = values.saying(&longer);
+        let value = values.value_with_payload(&longer);
         put_if(
-            numbered(KEYS, self.which),
-            Holds::Modified(modified),
+            numbered_key(KEYS, self.list_number),
+            ExpectedRevision::Modified(modified),
             value,
             0,
         )
     }
 
-    fn learn(&mut self, operation: &Operation) {
-        let list_in = |pair: &Pair| (pair.mod_revision, said(&pair.value).to_owned());
-        self.read = match &operation.outcome {
-            Outcome::Replied(Reply::Pairs { pairs, .. }) => {
+    fn record_outcome(&mut self, operation: &ClientOperation) {
+        let list_in =
+            |pair: &KeyValuePair| (pair.mod_revision, value_payload(&pair.value).to_owned());
+        self.last_read = match &operation.outcome {
+            RequestOutcome::Replied(ClientResponse::Pairs { pairs, .. }) => {
                 Some(pairs.first().map_or((0, String::new()), list_in))
             }
-            Outcome::Replied(Reply::Txn {
+            RequestOutcome::Replied(ClientResponse::Txn {
                 succeeded: false,
                 found,
                 ..

@@ -1,27 +1,33 @@
 //! Writes values that can exceed a WAL file or a watch stream's window.
 
-use super::{Pen, Workload, numbered, prefix, put, read};
-use crate::history::{Keys, Operation, Request};
-use crate::random::Random;
+use super::{
+    ClientWorkload, UniqueValueGenerator, linearizable_read, numbered_key, prefix_range, put,
+};
+use crate::history::{ClientOperation, ClientRequest, KeySpan};
+use crate::random::SimRng;
 
 const KEYS: u64 = 4;
 const VALUE_BYTES: (u64, u64) = (4 << 10, 40 << 10);
 
-pub(super) struct BigValues;
+pub(super) struct BigValueWorkload;
 
-impl Workload for BigValues {
-    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
-        let key = numbered('b', random.below(KEYS));
+impl ClientWorkload for BigValueWorkload {
+    fn next_request(
+        &mut self,
+        values: &mut UniqueValueGenerator,
+        random: &mut SimRng,
+    ) -> ClientRequest {
+        let key = numbered_key('b', random.below(KEYS));
         match random.below(8) {
             0..3 => put(
                 key,
-                values.value_of(random.between(VALUE_BYTES.0, VALUE_BYTES.1) as usize),
+                values.padded_value(random.between(VALUE_BYTES.0, VALUE_BYTES.1) as usize),
             ),
-            3 => Request::Delete(Keys::one(key)),
-            4 => read(prefix("b")),
-            _ => read(Keys::one(key)),
+            3 => ClientRequest::Delete(KeySpan::single_key(key)),
+            4 => linearizable_read(prefix_range("b")),
+            _ => linearizable_read(KeySpan::single_key(key)),
         }
     }
 
-    fn learn(&mut self, _: &Operation) {}
+    fn record_outcome(&mut self, _: &ClientOperation) {}
 }

@@ -1,49 +1,63 @@
 //! Increments counters with compare-and-swap.
 
-use super::{Pen, Workload, numbered, put_if, read, said};
-use crate::history::{Holds, Keys, Operation, Outcome, Pair, Reply, Request};
-use crate::random::Random;
+use super::{
+    ClientWorkload, UniqueValueGenerator, linearizable_read, numbered_key, put_if, value_payload,
+};
+use crate::history::{
+    ClientOperation, ClientRequest, ClientResponse, ExpectedRevision, KeySpan, KeyValuePair,
+    RequestOutcome,
+};
+use crate::random::SimRng;
 
 const COUNTERS: u64 = 3;
 /// First letter of the keys.
 pub(crate) const KEYS: char = 'c';
 
 #[derive(Default)]
-pub(super) struct Counters {
+pub(super) struct CounterWorkload {
     /// Counter number, mod revision and value.
-    read: Option<(u64, i64, u64)>,
-    which: u64,
+    last_read: Option<(u64, i64, u64)>,
+    counter_number: u64,
 }
 
-impl Workload for Counters {
-    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
-        match self.read.take() {
+impl ClientWorkload for CounterWorkload {
+    fn next_request(
+        &mut self,
+        values: &mut UniqueValueGenerator,
+        random: &mut SimRng,
+    ) -> ClientRequest {
+        match self.last_read.take() {
             Some((which, modified, number)) => {
-                let raised = values.saying(&(number + 1).to_string());
-                put_if(numbered(KEYS, which), Holds::Modified(modified), raised, 0)
+                let raised = values.value_with_payload(&(number + 1).to_string());
+                put_if(
+                    numbered_key(KEYS, which),
+                    ExpectedRevision::Modified(modified),
+                    raised,
+                    0,
+                )
             }
             None => {
-                self.which = random.below(COUNTERS);
-                read(Keys::one(numbered(KEYS, self.which)))
+                self.counter_number = random.below(COUNTERS);
+                linearizable_read(KeySpan::single_key(numbered_key(KEYS, self.counter_number)))
             }
         }
     }
 
-    fn learn(&mut self, operation: &Operation) {
+    fn record_outcome(&mut self, operation: &ClientOperation) {
         match &operation.outcome {
-            Outcome::Replied(Reply::Pairs { pairs, .. }) => {
-                let (modified, number) = pairs.first().map_or((0, 0), number_in);
-                self.read = Some((self.which, modified, number));
+            RequestOutcome::Replied(ClientResponse::Pairs { pairs, .. }) => {
+                let (modified, number) = pairs.first().map_or((0, 0), revision_and_count);
+                self.last_read = Some((self.counter_number, modified, number));
             }
             // Another client won. Retry with the value that the failed transaction read.
-            Outcome::Replied(Reply::Txn {
+            RequestOutcome::Replied(ClientResponse::Txn {
                 succeeded: false,
                 found,
                 ..
             }) => {
                 if let Some(Some(pair)) = found.first() {
-                    let (modified, number) = number_in(pair);
-                    self.read = Some((self.which, modified, number));
+                    let (modified, number) = revision_and_count(pair);
+                    self.last_read = Some((self.counter_number, modified, number));
                 }
             }
             _ => {}
@@ -51,10 +65,10 @@ impl Workload for Counters {
     }
 }
 
-fn number_in(pair: &Pair) -> (i64, u64) {
-    (pair.mod_revision, number(&pair.value))
+fn revision_and_count(pair: &KeyValuePair) -> (i64, u64) {
+    (pair.mod_revision, parse_counter(&pair.value))
 }
 
-pub(crate) fn number(value: &[u8]) -> u64 {
-    said(value).parse().unwrap_or_default()
+pub(crate) fn parse_counter(value: &[u8]) -> u64 {
+    value_payload(value).parse().unwrap_or_default()
 }

@@ -2,62 +2,85 @@
 
 use bytes::Bytes;
 
-use super::{Pen, Workload, delete_if, prefix, put_if, read};
-use crate::history::{Condition, Holds, Operation, Outcome, Reply, Request, Txn, Write};
-use crate::random::Random;
+use super::{
+    ClientWorkload, UniqueValueGenerator, delete_if, linearizable_read, prefix_range, put_if,
+};
+use crate::history::{
+    ClientOperation, ClientRequest, ClientResponse, ClientTxn, ExpectedRevision, RequestOutcome,
+    TxnCondition, TxnWrite,
+};
+use crate::random::SimRng;
 
 /// Prefix of the candidates' keys.
 pub(crate) const CANDIDATES: &str = "e/";
 /// The leader writes the name of its candidate key here.
-pub(crate) const SPEECH: &str = "speech";
+pub(crate) const PROCLAMATION_KEY: &str = "speech";
 const TTL_SECONDS_MAX: u64 = 5;
 
 #[derive(Debug, Default)]
-pub(super) struct Elections {
+pub(super) struct ElectionWorkload {
     lease: i64,
     /// This candidate's key and its create revision.
     candidate: Option<(Bytes, i64)>,
     leads: bool,
 }
 
-impl Workload for Elections {
-    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
+impl ClientWorkload for ElectionWorkload {
+    fn next_request(
+        &mut self,
+        values: &mut UniqueValueGenerator,
+        random: &mut SimRng,
+    ) -> ClientRequest {
         if self.lease == 0 {
-            return values.grant(random, TTL_SECONDS_MAX);
+            return values.grant_request(random, TTL_SECONDS_MAX);
         }
         if random.chance(1, 4) {
-            return Request::KeepAlive { lease: self.lease };
+            return ClientRequest::KeepAlive { lease: self.lease };
         }
         let Some((key, created)) = self.candidate.clone() else {
-            let key = format!("{CANDIDATES}{}", values.name());
-            return put_if(key.into(), Holds::Created(0), values.saying(""), self.lease);
+            let key = format!("{CANDIDATES}{}", values.unique_name());
+            return put_if(
+                key.into(),
+                ExpectedRevision::Created(0),
+                values.value_with_payload(""),
+                self.lease,
+            );
         };
-        let holds = Holds::Created(created);
+        let holds = ExpectedRevision::Created(created);
         match random.below(8) {
-            _ if !self.leads => read(prefix(CANDIDATES)),
+            _ if !self.leads => linearizable_read(prefix_range(CANDIDATES)),
             0 => delete_if(key, holds),
             _ => {
-                let value = values.saying(&String::from_utf8_lossy(&key));
-                let speech = Write::Put {
-                    key: SPEECH.into(),
+                let value = values.value_with_payload(&String::from_utf8_lossy(&key));
+                let speech = TxnWrite::Put {
+                    key: PROCLAMATION_KEY.into(),
                     value,
                     lease: 0,
                 };
-                Request::Txn(Txn {
-                    conditions: vec![Condition { key, holds }],
+                ClientRequest::Txn(ClientTxn {
+                    conditions: vec![TxnCondition {
+                        key,
+                        expected: holds,
+                    }],
                     writes: vec![speech],
                 })
             }
         }
     }
 
-    fn learn(&mut self, operation: &Operation) {
+    fn record_outcome(&mut self, operation: &ClientOperation) {
         match (&operation.request, &operation.outcome) {
-            (Request::Grant { lease, .. }, Outcome::Replied(_)) => self.lease = *lease,
-            (Request::KeepAlive { .. }, Outcome::Replied(Reply::KeptAlive { ttl_seconds: 0 })) => {
+            (ClientRequest::Grant { lease, .. }, RequestOutcome::Replied(_)) => self.lease = *lease,
+            (
+                ClientRequest::KeepAlive { .. },
+                RequestOutcome::Replied(ClientResponse::KeptAlive { ttl_seconds: 0 }),
+            ) => {
                 *self = Self::default();
             }
-            (Request::Range { .. }, Outcome::Replied(Reply::Pairs { pairs, .. })) => {
+            (
+                ClientRequest::Range { .. },
+                RequestOutcome::Replied(ClientResponse::Pairs { pairs, .. }),
+            ) => {
                 let first = pairs.iter().map(|pair| pair.create_revision).min();
                 let own = self.candidate.as_ref().map(|(_, created)| *created);
                 self.leads = own.is_some() && own == first;
@@ -66,20 +89,20 @@ impl Workload for Elections {
                 }
             }
             (
-                Request::Txn(txn),
-                Outcome::Replied(Reply::Txn {
+                ClientRequest::Txn(txn),
+                RequestOutcome::Replied(ClientResponse::Txn {
                     revision,
                     succeeded: true,
                     ..
                 }),
             ) => match txn.writes.first() {
-                Some(Write::Put { key, .. }) if key != SPEECH => {
+                Some(TxnWrite::Put { key, .. }) if key != PROCLAMATION_KEY => {
                     self.candidate = Some((key.clone(), *revision));
                 }
-                Some(Write::Delete(_)) => *self = Self::default(),
+                Some(TxnWrite::Delete(_)) => *self = Self::default(),
                 _ => {}
             },
-            (Request::Txn(_), _) => *self = Self::default(),
+            (ClientRequest::Txn(_), _) => *self = Self::default(),
             _ => {}
         }
     }

@@ -1,29 +1,38 @@
 //! All clients contend for one key.
 
-use super::{Pen, Workload, put, put_if, read};
-use crate::history::{Holds, Keys, Operation, Outcome, Request};
-use crate::random::Random;
+use super::{ClientWorkload, UniqueValueGenerator, linearizable_read, put, put_if};
+use crate::history::{ClientOperation, ClientRequest, ExpectedRevision, KeySpan, RequestOutcome};
+use crate::random::SimRng;
 
 const KEY: &str = "hot";
 
 #[derive(Default)]
-pub(super) struct HotKeys {
-    seen: i64,
+pub(super) struct HotKeyWorkload {
+    last_revision: i64,
 }
 
-impl Workload for HotKeys {
-    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
+impl ClientWorkload for HotKeyWorkload {
+    fn next_request(
+        &mut self,
+        values: &mut UniqueValueGenerator,
+        random: &mut SimRng,
+    ) -> ClientRequest {
         match random.below(10) {
-            0..4 => put(KEY, values.value(random)),
-            4..6 => put_if(KEY.into(), Holds::Modified(self.seen), values.value(random), 0),
-            6 => Request::Delete(Keys::one(KEY)),
-            _ => read(Keys::one(KEY)),
+            0..4 => put(KEY, values.random_value(random)),
+            4..6 => put_if(
+                KEY.into(),
+                ExpectedRevision::Modified(self.last_revision),
+                values.random_value(random),
+                0,
+            ),
+            6 => ClientRequest::Delete(KeySpan::single_key(KEY)),
+            _ => linearizable_read(KeySpan::single_key(KEY)),
         }
     }
 
-    fn learn(&mut self, operation: &Operation) {
-        if let Outcome::Replied(reply) = &operation.outcome {
-            self.seen = reply.revision().unwrap_or(self.seen);
+    fn record_outcome(&mut self, operation: &ClientOperation) {
+        if let RequestOutcome::Replied(reply) = &operation.outcome {
+            self.last_revision = reply.revision().unwrap_or(self.last_revision);
         }
     }
 }

@@ -5,103 +5,124 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Pen, Workload, delete_if, prefix, put_if};
-use crate::history::{Holds, Keys, Operation, Outcome, Refusal, Reply, Request, Write};
-use crate::random::Random;
+use super::{ClientWorkload, UniqueValueGenerator, delete_if, prefix_range, put_if};
+use crate::history::{
+    ClientOperation, ClientRequest, ClientResponse, ExpectedRevision, KeySpan, RefusalReason,
+    RequestOutcome, TxnWrite,
+};
+use crate::random::SimRng;
 
 const OBJECTS: u64 = 24;
 const OBJECT_KEYS: &str = "registry/pods/";
-const PAGE: i64 = 5;
+const PAGE_SIZE: i64 = 5;
 const COMPACTS_ONE_IN: u64 = 40;
 /// Number of recent revisions that a compaction retains.
 const HISTORY_REVISIONS: i64 = 30;
 
 #[derive(Default)]
-pub(super) struct Kubernetes {
+pub(super) struct KubernetesWorkload {
     /// Last known mod revision of each object.
-    seen: BTreeMap<Bytes, i64>,
+    mod_revisions: BTreeMap<Bytes, i64>,
     revision: i64,
     /// Revision and next start key of the list in progress.
     list: Option<(i64, Bytes)>,
 }
 
-impl Workload for Kubernetes {
-    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
+impl ClientWorkload for KubernetesWorkload {
+    fn next_request(
+        &mut self,
+        values: &mut UniqueValueGenerator,
+        random: &mut SimRng,
+    ) -> ClientRequest {
         if random.chance(1, COMPACTS_ONE_IN) {
             let revision = (self.revision - HISTORY_REVISIONS).max(1);
-            return Request::Compact { revision };
+            return ClientRequest::Compact { revision };
         }
         if self.list.is_some() || random.chance(1, 5) {
-            return self.page();
+            return self.next_page_request();
         }
         let key: Bytes = format!("{OBJECT_KEYS}{:02}", random.below(OBJECTS)).into();
-        match self.seen.get(&key).copied().unwrap_or_default() {
-            0 => put_if(key, Holds::Modified(0), values.value(random), 0),
-            seen if random.chance(1, 5) => delete_if(key, Holds::Modified(seen)),
-            seen => put_if(key, Holds::Modified(seen), values.value(random), 0),
+        match self.mod_revisions.get(&key).copied().unwrap_or_default() {
+            0 => put_if(
+                key,
+                ExpectedRevision::Modified(0),
+                values.random_value(random),
+                0,
+            ),
+            seen if random.chance(1, 5) => delete_if(key, ExpectedRevision::Modified(seen)),
+            seen => put_if(
+                key,
+                ExpectedRevision::Modified(seen),
+                values.random_value(random),
+                0,
+            ),
         }
     }
 
-    fn learn(&mut self, operation: &Operation) {
+    fn record_outcome(&mut self, operation: &ClientOperation) {
         let reply = match &operation.outcome {
-            Outcome::Replied(reply) => reply,
-            Outcome::Refused(Refusal::Compacted) => return self.list = None,
+            RequestOutcome::Replied(reply) => reply,
+            RequestOutcome::Refused(RefusalReason::Compacted) => return self.list = None,
             _ => return,
         };
         self.revision = self.revision.max(reply.revision().unwrap_or_default());
         match (&operation.request, reply) {
             (
-                Request::Range { .. },
-                Reply::Pairs {
+                ClientRequest::Range { .. },
+                ClientResponse::Pairs {
                     revision,
                     pairs,
                     count,
                 },
             ) => {
-                let list_revision = self.list.as_ref().map_or(*revision, |(list_revision, _)| *list_revision);
+                let list_revision = self
+                    .list
+                    .as_ref()
+                    .map_or(*revision, |(list_revision, _)| *list_revision);
                 for pair in pairs {
-                    self.seen.insert(pair.key.clone(), pair.mod_revision);
+                    self.mod_revisions
+                        .insert(pair.key.clone(), pair.mod_revision);
                 }
                 let next = pairs.last().filter(|_| *count > pairs.len() as i64);
                 self.list = next.map(|last| (list_revision, [&last.key[..], &[0]].concat().into()));
             }
             (
-                Request::Txn(txn),
-                Reply::Txn {
+                ClientRequest::Txn(txn),
+                ClientResponse::Txn {
                     revision,
                     succeeded,
                     found,
                 },
             ) => {
                 let (key, seen) = match txn.writes.first() {
-                    Some(Write::Put { key, .. }) if *succeeded => (key, *revision),
-                    Some(Write::Delete(key)) if *succeeded => (key, 0),
-                    Some(Write::Put { key, .. } | Write::Delete(key)) => {
+                    Some(TxnWrite::Put { key, .. }) if *succeeded => (key, *revision),
+                    Some(TxnWrite::Delete(key)) if *succeeded => (key, 0),
+                    Some(TxnWrite::Put { key, .. } | TxnWrite::Delete(key)) => {
                         let found = found.first().and_then(Option::as_ref);
                         (key, found.map_or(0, |pair| pair.mod_revision))
                     }
                     None => return,
                 };
-                self.seen.insert(key.clone(), seen);
+                self.mod_revisions.insert(key.clone(), seen);
             }
             _ => {}
         }
     }
 }
 
-impl Kubernetes {
+impl KubernetesWorkload {
     /// The first page of a list, or the next one of the same revision.
-    fn page(&self) -> Request {
-        let all = prefix(OBJECT_KEYS);
+    fn next_page_request(&self) -> ClientRequest {
+        let all = prefix_range(OBJECT_KEYS);
         let (revision, start) = self.list.clone().unwrap_or((0, all.start));
-        Request::Range {
-            keys: Keys {
+        ClientRequest::Range {
+            keys: KeySpan {
                 start,
                 end: all.end,
             },
             revision,
             serializable: false,
-            limit: PAGE,
+            limit: PAGE_SIZE,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Attaches keys to leases, which are then renewed, revoked or left to expire.
 
-use super::{Pen, Workload, numbered, prefix, read};
-use crate::history::{Keys, Operation, Outcome, Request};
-use crate::random::Random;
+use super::{ClientWorkload, UniqueValueGenerator, linearizable_read, numbered_key, prefix_range};
+use crate::history::{ClientOperation, ClientRequest, KeySpan, RequestOutcome};
+use crate::random::SimRng;
 
 const KEYS: u64 = 6;
 /// A client abandons its oldest lease when it has more than this.
@@ -10,39 +10,45 @@ const LEASES_MAX: usize = 3;
 const TTL_SECONDS_MAX: u64 = 6;
 
 #[derive(Default)]
-pub(super) struct Leases {
+pub(super) struct LeaseWorkload {
     own: Vec<i64>,
 }
 
-impl Workload for Leases {
-    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
+impl ClientWorkload for LeaseWorkload {
+    fn next_request(
+        &mut self,
+        values: &mut UniqueValueGenerator,
+        random: &mut SimRng,
+    ) -> ClientRequest {
         if self.own.is_empty() {
-            return values.grant(random, TTL_SECONDS_MAX);
+            return values.grant_request(random, TTL_SECONDS_MAX);
         }
         match random.below(100) {
-            0..16 => values.grant(random, TTL_SECONDS_MAX),
+            0..16 => values.grant_request(random, TTL_SECONDS_MAX),
             // Keys move between leases and are sometimes detached.
-            16..50 => Request::Put {
-                key: numbered('l', random.below(KEYS)),
-                value: values.value(random),
+            16..50 => ClientRequest::Put {
+                key: numbered_key('l', random.below(KEYS)),
+                value: values.random_value(random),
                 lease: match random.below(6) {
                     0 => 0,
                     _ => *random.pick(&self.own),
                 },
             },
-            50..80 => Request::KeepAlive {
+            50..80 => ClientRequest::KeepAlive {
                 lease: *random.pick(&self.own),
             },
-            80..84 => Request::Revoke {
+            80..84 => ClientRequest::Revoke {
                 lease: self.own.pop().unwrap_or_default(),
             },
-            84..88 => Request::Delete(Keys::one(numbered('l', random.below(KEYS)))),
-            _ => read(prefix("l")),
+            84..88 => {
+                ClientRequest::Delete(KeySpan::single_key(numbered_key('l', random.below(KEYS))))
+            }
+            _ => linearizable_read(prefix_range("l")),
         }
     }
 
-    fn learn(&mut self, operation: &Operation) {
-        if let (Request::Grant { lease, .. }, Outcome::Replied(_)) =
+    fn record_outcome(&mut self, operation: &ClientOperation) {
+        if let (ClientRequest::Grant { lease, .. }, RequestOutcome::Replied(_)) =
             (&operation.request, &operation.outcome)
         {
             self.own.push(*lease);

@@ -1,7 +1,7 @@
 //! Workloads choose each client's next request from the responses so far.
 //!
-//! They use only the client API. Every value is unique ([`Pen`]), so a stored value identifies the request
-//! that wrote it. To add a workload, add a module here and a [`Kind`].
+//! They use only the client API. Every value is unique ([`UniqueValueGenerator`]), so a stored value identifies the request
+//! that wrote it. To add a workload, add a module here and a [`WorkloadKind`].
 
 pub(crate) mod appends;
 mod big_values;
@@ -16,21 +16,28 @@ pub(crate) mod sets;
 
 use bytes::Bytes;
 
-use crate::history::{Condition, Holds, Keys, Operation, Outcome, Reply, Request, Txn, Write};
-use crate::random::Random;
-pub(crate) use registers::some_keys;
+use crate::history::{
+    ClientOperation, ClientRequest, ClientResponse, ClientTxn, ExpectedRevision, KeySpan,
+    RequestOutcome, TxnCondition, TxnWrite,
+};
+use crate::random::SimRng;
+pub(crate) use registers::random_key_range;
 
 /// Generates the requests of one client.
-pub trait Workload {
+pub trait ClientWorkload {
     /// Returns the next request to send.
-    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request;
+    fn next_request(
+        &mut self,
+        values: &mut UniqueValueGenerator,
+        random: &mut SimRng,
+    ) -> ClientRequest;
     /// Called when a request completes or times out.
-    fn learn(&mut self, operation: &Operation);
+    fn record_outcome(&mut self, operation: &ClientOperation);
 }
 
 /// The available workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum WorkloadKind {
     /// All kinds of reads and writes, including two-key transactions.
     Registers,
     /// Compare-and-swap increments.
@@ -53,66 +60,66 @@ pub enum Kind {
     HotKeys,
 }
 
-impl Kind {
+impl WorkloadKind {
     /// Every workload.
-    pub const ALL: [Kind; 10] = [
-        Kind::Registers,
-        Kind::Counters,
-        Kind::Sets,
-        Kind::Appends,
-        Kind::Locks,
-        Kind::Elections,
-        Kind::Leases,
-        Kind::Kubernetes,
-        Kind::BigValues,
-        Kind::HotKeys,
+    pub const ALL: [WorkloadKind; 10] = [
+        WorkloadKind::Registers,
+        WorkloadKind::Counters,
+        WorkloadKind::Sets,
+        WorkloadKind::Appends,
+        WorkloadKind::Locks,
+        WorkloadKind::Elections,
+        WorkloadKind::Leases,
+        WorkloadKind::Kubernetes,
+        WorkloadKind::BigValues,
+        WorkloadKind::HotKeys,
     ];
 
     /// The name used in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Registers => "registers",
-            Kind::Counters => "counters",
-            Kind::Sets => "sets",
-            Kind::Appends => "appends",
-            Kind::Locks => "locks",
-            Kind::Elections => "elections",
-            Kind::Leases => "leases",
-            Kind::Kubernetes => "kubernetes",
-            Kind::BigValues => "big values",
-            Kind::HotKeys => "hot keys",
+            WorkloadKind::Registers => "registers",
+            WorkloadKind::Counters => "counters",
+            WorkloadKind::Sets => "sets",
+            WorkloadKind::Appends => "appends",
+            WorkloadKind::Locks => "locks",
+            WorkloadKind::Elections => "elections",
+            WorkloadKind::Leases => "leases",
+            WorkloadKind::Kubernetes => "kubernetes",
+            WorkloadKind::BigValues => "big values",
+            WorkloadKind::HotKeys => "hot keys",
         }
     }
 
     /// Creates the workload state for one client.
     #[must_use]
-    pub fn begin(self) -> Box<dyn Workload> {
+    pub fn new_workload(self) -> Box<dyn ClientWorkload> {
         match self {
-            Kind::Registers => Box::new(registers::Registers::default()),
-            Kind::Counters => Box::new(counters::Counters::default()),
-            Kind::Sets => Box::new(sets::Sets::default()),
-            Kind::Appends => Box::new(appends::Appends::default()),
-            Kind::Locks => Box::new(locks::Locks::default()),
-            Kind::Elections => Box::new(elections::Elections::default()),
-            Kind::Leases => Box::new(leases::Leases::default()),
-            Kind::Kubernetes => Box::new(kubernetes::Kubernetes::default()),
-            Kind::BigValues => Box::new(big_values::BigValues),
-            Kind::HotKeys => Box::new(hot_keys::HotKeys::default()),
+            WorkloadKind::Registers => Box::new(registers::RegisterWorkload::default()),
+            WorkloadKind::Counters => Box::new(counters::CounterWorkload::default()),
+            WorkloadKind::Sets => Box::new(sets::SetWorkload::default()),
+            WorkloadKind::Appends => Box::new(appends::AppendWorkload::default()),
+            WorkloadKind::Locks => Box::new(locks::LockWorkload::default()),
+            WorkloadKind::Elections => Box::new(elections::ElectionWorkload::default()),
+            WorkloadKind::Leases => Box::new(leases::LeaseWorkload::default()),
+            WorkloadKind::Kubernetes => Box::new(kubernetes::KubernetesWorkload::default()),
+            WorkloadKind::BigValues => Box::new(big_values::BigValueWorkload),
+            WorkloadKind::HotKeys => Box::new(hot_keys::HotKeyWorkload::default()),
         }
     }
 }
 
 /// Generates values and lease IDs that are unique across clients.
 #[derive(Debug)]
-pub struct Pen {
+pub struct UniqueValueGenerator {
     client: u32,
     values: u64,
     leases: i64,
     value_bytes: (u64, u64),
 }
 
-impl Pen {
+impl UniqueValueGenerator {
     /// `value_bytes` is the minimum and maximum length of padded values.
     #[must_use]
     pub fn new(client: u32, value_bytes: (u64, u64)) -> Self {
@@ -125,20 +132,20 @@ impl Pen {
     }
 
     /// Returns a new unique name.
-    pub fn name(&mut self) -> String {
+    pub fn unique_name(&mut self) -> String {
         self.values += 1;
         format!("{}.{}", self.client, self.values)
     }
 
     /// Returns a unique value padded to a random length.
-    pub fn value(&mut self, random: &mut Random) -> Bytes {
+    pub fn random_value(&mut self, random: &mut SimRng) -> Bytes {
         let (low, high) = self.value_bytes;
-        self.value_of(random.between(low, high) as usize)
+        self.padded_value(random.between(low, high) as usize)
     }
 
     /// Returns a unique value of at least `bytes` bytes.
-    pub fn value_of(&mut self, bytes: usize) -> Bytes {
-        let mut value = self.name();
+    pub fn padded_value(&mut self, bytes: usize) -> Bytes {
+        let mut value = self.unique_name();
         value.push('.');
         while value.len() < bytes {
             value.push('x');
@@ -146,15 +153,15 @@ impl Pen {
         value.into()
     }
 
-    /// Returns a unique value from which [`said`] extracts `payload`.
-    pub fn saying(&mut self, payload: &str) -> Bytes {
-        format!("{}|{payload}", self.name()).into()
+    /// Returns a unique value from which [`value_payload`] extracts `payload`.
+    pub fn value_with_payload(&mut self, payload: &str) -> Bytes {
+        format!("{}|{payload}", self.unique_name()).into()
     }
 
     /// Returns a grant request with an unused lease ID.
-    pub fn grant(&mut self, random: &mut Random, ttl_max: u64) -> Request {
+    pub fn grant_request(&mut self, random: &mut SimRng, ttl_max: u64) -> ClientRequest {
         self.leases += 1;
-        Request::Grant {
+        ClientRequest::Grant {
             lease: self.leases,
             ttl_seconds: random.between(1, ttl_max) as i64,
         }
@@ -163,13 +170,13 @@ impl Pen {
 
 /// Returns the text after a value's unique name, or an empty string if there is no payload.
 #[must_use]
-pub fn said(value: &[u8]) -> &str {
+pub fn value_payload(value: &[u8]) -> &str {
     let text = std::str::from_utf8(value).unwrap_or_default();
     text.split_once('|').map_or("", |(_, what)| what)
 }
 
-fn put(key: impl Into<Bytes>, value: Bytes) -> Request {
-    Request::Put {
+fn put(key: impl Into<Bytes>, value: Bytes) -> ClientRequest {
+    ClientRequest::Put {
         key: key.into(),
         value,
         lease: 0,
@@ -177,26 +184,26 @@ fn put(key: impl Into<Bytes>, value: Bytes) -> Request {
 }
 
 /// A put that applies only if the key has the expected revision.
-fn put_if(key: Bytes, expected: Holds, value: Bytes, lease: i64) -> Request {
-    let conditions = vec![Condition {
+fn put_if(key: Bytes, expected: ExpectedRevision, value: Bytes, lease: i64) -> ClientRequest {
+    let conditions = vec![TxnCondition {
         key: key.clone(),
-        holds: expected,
+        expected,
     }];
-    let writes = vec![Write::Put { key, value, lease }];
-    Request::Txn(Txn { conditions, writes })
+    let writes = vec![TxnWrite::Put { key, value, lease }];
+    ClientRequest::Txn(ClientTxn { conditions, writes })
 }
 
-fn delete_if(key: Bytes, expected: Holds) -> Request {
-    let conditions = vec![Condition {
+fn delete_if(key: Bytes, expected: ExpectedRevision) -> ClientRequest {
+    let conditions = vec![TxnCondition {
         key: key.clone(),
-        holds: expected,
+        expected,
     }];
-    let writes = vec![Write::Delete(key)];
-    Request::Txn(Txn { conditions, writes })
+    let writes = vec![TxnWrite::Delete(key)];
+    ClientRequest::Txn(ClientTxn { conditions, writes })
 }
 
-fn read(keys: Keys) -> Request {
-    Request::Range {
+fn linearizable_read(keys: KeySpan) -> ClientRequest {
+    ClientRequest::Range {
         keys,
         revision: 0,
         serializable: false,
@@ -204,25 +211,25 @@ fn read(keys: Keys) -> Request {
     }
 }
 
-fn prefix(start: &'static str) -> Keys {
+fn prefix_range(start: &'static str) -> KeySpan {
     let mut end = start.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;
     }
-    Keys {
+    KeySpan {
         start: start.into(),
         end: end.into(),
     }
 }
 
-fn numbered(kind: char, number: u64) -> Bytes {
+fn numbered_key(kind: char, number: u64) -> Bytes {
     format!("{kind}{number:02}").into()
 }
 
 /// Returns a transaction's revision and whether it succeeded.
-fn made(operation: &Operation) -> Option<(i64, bool)> {
+fn txn_result(operation: &ClientOperation) -> Option<(i64, bool)> {
     match &operation.outcome {
-        Outcome::Replied(Reply::Txn {
+        RequestOutcome::Replied(ClientResponse::Txn {
             revision,
             succeeded,
             ..

@@ -1,8 +1,10 @@
 //! A set with one key per element.
 
-use super::{Pen, Workload, delete_if, prefix, put_if, read};
-use crate::history::{Holds, Operation, Request, Write};
-use crate::random::Random;
+use super::{
+    ClientWorkload, UniqueValueGenerator, delete_if, linearizable_read, prefix_range, put_if,
+};
+use crate::history::{ClientOperation, ClientRequest, ExpectedRevision, TxnWrite};
+use crate::random::SimRng;
 
 /// Prefix of the elements' keys.
 pub(crate) const ELEMENTS: &str = "s/";
@@ -10,27 +12,36 @@ pub(crate) const ELEMENTS: &str = "s/";
 const OWN_MAX: usize = 12;
 
 #[derive(Default)]
-pub(super) struct Sets {
+pub(super) struct SetWorkload {
     own: Vec<(bytes::Bytes, i64)>,
 }
 
-impl Workload for Sets {
-    fn next(&mut self, values: &mut Pen, random: &mut Random) -> Request {
+impl ClientWorkload for SetWorkload {
+    fn next_request(
+        &mut self,
+        values: &mut UniqueValueGenerator,
+        random: &mut SimRng,
+    ) -> ClientRequest {
         if random.chance(1, 3) {
-            return read(prefix(ELEMENTS));
+            return linearizable_read(prefix_range(ELEMENTS));
         }
         if self.own.len() > OWN_MAX {
             let (key, revision) = self.own.remove(0);
-            return delete_if(key, Holds::Modified(revision));
+            return delete_if(key, ExpectedRevision::Modified(revision));
         }
-        let key = format!("{ELEMENTS}{}", values.name());
-        put_if(key.into(), Holds::Created(0), values.value(random), 0)
+        let key = format!("{ELEMENTS}{}", values.unique_name());
+        put_if(
+            key.into(),
+            ExpectedRevision::Created(0),
+            values.random_value(random),
+            0,
+        )
     }
 
-    fn learn(&mut self, operation: &Operation) {
-        if let (Request::Txn(txn), Some((revision, true))) =
-            (&operation.request, super::made(operation))
-            && let Some(Write::Put { key, .. }) = txn.writes.first()
+    fn record_outcome(&mut self, operation: &ClientOperation) {
+        if let (ClientRequest::Txn(txn), Some((revision, true))) =
+            (&operation.request, super::txn_result(operation))
+            && let Some(TxnWrite::Put { key, .. }) = txn.writes.first()
         {
             self.own.push((key.clone(), revision));
         }

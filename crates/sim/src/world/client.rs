@@ -2,72 +2,76 @@
 
 use kvorum_proto::ids::Moment;
 
-use super::node::Place;
+use super::node::NodeIndex;
 use super::process::OperationId;
-use crate::history::{Keys, Operation, Outcome, Request};
-use crate::random::Random;
-use crate::workload::{Kind, Pen, Workload};
+use crate::history::{ClientOperation, ClientRequest, KeySpan, RequestOutcome};
+use crate::random::SimRng;
+use crate::workload::{ClientWorkload, UniqueValueGenerator, WorkloadKind};
 
-pub(super) struct Client {
-    pub(super) kind: Kind,
-    workload: Box<dyn Workload>,
-    pen: Pen,
+pub(super) struct SimClient {
+    pub(super) kind: WorkloadKind,
+    workload: Box<dyn ClientWorkload>,
+    values: UniqueValueGenerator,
     /// False for the client that only sends the simulator's own requests.
-    pub(super) acts: bool,
-    pub(super) waits_for: Option<OperationId>,
+    pub(super) runs_workload: bool,
+    pub(super) pending_operation: Option<OperationId>,
     /// Boot number of the process that got the pending request.
     pub(super) boot: u64,
     /// The member this client is connected to.
-    pub(super) member: Place,
+    pub(super) member: NodeIndex,
 }
 
-impl Client {
-    pub(super) fn new(name: u32, kind: Kind, value_bytes: (u64, u64)) -> Self {
+impl SimClient {
+    pub(super) fn new(name: u32, kind: WorkloadKind, value_bytes: (u64, u64)) -> Self {
         Self {
             kind,
-            workload: kind.begin(),
-            pen: Pen::new(name, value_bytes),
-            acts: true,
-            waits_for: None,
+            workload: kind.new_workload(),
+            values: UniqueValueGenerator::new(name, value_bytes),
+            runs_workload: true,
+            pending_operation: None,
             boot: 0,
             member: name as usize,
         }
     }
 
-    pub(super) fn choose(&mut self, random: &mut Random) -> Request {
-        self.workload.next(&mut self.pen, random)
+    pub(super) fn next_request(&mut self, random: &mut SimRng) -> ClientRequest {
+        self.workload.next_request(&mut self.values, random)
     }
 
     /// A put that tests whether the cluster accepts writes.
-    pub(super) fn probe(&mut self, random: &mut Random) -> Request {
-        Request::Put {
+    pub(super) fn probe_request(&mut self, random: &mut SimRng) -> ClientRequest {
+        ClientRequest::Put {
             key: "probe".into(),
-            value: self.pen.value(random),
+            value: self.values.random_value(random),
             lease: 0,
         }
     }
 
-    pub(super) fn learn(&mut self, operation: &Operation) {
-        self.workload.learn(operation);
+    pub(super) fn record_outcome(&mut self, operation: &ClientOperation) {
+        self.workload.record_outcome(operation);
     }
 }
 
 /// The request that reads everything as of a revision; 0 means the newest.
-pub(super) fn read_all(revision: i64) -> Request {
-    Request::Range {
-        keys: Keys::all(),
+pub(super) fn read_all(revision: i64) -> ClientRequest {
+    ClientRequest::Range {
+        keys: KeySpan::all(),
         revision,
         serializable: false,
         limit: 0,
     }
 }
 
-pub(super) fn sent(client: u32, invoked: Moment, request: Request) -> Operation {
-    Operation {
+pub(super) fn new_operation(
+    client: u32,
+    invoked: Moment,
+    request: ClientRequest,
+) -> ClientOperation {
+    ClientOperation {
         client,
         invoked,
         returned: None,
         request,
-        outcome: Outcome::Unknown,
+        outcome: RequestOutcome::Unknown,
     }
 }

@@ -18,148 +18,173 @@ use kvorum_member::consensus::Leadership;
 use kvorum_proto::ids::{LogIndex, Moment};
 use kvorum_proto::raftpb::{Message, MessageType};
 
-use super::World;
-use super::drill::Drill;
-use super::node::Place;
+use super::Simulation;
+use super::drill::FaultDrill;
+use super::node::NodeIndex;
 
-pub(super) const LOOKS_EVERY: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Longer than the poll interval, so that renewed partitions have no gap.
-const CUT: Duration = Duration::from_millis(150);
+const PARTITION_DURATION: Duration = Duration::from_millis(150);
 /// Enough time for a follower to persist and acknowledge an entry.
-const HEARD: Duration = Duration::from_millis(600);
-const LONGEST: Duration = Duration::from_secs(20);
+const REPLICATION_TIME: Duration = Duration::from_millis(600);
+const DRILL_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) struct Comeback {
-    first: Place,
-    stage: Stage,
+pub(super) struct LeaderComebackDrill {
+    first: NodeIndex,
+    stage: ComebackStage,
     until: Moment,
 }
 
-enum Stage {
+enum ComebackStage {
     /// The first leader is isolated.
-    Alone,
+    Isolated,
     /// A second leader was elected, and the first is connected to a bare majority.
-    Back(Others),
+    Reconnected(OtherParticipants),
     /// Since this time, only the first leader's old entries get through.
-    Heard(Others, Moment),
+    Replicating(OtherParticipants, Moment),
     /// The second leader is connected to that majority.
-    Overwritten(Others),
+    Overwritten(OtherParticipants),
 }
 
 /// The participants other than the first leader.
 #[derive(Clone)]
-struct Others {
-    second: Place,
+struct OtherParticipants {
+    second: NodeIndex,
     /// Voters that form a bare majority with either leader.
-    witnesses: Vec<Place>,
+    witnesses: Vec<NodeIndex>,
 }
 
-impl Others {
-    fn with(&self, leader: Place) -> Vec<Place> {
+impl OtherParticipants {
+    fn majority_with(&self, leader: NodeIndex) -> Vec<NodeIndex> {
         [&[leader], &*self.witnesses].concat()
     }
 }
 
-impl World {
+impl Simulation {
     /// Advances the stage and renews the partition.
-    pub(super) fn drill_comeback(&mut self) {
-        let Some(mut comeback) = self.drilling.comeback.take() else {
-            return self.begin_comeback();
+    pub(super) fn advance_comeback_drill(&mut self) {
+        let Some(mut comeback) = self.drill_state.comeback.take() else {
+            return self.start_comeback_drill();
         };
         let first = comeback.first;
         let side = match comeback.stage {
-            Stage::Alone => vec![first],
-            Stage::Heard(others, since) if since + HEARD <= self.now => {
-                let side = others.with(others.second);
-                comeback.stage = Stage::Overwritten(others);
+            ComebackStage::Isolated => vec![first],
+            ComebackStage::Replicating(others, since) if since + REPLICATION_TIME <= self.now => {
+                let side = others.majority_with(others.second);
+                comeback.stage = ComebackStage::Overwritten(others);
                 side
             }
-            Stage::Back(ref others) | Stage::Heard(ref others, _) => others.with(first),
-            Stage::Overwritten(ref others) if self.leader() == Some(others.second) => return,
-            Stage::Overwritten(ref others) => others.with(others.second),
+            ComebackStage::Reconnected(ref others) | ComebackStage::Replicating(ref others, _) => {
+                others.majority_with(first)
+            }
+            ComebackStage::Overwritten(ref others) if self.leader() == Some(others.second) => {
+                return;
+            }
+            ComebackStage::Overwritten(ref others) => others.majority_with(others.second),
         };
         if comeback.until > self.now {
-            self.part(&side, self.now + CUT);
-            self.drilling.comeback = Some(comeback);
+            self.partition(&side, self.now + PARTITION_DURATION);
+            self.drill_state.comeback = Some(comeback);
         }
     }
 
-    fn begin_comeback(&mut self) {
+    fn start_comeback_drill(&mut self) {
         let Some(first) = self.leader() else {
             return;
         };
-        if self.voters().len() < 3 || !self.drilling.random.chance(1, 20) {
+        if self.voters().len() < 3 || !self.drill_state.random.chance(1, 20) {
             return;
         }
-        self.tell_of_fault(first, "is isolated", "leaders isolated");
-        self.part(&[first], self.now + CUT);
-        self.drilling.comeback = Some(Comeback {
+        self.log_fault(first, "is isolated", "leaders isolated");
+        self.partition(&[first], self.now + PARTITION_DURATION);
+        self.drill_state.comeback = Some(LeaderComebackDrill {
             first,
-            stage: Stage::Alone,
-            until: self.now + LONGEST,
+            stage: ComebackStage::Isolated,
+            until: self.now + DRILL_TIMEOUT,
         });
     }
 
     /// Called when a member becomes leader, before its peers know.
-    pub(super) fn note_comeback(&mut self, node_index: Place, leadership: &Leadership) {
-        if !self.drills(Drill::Comebacks) || leadership.settled {
+    pub(super) fn advance_comeback_on_election(
+        &mut self,
+        node_index: NodeIndex,
+        leadership: &Leadership,
+    ) {
+        if !self.is_drill_active(FaultDrill::Comebacks) || leadership.settled {
             return;
         }
-        let Some(comeback) = &mut self.drilling.comeback else {
+        let Some(comeback) = &mut self.drill_state.comeback else {
             return;
         };
         let first = comeback.first;
         match &comeback.stage {
-            Stage::Alone if node_index != first => {
-                let others = self.others(first, node_index);
-                let comeback = self.drilling.comeback.take();
+            ComebackStage::Isolated if node_index != first => {
+                let others = self.pick_other_participants(first, node_index);
+                let comeback = self.drill_state.comeback.take();
                 // Without uncommitted entries, the first leader cannot win again and there is nothing to
                 // test.
                 if let (Some(mut comeback), Some(others)) = (comeback, others)
-                    && self.last(first) >= self.last(node_index)
+                    && self.last_log_index(first) >= self.last_log_index(node_index)
                 {
-                    self.part(&others.with(first), self.now + CUT);
-                    comeback.stage = Stage::Back(others);
-                    self.drilling.comeback = Some(comeback);
+                    self.partition(&others.majority_with(first), self.now + PARTITION_DURATION);
+                    comeback.stage = ComebackStage::Reconnected(others);
+                    self.drill_state.comeback = Some(comeback);
                 }
             }
-            Stage::Back(_) | Stage::Heard(..) if node_index != first => self.drilling.comeback = None,
-            Stage::Overwritten(others) if node_index != others.second => self.drilling.comeback = None,
+            ComebackStage::Reconnected(_) | ComebackStage::Replicating(..)
+                if node_index != first =>
+            {
+                self.drill_state.comeback = None
+            }
+            ComebackStage::Overwritten(others) if node_index != others.second => {
+                self.drill_state.comeback = None
+            }
             _ => {}
         }
     }
 
     /// Returns `None` if too few voters are running.
-    fn others(&mut self, first: Place, second: Place) -> Option<Others> {
+    fn pick_other_participants(
+        &mut self,
+        first: NodeIndex,
+        second: NodeIndex,
+    ) -> Option<OtherParticipants> {
         let mut voters = self.voters();
         let witnesses_wanted = voters.len() / 2;
         voters.retain(|node_index| {
-            *node_index != first && *node_index != second && self.nodes[*node_index].process.is_some()
+            *node_index != first
+                && *node_index != second
+                && self.nodes[*node_index].process.is_some()
         });
         while voters.len() > witnesses_wanted {
-            let one = self.drilling.random.below(voters.len() as u64) as usize;
+            let one = self.drill_state.random.below(voters.len() as u64) as usize;
             voters.remove(one);
         }
         let witnesses = voters;
-        (witnesses.len() == witnesses_wanted).then_some(Others { second, witnesses })
+        (witnesses.len() == witnesses_wanted).then_some(OtherParticipants { second, witnesses })
     }
 
-    fn voters(&self) -> Vec<Place> {
-        let membership = self.newest_roster();
+    fn voters(&self) -> Vec<NodeIndex> {
+        let membership = self.newest_membership();
         let voters = membership.iter().flat_map(|membership| membership.voters());
         voters
-            .filter_map(|voter| self.place_of(voter.id()))
+            .filter_map(|voter| self.node_index_by_id(voter.id()))
             .collect()
     }
 
-    fn last(&self, node_index: Place) -> Option<LogIndex> {
+    fn last_log_index(&self, node_index: NodeIndex) -> Option<LogIndex> {
         let process = self.nodes[node_index].process.as_ref()?;
         Some(process.core.status().last)
     }
 
     /// Lets the returned leader send its old entries to a peer, then cuts the link.
-    pub(super) fn watch_comeback(&mut self, from: Place, to: Place, message: &Message) {
-        let Some(comeback) = &mut self.drilling.comeback else {
+    pub(super) fn cut_link_after_old_entries(
+        &mut self,
+        from: NodeIndex,
+        to: NodeIndex,
+        message: &Message,
+    ) {
+        let Some(comeback) = &mut self.drill_state.comeback else {
             return;
         };
         let entries = &message.entries;
@@ -168,14 +193,14 @@ impl World {
             return;
         }
         match &comeback.stage {
-            Stage::Back(others) if from == comeback.first => {
-                comeback.stage = Stage::Heard(others.clone(), self.now);
+            ComebackStage::Reconnected(others) if from == comeback.first => {
+                comeback.stage = ComebackStage::Replicating(others.clone(), self.now);
                 let what = "leads again and replicates only its old entries";
-                self.tell_of_fault(from, what, "leader comebacks");
+                self.log_fault(from, what, "leader comebacks");
             }
-            Stage::Heard(..) if from == comeback.first => {}
+            ComebackStage::Replicating(..) if from == comeback.first => {}
             _ => return,
         }
-        self.cut(from, to, self.now + HEARD + CUT);
+        self.cut_link(from, to, self.now + REPLICATION_TIME + PARTITION_DURATION);
     }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_member::divergence::{Answer, Audit, EntrySpan, Sums};
+use kvorum_member::divergence::{DigestResponse, DivergenceAudit, EntryChecksums, EntrySpan};
 use kvorum_proto::ids::LogIndex;
 
-use super::World;
-use super::node::Place;
+use super::Simulation;
+use super::node::NodeIndex;
 
 /// A member audits its peers once in this many entries.
 const ENTRIES_PER_AUDIT: u64 = 32;
@@ -14,59 +14,62 @@ const ENTRIES_PER_AUDIT: u64 = 32;
 const NO_FALSE_ALARM: &str = "healthy members have equal digests";
 
 #[derive(Default)]
-pub(super) struct Digests {
+pub(super) struct DigestChecker {
     /// The digest of each entry on the first member that applied it.
-    first_seen: BTreeMap<LogIndex, Sums>,
+    first_seen: BTreeMap<LogIndex, EntryChecksums>,
     /// The audit of each process, by its boot number.
-    audits: BTreeMap<u64, Audit>,
+    audits: BTreeMap<u64, DivergenceAudit>,
 }
 
-impl World {
+impl Simulation {
     /// Checks the digests of the entries after `from` and up to `to`, which a member has just applied.
-    pub(super) fn check_digests(&mut self, node_index: Place, from: LogIndex, to: LogIndex) {
+    pub(super) fn check_digests(&mut self, node_index: NodeIndex, from: LogIndex, to: LogIndex) {
         let Some(process) = &self.nodes[node_index].process else {
             return;
         };
-        let trail = process.core.apply().trail();
+        let trail = process.core.applied_state().digest_history();
         for index in (from.0 + 1..=to.0).map(LogIndex) {
             // Entries that a snapshot replaced have no digest.
             if let Some(digest) = trail.digest(EntrySpan::single(index))
                 && *self.digests.first_seen.entry(index).or_insert(digest.sums) != digest.sums
             {
                 let details = format!("member {node_index} differs at entry {index}");
-                return self.violated(NO_FALSE_ALARM, details);
+                return self.report_violation(NO_FALSE_ALARM, details);
             }
         }
         if from.0 / ENTRIES_PER_AUDIT != to.0 / ENTRIES_PER_AUDIT {
-            self.audit(node_index);
+            self.audit_peer_digests(node_index);
         }
     }
 
     /// Runs one round of the server's audit against the members that are up.
-    fn audit(&mut self, node_index: Place) {
+    fn audit_peer_digests(&mut self, node_index: NodeIndex) {
         let node = &self.nodes[node_index];
         let Some(process) = &node.process else {
             return;
         };
-        let apply = process.core.apply();
-        let (trail, membership) = (apply.trail(), &apply.cluster().roster);
+        let apply = process.core.applied_state();
+        let (trail, membership) = (apply.digest_history(), &apply.cluster().membership);
         let audit = self.digests.audits.entry(process.boot);
-        let audit = audit.or_insert_with(|| Audit::new(node.id));
-        let verified = audit.verified();
+        let audit = audit.or_insert_with(|| DivergenceAudit::new(node.id));
+        let verified = audit.verified_index();
         for (peer, span) in audit.begin_round(trail, membership) {
             let other = self.nodes.iter().find(|other| other.id == peer);
             let other = other.and_then(|other| other.process.as_ref());
-            if let Some(digest) = other.and_then(|other| other.core.apply().trail().digest(span))
-                && audit.answer(trail, peer, Answer::Digest(digest)).is_some()
+            if let Some(digest) =
+                other.and_then(|other| other.core.applied_state().digest_history().digest(span))
+                && audit
+                    .on_response(trail, peer, DigestResponse::Digest(digest))
+                    .is_some()
             {
                 let details = format!("member {node_index} differs from {peer} in {span:?}");
-                return self.violated(NO_FALSE_ALARM, details);
+                return self.report_violation(NO_FALSE_ALARM, details);
             }
         }
         if let Some(finding) = audit.end_round(trail, membership, self.now) {
-            self.violated(NO_FALSE_ALARM, format!("member {node_index}: {finding:?}"));
-        } else if audit.verified() > verified {
-            self.count("digest audits passed");
+            self.report_violation(NO_FALSE_ALARM, format!("member {node_index}: {finding:?}"));
+        } else if audit.verified_index() > verified {
+            self.count_event("digest audits passed");
         }
     }
 }

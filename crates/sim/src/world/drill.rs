@@ -6,25 +6,25 @@
 
 use std::time::Duration;
 
-use kvorum_member::cluster::{self, Change};
-use kvorum_member::core::Machine;
+use kvorum_member::cluster::{self, MembershipChange};
+use kvorum_member::core::StateMachineKind;
 use kvorum_proto::ids::{MemberId, Moment, Term};
 use kvorum_proto::raftpb::{Message, MessageType};
 
-use super::comeback::{self, Comeback};
-use super::node::Place;
-use super::{Event, World};
-use crate::disk::Fault;
-use crate::random::Random;
+use super::comeback::{self, LeaderComebackDrill};
+use super::node::NodeIndex;
+use super::{SimEvent, Simulation};
+use crate::disk::DiskFault;
+use crate::random::SimRng;
 
 /// Number of leadership transfers requested from an isolated leader.
-const HAND_OVERS: u32 = 7;
+const LEADER_TRANSFER_ATTEMPTS: u32 = 7;
 /// The attempts span the one to two seconds a leader needs to notice its isolation.
-const HAND_OVER_PAUSE: Duration = Duration::from_millis(300);
+const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A scripted fault sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Drill {
+pub enum FaultDrill {
     /// A candidate is cut off from some members, its voters lose power right after voting, and the winner is
     /// isolated.
     Elections,
@@ -39,40 +39,40 @@ pub enum Drill {
     Snapshots,
 }
 
-impl Drill {
+impl FaultDrill {
     /// Every drill.
-    pub const ALL: [Drill; 5] = [
-        Drill::Elections,
-        Drill::Links,
-        Drill::Membership,
-        Drill::Comebacks,
-        Drill::Snapshots,
+    pub const ALL: [FaultDrill; 5] = [
+        FaultDrill::Elections,
+        FaultDrill::Links,
+        FaultDrill::Membership,
+        FaultDrill::Comebacks,
+        FaultDrill::Snapshots,
     ];
 
     /// Its name on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Drill::Elections => "elections",
-            Drill::Links => "links",
-            Drill::Membership => "membership",
-            Drill::Comebacks => "comebacks",
-            Drill::Snapshots => "snapshots",
+            FaultDrill::Elections => "elections",
+            FaultDrill::Links => "links",
+            FaultDrill::Membership => "membership",
+            FaultDrill::Comebacks => "comebacks",
+            FaultDrill::Snapshots => "snapshots",
         }
     }
 }
 
-pub(super) struct Drilling {
-    pub(super) random: Random,
+pub(super) struct DrillState {
+    pub(super) random: SimRng,
     /// The latest election term, and the targeted candidate, if any.
-    election: (Term, Option<Place>),
+    election: (Term, Option<NodeIndex>),
     /// The member that will lose power during a WAL job, and the number of jobs to let pass first.
-    install: Option<(Place, u64)>,
-    pub(super) comeback: Option<Comeback>,
+    install: Option<(NodeIndex, u64)>,
+    pub(super) comeback: Option<LeaderComebackDrill>,
 }
 
-impl Drilling {
-    pub(super) fn new(random: Random) -> Self {
+impl DrillState {
+    pub(super) fn new(random: SimRng) -> Self {
         Self {
             random,
             election: (Term(0), None),
@@ -81,150 +81,172 @@ impl Drilling {
         }
     }
 
-    fn millis(&mut self, low: u64, high: u64) -> Duration {
+    fn random_millis(&mut self, low: u64, high: u64) -> Duration {
         Duration::from_millis(self.random.between(low, high))
     }
 }
 
-impl World {
-    pub(super) fn plan_drill(&mut self) {
-        let pause = match self.mix.drill {
-            None | Some(Drill::Elections) => return,
-            Some(Drill::Comebacks) => comeback::LOOKS_EVERY,
-            Some(_) => self.drilling.millis(300, 3_000),
+impl Simulation {
+    pub(super) fn schedule_drill_step(&mut self) {
+        let pause = match self.config.drill {
+            None | Some(FaultDrill::Elections) => return,
+            Some(FaultDrill::Comebacks) => comeback::POLL_INTERVAL,
+            Some(_) => self.drill_state.random_millis(300, 3_000),
         };
-        self.plan(pause, Event::Drill);
+        self.schedule(pause, SimEvent::Drill);
     }
 
     pub(super) fn end_drill(&mut self) {
-        self.drilling.comeback = None;
+        self.drill_state.comeback = None;
     }
 
-    pub(super) fn drills(&self, drill: Drill) -> bool {
-        self.mix.drill == Some(drill) && !self.is_resting
+    pub(super) fn is_drill_active(&self, drill: FaultDrill) -> bool {
+        self.config.drill == Some(drill) && !self.is_recovering
     }
 
-    pub(super) fn drill(&mut self) {
-        if self.is_resting {
+    pub(super) fn run_drill_step(&mut self) {
+        if self.is_recovering {
             return;
         }
-        self.plan_drill();
-        match self.mix.drill {
-            Some(Drill::Links) => self.drill_link(),
-            Some(Drill::Membership) => self.drill_membership(),
-            Some(Drill::Snapshots) => self.drill_standstill(),
-            Some(Drill::Comebacks) => self.drill_comeback(),
-            Some(Drill::Elections) | None => {}
+        self.schedule_drill_step();
+        match self.config.drill {
+            Some(FaultDrill::Links) => self.inject_link_lag(),
+            Some(FaultDrill::Membership) => self.race_learner_removal_and_promotion(),
+            Some(FaultDrill::Snapshots) => self.stall_member_across_membership_changes(),
+            Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
+            Some(FaultDrill::Elections) | None => {}
         }
     }
 
-    fn drill_deposed(&mut self, leader: Place) {
-        let to = self.drilling.random.below(self.nodes.len() as u64) as Place;
-        let length = self.drilling.millis(2_500, 6_000);
+    fn isolate_leader_and_request_transfers(&mut self, leader: NodeIndex) {
+        let to = self.drill_state.random.below(self.nodes.len() as u64) as NodeIndex;
+        let length = self.drill_state.random_millis(2_500, 6_000);
         let what = "is isolated and asked to transfer leadership";
-        self.tell_of_fault(leader, what, "leaders isolated");
-        self.part(&[leader], self.now + length);
+        self.log_fault(leader, what, "leaders isolated");
+        self.partition(&[leader], self.now + length);
         let (node_index, to) = (leader, self.nodes[to].id);
-        for attempt in 1..=HAND_OVERS {
-            self.plan(HAND_OVER_PAUSE * attempt, Event::HandOver { place: node_index, to });
+        for attempt in 1..=LEADER_TRANSFER_ATTEMPTS {
+            self.schedule(
+                LEADER_TRANSFER_INTERVAL * attempt,
+                SimEvent::TransferLeadership { node_index, to },
+            );
         }
     }
 
     /// Delays one link, usually from the leader. Sometimes isolates the leader instead.
-    fn drill_link(&mut self) {
+    fn inject_link_lag(&mut self) {
         let places = self.nodes.len() as u64;
-        let leader = self.leader().filter(|_| self.drilling.random.chance(3, 4));
+        let leader = self
+            .leader()
+            .filter(|_| self.drill_state.random.chance(3, 4));
         if let Some(leader) = leader
-            && self.drilling.random.chance(1, 2)
+            && self.drill_state.random.chance(1, 2)
         {
-            return self.drill_deposed(leader);
+            return self.isolate_leader_and_request_transfers(leader);
         }
-        let to = self.drilling.random.below(places) as Place;
-        let from = leader.unwrap_or_else(|| self.drilling.random.below(places) as Place);
+        let to = self.drill_state.random.below(places) as NodeIndex;
+        let from = leader.unwrap_or_else(|| self.drill_state.random.below(places) as NodeIndex);
         if from == to {
             return;
         }
-        let late = self.drilling.millis(50, 1_800);
-        let until = self.now + self.drilling.millis(500, 5_000);
-        self.tell_of_fault(from, "has a lagging link to one peer", "lagging links");
-        self.log.line(self.now, || {
-            format!("messages from member {from} to member {to} are delayed by {late:?} until {until:?}")
+        let late = self.drill_state.random_millis(50, 1_800);
+        let until = self.now + self.drill_state.random_millis(500, 5_000);
+        self.log_fault(from, "has a lagging link to one peer", "lagging links");
+        self.log.write_line(self.now, || {
+            format!(
+                "messages from member {from} to member {to} are delayed by {late:?} until {until:?}"
+            )
         });
         self.lags.insert((from, to), (until, late));
-        if Some(from) == leader && self.drilling.random.chance(1, 3) {
-            self.hand_lead_over(from, self.nodes[to].id);
+        if Some(from) == leader && self.drill_state.random.chance(1, 3) {
+            self.transfer_leadership(from, self.nodes[to].id);
         }
     }
 
     /// Removes a learner through the leader and promotes it through a stalled member. Every member must
     /// reject the promotion when applying it.
-    fn drill_membership(&mut self) {
-        let (Some(membership), Some(leader)) = (self.newest_roster(), self.leader()) else {
+    fn race_learner_removal_and_promotion(&mut self) {
+        let (Some(membership), Some(leader)) = (self.newest_membership(), self.leader()) else {
             return;
         };
         let learner = membership.members().find(|member| member.is_learner);
-        let Some(id) = learner.map(cluster::Member::id) else {
-            self.add(leader, &membership, true);
+        let Some(id) = learner.map(cluster::ClusterMember::id) else {
+            self.try_add_member(leader, &membership, true);
             return;
         };
-        let is_other = |node_index: &Place| *node_index != leader && self.nodes[*node_index].id != id;
+        let is_other =
+            |node_index: &NodeIndex| *node_index != leader && self.nodes[*node_index].id != id;
         let others = (0..self.nodes.len()).filter(is_other);
-        let others: Vec<Place> = others.filter(|it| self.serving(*it).is_some()).collect();
+        let others: Vec<NodeIndex> = others
+            .filter(|it| self.boot_if_serving(*it).is_some())
+            .collect();
         if others.is_empty() {
             return;
         }
-        let late = *self.drilling.random.pick(&others);
-        let asks_in = self.drilling.millis(100, 1_500);
-        self.tell_of_fault(late, "stops applying entries for a while", "apply stalls");
+        let late = *self.drill_state.random.pick(&others);
+        let asks_in = self.drill_state.random_millis(100, 1_500);
+        self.log_fault(late, "stops applying entries for a while", "apply stalls");
         self.nodes[late].stalled_until = self.now + asks_in + Duration::from_millis(500);
-        self.propose_change(leader, &Change::Remove(id), "members removed");
-        self.plan(asks_in, Event::Promote { place: late, id });
+        self.propose_membership_change(leader, &MembershipChange::Remove(id), "members removed");
+        self.schedule(
+            asks_in,
+            SimEvent::Promote {
+                node_index: late,
+                id,
+            },
+        );
     }
 
     /// Stalls a member's apply, isolates the member, and reconnects it shortly before apply resumes. It then
     /// has one membership change unapplied and gets a second one in a snapshot.
-    fn drill_standstill(&mut self) {
-        let node_index = self.drilling.random.below(self.nodes.len() as u64) as Place;
-        let connected = self.drilling.millis(50, 500);
-        let isolated = self.drilling.millis(100, 2_000);
-        let slack = self.drilling.millis(200, 1_200);
-        self.tell_of_fault(node_index, "stops applying entries for a while", "apply stalls");
+    fn stall_member_across_membership_changes(&mut self) {
+        let node_index = self.drill_state.random.below(self.nodes.len() as u64) as NodeIndex;
+        let connected = self.drill_state.random_millis(50, 500);
+        let isolated = self.drill_state.random_millis(100, 2_000);
+        let slack = self.drill_state.random_millis(200, 1_200);
+        self.log_fault(
+            node_index,
+            "stops applying entries for a while",
+            "apply stalls",
+        );
         self.nodes[node_index].stalled_until = self.now + connected + isolated + slack;
         let length = isolated;
-        self.plan(connected, Event::CutOff { place: node_index, length });
-        if let (Some(membership), Some(leader)) = (self.newest_roster(), self.leader()) {
+        self.schedule(connected, SimEvent::Isolate { node_index, length });
+        if let (Some(membership), Some(leader)) = (self.newest_membership(), self.leader()) {
             let learner = membership.members().find(|member| member.is_learner);
-            let id = match learner.map(cluster::Member::id) {
+            let id = match learner.map(cluster::ClusterMember::id) {
                 Some(id) => {
-                    self.promote(leader, &membership);
+                    self.promote_learner_if_ready(leader, &membership);
                     id
                 }
-                None if self.add(leader, &membership, true) => self.nodes[self.nodes.len() - 1].id,
+                None if self.try_add_member(leader, &membership, true) => {
+                    self.nodes[self.nodes.len() - 1].id
+                }
                 None => return,
             };
-            self.plan(connected + isolated / 2, Event::Reconfigure { id });
+            self.schedule(connected + isolated / 2, SimEvent::Reconfigure { id });
         }
     }
 
-    pub(super) fn reconfigure(&mut self, id: MemberId) {
-        let (Some(membership), Some(leader)) = (self.newest_roster(), self.leader()) else {
+    pub(super) fn promote_learner_or_remove_voter(&mut self, id: MemberId) {
+        let (Some(membership), Some(leader)) = (self.newest_membership(), self.leader()) else {
             return;
         };
         match membership.member(id) {
-            Some(member) if member.is_learner => self.promote(leader, &membership),
-            Some(_) => self.remove(leader, &membership, id),
+            Some(member) if member.is_learner => self.promote_learner_if_ready(leader, &membership),
+            Some(_) => self.remove_member_if_safe(leader, &membership, id),
             None => {}
         }
     }
 
-    pub(super) fn cut_off(&mut self, node_index: Place, length: Duration) {
-        if !self.is_resting {
-            self.part(&[node_index], self.now + length);
+    pub(super) fn isolate_member(&mut self, node_index: NodeIndex, length: Duration) {
+        if !self.is_recovering {
+            self.partition(&[node_index], self.now + length);
         }
     }
 
     /// Returns the extra delay currently injected on a link.
-    pub(super) fn lag(&self, from: Place, to: Place) -> Duration {
+    pub(super) fn link_lag(&self, from: NodeIndex, to: NodeIndex) -> Duration {
         match self.lags.get(&(from, to)) {
             Some((until, late)) if *until > self.now => *late,
             _ => Duration::ZERO,
@@ -232,82 +254,89 @@ impl World {
     }
 
     /// Whether a drill currently prevents this state machine from running.
-    pub(super) fn is_stalled(&self, node_index: Place, machine: Machine) -> bool {
-        machine == Machine::Apply && self.nodes[node_index].stalled_until > self.now
+    pub(super) fn is_stalled(&self, node_index: NodeIndex, machine: StateMachineKind) -> bool {
+        machine == StateMachineKind::Apply && self.nodes[node_index].stalled_until > self.now
     }
 
     /// Called for each message before it is sent.
-    pub(super) fn watch_election(&mut self, from: Place, to: Place, message: &Message) {
-        if !self.drills(Drill::Elections) {
+    pub(super) fn inject_election_faults(
+        &mut self,
+        from: NodeIndex,
+        to: NodeIndex,
+        message: &Message,
+    ) {
+        if !self.is_drill_active(FaultDrill::Elections) {
             return;
         }
         let term = Term(message.term());
         match message.r#type() {
-            MessageType::MsgVote if term > self.drilling.election.0 => {
-                let is_disturbed = self.drilling.random.chance(2, 3);
-                self.drilling.election = (term, is_disturbed.then_some(from));
+            MessageType::MsgVote if term > self.drill_state.election.0 => {
+                let is_disturbed = self.drill_state.random.chance(2, 3);
+                self.drill_state.election = (term, is_disturbed.then_some(from));
                 if is_disturbed {
-                    self.keep_election_quiet(from);
+                    self.partition_candidate(from);
                 }
             }
             MessageType::MsgVoteResp
                 if !message.reject()
-                    && self.drilling.election == (term, Some(to))
-                    && self.drilling.random.chance(4, 5) =>
+                    && self.drill_state.election == (term, Some(to))
+                    && self.drill_state.random.chance(4, 5) =>
             {
-                self.plan(Duration::ZERO, Event::LosePower { place: from });
-                let back = self.drilling.millis(1, 100);
-                self.plan(back, Event::Start { place: from });
+                self.schedule(Duration::ZERO, SimEvent::LosePower { node_index: from });
+                let back = self.drill_state.random_millis(1, 100);
+                self.schedule(back, SimEvent::Start { node_index: from });
             }
             _ => {}
         }
     }
 
     /// Cuts the links between the candidate and some of its peers.
-    fn keep_election_quiet(&mut self, candidate: Place) {
-        self.tell_of_fault(
+    fn partition_candidate(&mut self, candidate: NodeIndex) {
+        self.log_fault(
             candidate,
             "campaigns while cut off from some peers",
             "elections disturbed",
         );
-        let until = self.now + self.drilling.millis(1_000, 4_000);
+        let until = self.now + self.drill_state.random_millis(1_000, 4_000);
         for other in 0..self.nodes.len() {
-            if other != candidate && self.drilling.random.chance(1, 2) {
-                self.cut(candidate, other, until);
-                self.cut(other, candidate, until);
+            if other != candidate && self.drill_state.random.chance(1, 2) {
+                self.cut_link(candidate, other, until);
+                self.cut_link(other, candidate, until);
             }
         }
     }
 
     /// Isolates the targeted candidate before it can announce its victory.
-    pub(super) fn silence_winner(&mut self, node_index: Place, term: Term) {
-        if self.drills(Drill::Elections) && self.drilling.election == (term, Some(node_index)) {
-            self.drilling.election.1 = None;
-            let until: Moment = self.now + self.drilling.millis(500, 4_000);
-            self.part(&[node_index], until);
+    pub(super) fn isolate_election_winner(&mut self, node_index: NodeIndex, term: Term) {
+        if self.is_drill_active(FaultDrill::Elections)
+            && self.drill_state.election == (term, Some(node_index))
+        {
+            self.drill_state.election.1 = None;
+            let until: Moment = self.now + self.drill_state.random_millis(500, 4_000);
+            self.partition(&[node_index], until);
         }
     }
 
     /// After a snapshot is received, may schedule a power loss for the WAL write that records it.
-    pub(super) fn drill_install(&mut self, node_index: Place) {
-        if self.drills(Drill::Snapshots) && self.drilling.random.chance(1, 2) {
-            self.drilling.install = Some((node_index, self.drilling.random.below(2)));
+    pub(super) fn maybe_arm_install_crash(&mut self, node_index: NodeIndex) {
+        if self.is_drill_active(FaultDrill::Snapshots) && self.drill_state.random.chance(1, 2) {
+            self.drill_state.install = Some((node_index, self.drill_state.random.below(2)));
         }
     }
 
     /// Called before each disk job.
-    pub(super) fn disturb_install(&mut self, node_index: Place, lane: usize) {
-        if self.is_resting {
+    pub(super) fn trigger_armed_install_crash(&mut self, node_index: NodeIndex, lane: usize) {
+        if self.is_recovering {
             return;
         }
-        match &mut self.drilling.install {
+        match &mut self.drill_state.install {
             Some((at, left)) if *at == node_index && lane == 0 && *left > 0 => *left -= 1,
             Some((at, _)) if *at == node_index && lane == 0 => {
-                self.drilling.install = None;
+                self.drill_state.install = None;
                 let disk = &self.nodes[node_index].disk;
                 // The first call writes and the second syncs. Usually crash between them.
-                let late = u64::from(self.drilling.random.chance(1, 4));
-                disk.plan(disk.calls() + late, Fault::CrashAfter);
+                let late = u64::from(self.drill_state.random.chance(1, 4));
+                disk.schedule_fault(disk.call_count() + late, DiskFault::CrashAfter);
             }
             _ => {}
         }

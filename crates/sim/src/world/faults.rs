@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::World;
-use super::node::Place;
+use super::Simulation;
+use super::node::NodeIndex;
 
 /// How often each fault hit a pending request, keyed by fault and workload name.
-pub type Pairs = BTreeMap<(&'static str, &'static str), u64>;
+pub type FaultCoverage = BTreeMap<(&'static str, &'static str), u64>;
 
 /// The workload name under which watch storms are counted.
-pub const STORMS: &str = "watch storms";
+pub const WATCH_STORMS: &str = "watch storms";
 
 /// Names of all faults injected while clients are running.
 pub const FAULTS: &[&str] = &[
@@ -66,52 +66,54 @@ pub const FAULTS: &[&str] = &[
     "quotas cleared",
 ];
 
-impl World {
+impl Simulation {
     /// Counts a fault, both in total and per workload.
-    pub(super) fn struck(&mut self, fault: &'static str) {
-        self.count(fault);
-        self.pair(fault);
+    pub(super) fn count_fault(&mut self, fault: &'static str) {
+        self.count_event(fault);
+        self.record_fault_coverage(fault);
     }
 
     /// Counts a fault for each workload with a pending request.
-    pub(super) fn pair(&mut self, fault: &'static str) {
+    pub(super) fn record_fault_coverage(&mut self, fault: &'static str) {
         debug_assert!(FAULTS.contains(&fault), "{fault} is missing from FAULTS");
-        if self.is_resting {
+        if self.is_recovering {
             return;
         }
         for client in &self.clients {
-            if client.acts && client.waits_for.is_some() {
-                *self.pairs.entry((fault, client.kind.name())).or_default() += 1;
+            if client.runs_workload && client.pending_operation.is_some() {
+                *self
+                    .fault_coverage
+                    .entry((fault, client.kind.name()))
+                    .or_default() += 1;
             }
         }
-        let storms = |it: &&super::WatchClient| it.storms && it.stream.is_some();
+        let storms = |it: &&super::WatchClient| it.is_storm && it.stream.is_some();
         if self.watch_clients.iter().any(|client| storms(&client)) {
-            *self.pairs.entry((fault, STORMS)).or_default() += 1;
+            *self
+                .fault_coverage
+                .entry((fault, WATCH_STORMS))
+                .or_default() += 1;
         }
     }
 
     /// Records coverage for the disk faults since the previous call.
-    pub(super) fn note_disk(&mut self, node_index: Place) {
-        let now = self.nodes[node_index].disk.counts();
-        let before = std::mem::replace(&mut self.nodes[node_index].noted, now);
+    pub(super) fn record_disk_faults(&mut self, node_index: NodeIndex) {
+        let now = self.nodes[node_index].disk.fault_counts();
+        let before = std::mem::replace(&mut self.nodes[node_index].recorded_faults, now);
         let kinds = [
             ("power losses", before.crashes, now.crashes),
             ("files torn", before.files_torn, now.files_torn),
             ("sectors lost", before.sectors_lost, now.sectors_lost),
             ("sectors kept", before.sectors_kept, now.sectors_kept),
             ("directory changes lost", before.names_lost, now.names_lost),
-            (
-                "disk reads failed",
-                before.failed_reads,
-                now.failed_reads,
-            ),
+            ("disk reads failed", before.failed_reads, now.failed_reads),
             ("writes failed", before.failed_writes, now.failed_writes),
             ("syncs failed", before.failed_syncs, now.failed_syncs),
             ("disk calls refused by a full disk", before.full, now.full),
         ];
         for (fault, before, now) in kinds {
             if now > before {
-                self.pair(fault);
+                self.record_fault_coverage(fault);
             }
         }
     }

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use kvorum_member::apply::{Effect, ReadView, RequestError, Response};
+use kvorum_member::apply::{ApplyEffect, ApplyResponse, ReadView, RequestError};
 use kvorum_member::checkpoint;
-use kvorum_member::core::{Input, Machine, Output};
+use kvorum_member::core::{CoreInput, CoreOutput, StateMachineKind};
 use kvorum_member::lease;
-use kvorum_mvcc::{HistoryBounds, StoreJob, watch};
+use kvorum_mvcc::{HistoryPageLimits, StoreJob, watch};
 use kvorum_proto::ids::{Moment, RequestId};
-use kvorum_storage::wal::Work;
+use kvorum_storage::wal::WalDiskOp;
 
-use super::network::SLOWNESS;
-use super::node::Place;
-use super::process::{DiskDone, DiskJob, Process, Waiter};
-use super::transfer::Incoming;
-use super::{Event, Turn, World, wire};
-use crate::history::{Change, Refusal, Reply};
+use super::network::SLOWDOWN_FACTOR;
+use super::node::NodeIndex;
+use super::process::{DiskJob, DiskJobOutput, MemberProcess, ProposalWaiter};
+use super::transfer::IncomingSnapshot;
+use super::{MemberTask, SimEvent, Simulation, wire};
+use crate::history::{ClientResponse, KeyChange, RefusalReason};
 
 /// The heartbeat interval.
 const TICK: Duration = Duration::from_millis(100);
@@ -30,11 +30,11 @@ const INVARIANTS_ONE_IN: u64 = 32;
 /// A check reads the whole store, so the interval grows each time this many revisions are added.
 const INVARIANTS_REVISIONS: u64 = 200;
 
-impl Process {
+impl MemberProcess {
     /// Returns the next timer deadline, in the member's local time.
     pub(super) fn deadline(&self) -> Option<Moment> {
         let hub = self.hub.as_ref().and_then(watch::WatchHub::next_deadline);
-        let core = match self.core.apply().compaction_pending() {
+        let core = match self.core.applied_state().compaction_pending() {
             // Other deadlines are handled at the next compaction step.
             true => Some(self.compacts_at),
             false => self.core.deadline(),
@@ -43,179 +43,190 @@ impl Process {
     }
 }
 
-impl World {
-    pub(super) fn plan_tick(&mut self, boot: u64) {
-        self.plan(TICK, Event::Tick { boot });
+impl Simulation {
+    pub(super) fn schedule_tick(&mut self, boot: u64) {
+        self.schedule(TICK, SimEvent::Tick { boot });
     }
 
     pub(super) fn tick(&mut self, boot: u64) {
-        if let Some(node_index) = self.place_of_boot(boot) {
+        if let Some(node_index) = self.node_index_by_boot(boot) {
             // Like the server, skip ticks that the core does not need.
             let process = self.nodes[node_index].process.as_ref();
             if process.is_some_and(|process| process.core.needs_ticks()) {
-                self.tell(boot, Input::Tick);
+                self.send_to_core(boot, CoreInput::Tick);
             }
             let clock = self.nodes[node_index].clock;
-            let next = clock.when(clock.shows(self.now) + TICK);
-            self.plan_at(next, Event::Tick { boot });
+            let next = clock.to_simulation_time(clock.to_local_time(self.now) + TICK);
+            self.schedule_at(next, SimEvent::Tick { boot });
         }
     }
 
-    pub(super) fn take_turn(&mut self, node_index: Place, task: Turn) {
-        let now = self.nodes[node_index].clock.shows(self.now);
-        let budget = self.schedule.between(1, POLL_BUDGET_MAX) as usize;
+    pub(super) fn run_member_task(&mut self, node_index: NodeIndex, task: MemberTask) {
+        let now = self.nodes[node_index].clock.to_local_time(self.now);
+        let budget = self.scheduler_rng.between(1, POLL_BUDGET_MAX) as usize;
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
         match task {
-            Turn::Machine(machine) => {
-                if machine == Machine::Compaction {
-                    let pause = self.schedule.between(0, self.mix.compact_pause_micros);
+            MemberTask::Machine(machine) => {
+                if machine == StateMachineKind::Compaction {
+                    let pause = self
+                        .scheduler_rng
+                        .between(0, self.config.compact_pause_micros);
                     process.compacts_at = now + Duration::from_micros(pause);
                 }
                 process.core.step(machine, now);
             }
-            Turn::Hub => {
+            MemberTask::Hub => {
                 if let Some(hub) = &mut process.hub {
                     let tick = hub.next_deadline().is_some_and(|deadline| deadline <= now);
                     let input = if tick {
-                        Some(watch::Input::Tick)
+                        Some(watch::WatchHubInput::Tick)
                     } else {
                         process.hub_inputs.pop_front()
                     };
                     input.into_iter().for_each(|input| hub.step(now, input));
                 }
             }
-            Turn::HubPoll => {
+            MemberTask::HubPoll => {
                 if let Some(hub) = &mut process.hub {
-                    hub.poll(budget);
+                    hub.catch_up(budget);
                 }
             }
         }
-        self.turns += 1;
+        self.tasks_run += 1;
         let rarer = 1 + self.history.published.len() as u64 / INVARIANTS_REVISIONS;
-        if self.mix.checks_invariants
-            && self.turns.is_multiple_of(INVARIANTS_ONE_IN * rarer)
-            && !matches!(task, Turn::Machine(Machine::Compaction))
+        if self.config.checks_invariants
+            && self.tasks_run.is_multiple_of(INVARIANTS_ONE_IN * rarer)
+            && !matches!(task, MemberTask::Machine(StateMachineKind::Compaction))
         {
             process.check_invariants();
         }
-        self.log.line(self.now, || match task {
-            Turn::Machine(machine) => format!("member {node_index}: step {machine:?}"),
-            Turn::Hub => format!("member {node_index}: step WatchHub"),
-            Turn::HubPoll => format!("member {node_index}: step WatchHub, history"),
+        self.log.write_line(self.now, || match task {
+            MemberTask::Machine(machine) => format!("member {node_index}: step {machine:?}"),
+            MemberTask::Hub => format!("member {node_index}: step WatchHub"),
+            MemberTask::HubPoll => format!("member {node_index}: step WatchHub, history"),
         });
-        self.carry_out(node_index);
-        self.hand_out(node_index);
-        self.open_door(node_index);
+        self.handle_core_outputs(node_index);
+        self.handle_watch_outputs(node_index);
+        self.start_serving_if_ready(node_index);
     }
 
-    fn carry_out(&mut self, node_index: Place) {
+    fn handle_core_outputs(&mut self, node_index: NodeIndex) {
         while let Some(output) = self.nodes[node_index]
             .process
             .as_mut()
             .and_then(|process| process.core.take_output())
         {
             match output {
-                Output::Job(job) => self.submit(node_index, DiskJob::Log(job)),
-                Output::StateJob(job) => self.submit(node_index, DiskJob::State(job)),
-                Output::Publish(view) => self.publish(node_index, view),
-                Output::Reply { id, result } => self.replied(node_index, id, result),
-                Output::AnswersLost => self.answers_lost(node_index),
-                Output::ReadReady(tokens) => {
+                CoreOutput::Job(job) => self.submit_disk_job(node_index, DiskJob::Log(job)),
+                CoreOutput::StateJob(job) => self.submit_disk_job(node_index, DiskJob::State(job)),
+                CoreOutput::Publish(view) => self.publish_view(node_index, view),
+                CoreOutput::Reply { id, result } => self.on_proposal_result(node_index, id, result),
+                CoreOutput::AnswersLost => self.abandon_proposals_before_snapshot(node_index),
+                CoreOutput::ReadReady(tokens) => {
                     for token in tokens {
-                        self.read_ready(node_index, token.0);
+                        self.on_read_index_ready(node_index, token.0);
                     }
                 }
-                Output::ReadRefused { token, error } => {
-                    self.answer_token(node_index, token.0, Err(wire::refusal(&error)));
+                CoreOutput::ReadRefused { token, error } => {
+                    self.respond_by_token(node_index, token.0, Err(wire::refusal_reason(&error)));
                 }
-                Output::Watch(input) => self.tell_hub(node_index, input),
-                Output::Lease(answer) => self.lease_answer(node_index, &answer),
-                Output::Leadership(leadership) => {
+                CoreOutput::Watch(input) => self.send_to_watch_hub(node_index, input),
+                CoreOutput::Lease(answer) => self.on_lease_output(node_index, &answer),
+                CoreOutput::Leadership(leadership) => {
                     self.log
-                        .line(self.now, || format!("member {node_index}: {leadership:?}"));
-                    self.note_leadership(node_index, &leadership);
+                        .write_line(self.now, || format!("member {node_index}: {leadership:?}"));
+                    self.on_leadership_change(node_index, &leadership);
                     if leadership.settled {
-                        self.settled(node_index, leadership.term);
+                        self.check_leader_completeness(node_index, leadership.term);
                     }
                 }
-                Output::Notice(Effect::CompactionFinished { .. }) => {
-                    self.count("compactions finished");
+                CoreOutput::Notice(ApplyEffect::CompactionFinished { .. }) => {
+                    self.count_event("compactions finished");
                 }
-                Output::Notice(Effect::Checkpointed(_)) => self.count("checkpoints"),
-                Output::Accepted { .. } | Output::Free(_) | Output::Notice(_) => {}
-                Output::SnapshotDone { index, installed } => {
+                CoreOutput::Notice(ApplyEffect::Checkpointed(_)) => self.count_event("checkpoints"),
+                CoreOutput::Accepted { .. } | CoreOutput::Free(_) | CoreOutput::Notice(_) => {}
+                CoreOutput::SnapshotDone { index, installed } => {
                     if let Some(process) = &mut self.nodes[node_index].process {
                         process
                             .incoming
-                            .take_if(|it| matches!(it, Incoming::Installing));
+                            .take_if(|it| matches!(it, IncomingSnapshot::Installing));
                     }
-                    self.log.line(self.now, || {
+                    self.log.write_line(self.now, || {
                         format!(
                             "member {node_index}: snapshot at {} installed: {installed}",
                             index.0
                         )
                     });
-                    self.count(if installed {
+                    self.count_event(if installed {
                         "snapshots installed"
                     } else {
                         "snapshots discarded"
                     });
                 }
-                Output::Send(message) => self.transmit(node_index, message),
-                Output::SendSnapshot {
+                CoreOutput::Send(message) => self.send_peer_message(node_index, message),
+                CoreOutput::SendSnapshot {
                     number,
                     message,
                     state,
                 } => {
                     self.send_snapshot(node_index, number, message, state);
                 }
-                Output::Stop { reason } if reason == REMOVED => self.retire(node_index),
-                Output::Stop { reason } => self.violated("members do not stop unexpectedly", reason),
+                CoreOutput::Stop { reason } if reason == REMOVED => {
+                    self.stop_removed_member(node_index)
+                }
+                CoreOutput::Stop { reason } => {
+                    self.report_violation("members do not stop unexpectedly", reason)
+                }
             }
         }
     }
 
-    fn replied(&mut self, node_index: Place, id: RequestId, result: Result<Response, RequestError>) {
-        self.judge_write_access(id, &result);
+    fn on_proposal_result(
+        &mut self,
+        node_index: NodeIndex,
+        id: RequestId,
+        result: Result<ApplyResponse, RequestError>,
+    ) {
+        self.check_write_access(id, &result);
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
         let waiter = process.proposed.remove(&id);
         if waiter.is_none() && process.unanswered.remove(&id) {
-            return self.count("responses after being reported lost");
+            return self.count_event("responses after being reported lost");
         }
         match waiter {
-            Some(Waiter::Client(operation)) => self.reply(operation, result),
-            Some(Waiter::Operator(change)) => self.operator_hears(change, result),
-            Some(Waiter::Alarm(counter)) if result.is_ok() => self.struck(counter),
-            Some(Waiter::Alarm(_) | Waiter::Administrator) => {}
-            None => self.violated("one response per request", format!("{id}: {result:?}")),
+            Some(ProposalWaiter::Client(operation)) => self.respond_to_proposal(operation, result),
+            Some(ProposalWaiter::Operator(change)) => self.on_operator_response(change, result),
+            Some(ProposalWaiter::Alarm(counter)) if result.is_ok() => self.count_fault(counter),
+            Some(ProposalWaiter::Alarm(_) | ProposalWaiter::Administrator) => {}
+            None => self.report_violation("one response per request", format!("{id}: {result:?}")),
         }
     }
 
     /// A snapshot may or may not include pending proposals, so their outcome is unknown.
-    fn answers_lost(&mut self, node_index: Place) {
+    fn abandon_proposals_before_snapshot(&mut self, node_index: NodeIndex) {
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
         for waiter in process.take_unanswered() {
             match waiter {
-                Waiter::Client(operation) => {
-                    self.count("responses lost to a snapshot");
-                    self.give_up(operation);
+                ProposalWaiter::Client(operation) => {
+                    self.count_event("responses lost to a snapshot");
+                    self.abandon_request(operation);
                 }
-                Waiter::Operator(change) => {
-                    self.operator_hears(change, Err(RequestError::Timeout));
+                ProposalWaiter::Operator(change) => {
+                    self.on_operator_response(change, Err(RequestError::Timeout));
                 }
-                Waiter::Alarm(_) | Waiter::Administrator => {}
+                ProposalWaiter::Alarm(_) | ProposalWaiter::Administrator => {}
             }
         }
     }
 
     /// Makes a view visible to readers, and checks and records its new revisions.
-    fn publish(&mut self, node_index: Place, view: ReadView) {
+    fn publish_view(&mut self, node_index: NodeIndex, view: ReadView) {
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
@@ -226,26 +237,26 @@ impl World {
                 view.keys.current_revision(),
                 process.published
             );
-            return self.violated("the store revision never decreases", details);
+            return self.report_violation("the store revision never decreases", details);
         }
         process.published = view.keys.current_revision();
         let applied = (process.view.applied, view.applied);
-        let everything = HistoryBounds {
+        let everything = HistoryPageLimits {
             revisions_max: usize::MAX,
             bytes_max: usize::MAX,
         };
-        let history = view.keys.history(from, everything);
+        let history = view.keys.history_page(from, everything);
         process.view = view;
-        self.agree(node_index, applied.0, applied.1);
-        self.judge_auth_status(node_index);
+        self.check_applied_entries(node_index, applied.0, applied.1);
+        self.check_auth_status(node_index);
         self.check_digests(node_index, applied.0, applied.1);
         match history {
             Ok(history) => {
                 for batch in &history.batches {
-                    self.record(batch.revision, wire::changes(batch));
+                    self.record_published_revision(batch.revision, wire::changes_in_batch(batch));
                 }
             }
-            Err(error) => self.violated(
+            Err(error) => self.report_violation(
                 "history is readable from the compaction revision",
                 error.to_string(),
             ),
@@ -253,13 +264,13 @@ impl World {
     }
 
     /// Records a revision's changes, or compares them with those already recorded.
-    fn record(&mut self, revision: i64, changes: Vec<Change>) {
-        self.judge_published_values(&changes);
+    fn record_published_revision(&mut self, revision: i64, changes: Vec<KeyChange>) {
+        self.check_no_denied_puts_published(&changes);
         match self.history.published.get(&revision) {
             // A compacted revision retains only some of its records.
             Some((_, before)) if !changes.iter().all(|change| before.contains(change)) => {
                 let details = format!("revision {revision} was {before:?} and is {changes:?}");
-                self.violated("published revisions never change", details);
+                self.report_violation("published revisions never change", details);
             }
             Some(_) => {}
             None => {
@@ -268,17 +279,18 @@ impl World {
         }
     }
 
-    fn tell_hub(&mut self, node_index: Place, input: watch::Input) {
-        if let watch::Input::Events { batches, .. } = &input {
+    fn send_to_watch_hub(&mut self, node_index: NodeIndex, input: watch::WatchHubInput) {
+        if let watch::WatchHubInput::Events { batches, .. } = &input {
             for batch in batches {
-                let changes = wire::changes(batch);
+                let changes = wire::changes_in_batch(batch);
                 let published = self.history.published.get(&batch.revision);
                 if published.is_none_or(|(_, published)| *published != changes) {
                     let details = format!(
                         "revision {}: {changes:?} to watchers, {published:?} to readers",
                         batch.revision
                     );
-                    return self.violated("watchers and readers see the same changes", details);
+                    return self
+                        .report_violation("watchers and readers see the same changes", details);
                 }
             }
         }
@@ -287,65 +299,70 @@ impl World {
         }
     }
 
-    fn lease_answer(&mut self, node_index: Place, answer: &lease::Output) {
+    fn on_lease_output(&mut self, node_index: NodeIndex, answer: &lease::LeaseOutput) {
         match answer {
-            lease::Output::KeptAlive {
+            lease::LeaseOutput::KeptAlive {
                 token, ttl_seconds, ..
             } => {
-                self.answer_token(
+                self.respond_by_token(
                     node_index,
                     token.0,
-                    Ok(Reply::KeptAlive {
+                    Ok(ClientResponse::KeptAlive {
                         ttl_seconds: *ttl_seconds,
                     }),
                 );
             }
-            lease::Output::NotPrimary(token) => {
-                let refusal = Refusal::Other("not primary".to_owned());
-                self.answer_token(node_index, token.0, Err(refusal));
+            lease::LeaseOutput::NotPrimary(token) => {
+                let refusal = RefusalReason::Other("not primary".to_owned());
+                self.respond_by_token(node_index, token.0, Err(refusal));
             }
-            other => self.violated("lease responses match a request", format!("{other:?}")),
+            other => self.report_violation("lease responses match a request", format!("{other:?}")),
         }
     }
 
-    fn answer_token(&mut self, node_index: Place, token: u64, result: Result<Reply, Refusal>) {
+    fn respond_by_token(
+        &mut self,
+        node_index: NodeIndex,
+        token: u64,
+        result: Result<ClientResponse, RefusalReason>,
+    ) {
         let operation = self.nodes[node_index]
             .process
             .as_mut()
-            .and_then(|process| process.asked.remove(&token));
+            .and_then(|process| process.pending_by_token.remove(&token));
         match operation {
-            Some(operation) => self.answer(operation, result),
-            None => self.violated(
+            Some(operation) => self.send_response(operation, result),
+            None => self.report_violation(
                 "one response per request",
                 format!("token {token}: {result:?}"),
             ),
         }
     }
 
-    fn submit(&mut self, node_index: Place, job: DiskJob) {
+    fn submit_disk_job(&mut self, node_index: NodeIndex, job: DiskJob) {
         let lane = job.lane();
         match &job {
-            DiskJob::Log(job) if matches!(job.work, Work::Cut { .. }) => {
-                self.count("WAL files created");
+            DiskJob::Log(job) if matches!(job.work, WalDiskOp::Rotate { .. }) => {
+                self.count_event("WAL files created");
             }
-            DiskJob::State(checkpoint::Job::Store(StoreJob::Write(_))) => {
-                self.count("runs sealed");
+            DiskJob::State(checkpoint::StateJob::Store(StoreJob::Write(_))) => {
+                self.count_event("runs sealed");
             }
-            DiskJob::State(checkpoint::Job::Copy(_)) => self.count("segment merges"),
-            DiskJob::State(checkpoint::Job::Store(StoreJob::Remove(_))) => {
-                self.count("segment removals");
+            DiskJob::State(checkpoint::StateJob::Merge(_)) => self.count_event("segment merges"),
+            DiskJob::State(checkpoint::StateJob::Store(StoreJob::Remove(_))) => {
+                self.count_event("segment removals");
             }
             DiskJob::Log(_) | DiskJob::State(_) => {}
         }
         if let Some(process) = &mut self.nodes[node_index].process {
             process.lanes[lane].waiting.push_back(job);
         }
-        self.start_lane(node_index, lane);
+        self.start_next_disk_job(node_index, lane);
     }
 
     /// Does nothing if the lane is busy or empty.
-    fn start_lane(&mut self, node_index: Place, lane: usize) {
-        let (low, high) = self.mix.job_micros;
+    fn start_next_disk_job(&mut self, node_index: NodeIndex, lane: usize) {
+        let (low, high) = self.config.job_micros;
         let node = &mut self.nodes[node_index];
         let Some(process) = &mut node.process else {
             return;
@@ -355,26 +372,26 @@ impl World {
             return;
         }
         jobs.busy = true;
-        let mut delay = Duration::from_micros(self.schedule.between(low, high));
+        let mut delay = Duration::from_micros(self.scheduler_rng.between(low, high));
         if node.slow_until > self.now {
-            delay *= SLOWNESS;
+            delay *= SLOWDOWN_FACTOR;
         }
         if self.hanging_job == Some(self.jobs) {
             node.hang = Some(HANG);
         }
         self.jobs += 1;
         if let Some(hang) = node.hang.take() {
-            self.struck("disk jobs hung");
+            self.count_fault("disk jobs hung");
             delay += hang;
         }
-        self.plan(delay, Event::RunJob { boot, lane });
+        self.schedule(delay, SimEvent::RunJob { boot, lane });
     }
 
-    pub(super) fn run_job(&mut self, boot: u64, lane: usize) {
-        let Some(node_index) = self.place_of_boot(boot) else {
+    pub(super) fn run_disk_job(&mut self, boot: u64, lane: usize) {
+        let Some(node_index) = self.node_index_by_boot(boot) else {
             return;
         };
-        self.disturb_install(node_index, lane);
+        self.trigger_armed_install_crash(node_index, lane);
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
@@ -382,100 +399,106 @@ impl World {
             .waiting
             .pop_front()
             .expect("a busy lane has a queued job");
-        let name = name_of(&job);
+        let name = describe_disk_job(&job);
         let result = process.run_job(job);
-        self.log.line(self.now, || match &result {
+        self.log.write_line(self.now, || match &result {
             Ok(_) => format!("member {node_index}: job {name}: done"),
             Err(error) => format!("member {node_index}: job {name}: {error:?}"),
         });
         match result {
             Ok(done) => {
-                let (low, high) = self.mix.job_micros;
-                let delay = Duration::from_micros(self.schedule.between(low, high) / 4);
-                self.plan(delay, Event::JobDone { boot, lane, done });
+                let (low, high) = self.config.job_micros;
+                let delay = Duration::from_micros(self.scheduler_rng.between(low, high) / 4);
+                self.schedule(delay, SimEvent::JobDone { boot, lane, done });
             }
-            Err(_) if self.nodes[node_index].disk.is_crashed() => self.lose_power(node_index),
+            Err(_) if self.nodes[node_index].disk.is_crashed() => self.on_power_loss(node_index),
             Err(_) => {
-                self.note_disk(node_index);
-                self.count("processes stopped by a failed job");
-                self.kill(node_index);
+                self.record_disk_faults(node_index);
+                self.count_event("processes stopped by a failed job");
+                self.kill_process(node_index);
             }
         }
     }
 
-    pub(super) fn job_done(&mut self, boot: u64, lane: usize, done: DiskDone) {
-        let Some(node_index) = self.place_of_boot(boot) else {
+    pub(super) fn on_disk_job_done(&mut self, boot: u64, lane: usize, done: DiskJobOutput) {
+        let Some(node_index) = self.node_index_by_boot(boot) else {
             return;
         };
         if let Some(process) = &mut self.nodes[node_index].process {
             process.lanes[lane].busy = false;
             process.core.input(match done {
-                DiskDone::Log(job) => Input::JobDone(job),
-                DiskDone::State(done) => Input::StateDone(done),
+                DiskJobOutput::Log(job) => CoreInput::JobDone(job),
+                DiskJobOutput::State(done) => CoreInput::StateDone(done),
             });
-            self.start_lane(node_index, lane);
+            self.start_next_disk_job(node_index, lane);
         }
     }
 
-    fn hand_out(&mut self, node_index: Place) {
+    fn handle_watch_outputs(&mut self, node_index: NodeIndex) {
         loop {
             let output = self.nodes[node_index]
                 .process
                 .as_mut()
                 .and_then(|process| process.hub.as_mut()?.take_output());
             match output {
-                Some(watch::Output::Message(message)) => self.send_message(message),
-                Some(watch::Output::Damaged(damage)) => {
-                    self.violated("the history can be read", damage.to_string());
+                Some(watch::WatchHubOutput::Message(message)) => self.send_watch_message(message),
+                Some(watch::WatchHubOutput::Damaged(damage)) => {
+                    self.report_violation("the history can be read", damage.to_string());
                 }
-                Some(watch::Output::NoLeader { stream }) => self.cancel_stream(stream),
+                Some(watch::WatchHubOutput::NoLeader { stream }) => {
+                    self.cancel_leaderless_stream(stream)
+                }
                 None => return,
             }
         }
     }
 
-    fn open_door(&mut self, node_index: Place) {
+    fn start_serving_if_ready(&mut self, node_index: NodeIndex) {
         let seed = self.seed;
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
-        if process.open_door(seed) {
+        if process.start_serving_if_ready(seed) {
             self.log
-                .line(self.now, || format!("member {node_index}: serving clients"));
+                .write_line(self.now, || format!("member {node_index}: serving clients"));
         }
     }
 }
 
-fn name_of(job: &DiskJob) -> String {
+fn describe_disk_job(job: &DiskJob) -> String {
     let job = match job {
         DiskJob::Log(job) => job,
-        DiskJob::State(job) => return name_of_state(job),
+        DiskJob::State(job) => return describe_checkpoint_job(job),
     };
     let what = match &job.work {
-        Work::Write {
+        WalDiskOp::Write {
             segment,
             offset,
             bytes,
         } => format!("write {} bytes to {segment} at {offset}", bytes.len()),
-        Work::Cut { full, next, .. } => format!("end {full}, begin {next}"),
-        Work::ZeroAhead {
+        WalDiskOp::Rotate { full, next, .. } => format!("end {full}, begin {next}"),
+        WalDiskOp::ZeroFill {
             segment,
             offset,
             length,
         } => format!("{length} zeros to {segment} at {offset}"),
-        Work::Prepare { .. } => "prepare the next file".to_owned(),
-        Work::Remove { segment } => format!("remove {segment}"),
+        WalDiskOp::PrepareNextFile { .. } => "prepare the next file".to_owned(),
+        WalDiskOp::Remove { segment } => format!("remove {segment}"),
     };
     format!("{} {what}", job.id.0)
 }
 
-fn name_of_state(job: &checkpoint::Job) -> String {
+fn describe_checkpoint_job(job: &checkpoint::StateJob) -> String {
     match job {
-        checkpoint::Job::Store(StoreJob::Write(image)) => format!("write segment {}", image.id()),
-        checkpoint::Job::Copy(StoreJob::Write(image)) => format!("merge into segment {}", image.id()),
-        checkpoint::Job::Store(StoreJob::Remove(ids))
-        | checkpoint::Job::Copy(StoreJob::Remove(ids)) => format!("remove segments {ids:?}"),
-        checkpoint::Job::Manifest(manifest) => format!("manifest at {}", manifest.index),
-        checkpoint::Job::Adopt => "adopt the received snapshot".to_owned(),
+        checkpoint::StateJob::Store(StoreJob::Write(image)) => {
+            format!("write segment {}", image.id())
+        }
+        checkpoint::StateJob::Merge(StoreJob::Write(image)) => {
+            format!("merge into segment {}", image.id())
+        }
+        checkpoint::StateJob::Store(StoreJob::Remove(ids))
+        | checkpoint::StateJob::Merge(StoreJob::Remove(ids)) => format!("remove segments {ids:?}"),
+        checkpoint::StateJob::Manifest(manifest) => format!("manifest at {}", manifest.index),
+        checkpoint::StateJob::AdoptSnapshot => "adopt the received snapshot".to_owned(),
     }
 }

@@ -9,23 +9,23 @@
 //! Each process start gets a unique boot number. Events carry it, so that they do not reach a restarted
 //! process.
 
-mod agreed;
+mod agreement;
 mod backup;
 mod client;
 mod comeback;
 mod digests;
-mod disturb;
 mod drill;
+mod fault_injection;
 mod faults;
 mod member;
-mod mix;
 mod network;
 mod node;
 mod operator;
 mod process;
 mod quota;
-mod rest;
+mod recovery;
 mod rights;
+mod run_config;
 mod traffic;
 mod transfer;
 mod users;
@@ -35,90 +35,90 @@ mod wire;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvorum_member::cluster::Change;
+use kvorum_member::cluster::MembershipChange;
 use kvorum_member::consensus::SnapshotNumber;
-use kvorum_member::core::{Input, Machine};
+use kvorum_member::core::{CoreInput, StateMachineKind};
 use kvorum_mvcc::watch;
 use kvorum_proto::ids::{MemberId, Moment};
 use kvorum_proto::raftpb::Message;
 
 use crate::checkers::Violation;
 use crate::event_log::EventLog;
-use crate::history::{History, Refusal, Reply};
-use crate::random::Random;
-use crate::workload::Kind;
-use agreed::Agreed;
-use client::Client;
-use digests::Digests;
-pub use drill::Drill;
-use drill::Drilling;
-pub use faults::{FAULTS, Pairs, STORMS};
-pub use mix::{Cut, Mix, Trial, Weather};
+use crate::history::{ClientResponse, RefusalReason, RunHistory};
+use crate::random::SimRng;
+use crate::workload::WorkloadKind;
+use agreement::AgreedState;
+use client::SimClient;
+use digests::DigestChecker;
+use drill::DrillState;
+pub use drill::FaultDrill;
+pub use faults::{FAULTS, FaultCoverage, WATCH_STORMS};
 pub use node::DRIFT_MAX_PPM;
-use node::{Node, Place};
-use operator::Operator;
-use process::{DiskDone, OperationId, Process};
+use node::{NodeIndex, SimNode};
+use operator::OperatorState;
+use process::{DiskJobOutput, MemberProcess, OperationId};
 pub use process::{LOG_DIRECTORY, STATE_DIRECTORY};
-use quota::Cleaning;
-use transfer::{Transfer, TransferId};
-use users::Users;
+use quota::QuotaRecoveryStep;
+pub use run_config::{FaultIntensity, RunConfig, RunOptions, SingleFaultTrial};
+use transfer::{SnapshotTransfer, TransferId};
+use users::AuthAdministrator;
 use watcher::WatchClient;
 
 /// Event counts by name.
-pub type Counts = BTreeMap<&'static str, u64>;
+pub type EventCounts = BTreeMap<&'static str, u64>;
 
 /// A simulated cluster and its environment.
-pub struct World {
+pub struct Simulation {
     seed: u64,
-    mix: Mix,
+    config: RunConfig,
     now: Moment,
     /// Scheduled events, ordered by time and then by insertion.
-    events: BTreeMap<(Moment, u64), Event>,
-    planned: u64,
-    nodes: Vec<Node>,
+    events: BTreeMap<(Moment, u64), SimEvent>,
+    events_scheduled: u64,
+    nodes: Vec<SimNode>,
     /// The initial members.
     founders: Vec<MemberId>,
     /// Cut links, and when each heals.
-    cuts: BTreeMap<(Place, Place), Moment>,
+    cuts: BTreeMap<(NodeIndex, NodeIndex), Moment>,
     /// Lagging links: when the lag ends, and the extra delay.
-    lags: BTreeMap<(Place, Place), (Moment, Duration)>,
-    drilling: Drilling,
+    lags: BTreeMap<(NodeIndex, NodeIndex), (Moment, Duration)>,
+    drill_state: DrillState,
     /// Snapshot transfers in progress.
-    transfers: BTreeMap<TransferId, Transfer>,
+    transfers: BTreeMap<TransferId, SnapshotTransfer>,
     transfers_begun: TransferId,
-    agreed: Agreed,
-    digests: Digests,
-    operator: Operator,
-    users: Users,
+    agreed: AgreedState,
+    digests: DigestChecker,
+    operator: OperatorState,
+    users: AuthAdministrator,
     disturbances: u64,
     boots: u64,
     streams: u64,
-    clients: Vec<Client>,
+    clients: Vec<SimClient>,
     watch_clients: Vec<WatchClient>,
     /// Workloads and fault injection have stopped.
-    is_resting: bool,
+    is_recovering: bool,
     /// Number of disk jobs started.
     jobs: u64,
     disk_work: (u64, u64),
     hanging_job: Option<u64>,
-    schedule: Random,
-    traffic: Random,
-    weather: Random,
-    network: Random,
+    scheduler_rng: SimRng,
+    traffic_rng: SimRng,
+    fault_rng: SimRng,
+    network_rng: SimRng,
     log: EventLog,
-    history: History,
-    counts: Counts,
-    pairs: Pairs,
-    by_workload: Counts,
+    history: RunHistory,
+    counts: EventCounts,
+    fault_coverage: FaultCoverage,
+    requests_by_workload: EventCounts,
     /// Latest arrival time on each link, to detect reordering.
-    arrivals: BTreeMap<(Place, Place), Moment>,
-    turns: u64,
-    cleaning: Cleaning,
+    arrivals: BTreeMap<(NodeIndex, NodeIndex), Moment>,
+    tasks_run: u64,
+    quota_recovery: QuotaRecoveryStep,
     violations: Vec<Violation>,
 }
 
 /// A scheduled event. Events addressed to a process that has exited are ignored.
-enum Event {
+enum SimEvent {
     Tick {
         boot: u64,
     },
@@ -129,14 +129,14 @@ enum Event {
     JobDone {
         boot: u64,
         lane: usize,
-        done: DiskDone,
+        done: DiskJobOutput,
     },
     /// A client sends its next request.
-    Act {
+    SendRequest {
         client: usize,
     },
     /// A request reaches a member, from its client or from another member.
-    Arrive {
+    RequestArrives {
         boot: u64,
         operation: OperationId,
         forwarded: bool,
@@ -146,35 +146,35 @@ enum Event {
         boot: u64,
         operation: OperationId,
     },
-    Answer {
+    ResponseArrives {
         operation: OperationId,
-        result: Result<Reply, Refusal>,
+        result: Result<ClientResponse, RefusalReason>,
     },
-    GiveUp {
+    RequestTimeout {
         operation: OperationId,
     },
-    WatchAct {
+    StepWatchClient {
         client: usize,
     },
-    ToHub {
+    WatchRequestArrives {
         boot: u64,
-        request: watch::Input,
+        request: watch::WatchHubInput,
     },
-    Message {
+    WatchMessageArrives {
         client: usize,
-        message: watch::Message,
+        message: watch::EncodedWatchResponse,
     },
-    Disturb,
+    InjectFault,
     /// The next fault of a drill.
     Drill,
     /// Cuts all links of a member.
-    CutOff {
-        place: Place,
+    Isolate {
+        node_index: NodeIndex,
         length: Duration,
     },
     /// Ignored unless the member still considers itself the leader.
-    HandOver {
-        place: Place,
+    TransferLeadership {
+        node_index: NodeIndex,
         to: MemberId,
     },
     /// The operator promotes or removes a member.
@@ -183,34 +183,34 @@ enum Event {
     },
     /// The operator asks a member to promote another one.
     Promote {
-        place: Place,
+        node_index: NodeIndex,
         id: MemberId,
     },
     /// Cuts a flapping link again.
     Flap {
-        link: (Place, Place),
+        link: (NodeIndex, NodeIndex),
         left: u32,
     },
     Start {
-        place: Place,
+        node_index: NodeIndex,
     },
     /// Lifts a disk's capacity limit.
     FreeDisk {
-        place: Place,
+        node_index: NodeIndex,
     },
-    Operate,
+    StepOperator,
     /// An administrator changes users or permissions.
     Administer,
-    Clean,
+    StepQuotaRecovery,
     LosePower {
-        place: Place,
+        node_index: NodeIndex,
     },
     Kill {
-        place: Place,
+        node_index: NodeIndex,
     },
     /// A message reaches a member.
     Deliver {
-        to: Place,
+        to: NodeIndex,
         message: Box<Message>,
     },
     /// The transport reports that it could not send a message.
@@ -224,11 +224,11 @@ enum Event {
         peer: MemberId,
     },
     /// The next chunk of a snapshot reaches its receiver.
-    Piece {
+    SnapshotChunk {
         transfer: TransferId,
     },
     /// The receiver takes the next step with a complete snapshot.
-    TakeIn {
+    LoadSnapshot {
         transfer: TransferId,
     },
     /// The receiver of a snapshot notices the broken connection.
@@ -237,7 +237,7 @@ enum Event {
         transfer: TransferId,
     },
     /// The receiver checks whether a transfer has stalled.
-    Silence {
+    TransferTimeout {
         boot: u64,
         transfer: TransferId,
     },
@@ -248,136 +248,145 @@ enum Event {
         received: bool,
     },
     /// A member learns from a peer that it was removed.
-    TurnedAway {
-        place: Place,
+    RemovalNotice {
+        node_index: NodeIndex,
     },
 }
 
 /// Work that a member can do immediately.
 #[derive(Clone, Copy, Debug)]
-enum Turn {
-    Machine(Machine),
+enum MemberTask {
+    Machine(StateMachineKind),
     /// The watch hub processes an input.
     Hub,
     /// The watch hub reads history for lagging watchers.
     HubPoll,
 }
 
-impl World {
+impl Simulation {
     /// Creates the simulation for a seed.
     #[must_use]
-    pub fn new(seed: u64, options: &Cut, keeps_lines: bool) -> Self {
-        let root = Random::new(seed);
-        let config = Mix::draw(&mut root.split("mix"), options);
-        let mut world = Self::with(seed, seed, config, keeps_lines);
-        world.plan_disturbance();
+    pub fn new(seed: u64, options: &RunOptions, keeps_lines: bool) -> Self {
+        let root = SimRng::new(seed);
+        let config = RunConfig::generate(&mut root.split("mix"), options);
+        let mut world = Self::with_config(seed, seed, config, keeps_lines);
+        world.schedule_next_fault();
         world
     }
 
     /// Creates the simulation for a single-fault trial.
     #[must_use]
-    pub fn of_trial(trial: Trial, keeps_lines: bool) -> Self {
-        let mut world = Self::with(trial.seed, trial.luck, Mix::trial(), keeps_lines);
+    pub fn for_trial(trial: SingleFaultTrial, keeps_lines: bool) -> Self {
+        let mut world = Self::with_config(
+            trial.seed,
+            trial.crash_seed,
+            RunConfig::for_trial(),
+            keeps_lines,
+        );
         if let Some((call, fault)) = trial.call {
-            world.nodes[0].disk.plan(call, fault);
+            world.nodes[0].disk.schedule_fault(call, fault);
         }
         world.hanging_job = trial.hanging_job;
         // One kill, so that the history includes a WAL replay.
-        world.plan_disturbance();
+        world.schedule_next_fault();
         world
     }
 
     /// `crash_seed` decides which unsynced bytes survive a power loss.
-    fn with(seed: u64, crash_seed: u64, config: Mix, keeps_lines: bool) -> Self {
+    fn with_config(seed: u64, crash_seed: u64, config: RunConfig, keeps_lines: bool) -> Self {
         let founders: Vec<_> = (1..=u64::from(config.members)).map(MemberId).collect();
-        let root = Random::new(seed);
-        let crash_seed = Random::new(crash_seed);
-        let node = |id: &MemberId| Node::new(*id, &root, &crash_seed, false);
+        let root = SimRng::new(seed);
+        let crash_seed = SimRng::new(crash_seed);
+        let node = |id: &MemberId| SimNode::new(*id, &root, &crash_seed, false);
         let nodes = founders.iter().map(node).collect();
         let mut traffic = root.split("traffic");
-        let mut history = History::default();
+        let mut history = RunHistory::default();
         let watch_clients = (0..config.watch_clients)
             .map(|_| {
-                let storms = config.disturbs && traffic.chance(1, 6);
-                WatchClient::draw(storms, &mut traffic, &mut history)
+                let storms = config.has_random_faults && traffic.chance(1, 6);
+                WatchClient::with_random_watchers(storms, &mut traffic, &mut history)
             })
             .collect();
         let clients = (0..).zip(&config.workloads);
-        let clients = clients.map(|(name, kind)| Client::new(name, *kind, config.value_bytes));
-        let mut clients: Vec<Client> = clients.collect();
+        let clients = clients.map(|(name, kind)| SimClient::new(name, *kind, config.value_bytes));
+        let mut clients: Vec<SimClient> = clients.collect();
         // The last client only sends the simulator's own requests.
-        let mut admin_client = Client::new(clients.len() as u32, Kind::Registers, config.value_bytes);
-        admin_client.acts = false;
+        let mut admin_client = SimClient::new(
+            clients.len() as u32,
+            WorkloadKind::Registers,
+            config.value_bytes,
+        );
+        admin_client.runs_workload = false;
         clients.push(admin_client);
         let mut world = Self {
             seed,
             now: Moment::default(),
             events: BTreeMap::new(),
-            planned: 0,
+            events_scheduled: 0,
             nodes,
             founders,
             cuts: BTreeMap::new(),
             lags: BTreeMap::new(),
-            drilling: Drilling::new(root.split("drill")),
+            drill_state: DrillState::new(root.split("drill")),
             transfers: BTreeMap::new(),
             transfers_begun: 0,
-            agreed: Agreed::default(),
-            digests: Digests::default(),
-            operator: Operator::default(),
-            users: Users::new(root.split("users")),
+            agreed: AgreedState::default(),
+            digests: DigestChecker::default(),
+            operator: OperatorState::default(),
+            users: AuthAdministrator::new(root.split("users")),
             disturbances: 0,
             boots: 0,
             streams: 0,
             clients,
             watch_clients,
-            is_resting: false,
+            is_recovering: false,
             jobs: 0,
             disk_work: (0, 0),
             hanging_job: None,
-            schedule: root.split("schedule"),
-            traffic,
-            weather: root.split("weather"),
-            network: root.split("network"),
+            scheduler_rng: root.split("schedule"),
+            traffic_rng: traffic,
+            fault_rng: root.split("weather"),
+            network_rng: root.split("network"),
             log: EventLog::new(keeps_lines),
             history,
-            counts: Counts::new(),
-            pairs: Pairs::new(),
-            by_workload: Counts::new(),
+            counts: EventCounts::new(),
+            fault_coverage: FaultCoverage::new(),
+            requests_by_workload: EventCounts::new(),
             arrivals: BTreeMap::new(),
-            turns: 0,
-            cleaning: Cleaning::default(),
+            tasks_run: 0,
+            quota_recovery: QuotaRecoveryStep::default(),
             violations: Vec::new(),
-            mix: config,
+            config,
         };
         world
             .log
-            .line(world.now, || format!("seed {seed}, {:?}", world.mix));
-        world.begin();
+            .write_line(world.now, || format!("seed {seed}, {:?}", world.config));
+        world.schedule_initial_events();
         world
     }
 
     /// Runs workloads and faults, then recovery and the final checks.
     pub fn run(&mut self) {
-        let end = self.now + self.mix.length;
+        let end = self.now + self.config.length;
         self.run_until(end);
-        self.rest();
+        self.recover_and_verify();
     }
 
     /// Returns the event log.
     #[must_use]
-    pub fn lines(&self) -> &[String] {
+    pub fn log_lines(&self) -> &[String] {
         self.log.lines()
     }
 
     /// Returns the numbers of disk calls and disk jobs before recovery began.
     #[must_use]
-    pub fn disk_work_before_rest(&self) -> (u64, u64) {
+    pub fn disk_call_and_job_counts(&self) -> (u64, u64) {
         self.disk_work
     }
 
     /// Returns the recorded history.
     #[must_use]
-    pub fn history(&self) -> &History {
+    pub fn history(&self) -> &RunHistory {
         &self.history
     }
 
@@ -389,22 +398,22 @@ impl World {
 
     /// Returns how often each fault hit a pending request of each workload.
     #[must_use]
-    pub fn pairs(&self) -> &Pairs {
-        &self.pairs
+    pub fn fault_coverage(&self) -> &FaultCoverage {
+        &self.fault_coverage
     }
 
     /// Returns the number of requests sent by each workload.
     #[must_use]
-    pub fn by_workload(&self) -> &Counts {
-        &self.by_workload
+    pub fn requests_by_workload(&self) -> &EventCounts {
+        &self.requests_by_workload
     }
 
     /// Returns all event counts, including those of the disks.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn event_counts(&self) -> EventCounts {
         let mut counts = self.counts.clone();
         for node in &self.nodes {
-            let disk = node.disk.counts();
+            let disk = node.disk.fault_counts();
             let more = [
                 ("power losses", disk.crashes),
                 (
@@ -414,7 +423,7 @@ impl World {
                 ("disk reads failed", disk.failed_reads),
                 ("syncs failed", disk.failed_syncs),
                 ("writes failed", disk.failed_writes),
-                ("syncs ignored", disk.lies),
+                ("syncs ignored", disk.ignored_syncs),
                 ("disk calls refused by a full disk", disk.full),
                 ("sectors lost", disk.sectors_lost),
                 ("sectors kept", disk.sectors_kept),
@@ -439,31 +448,34 @@ impl World {
         counts
     }
 
-    fn begin(&mut self) {
+    fn schedule_initial_events(&mut self) {
         match self.nodes.len() {
-            1 => self.count("single-member clusters"),
-            7 => self.count("seven-member clusters"),
+            1 => self.count_event("single-member clusters"),
+            7 => self.count_event("seven-member clusters"),
             _ => {}
         }
         for node_index in 0..self.nodes.len() {
-            self.nodes[node_index].is_called = true;
-            self.plan(Duration::ZERO, Event::Start { place: node_index });
+            self.nodes[node_index].is_launched = true;
+            self.schedule(Duration::ZERO, SimEvent::Start { node_index });
         }
-        if self.mix.operates {
-            self.plan_operation();
+        if self.config.has_operator {
+            self.schedule_operator_step();
         }
-        if self.mix.has_users {
-            self.plan(Duration::ZERO, Event::Administer);
+        if self.config.has_users {
+            self.schedule(Duration::ZERO, SimEvent::Administer);
         }
-        self.plan_drill();
-        if self.mix.quota_bytes.is_some() {
-            self.plan_cleaning();
+        self.schedule_drill_step();
+        if self.config.quota_bytes.is_some() {
+            self.schedule_quota_recovery();
         }
         for client in 0..self.clients.len() {
-            self.plan_act(client);
+            self.schedule_next_request(client);
         }
         for client in 0..self.watch_clients.len() {
-            self.plan(Duration::from_millis(1), Event::WatchAct { client });
+            self.schedule(
+                Duration::from_millis(1),
+                SimEvent::StepWatchClient { client },
+            );
         }
     }
 
@@ -479,16 +491,17 @@ impl World {
             .events
             .first_key_value()
             .is_some_and(|((at, _), _)| *at <= self.now);
-        if (!is_due || self.schedule.chance(1, 2))
-            && let Some((node_index, task)) = self.pick_turn()
+        if (!is_due || self.scheduler_rng.chance(1, 2))
+            && let Some((node_index, task)) = self.pick_ready_task()
         {
             // Members run in parallel, so a step takes less time in a larger cluster.
             let micros = 60 / self.nodes.len() as u64;
-            self.now = self.now + Duration::from_micros(self.schedule.between(1, micros.max(1)));
-            self.stall(node_index);
-            return self.take_turn(node_index, task);
+            self.now =
+                self.now + Duration::from_micros(self.scheduler_rng.between(1, micros.max(1)));
+            self.maybe_pause_process(node_index);
+            return self.run_member_task(node_index, task);
         }
-        let deadline = self.deadline();
+        let deadline = self.next_deadline();
         let next = self.events.first_key_value().map(|((at, _), _)| *at);
         if let Some(deadline) = deadline.filter(|deadline| next.is_none_or(|at| *deadline < at)) {
             self.now = self.now.max(deadline);
@@ -497,36 +510,36 @@ impl World {
         match self.events.pop_first() {
             Some(((at, _), event)) => {
                 self.now = self.now.max(at);
-                self.happen(event);
+                self.handle_event(event);
             }
             None => self.now = end,
         }
     }
 
     /// Returns the earliest timer deadline of any member, in simulation time.
-    fn deadline(&self) -> Option<Moment> {
-        let of_node = |node: &Node| {
-            let shown = node.process.as_ref().and_then(Process::deadline)?;
-            Some(node.clock.when(shown).max(node.paused_until))
+    fn next_deadline(&self) -> Option<Moment> {
+        let of_node = |node: &SimNode| {
+            let shown = node.process.as_ref().and_then(MemberProcess::deadline)?;
+            Some(node.clock.to_simulation_time(shown).max(node.paused_until))
         };
         self.nodes.iter().filter_map(of_node).min()
     }
 
-    fn pick_turn(&mut self) -> Option<(Place, Turn)> {
+    fn pick_ready_task(&mut self) -> Option<(NodeIndex, MemberTask)> {
         let count = self.nodes.len();
-        let first = self.schedule.below(count as u64) as usize;
+        let first = self.scheduler_rng.below(count as u64) as usize;
         let mut tasks = Vec::new();
         for step in 0..count {
             let node_index = (first + step) % count;
-            self.turns(node_index, &mut tasks);
+            self.collect_ready_tasks(node_index, &mut tasks);
             if !tasks.is_empty() {
-                return Some((node_index, *self.schedule.pick(&tasks)));
+                return Some((node_index, *self.scheduler_rng.pick(&tasks)));
             }
         }
         None
     }
 
-    fn turns(&self, node_index: Place, tasks: &mut Vec<Turn>) {
+    fn collect_ready_tasks(&self, node_index: NodeIndex, tasks: &mut Vec<MemberTask>) {
         let node = &self.nodes[node_index];
         let Some(process) = node
             .process
@@ -535,144 +548,168 @@ impl World {
         else {
             return;
         };
-        let now = node.clock.shows(self.now);
-        let ready = process.core.ready(now);
-        let waits =
-            |machine: &Machine| *machine == Machine::Compaction && process.compacts_at > now;
-        let ready = ready.filter(|machine| !waits(machine) && !self.is_stalled(node_index, *machine));
-        tasks.extend(ready.map(Turn::Machine));
+        let now = node.clock.to_local_time(self.now);
+        let ready = process.core.ready_machines(now);
+        let waits = |machine: &StateMachineKind| {
+            *machine == StateMachineKind::Compaction && process.compacts_at > now
+        };
+        let ready =
+            ready.filter(|machine| !waits(machine) && !self.is_stalled(node_index, *machine));
+        tasks.extend(ready.map(MemberTask::Machine));
         if let Some(hub) = &process.hub {
             let ticks = hub.next_deadline().is_some_and(|deadline| deadline <= now);
             if ticks || !process.hub_inputs.is_empty() {
-                tasks.push(Turn::Hub);
+                tasks.push(MemberTask::Hub);
             }
             if hub.has_work() {
-                tasks.push(Turn::HubPoll);
+                tasks.push(MemberTask::HubPoll);
             }
         }
     }
 
     /// Returns the member that must be unpaused to handle this event.
-    fn taker(&self, event: &Event) -> Option<Place> {
+    fn event_recipient(&self, event: &SimEvent) -> Option<NodeIndex> {
         match event {
-            Event::Tick { boot }
-            | Event::RunJob { boot, .. }
-            | Event::JobDone { boot, .. }
-            | Event::Arrive { boot, .. }
-            | Event::Read { boot, .. }
-            | Event::ToHub { boot, .. }
-            | Event::Unreachable { boot, .. }
-            | Event::Closed { boot, .. }
-            | Event::TransferBroken { boot, .. }
-            | Event::Silence { boot, .. }
-            | Event::SnapshotSent { boot, .. } => self.place_of_boot(*boot),
-            Event::Deliver { to, .. } => Some(*to),
-            Event::Piece { transfer } | Event::TakeIn { transfer } => self.receiver_of(*transfer),
+            SimEvent::Tick { boot }
+            | SimEvent::RunJob { boot, .. }
+            | SimEvent::JobDone { boot, .. }
+            | SimEvent::RequestArrives { boot, .. }
+            | SimEvent::Read { boot, .. }
+            | SimEvent::WatchRequestArrives { boot, .. }
+            | SimEvent::Unreachable { boot, .. }
+            | SimEvent::Closed { boot, .. }
+            | SimEvent::TransferBroken { boot, .. }
+            | SimEvent::TransferTimeout { boot, .. }
+            | SimEvent::SnapshotSent { boot, .. } => self.node_index_by_boot(*boot),
+            SimEvent::Deliver { to, .. } => Some(*to),
+            SimEvent::SnapshotChunk { transfer } | SimEvent::LoadSnapshot { transfer } => {
+                self.transfer_receiver(*transfer)
+            }
             _ => None,
         }
     }
 
-    fn happen(&mut self, event: Event) {
-        let until = self.taker(&event).map(|node_index| &self.nodes[node_index]);
+    fn handle_event(&mut self, event: SimEvent) {
+        let until = self
+            .event_recipient(&event)
+            .map(|node_index| &self.nodes[node_index]);
         if let Some(until) = until.map(|node| node.paused_until)
             && until > self.now
         {
-            return self.plan_at(until, event);
+            return self.schedule_at(until, event);
         }
         match event {
-            Event::Tick { boot } => self.tick(boot),
-            Event::RunJob { boot, lane } => self.run_job(boot, lane),
-            Event::JobDone { boot, lane, done } => self.job_done(boot, lane, done),
-            Event::Act { client } => self.act(client),
-            Event::Arrive {
+            SimEvent::Tick { boot } => self.tick(boot),
+            SimEvent::RunJob { boot, lane } => self.run_disk_job(boot, lane),
+            SimEvent::JobDone { boot, lane, done } => self.on_disk_job_done(boot, lane, done),
+            SimEvent::SendRequest { client } => self.send_next_request(client),
+            SimEvent::RequestArrives {
                 boot,
                 operation,
                 forwarded,
-            } => self.arrive(boot, operation, forwarded),
-            Event::Read { boot, operation } => self.read(boot, operation),
-            Event::Answer { operation, result } => self.answered(operation, result),
-            Event::GiveUp { operation } => self.give_up(operation),
-            Event::WatchAct { client } => self.watch_act(client),
-            Event::ToHub { boot, request } => self.reach_hub(boot, request),
-            Event::Message { client, message } => self.message(client, &message),
-            Event::Disturb => self.disturb(),
-            Event::Drill => self.drill(),
-            Event::CutOff { place: node_index, length } => self.cut_off(node_index, length),
-            Event::HandOver { .. } | Event::Promote { .. } | Event::Reconfigure { .. }
-                if self.is_resting => {}
-            Event::HandOver { place: node_index, to } => {
-                if self.leads(node_index) {
-                    self.hand_lead_over(node_index, to);
+            } => self.handle_request(boot, operation, forwarded),
+            SimEvent::Read { boot, operation } => self.execute_read(boot, operation),
+            SimEvent::ResponseArrives { operation, result } => {
+                self.deliver_response(operation, result)
+            }
+            SimEvent::RequestTimeout { operation } => self.abandon_request(operation),
+            SimEvent::StepWatchClient { client } => self.step_watch_client(client),
+            SimEvent::WatchRequestArrives { boot, request } => {
+                self.deliver_watch_request(boot, request)
+            }
+            SimEvent::WatchMessageArrives { client, message } => {
+                self.deliver_watch_message(client, &message)
+            }
+            SimEvent::InjectFault => self.inject_random_fault(),
+            SimEvent::Drill => self.run_drill_step(),
+            SimEvent::Isolate { node_index, length } => self.isolate_member(node_index, length),
+            SimEvent::TransferLeadership { .. }
+            | SimEvent::Promote { .. }
+            | SimEvent::Reconfigure { .. }
+                if self.is_recovering => {}
+            SimEvent::TransferLeadership { node_index, to } => {
+                if self.is_leader(node_index) {
+                    self.transfer_leadership(node_index, to);
                 }
             }
-            Event::Reconfigure { id } => self.reconfigure(id),
-            Event::Promote { place: node_index, id } => {
-                self.propose_change(node_index, &Change::Promote(id), "learners promoted");
+            SimEvent::Reconfigure { id } => self.promote_learner_or_remove_voter(id),
+            SimEvent::Promote { node_index, id } => {
+                self.propose_membership_change(
+                    node_index,
+                    &MembershipChange::Promote(id),
+                    "learners promoted",
+                );
             }
-            Event::Flap { link, left } => self.flap(link, left),
-            Event::Start { place: node_index } => self.start(node_index),
-            Event::FreeDisk { place: node_index } => {
+            SimEvent::Flap { link, left } => self.flap_link(link, left),
+            SimEvent::Start { node_index } => self.start_member(node_index),
+            SimEvent::FreeDisk { node_index } => {
                 self.nodes[node_index].disk.set_capacity(u64::MAX);
-                self.log.line(self.now, || {
+                self.log.write_line(self.now, || {
                     format!("member {node_index}: disk space freed")
                 });
             }
-            Event::Operate => self.operate(),
-            Event::Administer => self.administer(),
-            Event::Clean => self.clean(),
-            Event::LosePower { place: node_index } => self.cut_power(node_index),
-            Event::Kill { place: node_index } => self.kill_for(node_index, "killed"),
-            Event::Deliver { to, message } => self.deliver(to, message),
-            Event::Unreachable { boot, peer } => self.tell(boot, Input::Unreachable(peer)),
-            Event::Closed { boot, peer } => self.tell(boot, Input::Closed(peer)),
-            Event::Piece { transfer } => self.piece(transfer),
-            Event::TakeIn { transfer } => self.take_in(transfer),
-            Event::Silence { boot, transfer } => self.silence(boot, transfer),
-            Event::TransferBroken { boot, transfer } => self.transfer_broken(boot, transfer),
-            Event::SnapshotSent {
+            SimEvent::StepOperator => self.run_operator_step(),
+            SimEvent::Administer => self.propose_auth_changes(),
+            SimEvent::StepQuotaRecovery => self.run_quota_recovery_step(),
+            SimEvent::LosePower { node_index } => self.cut_power(node_index),
+            SimEvent::Kill { node_index } => self.kill_with_reason(node_index, "killed"),
+            SimEvent::Deliver { to, message } => self.deliver_peer_message(to, message),
+            SimEvent::Unreachable { boot, peer } => {
+                self.send_to_core(boot, CoreInput::Unreachable(peer))
+            }
+            SimEvent::Closed { boot, peer } => {
+                self.send_to_core(boot, CoreInput::PeerDisconnected(peer))
+            }
+            SimEvent::SnapshotChunk { transfer } => self.send_next_chunk(transfer),
+            SimEvent::LoadSnapshot { transfer } => self.load_received_snapshot(transfer),
+            SimEvent::TransferTimeout { boot, transfer } => {
+                self.check_transfer_timeout(boot, transfer)
+            }
+            SimEvent::TransferBroken { boot, transfer } => self.on_transfer_broken(boot, transfer),
+            SimEvent::SnapshotSent {
                 boot,
                 number,
                 received,
-            } => self.tell(boot, Input::SnapshotSent { number, received }),
-            Event::TurnedAway { place: node_index } => self.retire(node_index),
+            } => self.send_to_core(boot, CoreInput::SnapshotSent { number, received }),
+            SimEvent::RemovalNotice { node_index } => self.stop_removed_member(node_index),
         }
     }
 
-    fn tell(&mut self, boot: u64, input: Input) {
-        if let Some(process) = self.process_of(boot) {
+    fn send_to_core(&mut self, boot: u64, input: CoreInput) {
+        if let Some(process) = self.process_by_boot(boot) {
             process.core.input(input);
         }
     }
 
-    fn plan(&mut self, delay: Duration, event: Event) {
-        self.plan_at(self.now + delay, event);
+    fn schedule(&mut self, delay: Duration, event: SimEvent) {
+        self.schedule_at(self.now + delay, event);
     }
 
-    fn plan_at(&mut self, at: Moment, event: Event) {
-        self.planned += 1;
-        self.events.insert((at, self.planned), event);
+    fn schedule_at(&mut self, at: Moment, event: SimEvent) {
+        self.events_scheduled += 1;
+        self.events.insert((at, self.events_scheduled), event);
     }
 
-    fn process_of(&mut self, boot: u64) -> Option<&mut Process> {
-        let node_index = self.place_of_boot(boot)?;
+    fn process_by_boot(&mut self, boot: u64) -> Option<&mut MemberProcess> {
+        let node_index = self.node_index_by_boot(boot)?;
         self.nodes[node_index].process.as_mut()
     }
 
     /// Returns `None` if that process has exited.
-    fn place_of_boot(&self, boot: u64) -> Option<Place> {
-        let is_it = |process: &Process| process.boot == boot;
+    fn node_index_by_boot(&self, boot: u64) -> Option<NodeIndex> {
+        let is_it = |process: &MemberProcess| process.boot == boot;
         self.nodes
             .iter()
             .position(|node| node.process.as_ref().is_some_and(is_it))
     }
 
-    fn count(&mut self, name: &'static str) {
+    fn count_event(&mut self, name: &'static str) {
         *self.counts.entry(name).or_default() += 1;
     }
 
-    fn violated(&mut self, property: &'static str, details: String) {
+    fn report_violation(&mut self, property: &'static str, details: String) {
         self.log
-            .line(self.now, || format!("VIOLATED {property}: {details}"));
-        self.violations.push(Violation { property, story: details });
+            .write_line(self.now, || format!("VIOLATED {property}: {details}"));
+        self.violations.push(Violation { property, details });
     }
 }

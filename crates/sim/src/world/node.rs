@@ -4,26 +4,26 @@ use std::time::Duration;
 
 use kvorum_proto::ids::{MemberId, Moment};
 
-use super::process::Process;
+use super::process::MemberProcess;
 use crate::disk::{Disk, FaultCounts};
-use crate::random::Random;
+use crate::random::SimRng;
 
 /// Index into the simulation's nodes. Never reused.
-pub(super) type Place = usize;
+pub(super) type NodeIndex = usize;
 
 /// Maximum clock drift, in parts per million.
 pub const DRIFT_MAX_PPM: u64 = 1_000;
 const MILLION: u128 = 1_000_000;
 
-pub(super) struct Node {
+pub(super) struct SimNode {
     pub(super) id: MemberId,
     pub(super) disk: Disk,
-    pub(super) process: Option<Process>,
-    pub(super) clock: Clock,
+    pub(super) process: Option<MemberProcess>,
+    pub(super) clock: DriftingClock,
     /// Whether it joins a cluster that exists, instead of founding one.
     pub(super) joins: bool,
     /// Whether its first start has been scheduled.
-    pub(super) is_called: bool,
+    pub(super) is_launched: bool,
     /// Removed or wiped: it never starts again.
     pub(super) is_gone: bool,
     pub(super) paused_until: Moment,
@@ -34,26 +34,26 @@ pub(super) struct Node {
     /// The next disk job hangs for this long.
     pub(super) hang: Option<Duration>,
     /// The disk's fault counts when coverage was last recorded.
-    pub(super) noted: FaultCounts,
+    pub(super) recorded_faults: FaultCounts,
 }
 
-impl Node {
+impl SimNode {
     /// `crash_random` decides which unsynced bytes survive a power loss.
-    pub(super) fn new(id: MemberId, random: &Random, crash_random: &Random, joins: bool) -> Self {
+    pub(super) fn new(id: MemberId, random: &SimRng, crash_random: &SimRng, joins: bool) -> Self {
         let mut random = random.split(&format!("member {}", id.0));
         Self {
             id,
             disk: Disk::new(crash_random.split(&format!("disk of member {}", id.0))),
             process: None,
-            clock: Clock::draw(&mut random),
+            clock: DriftingClock::random(&mut random),
             joins,
-            is_called: false,
+            is_launched: false,
             is_gone: false,
             paused_until: Moment::default(),
             slow_until: Moment::default(),
             stalled_until: Moment::default(),
             hang: None,
-            noted: FaultCounts::default(),
+            recorded_faults: FaultCounts::default(),
         }
     }
 
@@ -65,47 +65,47 @@ impl Node {
 
 /// A clock with a random offset and drift.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Clock {
-    ahead: Duration,
-    parts: u64,
+pub(super) struct DriftingClock {
+    offset: Duration,
+    rate_ppm: u64,
 }
 
-impl Clock {
-    fn draw(random: &mut Random) -> Self {
+impl DriftingClock {
+    fn random(random: &mut SimRng) -> Self {
         Self {
-            ahead: Duration::from_millis(random.below(1_000_000)),
-            parts: MILLION as u64 - DRIFT_MAX_PPM + random.below(2 * DRIFT_MAX_PPM + 1),
+            offset: Duration::from_millis(random.below(1_000_000)),
+            rate_ppm: MILLION as u64 - DRIFT_MAX_PPM + random.below(2 * DRIFT_MAX_PPM + 1),
         }
     }
 
     pub(super) fn drifts(&self) -> bool {
-        self.parts != MILLION as u64
+        self.rate_ppm != MILLION as u64
     }
 
-    pub(super) fn put_ahead(&mut self, by: Duration) {
-        self.ahead += by;
+    pub(super) fn jump_forward(&mut self, by: Duration) {
+        self.offset += by;
     }
 
     /// Stops the clock for `length`, during which it must not be read. Returns false, and does nothing, if
     /// its offset is too small.
-    pub(super) fn stand_still(&mut self, length: Duration) -> bool {
+    pub(super) fn pause_for(&mut self, length: Duration) -> bool {
         let shown =
-            Duration::from_nanos((length.as_nanos() * u128::from(self.parts) / MILLION) as u64);
-        let left = self.ahead.checked_sub(shown);
-        self.ahead = left.unwrap_or(self.ahead);
+            Duration::from_nanos((length.as_nanos() * u128::from(self.rate_ppm) / MILLION) as u64);
+        let left = self.offset.checked_sub(shown);
+        self.offset = left.unwrap_or(self.offset);
         left.is_some()
     }
 
     /// Converts simulation time to this clock's time.
-    pub(super) fn shows(&self, now: Moment) -> Moment {
-        let nanos = now.0.as_nanos() * u128::from(self.parts) / MILLION;
-        Moment(self.ahead + Duration::from_nanos(nanos as u64))
+    pub(super) fn to_local_time(&self, now: Moment) -> Moment {
+        let nanos = now.0.as_nanos() * u128::from(self.rate_ppm) / MILLION;
+        Moment(self.offset + Duration::from_nanos(nanos as u64))
     }
 
     /// Returns the simulation time by which this clock reaches `local`.
-    pub(super) fn when(&self, local: Moment) -> Moment {
-        let nanos = local.0.saturating_sub(self.ahead).as_nanos() * MILLION;
-        let nanos = nanos.div_ceil(u128::from(self.parts)) + 1;
+    pub(super) fn to_simulation_time(&self, local: Moment) -> Moment {
+        let nanos = local.0.saturating_sub(self.offset).as_nanos() * MILLION;
+        let nanos = nanos.div_ceil(u128::from(self.rate_ppm)) + 1;
         Moment(Duration::from_nanos(
             u64::try_from(nanos).unwrap_or(u64::MAX),
         ))
@@ -117,13 +117,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_shows_at_that_time_what_was_waited_for() {
+    fn clock_conversion_never_makes_a_deadline_early() {
         for seed in 0..200 {
-            let clock = Clock::draw(&mut Random::new(seed));
-            let shown = clock.shows(Moment(Duration::from_nanos(seed * 7_919_333)));
-            let when = clock.when(shown);
-            assert!(clock.shows(when) >= shown, "{clock:?}");
-            assert!(clock.when(Moment(Duration::MAX)) > when);
+            let clock = DriftingClock::random(&mut SimRng::new(seed));
+            let shown = clock.to_local_time(Moment(Duration::from_nanos(seed * 7_919_333)));
+            let when = clock.to_simulation_time(shown);
+            assert!(clock.to_local_time(when) >= shown, "{clock:?}");
+            assert!(clock.to_simulation_time(Moment(Duration::MAX)) > when);
         }
     }
 }

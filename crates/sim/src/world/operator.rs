@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_member::apply::{RequestError, Response};
-use kvorum_member::cluster::{self, Change, Roster};
+use kvorum_member::apply::{ApplyResponse, RequestError};
+use kvorum_member::cluster::{self, Membership, MembershipChange};
 use kvorum_member::consensus::Proposal;
-use kvorum_member::core::Input;
+use kvorum_member::core::CoreInput;
 use kvorum_proto::ids::{MemberId, Moment};
 
-use super::node::{Node, Place};
-use super::process::{Waiter, described};
-use super::{Drill, Event, World, wire};
-use crate::random::Random;
+use super::node::{NodeIndex, SimNode};
+use super::process::{ProposalWaiter, member_record};
+use super::{FaultDrill, SimEvent, Simulation, wire};
+use crate::random::SimRng;
 
 /// Maximum cluster size.
 const MEMBERS_MAX: usize = 7;
@@ -29,22 +29,22 @@ const READY_PERCENT: u64 = 90;
 
 /// A requested change applies within this time or never: the time a member may hold a proposal, plus time to
 /// commit it.
-const CHANGE_MAX: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct Operator {
+pub(super) struct OperatorState {
     /// A member that lost its disk and must be removed.
     wiped: Option<MemberId>,
     /// The wiped member has been removed, but not yet replaced.
-    replaces: bool,
+    needs_replacement: bool,
     /// Counter name of the last successful change.
-    made: Option<&'static str>,
+    last_change: Option<&'static str>,
     /// A requested removal may still apply until this time.
-    removes_until: Moment,
+    removal_pending_until: Moment,
 }
 
 /// Two consecutive membership changes, and the counter name for that sequence.
-const ORDERS: &[(&str, &str, &str)] = &[
+const CHANGE_SEQUENCES: &[(&str, &str, &str)] = &[
     (
         "learners added",
         "learners added",
@@ -102,167 +102,194 @@ const ORDERS: &[(&str, &str, &str)] = &[
     ("voters added", "voters added", "order: voter, voter"),
 ];
 
-impl World {
-    pub(super) fn plan_operation(&mut self) {
-        let (low, high) = match self.mix.drill {
-            Some(Drill::Membership | Drill::Snapshots) => (200, 1_500),
+impl Simulation {
+    pub(super) fn schedule_operator_step(&mut self) {
+        let (low, high) = match self.config.drill {
+            Some(FaultDrill::Membership | FaultDrill::Snapshots) => (200, 1_500),
             _ => (300, 4_000),
         };
-        let delay = Duration::from_millis(self.weather.between(low, high));
-        self.plan(delay, Event::Operate);
+        let delay = Duration::from_millis(self.fault_rng.between(low, high));
+        self.schedule(delay, SimEvent::StepOperator);
     }
 
-    pub(super) fn operate(&mut self) {
-        self.plan_operation();
-        self.judge_membership();
+    pub(super) fn run_operator_step(&mut self) {
+        self.schedule_operator_step();
+        self.check_idle_memberships();
         // Members that are still reading their logs have no member list, and all of them may be starting.
-        let newest = self.newest_roster();
-        let Some(membership) = newest.filter(|membership| membership.voters().next().is_some()) else {
+        let newest = self.newest_membership();
+        let Some(membership) = newest.filter(|membership| membership.voters().next().is_some())
+        else {
             return;
         };
-        self.reconcile(&membership);
+        self.reconcile_processes(&membership);
         self.publish_names(&membership);
-        let Some(node_index) = self.one_that_serves() else {
+        let Some(node_index) = self.pick_serving_member() else {
             return;
         };
         if let Some(wiped) = self.operator.wiped {
             match membership.member(wiped) {
-                Some(_) => return self.remove(node_index, &membership, wiped),
+                Some(_) => return self.remove_member_if_safe(node_index, &membership, wiped),
                 None => {
                     self.operator.wiped = None;
-                    self.operator.replaces = true;
+                    self.operator.needs_replacement = true;
                 }
             }
         }
-        if self.is_resting {
+        if self.is_recovering {
             return;
         }
-        if self.operator.replaces {
-            let is_learner = self.weather.chance(2, 3);
-            if self.add(node_index, &membership, is_learner) {
-                self.operator.replaces = false;
-                return self.struck("members wiped and replaced");
+        if self.operator.needs_replacement {
+            let is_learner = self.fault_rng.chance(2, 3);
+            if self.try_add_member(node_index, &membership, is_learner) {
+                self.operator.needs_replacement = false;
+                return self.count_fault("members wiped and replaced");
             }
         }
-        match self.weather.below(10) {
+        match self.fault_rng.below(10) {
             0..3 => {
-                let is_learner = self.weather.chance(2, 3);
-                self.add(node_index, &membership, is_learner);
+                let is_learner = self.fault_rng.chance(2, 3);
+                self.try_add_member(node_index, &membership, is_learner);
             }
-            3..5 => self.promote(node_index, &membership),
+            3..5 => self.promote_learner_if_ready(node_index, &membership),
             5 => {
-                let members: Vec<_> = membership.members().map(cluster::Member::id).collect();
-                let id = *self.weather.pick(&members);
-                self.remove(node_index, &membership, id);
+                let members: Vec<_> = membership
+                    .members()
+                    .map(cluster::ClusterMember::id)
+                    .collect();
+                let id = *self.fault_rng.pick(&members);
+                self.remove_member_if_safe(node_index, &membership, id);
             }
-            6 => self.update(node_index, &membership),
-            7 => self.wipe(&membership),
-            _ => self.move_lead(&membership),
+            6 => self.change_random_peer_url(node_index, &membership),
+            7 => self.wipe_random_voter(&membership),
+            _ => self.transfer_leadership_randomly(&membership),
         }
     }
 
     /// Returns the membership of the member with the highest applied index.
-    pub(super) fn newest_roster(&self) -> Option<Roster> {
+    pub(super) fn newest_membership(&self) -> Option<Membership> {
         let views = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let newest = views.max_by_key(|process| process.view.applied)?;
-        Some(newest.view.cluster.roster.clone())
+        Some(newest.view.cluster.membership.clone())
     }
 
     /// Starts new members, and stops removed ones that are still running.
-    fn reconcile(&mut self, membership: &Roster) {
+    fn reconcile_processes(&mut self, membership: &Membership) {
         for node_index in 0..self.nodes.len() {
             let node = &self.nodes[node_index];
-            if membership.member(node.id).is_some() && !node.is_called {
-                self.nodes[node_index].is_called = true;
-                let delay = Duration::from_millis(self.weather.between(1, 500));
-                self.plan(delay, Event::Start { place: node_index });
+            if membership.member(node.id).is_some() && !node.is_launched {
+                self.nodes[node_index].is_launched = true;
+                let delay = Duration::from_millis(self.fault_rng.between(1, 500));
+                self.schedule(delay, SimEvent::Start { node_index });
             }
-            let forgotten = membership.is_removed(self.nodes[node_index].id) && self.weather.chance(1, 20);
-            if forgotten || (self.is_resting && membership.is_removed(self.nodes[node_index].id)) {
-                self.retire(node_index);
+            let forgotten =
+                membership.is_removed(self.nodes[node_index].id) && self.fault_rng.chance(1, 20);
+            if forgotten || (self.is_recovering && membership.is_removed(self.nodes[node_index].id))
+            {
+                self.stop_removed_member(node_index);
             }
         }
     }
 
     /// Has each newly started member propose its own name.
-    fn publish_names(&mut self, membership: &Roster) {
+    fn publish_names(&mut self, membership: &Membership) {
         let nameless: Vec<MemberId> = membership
             .members()
             .filter(|member| !member.is_started())
-            .map(cluster::Member::id)
+            .map(cluster::ClusterMember::id)
             .collect();
         for id in nameless {
-            let Some(node_index) = self.place_of(id).filter(|it| self.serving(*it).is_some()) else {
+            let Some(node_index) = self
+                .node_index_by_id(id)
+                .filter(|it| self.boot_if_serving(*it).is_some())
+            else {
                 continue;
             };
             if let Some(process) = &mut self.nodes[node_index].process {
-                let request = process.next_request();
-                process.proposed.insert(request, Waiter::Operator(None));
-                let data = wire::publish(request.0, id);
+                let request = process.next_request_id();
+                process
+                    .proposed
+                    .insert(request, ProposalWaiter::Operator(None));
+                let data = wire::encode_member_attributes_entry(request.0, id);
                 let proposal = Proposal { id: request, data };
-                process.core.input(Input::Propose(vec![proposal]));
+                process.core.input(CoreInput::Propose(vec![proposal]));
             }
         }
     }
 
-    fn one_that_serves(&mut self) -> Option<Place> {
-        let serving: Vec<Place> = (0..self.nodes.len())
-            .filter(|node_index| self.serving(*node_index).is_some())
+    fn pick_serving_member(&mut self) -> Option<NodeIndex> {
+        let serving: Vec<NodeIndex> = (0..self.nodes.len())
+            .filter(|node_index| self.boot_if_serving(*node_index).is_some())
             .collect();
-        (!serving.is_empty()).then(|| *self.weather.pick(&serving))
+        (!serving.is_empty()).then(|| *self.fault_rng.pick(&serving))
     }
 
-    pub(super) fn propose_change(&mut self, node_index: Place, change: &Change, counter: &'static str) {
+    pub(super) fn propose_membership_change(
+        &mut self,
+        node_index: NodeIndex,
+        change: &MembershipChange,
+        counter: &'static str,
+    ) {
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
         let cluster = Arc::clone(&process.view.cluster);
-        if cluster.roster.check(change).is_err() {
+        if cluster.membership.check_change(change).is_err() {
             return;
         }
-        let id = process.next_request();
-        let wire = change.to_wire(id.0, &cluster.roster);
-        process.proposed.insert(id, Waiter::Operator(Some(counter)));
-        process.core.input(Input::ProposeConfChange(wire));
-        self.log.line(self.now, || {
+        let id = process.next_request_id();
+        let wire = change.to_wire(id.0, &cluster.membership);
+        process
+            .proposed
+            .insert(id, ProposalWaiter::Operator(Some(counter)));
+        process.core.input(CoreInput::ProposeConfChange(wire));
+        self.log.write_line(self.now, || {
             format!("operator asks member {node_index}: {change:?}")
         });
-        self.struck(counter);
+        self.count_fault(counter);
     }
 
     /// Returns whether the addition was attempted.
-    pub(super) fn add(&mut self, node_index: Place, membership: &Roster, is_learner: bool) -> bool {
+    pub(super) fn try_add_member(
+        &mut self,
+        node_index: NodeIndex,
+        membership: &Membership,
+        is_learner: bool,
+    ) -> bool {
         let is_safe = is_learner || cluster::ready_to_add_voter(membership);
-        let pending = self.nodes.iter().any(|node| !node.is_called);
-        let nodes_max = match self.mix.drill {
-            Some(Drill::Membership | Drill::Snapshots) => DRILLED_NODES_MAX,
+        let pending = self.nodes.iter().any(|node| !node.is_launched);
+        let nodes_max = match self.config.drill {
+            Some(FaultDrill::Membership | FaultDrill::Snapshots) => DRILLED_NODES_MAX,
             _ => NODES_MAX,
         };
         let is_full = membership.members().count() >= MEMBERS_MAX || self.nodes.len() >= nodes_max;
-        let one_learner = is_learner && membership.check_learners(2).is_err();
+        let one_learner = is_learner && membership.check_learner_limit(2).is_err();
         if !is_safe || pending || is_full || one_learner {
             return false;
         }
         let id = MemberId(self.nodes.len() as u64 + 1);
-        let root = Random::new(self.seed);
-        self.nodes.push(Node::new(id, &root, &root, true));
-        let change = Change::Add(described(id, is_learner));
+        let root = SimRng::new(self.seed);
+        self.nodes.push(SimNode::new(id, &root, &root, true));
+        let change = MembershipChange::Add(member_record(id, is_learner));
         let counter = match is_learner {
             true => "learners added",
             false => "voters added",
         };
-        self.propose_change(node_index, &change, counter);
+        self.propose_membership_change(node_index, &change, counter);
         true
     }
 
-    pub(super) fn promote(&mut self, node_index: Place, membership: &Roster) {
+    pub(super) fn promote_learner_if_ready(
+        &mut self,
+        node_index: NodeIndex,
+        membership: &Membership,
+    ) {
         let Some(learner) = membership.members().find(|member| member.is_learner) else {
             return;
         };
         let id = learner.id();
         let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let progress: Vec<_> = processes
-            .flat_map(|process| process.core.progress())
+            .flat_map(|process| process.core.replication_progress())
             .collect();
         let last = progress.iter().map(|peer| peer.matched.0).max();
         let own = progress
@@ -273,61 +300,89 @@ impl World {
             .zip(last)
             .is_some_and(|(own, last)| own * 100 >= last * READY_PERCENT);
         if in_sync && cluster::ready_to_promote(membership, id) {
-            self.propose_change(node_index, &Change::Promote(id), "learners promoted");
+            self.propose_membership_change(
+                node_index,
+                &MembershipChange::Promote(id),
+                "learners promoted",
+            );
         }
     }
 
-    pub(super) fn remove(&mut self, node_index: Place, membership: &Roster, id: MemberId) {
-        let is_learner = membership.member(id).is_some_and(|member| member.is_learner);
-        let enough = membership.voters().count() > 2 && cluster::ready_to_remove_voter(membership, id);
-        if is_learner || (enough && self.may_do_without(membership, id)) {
-            self.operator.removes_until = self.now + CHANGE_MAX;
-            self.propose_change(node_index, &Change::Remove(id), "members removed");
+    pub(super) fn remove_member_if_safe(
+        &mut self,
+        node_index: NodeIndex,
+        membership: &Membership,
+        id: MemberId,
+    ) {
+        let is_learner = membership
+            .member(id)
+            .is_some_and(|member| member.is_learner);
+        let enough =
+            membership.voters().count() > 2 && cluster::ready_to_remove_voter(membership, id);
+        if is_learner || (enough && self.has_quorum_without(membership, id)) {
+            self.operator.removal_pending_until = self.now + CHANGE_TIMEOUT;
+            self.propose_membership_change(
+                node_index,
+                &MembershipChange::Remove(id),
+                "members removed",
+            );
         }
     }
 
-    fn update(&mut self, node_index: Place, membership: &Roster) {
+    fn change_random_peer_url(&mut self, node_index: NodeIndex, membership: &Membership) {
         let members: Vec<_> = membership.members().collect();
-        let mut member = (*self.weather.pick(&members)).clone();
-        member.peer_urls = vec![format!("http://moved-{}:2380", self.planned)];
-        self.propose_change(node_index, &Change::Update(member), "addresses changed");
+        let mut member = (*self.fault_rng.pick(&members)).clone();
+        member.peer_urls = vec![format!("http://moved-{}:2380", self.events_scheduled)];
+        self.propose_membership_change(
+            node_index,
+            &MembershipChange::Update(member),
+            "addresses changed",
+        );
     }
 
     /// Destroys a voter's disk, provided the others keep a quorum and no other loss or removal is pending.
-    fn wipe(&mut self, membership: &Roster) {
-        let voters: Vec<_> = membership.voters().map(cluster::Member::id).collect();
-        let id = *self.weather.pick(&voters);
-        let Some(node_index) = self.place_of(id) else {
+    fn wipe_random_voter(&mut self, membership: &Membership) {
+        let voters: Vec<_> = membership
+            .voters()
+            .map(cluster::ClusterMember::id)
+            .collect();
+        let id = *self.fault_rng.pick(&voters);
+        let Some(node_index) = self.node_index_by_id(id) else {
             return;
         };
-        let is_reconfiguring = self.operator.removes_until > self.now;
+        let is_reconfiguring = self.operator.removal_pending_until > self.now;
         let is_one_lost = self.operator.wiped.is_some() || is_reconfiguring;
-        if voters.len() < 3 || !self.may_do_without(membership, id) || is_one_lost {
+        if voters.len() < 3 || !self.has_quorum_without(membership, id) || is_one_lost {
             return;
         }
         self.operator.wiped = Some(id);
         let settled = membership.voters().count() == membership.members().count();
-        if self.weather.chance(1, 2) && settled && self.nodes[node_index].process.is_some() {
+        if self.fault_rng.chance(1, 2) && settled && self.nodes[node_index].process.is_some() {
             // The power loss drops acknowledged writes, which is equivalent to losing the disk.
-            self.tell_of_fault(node_index, "has a disk that ignores syncs", "disks ignoring syncs");
-            self.nodes[node_index].disk.lie();
-            let delay = Duration::from_millis(self.weather.between(20, 3_000));
-            return self.plan(delay, Event::LosePower { place: node_index });
+            self.log_fault(
+                node_index,
+                "has a disk that ignores syncs",
+                "disks ignoring syncs",
+            );
+            self.nodes[node_index].disk.start_ignoring_syncs();
+            let delay = Duration::from_millis(self.fault_rng.between(20, 3_000));
+            return self.schedule(delay, SimEvent::LosePower { node_index });
         }
-        self.tell_of_fault(node_index, "loses its disk", "members wiped");
+        self.log_fault(node_index, "loses its disk", "members wiped");
         self.nodes[node_index].is_gone = true;
-        self.kill(node_index);
+        self.kill_process(node_index);
     }
 
     /// Whether the healthy voters would form a quorum after removing `id`.
-    fn may_do_without(&self, membership: &Roster, id: MemberId) -> bool {
+    fn has_quorum_without(&self, membership: &Membership, id: MemberId) -> bool {
         let remaining = membership.voters().filter(|member| member.id() != id);
         let (mut running, mut all) = (0, 0);
         for member in remaining {
             all += 1;
-            let node_index = self.place_of(member.id());
+            let node_index = self.node_index_by_id(member.id());
             let is_up = node_index.is_some_and(|node_index| {
-                !self.nodes[node_index].is_impaired(self.now) && self.knows_that_it_votes(node_index)
+                !self.nodes[node_index].is_impaired(self.now)
+                    && self.considers_itself_voter(node_index)
             });
             running += usize::from(is_up);
         }
@@ -335,46 +390,54 @@ impl World {
     }
 
     /// A promoted learner does not campaign until it has applied its promotion.
-    fn knows_that_it_votes(&self, node_index: Place) -> bool {
+    fn considers_itself_voter(&self, node_index: NodeIndex) -> bool {
         let node = &self.nodes[node_index];
         let process = node.process.as_ref();
         process.is_some_and(|it| it.core.conf_state().voters.contains(&node.id.0))
     }
 
-    fn move_lead(&mut self, membership: &Roster) {
-        let voters: Vec<_> = membership.voters().map(cluster::Member::id).collect();
-        let to = *self.weather.pick(&voters);
+    fn transfer_leadership_randomly(&mut self, membership: &Membership) {
+        let voters: Vec<_> = membership
+            .voters()
+            .map(cluster::ClusterMember::id)
+            .collect();
+        let to = *self.fault_rng.pick(&voters);
         if let Some(leader) = self.leader() {
-            self.hand_lead_over(leader, to);
+            self.transfer_leadership(leader, to);
         }
     }
 
-    pub(super) fn hand_lead_over(&mut self, leader: Place, to: MemberId) {
+    pub(super) fn transfer_leadership(&mut self, leader: NodeIndex, to: MemberId) {
         if let Some(process) = &mut self.nodes[leader].process {
-            process.core.input(Input::TransferLeader(to));
-            self.log
-                .line(self.now, || format!("operator transfers leadership to {to}"));
-            self.struck("leadership transfers");
+            process.core.input(CoreInput::TransferLeader(to));
+            self.log.write_line(self.now, || {
+                format!("operator transfers leadership to {to}")
+            });
+            self.count_fault("leadership transfers");
         }
     }
 
-    pub(super) fn operator_hears(
+    pub(super) fn on_operator_response(
         &mut self,
         change: Option<&'static str>,
-        result: Result<Response, RequestError>,
+        result: Result<ApplyResponse, RequestError>,
     ) {
         let order = |(first, second, _): &&(&str, &str, &str)| {
-            self.operator.made == Some(first) && change == Some(second)
+            self.operator.last_change == Some(first) && change == Some(second)
         };
-        if let Some((_, _, name)) = ORDERS.iter().find(order).filter(|_| result.is_ok()) {
-            self.count(name);
+        if let Some((_, _, name)) = CHANGE_SEQUENCES
+            .iter()
+            .find(order)
+            .filter(|_| result.is_ok())
+        {
+            self.count_event(name);
         }
         if change.is_some() && result.is_ok() {
-            self.operator.made = change;
+            self.operator.last_change = change;
         }
         self.log
-            .line(self.now, || format!("operator receives {result:?}"));
-        self.count(match result {
+            .write_line(self.now, || format!("operator receives {result:?}"));
+        self.count_event(match result {
             Ok(_) => "membership changes made",
             Err(_) => "membership changes refused",
         });

@@ -4,26 +4,26 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::time::Duration;
 
-use kvorum_member::apply::{Apply, Local, ReadView};
-use kvorum_member::backend::import::ImportError;
-use kvorum_member::checkpoint::stream::Receiving;
+use kvorum_member::apply::{Apply, LocalIdentity, ReadView};
+use kvorum_member::backend::import::BackendImportError;
+use kvorum_member::checkpoint::stream::SnapshotStreamDecoder;
 use kvorum_member::checkpoint::{self, OpenError, ReceiveError};
 use kvorum_member::cluster;
 use kvorum_member::consensus::{self, InitialMember};
-use kvorum_member::core::{Core, Input};
-use kvorum_member::lease::Deadlines;
+use kvorum_member::core::{Core, CoreInput};
+use kvorum_member::lease::LeaseDeadlines;
 use kvorum_mvcc::watch::{self, WatchHub};
 use kvorum_proto::ids::{ClusterId, LogIndex, MemberId, Moment, RequestId};
 use kvorum_proto::raftpb;
-use kvorum_storage::bolt::ReadError;
-use kvorum_storage::checkpoint::{Directory, StateError};
+use kvorum_storage::bolt::BoltReadError;
+use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError};
 use kvorum_storage::vfs::{DIRECTORY_MODE, OpenMode, Vfs as _};
 use kvorum_storage::wal::{
-    self, BackgroundExecutor, Executor, JobId, Lane, Metadata, Options, WalError,
+    self, BackgroundExecutor, JobId, WalError, WalExecutor, WalJobLane, WalMetadata, WalOptions,
 };
 
-use super::mix::Mix;
-use super::transfer::{Incoming, receiving};
+use super::run_config::RunConfig;
+use super::transfer::{IncomingSnapshot, received_database_path};
 use super::wire::ELECTION_TIMEOUT;
 use crate::disk::Disk;
 
@@ -41,7 +41,7 @@ pub(super) type OperationId = usize;
 
 /// The party that waits for a proposal's result.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Waiter {
+pub(super) enum ProposalWaiter {
     Client(OperationId),
     /// Counter name of the membership change, or `None` when a member publishes its name.
     Operator(Option<&'static str>),
@@ -52,44 +52,44 @@ pub(super) enum Waiter {
 }
 
 /// A running member, from start to exit.
-pub(super) struct Process {
+pub(super) struct MemberProcess {
     /// Boot number, unique across members and starting at 1.
     pub(super) boot: u64,
     member: MemberId,
     pub(super) core: Core,
-    executor: Executor<Disk>,
+    executor: WalExecutor<Disk>,
     background: BackgroundExecutor<Disk>,
-    state: checkpoint::Executor<Disk>,
+    state: checkpoint::StateJobExecutor<Disk>,
     /// The snapshot being received.
-    pub(super) incoming: Option<Incoming>,
-    local: Local,
+    pub(super) incoming: Option<IncomingSnapshot>,
+    local: LocalIdentity,
     segment_bytes: u64,
     message_bytes_max: usize,
     /// Earliest time of the next compaction step.
     pub(super) compacts_at: Moment,
     /// Queued disk jobs, by lane.
-    pub(super) lanes: [Jobs; LANES],
+    pub(super) lanes: [DiskJobQueue; LANES],
     /// `None` until the WAL is replayed and clients are admitted.
     pub(super) hub: Option<WatchHub>,
-    pub(super) hub_inputs: VecDeque<watch::Input>,
+    pub(super) hub_inputs: VecDeque<watch::WatchHubInput>,
     /// The view that serves reads.
     pub(super) view: ReadView,
     /// The newest revision this process has published.
     pub(super) published: i64,
     /// Requests that wait for their entry to be applied.
-    pub(super) proposed: BTreeMap<RequestId, Waiter>,
-    asked_before_snapshot: RequestId,
+    pub(super) proposed: BTreeMap<RequestId, ProposalWaiter>,
+    last_request_before_snapshot: RequestId,
     /// Proposals whose responses may be lost because a snapshot replaced their entries.
     pub(super) unanswered: BTreeSet<RequestId>,
     /// Pending reads and keep-alives.
-    pub(super) asked: BTreeMap<u64, OperationId>,
+    pub(super) pending_by_token: BTreeMap<u64, OperationId>,
     next_request: u64,
     next_token: u64,
 }
 
 /// The jobs of one lane; one runs at a time.
 #[derive(Default)]
-pub(super) struct Jobs {
+pub(super) struct DiskJobQueue {
     pub(super) waiting: VecDeque<DiskJob>,
     pub(super) busy: bool,
 }
@@ -99,52 +99,52 @@ pub(super) const LANES: usize = 4;
 
 #[derive(Debug)]
 pub(super) enum DiskJob {
-    Log(wal::Job),
-    State(checkpoint::Job),
+    Log(wal::WalJob),
+    State(checkpoint::StateJob),
 }
 
 impl DiskJob {
     pub(super) fn lane(&self) -> usize {
         match self {
             DiskJob::Log(job) => match job.lane() {
-                Lane::Foreground => 0,
-                Lane::Background => 1,
+                WalJobLane::Foreground => 0,
+                WalJobLane::Background => 1,
             },
             DiskJob::State(job) => match job.lane() {
-                checkpoint::Lane::State => 2,
-                checkpoint::Lane::Copier => 3,
+                checkpoint::StateLane::State => 2,
+                checkpoint::StateLane::Merge => 3,
             },
         }
     }
 }
 
 #[derive(Debug)]
-pub(super) enum DiskDone {
+pub(super) enum DiskJobOutput {
     Log(JobId),
-    State(checkpoint::Done),
+    State(checkpoint::StateJobDone),
 }
 
 #[derive(Debug)]
-pub(super) enum DiskError {
+pub(super) enum DiskJobError {
     Log(#[expect(dead_code, reason = "shown in the event log")] WalError),
-    State(#[expect(dead_code, reason = "shown in the event log")] StateError),
+    State(#[expect(dead_code, reason = "shown in the event log")] CheckpointFileError),
 }
 
 #[derive(Debug)]
-pub(super) enum StartError {
+pub(super) enum ProcessStartError {
     Log(WalError),
     State(OpenError),
     Restore(String),
 }
 
-impl From<WalError> for StartError {
+impl From<WalError> for ProcessStartError {
     fn from(error: WalError) -> Self {
         Self::Log(error)
     }
 }
 
 /// Describes the state recovered from disk at startup.
-pub(super) struct Found {
+pub(super) struct RecoveryReport {
     pub(super) entries: usize,
     /// Where the log is replayed from.
     pub(super) checkpoint: LogIndex,
@@ -154,50 +154,54 @@ pub(super) struct Found {
     pub(super) repaired: bool,
 }
 
-pub(super) struct Start<'a> {
+pub(super) struct ProcessConfig<'a> {
     pub(super) member: MemberId,
     pub(super) boot: u64,
     pub(super) seed: u64,
-    pub(super) mix: &'a Mix,
+    pub(super) mix: &'a RunConfig,
     /// The initial members.
     pub(super) founders: &'a [MemberId],
     /// Whether this member joins an existing cluster.
     pub(super) joins: bool,
 }
 
-impl Process {
+impl MemberProcess {
     /// Starts a member like the server does: creates a WAL, or recovers the WAL and checkpoint.
-    pub(super) fn start(disk: &Disk, start: &Start<'_>) -> Result<(Self, Found), StartError> {
+    pub(super) fn start(
+        disk: &Disk,
+        start: &ProcessConfig<'_>,
+    ) -> Result<(Self, RecoveryReport), ProcessStartError> {
         let (member, boot) = (start.member, start.boot);
-        let state = state_directory(disk)?;
-        let wal::Opened {
+        let state = ensure_state_directory(disk)?;
+        let wal::OpenWal {
             recovered,
             repair,
             log,
             executor,
             background,
-        } = open_log(disk, member, start.mix.log)?;
+        } = open_or_create_wal(disk, member, start.mix.log)?;
         let next_request = (member.0 << 48) + boot * REQUESTS_PER_BOOT;
-        let local = Local {
+        let local = LocalIdentity {
             member,
             first_request: RequestId(next_request),
         };
-        let opened = checkpoint::open(&state, recovered, local).map_err(StartError::State)?;
-        let checkpoint::Opened {
+        let opened =
+            checkpoint::open(&state, recovered, local).map_err(ProcessStartError::State)?;
+        let checkpoint::OpenedCheckpoint {
             apply,
             recovered,
             adopted,
             ..
         } = opened;
-        let found = Found {
+        let found = RecoveryReport {
             entries: recovered.entries.len(),
-            checkpoint: apply.applied(),
+            checkpoint: apply.applied_index(),
             adopted,
             repaired: repair.is_some(),
         };
         let view = apply.read_view();
-        let lease = Deadlines::new(ELECTION_TIMEOUT);
-        let mut config = consensus::Config::new(member, start.seed, boot);
+        let lease = LeaseDeadlines::new(ELECTION_TIMEOUT);
+        let mut config = consensus::RaftConfig::new(member, start.seed, boot);
         config.snapshot_count = start.mix.snapshot_count;
         config.catch_up_entries = start.mix.catch_up_entries;
         config.catch_up_bytes_max = start.mix.catch_up_bytes_max;
@@ -212,17 +216,17 @@ impl Process {
             }
             _ => Core::restore(config, recovered, log, apply, lease),
         };
-        let mut core = core.map_err(|error| StartError::Restore(error.to_string()))?;
+        let mut core = core.map_err(|error| ProcessStartError::Restore(error.to_string()))?;
         core.set_checkpoint_policy(start.mix.state.policy);
         core.set_segment_bytes(start.mix.state.segment_bytes);
-        core.set_compact_step(start.mix.compact_step);
+        core.set_compaction_step_records(start.mix.compact_step);
         let process = Self {
             boot,
             member,
             core,
             executor,
             background,
-            state: checkpoint::Executor::new(state),
+            state: checkpoint::StateJobExecutor::new(state),
             incoming: None,
             local,
             segment_bytes: start.mix.state.segment_bytes,
@@ -234,9 +238,9 @@ impl Process {
             published: view.keys.current_revision(),
             view,
             proposed: BTreeMap::new(),
-            asked_before_snapshot: RequestId(0),
+            last_request_before_snapshot: RequestId(0),
             unanswered: BTreeSet::new(),
-            asked: BTreeMap::new(),
+            pending_by_token: BTreeMap::new(),
             next_request,
             next_token: 0,
         };
@@ -244,10 +248,10 @@ impl Process {
     }
 
     /// Admits clients once the WAL is replayed. Returns true if this call did so.
-    pub(super) fn open_door(&mut self, seed: u64) -> bool {
-        let opens = self.hub.is_none() && self.core.replay().is_none();
+    pub(super) fn start_serving_if_ready(&mut self, seed: u64) -> bool {
+        let opens = self.hub.is_none() && self.core.replay_progress().is_none();
         if opens {
-            let config = watch::Config {
+            let config = watch::WatchHubConfig {
                 cluster: CLUSTER,
                 member: self.member,
                 message_bytes_max: self.message_bytes_max,
@@ -260,20 +264,20 @@ impl Process {
         opens
     }
 
-    pub(super) fn next_request(&mut self) -> RequestId {
+    pub(super) fn next_request_id(&mut self) -> RequestId {
         self.next_request += 1;
         RequestId(self.next_request)
     }
 
     /// Passes a durable snapshot to the core.
-    pub(super) fn hand_over(&mut self, message: Box<raftpb::Message>, state: Box<Apply>) {
-        self.asked_before_snapshot = RequestId(self.next_request);
-        self.core.input(Input::Snapshot { message, state });
+    pub(super) fn install_snapshot(&mut self, message: Box<raftpb::Message>, state: Box<Apply>) {
+        self.last_request_before_snapshot = RequestId(self.next_request);
+        self.core.input(CoreInput::Snapshot { message, state });
     }
 
     /// Removes and returns the waiters of proposals made before the last snapshot.
-    pub(super) fn take_unanswered(&mut self) -> Vec<Waiter> {
-        let later = RequestId(self.asked_before_snapshot.0 + 1);
+    pub(super) fn take_unanswered(&mut self) -> Vec<ProposalWaiter> {
+        let later = RequestId(self.last_request_before_snapshot.0 + 1);
         let later = self.proposed.split_off(&later);
         let lost = std::mem::replace(&mut self.proposed, later);
         self.unanswered.extend(lost.keys());
@@ -285,59 +289,69 @@ impl Process {
         self.next_token
     }
 
-    pub(super) fn run_job(&mut self, job: DiskJob) -> Result<DiskDone, DiskError> {
+    pub(super) fn run_job(&mut self, job: DiskJob) -> Result<DiskJobOutput, DiskJobError> {
         match job {
             DiskJob::Log(job) => {
                 let done = match job.lane() {
-                    Lane::Foreground => self.executor.run(&job),
-                    Lane::Background => self.background.run(&job),
+                    WalJobLane::Foreground => self.executor.run(&job),
+                    WalJobLane::Background => self.background.run(&job),
                 };
-                done.map(|()| DiskDone::Log(job.id)).map_err(DiskError::Log)
+                done.map(|()| DiskJobOutput::Log(job.id))
+                    .map_err(DiskJobError::Log)
             }
             DiskJob::State(job) => {
                 let done = self.state.run(job, |_| ());
-                done.map(DiskDone::State).map_err(DiskError::State)
+                done.map(DiskJobOutput::State).map_err(DiskJobError::State)
             }
         }
     }
 
-    pub(super) fn take_in(
+    pub(super) fn load_received_database(
         &self,
         disk: &Disk,
         snapshot_index: LogIndex,
     ) -> Result<Option<Apply>, ReceiveError> {
-        let file = disk.open(&receiving(), OpenMode::Read);
+        let file = disk.open(&received_database_path(), OpenMode::Read);
         let file = file.map_err(|source| {
             let (offset, length) = (0, 0);
-            ImportError::File(ReadError::Disk {
+            BackendImportError::File(BoltReadError::Disk {
                 offset,
                 length,
                 source,
             })
         })?;
-        checkpoint::take_in(&self.state, file, snapshot_index, self.local, self.segment_bytes)
+        checkpoint::import_snapshot(
+            &self.state,
+            file,
+            snapshot_index,
+            self.local,
+            self.segment_bytes,
+        )
     }
 
     /// Returns `None` if the snapshot is not needed.
-    pub(super) fn begin_files(
+    pub(super) fn begin_receiving_files(
         &self,
         snapshot_index: LogIndex,
-    ) -> Result<Option<Receiving<Disk>>, ReceiveError> {
-        Receiving::begin(&self.state, snapshot_index)
+    ) -> Result<Option<SnapshotStreamDecoder<Disk>>, ReceiveError> {
+        SnapshotStreamDecoder::begin(&self.state, snapshot_index)
     }
 
-    pub(super) fn finish(&self, files: Receiving<Disk>) -> Result<Apply, ReceiveError> {
+    pub(super) fn finish_receiving_files(
+        &self,
+        files: SnapshotStreamDecoder<Disk>,
+    ) -> Result<Apply, ReceiveError> {
         files.finish(self.local)
     }
 
     /// Makes a received snapshot durable without replacing the current checkpoint.
-    pub(super) fn receive(&self, state: &mut Apply) -> Result<bool, ReceiveError> {
-        checkpoint::receive(&self.state, state)
+    pub(super) fn persist_snapshot(&self, state: &mut Apply) -> Result<bool, ReceiveError> {
+        checkpoint::persist_snapshot(&self.state, state)
     }
 
     /// Whether a snapshot has arrived and is not in use yet.
-    pub(super) fn installs_a_snapshot(&self) -> bool {
-        let arrived = |it: &Incoming| !matches!(it, Incoming::Coming { .. });
+    pub(super) fn is_installing_snapshot(&self) -> bool {
+        let arrived = |it: &IncomingSnapshot| !matches!(it, IncomingSnapshot::Streaming { .. });
         self.incoming.as_ref().is_some_and(arrived)
     }
 
@@ -349,10 +363,10 @@ impl Process {
     }
 }
 
-fn state_directory(disk: &Disk) -> Result<Directory<Disk>, StartError> {
+fn ensure_state_directory(disk: &Disk) -> Result<CheckpointDir<Disk>, ProcessStartError> {
     let path = Path::new(STATE_DIRECTORY);
     let failed = |source| {
-        StartError::State(OpenError::State(StateError::Disk {
+        ProcessStartError::State(OpenError::State(CheckpointFileError::Disk {
             file: path.to_owned(),
             operation: "creating the directory",
             source,
@@ -363,33 +377,33 @@ fn state_directory(disk: &Disk) -> Result<Directory<Disk>, StartError> {
             .map_err(failed)?;
     }
     disk.sync_directory(Path::new("/")).map_err(failed)?;
-    Ok(Directory::new(disk.clone(), path.to_owned()))
+    Ok(CheckpointDir::new(disk.clone(), path.to_owned()))
 }
 
-fn open_log(
+fn open_or_create_wal(
     disk: &Disk,
     member: MemberId,
-    options: Options,
-) -> Result<wal::Opened<Disk>, WalError> {
+    options: WalOptions,
+) -> Result<wal::OpenWal<Disk>, WalError> {
     let directory = Path::new(LOG_DIRECTORY);
     if wal::exists(disk, directory)? {
         return wal::open(disk, directory, options);
     }
-    let metadata = Metadata {
+    let metadata = WalMetadata {
         node: member,
         cluster: CLUSTER,
     };
     wal::create(disk, directory, metadata, options)
 }
 
-pub(super) fn described(id: MemberId, is_learner: bool) -> cluster::Member {
-    cluster::Member::new(id, vec![format!("http://member-{id}:2380")], is_learner)
+pub(super) fn member_record(id: MemberId, is_learner: bool) -> cluster::ClusterMember {
+    cluster::ClusterMember::new(id, vec![format!("http://member-{id}:2380")], is_learner)
 }
 
 fn initial_members(founders: &[MemberId]) -> Vec<InitialMember> {
     let member = |id: &MemberId| InitialMember {
         id: *id,
-        context: described(*id, false).context().into(),
+        context: member_record(*id, false).to_json().into(),
     };
     founders.iter().map(member).collect()
 }

@@ -3,89 +3,91 @@
 use std::time::Duration;
 
 use kvorum_member::consensus::Proposal;
-use kvorum_member::core::Input;
+use kvorum_member::core::CoreInput;
 use kvorum_member::quota::{self, Quota};
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{AlarmRequest, AlarmType};
 
-use super::node::Place;
-use super::process::Waiter;
-use super::{Event, World, wire};
-use crate::history::{Keys, Request};
+use super::node::NodeIndex;
+use super::process::ProposalWaiter;
+use super::{SimEvent, Simulation, wire};
+use crate::history::{ClientRequest, KeySpan};
 
 /// Delay between recovery steps.
 const PAUSE: Duration = Duration::from_millis(700);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) enum Cleaning {
+pub(super) enum QuotaRecoveryStep {
     #[default]
     Delete,
     Compact,
     Disarm,
 }
 
-impl World {
+impl Simulation {
     /// Returns whether the request fits in the member's quota, and raises the alarm if not.
-    pub(super) fn has_room_for(&mut self, node_index: Place, payload: &Payload) -> bool {
-        let (Some(bytes), Some(process)) = (self.mix.quota_bytes, &self.nodes[node_index].process)
+    pub(super) fn check_quota(&mut self, node_index: NodeIndex, payload: &Payload) -> bool {
+        let (Some(bytes), Some(process)) =
+            (self.config.quota_bytes, &self.nodes[node_index].process)
         else {
             return true;
         };
         let stored = process.view.keys.sizes().total_bytes;
-        if quota::check(stored, Quota::Bytes(bytes), quota::cost(payload)).is_ok() {
+        if quota::check(stored, Quota::Bytes(bytes), quota::request_cost(payload)).is_ok() {
             return true;
         }
         if !process.view.cluster.alarms.is_raised(AlarmType::Nospace) {
-            let alarm = quota::alarm(self.nodes[node_index].id);
+            let alarm = quota::raise_nospace_request(self.nodes[node_index].id);
             self.propose_alarm(node_index, alarm, "quotas reached");
         }
         false
     }
 
-    pub(super) fn plan_cleaning(&mut self) {
-        self.plan(PAUSE, Event::Clean);
+    pub(super) fn schedule_quota_recovery(&mut self) {
+        self.schedule(PAUSE, SimEvent::StepQuotaRecovery);
     }
 
-    pub(super) fn clean(&mut self) {
-        self.plan_cleaning();
-        let full = |node_index: &Place| {
+    pub(super) fn run_quota_recovery_step(&mut self) {
+        self.schedule_quota_recovery();
+        let full = |node_index: &NodeIndex| {
             let process = self.nodes[*node_index].process.as_ref();
             process.is_some_and(|it| it.view.cluster.alarms.is_raised(AlarmType::Nospace))
         };
-        let mut serving = (0..self.nodes.len()).filter(|node_index| self.serving(*node_index).is_some());
+        let mut serving =
+            (0..self.nodes.len()).filter(|node_index| self.boot_if_serving(*node_index).is_some());
         let Some(node_index) = serving.find(full) else {
             return;
         };
         let admin_client = self.clients.len() - 1;
-        if self.clients[admin_client].waits_for.is_some() {
+        if self.clients[admin_client].pending_operation.is_some() {
             return;
         }
-        let Some(boot) = self.serving(node_index) else {
+        let Some(boot) = self.boot_if_serving(node_index) else {
             return;
         };
-        self.cleaning = match self.cleaning {
-            Cleaning::Delete => {
-                self.send(admin_client, boot, Request::Delete(Keys::all()));
-                Cleaning::Compact
+        self.quota_recovery = match self.quota_recovery {
+            QuotaRecoveryStep::Delete => {
+                self.send_request(admin_client, boot, ClientRequest::Delete(KeySpan::all()));
+                QuotaRecoveryStep::Compact
             }
-            Cleaning::Compact => {
+            QuotaRecoveryStep::Compact => {
                 let newest = self.history.published.last_key_value();
                 let revision = newest.map_or(1, |(revision, _)| *revision);
-                self.send(admin_client, boot, Request::Compact { revision });
-                Cleaning::Disarm
+                self.send_request(admin_client, boot, ClientRequest::Compact { revision });
+                QuotaRecoveryStep::Disarm
             }
-            Cleaning::Disarm => {
-                self.disarm(node_index);
-                Cleaning::Delete
+            QuotaRecoveryStep::Disarm => {
+                self.defragment_and_clear_alarms(node_index);
+                QuotaRecoveryStep::Delete
             }
         };
     }
 
-    fn disarm(&mut self, node_index: Place) {
+    fn defragment_and_clear_alarms(&mut self, node_index: NodeIndex) {
         for node in &mut self.nodes {
             if let Some(process) = &mut node.process {
-                process.core.input(Input::Defragment);
+                process.core.input(CoreInput::Defragment);
             }
         }
         let Some(process) = &self.nodes[node_index].process else {
@@ -101,16 +103,17 @@ impl World {
         }
     }
 
-    fn propose_alarm(&mut self, node_index: Place, alarm: AlarmRequest, counter: &'static str) {
+    fn propose_alarm(&mut self, node_index: NodeIndex, alarm: AlarmRequest, counter: &'static str) {
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
-        let id = process.next_request();
-        let data = wire::entry(id.0, Payload::Alarm(alarm));
-        process.proposed.insert(id, Waiter::Alarm(counter));
+        let id = process.next_request_id();
+        let data = wire::encode_anonymous_entry(id.0, Payload::Alarm(alarm));
+        process.proposed.insert(id, ProposalWaiter::Alarm(counter));
         let proposal = Proposal { id, data };
-        process.core.input(Input::Propose(vec![proposal]));
-        self.log
-            .line(self.now, || format!("member {node_index} proposes an alarm change: {counter}"));
+        process.core.input(CoreInput::Propose(vec![proposal]));
+        self.log.write_line(self.now, || {
+            format!("member {node_index} proposes an alarm change: {counter}")
+        });
     }
 }

@@ -13,12 +13,12 @@ use kvorum_proto::ids::{LogIndex, RequestId};
 use kvorum_proto::raftpb::{Entry, EntryType};
 use prost::Message as _;
 
-use crate::history::Keys;
+use crate::history::KeySpan;
 
 /// The rights at every index so far, and the verdicts on the writes.
-pub(super) struct RightsHistory {
+pub(super) struct AuthModelHistory {
     /// Keyed by the index at which each version takes effect.
-    versions: BTreeMap<LogIndex, Rights>,
+    versions: BTreeMap<LogIndex, AuthModel>,
     /// Whether each write is allowed. Allowed writes with a lease are missing: the lease's keys may still forbid them.
     pub(super) verdicts: BTreeMap<RequestId, bool>,
     /// The values of denied puts. Each value is unique in a run.
@@ -27,18 +27,18 @@ pub(super) struct RightsHistory {
 
 /// Users and roles at one index.
 #[derive(Clone, Default)]
-pub(super) struct Rights {
+pub(super) struct AuthModel {
     pub(super) enabled: bool,
     pub(super) revision: u64,
     users: BTreeMap<String, BTreeSet<String>>,
     roles: BTreeMap<String, Vec<Permission>>,
 }
 
-impl RightsHistory {
+impl AuthModelHistory {
     pub(super) fn new() -> Self {
-        let empty = Rights {
+        let empty = AuthModel {
             revision: 1,
-            ..Rights::default()
+            ..AuthModel::default()
         };
         Self {
             versions: [(LogIndex(0), empty)].into(),
@@ -48,12 +48,12 @@ impl RightsHistory {
     }
 
     /// The rights after the entry at `index`.
-    pub(super) fn at(&self, index: LogIndex) -> &Rights {
+    pub(super) fn at_index(&self, index: LogIndex) -> &AuthModel {
         let newest = self.versions.range(..=index).next_back();
         newest.expect("there is a version at index 0").1
     }
 
-    pub(super) fn follow(&mut self, entry: &Entry) {
+    pub(super) fn apply_entry(&mut self, entry: &Entry) {
         let request = InternalRaftRequest::decode(entry.data()).unwrap_or_default();
         let (EntryType::EntryNormal, Some(header), Some(payload)) =
             (entry.r#type(), request.header, request.payload)
@@ -62,28 +62,32 @@ impl RightsHistory {
         };
         let index = LogIndex(entry.index());
         match payload {
-            Payload::Put(put) => self.judge(index, &header, &Request::RequestPut(put)),
-            Payload::DeleteRange(it) => {
-                self.judge(index, &header, &Request::RequestDeleteRange(it));
+            Payload::Put(put) => {
+                self.record_write_verdict(index, &header, &Request::RequestPut(put))
             }
-            Payload::Txn(txn) => self.judge(index, &header, &Request::RequestTxn(txn)),
+            Payload::DeleteRange(it) => {
+                self.record_write_verdict(index, &header, &Request::RequestDeleteRange(it));
+            }
+            Payload::Txn(txn) => {
+                self.record_write_verdict(index, &header, &Request::RequestTxn(txn))
+            }
             change => {
-                let mut rights = self.at(index).clone();
+                let mut rights = self.at_index(index).clone();
                 let is_allowed = !rights.enabled || rights.is_root(&header.username);
-                if is_allowed && rights.change(change).is_some() {
+                if is_allowed && rights.apply_change(change).is_some() {
                     self.versions.insert(index, rights);
                 }
             }
         }
     }
 
-    fn judge(&mut self, index: LogIndex, header: &RequestHeader, write: &Request) {
+    fn record_write_verdict(&mut self, index: LogIndex, header: &RequestHeader, write: &Request) {
         let (mut needs, mut puts) = (Vec::new(), Vec::new());
-        list_needs(write, &mut needs, &mut puts);
-        let rights = self.at(index);
+        collect_required_permissions(write, &mut needs, &mut puts);
+        let rights = self.at_index(index);
         let is_allowed = needs
             .iter()
-            .all(|(right, keys)| rights.allow(header, *right, keys));
+            .all(|(right, keys)| rights.allows(header, *right, keys));
         if !is_allowed {
             self.denied_values
                 .extend(puts.iter().map(|put| put.value.clone()));
@@ -94,52 +98,54 @@ impl RightsHistory {
     }
 }
 
-fn list_needs<'a>(
+fn collect_required_permissions<'a>(
     request: &'a Request,
-    needs: &mut Vec<(Type, Keys)>,
+    needs: &mut Vec<(Type, KeySpan)>,
     puts: &mut Vec<&'a PutRequest>,
 ) {
     match request {
-        Request::RequestRange(it) => needs.push((Type::Read, keys(&it.key, &it.range_end))),
-        Request::RequestDeleteRange(it) => needs.push((Type::Write, keys(&it.key, &it.range_end))),
+        Request::RequestRange(it) => needs.push((Type::Read, key_span(&it.key, &it.range_end))),
+        Request::RequestDeleteRange(it) => {
+            needs.push((Type::Write, key_span(&it.key, &it.range_end)))
+        }
         Request::RequestPut(put) => {
-            needs.push((Type::Write, Keys::one(put.key.clone())));
+            needs.push((Type::Write, KeySpan::single_key(put.key.clone())));
             needs.extend(
                 put.prev_kv
-                    .then(|| (Type::Read, Keys::one(put.key.clone()))),
+                    .then(|| (Type::Read, KeySpan::single_key(put.key.clone()))),
             );
             puts.push(put);
         }
         Request::RequestTxn(txn) => {
             let compares = txn.compare.iter();
-            needs.extend(compares.map(|it| (Type::Read, keys(&it.key, &it.range_end))));
+            needs.extend(compares.map(|it| (Type::Read, key_span(&it.key, &it.range_end))));
             let operations = txn.success.iter().chain(&txn.failure);
             for request in operations.filter_map(|it| it.request.as_ref()) {
-                list_needs(request, needs, puts);
+                collect_required_permissions(request, needs, puts);
             }
         }
     }
 }
 
-pub(super) fn keys(start: &Bytes, end: &Bytes) -> Keys {
-    Keys {
+pub(super) fn key_span(start: &Bytes, end: &Bytes) -> KeySpan {
+    KeySpan {
         start: start.clone(),
         end: end.clone(),
     }
 }
 
-impl Rights {
+impl AuthModel {
     /// Whether the user in `header` has `right` on all of `wanted`.
-    pub(super) fn allow(&self, header: &RequestHeader, right: Type, wanted: &Keys) -> bool {
+    pub(super) fn allows(&self, header: &RequestHeader, right: Type, wanted: &KeySpan) -> bool {
         if !self.enabled {
             return true;
         }
         let roles = self.users.get(&header.username).into_iter().flatten();
-        let granted: Vec<Keys> = roles
+        let granted: Vec<KeySpan> = roles
             .filter_map(|role| self.roles.get(role))
             .flatten()
             .filter(|it| [right, Type::Readwrite].contains(&it.perm_type()))
-            .map(|it| keys(&it.key, &it.range_end))
+            .map(|it| key_span(&it.key, &it.range_end))
             .collect();
         // A gap begins at the first wanted key or where a permission ends.
         let ends = granted
@@ -156,7 +162,7 @@ impl Rights {
     }
 
     /// Makes a change, or returns `None` if it has no effect.
-    fn change(&mut self, change: Payload) -> Option<()> {
+    fn apply_change(&mut self, change: Payload) -> Option<()> {
         let is_changed = match change {
             Payload::AuthEnable(_) => return self.is_root("root").then(|| self.enabled = true),
             Payload::AuthDisable(_) => std::mem::take(&mut self.enabled),

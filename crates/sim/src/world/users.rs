@@ -5,22 +5,22 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::{Principal, ROOT};
 use kvorum_member::consensus::Proposal;
-use kvorum_member::core::Input;
+use kvorum_member::core::CoreInput;
 use kvorum_proto::authpb::Permission;
 use kvorum_proto::authpb::permission::Type;
 use kvorum_proto::etcdserverpb as pb;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::RequestId;
 
-use super::node::Place;
-use super::process::{OperationId, Waiter};
-use super::rights::{self, RightsHistory};
-use super::{Event, World, wire};
-use crate::history::Change;
-use crate::random::Random;
+use super::node::NodeIndex;
+use super::process::{OperationId, ProposalWaiter};
+use super::rights::{self, AuthModelHistory};
+use super::{SimEvent, Simulation, wire};
+use crate::history::KeyChange;
+use crate::random::SimRng;
 
 const PROPERTY: &str = "access matches the permissions at each log index";
 const USERS: [&str; 2] = ["ann", "bob"];
@@ -34,21 +34,21 @@ const RANGES: [(&str, &str); 5] = [
     ("l", "s/1"),
 ];
 
-pub(super) struct Users {
-    random: Random,
-    pub(super) rights: RightsHistory,
+pub(super) struct AuthAdministrator {
+    random: SimRng,
+    pub(super) rights: AuthModelHistory,
 }
 
-impl Users {
-    pub(super) fn new(random: Random) -> Self {
+impl AuthAdministrator {
+    pub(super) fn new(random: SimRng) -> Self {
         Self {
             random,
-            rights: RightsHistory::new(),
+            rights: AuthModelHistory::new(),
         }
     }
 
     /// Draws a few changes. Most of them grant, so that clients get some work done.
-    fn draw_changes(&mut self) -> Vec<Payload> {
+    fn random_auth_changes(&mut self) -> Vec<Payload> {
         let random = &mut self.random;
         let (name, role) = (
             random.pick(&USERS).to_string(),
@@ -102,43 +102,56 @@ fn add_user(user: &str, role: &str) -> impl Iterator<Item = Payload> {
     .into_iter()
 }
 
-impl World {
-    pub(super) fn administer(&mut self) {
-        if self.is_resting {
+impl Simulation {
+    pub(super) fn propose_auth_changes(&mut self) {
+        if self.is_recovering {
             return;
         }
         let pause = Duration::from_millis(self.users.random.between(10, 1_000));
-        self.plan(pause, Event::Administer);
-        let node_index = self.users.random.below(self.nodes.len() as u64) as Place;
-        let is_serving = self.serving(node_index).is_some();
-        let Some(process) = self.nodes[node_index].process.as_mut().filter(|_| is_serving) else {
+        self.schedule(pause, SimEvent::Administer);
+        let node_index = self.users.random.below(self.nodes.len() as u64) as NodeIndex;
+        let is_serving = self.boot_if_serving(node_index).is_some();
+        let Some(process) = self.nodes[node_index]
+            .process
+            .as_mut()
+            .filter(|_| is_serving)
+        else {
             return;
         };
         let is_impostor = self.users.random.chance(1, 10);
-        let principal = Principal::lasting(if is_impostor { USERS[0] } else { ROOT });
-        for change in self.users.draw_changes() {
-            let id = process.next_request();
-            self.log.line(self.now, || {
-                format!("member {node_index}: {} proposes {change:?}", principal.name)
+        let principal = Principal::valid_at_any_revision(if is_impostor { USERS[0] } else { ROOT });
+        for change in self.users.random_auth_changes() {
+            let id = process.next_request_id();
+            self.log.write_line(self.now, || {
+                format!(
+                    "member {node_index}: {} proposes {change:?}",
+                    principal.name
+                )
             });
-            let data = wire::entry_with(principal.to_header(id), change);
-            process.proposed.insert(id, Waiter::Administrator);
+            let data = wire::encode_entry(principal.to_header(id), change);
+            process.proposed.insert(id, ProposalWaiter::Administrator);
             process
                 .core
-                .input(Input::Propose(vec![Proposal { id, data }]));
+                .input(CoreInput::Propose(vec![Proposal { id, data }]));
         }
     }
 
     /// The user of a request, as the member at `place` identifies it. The world's own requests come from root.
-    pub(super) fn principal(&self, node_index: Place, operation: OperationId) -> Principal<'static> {
+    pub(super) fn principal(
+        &self,
+        node_index: NodeIndex,
+        operation: OperationId,
+    ) -> Principal<'static> {
         let client = self.history.operations[operation].client as usize;
         match self.nodes[node_index]
             .process
             .as_ref()
-            .filter(|_| self.mix.has_users)
+            .filter(|_| self.config.has_users)
         {
             None => Principal::ANONYMOUS,
-            Some(_) if self.is_resting || !self.clients[client].acts => Principal::SERVER,
+            Some(_) if self.is_recovering || !self.clients[client].runs_workload => {
+                Principal::SERVER
+            }
             Some(process) => Principal {
                 name: USERS[client % USERS.len()],
                 revision: process.view.cluster.auth.status().revision,
@@ -149,7 +162,7 @@ impl World {
     /// Checks a read as the server does, and compares the verdict with the model's.
     pub(super) fn authorize_read(
         &mut self,
-        node_index: Place,
+        node_index: NodeIndex,
         operation: OperationId,
         range: &pb::RangeRequest,
     ) -> Result<(), RequestError> {
@@ -157,61 +170,61 @@ impl World {
             return Ok(());
         };
         let (view, principal) = (&process.view, self.principal(node_index, operation));
-        let access = view.cluster.auth.access(principal);
+        let access = view.cluster.auth.permission_checker(principal);
         let verdict = access.check_read(&range.key, &range.range_end);
-        let rights = self.users.rights.at(view.applied);
-        let keys = rights::keys(&range.key, &range.range_end);
-        if verdict.is_ok() != rights.allow(&principal.to_header(RequestId(0)), Type::Read, &keys) {
+        let rights = self.users.rights.at_index(view.applied);
+        let keys = rights::key_span(&range.key, &range.range_end);
+        if verdict.is_ok() != rights.allows(&principal.to_header(RequestId(0)), Type::Read, &keys) {
             let details = format!("member {node_index}: {principal:?} reads {keys:?}: {verdict:?}");
-            self.violated(PROPERTY, details);
+            self.report_violation(PROPERTY, details);
         } else if verdict.is_err() {
-            self.count("reads denied");
+            self.count_event("reads denied");
         } else if rights.enabled && !rights.is_root(principal.name) {
-            self.count("reads allowed by a role");
+            self.count_event("reads allowed by a role");
         }
         verdict
     }
 
     /// Compares the result of a write with the model's verdict.
-    pub(super) fn judge_write_access(
+    pub(super) fn check_write_access(
         &mut self,
         id: RequestId,
-        result: &Result<Response, RequestError>,
+        result: &Result<ApplyResponse, RequestError>,
     ) {
         match result {
             Ok(_) => {}
-            Err(RequestError::PermissionDenied) => self.count("writes denied"),
+            Err(RequestError::PermissionDenied) => self.count_event("writes denied"),
             Err(RequestError::AuthOldRevision) => {
-                self.count("writes denied by an old auth revision");
+                self.count_event("writes denied by an old auth revision");
             }
             Err(_) => return,
         }
         if self.users.rights.verdicts.remove(&id) == Some(result.is_err()) {
-            self.violated(PROPERTY, format!("request {id} ended with {result:?}"));
+            self.report_violation(PROPERTY, format!("request {id} ended with {result:?}"));
         }
     }
 
     /// No member may show the value of a denied put, whether or not a client waited for it.
-    pub(super) fn judge_published_values(&mut self, changes: &[Change]) {
+    pub(super) fn check_no_denied_puts_published(&mut self, changes: &[KeyChange]) {
         for change in changes {
-            if let Change::Put(pair) = change
+            if let KeyChange::Put(pair) = change
                 && self.users.rights.denied_values.contains(&pair.value)
             {
-                self.violated(PROPERTY, format!("a denied put has written {pair:?}"));
+                self.report_violation(PROPERTY, format!("a denied put has written {pair:?}"));
             }
         }
     }
 
     /// A member has made exactly the changes to users that the model has made.
-    pub(super) fn judge_auth_status(&mut self, node_index: Place) {
+    pub(super) fn check_auth_status(&mut self, node_index: NodeIndex) {
         let Some(process) = &self.nodes[node_index].process else {
             return;
         };
         let status = process.view.cluster.auth.status();
-        let rights = self.users.rights.at(process.view.applied);
+        let rights = self.users.rights.at_index(process.view.applied);
         let expected = (rights.enabled, rights.revision);
         if (status.enabled, status.revision) != expected {
-            self.violated(
+            self.report_violation(
                 PROPERTY,
                 format!("member {node_index} has {status:?}, not {expected:?}"),
             );

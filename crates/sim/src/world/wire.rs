@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_member::check;
-use kvorum_mvcc::{Event, EventBatch};
+use kvorum_mvcc::{EventBatch, KeyEvent};
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::watch_create_request::FilterType;
@@ -23,7 +23,8 @@ use kvorum_proto::mvccpb::{self, KeyValue, event::EventType};
 use prost::Message as _;
 
 use crate::history::{
-    Change, Condition, Holds, Keys, Pair, Refusal, Reply, Request, Txn, Without, Write,
+    ClientRequest, ClientResponse, ClientTxn, ExpectedRevision, KeyChange, KeySpan, KeyValuePair,
+    RefusalReason, TxnCondition, TxnWrite, WatchFilter,
 };
 
 /// The election timeout, which determines the minimum lease TTL.
@@ -38,14 +39,17 @@ pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// # Panics
 ///
 /// On a request that does not go through the log.
-pub(super) fn proposal(request: &Request, physical: bool) -> Result<Payload, RequestError> {
+pub(super) fn proposal_payload(
+    request: &ClientRequest,
+    physical: bool,
+) -> Result<Payload, RequestError> {
     Ok(match request {
-        Request::Put { key, value, lease } => {
-            let put = put(key, value, *lease);
+        ClientRequest::Put { key, value, lease } => {
+            let put = put_request(key, value, *lease);
             check::put(&put)?;
             Payload::Put(put)
         }
-        Request::Delete(keys) => {
+        ClientRequest::Delete(keys) => {
             let delete = DeleteRangeRequest {
                 key: keys.start.clone(),
                 range_end: keys.end.clone(),
@@ -54,12 +58,12 @@ pub(super) fn proposal(request: &Request, physical: bool) -> Result<Payload, Req
             check::delete_range(&delete)?;
             Payload::DeleteRange(delete)
         }
-        Request::Txn(asked) => {
-            let txn = txn(asked);
+        ClientRequest::Txn(asked) => {
+            let txn = txn_request(asked);
             check::txn(&txn, check::TXN_OPS_MAX_DEFAULT)?;
             Payload::Txn(txn)
         }
-        Request::Grant { lease, ttl_seconds } => {
+        ClientRequest::Grant { lease, ttl_seconds } => {
             let mut grant = LeaseGrantRequest {
                 id: *lease,
                 ttl: *ttl_seconds,
@@ -67,22 +71,22 @@ pub(super) fn proposal(request: &Request, physical: bool) -> Result<Payload, Req
             check::lease_grant(&mut grant, ELECTION_TIMEOUT)?;
             Payload::LeaseGrant(grant)
         }
-        Request::Revoke { lease } => Payload::LeaseRevoke(LeaseRevokeRequest { id: *lease }),
-        Request::Compact { revision } => Payload::Compaction(CompactionRequest {
+        ClientRequest::Revoke { lease } => Payload::LeaseRevoke(LeaseRevokeRequest { id: *lease }),
+        ClientRequest::Compact { revision } => Payload::Compaction(CompactionRequest {
             revision: *revision,
             physical,
         }),
-        Request::Range { .. } | Request::KeepAlive { .. } => {
+        ClientRequest::Range { .. } | ClientRequest::KeepAlive { .. } => {
             panic!("reads and keep-alives do not go through the log")
         }
     })
 }
 
-pub(super) fn entry(id: u64, payload: Payload) -> Bytes {
-    entry_with(Principal::ANONYMOUS.to_header(RequestId(id)), payload)
+pub(super) fn encode_anonymous_entry(id: u64, payload: Payload) -> Bytes {
+    encode_entry(Principal::ANONYMOUS.to_header(RequestId(id)), payload)
 }
 
-pub(super) fn entry_with(header: RequestHeader, payload: Payload) -> Bytes {
+pub(super) fn encode_entry(header: RequestHeader, payload: Payload) -> Bytes {
     InternalRaftRequest {
         header: Some(header),
         id: 0,
@@ -92,7 +96,7 @@ pub(super) fn entry_with(header: RequestHeader, payload: Payload) -> Bytes {
     .into()
 }
 
-pub(super) fn publish(id: u64, member: MemberId) -> Bytes {
+pub(super) fn encode_member_attributes_entry(id: u64, member: MemberId) -> Bytes {
     let attributes = Attributes {
         name: format!("member-{member}"),
         client_urls: vec![format!("http://member-{member}:2379")],
@@ -101,10 +105,10 @@ pub(super) fn publish(id: u64, member: MemberId) -> Bytes {
         member_id: member.0,
         member_attributes: Some(attributes),
     };
-    entry(id, Payload::ClusterMemberAttrSet(request))
+    encode_anonymous_entry(id, Payload::ClusterMemberAttrSet(request))
 }
 
-fn put(key: &Bytes, value: &Bytes, lease: i64) -> PutRequest {
+fn put_request(key: &Bytes, value: &Bytes, lease: i64) -> PutRequest {
     PutRequest {
         key: key.clone(),
         value: value.clone(),
@@ -113,17 +117,19 @@ fn put(key: &Bytes, value: &Bytes, lease: i64) -> PutRequest {
     }
 }
 
-fn operation(request: request_op::Request) -> RequestOp {
+fn request_op_from(request: request_op::Request) -> RequestOp {
     RequestOp {
         request: Some(request),
     }
 }
 
-fn txn(request: &Txn) -> TxnRequest {
-    let compare = |condition: &Condition| {
-        let (target, union) = match condition.holds {
-            Holds::Modified(revision) => (CompareTarget::Mod, TargetUnion::ModRevision(revision)),
-            Holds::Created(revision) => {
+fn txn_request(request: &ClientTxn) -> TxnRequest {
+    let compare = |condition: &TxnCondition| {
+        let (target, union) = match condition.expected {
+            ExpectedRevision::Modified(revision) => {
+                (CompareTarget::Mod, TargetUnion::ModRevision(revision))
+            }
+            ExpectedRevision::Created(revision) => {
                 let union = TargetUnion::CreateRevision(revision);
                 (CompareTarget::Create, union)
             }
@@ -136,20 +142,22 @@ fn txn(request: &Txn) -> TxnRequest {
             target_union: Some(union),
         }
     };
-    let write = |write: &Write| match write {
-        Write::Put { key, value, lease } => {
-            operation(request_op::Request::RequestPut(put(key, value, *lease)))
-        }
-        Write::Delete(key) => operation(request_op::Request::RequestDeleteRange(
+    let write = |write: &TxnWrite| match write {
+        TxnWrite::Put { key, value, lease } => request_op_from(request_op::Request::RequestPut(
+            put_request(key, value, *lease),
+        )),
+        TxnWrite::Delete(key) => request_op_from(request_op::Request::RequestDeleteRange(
             DeleteRangeRequest {
                 key: key.clone(),
                 ..Default::default()
             },
         )),
     };
-    let read = |condition: &Condition| {
-        let keys = Keys::one(condition.key.clone());
-        operation(request_op::Request::RequestRange(range(&keys, 0, false, 0)))
+    let read = |condition: &TxnCondition| {
+        let keys = KeySpan::single_key(condition.key.clone());
+        request_op_from(request_op::Request::RequestRange(range_request(
+            &keys, 0, false, 0,
+        )))
     };
     TxnRequest {
         compare: request.conditions.iter().map(compare).collect(),
@@ -158,7 +166,12 @@ fn txn(request: &Txn) -> TxnRequest {
     }
 }
 
-pub(super) fn range(keys: &Keys, revision: i64, serializable: bool, limit: i64) -> RangeRequest {
+pub(super) fn range_request(
+    keys: &KeySpan,
+    revision: i64,
+    serializable: bool,
+    limit: i64,
+) -> RangeRequest {
     RangeRequest {
         key: keys.start.clone(),
         range_end: keys.end.clone(),
@@ -174,7 +187,10 @@ pub(super) fn range(keys: &Keys, revision: i64, serializable: bool, limit: i64) 
 /// # Errors
 ///
 /// If the bytes are not a valid response to `request`.
-pub(super) fn reply(request: &Request, response: &Response) -> Result<Reply, String> {
+pub(super) fn round_trip_response(
+    request: &ClientRequest,
+    response: &ApplyResponse,
+) -> Result<ClientResponse, String> {
     let header = ResponseHeader::default();
     let mut bytes = Vec::new();
     response.encode(&header, &mut bytes);
@@ -185,69 +201,72 @@ pub(super) fn reply(request: &Request, response: &Response) -> Result<Reply, Str
             bytes.len()
         ));
     }
-    decode(request, &bytes)
+    decode_response(request, &bytes)
         .map_err(|error| format!("cannot decode the response to {request:?}: {error}"))
 }
 
-fn decode(request: &Request, bytes: &[u8]) -> Result<Reply, prost::DecodeError> {
-    let done = |header: Option<ResponseHeader>, deleted, ttl_seconds| Reply::Done {
-        revision: revision(header),
+fn decode_response(
+    request: &ClientRequest,
+    bytes: &[u8],
+) -> Result<ClientResponse, prost::DecodeError> {
+    let done = |header: Option<ResponseHeader>, deleted, ttl_seconds| ClientResponse::Done {
+        revision: header_revision(header),
         deleted,
         ttl_seconds,
     };
     Ok(match request {
-        Request::Put { .. } => done(PutResponse::decode(bytes)?.header, 0, 0),
-        Request::Delete(_) => {
+        ClientRequest::Put { .. } => done(PutResponse::decode(bytes)?.header, 0, 0),
+        ClientRequest::Delete(_) => {
             let response = DeleteRangeResponse::decode(bytes)?;
             done(response.header, response.deleted, 0)
         }
-        Request::Txn(_) => {
+        ClientRequest::Txn(_) => {
             let response = TxnResponse::decode(bytes)?;
             let responses = response.responses.iter();
             let found = responses.filter_map(|operation| match &operation.response {
                 Some(response_op::Response::ResponseRange(range)) => {
-                    Some(range.kvs.first().map(pair))
+                    Some(range.kvs.first().map(pair_from_proto))
                 }
                 _ => None,
             });
-            Reply::Txn {
-                revision: revision(response.header),
+            ClientResponse::Txn {
+                revision: header_revision(response.header),
                 succeeded: response.succeeded,
                 found: found.collect(),
             }
         }
-        Request::Range { .. } => {
+        ClientRequest::Range { .. } => {
             let response = RangeResponse::decode(bytes)?;
-            Reply::Pairs {
-                revision: revision(response.header),
-                pairs: response.kvs.iter().map(pair).collect(),
+            ClientResponse::Pairs {
+                revision: header_revision(response.header),
+                pairs: response.kvs.iter().map(pair_from_proto).collect(),
                 count: response.count,
             }
         }
-        Request::Grant { .. } => {
+        ClientRequest::Grant { .. } => {
             let response = LeaseGrantResponse::decode(bytes)?;
             done(response.header, 0, response.ttl)
         }
-        Request::Revoke { .. } => done(LeaseRevokeResponse::decode(bytes)?.header, 0, 0),
-        Request::Compact { .. } => done(CompactionResponse::decode(bytes)?.header, 0, 0),
-        Request::KeepAlive { .. } => Reply::KeptAlive { ttl_seconds: 0 },
+        ClientRequest::Revoke { .. } => done(LeaseRevokeResponse::decode(bytes)?.header, 0, 0),
+        ClientRequest::Compact { .. } => done(CompactionResponse::decode(bytes)?.header, 0, 0),
+        ClientRequest::KeepAlive { .. } => ClientResponse::KeptAlive { ttl_seconds: 0 },
     })
 }
 
-pub(super) fn refusal(error: &RequestError) -> Refusal {
+pub(super) fn refusal_reason(error: &RequestError) -> RefusalReason {
     match error {
-        RequestError::Compacted { .. } => Refusal::Compacted,
-        RequestError::LeaseNotFound => Refusal::NoLease,
-        other => Refusal::Other(other.to_string()),
+        RequestError::Compacted { .. } => RefusalReason::Compacted,
+        RequestError::LeaseNotFound => RefusalReason::NoLease,
+        other => RefusalReason::Other(other.to_string()),
     }
 }
 
-fn revision(header: Option<ResponseHeader>) -> i64 {
+fn header_revision(header: Option<ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-pub(super) fn pair(pair: &KeyValue) -> Pair {
-    Pair {
+pub(super) fn pair_from_proto(pair: &KeyValue) -> KeyValuePair {
+    KeyValuePair {
         key: pair.key.clone(),
         value: pair.value.clone(),
         create_revision: pair.create_revision,
@@ -257,30 +276,30 @@ pub(super) fn pair(pair: &KeyValue) -> Pair {
     }
 }
 
-pub(super) fn changes(batch: &EventBatch) -> Vec<Change> {
-    let change = |event: &Event| match event.is_delete() {
-        true => Change::Delete(event.record.key_bytes()),
-        false => Change::Put(pair(&event.record.to_key_value())),
+pub(super) fn changes_in_batch(batch: &EventBatch) -> Vec<KeyChange> {
+    let change = |event: &KeyEvent| match event.is_delete() {
+        true => KeyChange::Delete(event.record.key_bytes()),
+        false => KeyChange::Put(pair_from_proto(&event.record.to_key_value())),
     };
     batch.events.iter().map(change).collect()
 }
 
-pub(super) fn filters(filter: Without) -> Vec<i32> {
+pub(super) fn filters_to_proto(filter: WatchFilter) -> Vec<i32> {
     match filter {
-        Without::Nothing => Vec::new(),
-        Without::Puts => vec![FilterType::Noput as i32],
-        Without::Deletes => vec![FilterType::Nodelete as i32],
+        WatchFilter::AllEvents => Vec::new(),
+        WatchFilter::NoPuts => vec![FilterType::Noput as i32],
+        WatchFilter::NoDeletes => vec![FilterType::Nodelete as i32],
     }
 }
 
 /// Returns the event's revision and change.
-pub(super) fn watched(event: mvccpb::Event) -> (i64, Change) {
+pub(super) fn change_from_event(event: mvccpb::Event) -> (i64, KeyChange) {
     let is_delete = event.r#type == EventType::Delete as i32;
     let kv = event.kv.unwrap_or_default();
     let change = if is_delete {
-        Change::Delete(kv.key.clone())
+        KeyChange::Delete(kv.key.clone())
     } else {
-        Change::Put(pair(&kv))
+        KeyChange::Put(pair_from_proto(&kv))
     };
     (kv.mod_revision, change)
 }

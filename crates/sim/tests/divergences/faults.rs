@@ -1,6 +1,6 @@
 //! The ways in which a member is made to diverge. All start from the key `k` with the value `v`, attached to lease 1.
 
-use kvorum_member::cluster::Change;
+use kvorum_member::cluster::MembershipChange;
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -10,40 +10,40 @@ use kvorum_proto::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::replicas::{Damage, Step, add_member, id_of};
+use crate::replicas::{EntryContent, StateCorruption, add_member, member_id_at};
 
-pub(crate) enum Fault {
+pub(crate) enum DivergenceCause {
     /// The member applies this instead of the entry.
-    Misapplied(Step),
+    Misapplied(EntryContent),
     /// The member restarted with a damaged state some time before the entry, which is the first to depend on the damage.
-    Dormant(Damage),
+    Dormant(StateCorruption),
 }
 
 /// Each kind of divergence: its name, the entry at which it has to be found, and its cause.
 #[rustfmt::skip]
-pub(crate) fn all() -> Vec<(&'static str, Step, Fault)> {
-    let skipped = || Fault::Misapplied(Step::request(Payload::Txn(TxnRequest::default())));
-    let key = |change| Fault::Dormant(Damage::Key(change));
-    let metadata = |change| Fault::Dormant(Damage::Metadata(change));
+pub(crate) fn divergence_cases() -> Vec<(&'static str, EntryContent, DivergenceCause)> {
+    let skipped = || DivergenceCause::Misapplied(EntryContent::request(Payload::Txn(TxnRequest::default())));
+    let key = |change| DivergenceCause::Dormant(StateCorruption::Key(change));
+    let metadata = |change| DivergenceCause::Dormant(StateCorruption::Metadata(change));
     vec![
         ("skipped put", put("k", "w", 0), skipped()),
         ("skipped delete", delete("k", ""), skipped()),
         ("skipped grant", grant(2), skipped()),
         ("skipped revoke", revoke(1), skipped()),
         ("skipped alarm", alarm(), skipped()),
-        ("other value", put("k", "w", 0), Fault::Misapplied(put("k", "x", 0))),
-        ("other key", put("m", "w", 0), Fault::Misapplied(put("n", "w", 0))),
-        ("lease attached on one member", put("m", "w", 0), Fault::Misapplied(put("m", "w", 1))),
-        ("other branch", put_if("k", "v"), Fault::Misapplied(put_if("k", "w"))),
-        ("other compaction", compact(2), Fault::Misapplied(compact(1))),
-        ("learner added as voter", add_member(8, true), Fault::Misapplied(add_member(8, false))),
+        ("other value", put("k", "w", 0), DivergenceCause::Misapplied(put("k", "x", 0))),
+        ("other key", put("m", "w", 0), DivergenceCause::Misapplied(put("n", "w", 0))),
+        ("lease attached on one member", put("m", "w", 0), DivergenceCause::Misapplied(put("m", "w", 1))),
+        ("other branch", put_if("k", "v"), DivergenceCause::Misapplied(put_if("k", "w"))),
+        ("other compaction", compact(2), DivergenceCause::Misapplied(compact(1))),
+        ("learner added as voter", add_member(8, true), DivergenceCause::Misapplied(add_member(8, false))),
         ("range delete misses a key", delete("k", "l"), key(|pair| pair.key = "j".into())),
         ("changed value", put_if("k", "v"), key(|pair| pair.value = "x".into())),
         ("changed version", put("k", "w", 0), key(|pair| pair.version += 1)),
         ("changed create revision", put("k", "w", 0), key(|pair| pair.create_revision -= 1)),
         ("detached key", revoke(1), key(|pair| pair.lease = 0)),
         ("lost lease", put("m", "w", 1), metadata(|state| state.leases.retain(|it| it.id != 1))),
-        ("stray removal", add_member(8, true), metadata(|state| state.cluster.roster.apply(Change::Remove(id_of(8))))),
+        ("stray removal", add_member(8, true), metadata(|state| state.cluster.membership.apply(MembershipChange::Remove(member_id_at(8))))),
     ]
 }
 
@@ -56,12 +56,12 @@ fn put_request(key: &str, value: &str, lease: i64) -> PutRequest {
     }
 }
 
-pub(crate) fn put(key: &str, value: &str, lease: i64) -> Step {
-    Step::request(Payload::Put(put_request(key, value, lease)))
+pub(crate) fn put(key: &str, value: &str, lease: i64) -> EntryContent {
+    EntryContent::request(Payload::Put(put_request(key, value, lease)))
 }
 
 /// Writes the key if it has this value, and reads it otherwise.
-pub(crate) fn put_if(key: &str, value: &str) -> Step {
+pub(crate) fn put_if(key: &str, value: &str) -> EntryContent {
     let only = |request| {
         vec![RequestOp {
             request: Some(request),
@@ -71,7 +71,7 @@ pub(crate) fn put_if(key: &str, value: &str) -> Step {
         key: key.to_owned().into(),
         ..RangeRequest::default()
     };
-    Step::request(Payload::Txn(TxnRequest {
+    EntryContent::request(Payload::Txn(TxnRequest {
         compare: vec![Compare {
             key: key.to_owned().into(),
             target: CompareTarget::Value as i32,
@@ -83,32 +83,32 @@ pub(crate) fn put_if(key: &str, value: &str) -> Step {
     }))
 }
 
-pub(crate) fn delete(key: &str, range_end: &str) -> Step {
-    Step::request(Payload::DeleteRange(DeleteRangeRequest {
+pub(crate) fn delete(key: &str, range_end: &str) -> EntryContent {
+    EntryContent::request(Payload::DeleteRange(DeleteRangeRequest {
         key: key.to_owned().into(),
         range_end: range_end.to_owned().into(),
         prev_kv: true,
     }))
 }
 
-pub(crate) fn grant(id: i64) -> Step {
-    Step::request(Payload::LeaseGrant(LeaseGrantRequest { ttl: 60, id }))
+pub(crate) fn grant(id: i64) -> EntryContent {
+    EntryContent::request(Payload::LeaseGrant(LeaseGrantRequest { ttl: 60, id }))
 }
 
-pub(crate) fn revoke(id: i64) -> Step {
-    Step::request(Payload::LeaseRevoke(LeaseRevokeRequest { id }))
+pub(crate) fn revoke(id: i64) -> EntryContent {
+    EntryContent::request(Payload::LeaseRevoke(LeaseRevokeRequest { id }))
 }
 
-pub(crate) fn compact(revision: i64) -> Step {
+pub(crate) fn compact(revision: i64) -> EntryContent {
     let physical = true;
-    Step::request(Payload::Compaction(CompactionRequest {
+    EntryContent::request(Payload::Compaction(CompactionRequest {
         revision,
         physical,
     }))
 }
 
-pub(crate) fn alarm() -> Step {
-    Step::request(Payload::Alarm(AlarmRequest {
+pub(crate) fn alarm() -> EntryContent {
+    EntryContent::request(Payload::Alarm(AlarmRequest {
         action: AlarmAction::Activate as i32,
         member_id: 1,
         alarm: AlarmType::Nospace as i32,

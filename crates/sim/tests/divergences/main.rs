@@ -4,16 +4,16 @@
 mod faults;
 mod replicas;
 
-use kvorum_member::apply::Input;
-use kvorum_member::cluster::Change;
+use kvorum_member::apply::ApplyInput;
+use kvorum_member::cluster::MembershipChange;
 use kvorum_member::divergence::{
-    DIGEST_SCHEME, EntrySpan, Finding, MAJORITY_WAIT_MAX, TRAIL_ENTRIES_MAX,
+    DIGEST_HISTORY_ENTRIES_MAX, DIGEST_SCHEME, DisputeOutcome, EntrySpan, MAJORITY_WAIT_MAX,
 };
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::leasepb::Lease;
 
-use faults::{Fault, alarm, compact, delete, grant, put, put_if, revoke};
-use replicas::{Damage, ROUND, Replicas, Step, add_member, id_of};
+use faults::{DivergenceCause, alarm, compact, delete, grant, put, put_if, revoke};
+use replicas::{EntryContent, ROUND, ReplicaSet, StateCorruption, add_member, member_id_at};
 
 const SEEDS_PER_FAULT: u64 = 10;
 
@@ -23,7 +23,7 @@ const WHOLE_LOG: EntrySpan = EntrySpan {
 };
 
 /// Commits random requests that leave the key `k` and lease 1 alone, while members lag and responses are lost.
-fn traffic(cluster: &mut Replicas) {
+fn commit_random_requests(cluster: &mut ReplicaSet) {
     for _ in 0..cluster.random.below(200) {
         let key = format!("a{}", cluster.random.below(8));
         let lease = cluster.random.between(10, 12) as i64;
@@ -33,22 +33,22 @@ fn traffic(cluster: &mut Replicas) {
             2 => put(&key, "leased", lease),
             3 => delete(&key, "b"),
             4 => put_if(&key, "v"),
-            5 => Step::Empty,
+            5 => EntryContent::Empty,
             _ => put(&key, "v", 0),
         };
         cluster.commit(&step);
         if cluster.random.chance(1, 30) {
-            cluster.unreliable_round();
+            cluster.run_lossy_audit_round();
         }
     }
 }
 
 /// Makes the `faulty` members write a different value.
-fn diverge(cluster: &mut Replicas, faulty: &[usize]) -> LogIndex {
-    cluster.commit_but(&put("k", "v", 0), faulty, &put("k", "wrong", 0))
+fn commit_divergent_put(cluster: &mut ReplicaSet, faulty: &[usize]) -> LogIndex {
+    cluster.commit_with_divergence(&put("k", "v", 0), faulty, &put("k", "wrong", 0))
 }
 
-fn assert_no_finding(cluster: &mut Replicas) {
+fn assert_no_finding(cluster: &mut ReplicaSet) {
     cluster.run_for(2 * MAJORITY_WAIT_MAX);
     for member in &cluster.members {
         assert_eq!(member.findings, []);
@@ -56,38 +56,42 @@ fn assert_no_finding(cluster: &mut Replicas) {
 }
 
 #[test]
-fn every_divergence_is_found_at_its_entry() {
-    for (number, (name, step, fault)) in (0..).zip(faults::all()) {
+fn every_divergence_is_detected_at_the_right_entry() {
+    for (number, (name, step, fault)) in (0..).zip(faults::divergence_cases()) {
         for seed in number * SEEDS_PER_FAULT..(number + 1) * SEEDS_PER_FAULT {
             // A member that counts one voter too many needs more than two peers to be outvoted.
-            let has_five = seed % 2 == 0 || matches!(step, Step::Membership(_));
+            let has_five = seed % 2 == 0 || matches!(step, EntryContent::Membership(_));
             let voters = if has_five { 5 } else { 3 };
-            let mut cluster = Replicas::new(voters, 1, seed);
+            let mut cluster = ReplicaSet::new(voters, 1, seed);
             let faulty = cluster.random.below(voters as u64 + 1) as usize;
             cluster.commit(&grant(1));
             cluster.commit(&put("k", "v", 1));
             // Each member's digest trail starts at a different entry.
             for node_index in 0..=voters {
-                traffic(&mut cluster);
-                cluster.members[node_index].advance(usize::MAX);
+                commit_random_requests(&mut cluster);
+                cluster.members[node_index].apply_entries(usize::MAX);
                 cluster.members[node_index].restart(match fault {
-                    Fault::Dormant(damage) if node_index == faulty => damage,
-                    _ => Damage::None,
+                    DivergenceCause::Dormant(damage) if node_index == faulty => damage,
+                    _ => StateCorruption::None,
                 });
             }
-            traffic(&mut cluster);
+            commit_random_requests(&mut cluster);
             let index = match &fault {
-                Fault::Misapplied(instead) => cluster.commit_but(&step, &[faulty], instead),
-                Fault::Dormant(_) => cluster.commit(&step),
+                DivergenceCause::Misapplied(instead) => {
+                    cluster.commit_with_divergence(&step, &[faulty], instead)
+                }
+                DivergenceCause::Dormant(_) => cluster.commit(&step),
             };
-            traffic(&mut cluster);
+            commit_random_requests(&mut cluster);
             cluster.run_for(2 * ROUND);
             let expected = [(faulty, index)].into();
-            assert_eq!(cluster.outvoted(), expected, "{name}, seed {seed}");
+            assert_eq!(cluster.outvoted_members(), expected, "{name}, seed {seed}");
             cluster.run_for(2 * MAJORITY_WAIT_MAX);
-            assert_eq!(cluster.outvoted(), expected, "{name}, seed {seed}");
+            assert_eq!(cluster.outvoted_members(), expected, "{name}, seed {seed}");
             assert!(
-                cluster.reporting(&Finding::NoMajority).is_empty(),
+                cluster
+                    .members_reporting(&DisputeOutcome::NoMajority)
+                    .is_empty(),
                 "{name}, seed {seed}"
             );
         }
@@ -96,85 +100,97 @@ fn every_divergence_is_found_at_its_entry() {
 
 /// The bug of etcd 3.5.0 to 3.5.2.
 #[test]
-fn entry_skipped_before_a_restart_is_found_at_the_next_request() {
-    let mut cluster = Replicas::new(3, 0, 0);
-    cluster.commit_but(&put("k", "v", 0), &[1], &Step::Empty);
-    cluster.members[1].advance(usize::MAX);
-    cluster.members[1].restart(Damage::None);
+fn entry_skipped_before_restart_is_detected_at_next_request() {
+    let mut cluster = ReplicaSet::new(3, 0, 0);
+    cluster.commit_with_divergence(&put("k", "v", 0), &[1], &EntryContent::Empty);
+    cluster.members[1].apply_entries(usize::MAX);
+    cluster.members[1].restart(StateCorruption::None);
     let index = cluster.commit(&grant(1));
     cluster.run_for(ROUND);
-    assert_eq!(cluster.outvoted(), [(1, index)].into());
+    assert_eq!(cluster.outvoted_members(), [(1, index)].into());
 }
 
 #[test]
-fn majority_is_counted_over_all_voters_and_no_learners() {
-    let mut cluster = Replicas::new(5, 1, 0);
+fn majority_counts_all_voters_and_no_learners() {
+    let mut cluster = ReplicaSet::new(5, 1, 0);
     cluster.members[3].has_digests = false;
     cluster.members[4].has_digests = false;
-    let index = diverge(&mut cluster, &[0, 1, 5]);
+    let index = commit_divergent_put(&mut cluster, &[0, 1, 5]);
     cluster.run_for(MAJORITY_WAIT_MAX);
     assert_eq!(
-        cluster.reporting(&Finding::NeedsHashes),
+        cluster.members_reporting(&DisputeOutcome::NeedsHashes),
         [0, 1, 2, 5].into()
     );
-    assert!(cluster.reporting(&Finding::NoMajority).is_empty());
+    assert!(
+        cluster
+            .members_reporting(&DisputeOutcome::NoMajority)
+            .is_empty()
+    );
     cluster.run_for(2 * ROUND);
-    assert_eq!(cluster.reporting(&Finding::NoMajority), [0, 1, 2, 5].into());
-    assert!(cluster.outvoted().is_empty());
+    assert_eq!(
+        cluster.members_reporting(&DisputeOutcome::NoMajority),
+        [0, 1, 2, 5].into()
+    );
+    assert!(cluster.outvoted_members().is_empty());
 
     cluster.members[3].has_digests = true;
     cluster.members[4].has_digests = true;
     cluster.run_for(ROUND);
     assert_eq!(
-        cluster.outvoted(),
+        cluster.outvoted_members(),
         [(0, index), (1, index), (5, index)].into()
     );
 }
 
 #[test]
 fn dispute_ends_when_the_peer_is_removed() {
-    let mut cluster = Replicas::new(2, 0, 0);
-    diverge(&mut cluster, &[1]);
+    let mut cluster = ReplicaSet::new(2, 0, 0);
+    commit_divergent_put(&mut cluster, &[1]);
     cluster.run_for(ROUND);
-    cluster.commit(&Step::membership(Change::Remove(id_of(1))));
+    cluster.commit(&EntryContent::membership(MembershipChange::Remove(
+        member_id_at(1),
+    )));
     assert_no_finding(&mut cluster);
 }
 
 #[test]
-fn member_is_not_blamed_for_a_state_that_a_snapshot_replaced() {
-    let mut cluster = Replicas::new(3, 0, 0);
+fn divergence_repaired_by_snapshot_is_not_reported() {
+    let mut cluster = ReplicaSet::new(3, 0, 0);
     cluster.members[2].has_digests = false;
-    diverge(&mut cluster, &[1]);
+    commit_divergent_put(&mut cluster, &[1]);
     cluster.run_for(ROUND);
     cluster.commit(&grant(1));
-    cluster.members[0].advance(1);
-    let snapshot = cluster.members[0].reloaded(cluster.members[1].apply.local(), Damage::None);
+    cluster.members[0].apply_entries(1);
+    let snapshot = cluster.members[0].reload_state(
+        cluster.members[1].apply.local_identity(),
+        StateCorruption::None,
+    );
     cluster.members[1]
         .apply
-        .input(Input::Install(Box::new(snapshot)));
+        .input(ApplyInput::InstallSnapshot(Box::new(snapshot)));
     cluster.members[2].has_digests = true;
     let last = cluster.commit(&put("k", "w", 1));
     cluster.run_for(2 * MAJORITY_WAIT_MAX);
     assert_eq!(cluster.members[1].findings, []);
-    assert_eq!(cluster.members[1].audit.verified(), last);
+    assert_eq!(cluster.members[1].audit.verified_index(), last);
 }
 
 #[test]
 fn members_with_unrelated_logs_are_not_compared() {
-    let mut cluster = Replicas::new(3, 0, 0);
-    cluster.members[0].history = 1 << 20;
-    cluster.commit_but(&put("k", "v", 0), &[0], &grant(1));
+    let mut cluster = ReplicaSet::new(3, 0, 0);
+    cluster.members[0].request_id_offset = 1 << 20;
+    cluster.commit_with_divergence(&put("k", "v", 0), &[0], &grant(1));
     cluster.run_for(ROUND);
-    cluster.commit(&Step::Empty);
+    cluster.commit(&EntryContent::Empty);
     assert_no_finding(&mut cluster);
 }
 
 #[test]
 fn harmless_differences_between_official_databases_raise_no_alarm() {
-    let mut cluster = Replicas::new(3, 0, 0);
+    let mut cluster = ReplicaSet::new(3, 0, 0);
     cluster.commit(&grant(1));
     cluster.run_for(ROUND);
-    cluster.members[0].restart(Damage::Metadata(|state| {
+    cluster.members[0].restart(StateCorruption::Metadata(|state| {
         state.leases[0].ttl += 1;
         state.leases[0].remaining_ttl = 7;
         state.leases.push(Lease {
@@ -184,8 +200,8 @@ fn harmless_differences_between_official_databases_raise_no_alarm() {
         state.cluster.version = "3.5.0".parse().ok();
         state
             .cluster
-            .roster
-            .publish(id_of(1), "stale".to_owned(), Vec::new());
+            .membership
+            .set_attributes(member_id_at(1), "stale".to_owned(), Vec::new());
     }));
     for step in [
         put("k", "v", 1),
@@ -200,28 +216,28 @@ fn harmless_differences_between_official_databases_raise_no_alarm() {
 }
 
 #[test]
-fn full_trail_drops_old_entries_and_stays_comparable() {
-    let mut cluster = Replicas::new(3, 0, 0);
-    for _ in 0..TRAIL_ENTRIES_MAX {
-        cluster.commit(&Step::Empty);
+fn full_digest_trail_drops_old_entries_and_stays_comparable() {
+    let mut cluster = ReplicaSet::new(3, 0, 0);
+    for _ in 0..DIGEST_HISTORY_ENTRIES_MAX {
+        cluster.commit(&EntryContent::Empty);
     }
-    let index = diverge(&mut cluster, &[2]);
-    cluster.members[0].advance(1_000);
-    cluster.members[0].restart(Damage::None);
+    let index = commit_divergent_put(&mut cluster, &[2]);
+    cluster.members[0].apply_entries(1_000);
+    cluster.members[0].restart(StateCorruption::None);
     cluster.run_for(ROUND);
-    assert_eq!(cluster.outvoted(), [(2, index)].into());
-    let kept = cluster.members[1].apply.trail().digest(WHOLE_LOG);
+    assert_eq!(cluster.outvoted_members(), [(2, index)].into());
+    let kept = cluster.members[1].apply.digest_history().digest(WHOLE_LOG);
     let EntrySpan { first, last } = kept.expect("entries were applied").span;
     assert_eq!(
         (last, last.0 - first.0 + 1),
-        (index, TRAIL_ENTRIES_MAX as u64)
+        (index, DIGEST_HISTORY_ENTRIES_MAX as u64)
     );
 }
 
 #[test]
-fn digests_change_only_together_with_the_scheme() {
-    let mut cluster = Replicas::new(1, 1, 0);
-    let removal = Step::membership(Change::Remove(id_of(1)));
+fn digest_values_are_pinned_to_the_scheme_version() {
+    let mut cluster = ReplicaSet::new(1, 1, 0);
+    let removal = EntryContent::membership(MembershipChange::Remove(member_id_at(1)));
     let keys = [
         put("k", "v", 1),
         put("m", "v", 0),
@@ -229,7 +245,7 @@ fn digests_change_only_together_with_the_scheme() {
         delete("m", "n"),
     ];
     let others = [
-        Step::Empty,
+        EntryContent::Empty,
         revoke(1),
         compact(3),
         removal,
@@ -240,7 +256,7 @@ fn digests_change_only_together_with_the_scheme() {
         cluster.commit(step);
     }
     cluster.run_for(ROUND);
-    let digest = cluster.members[0].apply.trail().digest(WHOLE_LOG);
+    let digest = cluster.members[0].apply.digest_history().digest(WHOLE_LOG);
     let sums = digest.expect("entries were applied").sums;
     assert_eq!(
         (DIGEST_SCHEME, sums.log, sums.state),

@@ -3,11 +3,11 @@
 //! Sorted pairs fill a leaf. A full leaf is emitted, and its first key and page ID are added to the parent
 //! branch, which fills in the same way. At the end, the last page of each level is emitted, up to the root.
 //!
-//! Both passes run this code. In the sizing pass, a [`Piece`] has a length but no bytes.
+//! Both passes run this code. In the sizing pass, a [`BytesOrLength`] has a length but no bytes.
 
-use super::error::WriteError;
-use super::page::{BUCKET_BYTES, BUCKET_FLAG, ELEMENT_BYTES, FIRST_PAGE, HEADER_BYTES};
-use super::page::{Header, Kind, PageId};
+use super::error::BoltWriteError;
+use super::page::{BUCKET_FLAG, BUCKET_HEADER_BYTES, ELEMENT_BYTES, FIRST_PAGE, HEADER_BYTES};
+use super::page::{PageHeader, PageId, PageKind};
 use super::{KEY_BYTES_MAX, PAGE_BYTES, VALUE_BYTES_MAX};
 
 /// Pages are filled to 90%, as etcd does for sequential keys and when defragmenting.
@@ -19,7 +19,7 @@ const FILL_BYTES: u64 = PAGE_BYTES as u64 * 9 / 10;
 /// Source: bbolt v1.5.0, `internal/common/page.go`, `MinKeysPerPage`.
 const ELEMENTS_MIN: usize = 2;
 /// About the number of short pairs in a leaf.
-const ELEMENTS_USUAL: usize = 32;
+const INITIAL_ELEMENT_CAPACITY: usize = 32;
 /// Maximum page size of an inline bucket.
 ///
 /// Source: bbolt v1.5.0, `bucket.go`, `maxInlineBucketSize`.
@@ -34,25 +34,25 @@ const _: () = assert!((VALUE_BYTES_MAX as u64) < ELEMENT_START_MAX);
 
 /// A key or a value.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Piece<'a> {
+pub(super) struct BytesOrLength<'a> {
     length: usize,
     /// Empty while sizing.
     bytes: &'a [u8],
 }
 
-impl<'a> Piece<'a> {
-    pub(super) fn of(bytes: &'a [u8]) -> Self {
+impl<'a> BytesOrLength<'a> {
+    pub(super) fn from_bytes(bytes: &'a [u8]) -> Self {
         let length = bytes.len();
         Self { length, bytes }
     }
 
-    pub(super) fn sized(length: usize) -> Self {
+    pub(super) fn length_only(length: usize) -> Self {
         Self { length, bytes: &[] }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Tag {
+enum ElementType {
     Pair,
     Bucket,
     Child(PageId),
@@ -60,8 +60,8 @@ enum Tag {
 
 /// A page that is being filled.
 #[derive(Debug, Default)]
-pub(super) struct Block {
-    elements: Vec<Element>,
+pub(super) struct PageBuilder {
+    elements: Vec<PendingElement>,
     /// Keys and values in order.
     data: Vec<u8>,
     /// Length of the page so far, without its header.
@@ -69,14 +69,14 @@ pub(super) struct Block {
 }
 
 #[derive(Debug)]
-struct Element {
-    tag: Tag,
+struct PendingElement {
+    tag: ElementType,
     key_length: usize,
     value_length: usize,
 }
 
-impl Block {
-    fn push(&mut self, tag: Tag, key: Piece<'_>, value: Piece<'_>) {
+impl PageBuilder {
+    fn push(&mut self, tag: ElementType, key: BytesOrLength<'_>, value: BytesOrLength<'_>) {
         self.body_bytes += element_bytes(key, value);
         // Reserve a full page up front to avoid six reallocations per page.
         if self.data.capacity() == 0 && !key.bytes.is_empty() {
@@ -85,35 +85,40 @@ impl Block {
         self.data.extend_from_slice(key.bytes);
         self.data.extend_from_slice(value.bytes);
         if self.elements.capacity() == 0 {
-            self.elements.reserve(ELEMENTS_USUAL);
+            self.elements.reserve(INITIAL_ELEMENT_CAPACITY);
         }
-        self.elements.push(Element {
+        self.elements.push(PendingElement {
             tag,
             key_length: key.length,
             value_length: value.length,
         });
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn unpadded_len(&self) -> u64 {
         HEADER_BYTES as u64 + self.body_bytes
     }
 
     /// Includes overflow pages.
-    pub(super) fn pages(&self) -> u64 {
-        self.bytes().div_ceil(PAGE_BYTES as u64)
+    pub(super) fn page_count(&self) -> u64 {
+        self.unpadded_len().div_ceil(PAGE_BYTES as u64)
     }
 
-    fn first_key(&self) -> Piece<'_> {
+    fn first_key(&self) -> BytesOrLength<'_> {
         let length = self.elements.first().map_or(0, |first| first.key_length);
         // While sizing there are no bytes.
         let bytes = self.data.get(..length).unwrap_or_default();
-        Piece { length, bytes }
+        BytesOrLength { length, bytes }
     }
 
-    pub(super) fn table(&self, id: PageId, kind: Kind, overflow: u32) -> Vec<u8> {
+    pub(super) fn encode_header_and_elements(
+        &self,
+        id: PageId,
+        kind: PageKind,
+        overflow: u32,
+    ) -> Vec<u8> {
         let table_bytes = self.elements.len() * ELEMENT_BYTES;
         let mut page = Vec::with_capacity(HEADER_BYTES + table_bytes);
-        let header = Header {
+        let header = PageHeader {
             id,
             flags: kind.flags(),
             count: self.elements.len() as u16,
@@ -127,13 +132,13 @@ impl Block {
             let key_length = (element.key_length as u32).to_le_bytes();
             let value_length = (element.value_length as u32).to_le_bytes();
             match element.tag {
-                Tag::Child(id) => {
+                ElementType::Child(id) => {
                     page.extend_from_slice(&offset);
                     page.extend_from_slice(&key_length);
                     page.extend_from_slice(&id.0.to_le_bytes());
                 }
-                Tag::Pair | Tag::Bucket => {
-                    let is_bucket = matches!(element.tag, Tag::Bucket);
+                ElementType::Pair | ElementType::Bucket => {
+                    let is_bucket = matches!(element.tag, ElementType::Bucket);
                     let flags = if is_bucket { BUCKET_FLAG } else { 0 };
                     page.extend_from_slice(&flags.to_le_bytes());
                     page.extend_from_slice(&offset);
@@ -153,51 +158,65 @@ impl Block {
     }
 }
 
-fn element_bytes(key: Piece<'_>, value: Piece<'_>) -> u64 {
+fn element_bytes(key: BytesOrLength<'_>, value: BytesOrLength<'_>) -> u64 {
     (ELEMENT_BYTES + key.length + value.length) as u64
 }
 
 /// Receives finished pages.
-pub(super) trait Output {
+pub(super) trait PageSink {
     /// Called with consecutive page runs, in file order.
-    fn run(&mut self, id: PageId, kind: Kind, block: &Block) -> Result<(), WriteError>;
+    fn write_page_run(
+        &mut self,
+        id: PageId,
+        kind: PageKind,
+        block: &PageBuilder,
+    ) -> Result<(), BoltWriteError>;
 }
 
 /// Assigns page IDs and forwards the pages to a sink.
 #[derive(Debug)]
-pub(super) struct Pages<O> {
+pub(super) struct PageAllocator<O> {
     next: u64,
     pub(super) output: O,
 }
 
-impl<O: Output> Pages<O> {
-    fn run(&mut self, kind: Kind, block: &Block) -> Result<PageId, WriteError> {
+impl<O: PageSink> PageAllocator<O> {
+    fn allocate_and_write(
+        &mut self,
+        kind: PageKind,
+        block: &PageBuilder,
+    ) -> Result<PageId, BoltWriteError> {
         let id = PageId(self.next);
-        self.next += block.pages();
-        self.output.run(id, kind, block)?;
+        self.next += block.page_count();
+        self.output.write_page_run(id, kind, block)?;
         Ok(id)
     }
 }
 
 /// One level of a tree: the page that is being filled.
 #[derive(Debug, Default)]
-struct Level {
-    page: Block,
+struct TreeLevel {
+    page: PageBuilder,
     /// An element that did not fit. It starts the next page only if another follows, since a page needs two.
-    held: Block,
+    deferred: PageBuilder,
 }
 
-impl Level {
+impl TreeLevel {
     /// Returns the previous page once it is complete.
-    fn push(&mut self, tag: Tag, key: Piece<'_>, value: Piece<'_>) -> Option<Block> {
+    fn push(
+        &mut self,
+        tag: ElementType,
+        key: BytesOrLength<'_>,
+        value: BytesOrLength<'_>,
+    ) -> Option<PageBuilder> {
         let mut full = None;
-        if !self.held.elements.is_empty() {
+        if !self.deferred.elements.is_empty() {
             full = Some(std::mem::take(&mut self.page));
-            std::mem::swap(&mut self.page, &mut self.held);
+            std::mem::swap(&mut self.page, &mut self.deferred);
         }
-        let bytes = self.page.bytes() + element_bytes(key, value);
+        let bytes = self.page.unpadded_len() + element_bytes(key, value);
         if self.page.elements.len() >= ELEMENTS_MIN && bytes > FILL_BYTES {
-            self.held.push(tag, key, value);
+            self.deferred.push(tag, key, value);
         } else {
             self.page.push(tag, key, value);
         }
@@ -205,171 +224,186 @@ impl Level {
     }
 
     /// Returns the last page, preceded by another if the deferred element could not be added to it.
-    fn close(mut self) -> (Option<Block>, Block) {
-        if self.page.bytes() > ELEMENT_START_MAX && !self.held.elements.is_empty() {
-            return (Some(self.page), self.held);
+    fn into_last_pages(mut self) -> (Option<PageBuilder>, PageBuilder) {
+        if self.page.unpadded_len() > ELEMENT_START_MAX && !self.deferred.elements.is_empty() {
+            return (Some(self.page), self.deferred);
         }
-        self.page.elements.append(&mut self.held.elements);
-        self.page.data.append(&mut self.held.data);
-        self.page.body_bytes += self.held.body_bytes;
+        self.page.elements.append(&mut self.deferred.elements);
+        self.page.data.append(&mut self.deferred.data);
+        self.page.body_bytes += self.deferred.body_bytes;
         (None, self.page)
     }
 }
 
 /// An append-only tree under construction.
 #[derive(Debug, Default)]
-struct Tree {
+struct TreeBuilder {
     /// From the leaves upwards.
-    levels: Vec<Level>,
+    levels: Vec<TreeLevel>,
 }
 
-impl Tree {
-    fn push<O: Output>(
+impl TreeBuilder {
+    fn push<O: PageSink>(
         &mut self,
-        pages: &mut Pages<O>,
-        tag: Tag,
-        key: Piece<'_>,
-        value: Piece<'_>,
-    ) -> Result<(), WriteError> {
+        pages: &mut PageAllocator<O>,
+        tag: ElementType,
+        key: BytesOrLength<'_>,
+        value: BytesOrLength<'_>,
+    ) -> Result<(), BoltWriteError> {
         if self.levels.is_empty() {
-            self.levels.push(Level::default());
+            self.levels.push(TreeLevel::default());
         }
         let mut full = self.levels[0].push(tag, key, value);
         let mut height = 0;
         while let Some(block) = full {
-            full = self.raise(pages, height, &block)?;
+            full = self.write_page_and_link_to_parent(pages, height, &block)?;
             height += 1;
         }
         Ok(())
     }
 
     /// Returns the parent page if this completed it.
-    fn raise<O: Output>(
+    fn write_page_and_link_to_parent<O: PageSink>(
         &mut self,
-        pages: &mut Pages<O>,
+        pages: &mut PageAllocator<O>,
         height: usize,
-        block: &Block,
-    ) -> Result<Option<Block>, WriteError> {
-        let child = pages.run(kind(height), block)?;
+        block: &PageBuilder,
+    ) -> Result<Option<PageBuilder>, BoltWriteError> {
+        let child = pages.allocate_and_write(page_kind_at_height(height), block)?;
         if self.levels.len() == height + 1 {
-            self.levels.push(Level::default());
+            self.levels.push(TreeLevel::default());
         }
         let key = block.first_key();
         let above = &mut self.levels[height + 1];
-        Ok(above.push(Tag::Child(child), key, Piece::sized(0)))
+        Ok(above.push(
+            ElementType::Child(child),
+            key,
+            BytesOrLength::length_only(0),
+        ))
     }
 
     /// Writes all pages except the root, which it returns.
-    fn finish<O: Output>(mut self, pages: &mut Pages<O>) -> Result<(Kind, Block), WriteError> {
+    fn finish<O: PageSink>(
+        mut self,
+        pages: &mut PageAllocator<O>,
+    ) -> Result<(PageKind, PageBuilder), BoltWriteError> {
         let mut height = 0;
         while let Some(level) = self.levels.get_mut(height) {
-            let (before, last) = std::mem::take(level).close();
+            let (before, last) = std::mem::take(level).into_last_pages();
             if before.is_none() && self.levels.len() == height + 1 {
-                return Ok((kind(height), last));
+                return Ok((page_kind_at_height(height), last));
             }
             for block in before.iter().chain([&last]) {
-                let mut full = self.raise(pages, height, block)?;
+                let mut full = self.write_page_and_link_to_parent(pages, height, block)?;
                 let mut above = height + 1;
                 while let Some(block) = full {
-                    full = self.raise(pages, above, &block)?;
+                    full = self.write_page_and_link_to_parent(pages, above, &block)?;
                     above += 1;
                 }
             }
             height += 1;
         }
-        Ok((Kind::Leaf, Block::default()))
+        Ok((PageKind::Leaf, PageBuilder::default()))
     }
 }
 
-fn kind(height: usize) -> Kind {
+fn page_kind_at_height(height: usize) -> PageKind {
     if height == 0 {
-        Kind::Leaf
+        PageKind::Leaf
     } else {
-        Kind::Branch
+        PageKind::Branch
     }
 }
 
 /// Builds all buckets of a file and the root tree.
 #[derive(Debug)]
-pub(super) struct Builder<O> {
-    pub(super) pages: Pages<O>,
-    root: Tree,
+pub(super) struct BoltFileBuilder<O> {
+    pub(super) pages: PageAllocator<O>,
+    root: TreeBuilder,
     /// The bucket that is being filled, and its name.
-    bucket: Option<(Vec<u8>, Tree)>,
+    bucket: Option<(Vec<u8>, TreeBuilder)>,
 }
 
-impl<O: Output> Builder<O> {
+impl<O: PageSink> BoltFileBuilder<O> {
     pub(super) fn new(output: O) -> Self {
         Self {
-            pages: Pages {
+            pages: PageAllocator {
                 next: FIRST_PAGE.0,
                 output,
             },
-            root: Tree::default(),
+            root: TreeBuilder::default(),
             bucket: None,
         }
     }
 
     /// Also ends the previous bucket.
-    pub(super) fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
+    pub(super) fn begin_bucket(&mut self, name: &[u8]) -> Result<(), BoltWriteError> {
         check_key_length(name.len())?;
         if let Some((before, _)) = &self.bucket
             && name <= before.as_slice()
         {
-            return Err(WriteError::Order);
+            return Err(BoltWriteError::Order);
         }
         self.end_bucket()?;
-        self.bucket = Some((name.to_vec(), Tree::default()));
+        self.bucket = Some((name.to_vec(), TreeBuilder::default()));
         Ok(())
     }
 
-    pub(super) fn pair(&mut self, key: Piece<'_>, value: Piece<'_>) -> Result<(), WriteError> {
+    pub(super) fn add_pair(
+        &mut self,
+        key: BytesOrLength<'_>,
+        value: BytesOrLength<'_>,
+    ) -> Result<(), BoltWriteError> {
         check_key_length(key.length)?;
         if value.length > VALUE_BYTES_MAX {
-            return Err(WriteError::ValueLength(value.length));
+            return Err(BoltWriteError::ValueLength(value.length));
         }
-        let (_, tree) = self.bucket.as_mut().ok_or(WriteError::NoBucket)?;
-        tree.push(&mut self.pages, Tag::Pair, key, value)
+        let (_, tree) = self.bucket.as_mut().ok_or(BoltWriteError::NoBucket)?;
+        tree.push(&mut self.pages, ElementType::Pair, key, value)
     }
 
     /// Returns the number of pages and the root page.
-    pub(super) fn finish(&mut self) -> Result<(u64, PageId), WriteError> {
+    pub(super) fn finish(&mut self) -> Result<(u64, PageId), BoltWriteError> {
         self.end_bucket()?;
         let (kind, block) = std::mem::take(&mut self.root).finish(&mut self.pages)?;
-        let root = self.pages.run(kind, &block)?;
+        let root = self.pages.allocate_and_write(kind, &block)?;
         Ok((self.pages.next, root))
     }
 
-    fn end_bucket(&mut self) -> Result<(), WriteError> {
+    fn end_bucket(&mut self) -> Result<(), BoltWriteError> {
         let Some((name, tree)) = self.bucket.take() else {
             return Ok(());
         };
         let (kind, block) = tree.finish(&mut self.pages)?;
         // A small bucket is stored inline after its header. Otherwise the header points to the root page.
-        let (root, inline) = if kind == Kind::Leaf && block.bytes() <= INLINE_BYTES_MAX {
+        let (root, inline) = if kind == PageKind::Leaf && block.unpadded_len() <= INLINE_BYTES_MAX {
             (PageId(0), Some(&block))
         } else {
-            (self.pages.run(kind, &block)?, None)
+            (self.pages.allocate_and_write(kind, &block)?, None)
         };
         let sequence = 0_u64;
         let mut value = [root.0.to_le_bytes(), sequence.to_le_bytes()].concat();
-        let length = BUCKET_BYTES + inline.map_or(0, |block| block.bytes() as usize);
+        let length = BUCKET_HEADER_BYTES + inline.map_or(0, |block| block.unpadded_len() as usize);
         if let Some(block) = inline {
-            value.extend(block.table(PageId(0), kind, 0));
+            value.extend(block.encode_header_and_elements(PageId(0), kind, 0));
             value.extend_from_slice(block.data());
         }
         // While sizing the pairs of an inline bucket have no bytes, only its length is right.
         let bytes = &value[..];
-        let value = Piece { length, bytes };
-        self.root
-            .push(&mut self.pages, Tag::Bucket, Piece::of(&name), value)
+        let value = BytesOrLength { length, bytes };
+        self.root.push(
+            &mut self.pages,
+            ElementType::Bucket,
+            BytesOrLength::from_bytes(&name),
+            value,
+        )
     }
 }
 
-fn check_key_length(length: usize) -> Result<(), WriteError> {
+fn check_key_length(length: usize) -> Result<(), BoltWriteError> {
     if (1..=KEY_BYTES_MAX).contains(&length) {
         Ok(())
     } else {
-        Err(WriteError::KeyLength(length))
+        Err(BoltWriteError::KeyLength(length))
     }
 }

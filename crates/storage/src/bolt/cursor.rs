@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use super::error::{PageDamage, ReadError};
-use super::page::{Kind, Page, PageId};
-use super::reader::{Reader, Source};
+use super::error::{BoltReadError, PageDamage};
+use super::page::{PageId, PageKind, ValidatedPage};
+use super::reader::{BoltReader, ReadAt};
 
 /// A branch has at least two elements, so no valid tree is this deep.
 const LEVELS_MAX: usize = 64;
@@ -17,40 +17,44 @@ const LEVELS_MAX: usize = 64;
 /// - A page's keys are at or above its key in the parent and below the parent's next key. Each page is
 ///   sorted, so all keys ascend.
 #[derive(Debug)]
-pub(super) struct Cursor<'r, S> {
-    reader: &'r Reader<S>,
+pub(super) struct TreeCursor<'r, S> {
+    reader: &'r BoltReader<S>,
     /// From the root to the current page. Empty at the end.
-    path: Vec<Step>,
+    path: Vec<PathEntry>,
 }
 
 #[derive(Debug)]
-struct Step {
+struct PathEntry {
     id: PageId,
-    page: Page,
+    page: ValidatedPage,
     /// The element to visit next.
     next: usize,
 }
 
-impl<'r, S: Source> Cursor<'r, S> {
+impl<'r, S: ReadAt> TreeCursor<'r, S> {
     /// Begins at the root page that `parent` points to.
     pub(super) fn new(
-        reader: &'r Reader<S>,
+        reader: &'r BoltReader<S>,
         parent: PageId,
         root: PageId,
-    ) -> Result<Self, ReadError> {
-        let page = reader.page(parent, root, |_| false)?;
-        let cursor = Self::inside(reader, root, page);
+    ) -> Result<Self, BoltReadError> {
+        let page = reader.read_page(parent, root, |_| false)?;
+        let cursor = Self::from_parsed_page(reader, root, page);
         cursor.check_not_empty_branch(root)?;
         Ok(cursor)
     }
 
     /// Starts at an already parsed page: page `id` itself, or an inline bucket in it.
-    pub(super) fn inside(reader: &'r Reader<S>, id: PageId, page: Page) -> Self {
-        let path = vec![Step { id, page, next: 0 }];
+    pub(super) fn from_parsed_page(
+        reader: &'r BoltReader<S>,
+        id: PageId,
+        page: ValidatedPage,
+    ) -> Self {
+        let path = vec![PathEntry { id, page, next: 0 }];
         Self { reader, path }
     }
 
-    pub(super) fn reader(&self) -> &'r Reader<S> {
+    pub(super) fn reader(&self) -> &'r BoltReader<S> {
         self.reader
     }
 
@@ -58,17 +62,19 @@ impl<'r, S: Source> Cursor<'r, S> {
     fn page_offset(&self) -> u64 {
         self.path
             .last()
-            .map_or(0, |step| self.reader.offset(step.id))
+            .map_or(0, |step| self.reader.page_offset(step.id))
     }
 
     /// Returns the next leaf element as page ID, page and index. An error ends the traversal.
-    pub(super) fn advance(&mut self) -> Result<Option<(PageId, &Page, usize)>, ReadError> {
+    pub(super) fn advance(
+        &mut self,
+    ) -> Result<Option<(PageId, &ValidatedPage, usize)>, BoltReadError> {
         while let Some(step) = self.path.last_mut() {
             let index = step.next;
             step.next += 1;
-            if index >= step.page.count() {
+            if index >= step.page.element_count() {
                 self.path.pop();
-            } else if step.page.kind() == Kind::Branch {
+            } else if step.page.kind() == PageKind::Branch {
                 if let Err(error) = self.descend(index) {
                     self.path.clear();
                     return Err(error);
@@ -84,68 +90,79 @@ impl<'r, S: Source> Cursor<'r, S> {
     }
 
     /// Moves to child `index` of the current branch.
-    fn descend(&mut self, index: usize) -> Result<(), ReadError> {
+    fn descend(&mut self, index: usize) -> Result<(), BoltReadError> {
         let Some(parent) = self.path.last() else {
             return Ok(());
         };
         if self.path.len() == LEVELS_MAX {
-            return Err(self.reader.damaged(parent.id, PageDamage::Depth));
+            return Err(self.reader.damaged_page_error(parent.id, PageDamage::Depth));
         }
         let id = parent.page.child(index);
-        let overlaps_ancestor = |run: &Range<u64>| self.path.iter().any(|step| self.meets(step, run));
-        let page = self.reader.page(parent.id, id, overlaps_ancestor)?;
-        self.check_keys(id, &page, parent.page.key(index))?;
-        self.path.push(Step { id, page, next: 0 });
+        let overlaps_ancestor = |run: &Range<u64>| {
+            self.path
+                .iter()
+                .any(|step| self.overlaps_page_range(step, run))
+        };
+        let page = self.reader.read_page(parent.id, id, overlaps_ancestor)?;
+        self.check_child_key_bounds(id, &page, parent.page.key(index))?;
+        self.path.push(PathEntry { id, page, next: 0 });
         Ok(())
     }
 
-    fn meets(&self, step: &Step, run: &Range<u64>) -> bool {
+    fn overlaps_page_range(&self, step: &PathEntry, run: &Range<u64>) -> bool {
         let start = step.id.0;
-        let end = start + step.page.length() / u64::from(self.reader.page_bytes());
+        let end = start + step.page.byte_len() / u64::from(self.reader.page_bytes());
         start < run.end && run.start < end
     }
 
     /// Checks that a child page is not empty and that its keys are within its ancestors' bounds.
-    fn check_keys(&self, id: PageId, page: &Page, lowest: &[u8]) -> Result<(), ReadError> {
-        let Some(last) = page.count().checked_sub(1) else {
-            return Err(self.reader.damaged(id, PageDamage::Count(0)));
+    fn check_child_key_bounds(
+        &self,
+        id: PageId,
+        page: &ValidatedPage,
+        lowest: &[u8],
+    ) -> Result<(), BoltReadError> {
+        let Some(last) = page.element_count().checked_sub(1) else {
+            return Err(self.reader.damaged_page_error(id, PageDamage::Count(0)));
         };
         // Each ancestor has already advanced, so its next key is the upper bound.
         let upper_bound = self
             .path
             .iter()
             .rev()
-            .find(|step| step.next < step.page.count())
+            .find(|step| step.next < step.page.element_count())
             .map(|step| step.page.key(step.next));
         if page.key(0) < lowest {
-            return Err(self.reader.damaged(id, PageDamage::Key(0)));
+            return Err(self.reader.damaged_page_error(id, PageDamage::Key(0)));
         }
         if upper_bound.is_some_and(|upper_bound| page.key(last) >= upper_bound) {
-            return Err(self.reader.damaged(id, PageDamage::Key(last)));
+            return Err(self.reader.damaged_page_error(id, PageDamage::Key(last)));
         }
         Ok(())
     }
 
-    fn check_not_empty_branch(&self, root: PageId) -> Result<(), ReadError> {
-        let empty = |step: &Step| step.page.kind() == Kind::Branch && step.page.count() == 0;
+    fn check_not_empty_branch(&self, root: PageId) -> Result<(), BoltReadError> {
+        let empty = |step: &PathEntry| {
+            step.page.kind() == PageKind::Branch && step.page.element_count() == 0
+        };
         if self.path.iter().any(empty) {
-            return Err(self.reader.damaged(root, PageDamage::Count(0)));
+            return Err(self.reader.damaged_page_error(root, PageDamage::Count(0)));
         }
         Ok(())
     }
 }
 
 /// A key and its value.
-pub type Pair<'a> = (&'a [u8], &'a [u8]);
+pub type KeyValueRef<'a> = (&'a [u8], &'a [u8]);
 
 /// The pairs of a bucket in key order. Not an `Iterator`, because items borrow from the current page.
 #[derive(Debug)]
-pub struct Pairs<'r, S> {
-    cursor: Cursor<'r, S>,
+pub struct PairCursor<'r, S> {
+    cursor: TreeCursor<'r, S>,
 }
 
-impl<'r, S: Source> Pairs<'r, S> {
-    pub(super) fn new(cursor: Cursor<'r, S>) -> Self {
+impl<'r, S: ReadAt> PairCursor<'r, S> {
+    pub(super) fn new(cursor: TreeCursor<'r, S>) -> Self {
         Self { cursor }
     }
 
@@ -153,18 +170,18 @@ impl<'r, S: Source> Pairs<'r, S> {
     ///
     /// # Errors
     ///
-    /// [`ReadError::Damaged`] or [`ReadError::Disk`]. The cursor must not be used afterwards.
+    /// [`BoltReadError::Damaged`] or [`BoltReadError::Disk`]. The cursor must not be used afterwards.
     #[expect(
         clippy::should_implement_trait,
         reason = "fallible, and items borrow from the page"
     )]
-    pub fn next(&mut self) -> Result<Option<Pair<'_>>, ReadError> {
+    pub fn next(&mut self) -> Result<Option<KeyValueRef<'_>>, BoltReadError> {
         let reader = self.cursor.reader();
         let Some((page, leaf, index)) = self.cursor.advance()? else {
             return Ok(None);
         };
         if leaf.is_bucket(index) {
-            return Err(reader.damaged(page, PageDamage::ElementKind(index)));
+            return Err(reader.damaged_page_error(page, PageDamage::ElementKind(index)));
         }
         Ok(Some((leaf.key(index), leaf.value(index))))
     }

@@ -6,7 +6,7 @@ use super::{KEY_BYTES_MAX, PageId, VALUE_BYTES_MAX};
 
 /// Reasons a bbolt file cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub enum BoltReadError {
     /// An I/O error.
     #[error("reading {length} bytes at offset {offset} failed")]
     Disk {
@@ -27,7 +27,7 @@ pub enum ReadError {
     },
     /// The file ends before its last page.
     #[error("file is truncated: {file_bytes} bytes, expected {needed_bytes}")]
-    CutOff {
+    Truncated {
         /// Length of the file.
         file_bytes: u64,
         /// Length according to the meta page.
@@ -105,7 +105,7 @@ pub enum PageDamage {
 
 /// Reasons a bbolt file cannot be written.
 #[derive(Debug, thiserror::Error)]
-pub enum WriteError {
+pub enum BoltWriteError {
     /// An I/O error.
     #[error("writing to the output failed")]
     Output(#[source] io::Error),

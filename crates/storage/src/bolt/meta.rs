@@ -3,7 +3,7 @@
 //! Source: bbolt v1.5.0, `internal/common/meta.go` and `db.go` (`getPageSize`, `meta`).
 
 use super::error::MetaDamage;
-use super::page::{HEADER_BYTES, Header, PageId};
+use super::page::{HEADER_BYTES, PageHeader, PageId};
 
 /// Size of the meta fields after the page header.
 const META_BYTES: usize = 64;
@@ -22,7 +22,7 @@ const FNV_PRIME: u64 = 0x0100_0000_01b3;
 pub(super) const PAGE_SIZES: std::ops::RangeInclusive<u32> = 1 << 10..=1 << 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Meta {
+pub(super) struct MetaPage {
     /// Size of a page in bytes: a power of two in [`PAGE_SIZES`].
     pub(super) page_bytes: u32,
     /// Root page of the tree of buckets.
@@ -35,7 +35,7 @@ pub(super) struct Meta {
     pub(super) transaction: u64,
 }
 
-impl Meta {
+impl MetaPage {
     pub(super) fn decode(page: &[u8; META_PAGE_BYTES]) -> Result<Self, MetaDamage> {
         let u32_at = |at: usize| -> u32 {
             let mut number = [0; 4];
@@ -49,7 +49,7 @@ impl Meta {
         if u32_at(4) != VERSION {
             return Err(MetaDamage::Version(u32_at(4)));
         }
-        if u64_at(56) != fnv(&page[HEADER_BYTES..META_PAGE_BYTES - 8]) {
+        if u64_at(56) != fnv1a_64(&page[HEADER_BYTES..META_PAGE_BYTES - 8]) {
             return Err(MetaDamage::Checksum);
         }
         let page_bytes = u32_at(8);
@@ -68,7 +68,7 @@ impl Meta {
     /// Pads to a full page.
     pub(super) fn encode(&self, id: PageId) -> Vec<u8> {
         let mut page = Vec::with_capacity(self.page_bytes as usize);
-        let header = Header {
+        let header = PageHeader {
             id,
             flags: META_FLAGS,
             count: 0,
@@ -89,14 +89,14 @@ impl Meta {
         for number in numbers {
             page.extend_from_slice(&number.to_le_bytes());
         }
-        let checksum = fnv(&page[HEADER_BYTES..]);
+        let checksum = fnv1a_64(&page[HEADER_BYTES..]);
         page.extend_from_slice(&checksum.to_le_bytes());
         page.resize(self.page_bytes as usize, 0);
         page
     }
 }
 
-fn fnv(bytes: &[u8]) -> u64 {
+fn fnv1a_64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(FNV_OFFSET, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME)
     })

@@ -8,9 +8,9 @@
 //! in overflow pages, together a *page run*. A small bucket is stored *inline* in the root tree. See
 //! `docs/formats/bolt.md`.
 //!
-//! Files are never modified in place. [`Reader`] scans a file in key order, and [`Writer`] writes one
+//! Files are never modified in place. [`BoltReader`] scans a file in key order, and [`BoltWriter`] writes one
 //! sequentially from sorted pairs. The meta pages come first but describe later pages, so writing takes two
-//! passes: [`Sizer`] computes the [`Layout`] from the pairs' lengths, and the writer then takes the pairs.
+//! passes: [`LayoutPlanner`] computes the [`Layout`] from the pairs' lengths, and the writer then takes the pairs.
 //! The layout also gives the exact file length, which a snapshot must announce up front.
 //!
 //! [`rewrite()`] copies a file with changes. [`schema`] defines etcd's buckets and keys.
@@ -57,12 +57,12 @@ pub mod schema;
 mod tests;
 mod writer;
 
-pub use cursor::{Pair, Pairs};
-pub use error::{MetaDamage, PageDamage, ReadError, WriteError};
+pub use cursor::{KeyValueRef, PairCursor};
+pub use error::{BoltReadError, BoltWriteError, MetaDamage, PageDamage};
 pub use page::PageId;
-pub use reader::{Bucket, Buckets, Reader, Source};
+pub use reader::{BoltReader, Bucket, BucketCursor, ReadAt};
 pub use rewrite::{Patch, RewriteError, rewrite};
-pub use writer::{Layout, Sizer, Writer};
+pub use writer::{BoltWriter, FileLayout, LayoutPlanner};
 
 /// Page size of the files that we write. Other sizes can be read.
 pub const PAGE_BYTES: usize = 4096;

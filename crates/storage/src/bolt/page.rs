@@ -20,37 +20,37 @@ impl fmt::Display for PageId {
 pub(super) const HEADER_BYTES: usize = 16;
 /// Size of an element header, excluding key and value.
 pub(super) const ELEMENT_BYTES: usize = 16;
-pub(super) const BUCKET_BYTES: usize = 16;
+pub(super) const BUCKET_HEADER_BYTES: usize = 16;
 /// The first page after the meta pages.
 pub(super) const FIRST_PAGE: PageId = PageId(2);
 /// Flag of a leaf's element whose value is a bucket.
 pub(super) const BUCKET_FLAG: u32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum PageKind {
     /// Keys and child page IDs.
     Branch,
     /// Keys and values.
     Leaf,
 }
 
-impl Kind {
+impl PageKind {
     pub(super) fn flags(self) -> u16 {
         match self {
-            Kind::Branch => 1,
-            Kind::Leaf => 2,
+            PageKind::Branch => 1,
+            PageKind::Leaf => 2,
         }
     }
 
     fn from_flags(flags: u16) -> Option<Self> {
-        [Kind::Branch, Kind::Leaf]
+        [PageKind::Branch, PageKind::Leaf]
             .into_iter()
             .find(|kind| kind.flags() == flags)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct PageHeader {
     pub(super) id: PageId,
     pub(super) flags: u16,
     pub(super) count: u16,
@@ -58,7 +58,7 @@ pub(super) struct Header {
     pub(super) overflow: u32,
 }
 
-impl Header {
+impl PageHeader {
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Self {
         let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = *bytes;
         Self {
@@ -79,14 +79,14 @@ impl Header {
 
 /// A page whose elements are in bounds, do not overlap and have ascending keys.
 #[derive(Debug)]
-pub(super) struct Page {
-    kind: Kind,
+pub(super) struct ValidatedPage {
+    kind: PageKind,
     count: usize,
     /// The whole run, header included.
     bytes: Vec<u8>,
 }
 
-struct Element {
+struct ElementOffsets {
     /// 0 for branch elements.
     flags: u32,
     key: usize,
@@ -94,16 +94,16 @@ struct Element {
     end: usize,
 }
 
-impl Page {
+impl ValidatedPage {
     /// Checks the bytes of a page run, or of an inline bucket's page.
     ///
     /// # Errors
     ///
     /// The first problem found.
     pub(super) fn parse(bytes: Vec<u8>) -> Result<Self, PageDamage> {
-        let header = bytes.first_chunk().map(Header::decode);
+        let header = bytes.first_chunk().map(PageHeader::decode);
         let header = header.ok_or(PageDamage::Count(0))?;
-        let kind = Kind::from_flags(header.flags).ok_or(PageDamage::Kind(header.flags))?;
+        let kind = PageKind::from_flags(header.flags).ok_or(PageDamage::Kind(header.flags))?;
         let count = usize::from(header.count);
         if HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
             return Err(PageDamage::Count(header.count));
@@ -117,7 +117,9 @@ impl Page {
         let mut previous_end = HEADER_BYTES + self.count * ELEMENT_BYTES;
         let mut previous_key: &[u8] = &[];
         for index in 0..self.count {
-            let offsets = self.place(index).ok_or(PageDamage::Element(index))?;
+            let offsets = self
+                .try_element_offsets(index)
+                .ok_or(PageDamage::Element(index))?;
             if offsets.key < previous_end || offsets.end > self.bytes.len() {
                 return Err(PageDamage::Element(index));
             }
@@ -131,65 +133,65 @@ impl Page {
         Ok(())
     }
 
-    pub(super) fn kind(&self) -> Kind {
+    pub(super) fn kind(&self) -> PageKind {
         self.kind
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn element_count(&self) -> usize {
         self.count
     }
 
     /// Includes overflow pages.
-    pub(super) fn length(&self) -> u64 {
+    pub(super) fn byte_len(&self) -> u64 {
         self.bytes.len() as u64
     }
 
     /// `index` must be in bounds, as for the other accessors.
     pub(super) fn key(&self, index: usize) -> &[u8] {
-        let offsets = self.checked(index);
+        let offsets = self.element_offsets(index);
         &self.bytes[offsets.key..offsets.value]
     }
 
     /// Value of a leaf's element.
     pub(super) fn value(&self, index: usize) -> &[u8] {
-        let offsets = self.checked(index);
+        let offsets = self.element_offsets(index);
         &self.bytes[offsets.value..offsets.end]
     }
 
     /// Whether a leaf's element is a bucket.
     pub(super) fn is_bucket(&self, index: usize) -> bool {
-        self.checked(index).flags & BUCKET_FLAG != 0
+        self.element_offsets(index).flags & BUCKET_FLAG != 0
     }
 
     /// The child page of a branch element.
     pub(super) fn child(&self, index: usize) -> PageId {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
-        let low = u64::from(self.number(at + 8));
-        let high = u64::from(self.number(at + 12));
+        let low = u64::from(self.read_u32(at + 8));
+        let high = u64::from(self.read_u32(at + 12));
         PageId(high << 32 | low)
     }
 
-    fn checked(&self, index: usize) -> Element {
-        self.place(index)
+    fn element_offsets(&self, index: usize) -> ElementOffsets {
+        self.try_element_offsets(index)
             .expect("elements were validated by parse")
     }
 
     /// Returns `None` if an offset overflows.
-    fn place(&self, index: usize) -> Option<Element> {
+    fn try_element_offsets(&self, index: usize) -> Option<ElementOffsets> {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
         let (flags, position, key_length, value_length) = match self.kind {
-            Kind::Leaf => (
-                self.number(at),
-                self.number(at + 4),
-                self.number(at + 8),
-                self.number(at + 12),
+            PageKind::Leaf => (
+                self.read_u32(at),
+                self.read_u32(at + 4),
+                self.read_u32(at + 8),
+                self.read_u32(at + 12),
             ),
-            Kind::Branch => (0, self.number(at), self.number(at + 4), 0),
+            PageKind::Branch => (0, self.read_u32(at), self.read_u32(at + 4), 0),
         };
         let key = at.checked_add(usize::try_from(position).ok()?)?;
         let value = key.checked_add(usize::try_from(key_length).ok()?)?;
         let end = value.checked_add(usize::try_from(value_length).ok()?)?;
-        Some(Element {
+        Some(ElementOffsets {
             flags,
             key,
             value,
@@ -198,7 +200,7 @@ impl Page {
     }
 
     /// `at` must be within the element table, whose size `parse` has checked.
-    fn number(&self, at: usize) -> u32 {
+    fn read_u32(&self, at: usize) -> u32 {
         let mut number = [0; 4];
         number.copy_from_slice(&self.bytes[at..at + 4]);
         u32::from_le_bytes(number)

@@ -5,13 +5,15 @@ use std::ops::Range;
 
 use crate::vfs::VfsFile;
 
-use super::cursor::{Cursor, Pairs};
-use super::error::{MetaDamage, PageDamage, ReadError};
-use super::meta::{META_PAGE_BYTES, Meta, NO_FREELIST, PAGE_SIZES};
-use super::page::{BUCKET_BYTES, FIRST_PAGE, HEADER_BYTES, Header, Kind, Page, PageId};
+use super::cursor::{PairCursor, TreeCursor};
+use super::error::{BoltReadError, MetaDamage, PageDamage};
+use super::meta::{META_PAGE_BYTES, MetaPage, NO_FREELIST, PAGE_SIZES};
+use super::page::{
+    BUCKET_HEADER_BYTES, FIRST_PAGE, HEADER_BYTES, PageHeader, PageId, PageKind, ValidatedPage,
+};
 
 /// Random-access bytes: a file or a slice.
-pub trait Source {
+pub trait ReadAt {
     /// Length in bytes.
     ///
     /// # Errors
@@ -27,7 +29,7 @@ pub trait Source {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 }
 
-impl<F: VfsFile> Source for F {
+impl<F: VfsFile> ReadAt for F {
     fn length(&self) -> io::Result<u64> {
         VfsFile::length(self)
     }
@@ -37,7 +39,7 @@ impl<F: VfsFile> Source for F {
     }
 }
 
-impl Source for &[u8] {
+impl ReadAt for &[u8] {
     fn length(&self) -> io::Result<u64> {
         Ok(self.len() as u64)
     }
@@ -53,9 +55,9 @@ impl Source for &[u8] {
 /// Reads a bbolt file, which must not change meanwhile. Bytes after the last page, such as a saved snapshot's
 /// SHA-256, are ignored.
 #[derive(Debug)]
-pub struct Reader<S> {
+pub struct BoltReader<S> {
     source: S,
-    meta: Meta,
+    meta: MetaPage,
     /// The page that `meta` was read from.
     meta_page: PageId,
 }
@@ -66,11 +68,11 @@ pub struct Bucket {
     name: Vec<u8>,
     /// The root tree leaf that contains the bucket.
     page: PageId,
-    root: Root,
+    root: BucketRoot,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Root {
+enum BucketRoot {
     Page(PageId),
     /// The bucket's only page, stored in the root tree. At most one page long.
     Inline(Vec<u8>),
@@ -84,14 +86,14 @@ impl Bucket {
     }
 }
 
-impl<S: Source> Reader<S> {
+impl<S: ReadAt> BoltReader<S> {
     /// Reads the meta pages and chooses the newer valid one.
     ///
     /// # Errors
     ///
-    /// [`ReadError::NoMeta`], [`ReadError::CutOff`], [`ReadError::Disk`].
-    pub fn open(source: S) -> Result<Self, ReadError> {
-        let file_bytes = length(&source)?;
+    /// [`BoltReadError::NoMeta`], [`BoltReadError::Truncated`], [`BoltReadError::Disk`].
+    pub fn open(source: S) -> Result<Self, BoltReadError> {
+        let file_bytes = source_length(&source)?;
         let first = read_meta(&source, 0)?;
         let second = match first {
             Ok(meta) => read_second_meta(&source, meta.page_bytes)?,
@@ -103,11 +105,11 @@ impl<S: Source> Reader<S> {
             }
             (Ok(first), _) => (first, PageId(0)),
             (Err(_), Ok(second)) => (second, PageId(1)),
-            (Err(first), Err(second)) => return Err(ReadError::NoMeta { first, second }),
+            (Err(first), Err(second)) => return Err(BoltReadError::NoMeta { first, second }),
         };
         let needed_bytes = meta.pages.saturating_mul(u64::from(meta.page_bytes));
         if needed_bytes > file_bytes {
-            return Err(ReadError::CutOff {
+            return Err(BoltReadError::Truncated {
                 file_bytes,
                 needed_bytes,
             });
@@ -127,13 +129,13 @@ impl<S: Source> Reader<S> {
 
     /// ID of the last committed transaction.
     #[must_use]
-    pub fn transaction(&self) -> u64 {
+    pub fn transaction_id(&self) -> u64 {
         self.meta.transaction
     }
 
     /// Total size of all pages. The file may be longer.
     #[must_use]
-    pub fn image_bytes(&self) -> u64 {
+    pub fn database_bytes(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
 
@@ -147,18 +149,18 @@ impl<S: Source> Reader<S> {
     ///
     /// # Errors
     ///
-    /// [`ReadError::Damaged`], [`ReadError::Disk`].
-    pub fn buckets(&self) -> Result<Buckets<'_, S>, ReadError> {
-        let cursor = Cursor::new(self, self.meta_page, self.meta.root)?;
-        Ok(Buckets { cursor })
+    /// [`BoltReadError::Damaged`], [`BoltReadError::Disk`].
+    pub fn buckets(&self) -> Result<BucketCursor<'_, S>, BoltReadError> {
+        let cursor = TreeCursor::new(self, self.meta_page, self.meta.root)?;
+        Ok(BucketCursor { cursor })
     }
 
     /// The bucket of that name.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Damaged`], [`ReadError::Disk`].
-    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, ReadError> {
+    /// [`BoltReadError::Damaged`], [`BoltReadError::Disk`].
+    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, BoltReadError> {
         let mut buckets = self.buckets()?;
         while let Some(bucket) = buckets.next()? {
             if bucket.name == name {
@@ -172,71 +174,71 @@ impl<S: Source> Reader<S> {
     ///
     /// # Errors
     ///
-    /// [`ReadError::Damaged`], [`ReadError::Disk`].
-    pub fn pairs(&self, bucket: &Bucket) -> Result<Pairs<'_, S>, ReadError> {
+    /// [`BoltReadError::Damaged`], [`BoltReadError::Disk`].
+    pub fn pairs(&self, bucket: &Bucket) -> Result<PairCursor<'_, S>, BoltReadError> {
         let cursor = match &bucket.root {
-            Root::Page(root) => Cursor::new(self, bucket.page, *root)?,
-            Root::Inline(bytes) => {
-                let page = Page::parse(bytes.clone())
+            BucketRoot::Page(root) => TreeCursor::new(self, bucket.page, *root)?,
+            BucketRoot::Inline(bytes) => {
+                let page = ValidatedPage::parse(bytes.clone())
                     .and_then(|page| match page.kind() {
-                        Kind::Leaf => Ok(page),
-                        Kind::Branch => Err(PageDamage::Kind(page.kind().flags())),
+                        PageKind::Leaf => Ok(page),
+                        PageKind::Branch => Err(PageDamage::Kind(page.kind().flags())),
                     })
-                    .map_err(|damage| self.damaged(bucket.page, damage))?;
-                Cursor::inside(self, bucket.page, page)
+                    .map_err(|damage| self.damaged_page_error(bucket.page, damage))?;
+                TreeCursor::from_parsed_page(self, bucket.page, page)
             }
         };
-        Ok(Pairs::new(cursor))
+        Ok(PairCursor::new(cursor))
     }
 
     /// Reads the page run that `parent` points to. Checks for cycles before reading the overflow pages.
-    pub(super) fn page(
+    pub(super) fn read_page(
         &self,
         parent: PageId,
         id: PageId,
         overlaps_ancestor: impl Fn(&Range<u64>) -> bool,
-    ) -> Result<Page, ReadError> {
+    ) -> Result<ValidatedPage, BoltReadError> {
         if id < FIRST_PAGE || id.0 >= self.meta.pages {
-            return Err(self.damaged(parent, PageDamage::Pointer(id)));
+            return Err(self.damaged_page_error(parent, PageDamage::Pointer(id)));
         }
         let page_bytes = self.meta.page_bytes as usize;
         let mut bytes = vec![0; page_bytes];
-        self.read(self.offset(id), &mut bytes)?;
-        let header = bytes.first_chunk::<HEADER_BYTES>().map(Header::decode);
+        self.read_exact_at(self.page_offset(id), &mut bytes)?;
+        let header = bytes.first_chunk::<HEADER_BYTES>().map(PageHeader::decode);
         let header = header.expect("the smallest page is longer than a header");
         if header.id != id {
-            return Err(self.damaged(id, PageDamage::Id(header.id)));
+            return Err(self.damaged_page_error(id, PageDamage::Id(header.id)));
         }
         let run = id.0..id.0 + 1 + u64::from(header.overflow);
         let run_bytes = usize::try_from((run.end - run.start) * u64::from(self.meta.page_bytes));
         let Some(run_bytes) = run_bytes.ok().filter(|_| run.end <= self.meta.pages) else {
-            return Err(self.damaged(id, PageDamage::Overflow(header.overflow)));
+            return Err(self.damaged_page_error(id, PageDamage::Overflow(header.overflow)));
         };
         if overlaps_ancestor(&run) {
-            return Err(self.damaged(parent, PageDamage::Cycle(id)));
+            return Err(self.damaged_page_error(parent, PageDamage::Cycle(id)));
         }
         if run_bytes > page_bytes {
             bytes.reserve_exact(run_bytes - page_bytes);
             bytes.resize(run_bytes, 0);
-            let rest = self.offset(id) + page_bytes as u64;
-            self.read(rest, &mut bytes[page_bytes..])?;
+            let rest = self.page_offset(id) + page_bytes as u64;
+            self.read_exact_at(rest, &mut bytes[page_bytes..])?;
         }
-        Page::parse(bytes).map_err(|damage| self.damaged(id, damage))
+        ValidatedPage::parse(bytes).map_err(|damage| self.damaged_page_error(id, damage))
     }
 
-    pub(super) fn damaged(&self, page: PageId, damage: PageDamage) -> ReadError {
-        ReadError::Damaged {
+    pub(super) fn damaged_page_error(&self, page: PageId, damage: PageDamage) -> BoltReadError {
+        BoltReadError::Damaged {
             page,
-            offset: self.offset(page),
+            offset: self.page_offset(page),
             damage,
         }
     }
 
-    pub(super) fn offset(&self, id: PageId) -> u64 {
+    pub(super) fn page_offset(&self, id: PageId) -> u64 {
         id.0 * u64::from(self.meta.page_bytes)
     }
 
-    fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), ReadError> {
+    fn read_exact_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), BoltReadError> {
         let read = self.source.read_at(offset, buffer);
         let complete = read.and_then(|count| {
             if count == buffer.len() {
@@ -245,28 +247,33 @@ impl<S: Source> Reader<S> {
                 Err(io::ErrorKind::UnexpectedEof.into())
             }
         });
-        complete.map_err(|source| ReadError::Disk {
+        complete.map_err(|source| BoltReadError::Disk {
             offset,
             length: buffer.len(),
             source,
         })
     }
 
-    fn bucket_at(&self, page: PageId, leaf: &Page, index: usize) -> Result<Bucket, ReadError> {
+    fn parse_bucket(
+        &self,
+        page: PageId,
+        leaf: &ValidatedPage,
+        index: usize,
+    ) -> Result<Bucket, BoltReadError> {
         if !leaf.is_bucket(index) {
-            return Err(self.damaged(page, PageDamage::ElementKind(index)));
+            return Err(self.damaged_page_error(page, PageDamage::ElementKind(index)));
         }
         let value = leaf.value(index);
-        let unreadable = || self.damaged(page, PageDamage::Bucket(index));
+        let unreadable = || self.damaged_page_error(page, PageDamage::Bucket(index));
         let (header, inline) = value
-            .split_first_chunk::<BUCKET_BYTES>()
+            .split_first_chunk::<BUCKET_HEADER_BYTES>()
             .ok_or_else(unreadable)?;
         // The root page ID is followed by a sequence number that etcd does not use.
         let [a, b, c, d, e, f, g, h, ..] = *header;
         let root = match u64::from_le_bytes([a, b, c, d, e, f, g, h]) {
             0 if inline.len() > self.meta.page_bytes as usize => return Err(unreadable()),
-            0 => Root::Inline(inline.to_vec()),
-            id => Root::Page(PageId(id)),
+            0 => BucketRoot::Inline(inline.to_vec()),
+            id => BucketRoot::Page(PageId(id)),
         };
         Ok(Bucket {
             name: leaf.key(index).to_vec(),
@@ -278,31 +285,31 @@ impl<S: Source> Reader<S> {
 
 /// The buckets of a file in order. Not an `Iterator`, because each step may fail.
 #[derive(Debug)]
-pub struct Buckets<'r, S> {
-    cursor: Cursor<'r, S>,
+pub struct BucketCursor<'r, S> {
+    cursor: TreeCursor<'r, S>,
 }
 
-impl<S: Source> Buckets<'_, S> {
+impl<S: ReadAt> BucketCursor<'_, S> {
     /// Returns the next bucket, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Damaged`] or [`ReadError::Disk`]. The cursor must not be used afterwards.
+    /// [`BoltReadError::Damaged`] or [`BoltReadError::Disk`]. The cursor must not be used afterwards.
     #[expect(
         clippy::should_implement_trait,
         reason = "each step may fail, which for loops would hide"
     )]
-    pub fn next(&mut self) -> Result<Option<Bucket>, ReadError> {
+    pub fn next(&mut self) -> Result<Option<Bucket>, BoltReadError> {
         let reader = self.cursor.reader();
         match self.cursor.advance()? {
-            Some((page, leaf, index)) => reader.bucket_at(page, leaf, index).map(Some),
+            Some((page, leaf, index)) => reader.parse_bucket(page, leaf, index).map(Some),
             None => Ok(None),
         }
     }
 }
 
-fn length(source: &impl Source) -> Result<u64, ReadError> {
-    source.length().map_err(|source| ReadError::Disk {
+fn source_length(source: &impl ReadAt) -> Result<u64, BoltReadError> {
+    source.length().map_err(|source| BoltReadError::Disk {
         offset: 0,
         length: 0,
         source,
@@ -310,17 +317,20 @@ fn length(source: &impl Source) -> Result<u64, ReadError> {
 }
 
 /// The outer error is an I/O error, the inner one an invalid page.
-fn read_meta(source: &impl Source, offset: u64) -> Result<Result<Meta, MetaDamage>, ReadError> {
+fn read_meta(
+    source: &impl ReadAt,
+    offset: u64,
+) -> Result<Result<MetaPage, MetaDamage>, BoltReadError> {
     let mut page = [0; META_PAGE_BYTES];
     let count = source
         .read_at(offset, &mut page)
-        .map_err(|source| ReadError::Disk {
+        .map_err(|source| BoltReadError::Disk {
             offset,
             length: META_PAGE_BYTES,
             source,
         })?;
     Ok(if count == META_PAGE_BYTES {
-        Meta::decode(&page)
+        MetaPage::decode(&page)
     } else {
         Err(MetaDamage::Missing)
     })
@@ -328,9 +338,9 @@ fn read_meta(source: &impl Source, offset: u64) -> Result<Result<Meta, MetaDamag
 
 /// The second meta page of a file with pages of this size.
 fn read_second_meta(
-    source: &impl Source,
+    source: &impl ReadAt,
     page_bytes: u32,
-) -> Result<Result<Meta, MetaDamage>, ReadError> {
+) -> Result<Result<MetaPage, MetaDamage>, BoltReadError> {
     let meta = read_meta(source, u64::from(page_bytes))?;
     Ok(meta.and_then(|meta| {
         if meta.page_bytes == page_bytes {
@@ -343,9 +353,9 @@ fn read_second_meta(
 
 /// Probes all page sizes, for when the first meta page is invalid.
 fn find_second_meta(
-    source: &impl Source,
+    source: &impl ReadAt,
     file_bytes: u64,
-) -> Result<Result<Meta, MetaDamage>, ReadError> {
+) -> Result<Result<MetaPage, MetaDamage>, BoltReadError> {
     let mut page_bytes = *PAGE_SIZES.start();
     while PAGE_SIZES.contains(&page_bytes) && u64::from(page_bytes) < file_bytes {
         let found = read_second_meta(source, page_bytes)?;

@@ -5,28 +5,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-use super::{ReadError, Reader, Sizer, Source, WriteError, Writer};
+use super::{BoltReadError, BoltReader, BoltWriteError, BoltWriter, LayoutPlanner, ReadAt};
 
 /// Changes to apply while copying a file.
 #[derive(Clone, Debug, Default)]
 pub struct Patch {
     /// Buckets whose existing pairs are dropped. Puts in this patch still apply.
     cleared: BTreeSet<Vec<u8>>,
-    pairs: BTreeMap<Vec<u8>, Changed>,
+    pairs: BTreeMap<Vec<u8>, BucketChanges>,
 }
 
 /// New values by key. `None` removes the key.
-type Changed = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+type BucketChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// Reasons a rewrite fails.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
     /// The original cannot be read.
     #[error(transparent)]
-    Read(#[from] ReadError),
+    Read(#[from] BoltReadError),
     /// The copy cannot be written.
     #[error(transparent)]
-    Write(#[from] WriteError),
+    Write(#[from] BoltWriteError),
 }
 
 impl Patch {
@@ -37,7 +37,7 @@ impl Patch {
     }
 
     /// Drops a bucket's existing pairs but keeps the bucket.
-    pub fn clear(&mut self, bucket: &[u8]) {
+    pub fn clear_bucket(&mut self, bucket: &[u8]) {
         self.cleared.insert(bucket.to_vec());
     }
 
@@ -57,7 +57,7 @@ impl Patch {
     }
 }
 
-enum Item<'a> {
+enum RewriteItem<'a> {
     Bucket(&'a [u8]),
     Pair(&'a [u8], &'a [u8]),
 }
@@ -67,27 +67,31 @@ enum Item<'a> {
 /// # Errors
 ///
 /// [`RewriteError`]. The partial output is invalid.
-pub fn rewrite<S: Source, W: Write>(
-    file: &Reader<S>,
+pub fn rewrite<S: ReadAt, W: Write>(
+    file: &BoltReader<S>,
     patch: &Patch,
     output: W,
 ) -> Result<W, RewriteError> {
-    let mut sizer = Sizer::new();
-    walk(file, patch, &mut |item| match item {
-        Item::Bucket(name) => sizer.bucket(name),
-        Item::Pair(key, value) => sizer.pair(key.len(), value.len()),
+    let mut sizer = LayoutPlanner::new();
+    visit_patched_file(file, patch, &mut |item| match item {
+        RewriteItem::Bucket(name) => sizer.begin_bucket(name),
+        RewriteItem::Pair(key, value) => sizer.add_pair(key.len(), value.len()),
     })?;
-    let mut writer = Writer::new(output, sizer.finish()?)?;
-    walk(file, patch, &mut |item| match item {
-        Item::Bucket(name) => writer.bucket(name),
-        Item::Pair(key, value) => writer.pair(key, value),
+    let mut writer = BoltWriter::new(output, sizer.finish()?)?;
+    visit_patched_file(file, patch, &mut |item| match item {
+        RewriteItem::Bucket(name) => writer.begin_bucket(name),
+        RewriteItem::Pair(key, value) => writer.add_pair(key, value),
     })?;
     Ok(writer.finish()?)
 }
 
-type Take<'t> = &'t mut dyn FnMut(Item<'_>) -> Result<(), WriteError>;
+type ItemVisitor<'t> = &'t mut dyn FnMut(RewriteItem<'_>) -> Result<(), BoltWriteError>;
 
-fn walk<S: Source>(file: &Reader<S>, patch: &Patch, visit: Take<'_>) -> Result<(), RewriteError> {
+fn visit_patched_file<S: ReadAt>(
+    file: &BoltReader<S>,
+    patch: &Patch,
+    visit: ItemVisitor<'_>,
+) -> Result<(), RewriteError> {
     let mut names = BTreeSet::new();
     let mut buckets = file.buckets()?;
     while let Some(bucket) = buckets.next()? {
@@ -95,20 +99,20 @@ fn walk<S: Source>(file: &Reader<S>, patch: &Patch, visit: Take<'_>) -> Result<(
     }
     names.extend(patch.pairs.keys().cloned());
     for name in names {
-        visit(Item::Bucket(&name))?;
-        walk_bucket(file, &name, patch, visit)?;
+        visit(RewriteItem::Bucket(&name))?;
+        visit_patched_bucket(file, &name, patch, visit)?;
     }
     Ok(())
 }
 
-fn walk_bucket<S: Source>(
-    file: &Reader<S>,
+fn visit_patched_bucket<S: ReadAt>(
+    file: &BoltReader<S>,
     name: &[u8],
     patch: &Patch,
-    visit: Take<'_>,
+    visit: ItemVisitor<'_>,
 ) -> Result<(), RewriteError> {
     let mut put = |key: &[u8], value: Option<&[u8]>| match value {
-        Some(value) => visit(Item::Pair(key, value)),
+        Some(value) => visit(RewriteItem::Pair(key, value)),
         None => Ok(()),
     };
     let mut changed = patch.pairs.get(name).into_iter().flatten().peekable();
@@ -135,12 +139,12 @@ fn walk_bucket<S: Source>(
 mod tests {
     use super::*;
 
-    type Content = Vec<(String, Vec<(String, String)>)>;
+    type TextBuckets = Vec<(String, Vec<(String, String)>)>;
 
-    fn content(file: &[u8]) -> Content {
-        let reader = Reader::open(file).unwrap();
+    fn read_buckets(file: &[u8]) -> TextBuckets {
+        let reader = BoltReader::open(file).unwrap();
         let mut buckets = reader.buckets().unwrap();
-        let mut content = Content::new();
+        let mut content = TextBuckets::new();
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         while let Some(bucket) = buckets.next().unwrap() {
             let mut entries = Vec::new();
@@ -153,12 +157,12 @@ mod tests {
         content
     }
 
-    fn made(content: &Content) -> Vec<u8> {
-        let mut sizer = Sizer::new();
-        sizer.bucket(b"a").unwrap();
-        let empty = Writer::new(Vec::new(), sizer.finish().unwrap());
+    fn build_file(content: &TextBuckets) -> Vec<u8> {
+        let mut sizer = LayoutPlanner::new();
+        sizer.begin_bucket(b"a").unwrap();
+        let empty = BoltWriter::new(Vec::new(), sizer.finish().unwrap());
         let mut empty = empty.unwrap();
-        empty.bucket(b"a").unwrap();
+        empty.begin_bucket(b"a").unwrap();
         let empty = empty.finish().unwrap();
         let mut patch = Patch::new();
         for (bucket, pairs) in content {
@@ -166,11 +170,11 @@ mod tests {
                 patch.put(bucket.as_bytes(), key.as_bytes(), value.as_bytes());
             }
         }
-        let reader = Reader::open(empty.as_slice()).unwrap();
+        let reader = BoltReader::open(empty.as_slice()).unwrap();
         rewrite(&reader, &patch, Vec::new()).unwrap()
     }
 
-    fn bucket(name: &str, pairs: &str) -> (String, Vec<(String, String)>) {
+    fn parse_bucket(name: &str, pairs: &str) -> (String, Vec<(String, String)>) {
         let pairs = pairs.split_whitespace().map(|pair| {
             let (key, value) = pair.split_once('=').unwrap();
             (key.to_owned(), value.to_owned())
@@ -179,31 +183,31 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_differs_by_the_patch_and_by_nothing_else() {
-        let original = made(&vec![
-            bucket("a", "b=1 d=1 f=1"),
-            bucket("c", "x=1 y=1"),
-            bucket("e", "z=1"),
+    fn rewrite_applies_patch_and_preserves_other_pairs() {
+        let original = build_file(&vec![
+            parse_bucket("a", "b=1 d=1 f=1"),
+            parse_bucket("c", "x=1 y=1"),
+            parse_bucket("e", "z=1"),
         ]);
-        let reader = Reader::open(original.as_slice()).unwrap();
+        let reader = BoltReader::open(original.as_slice()).unwrap();
         let same = rewrite(&reader, &Patch::new(), Vec::new()).unwrap();
-        assert_eq!(content(&same), content(&original));
+        assert_eq!(read_buckets(&same), read_buckets(&original));
         let mut patch = Patch::new();
         for key in ["a", "c", "d", "g"] {
             patch.put(b"a", key.as_bytes(), b"2");
         }
         patch.remove(b"a", b"f");
         patch.remove(b"a", b"never");
-        patch.clear(b"c");
+        patch.clear_bucket(b"c");
         patch.put(b"c", b"y", b"3");
         patch.put(b"d", b"new", b"4");
         let copy = rewrite(&reader, &patch, Vec::new()).unwrap();
         let expected = vec![
-            bucket("a", "a=2 b=1 c=2 d=2 g=2"),
-            bucket("c", "y=3"),
-            bucket("d", "new=4"),
-            bucket("e", "z=1"),
+            parse_bucket("a", "a=2 b=1 c=2 d=2 g=2"),
+            parse_bucket("c", "y=3"),
+            parse_bucket("d", "new=4"),
+            parse_bucket("e", "z=1"),
         ];
-        assert_eq!(content(&copy), expected);
+        assert_eq!(read_buckets(&copy), expected);
     }
 }

@@ -87,7 +87,9 @@ pub mod auth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SchemaError {
     /// Not a revision key.
-    #[error("invalid revision key: wrong length, separator or tombstone marker, or negative revision")]
+    #[error(
+        "invalid revision key: wrong length, separator or tombstone marker, or negative revision"
+    )]
     Revision,
     /// Not a number of eight bytes.
     #[error("invalid integer: {0} bytes instead of 8")]
@@ -119,32 +121,32 @@ pub struct RevisionKey {
 impl RevisionKey {
     /// Length of the encoding, in bytes.
     #[must_use]
-    pub fn encoded_bytes(self) -> usize {
-        Self::bytes(self.tombstone)
+    pub fn encoded_len(self) -> usize {
+        Self::encoded_len_for(self.tombstone)
     }
 
     /// Length of any revision key, with or without the tombstone marker.
     #[must_use]
-    pub fn bytes(tombstone: bool) -> usize {
+    pub fn encoded_len_for(tombstone: bool) -> usize {
         REVISION_BYTES + usize::from(tombstone)
     }
 
     /// The key as bytes.
     #[must_use]
     pub fn encode(self) -> Vec<u8> {
-        let (bytes, length) = self.encode_in_place();
+        let (bytes, length) = self.encode_to_array();
         bytes[..length].to_vec()
     }
 
     /// Encodes without allocating. Returns the array and its used length.
     #[must_use]
-    pub fn encode_in_place(self) -> ([u8; REVISION_BYTES + 1], usize) {
+    pub fn encode_to_array(self) -> ([u8; REVISION_BYTES + 1], usize) {
         let mut bytes = [0; REVISION_BYTES + 1];
         bytes[..SEPARATOR_AT].copy_from_slice(&self.main.to_be_bytes());
         bytes[SEPARATOR_AT] = SEPARATOR;
         bytes[SEPARATOR_AT + 1..REVISION_BYTES].copy_from_slice(&self.sub.to_be_bytes());
         bytes[REVISION_BYTES] = TOMBSTONE;
-        (bytes, self.encoded_bytes())
+        (bytes, self.encoded_len())
     }
 
     /// Decodes a revision key.
@@ -176,7 +178,7 @@ impl RevisionKey {
 
 /// Encodes an index, a term or the revision of authentication.
 #[must_use]
-pub fn number(value: u64) -> [u8; 8] {
+pub fn encode_number(value: u64) -> [u8; 8] {
     value.to_be_bytes()
 }
 

@@ -3,10 +3,10 @@
 use std::io::Write;
 
 use super::PAGE_BYTES;
-use super::build::{Block, Builder, Output, Piece};
-use super::error::WriteError;
-use super::meta::{Meta, NO_FREELIST};
-use super::page::{Kind, PageId};
+use super::build::{BoltFileBuilder, BytesOrLength, PageBuilder, PageSink};
+use super::error::BoltWriteError;
+use super::meta::{MetaPage, NO_FREELIST};
+use super::page::{PageId, PageKind};
 
 /// The transaction ID in the first meta page. The second has the previous one, as in bbolt's own snapshots.
 ///
@@ -15,12 +15,12 @@ const TRANSACTION: u64 = 2;
 
 /// A file's page count and root page, computed before writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Layout {
+pub struct FileLayout {
     pages: u64,
     root: PageId,
 }
 
-impl Layout {
+impl FileLayout {
     /// Exact length of the file, in bytes.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
@@ -30,25 +30,30 @@ impl Layout {
 
 /// The first pass: computes the layout from the lengths of all pairs.
 #[derive(Debug)]
-pub struct Sizer {
-    builder: Builder<Nowhere>,
+pub struct LayoutPlanner {
+    builder: BoltFileBuilder<NullPageSink>,
 }
 
 #[derive(Debug)]
-struct Nowhere;
+struct NullPageSink;
 
-impl Output for Nowhere {
-    fn run(&mut self, _id: PageId, _kind: Kind, _block: &Block) -> Result<(), WriteError> {
+impl PageSink for NullPageSink {
+    fn write_page_run(
+        &mut self,
+        _id: PageId,
+        _kind: PageKind,
+        _block: &PageBuilder,
+    ) -> Result<(), BoltWriteError> {
         Ok(())
     }
 }
 
-impl Sizer {
+impl LayoutPlanner {
     /// Creates a planner for an empty file.
     #[must_use]
     pub fn new() -> Self {
         Self {
-            builder: Builder::new(Nowhere),
+            builder: BoltFileBuilder::new(NullPageSink),
         }
     }
 
@@ -56,19 +61,21 @@ impl Sizer {
     ///
     /// # Errors
     ///
-    /// [`WriteError::KeyLength`], [`WriteError::Order`].
-    pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
-        self.builder.bucket(name)
+    /// [`BoltWriteError::KeyLength`], [`BoltWriteError::Order`].
+    pub fn begin_bucket(&mut self, name: &[u8]) -> Result<(), BoltWriteError> {
+        self.builder.begin_bucket(name)
     }
 
     /// Adds a pair with these lengths to the current bucket.
     ///
     /// # Errors
     ///
-    /// [`WriteError::KeyLength`], [`WriteError::ValueLength`], [`WriteError::NoBucket`].
-    pub fn pair(&mut self, key_bytes: usize, value_bytes: usize) -> Result<(), WriteError> {
-        self.builder
-            .pair(Piece::sized(key_bytes), Piece::sized(value_bytes))
+    /// [`BoltWriteError::KeyLength`], [`BoltWriteError::ValueLength`], [`BoltWriteError::NoBucket`].
+    pub fn add_pair(&mut self, key_bytes: usize, value_bytes: usize) -> Result<(), BoltWriteError> {
+        self.builder.add_pair(
+            BytesOrLength::length_only(key_bytes),
+            BytesOrLength::length_only(value_bytes),
+        )
     }
 
     /// The layout of a file with these pairs.
@@ -76,13 +83,13 @@ impl Sizer {
     /// # Errors
     ///
     /// None in this pass; the type is shared with the second.
-    pub fn finish(mut self) -> Result<Layout, WriteError> {
+    pub fn finish(mut self) -> Result<FileLayout, BoltWriteError> {
         let (pages, root) = self.builder.finish()?;
-        Ok(Layout { pages, root })
+        Ok(FileLayout { pages, root })
     }
 }
 
-impl Default for Sizer {
+impl Default for LayoutPlanner {
     fn default() -> Self {
         Self::new()
     }
@@ -90,49 +97,56 @@ impl Default for Sizer {
 
 /// The second pass: writes the file sequentially.
 ///
-/// The output may be drained between calls; see [`Writer::output_mut`]. Each call writes at most one page run
+/// The output may be drained between calls; see [`BoltWriter::output_mut`]. Each call writes at most one page run
 /// per tree level, in three small writes each, so files should be buffered. After an error the output is
 /// invalid.
 #[derive(Debug)]
-pub struct Writer<W> {
-    builder: Builder<Stream<W>>,
-    layout: Layout,
+pub struct BoltWriter<W> {
+    builder: BoltFileBuilder<WritingPageSink<W>>,
+    layout: FileLayout,
     /// The previous key of this bucket, for checking the order.
     last_key: Vec<u8>,
 }
 
 #[derive(Debug)]
-struct Stream<W> {
+struct WritingPageSink<W> {
     output: W,
     /// The page count in the layout.
     pages: u64,
 }
 
-impl<W: Write> Output for Stream<W> {
-    fn run(&mut self, id: PageId, kind: Kind, block: &Block) -> Result<(), WriteError> {
-        let pages = block.pages();
+impl<W: Write> PageSink for WritingPageSink<W> {
+    fn write_page_run(
+        &mut self,
+        id: PageId,
+        kind: PageKind,
+        block: &PageBuilder,
+    ) -> Result<(), BoltWriteError> {
+        let pages = block.page_count();
         if id.0 + pages > self.pages {
-            return Err(WriteError::Layout);
+            return Err(BoltWriteError::Layout);
         }
-        let table = block.table(id, kind, (pages - 1) as u32);
-        let unused = pages * PAGE_BYTES as u64 - block.bytes();
+        let table = block.encode_header_and_elements(id, kind, (pages - 1) as u32);
+        let unused = pages * PAGE_BYTES as u64 - block.unpadded_len();
         let zeros = &[0; PAGE_BYTES][..unused as usize];
         for part in [&table, block.data(), zeros] {
-            self.output.write_all(part).map_err(WriteError::Output)?;
+            self.output
+                .write_all(part)
+                .map_err(BoltWriteError::Output)?;
         }
         Ok(())
     }
 }
 
-impl<W: Write> Writer<W> {
+impl<W: Write> BoltWriter<W> {
     /// Begins a file and writes its meta pages.
     ///
     /// # Errors
     ///
-    /// [`WriteError::Output`].
-    pub fn new(mut output: W, layout: Layout) -> Result<Self, WriteError> {
+    /// [`BoltWriteError::Output`].
+    pub fn new(mut output: W, layout: FileLayout) -> Result<Self, BoltWriteError> {
         for (id, transaction) in [(0, TRANSACTION), (1, TRANSACTION - 1)] {
-            let meta = Meta {
+            let meta = MetaPage {
                 page_bytes: PAGE_BYTES as u32,
                 root: layout.root,
                 freelist: NO_FREELIST,
@@ -141,11 +155,11 @@ impl<W: Write> Writer<W> {
             };
             output
                 .write_all(&meta.encode(PageId(id)))
-                .map_err(WriteError::Output)?;
+                .map_err(BoltWriteError::Output)?;
         }
         let pages = layout.pages;
         Ok(Self {
-            builder: Builder::new(Stream { output, pages }),
+            builder: BoltFileBuilder::new(WritingPageSink { output, pages }),
             layout,
             last_key: Vec::new(),
         })
@@ -155,22 +169,25 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     ///
-    /// Any [`WriteError`].
-    pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
+    /// Any [`BoltWriteError`].
+    pub fn begin_bucket(&mut self, name: &[u8]) -> Result<(), BoltWriteError> {
         self.last_key.clear();
-        self.builder.bucket(name)
+        self.builder.begin_bucket(name)
     }
 
     /// Adds a pair to the current bucket. Keys must ascend.
     ///
     /// # Errors
     ///
-    /// Any [`WriteError`].
-    pub fn pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
+    /// Any [`BoltWriteError`].
+    pub fn add_pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), BoltWriteError> {
         if key <= self.last_key.as_slice() && !key.is_empty() {
-            return Err(WriteError::Order);
+            return Err(BoltWriteError::Order);
         }
-        self.builder.pair(Piece::of(key), Piece::of(value))?;
+        self.builder.add_pair(
+            BytesOrLength::from_bytes(key),
+            BytesOrLength::from_bytes(value),
+        )?;
         self.last_key.clear();
         self.last_key.extend_from_slice(key);
         Ok(())
@@ -185,11 +202,11 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     ///
-    /// [`WriteError::Layout`], [`WriteError::Output`].
-    pub fn finish(mut self) -> Result<W, WriteError> {
+    /// [`BoltWriteError::Layout`], [`BoltWriteError::Output`].
+    pub fn finish(mut self) -> Result<W, BoltWriteError> {
         let (pages, root) = self.builder.finish()?;
-        if (Layout { pages, root }) != self.layout {
-            return Err(WriteError::Layout);
+        if (FileLayout { pages, root }) != self.layout {
+            return Err(BoltWriteError::Layout);
         }
         Ok(self.builder.pages.output.output)
     }

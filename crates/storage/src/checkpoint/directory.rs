@@ -8,10 +8,10 @@ use bytes::Bytes;
 
 use super::error::CREATING;
 use super::{
-    Listed, MANIFEST_NAME, Manifest, NEXT_MANIFEST_NAME, NEXT_RECEIVED_MANIFEST_NAME,
-    RECEIVED_MANIFEST_NAME, RECEIVING_NAME, StateError,
+    CheckpointFileError, ListedSegment, MANIFEST_NAME, Manifest, NEXT_MANIFEST_NAME,
+    NEXT_RECEIVED_MANIFEST_NAME, RECEIVED_MANIFEST_NAME, RECEIVING_NAME,
 };
-use crate::segment::{Damage, Segment, SegmentId};
+use crate::segment::{Segment, SegmentDamage, SegmentId};
 use crate::vfs::{DiskSpace, FILE_MODE, OpenMode, Vfs, VfsFile};
 
 /// Maximum size of one write call.
@@ -19,15 +19,15 @@ const WRITE_BYTES: usize = 1 << 20;
 
 /// The directory that holds the manifest and the segments.
 #[derive(Clone, Debug)]
-pub struct Directory<V> {
+pub struct CheckpointDir<V> {
     vfs: V,
     path: PathBuf,
 }
 
-impl<V: Vfs> Directory<V> {
+impl<V: Vfs> CheckpointDir<V> {
     /// The directory must exist. Does no I/O.
     pub fn new(vfs: V, path: PathBuf) -> Self {
-        Directory { vfs, path }
+        CheckpointDir { vfs, path }
     }
 
     /// The directory's path.
@@ -40,19 +40,19 @@ impl<V: Vfs> Directory<V> {
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
-    pub fn space(&self) -> Result<DiskSpace, StateError> {
+    /// [`CheckpointFileError`] on an I/O error.
+    pub fn disk_space(&self) -> Result<DiskSpace, CheckpointFileError> {
         let space = self.vfs.space(&self.path);
-        space.map_err(|error| failed(&self.path, "reading free disk space", error))
+        space.map_err(|error| disk_error(&self.path, "reading free disk space", error))
     }
 
     /// Reads the manifest, if there is one.
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error or a corrupt manifest.
-    pub fn manifest(&self) -> Result<Option<Manifest>, StateError> {
-        self.read_manifest(MANIFEST_NAME)
+    /// [`CheckpointFileError`] on an I/O error or a corrupt manifest.
+    pub fn load_manifest(&self) -> Result<Option<Manifest>, CheckpointFileError> {
+        self.read_manifest_file(MANIFEST_NAME)
     }
 
     /// The manifest's path.
@@ -61,17 +61,17 @@ impl<V: Vfs> Directory<V> {
         self.path.join(MANIFEST_NAME)
     }
 
-    fn read_manifest(&self, name: &str) -> Result<Option<Manifest>, StateError> {
+    fn read_manifest_file(&self, name: &str) -> Result<Option<Manifest>, CheckpointFileError> {
         let name = self.path.join(name);
         let file = match self.vfs.open(&name, OpenMode::Read) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failed(&name, "opening", error)),
+            Err(error) => return Err(disk_error(&name, "opening", error)),
         };
-        let bytes = read(&file).map_err(|error| failed(&name, "reading", error))?;
+        let bytes = read_whole_file(&file).map_err(|error| disk_error(&name, "reading", error))?;
         match Manifest::decode(&bytes) {
             Ok(manifest) => Ok(Some(manifest)),
-            Err((offset, damage)) => Err(StateError::Manifest {
+            Err((offset, damage)) => Err(CheckpointFileError::Manifest {
                 file: name,
                 offset,
                 damage,
@@ -83,17 +83,17 @@ impl<V: Vfs> Directory<V> {
     ///
     /// # Errors
     ///
-    /// As for [`Directory::manifest`].
-    pub fn received(&self) -> Result<Option<Manifest>, StateError> {
-        self.read_manifest(RECEIVED_MANIFEST_NAME)
+    /// As for [`CheckpointDir::manifest`].
+    pub fn load_received_manifest(&self) -> Result<Option<Manifest>, CheckpointFileError> {
+        self.read_manifest_file(RECEIVED_MANIFEST_NAME)
     }
 
     /// Writes a received snapshot's manifest next to the current one. Its segments must be durable.
     ///
     /// # Errors
     ///
-    /// As for [`Directory::replace_manifest`].
-    pub fn write_received(&self, manifest: &Manifest) -> Result<(), StateError> {
+    /// As for [`CheckpointDir::replace_manifest`].
+    pub fn write_received_manifest(&self, manifest: &Manifest) -> Result<(), CheckpointFileError> {
         self.write_manifest(
             NEXT_RECEIVED_MANIFEST_NAME,
             RECEIVED_MANIFEST_NAME,
@@ -105,44 +105,44 @@ impl<V: Vfs> Directory<V> {
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error. Either manifest may then be in place.
-    pub fn adopt_received(&self) -> Result<(), StateError> {
+    /// [`CheckpointFileError`] on an I/O error. Either manifest may then be in place.
+    pub fn install_received_manifest(&self) -> Result<(), CheckpointFileError> {
         let received = self.path.join(RECEIVED_MANIFEST_NAME);
         self.vfs
             .rename(&received, &self.manifest_path())
-            .map_err(|error| failed(&received, "renaming", error))?;
-        self.sync_names()
+            .map_err(|error| disk_error(&received, "renaming", error))?;
+        self.sync_directory()
     }
 
     /// Removes the received snapshot's manifest, but not its segments.
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
-    pub fn remove_received(&self) -> Result<(), StateError> {
-        self.remove(&self.path.join(RECEIVED_MANIFEST_NAME))?;
-        self.sync_names()
+    /// [`CheckpointFileError`] on an I/O error.
+    pub fn remove_received_manifest(&self) -> Result<(), CheckpointFileError> {
+        self.remove_file(&self.path.join(RECEIVED_MANIFEST_NAME))?;
+        self.sync_directory()
     }
 
     /// Adds the file path to a segment's corruption error.
     #[must_use]
-    pub fn damaged(&self, damage: Damage) -> StateError {
+    pub fn damaged_segment_error(&self, damage: SegmentDamage) -> CheckpointFileError {
         let file = self.segment_path(damage.segment);
-        StateError::Segment { file, damage }
+        CheckpointFileError::Segment { file, damage }
     }
 
     /// Opens a listed segment.
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error, or if the file does not match its manifest entry.
-    pub fn open_segment(&self, listed: &Listed) -> Result<Segment, StateError> {
+    /// [`CheckpointFileError`] on an I/O error, or if the file does not match its manifest entry.
+    pub fn open_segment(&self, listed: &ListedSegment) -> Result<Segment, CheckpointFileError> {
         let segment = self.map_segment(listed.id)?;
-        if Listed::of(&segment) == *listed {
+        if ListedSegment::from_segment(&segment) == *listed {
             Ok(segment)
         } else {
             let file = self.segment_path(listed.id);
-            Err(StateError::OtherSegment { file })
+            Err(CheckpointFileError::SegmentMismatch { file })
         }
     }
 
@@ -152,15 +152,18 @@ impl<V: Vfs> Directory<V> {
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
-    pub fn remove_unlisted(&self, listed: &[Listed]) -> Result<Vec<String>, StateError> {
+    /// [`CheckpointFileError`] on an I/O error.
+    pub fn remove_leftover_files(
+        &self,
+        listed: &[ListedSegment],
+    ) -> Result<Vec<String>, CheckpointFileError> {
         let names = match self.vfs.list(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            listed => listed.map_err(|error| failed(&self.path, "listing", error))?,
+            listed => listed.map_err(|error| disk_error(&self.path, "listing", error))?,
         };
         let mut removed = Vec::new();
         for name in names {
-            let unlisted = SegmentId::of_file_name(&name)
+            let unlisted = SegmentId::from_file_name(&name)
                 .is_some_and(|id| listed.iter().all(|listed| listed.id != id));
             let temporary = [
                 NEXT_MANIFEST_NAME,
@@ -169,7 +172,7 @@ impl<V: Vfs> Directory<V> {
                 RECEIVING_NAME,
             ];
             if unlisted || temporary.contains(&&*name) {
-                self.remove(&self.path.join(&name))?;
+                self.remove_file(&self.path.join(&name))?;
                 removed.push(name);
             }
         }
@@ -180,58 +183,58 @@ impl<V: Vfs> Directory<V> {
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
+    /// [`CheckpointFileError`] on an I/O error.
     pub fn write_segment(
         &self,
         id: SegmentId,
         offset: u64,
         bytes: &[u8],
-    ) -> Result<(), StateError> {
+    ) -> Result<(), CheckpointFileError> {
         let name = self.segment_path(id);
         let mode = match offset {
             0 => OpenMode::CreateNew { mode: FILE_MODE },
             _ => OpenMode::ReadWrite,
         };
-        self.write(&name, mode, offset, bytes).map(drop)
+        self.open_and_write(&name, mode, offset, bytes).map(drop)
     }
 
-    /// Creates a segment file for [`Directory::append_segment`]. It must not exist.
+    /// Creates a segment file for [`CheckpointDir::append_segment`]. It must not exist.
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
-    pub fn create_segment(&self, id: SegmentId) -> Result<V::File, StateError> {
+    /// [`CheckpointFileError`] on an I/O error.
+    pub fn create_segment(&self, id: SegmentId) -> Result<V::File, CheckpointFileError> {
         let name = self.segment_path(id);
         let file = self
             .vfs
             .open(&name, OpenMode::CreateNew { mode: FILE_MODE });
-        file.map_err(|error| failed(&name, "opening", error))
+        file.map_err(|error| disk_error(&name, "opening", error))
     }
 
     /// Writes a chunk of a new segment, with direct I/O if possible. It is durable only after
-    /// [`Directory::finish_segment`].
+    /// [`CheckpointDir::finish_segment`].
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
+    /// [`CheckpointFileError`] on an I/O error.
     pub fn append_segment(
         &self,
         id: SegmentId,
         file: &mut V::File,
         offset: u64,
         bytes: &[u8],
-    ) -> Result<(), StateError> {
-        let written = file.write_past_cache(offset, bytes);
-        written.map_err(|error| failed(&self.segment_path(id), "writing", error))
+    ) -> Result<(), CheckpointFileError> {
+        let written = file.write_uncached(offset, bytes);
+        written.map_err(|error| disk_error(&self.segment_path(id), "writing", error))
     }
 
     /// Syncs a completely written segment and opens it. Its directory entry is durable after
-    /// [`Directory::sync_names`].
+    /// [`CheckpointDir::sync_directory`].
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error, or if the file reads back corrupt.
-    pub fn finish_segment(&self, id: SegmentId) -> Result<Segment, StateError> {
+    /// [`CheckpointFileError`] on an I/O error, or if the file reads back corrupt.
+    pub fn finish_segment(&self, id: SegmentId) -> Result<Segment, CheckpointFileError> {
         self.sync_segment(id)?;
         self.map_segment(id)
     }
@@ -240,33 +243,34 @@ impl<V: Vfs> Directory<V> {
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
-    pub fn sync_segment(&self, id: SegmentId) -> Result<(), StateError> {
+    /// [`CheckpointFileError`] on an I/O error.
+    pub fn sync_segment(&self, id: SegmentId) -> Result<(), CheckpointFileError> {
         let name = self.segment_path(id);
         let mut file = self
             .vfs
             .open(&name, OpenMode::ReadWrite)
-            .map_err(|error| failed(&name, "opening", error))?;
-        file.sync().map_err(|error| failed(&name, "syncing", error))
+            .map_err(|error| disk_error(&name, "opening", error))?;
+        file.sync()
+            .map_err(|error| disk_error(&name, "syncing", error))
     }
 
     /// Makes the directory entries durable.
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
-    pub fn sync_names(&self) -> Result<(), StateError> {
+    /// [`CheckpointFileError`] on an I/O error.
+    pub fn sync_directory(&self) -> Result<(), CheckpointFileError> {
         self.vfs
             .sync_directory(&self.path)
-            .map_err(|error| failed(&self.path, "syncing", error))
+            .map_err(|error| disk_error(&self.path, "syncing", error))
     }
 
     /// Atomically replaces the manifest. Its segments and their directory entries must be durable.
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error. Either manifest may then be in place.
-    pub fn replace_manifest(&self, manifest: &Manifest) -> Result<(), StateError> {
+    /// [`CheckpointFileError`] on an I/O error. Either manifest may then be in place.
+    pub fn replace_manifest(&self, manifest: &Manifest) -> Result<(), CheckpointFileError> {
         self.write_manifest(NEXT_MANIFEST_NAME, MANIFEST_NAME, manifest)
     }
 
@@ -277,69 +281,70 @@ impl<V: Vfs> Directory<V> {
         temp_name: &str,
         name: &str,
         manifest: &Manifest,
-    ) -> Result<(), StateError> {
+    ) -> Result<(), CheckpointFileError> {
         let (temp_name, name) = (self.path.join(temp_name), self.path.join(name));
         let left_over = self.vfs.exists(&temp_name);
-        if left_over.map_err(|error| failed(&temp_name, "checking for existence", error))? {
-            self.remove(&temp_name)?;
+        if left_over.map_err(|error| disk_error(&temp_name, "checking for existence", error))? {
+            self.remove_file(&temp_name)?;
         }
         let create = OpenMode::CreateNew { mode: FILE_MODE };
-        let mut file = self.write(&temp_name, create, 0, &manifest.encode())?;
+        let mut file = self.open_and_write(&temp_name, create, 0, &manifest.encode())?;
         file.sync()
-            .map_err(|error| failed(&temp_name, "syncing", error))?;
+            .map_err(|error| disk_error(&temp_name, "syncing", error))?;
         self.vfs
             .rename(&temp_name, &name)
-            .map_err(|error| failed(&temp_name, "renaming", error))?;
-        self.sync_names()
+            .map_err(|error| disk_error(&temp_name, "renaming", error))?;
+        self.sync_directory()
     }
 
     /// Removes a segment that no durable manifest lists. Open ones stay readable.
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
-    pub fn remove_segment(&self, id: SegmentId) -> Result<(), StateError> {
-        self.remove(&self.segment_path(id))
+    /// [`CheckpointFileError`] on an I/O error.
+    pub fn remove_segment(&self, id: SegmentId) -> Result<(), CheckpointFileError> {
+        self.remove_file(&self.segment_path(id))
     }
 
     /// Removes all segments with an ID in this range, even incomplete ones. No manifest may list them.
     ///
     /// # Errors
     ///
-    /// [`StateError`] on an I/O error.
-    pub fn remove_segments(&self, ids: Range<SegmentId>) -> Result<(), StateError> {
+    /// [`CheckpointFileError`] on an I/O error.
+    pub fn remove_segments(&self, ids: Range<SegmentId>) -> Result<(), CheckpointFileError> {
         let names = match self.vfs.list(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            listed => listed.map_err(|error| failed(&self.path, "listing", error))?,
+            listed => listed.map_err(|error| disk_error(&self.path, "listing", error))?,
         };
         let found = names
             .iter()
-            .filter_map(|name| SegmentId::of_file_name(name));
+            .filter_map(|name| SegmentId::from_file_name(name));
         for id in found.filter(|id| ids.contains(id)) {
             self.remove_segment(id)?;
         }
         Ok(())
     }
 
-    fn map_segment(&self, id: SegmentId) -> Result<Segment, StateError> {
+    fn map_segment(&self, id: SegmentId) -> Result<Segment, CheckpointFileError> {
         let name = self.segment_path(id);
         let file = self
             .vfs
             .open(&name, OpenMode::Read)
-            .map_err(|error| failed(&name, "opening", error))?;
+            .map_err(|error| disk_error(&name, "opening", error))?;
         let map = file
             .map()
-            .map_err(|error| failed(&name, "mapping", error))?;
-        Segment::open_mapped(id, map).map_err(|damage| StateError::Segment { file: name, damage })
+            .map_err(|error| disk_error(&name, "mapping", error))?;
+        Segment::open_mapped(id, map)
+            .map_err(|damage| CheckpointFileError::Segment { file: name, damage })
     }
 
-    fn write(
+    fn open_and_write(
         &self,
         name: &Path,
         mode: OpenMode,
         offset: u64,
         bytes: &[u8],
-    ) -> Result<V::File, StateError> {
+    ) -> Result<V::File, CheckpointFileError> {
         let operation = match mode {
             OpenMode::CreateNew { .. } => CREATING,
             OpenMode::Read | OpenMode::ReadWrite => "opening",
@@ -347,19 +352,19 @@ impl<V: Vfs> Directory<V> {
         let mut file = self
             .vfs
             .open(name, mode)
-            .map_err(|error| failed(name, operation, error))?;
+            .map_err(|error| disk_error(name, operation, error))?;
         for (number, chunk) in bytes.chunks(WRITE_BYTES).enumerate() {
             let at = offset + (number * WRITE_BYTES) as u64;
             file.write_at(at, chunk)
-                .map_err(|error| failed(name, "writing", error))?;
+                .map_err(|error| disk_error(name, "writing", error))?;
         }
         Ok(file)
     }
 
-    fn remove(&self, name: &Path) -> Result<(), StateError> {
+    fn remove_file(&self, name: &Path) -> Result<(), CheckpointFileError> {
         self.vfs
             .remove(name)
-            .map_err(|error| failed(name, "removing", error))
+            .map_err(|error| disk_error(name, "removing", error))
     }
 
     fn segment_path(&self, id: SegmentId) -> PathBuf {
@@ -368,7 +373,7 @@ impl<V: Vfs> Directory<V> {
 }
 
 /// Manifests are read instead of mapped, because they are replaced while the member runs.
-fn read(file: &impl VfsFile) -> io::Result<Bytes> {
+fn read_whole_file(file: &impl VfsFile) -> io::Result<Bytes> {
     let length = usize::try_from(file.length()?).map_err(io::Error::other)?;
     let mut bytes = vec![0; length];
     let read = file.read_at(0, &mut bytes)?;
@@ -376,8 +381,8 @@ fn read(file: &impl VfsFile) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-fn failed(file: &Path, operation: &'static str, source: io::Error) -> StateError {
-    StateError::Disk {
+fn disk_error(file: &Path, operation: &'static str, source: io::Error) -> CheckpointFileError {
+    CheckpointFileError::Disk {
         file: file.to_owned(),
         operation,
         source,

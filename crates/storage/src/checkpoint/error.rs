@@ -10,7 +10,7 @@ pub(super) const CREATING: &str = "creating";
 
 /// A failed operation on the checkpoint's files. It must not be retried on the same files.
 #[derive(Debug, thiserror::Error)]
-pub enum StateError {
+pub enum CheckpointFileError {
     /// An I/O error.
     #[error("{}: {operation} failed", file.display())]
     Disk {
@@ -44,32 +44,32 @@ pub enum StateError {
         /// The segment's file.
         file: PathBuf,
         /// What is wrong.
-        damage: segment::Damage,
+        damage: segment::SegmentDamage,
     },
     /// A segment is valid but does not match its manifest entry.
     #[error(
         "{}: not the segment that the manifest lists; \
          restore this member from its peers or a backup (the file was not modified)", file.display()
     )]
-    OtherSegment {
+    SegmentMismatch {
         /// The segment's file.
         file: PathBuf,
     },
 }
 
-impl StateError {
+impl CheckpointFileError {
     /// Whether the disk is full or the quota is exceeded.
     #[must_use]
-    pub fn is_full_disk(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Self::Disk { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
     }
 
     /// Whether creating a file failed for lack of space or inodes. Nothing was written, so a retry is safe.
     #[must_use]
-    pub fn takes_no_file(&self) -> bool {
+    pub fn is_disk_full_on_create(&self) -> bool {
         let is_new = matches!(self, Self::Disk { operation, .. } if *operation == CREATING);
-        is_new && self.is_full_disk()
+        is_new && self.is_disk_full()
     }
 }
 

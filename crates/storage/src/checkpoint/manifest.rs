@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes};
 use kvorum_proto::ids::{LogIndex, Term};
 
 use super::ManifestDamage;
-use crate::segment::{Place, Segment, SegmentId};
+use crate::segment::{ChangeRevision, Segment, SegmentId};
 
 const MAGIC: [u8; 8] = *b"KVORUMmf";
 /// The version written, and the newest supported.
@@ -12,7 +12,7 @@ const VERSION: u32 = 1;
 /// Magic, version, number of segments, index, term, next segment, length of the body.
 const HEAD_BYTES: usize = 48;
 /// ID, length, checksum, first revision, last revision.
-const LISTED_BYTES: usize = 44;
+const SEGMENT_ENTRY_BYTES: usize = 44;
 const CHECKSUM_BYTES: usize = 4;
 
 /// Describes a checkpoint: the member's state at one log entry.
@@ -25,14 +25,14 @@ pub struct Manifest {
     /// The next unused segment ID.
     pub next_segment: SegmentId,
     /// The segments, in revision order. May be empty.
-    pub segments: Vec<Listed>,
+    pub segments: Vec<ListedSegment>,
     /// The state that is not in segments. Opaque to this crate.
     pub body: Bytes,
 }
 
 /// The manifest's entry for one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedSegment {
     /// Segment ID.
     pub id: SegmentId,
     /// Length of its file.
@@ -40,21 +40,21 @@ pub struct Listed {
     /// Checksum of its tables.
     pub checksum: u32,
     /// The first revision.
-    pub first: Place,
+    pub first: ChangeRevision,
     /// The last revision.
-    pub last: Place,
+    pub last: ChangeRevision,
 }
 
-impl Listed {
+impl ListedSegment {
     /// Describes an open segment.
     #[must_use]
-    pub fn of(segment: &Segment) -> Self {
-        Listed {
+    pub fn from_segment(segment: &Segment) -> Self {
+        ListedSegment {
             id: segment.id(),
             file_bytes: segment.file_bytes(),
             checksum: segment.checksum(),
-            first: segment.first(),
-            last: segment.last(),
+            first: segment.first_revision(),
+            last: segment.last_revision(),
         }
     }
 }
@@ -63,7 +63,7 @@ impl Manifest {
     /// Encodes the manifest file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let list_bytes = self.segments.len() * LISTED_BYTES;
+        let list_bytes = self.segments.len() * SEGMENT_ENTRY_BYTES;
         let length = HEAD_BYTES + list_bytes + self.body.len() + 2 * CHECKSUM_BYTES;
         let mut out = Vec::with_capacity(length);
         out.put_slice(&MAGIC);
@@ -77,8 +77,8 @@ impl Manifest {
             out.put_u64_le(listed.id.0);
             out.put_u64_le(listed.file_bytes);
             out.put_u32_le(listed.checksum);
-            put_place(listed.first, &mut out);
-            put_place(listed.last, &mut out);
+            encode_revision(listed.first, &mut out);
+            encode_revision(listed.last, &mut out);
         }
         out.put_u32_le(crc32c::crc32c(&out));
         out.put_slice(&self.body);
@@ -111,12 +111,13 @@ impl Manifest {
             return Err((8, ManifestDamage::Newer { found, known }));
         }
         let count = head.get_u32_le() as usize;
-        let list_end = HEAD_BYTES + count * LISTED_BYTES;
+        let list_end = HEAD_BYTES + count * SEGMENT_ENTRY_BYTES;
         let body_start = list_end + CHECKSUM_BYTES;
         if file.len() < body_start + CHECKSUM_BYTES {
             return Err(wrong_length);
         }
-        check(&file[..list_end], &file[list_end..body_start]).map_err(|damage| (0, damage))?;
+        verify_checksum(&file[..list_end], &file[list_end..body_start])
+            .map_err(|damage| (0, damage))?;
         let index = LogIndex(head.get_u64_le());
         let term = Term(head.get_u64_le());
         let next_segment = SegmentId(head.get_u64_le());
@@ -125,9 +126,11 @@ impl Manifest {
             return Err(wrong_length);
         }
         let body = file.slice(body_start..body_end);
-        check(&body, &file[body_end..]).map_err(|damage| (body_start as u64, damage))?;
+        verify_checksum(&body, &file[body_end..]).map_err(|damage| (body_start as u64, damage))?;
         let mut list = &file[HEAD_BYTES..list_end];
-        let segments: Vec<Listed> = (0..count).map(|_| listed(&mut list)).collect();
+        let segments: Vec<ListedSegment> = (0..count)
+            .map(|_| decode_listed_segment(&mut list))
+            .collect();
         let mut pairs = segments.iter().zip(segments.iter().skip(1));
         let ordered = segments.iter().all(|listed| listed.first <= listed.last)
             && pairs.all(|(a, b)| a.last < b.first);
@@ -144,7 +147,7 @@ impl Manifest {
     }
 }
 
-fn check(bytes: &[u8], mut checksum: &[u8]) -> Result<(), ManifestDamage> {
+fn verify_checksum(bytes: &[u8], mut checksum: &[u8]) -> Result<(), ManifestDamage> {
     let expected = checksum.get_u32_le();
     let actual = crc32c::crc32c(bytes);
     if actual == expected {
@@ -154,24 +157,24 @@ fn check(bytes: &[u8], mut checksum: &[u8]) -> Result<(), ManifestDamage> {
     }
 }
 
-fn put_place(revision: Place, out: &mut Vec<u8>) {
+fn encode_revision(revision: ChangeRevision, out: &mut Vec<u8>) {
     out.put_i64_le(revision.main);
     out.put_u32_le(u32::try_from(revision.sub).expect("sub revision fits in u32"));
 }
 
-fn place(list: &mut &[u8]) -> Place {
-    Place {
+fn decode_revision(list: &mut &[u8]) -> ChangeRevision {
+    ChangeRevision {
         main: list.get_i64_le(),
         sub: i64::from(list.get_u32_le()),
     }
 }
 
-fn listed(list: &mut &[u8]) -> Listed {
-    Listed {
+fn decode_listed_segment(list: &mut &[u8]) -> ListedSegment {
+    ListedSegment {
         id: SegmentId(list.get_u64_le()),
         file_bytes: list.get_u64_le(),
         checksum: list.get_u32_le(),
-        first: place(list),
-        last: place(list),
+        first: decode_revision(list),
+        last: decode_revision(list),
     }
 }

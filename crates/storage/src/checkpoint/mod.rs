@@ -22,9 +22,9 @@ mod manifest;
 #[cfg(test)]
 mod tests;
 
-pub use directory::Directory;
-pub use error::{ManifestDamage, StateError};
-pub use manifest::{Listed, Manifest};
+pub use directory::CheckpointDir;
+pub use error::{CheckpointFileError, ManifestDamage};
+pub use manifest::{ListedSegment, Manifest};
 
 /// File name of the manifest.
 pub const MANIFEST_NAME: &str = "manifest";
@@ -52,6 +52,6 @@ pub const FORMAT_WORD: &str = "kvorum-state";
 
 /// Returns the contents of the format file.
 #[must_use]
-pub fn format_mark() -> String {
+pub fn format_file_contents() -> String {
     format!("{FORMAT_WORD} {FORMAT}\n")
 }

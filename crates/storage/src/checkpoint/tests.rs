@@ -7,13 +7,13 @@ use kvorum_proto::ids::{LogIndex, Term};
 use proptest::prelude::*;
 
 use super::*;
-use crate::segment::{Builder, Entry, Place, Segment, SegmentId};
-use crate::vfs::crash_disk::{CrashDisk, Fate};
+use crate::segment::{ChangeRevision, Segment, SegmentBuilder, SegmentEntry, SegmentId};
+use crate::vfs::crash_disk::{CrashDisk, UnsyncedWrites};
 use crate::vfs::{DIRECTORY_MODE, FILE_MODE, OpenMode, Vfs, VfsFile as _};
 
-fn listed(id: u64, first: i64, last: i64) -> Listed {
-    let revision = |main| Place { main, sub: 3 };
-    Listed {
+fn listed_segment(id: u64, first: i64, last: i64) -> ListedSegment {
+    let revision = |main| ChangeRevision { main, sub: 3 };
+    ListedSegment {
         id: SegmentId(id),
         file_bytes: 4096 + id,
         checksum: 0xdead_beef,
@@ -22,20 +22,27 @@ fn listed(id: u64, first: i64, last: i64) -> Listed {
     }
 }
 
-fn sample() -> Manifest {
+fn sample_manifest() -> Manifest {
     Manifest {
         index: LogIndex(1234),
         term: Term(7),
         next_segment: SegmentId(9),
-        segments: vec![listed(5, 2, 10), listed(3, 11, 11), listed(8, 15, 900)],
+        segments: vec![
+            listed_segment(5, 2, 10),
+            listed_segment(3, 11, 11),
+            listed_segment(8, 15, 900),
+        ],
         body: Bytes::from_static(b"leases, alarms, members"),
     }
 }
 
 #[test]
-fn every_flipped_bit_of_a_manifest_is_refused() {
-    let file = sample().encode();
-    assert_eq!(Manifest::decode(&file.clone().into()), Ok(sample()));
+fn manifest_with_any_flipped_bit_is_rejected() {
+    let file = sample_manifest().encode();
+    assert_eq!(
+        Manifest::decode(&file.clone().into()),
+        Ok(sample_manifest())
+    );
     for at in 0..file.len() {
         for bit in 0..8 {
             let mut damaged = file.clone();
@@ -48,8 +55,8 @@ fn every_flipped_bit_of_a_manifest_is_refused() {
 }
 
 #[test]
-fn every_cut_and_every_extension_of_a_manifest_is_refused() {
-    let file = Bytes::from(sample().encode());
+fn truncated_or_extended_manifest_is_rejected() {
+    let file = Bytes::from(sample_manifest().encode());
     for length in 0..file.len() {
         Manifest::decode(&file.slice(..length)).expect_err("a truncated manifest must be rejected");
     }
@@ -59,14 +66,14 @@ fn every_cut_and_every_extension_of_a_manifest_is_refused() {
 }
 
 #[test]
-fn segments_out_of_order_are_refused() {
+fn manifest_with_unordered_segments_is_rejected() {
     for segments in [
-        vec![listed(1, 5, 9), listed(2, 9, 12)],
-        vec![listed(1, 5, 4)],
+        vec![listed_segment(1, 5, 9), listed_segment(2, 9, 12)],
+        vec![listed_segment(1, 5, 4)],
     ] {
         let manifest = Manifest {
             segments,
-            ..sample()
+            ..sample_manifest()
         };
         let refused = Manifest::decode(&manifest.encode().into());
         assert_eq!(refused, Err((48, ManifestDamage::Order)));
@@ -75,11 +82,11 @@ fn segments_out_of_order_are_refused() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_read_without_panic(
+    fn reading_corrupt_segment_never_panics(
         edits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
         length in any::<prop::sample::Index>(),
     ) {
-        let mut file = sample().encode();
+        let mut file = sample_manifest().encode();
         file.truncate(length.index(file.len() + 1));
         for (at, byte) in edits {
             if !file.is_empty() {
@@ -94,14 +101,14 @@ proptest! {
     }
 }
 
-fn place() -> PathBuf {
+fn state_dir() -> PathBuf {
     PathBuf::from("/state")
 }
 
-fn image(id: u64, revision: i64) -> Bytes {
-    let mut builder = Builder::new(SegmentId(id));
-    builder.push(&Entry {
-        place: Place {
+fn one_record_segment(id: u64, revision: i64) -> Bytes {
+    let mut builder = SegmentBuilder::new(SegmentId(id));
+    builder.push(&SegmentEntry {
+        revision: ChangeRevision {
             main: revision,
             sub: 0,
         },
@@ -117,13 +124,13 @@ fn image(id: u64, revision: i64) -> Bytes {
 }
 
 /// Adds one segment. Every third checkpoint also replaces all earlier segments.
-fn checkpoint(
-    directory: &Directory<CrashDisk>,
+fn write_checkpoint(
+    directory: &CheckpointDir<CrashDisk>,
     number: u64,
     open: &mut Vec<Segment>,
-) -> Result<(), StateError> {
+) -> Result<(), CheckpointFileError> {
     let write = |id, revision| {
-        let image = image(id, revision);
+        let image = one_record_segment(id, revision);
         let (front, back) = image.split_at(300);
         directory.write_segment(SegmentId(id), 0, front)?;
         directory.write_segment(SegmentId(id), 300, back)?;
@@ -135,12 +142,12 @@ fn checkpoint(
         open.push(write(2 * number + 1, number as i64 - 1)?);
     }
     open.push(write(2 * number, number as i64)?);
-    directory.sync_names()?;
+    directory.sync_directory()?;
     directory.replace_manifest(&Manifest {
         index: LogIndex(number),
         term: Term(1),
         next_segment: SegmentId(2 * number + 2),
-        segments: open.iter().map(Listed::of).collect(),
+        segments: open.iter().map(ListedSegment::from_segment).collect(),
         body: Bytes::from(vec![number as u8; 600]),
     })?;
     for segment in old {
@@ -150,25 +157,26 @@ fn checkpoint(
 }
 
 /// Returns the number of completed checkpoints.
-fn run(disk: &CrashDisk) -> u64 {
+fn write_checkpoints_until_crash(disk: &CrashDisk) -> u64 {
     let created = disk
-        .create_directory(&place(), DIRECTORY_MODE)
+        .create_directory(&state_dir(), DIRECTORY_MODE)
         .and_then(|()| disk.sync_directory(&PathBuf::from("/")));
     if created.is_err() {
         return 0;
     }
-    let directory = Directory::new(disk.clone(), place());
+    let directory = CheckpointDir::new(disk.clone(), state_dir());
     let mut open = Vec::new();
     let numbers = 1..=7;
-    let completed = numbers.take_while(|number| checkpoint(&directory, *number, &mut open).is_ok());
+    let completed =
+        numbers.take_while(|number| write_checkpoint(&directory, *number, &mut open).is_ok());
     completed.last().unwrap_or(0)
 }
 
 /// The disk must hold the last completed checkpoint or the next one.
-fn check_open(disk: &CrashDisk, completed: u64, context: &str) {
-    let directory = Directory::new(disk.clone(), place());
+fn assert_checkpoint_recovers(disk: &CrashDisk, completed: u64, context: &str) {
+    let directory = CheckpointDir::new(disk.clone(), state_dir());
     let manifest = directory
-        .manifest()
+        .load_manifest()
         .unwrap_or_else(|e| panic!("{context}: {e}"));
     let Some(manifest) = manifest else {
         return assert_eq!(completed, 0, "{context}: the manifest is lost");
@@ -181,47 +189,60 @@ fn check_open(disk: &CrashDisk, completed: u64, context: &str) {
     for listed in &manifest.segments {
         let opened = directory.open_segment(listed);
         let segment = opened.unwrap_or_else(|e| panic!("{context}: {e}"));
-        segment.at(0).unwrap_or_else(|e| panic!("{context}: {e}"));
+        segment
+            .read_row(0)
+            .unwrap_or_else(|e| panic!("{context}: {e}"));
     }
-    directory.remove_unlisted(&manifest.segments).unwrap();
-    let left = disk.list(&place()).unwrap().len();
-    assert_eq!(left, manifest.segments.len() + 1, "{context}: unlisted files remain");
+    directory.remove_leftover_files(&manifest.segments).unwrap();
+    let left = disk.list(&state_dir()).unwrap().len();
+    assert_eq!(
+        left,
+        manifest.segments.len() + 1,
+        "{context}: unlisted files remain"
+    );
 }
 
 #[test]
-fn a_crash_at_every_call_leaves_the_last_checkpoint_or_the_next() {
+fn crash_anywhere_leaves_old_or_new_checkpoint() {
     let disk = CrashDisk::new();
-    assert_eq!(run(&disk), 7);
-    check_open(&disk, 7, "without a crash");
-    let calls = disk.calls();
+    assert_eq!(write_checkpoints_until_crash(&disk), 7);
+    assert_checkpoint_recovers(&disk, 7, "without a crash");
+    let calls = disk.mutating_call_count();
     assert!(calls > 60, "too few disk calls for a meaningful test");
     for at in 1..=calls {
         let disk = CrashDisk::new();
-        disk.crash_in(at);
-        let completed = run(&disk);
-        let torn = [1, 2, 3].map(|seed| Fate::Torn {
+        disk.crash_on_nth_call(at);
+        let completed = write_checkpoints_until_crash(&disk);
+        let torn = [1, 2, 3].map(|seed| UnsyncedWrites::Torn {
             seed: at << 8 ^ seed,
         });
-        for mode in [Fate::Lost, Fate::Kept].into_iter().chain(torn) {
+        for mode in [UnsyncedWrites::Lost, UnsyncedWrites::Kept]
+            .into_iter()
+            .chain(torn)
+        {
             let recovered = disk.after_crash(mode);
-            if recovered.exists(&place()).unwrap() {
-                check_open(&recovered, completed, &format!("crash at call {at}, {mode:?}"));
+            if recovered.exists(&state_dir()).unwrap() {
+                assert_checkpoint_recovers(
+                    &recovered,
+                    completed,
+                    &format!("crash at call {at}, {mode:?}"),
+                );
             }
         }
     }
 }
 
 #[test]
-fn another_segment_of_the_same_number_is_refused_by_name() {
+fn missing_or_swapped_segment_error_names_the_file() {
     let disk = CrashDisk::new();
-    assert_eq!(run(&disk), 7);
-    let directory = Directory::new(disk.clone(), place());
-    let manifest = directory.manifest().unwrap().unwrap();
+    assert_eq!(write_checkpoints_until_crash(&disk), 7);
+    let directory = CheckpointDir::new(disk.clone(), state_dir());
+    let manifest = directory.load_manifest().unwrap().unwrap();
     let listed = manifest.segments[0];
     directory.remove_segment(listed.id).unwrap();
     let error = directory.open_segment(&listed).unwrap_err().to_string();
     assert_eq!(error, "/state/000000000000000d.seg: opening failed");
-    let replacement = image(listed.id.0, 77);
+    let replacement = one_record_segment(listed.id.0, 77);
     directory.write_segment(listed.id, 0, &replacement).unwrap();
     let error = directory.open_segment(&listed).unwrap_err().to_string();
     assert!(
@@ -232,25 +253,27 @@ fn another_segment_of_the_same_number_is_refused_by_name() {
 /// A checkpoint and a received snapshot are written by different threads. With a shared temporary name, one
 /// could install the other's half-written manifest.
 #[test]
-fn a_manifest_that_another_thread_writes_is_left_alone() {
+fn concurrent_manifest_writers_use_separate_temp_files() {
     let disk = CrashDisk::new();
-    assert_eq!(run(&disk), 7);
-    let directory = Directory::new(disk.clone(), place());
+    assert_eq!(write_checkpoints_until_crash(&disk), 7);
+    let directory = CheckpointDir::new(disk.clone(), state_dir());
     let begin = |name: &str| {
         let create = OpenMode::CreateNew { mode: FILE_MODE };
-        let mut file = disk.open(&place().join(name), create).unwrap();
+        let mut file = disk.open(&state_dir().join(name), create).unwrap();
         file.write_at(0, b"half").unwrap();
     };
-    let is_there = |name: &str| disk.exists(&place().join(name)).unwrap();
+    let is_there = |name: &str| disk.exists(&state_dir().join(name)).unwrap();
     begin(NEXT_MANIFEST_NAME);
-    directory.write_received(&sample()).unwrap();
+    directory
+        .write_received_manifest(&sample_manifest())
+        .unwrap();
     assert!(is_there(NEXT_MANIFEST_NAME));
     begin(NEXT_RECEIVED_MANIFEST_NAME);
-    directory.replace_manifest(&sample()).unwrap();
+    directory.replace_manifest(&sample_manifest()).unwrap();
     assert!(is_there(NEXT_RECEIVED_MANIFEST_NAME));
-    assert_eq!(directory.manifest().unwrap(), Some(sample()));
+    assert_eq!(directory.load_manifest().unwrap(), Some(sample_manifest()));
     // The next start removes both temporary files.
     begin(NEXT_MANIFEST_NAME);
-    directory.remove_unlisted(&[]).unwrap();
+    directory.remove_leftover_files(&[]).unwrap();
     assert!(!is_there(NEXT_MANIFEST_NAME) && !is_there(NEXT_RECEIVED_MANIFEST_NAME));
 }

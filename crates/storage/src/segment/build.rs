@@ -3,36 +3,36 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
 
-use super::keys::{KeyRow, KeysWriter};
-use super::layout::{self, RowsWriter};
-use super::{Entry, SegmentId};
+use super::keys::{KeyTableRow, KeyTableWriter};
+use super::layout::{self, RevisionTableWriter};
+use super::{SegmentEntry, SegmentId};
 
 /// Encodes a segment incrementally; only the tables stay in memory until the end.
 /// [`super::HISTORY_SEGMENT_BYTES`] take about 10 ms, so use it in the background.
 #[derive(Debug)]
-pub struct Builder {
+pub struct SegmentBuilder {
     id: SegmentId,
     /// Output that the caller has not taken yet.
-    image: BytesMut,
-    taken: u64,
-    rows: RowsWriter,
+    buffer: BytesMut,
+    emitted_bytes: u64,
+    rows: RevisionTableWriter,
     key_bytes: Vec<u8>,
     /// Where in `key_bytes` each key begins, and its length.
-    keys: Vec<(u32, u32, KeyRow)>,
+    keys: Vec<(u32, u32, KeyTableRow)>,
     stored_bytes: u64,
 }
 
-impl Builder {
+impl SegmentBuilder {
     /// Creates an empty builder.
     #[must_use]
     pub fn new(id: SegmentId) -> Self {
         let mut buffer = BytesMut::new();
-        buffer.put_slice(&layout::header(id));
-        Builder {
+        buffer.put_slice(&layout::encode_header(id));
+        SegmentBuilder {
             id,
-            image: buffer,
-            taken: 0,
-            rows: RowsWriter::default(),
+            buffer,
+            emitted_bytes: 0,
+            rows: RevisionTableWriter::default(),
             key_bytes: Vec::new(),
             keys: Vec::new(),
             stored_bytes: 0,
@@ -44,20 +44,20 @@ impl Builder {
     /// # Panics
     ///
     /// If revisions do not ascend, `encoded` does not start with the key, or the segment reaches 4 GiB.
-    pub fn push(&mut self, entry: &Entry<'_>) {
+    pub fn push(&mut self, entry: &SegmentEntry<'_>) {
         let encoded = entry.encoded;
         self.rows
-            .push(entry.place, self.frame_bytes(), entry.frees_bytes);
-        layout::put_frame(entry.place, entry.frees_bytes, encoded, &mut self.image);
+            .push(entry.revision, self.frame_bytes(), entry.frees_bytes);
+        layout::put_frame(entry.revision, entry.frees_bytes, encoded, &mut self.buffer);
         let front = match entry.key.len() {
             0 => 0,
             length => 1 + encoded_len_varint(length as u64),
         };
-        let start = self.image.len() - encoded.len() + front;
-        let key = &self.image[start..start + entry.key.len()];
+        let start = self.buffer.len() - encoded.len() + front;
+        let key = &self.buffer[start..start + entry.key.len()];
         assert_eq!(key, entry.key, "the encoded pair begins with its key");
-        let row = KeyRow {
-            place: entry.place,
+        let row = KeyTableRow {
+            revision: entry.revision,
             create_revision: entry.create_revision,
             version: entry.version,
             lease: entry.lease,
@@ -73,13 +73,13 @@ impl Builder {
     /// Bytes of the file so far, without its tables.
     #[must_use]
     pub fn frame_bytes(&self) -> u64 {
-        self.taken + self.image.len() as u64
+        self.emitted_bytes + self.buffer.len() as u64
     }
 
     /// Returns the bytes encoded since the last call.
-    pub fn take(&mut self) -> Bytes {
-        self.taken += self.image.len() as u64;
-        self.image.split().freeze()
+    pub fn take_chunk(&mut self) -> Bytes {
+        self.emitted_bytes += self.buffer.len() as u64;
+        self.buffer.split().freeze()
     }
 
     /// Returns the rest of the file.
@@ -89,22 +89,26 @@ impl Builder {
     /// If no change was added.
     #[must_use]
     pub fn finish(mut self) -> Bytes {
-        let first = self.rows.first_main().expect("a segment holds a change");
+        let first = self
+            .rows
+            .first_main_revision()
+            .expect("a segment holds a change");
         let key_bytes = &self.key_bytes;
-        let key = |(start, length, _): &(u32, u32, KeyRow)| {
+        let key = |(start, length, _): &(u32, u32, KeyTableRow)| {
             let start = *start as usize;
             &key_bytes[start..start + *length as usize]
         };
         // The sort is stable, so each key's changes stay in revision order.
         self.keys.sort_by(|a, b| key(a).cmp(key(b)));
-        let mut keys = KeysWriter::new(first);
+        let mut keys = KeyTableWriter::new(first);
         for entry in &self.keys {
             keys.push(key(entry), &entry.2);
         }
         let frames_end = self.frame_bytes();
         let keys = keys.finish();
-        let footer = layout::footer(self.id, frames_end, self.rows, &keys, self.stored_bytes);
-        self.image.unsplit(footer);
-        self.image.freeze()
+        let footer =
+            layout::encode_footer(self.id, frames_end, self.rows, &keys, self.stored_bytes);
+        self.buffer.unsplit(footer);
+        self.buffer.freeze()
     }
 }

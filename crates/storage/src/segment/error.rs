@@ -5,21 +5,21 @@ use super::SegmentId;
 /// Corruption in a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("segment {}: damaged at offset {offset}: {fault}", segment.file_name())]
-pub struct Damage {
+pub struct SegmentDamage {
     /// The damaged segment.
     pub segment: SegmentId,
     /// File offset.
     pub offset: u64,
     /// What is wrong there.
-    pub fault: Fault,
+    pub fault: SegmentDamageKind,
 }
 
 /// The kind of corruption in a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum SegmentDamageKind {
     /// The file is shorter than header plus trailer.
     #[error("file is truncated at {length} bytes")]
-    Short {
+    Truncated {
         /// Length of the file, in bytes.
         length: u64,
     },

@@ -6,14 +6,14 @@
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::error::{Damage, Fault};
-use super::{Place, SegmentId};
+use super::error::{SegmentDamage, SegmentDamageKind};
+use super::{ChangeRevision, SegmentId};
 
 /// A row of the key table, without the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyRow {
+pub struct KeyTableRow {
     /// The revision of the change.
-    pub place: Place,
+    pub revision: ChangeRevision,
     /// The revision at which the key was last created; 0 for a tombstone.
     pub create_revision: i64,
     /// Number of puts since the key was last created; 0 for a tombstone.
@@ -26,33 +26,33 @@ pub struct KeyRow {
 
 /// Rows must be added in order of key, then revision.
 #[derive(Debug)]
-pub(super) struct KeysWriter {
+pub(super) struct KeyTableWriter {
     first_main: i64,
     last_key: Vec<u8>,
     bytes: Vec<u8>,
 }
 
-impl KeysWriter {
+impl KeyTableWriter {
     /// `first_main` is the segment's first store revision.
     pub(super) fn new(first_main: i64) -> Self {
-        KeysWriter {
+        KeyTableWriter {
             first_main,
             last_key: Vec::new(),
             bytes: Vec::new(),
         }
     }
 
-    pub(super) fn push(&mut self, key: &[u8], row: &KeyRow) {
-        let shared = shared_bytes(&self.last_key, key);
+    pub(super) fn push(&mut self, key: &[u8], row: &KeyTableRow) {
+        let shared = common_prefix_len(&self.last_key, key);
         let out = &mut self.bytes;
         encode_varint(shared as u64, out);
         encode_varint((key.len() - shared) as u64, out);
         out.extend_from_slice(&key[shared..]);
-        encode_varint((row.place.main - self.first_main) as u64, out);
-        encode_varint(row.place.sub as u64, out);
+        encode_varint((row.revision.main - self.first_main) as u64, out);
+        encode_varint(row.revision.sub as u64, out);
         encode_varint(row.version as u64, out);
         if row.version != 0 {
-            encode_varint((row.place.main - row.create_revision) as u64, out);
+            encode_varint((row.revision.main - row.create_revision) as u64, out);
             encode_varint(row.lease as u64, out);
         }
         encode_varint(u64::from(row.stored_bytes), out);
@@ -65,25 +65,25 @@ impl KeysWriter {
     }
 }
 
-fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 /// Reads a key table in order of key, then revision.
 #[derive(Clone, Debug)]
-pub struct Keys {
+pub struct KeyTableCursor {
     segment: SegmentId,
     first_main: i64,
     /// Offset in the file at which the table ends.
     end: u64,
     rest: Bytes,
     key: Vec<u8>,
-    row: Option<KeyRow>,
+    row: Option<KeyTableRow>,
 }
 
-impl Keys {
+impl KeyTableCursor {
     pub(super) fn new(segment: SegmentId, first_main: i64, end: u64, table: Bytes) -> Self {
-        Keys {
+        KeyTableCursor {
             segment,
             first_main,
             end,
@@ -93,22 +93,22 @@ impl Keys {
         }
     }
 
-    /// Returns the next row, or `None` at the end. [`Keys::key`] then returns its key.
+    /// Returns the next row, or `None` at the end. [`KeyTableCursor::key`] then returns its key.
     ///
     /// # Errors
     ///
-    /// [`Damage`] if the row is malformed.
-    pub fn advance(&mut self) -> Result<Option<KeyRow>, Damage> {
+    /// [`SegmentDamage`] if the row is malformed.
+    pub fn advance(&mut self) -> Result<Option<KeyTableRow>, SegmentDamage> {
         self.row = None;
         if self.rest.is_empty() {
             return Ok(None);
         }
         let mut rest: &[u8] = &self.rest;
         let Some(row) = decode_row(&mut rest, &mut self.key, self.first_main) else {
-            return Err(Damage {
+            return Err(SegmentDamage {
                 segment: self.segment,
                 offset: self.end - self.rest.len() as u64,
-                fault: Fault::KeyTable,
+                fault: SegmentDamageKind::KeyTable,
             });
         };
         let used = self.rest.len() - rest.len();
@@ -125,15 +125,15 @@ impl Keys {
 
     /// The current row.
     #[must_use]
-    pub fn row(&self) -> Option<KeyRow> {
+    pub fn row(&self) -> Option<KeyTableRow> {
         self.row
     }
 }
 
 /// `key` holds the previous key and is updated in place.
-fn decode_row(rest: &mut &[u8], key: &mut Vec<u8>, first_main: i64) -> Option<KeyRow> {
-    let shared = usize::try_from(number(rest)?).ok()?;
-    let suffix_len = usize::try_from(number(rest)?).ok()?;
+fn decode_row(rest: &mut &[u8], key: &mut Vec<u8>, first_main: i64) -> Option<KeyTableRow> {
+    let shared = usize::try_from(read_varint(rest)?).ok()?;
+    let suffix_len = usize::try_from(read_varint(rest)?).ok()?;
     if shared > key.len() {
         return None;
     }
@@ -141,25 +141,25 @@ fn decode_row(rest: &mut &[u8], key: &mut Vec<u8>, first_main: i64) -> Option<Ke
     key.truncate(shared);
     key.extend_from_slice(suffix);
     *rest = remainder;
-    let main = first_main.checked_add_unsigned(number(rest)?)?;
-    let sub = i64::from(u32::try_from(number(rest)?).ok()?);
-    let version = i64::try_from(number(rest)?).ok()?;
+    let main = first_main.checked_add_unsigned(read_varint(rest)?)?;
+    let sub = i64::from(u32::try_from(read_varint(rest)?).ok()?);
+    let version = i64::try_from(read_varint(rest)?).ok()?;
     let (create_revision, lease) = match version {
         0 => (0, 0),
         _ => (
-            main.checked_sub_unsigned(number(rest)?)?,
-            number(rest)? as i64,
+            main.checked_sub_unsigned(read_varint(rest)?)?,
+            read_varint(rest)? as i64,
         ),
     };
-    Some(KeyRow {
-        place: Place { main, sub },
+    Some(KeyTableRow {
+        revision: ChangeRevision { main, sub },
         create_revision,
         version,
         lease,
-        stored_bytes: u32::try_from(number(rest)?).ok()?,
+        stored_bytes: u32::try_from(read_varint(rest)?).ok()?,
     })
 }
 
-fn number(rest: &mut &[u8]) -> Option<u64> {
+fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     decode_varint(rest).ok()
 }

@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
-use super::{Place, SegmentId};
+use super::{ChangeRevision, SegmentId};
 
 /// First bytes of every segment file.
 pub(super) const MAGIC: [u8; 8] = *b"KVORUMsg";
@@ -24,7 +24,7 @@ pub(super) const ROWS_PER_SUM: usize = 64;
 /// Size of one running total.
 pub(super) const SUM_BYTES: usize = 8;
 
-pub(super) fn header(id: SegmentId) -> [u8; HEADER_BYTES] {
+pub(super) fn encode_header(id: SegmentId) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
     header[8..12].copy_from_slice(&VERSION.to_le_bytes());
@@ -33,20 +33,25 @@ pub(super) fn header(id: SegmentId) -> [u8; HEADER_BYTES] {
 }
 
 /// One per block, plus the grand total.
-pub(super) fn sums(rows: usize) -> usize {
+pub(super) fn running_total_count(rows: usize) -> usize {
     rows.div_ceil(ROWS_PER_SUM) + 1
 }
 
 /// Covers the revision too, so that a corrupt table row is detected.
-pub(super) fn frame_checksum(revision: Place, content: &[u8]) -> u32 {
+pub(super) fn frame_checksum(revision: ChangeRevision, content: &[u8]) -> u32 {
     let mut bytes = [0; 12];
     bytes[..8].copy_from_slice(&revision.main.to_le_bytes());
-    bytes[8..].copy_from_slice(&sub(revision).to_le_bytes());
+    bytes[8..].copy_from_slice(&sub_revision_as_u32(revision).to_le_bytes());
     crc32c::crc32c_append(crc32c::crc32c(&bytes), content)
 }
 
 /// Appends the frame of a change.
-pub(super) fn put_frame(revision: Place, frees_bytes: u64, encoded: &[u8], out: &mut BytesMut) {
+pub(super) fn put_frame(
+    revision: ChangeRevision,
+    frees_bytes: u64,
+    encoded: &[u8],
+    out: &mut BytesMut,
+) {
     out.reserve(CHECKSUM_BYTES + encoded_len_varint(frees_bytes) + encoded.len());
     let at = out.len();
     out.put_u32_le(0);
@@ -56,22 +61,22 @@ pub(super) fn put_frame(revision: Place, frees_bytes: u64, encoded: &[u8], out: 
     out[at..at + CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
 }
 
-fn sub(revision: Place) -> u32 {
+fn sub_revision_as_u32(revision: ChangeRevision) -> u32 {
     u32::try_from(revision.sub).expect("a request makes fewer than 2^32 changes")
 }
 
 /// Builds the revision table and the running totals of freed bytes.
 #[derive(Debug, Default)]
-pub(super) struct RowsWriter {
+pub(super) struct RevisionTableWriter {
     rows: Vec<u8>,
     sums: Vec<u8>,
     count: usize,
-    last: Option<Place>,
+    last: Option<ChangeRevision>,
     frees_bytes: u64,
 }
 
-impl RowsWriter {
-    pub(super) fn push(&mut self, revision: Place, offset: u64, frees_bytes: u64) {
+impl RevisionTableWriter {
+    pub(super) fn push(&mut self, revision: ChangeRevision, offset: u64, frees_bytes: u64) {
         assert!(revision.main >= 0, "revisions are not negative");
         assert!(self.last < Some(revision), "revisions must ascend");
         let offset = u32::try_from(offset).expect("a segment is sealed long before 4 GiB");
@@ -79,7 +84,7 @@ impl RowsWriter {
             self.sums.put_u64_le(self.frees_bytes);
         }
         self.rows.put_i64_le(revision.main);
-        self.rows.put_u32_le(sub(revision));
+        self.rows.put_u32_le(sub_revision_as_u32(revision));
         self.rows.put_u32_le(offset);
         self.frees_bytes += frees_bytes;
         self.count += 1;
@@ -90,7 +95,7 @@ impl RowsWriter {
         self.count
     }
 
-    pub(super) fn first_main(&self) -> Option<i64> {
+    pub(super) fn first_main_revision(&self) -> Option<i64> {
         let bytes = self.rows.first_chunk::<8>()?;
         Some(i64::from_le_bytes(*bytes))
     }
@@ -103,10 +108,10 @@ impl RowsWriter {
 }
 
 /// Everything after the frames: revision table, running totals, key table, trailer.
-pub(super) fn footer(
+pub(super) fn encode_footer(
     id: SegmentId,
     frames_end: u64,
-    rows: RowsWriter,
+    rows: RevisionTableWriter,
     keys: &[u8],
     stored_bytes: u64,
 ) -> BytesMut {
@@ -122,7 +127,7 @@ pub(super) fn footer(
     out.put_u64_le(frames_end);
     out.put_u64_le(keys_offset);
     out.put_u64_le(stored_bytes);
-    let checksum = crc32c::crc32c_append(crc32c::crc32c(&header(id)), &out);
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&encode_header(id)), &out);
     out.put_u32_le(checksum);
     out.put_slice(&END_MAGIC);
     out

@@ -5,17 +5,17 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::ahead::Ahead;
-use super::keys::KeysWriter;
-use super::layout::{self, HEADER_BYTES, RowsWriter};
-use super::{Damage, KeyRow, MergedKeys, Place, Segment, SegmentId};
+use super::keys::KeyTableWriter;
+use super::layout::{self, HEADER_BYTES, RevisionTableWriter};
+use super::read_ahead::ReadAhead;
+use super::{ChangeRevision, KeyTableRow, MergedKeyTables, Segment, SegmentDamage, SegmentId};
 
 /// Key table rows to merge per KiB of step budget.
 const KEY_ROWS_PER_KIB: usize = 16;
 
 /// The output of one encoding or merge step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MergeStep {
+pub enum SegmentChunk {
     /// The next bytes of the file. May be empty.
     Chunk(Bytes),
     /// The last bytes of the file.
@@ -26,22 +26,22 @@ pub enum MergeStep {
 
 /// An incremental merge of adjacent segments.
 #[derive(Debug)]
-pub struct Merge {
+pub struct SegmentMerger {
     id: SegmentId,
     sources: Vec<Segment>,
     /// For each source, a bitmap of the kept rows.
     kept: Vec<Vec<u64>>,
     source: usize,
     row: usize,
-    ahead: Ahead,
+    read_ahead: ReadAhead,
     offset: u64,
-    rows: RowsWriter,
-    keys: Option<(MergedKeys, KeysWriter)>,
+    rows: RevisionTableWriter,
+    keys: Option<(MergedKeyTables, KeyTableWriter)>,
     stored_bytes: u64,
     out: BytesMut,
 }
 
-impl Merge {
+impl SegmentMerger {
     /// `sources` must be in revision order.
     ///
     /// # Panics
@@ -51,24 +51,24 @@ impl Merge {
     pub fn new(id: SegmentId, sources: Vec<Segment>) -> Self {
         let mut pairs = sources.iter().zip(sources.iter().skip(1));
         assert!(
-            pairs.all(|(a, b)| a.last() < b.first()),
+            pairs.all(|(a, b)| a.last_revision() < b.first_revision()),
             "source segments must be ordered and must not overlap"
         );
         let kept = sources
             .iter()
-            .map(|source| vec![0; source.changes().div_ceil(64)])
+            .map(|source| vec![0; source.change_count().div_ceil(64)])
             .collect();
         let mut out = BytesMut::new();
-        out.extend_from_slice(&layout::header(id));
-        Merge {
+        out.extend_from_slice(&layout::encode_header(id));
+        SegmentMerger {
             id,
             sources,
             kept,
             source: 0,
             row: 0,
-            ahead: Ahead::default(),
+            read_ahead: ReadAhead::default(),
             offset: HEADER_BYTES as u64,
-            rows: RowsWriter::default(),
+            rows: RevisionTableWriter::default(),
             keys: None,
             stored_bytes: 0,
             out,
@@ -92,51 +92,54 @@ impl Merge {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if a source is corrupt. The merge must be abandoned.
+    /// [`SegmentDamage`] if a source is corrupt. The merge must be abandoned.
     ///
     /// # Panics
     ///
     /// If the merge has already finished.
-    pub fn step(
+    pub fn next_chunk(
         &mut self,
         budget_bytes: usize,
-        mut keep: impl FnMut(Place) -> bool,
-    ) -> Result<MergeStep, Damage> {
+        mut keep: impl FnMut(ChangeRevision) -> bool,
+    ) -> Result<SegmentChunk, SegmentDamage> {
         let mut visited = 0;
         while visited < budget_bytes.max(1) && self.source < self.sources.len() {
-            visited += self.copy_row(&mut keep)?;
+            visited += self.copy_next_row_if_kept(&mut keep)?;
         }
         if self.source < self.sources.len() {
-            return Ok(MergeStep::Chunk(self.out.split().freeze()));
+            return Ok(SegmentChunk::Chunk(self.out.split().freeze()));
         }
-        let Some(first_main) = self.rows.first_main() else {
-            return Ok(MergeStep::Empty);
+        let Some(first_main) = self.rows.first_main_revision() else {
+            return Ok(SegmentChunk::Empty);
         };
         if self.keys.is_none() {
             for source in &self.sources {
-                source.will_need(source.tables());
+                source.prefetch(source.tables_byte_range());
             }
-            let merged = MergedKeys::new(&self.sources)?;
-            self.keys = Some((merged, KeysWriter::new(first_main)));
+            let merged = MergedKeyTables::new(&self.sources)?;
+            self.keys = Some((merged, KeyTableWriter::new(first_main)));
         }
         let rows_max = (budget_bytes / 1024 + 1) * KEY_ROWS_PER_KIB;
-        if !self.merge_keys(rows_max)? {
-            return Ok(MergeStep::Chunk(self.out.split().freeze()));
+        if !self.merge_key_tables(rows_max)? {
+            return Ok(SegmentChunk::Chunk(self.out.split().freeze()));
         }
         self.finish()
     }
 
     /// Returns the cost in bytes.
-    fn copy_row(&mut self, keep: &mut impl FnMut(Place) -> bool) -> Result<usize, Damage> {
+    fn copy_next_row_if_kept(
+        &mut self,
+        keep: &mut impl FnMut(ChangeRevision) -> bool,
+    ) -> Result<usize, SegmentDamage> {
         let source = &self.sources[self.source];
         let row = self.row;
-        let revision = source.place(row);
+        let revision = source.revision_at(row);
         let mut cost = layout::ROW_BYTES;
         if keep(revision) {
-            self.ahead.reach(source, row);
+            self.read_ahead.prefetch_from(source, row);
             // Verify the checksum before copying the raw frame.
-            let change = source.at(row)?;
-            let frame = source.frame(row)?;
+            let change = source.read_row(row)?;
+            let frame = source.raw_frame(row)?;
             self.kept[self.source][row / 64] |= 1 << (row % 64);
             self.rows.push(revision, self.offset, change.frees_bytes);
             self.out.extend_from_slice(frame);
@@ -144,16 +147,16 @@ impl Merge {
             cost += frame.len();
         }
         self.row += 1;
-        if self.row == source.changes() {
+        if self.row == source.change_count() {
             self.source += 1;
             self.row = 0;
-            self.ahead = Ahead::default();
+            self.read_ahead = ReadAhead::default();
         }
         Ok(cost)
     }
 
     /// Returns whether all rows are done.
-    fn merge_keys(&mut self, rows_max: usize) -> Result<bool, Damage> {
+    fn merge_key_tables(&mut self, rows_max: usize) -> Result<bool, SegmentDamage> {
         let Some((merged, keys)) = &mut self.keys else {
             return Ok(false);
         };
@@ -161,7 +164,7 @@ impl Merge {
             let Some(row) = merged.advance()? else {
                 return Ok(true);
             };
-            if is_kept(&self.sources, &self.kept, merged.source(), &row) {
+            if is_row_kept(&self.sources, &self.kept, merged.segment_index(), &row) {
                 keys.push(merged.key(), &row);
                 self.stored_bytes += u64::from(row.stored_bytes);
             }
@@ -169,23 +172,23 @@ impl Merge {
         Ok(false)
     }
 
-    fn finish(&mut self) -> Result<MergeStep, Damage> {
+    fn finish(&mut self) -> Result<SegmentChunk, SegmentDamage> {
         // Verify the tables again, or the new checksum would hide corruption since they were opened.
         for source in &self.sources {
-            source.check_tables()?;
+            source.verify_table_checksum()?;
         }
         let keys = self.keys.take().map(|(_, keys)| keys.finish());
         let keys = keys.expect("the key tables are merged before the end");
         let rows = std::mem::take(&mut self.rows);
-        let footer = layout::footer(self.id, self.offset, rows, &keys, self.stored_bytes);
+        let footer = layout::encode_footer(self.id, self.offset, rows, &keys, self.stored_bytes);
         let mut out = self.out.split();
         out.unsplit(footer);
-        Ok(MergeStep::Last(out.freeze()))
+        Ok(SegmentChunk::Last(out.freeze()))
     }
 }
 
-fn is_kept(sources: &[Segment], kept: &[Vec<u64>], source: usize, row: &KeyRow) -> bool {
-    let number = sources[source].lower_bound(row.place);
+fn is_row_kept(sources: &[Segment], kept: &[Vec<u64>], source: usize, row: &KeyTableRow) -> bool {
+    let number = sources[source].lower_bound(row.revision);
     kept[source]
         .get(number / 64)
         .is_some_and(|bits| bits & (1 << (number % 64)) != 0)

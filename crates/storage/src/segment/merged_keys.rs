@@ -2,42 +2,43 @@
 
 use std::cmp::Ordering;
 
-use super::{Damage, KeyRow, Keys, Segment};
+use super::{KeyTableCursor, KeyTableRow, Segment, SegmentDamage};
 
 /// Reads the key tables of several segments in order of key, then revision.
 ///
 /// Uses a loser tree, so each step costs one comparison per level.
 #[derive(Debug)]
-pub struct MergedKeys {
-    players: Vec<Keys>,
+pub struct MergedKeyTables {
+    cursors: Vec<KeyTableCursor>,
     /// Each inner node's loser, from index 1. Index 0 is the overall winner.
     losers: Vec<usize>,
-    begun: bool,
+    started: bool,
 }
 
-impl MergedKeys {
+impl MergedKeyTables {
     /// Starts before the first row. `segments` may be empty.
     ///
     /// # Errors
     ///
-    /// [`Damage`] when the first row of a table cannot be read.
-    pub fn new<'a>(segments: impl IntoIterator<Item = &'a Segment>) -> Result<Self, Damage> {
-        let mut cursors: Vec<Keys> = segments.into_iter().map(Segment::keys).collect();
+    /// [`SegmentDamage`] when the first row of a table cannot be read.
+    pub fn new<'a>(segments: impl IntoIterator<Item = &'a Segment>) -> Result<Self, SegmentDamage> {
+        let mut cursors: Vec<KeyTableCursor> =
+            segments.into_iter().map(Segment::key_table).collect();
         for cursor in &mut cursors {
             cursor.advance()?;
         }
         let count = cursors.len();
-        let mut merged = MergedKeys {
-            players: cursors,
+        let mut merged = MergedKeyTables {
+            cursors,
             losers: vec![0; count],
-            begun: false,
+            started: false,
         };
         // Each node's winner. The leaf of cursor i is node `count + i`.
         let mut winners: Vec<usize> = (0..count).map(|node| node.saturating_sub(count)).collect();
         winners.extend(0..count);
         for node in (1..count).rev() {
             let (left, right) = (winners[2 * node], winners[2 * node + 1]);
-            let (winner, loser) = merged.play(left, right);
+            let (winner, loser) = merged.order_cursors(left, right);
             winners[node] = winner;
             merged.losers[node] = loser;
         }
@@ -51,17 +52,17 @@ impl MergedKeys {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if a row is malformed.
-    pub fn advance(&mut self) -> Result<Option<KeyRow>, Damage> {
+    /// [`SegmentDamage`] if a row is malformed.
+    pub fn advance(&mut self) -> Result<Option<KeyTableRow>, SegmentDamage> {
         let Some(&winner) = self.losers.first() else {
             return Ok(None);
         };
-        if self.begun {
-            self.players[winner].advance()?;
-            self.replay(winner);
+        if self.started {
+            self.cursors[winner].advance()?;
+            self.update_loser_tree(winner);
         }
-        self.begun = true;
-        Ok(self.players[self.losers[0]].row())
+        self.started = true;
+        Ok(self.cursors[self.losers[0]].row())
     }
 
     /// The current row's key.
@@ -69,21 +70,21 @@ impl MergedKeys {
     pub fn key(&self) -> &[u8] {
         self.losers
             .first()
-            .map_or(&[], |winner| self.players[*winner].key())
+            .map_or(&[], |winner| self.cursors[*winner].key())
     }
 
     /// The index of the segment that the current row came from.
     #[must_use]
-    pub fn source(&self) -> usize {
+    pub fn segment_index(&self) -> usize {
         self.losers.first().copied().unwrap_or(0)
     }
 
     /// Repeats the comparisons from a cursor's leaf up to the root.
-    fn replay(&mut self, cursor: usize) {
+    fn update_loser_tree(&mut self, cursor: usize) {
         let mut winner = cursor;
-        let mut node = (self.players.len() + cursor) / 2;
+        let mut node = (self.cursors.len() + cursor) / 2;
         while node > 0 {
-            let (better, worse) = self.play(winner, self.losers[node]);
+            let (better, worse) = self.order_cursors(winner, self.losers[node]);
             winner = better;
             self.losers[node] = worse;
             node /= 2;
@@ -92,10 +93,13 @@ impl MergedKeys {
     }
 
     /// Returns the smaller cursor first. An exhausted cursor sorts last.
-    fn play(&self, a: usize, b: usize) -> (usize, usize) {
-        let (left, right) = (&self.players[a], &self.players[b]);
+    fn order_cursors(&self, a: usize, b: usize) -> (usize, usize) {
+        let (left, right) = (&self.cursors[a], &self.cursors[b]);
         let order = match (left.row(), right.row()) {
-            (Some(l), Some(r)) => left.key().cmp(right.key()).then(l.place.cmp(&r.place)),
+            (Some(l), Some(r)) => left
+                .key()
+                .cmp(right.key())
+                .then(l.revision.cmp(&r.revision)),
             (Some(_), None) => Ordering::Less,
             (None, _) => Ordering::Greater,
         };

@@ -4,11 +4,11 @@
 //!
 //! The newest changes are in memory. A full run is *sealed*: written as a segment, synced and mapped, after
 //! which its memory is freed. Segments are never modified, only replaced by a [`Merge`]. They cover disjoint
-//! revision ranges, so a change is found by its [`Place`] alone, using interpolation search in the revision
+//! revision ranges, so a change is found by its [`ChangeRevision`] alone, using interpolation search in the revision
 //! table. No file offsets are stored elsewhere.
 //!
 //! A file consists of header, frames, revision table, running totals, key table and trailer; see
-//! `docs/formats/segment.md`. The index is rebuilt by merging key tables ([`MergedKeys`]), without reading
+//! `docs/formats/segment.md`. The index is rebuilt by merging key tables ([`MergedKeyTables`]), without reading
 //! values.
 //!
 //! Worked example:
@@ -39,7 +39,6 @@
 //! - Every byte is checksummed. Header, tables and trailer are verified on open, and each change with its
 //!   revision on every read. Corrupt data is reported with its offset and never returned.
 
-mod ahead;
 mod build;
 mod error;
 mod keys;
@@ -47,6 +46,7 @@ mod layout;
 mod merge;
 mod merged_keys;
 mod read;
+mod read_ahead;
 mod renumber;
 mod scrub;
 #[cfg(test)]
@@ -56,14 +56,14 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use ahead::Ahead;
-pub use build::Builder;
-pub use error::{Damage, Fault};
-pub use keys::{KeyRow, Keys};
-pub use merge::{Merge, MergeStep};
-pub use merged_keys::MergedKeys;
+pub use build::SegmentBuilder;
+pub use error::{SegmentDamage, SegmentDamageKind};
+pub use keys::{KeyTableCursor, KeyTableRow};
+pub use merge::{SegmentChunk, SegmentMerger};
+pub use merged_keys::MergedKeyTables;
 pub use read::Segment;
-pub use scrub::Scrub;
+pub use read_ahead::ReadAhead;
+pub use scrub::SegmentScrubber;
 
 /// Size at which the in-memory run is sealed. The last change may exceed it.
 pub const HISTORY_SEGMENT_BYTES: u64 = 8 << 20;
@@ -76,7 +76,7 @@ pub const FILE_SUFFIX: &str = ".seg";
 
 /// The main and sub revision of a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct ChangeRevision {
     /// Store revision; not negative.
     pub main: i64,
     /// Index of the change within its request; below 2^32.
@@ -96,7 +96,7 @@ impl SegmentId {
 
     /// Parses a segment's file name.
     #[must_use]
-    pub fn of_file_name(name: &str) -> Option<Self> {
+    pub fn from_file_name(name: &str) -> Option<Self> {
         let digits = name.strip_suffix(FILE_SUFFIX)?;
         let id = SegmentId(u64::from_str_radix(digits, 16).ok()?);
         (id.file_name() == name).then_some(id)
@@ -111,9 +111,9 @@ impl fmt::Display for SegmentId {
 
 /// A change to be stored.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry<'a> {
+pub struct SegmentEntry<'a> {
     /// Must be greater than the previous entry's.
-    pub place: Place,
+    pub revision: ChangeRevision,
     /// Must equal the key in `encoded`.
     pub key: &'a [u8],
     /// The revision at which the key was last created; 0 for a tombstone.
@@ -132,9 +132,9 @@ pub struct Entry<'a> {
 
 /// A change read from a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredChange {
     /// The revision of the change.
-    pub place: Place,
+    pub revision: ChangeRevision,
     /// Logical bytes freed by compacting past this change.
     pub frees_bytes: u64,
     /// The `mvccpb.KeyValue` bytes: a slice of the file.

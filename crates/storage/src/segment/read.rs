@@ -5,32 +5,32 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encoded_len_varint};
 
-use super::error::{Damage, Fault};
-use super::keys::Keys;
+use super::error::{SegmentDamage, SegmentDamageKind};
+use super::keys::KeyTableCursor;
 use super::layout::{
     CHECKSUM_BYTES, END_MAGIC, HEADER_BYTES, MAGIC, ROW_BYTES, ROWS_PER_SUM, SUM_BYTES,
-    TRAILER_BYTES, VERSION, frame_checksum, sums,
+    TRAILER_BYTES, VERSION, frame_checksum, running_total_count,
 };
-use super::{Place, SegmentId, Stored};
-use crate::vfs::Mapped;
+use super::{ChangeRevision, SegmentId, StoredChange};
+use crate::vfs::MappedFile;
 
 /// Larger changes are prefetched. Up to four cached pages, the page faults are cheaper than the `madvise`
 /// call.
-const LARGE_BYTES: usize = 16 << 10;
+const PREFETCH_BYTES_MIN: usize = 16 << 10;
 
 /// An open segment: the bytes of its file, normally mapped. A clone shares them.
 #[derive(Clone, Debug)]
 pub struct Segment {
     id: SegmentId,
-    file: Mapped,
+    file: MappedFile,
     /// Number of changes; not 0.
     rows: usize,
     rows_offset: usize,
     keys_offset: usize,
     stored_bytes: u64,
     checksum: u32,
-    first: Place,
-    last: Place,
+    first: ChangeRevision,
+    last: ChangeRevision,
 }
 
 impl Segment {
@@ -38,8 +38,8 @@ impl Segment {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if the file is corrupt or has a different ID.
-    pub fn open(id: SegmentId, file: Bytes) -> Result<Self, Damage> {
+    /// [`SegmentDamage`] if the file is corrupt or has a different ID.
+    pub fn open(id: SegmentId, file: Bytes) -> Result<Self, SegmentDamage> {
         Segment::open_mapped(id, file.into())
     }
 
@@ -48,9 +48,9 @@ impl Segment {
     /// # Errors
     ///
     /// As for [`Segment::open`].
-    pub fn open_mapped(id: SegmentId, mapped: Mapped) -> Result<Self, Damage> {
+    pub fn open_mapped(id: SegmentId, mapped: MappedFile) -> Result<Self, SegmentDamage> {
         let file = mapped.bytes();
-        let fail = |offset: usize, fault| Damage {
+        let fail = |offset: usize, fault| SegmentDamage {
             segment: id,
             offset: offset as u64,
             fault,
@@ -58,32 +58,32 @@ impl Segment {
         let length = file.len();
         if length < HEADER_BYTES + TRAILER_BYTES {
             let length = length as u64;
-            return Err(fail(file.len(), Fault::Short { length }));
+            return Err(fail(file.len(), SegmentDamageKind::Truncated { length }));
         }
         let trailer = length - TRAILER_BYTES;
         if file[..8] != MAGIC {
-            return Err(fail(0, Fault::Magic));
+            return Err(fail(0, SegmentDamageKind::Magic));
         }
         if file[length - 8..] != END_MAGIC {
-            return Err(fail(length - 8, Fault::Magic));
+            return Err(fail(length - 8, SegmentDamageKind::Magic));
         }
         let (found, known) = (u32_at(file, 8), VERSION);
         if found > known {
-            return Err(fail(8, Fault::Newer { found, known }));
+            return Err(fail(8, SegmentDamageKind::Newer { found, known }));
         }
         let found = SegmentId(u64_at(file, 16));
         if found != id {
-            return Err(fail(16, Fault::Id { found }));
+            return Err(fail(16, SegmentDamageKind::Id { found }));
         }
         let number = |at| usize::try_from(u64_at(file, trailer + at)).unwrap_or(usize::MAX);
         let (rows, rows_offset, keys_offset) = (number(0), number(8), number(16));
         let tables_end = rows
             .checked_mul(ROW_BYTES)
             .and_then(|rows| rows.checked_add(rows_offset))
-            .and_then(|end| end.checked_add(sums(rows) * SUM_BYTES));
+            .and_then(|end| end.checked_add(running_total_count(rows) * SUM_BYTES));
         let fits = rows > 0 && rows_offset >= HEADER_BYTES && keys_offset <= trailer;
         if !fits || tables_end != Some(keys_offset) {
-            return Err(fail(trailer, Fault::Layout));
+            return Err(fail(trailer, SegmentDamageKind::Layout));
         }
         let mut segment = Segment {
             id,
@@ -92,14 +92,14 @@ impl Segment {
             keys_offset,
             stored_bytes: u64_at(file, trailer + 24),
             checksum: u32_at(file, trailer + 32),
-            first: Place::default(),
-            last: Place::default(),
+            first: ChangeRevision::default(),
+            last: ChangeRevision::default(),
             file: mapped,
         };
-        segment.check_tables()?;
-        segment.check_rows()?;
-        segment.first = segment.place(0);
-        segment.last = segment.place(rows - 1);
+        segment.verify_table_checksum()?;
+        segment.check_revision_table_order()?;
+        segment.first = segment.revision_at(0);
+        segment.last = segment.revision_at(rows - 1);
         Ok(segment)
     }
 
@@ -111,19 +111,19 @@ impl Segment {
 
     /// Number of changes; never 0.
     #[must_use]
-    pub fn changes(&self) -> usize {
+    pub fn change_count(&self) -> usize {
         self.rows
     }
 
     /// The revision of the first change.
     #[must_use]
-    pub fn first(&self) -> Place {
+    pub fn first_revision(&self) -> ChangeRevision {
         self.first
     }
 
     /// The revision of the last change.
     #[must_use]
-    pub fn last(&self) -> Place {
+    pub fn last_revision(&self) -> ChangeRevision {
         self.last
     }
 
@@ -151,17 +151,17 @@ impl Segment {
     ///
     /// If `row` is out of bounds.
     #[must_use]
-    pub fn place(&self, row: usize) -> Place {
-        let at = self.row_at(row);
-        Place {
+    pub fn revision_at(&self, row: usize) -> ChangeRevision {
+        let at = self.row_offset(row);
+        ChangeRevision {
             main: u64_at(self.bytes(), at) as i64,
             sub: i64::from(u32_at(self.bytes(), at + 8)),
         }
     }
 
-    /// The first row at or above `revision`, or [`Segment::changes`] if there is none.
+    /// The first row at or above `revision`, or [`Segment::change_count`] if there is none.
     #[must_use]
-    pub fn lower_bound(&self, revision: Place) -> usize {
+    pub fn lower_bound(&self, revision: ChangeRevision) -> usize {
         if revision <= self.first {
             return 0;
         }
@@ -173,15 +173,15 @@ impl Segment {
         let into = (revision.main - self.first.main) as u128;
         let guess = (into * (self.rows - 1) as u128 / span) as usize;
         let (mut low, mut high, mut step) = (guess + 1, self.rows - 1, 1);
-        if self.place(guess) < revision {
-            while low + step < high && self.place(low + step) < revision {
+        if self.revision_at(guess) < revision {
+            while low + step < high && self.revision_at(low + step) < revision {
                 low += step + 1;
                 step *= 2;
             }
             high = high.min(low + step);
         } else {
             high = guess;
-            while high > step && self.place(high - step) >= revision {
+            while high > step && self.revision_at(high - step) >= revision {
                 high -= step;
                 step *= 2;
             }
@@ -189,7 +189,7 @@ impl Segment {
         }
         while low < high {
             let middle = low.midpoint(high);
-            if self.place(middle) < revision {
+            if self.revision_at(middle) < revision {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -202,34 +202,34 @@ impl Segment {
     ///
     /// # Errors
     ///
-    /// [`Damage`] on a checksum mismatch.
-    pub fn find(&self, revision: Place) -> Result<Option<Stored>, Damage> {
+    /// [`SegmentDamage`] on a checksum mismatch.
+    pub fn find(&self, revision: ChangeRevision) -> Result<Option<StoredChange>, SegmentDamage> {
         let row = self.lower_bound(revision);
-        if row == self.rows || self.place(row) != revision {
+        if row == self.rows || self.revision_at(row) != revision {
             return Ok(None);
         }
         // Avoid one disk read per page of a large value.
-        let bytes = self.frame(row)?.len();
-        if bytes > LARGE_BYTES {
+        let bytes = self.raw_frame(row)?.len();
+        if bytes > PREFETCH_BYTES_MIN {
             let start = self.frame_offset(row);
-            self.will_need(start..start + bytes);
+            self.prefetch(start..start + bytes);
         }
-        self.at(row).map(Some)
+        self.read_row(row).map(Some)
     }
 
     /// Reads and verifies the change in `row`.
     ///
     /// # Errors
     ///
-    /// [`Damage`] on a checksum mismatch.
+    /// [`SegmentDamage`] on a checksum mismatch.
     ///
     /// # Panics
     ///
     /// If `row` is out of bounds.
-    pub fn at(&self, row: usize) -> Result<Stored, Damage> {
-        let (revision, frees_bytes, encoded) = self.checked_parts(row)?;
-        Ok(Stored {
-            place: revision,
+    pub fn read_row(&self, row: usize) -> Result<StoredChange, SegmentDamage> {
+        let (revision, frees_bytes, encoded) = self.verify_and_parse_frame(row)?;
+        Ok(StoredChange {
+            revision,
             frees_bytes,
             encoded: self.bytes().slice_ref(encoded),
         })
@@ -239,27 +239,30 @@ impl Segment {
     ///
     /// # Errors
     ///
-    /// [`Damage`] on a checksum mismatch.
+    /// [`SegmentDamage`] on a checksum mismatch.
     ///
     /// # Panics
     ///
     /// If `row` is out of bounds.
-    pub fn checked(&self, row: usize) -> Result<(Place, &[u8]), Damage> {
-        let (revision, _, encoded) = self.checked_parts(row)?;
+    pub fn borrow_row(&self, row: usize) -> Result<(ChangeRevision, &[u8]), SegmentDamage> {
+        let (revision, _, encoded) = self.verify_and_parse_frame(row)?;
         Ok((revision, encoded))
     }
 
-    fn checked_parts(&self, row: usize) -> Result<(Place, u64, &[u8]), Damage> {
-        let revision = self.place(row);
-        let Place { main, sub } = revision;
-        let frame = self.frame(row)?;
+    fn verify_and_parse_frame(
+        &self,
+        row: usize,
+    ) -> Result<(ChangeRevision, u64, &[u8]), SegmentDamage> {
+        let revision = self.revision_at(row);
+        let ChangeRevision { main, sub } = revision;
+        let frame = self.raw_frame(row)?;
         let (checksum, content) = frame.split_at(CHECKSUM_BYTES);
         let expected = u32_at(checksum, 0);
         let actual = frame_checksum(revision, content);
         if actual != expected {
-            return Err(self.damage(
+            return Err(self.damage_at(
                 self.frame_offset(row),
-                Fault::Checksum {
+                SegmentDamageKind::Checksum {
                     main,
                     sub,
                     expected,
@@ -268,8 +271,12 @@ impl Segment {
             ));
         }
         let mut rest = content;
-        let frees_bytes = decode_varint(&mut rest)
-            .map_err(|_| self.damage(self.frame_offset(row), Fault::Frame { main, sub }))?;
+        let frees_bytes = decode_varint(&mut rest).map_err(|_| {
+            self.damage_at(
+                self.frame_offset(row),
+                SegmentDamageKind::Frame { main, sub },
+            )
+        })?;
         Ok((revision, frees_bytes, rest))
     }
 
@@ -277,18 +284,24 @@ impl Segment {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if the frame is malformed.
+    /// [`SegmentDamage`] if the frame is malformed.
     ///
     /// # Panics
     ///
     /// If `row` is out of bounds.
-    pub fn unchecked(&self, row: usize) -> Result<(Place, &[u8]), Damage> {
-        let revision = self.place(row);
-        let mut rest = self.frame(row)?.split_at(CHECKSUM_BYTES).1;
+    pub fn borrow_row_unverified(
+        &self,
+        row: usize,
+    ) -> Result<(ChangeRevision, &[u8]), SegmentDamage> {
+        let revision = self.revision_at(row);
+        let mut rest = self.raw_frame(row)?.split_at(CHECKSUM_BYTES).1;
         let frees_bytes = decode_varint(&mut rest);
         frees_bytes.map_err(|_| {
-            let Place { main, sub } = revision;
-            self.damage(self.frame_offset(row), Fault::Frame { main, sub })
+            let ChangeRevision { main, sub } = revision;
+            self.damage_at(
+                self.frame_offset(row),
+                SegmentDamageKind::Frame { main, sub },
+            )
         })?;
         Ok((revision, rest))
     }
@@ -297,29 +310,35 @@ impl Segment {
     ///
     /// A corrupt table row could mislead the search into skipping changes. The search would then end next to
     /// that row, so the preceding change is verified too.
-    pub fn from(&self, revision: Place) -> impl Iterator<Item = Result<Stored, Damage>> + '_ {
+    pub fn iter_from(
+        &self,
+        revision: ChangeRevision,
+    ) -> impl Iterator<Item = Result<StoredChange, SegmentDamage>> + '_ {
         let first = self.lower_bound(revision);
         let before = first.checked_sub(1).filter(|_| revision <= self.last);
-        let misled = before.and_then(|row| self.at(row).err());
+        let misled = before.and_then(|row| self.read_row(row).err());
         let rows = if misled.is_some() { self.rows } else { first }..self.rows;
         misled
             .into_iter()
             .map(Err)
-            .chain(rows.map(|row| self.at(row)))
+            .chain(rows.map(|row| self.read_row(row)))
     }
 
     /// Logical bytes freed by compacting past these revisions.
     ///
     /// # Errors
     ///
-    /// [`Damage`] on a checksum mismatch.
-    pub fn frees_bytes(&self, revisions: RangeInclusive<i64>) -> Result<u64, Damage> {
+    /// [`SegmentDamage`] on a checksum mismatch.
+    pub fn bytes_freed_by_compacting(
+        &self,
+        revisions: RangeInclusive<i64>,
+    ) -> Result<u64, SegmentDamage> {
         let (first, last) = revisions.into_inner();
-        let start = self.lower_bound(Place {
+        let start = self.lower_bound(ChangeRevision {
             main: first,
             sub: 0,
         });
-        let end = self.lower_bound(Place {
+        let end = self.lower_bound(ChangeRevision {
             main: last,
             sub: i64::MAX,
         });
@@ -327,8 +346,8 @@ impl Segment {
             return Ok(0);
         }
         Ok(self
-            .frees_before(end)?
-            .saturating_sub(self.frees_before(start)?))
+            .bytes_freed_before_row(end)?
+            .saturating_sub(self.bytes_freed_before_row(start)?))
     }
 
     /// Returns the end of the block that contains `row`, and whether any change in it frees bytes. Reads only
@@ -338,50 +357,53 @@ impl Segment {
     ///
     /// If `row` is out of bounds.
     #[must_use]
-    pub fn frees_until(&self, row: usize) -> (usize, bool) {
+    pub fn block_end_and_frees_any(&self, row: usize) -> (usize, bool) {
         assert!(row < self.rows, "row out of bounds");
         let sum = row / ROWS_PER_SUM;
         let until = self.rows.min((sum + 1) * ROWS_PER_SUM);
-        (until, self.sum(sum) != self.sum(sum + 1))
+        (
+            until,
+            self.bytes_freed_before_block(sum) != self.bytes_freed_before_block(sum + 1),
+        )
     }
 
     /// A change's encoded length, from the tables alone. Correct only if its `frees_bytes` is 0.
     ///
     /// # Errors
     ///
-    /// [`Damage`] if the tables are inconsistent.
+    /// [`SegmentDamage`] if the tables are inconsistent.
     ///
     /// # Panics
     ///
     /// If `row` is out of bounds.
-    pub fn bytes_if_freeing_nothing(&self, row: usize) -> Result<usize, Damage> {
+    pub fn record_len_assuming_nothing_freed(&self, row: usize) -> Result<usize, SegmentDamage> {
         let before = CHECKSUM_BYTES + encoded_len_varint(0);
-        let bytes = self.frame(row)?.len().checked_sub(before);
-        bytes.ok_or_else(|| self.damage(self.row_at(row), Fault::RowOrder))
+        let bytes = self.raw_frame(row)?.len().checked_sub(before);
+        bytes.ok_or_else(|| self.damage_at(self.row_offset(row), SegmentDamageKind::RowOrder))
     }
 
     /// Returns a cursor over the key table.
     #[must_use]
-    pub fn keys(&self) -> Keys {
+    pub fn key_table(&self) -> KeyTableCursor {
         let end = self.bytes().len() - TRAILER_BYTES;
         let table = self.bytes().slice(self.keys_offset..end);
-        Keys::new(self.id, self.first.main, end as u64, table)
+        KeyTableCursor::new(self.id, self.first.main, end as u64, table)
     }
 
     /// Verifies the checksum of the header, tables and trailer.
     ///
     /// # Errors
     ///
-    /// [`Damage`] on a checksum mismatch.
-    pub fn check_tables(&self) -> Result<(), Damage> {
-        self.will_need(self.tables());
+    /// [`SegmentDamage`] on a checksum mismatch.
+    pub fn verify_table_checksum(&self) -> Result<(), SegmentDamage> {
+        self.prefetch(self.tables_byte_range());
         let end = self.bytes().len() - TRAILER_BYTES + 32;
         let header = crc32c::crc32c(&self.bytes()[..HEADER_BYTES]);
         let actual = crc32c::crc32c_append(header, &self.bytes()[self.rows_offset..end]);
         if actual != self.checksum {
             let expected = self.checksum;
-            let fault = Fault::TableChecksum { expected, actual };
-            return Err(self.damage(self.rows_offset, fault));
+            let fault = SegmentDamageKind::TableChecksum { expected, actual };
+            return Err(self.damage_at(self.rows_offset, fault));
         }
         Ok(())
     }
@@ -390,29 +412,29 @@ impl Segment {
         self.file.bytes()
     }
 
-    pub(super) fn tables(&self) -> Range<usize> {
+    pub(super) fn tables_byte_range(&self) -> Range<usize> {
         self.rows_offset..self.bytes().len()
     }
 
-    pub(super) fn will_need(&self, bytes: Range<usize>) {
-        self.file.will_need(bytes);
+    pub(super) fn prefetch(&self, bytes: Range<usize>) {
+        self.file.prefetch(bytes);
     }
 
     /// Prefetches `frames`, and as many bytes of the revision table from `row` on.
-    pub(super) fn will_need_changes(&self, row: usize, frames: Range<usize>) {
-        let rows = self.row_at(row);
+    pub(super) fn prefetch_frames_and_rows(&self, row: usize, frames: Range<usize>) {
+        let rows = self.row_offset(row);
         let rows = rows..self.keys_offset.min(rows + frames.len());
         self.file
-            .will_need(frames.start..frames.end.min(self.rows_offset));
-        self.file.will_need(rows);
+            .prefetch(frames.start..frames.end.min(self.rows_offset));
+        self.file.prefetch(rows);
     }
 
-    pub(super) fn rows_offset(&self) -> usize {
+    pub(super) fn revision_table_offset(&self) -> usize {
         self.rows_offset
     }
 
     /// Checksum and content, unverified.
-    pub(super) fn frame(&self, row: usize) -> Result<&[u8], Damage> {
+    pub(super) fn raw_frame(&self, row: usize) -> Result<&[u8], SegmentDamage> {
         let start = self.frame_offset(row);
         let end = if row + 1 == self.rows {
             self.rows_offset
@@ -422,7 +444,7 @@ impl Segment {
         // The offsets were checked on open, but a mapped file can be corrupted later.
         match self.bytes().get(start..end) {
             Some(frame) if frame.len() >= CHECKSUM_BYTES => Ok(frame),
-            _ => Err(self.damage(self.row_at(row), Fault::RowOrder)),
+            _ => Err(self.damage_at(self.row_offset(row), SegmentDamageKind::RowOrder)),
         }
     }
 
@@ -431,48 +453,48 @@ impl Segment {
         self.file = file.into();
     }
 
-    fn check_rows(&self) -> Result<(), Damage> {
+    fn check_revision_table_order(&self) -> Result<(), SegmentDamage> {
         let mut last = None;
         let mut end = HEADER_BYTES;
         for row in 0..self.rows {
-            let (revision, offset) = (self.place(row), self.frame_offset(row));
+            let (revision, offset) = (self.revision_at(row), self.frame_offset(row));
             if last >= Some(revision) || revision.main < 0 || offset < end {
-                return Err(self.damage(self.row_at(row), Fault::RowOrder));
+                return Err(self.damage_at(self.row_offset(row), SegmentDamageKind::RowOrder));
             }
             last = Some(revision);
             end = offset + CHECKSUM_BYTES;
         }
         if self.frame_offset(0) != HEADER_BYTES || end > self.rows_offset {
-            return Err(self.damage(self.rows_offset, Fault::RowOrder));
+            return Err(self.damage_at(self.rows_offset, SegmentDamageKind::RowOrder));
         }
         Ok(())
     }
 
-    fn frees_before(&self, row: usize) -> Result<u64, Damage> {
-        let mut sum = self.sum(row / ROWS_PER_SUM);
+    fn bytes_freed_before_row(&self, row: usize) -> Result<u64, SegmentDamage> {
+        let mut sum = self.bytes_freed_before_block(row / ROWS_PER_SUM);
         for before in row / ROWS_PER_SUM * ROWS_PER_SUM..row {
-            sum = sum.saturating_add(self.at(before)?.frees_bytes);
+            sum = sum.saturating_add(self.read_row(before)?.frees_bytes);
         }
         Ok(sum)
     }
 
     /// The entry after the last block is the grand total.
-    fn sum(&self, block: usize) -> u64 {
+    fn bytes_freed_before_block(&self, block: usize) -> u64 {
         let sums_offset = self.rows_offset + self.rows * ROW_BYTES;
         u64_at(self.bytes(), sums_offset + block * SUM_BYTES)
     }
 
-    fn row_at(&self, row: usize) -> usize {
+    fn row_offset(&self, row: usize) -> usize {
         assert!(row < self.rows, "row out of bounds");
         self.rows_offset + row * ROW_BYTES
     }
 
     pub(super) fn frame_offset(&self, row: usize) -> usize {
-        u32_at(self.bytes(), self.row_at(row) + 12) as usize
+        u32_at(self.bytes(), self.row_offset(row) + 12) as usize
     }
 
-    fn damage(&self, offset: usize, fault: Fault) -> Damage {
-        Damage {
+    fn damage_at(&self, offset: usize, fault: SegmentDamageKind) -> SegmentDamage {
+        SegmentDamage {
             segment: self.id,
             offset: offset as u64,
             fault,

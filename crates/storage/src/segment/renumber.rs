@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::SegmentId;
-use super::layout::{END_MAGIC, HEADER_BYTES, TRAILER_BYTES, header};
+use super::layout::{END_MAGIC, HEADER_BYTES, TRAILER_BYTES, encode_header};
 use super::read::Segment;
 
 /// Offset of the checksum within the trailer.
@@ -15,11 +15,11 @@ const CHECKSUM_AT: usize = 32;
 impl Segment {
     /// Returns the file under a new ID in three parts: new header, shared body and new end. Reads the tables.
     #[must_use]
-    pub fn renumbered(&self, id: SegmentId) -> [Bytes; 3] {
+    pub fn file_parts_with_id(&self, id: SegmentId) -> [Bytes; 3] {
         let file = self.bytes();
-        let header = header(id);
+        let header = encode_header(id);
         let checksum_at = file.len() - TRAILER_BYTES + CHECKSUM_AT;
-        let tables = &file[self.rows_offset()..checksum_at];
+        let tables = &file[self.revision_table_offset()..checksum_at];
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&header), tables);
         let end = [&checksum.to_le_bytes()[..], &END_MAGIC].concat();
         [
@@ -32,14 +32,14 @@ impl Segment {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Builder, Entry, Place};
+    use super::super::{ChangeRevision, SegmentBuilder, SegmentEntry};
     use super::*;
 
-    fn file(id: SegmentId) -> Bytes {
-        let mut builder = Builder::new(id);
+    fn sample_file(id: SegmentId) -> Bytes {
+        let mut builder = SegmentBuilder::new(id);
         for main in 2..200 {
-            builder.push(&Entry {
-                place: Place { main, sub: 0 },
+            builder.push(&SegmentEntry {
+                revision: ChangeRevision { main, sub: 0 },
                 frees_bytes: 0,
                 key: b"k",
                 encoded: b"\x0a\x01k\x10\x02",
@@ -53,10 +53,10 @@ mod tests {
     }
 
     #[test]
-    fn a_renumbered_file_is_the_one_that_would_have_been_made() {
+    fn renumbered_file_equals_one_built_with_that_id() {
         let (old, new) = (SegmentId(3), SegmentId(1 << 40));
-        let segment = Segment::open(old, file(old)).expect("segment is valid");
-        assert_eq!(segment.renumbered(new).concat(), file(new));
-        assert_eq!(segment.renumbered(old).concat(), file(old));
+        let segment = Segment::open(old, sample_file(old)).expect("segment is valid");
+        assert_eq!(segment.file_parts_with_id(new).concat(), sample_file(new));
+        assert_eq!(segment.file_parts_with_id(old).concat(), sample_file(old));
     }
 }

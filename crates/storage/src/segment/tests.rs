@@ -8,30 +8,36 @@ use proptest::prelude::*;
 use super::*;
 
 #[derive(Clone, Debug, PartialEq)]
-struct Change {
-    place: Place,
+struct TestChange {
+    revision: ChangeRevision,
     key: Vec<u8>,
-    row: KeyRow,
+    row: KeyTableRow,
     frees_bytes: u64,
     encoded: Vec<u8>,
 }
 
-impl Change {
-    fn new(revision: Place, key: &[u8], version: i64, value: &[u8], frees_bytes: u64) -> Self {
+impl TestChange {
+    fn new(
+        revision: ChangeRevision,
+        key: &[u8],
+        version: i64,
+        value: &[u8],
+        frees_bytes: u64,
+    ) -> Self {
         let mut encoded = Vec::new();
         if !key.is_empty() {
             prost::encoding::bytes::encode(1, &key.to_vec(), &mut encoded);
         }
         encoded.extend_from_slice(value);
-        let row = KeyRow {
-            place: revision,
+        let row = KeyTableRow {
+            revision,
             create_revision: if version == 0 { 0 } else { revision.main },
             version,
             lease: if version == 0 { 0 } else { -version },
             stored_bytes: encoded.len() as u32,
         };
-        Change {
-            place: revision,
+        TestChange {
+            revision,
             key: key.to_vec(),
             row,
             frees_bytes,
@@ -39,9 +45,9 @@ impl Change {
         }
     }
 
-    fn entry(&self) -> Entry<'_> {
-        Entry {
-            place: self.place,
+    fn entry(&self) -> SegmentEntry<'_> {
+        SegmentEntry {
+            revision: self.revision,
             key: &self.key,
             create_revision: self.row.create_revision,
             version: self.row.version,
@@ -53,61 +59,71 @@ impl Change {
     }
 }
 
-fn build(id: u64, changes: &[Change]) -> Bytes {
-    let mut builder = Builder::new(SegmentId(id));
+fn encode_segment(id: u64, changes: &[TestChange]) -> Bytes {
+    let mut builder = SegmentBuilder::new(SegmentId(id));
     for change in changes {
         builder.push(&change.entry());
     }
     builder.finish()
 }
 
-fn open(id: u64, changes: &[Change]) -> Segment {
-    Segment::open(SegmentId(id), build(id, changes)).unwrap()
+fn build_and_open(id: u64, changes: &[TestChange]) -> Segment {
+    Segment::open(SegmentId(id), encode_segment(id, changes)).unwrap()
 }
 
 /// Takes a chunk after each `every` changes.
-fn build_in_pieces(id: u64, changes: &[Change], every: usize) -> Vec<u8> {
-    let mut builder = Builder::new(SegmentId(id));
+fn encode_segment_in_chunks(id: u64, changes: &[TestChange], every: usize) -> Vec<u8> {
+    let mut builder = SegmentBuilder::new(SegmentId(id));
     let mut bytes = Vec::new();
     for changes in changes.chunks(every) {
         for change in changes {
             builder.push(&change.entry());
         }
-        bytes.extend_from_slice(&builder.take());
+        bytes.extend_from_slice(&builder.take_chunk());
     }
     bytes.extend_from_slice(&builder.finish());
     bytes
 }
 
-fn stored(change: &Change) -> Stored {
-    Stored {
-        place: change.place,
+fn to_stored_change(change: &TestChange) -> StoredChange {
+    StoredChange {
+        revision: change.revision,
         frees_bytes: change.frees_bytes,
         encoded: change.encoded.clone().into(),
     }
 }
 
-fn check(segment: &Segment, changes: &[Change]) {
-    assert_eq!(segment.changes(), changes.len());
-    assert_eq!(segment.first(), changes[0].place);
-    assert_eq!(segment.last(), changes[changes.len() - 1].place);
-    let all: Vec<Stored> = segment.from(Place::default()).map(Result::unwrap).collect();
-    assert_eq!(all, changes.iter().map(stored).collect::<Vec<_>>());
+fn assert_segment_matches(segment: &Segment, changes: &[TestChange]) {
+    assert_eq!(segment.change_count(), changes.len());
+    assert_eq!(segment.first_revision(), changes[0].revision);
+    assert_eq!(segment.last_revision(), changes[changes.len() - 1].revision);
+    let all: Vec<StoredChange> = segment
+        .iter_from(ChangeRevision::default())
+        .map(Result::unwrap)
+        .collect();
+    assert_eq!(
+        all,
+        changes.iter().map(to_stored_change).collect::<Vec<_>>()
+    );
     for change in changes {
-        let Place { main, sub } = change.place;
+        let ChangeRevision { main, sub } = change.revision;
         for revision in [(main, sub), (main, sub + 1), (main - 1, sub), (main + 1, 0)] {
             let (main, sub) = revision;
-            let revision = Place { main, sub };
+            let revision = ChangeRevision { main, sub };
             let expected = changes
                 .iter()
-                .find(|change| change.place == revision)
-                .map(stored);
+                .find(|change| change.revision == revision)
+                .map(to_stored_change);
             assert_eq!(segment.find(revision).unwrap(), expected, "at {main}.{sub}");
-            let bound = changes.partition_point(|change| change.place < revision);
-            assert_eq!(segment.lower_bound(revision), bound, "bound of {main}.{sub}");
+            let bound = changes.partition_point(|change| change.revision < revision);
+            assert_eq!(
+                segment.lower_bound(revision),
+                bound,
+                "bound of {main}.{sub}"
+            );
         }
     }
-    let (first, last) = (segment.first().main, segment.last().main);
+    let (first, last) = (segment.first_revision().main, segment.last_revision().main);
     for (from, to) in [
         (0, i64::MAX),
         (first + 1, last - 1),
@@ -116,19 +132,19 @@ fn check(segment: &Segment, changes: &[Change]) {
     ] {
         let inside = changes
             .iter()
-            .filter(|c| (from..=to).contains(&c.place.main));
+            .filter(|c| (from..=to).contains(&c.revision.main));
         let sum: u64 = inside.map(|change| change.frees_bytes).sum();
         assert_eq!(
-            segment.frees_bytes(from..=to).unwrap(),
+            segment.bytes_freed_by_compacting(from..=to).unwrap(),
             sum,
             "{from} to {to}"
         );
     }
-    let mut sorted: BTreeMap<(&[u8], Place), KeyRow> = BTreeMap::new();
+    let mut sorted: BTreeMap<(&[u8], ChangeRevision), KeyTableRow> = BTreeMap::new();
     for change in changes {
-        sorted.insert((&change.key, change.place), change.row);
+        sorted.insert((&change.key, change.revision), change.row);
     }
-    let mut keys = segment.keys();
+    let mut keys = segment.key_table();
     for ((key, _), expected) in sorted {
         let row = keys.advance().unwrap();
         assert_eq!((keys.key(), row), (key, Some(expected)));
@@ -139,7 +155,7 @@ fn check(segment: &Segment, changes: &[Change]) {
 }
 
 /// Histories with gaps, requests of several changes and tombstones; values from empty to large.
-fn changes() -> impl Strategy<Value = Vec<Change>> {
+fn changes_strategy() -> impl Strategy<Value = Vec<TestChange>> {
     let change = (
         prop_oneof![5 => Just(1_i64), 2 => Just(0), 1 => 2..100_000_i64],
         proptest::collection::vec(0..3_u8, 0..5),
@@ -148,49 +164,55 @@ fn changes() -> impl Strategy<Value = Vec<Change>> {
         prop_oneof![0..1000_u64, Just(u64::from(u32::MAX) + 7)],
     );
     proptest::collection::vec(change, 1..300).prop_map(|steps| {
-        let mut revision = Place { main: 1, sub: 0 };
+        let mut revision = ChangeRevision { main: 1, sub: 0 };
         let mut changes = Vec::new();
         for (gap, key, version, value, frees_bytes) in steps {
             revision = match gap {
-                0 => Place {
+                0 => ChangeRevision {
                     sub: revision.sub + 1,
                     ..revision
                 },
-                _ => Place {
+                _ => ChangeRevision {
                     main: revision.main + gap,
                     sub: 0,
                 },
             };
-            changes.push(Change::new(revision, &key, version, &value, frees_bytes));
+            changes.push(TestChange::new(
+                revision,
+                &key,
+                version,
+                &value,
+                frees_bytes,
+            ));
         }
         changes
     })
 }
 
-fn small() -> Vec<Change> {
-    let at = |main, sub| Place { main, sub };
+fn sample_changes() -> Vec<TestChange> {
+    let at = |main, sub| ChangeRevision { main, sub };
     vec![
-        Change::new(at(2, 0), b"key/a", 1, b"\x2a\x01x", 0),
-        Change::new(at(3, 0), b"key/b", 1, b"\x2a\x01y", 0),
-        Change::new(at(3, 1), b"key/a", 0, b"", 90),
-        Change::new(at(9, 0), b"key/a", 3, b"\x2a\x03zzz", 7),
+        TestChange::new(at(2, 0), b"key/a", 1, b"\x2a\x01x", 0),
+        TestChange::new(at(3, 0), b"key/b", 1, b"\x2a\x01y", 0),
+        TestChange::new(at(3, 1), b"key/a", 0, b"", 90),
+        TestChange::new(at(9, 0), b"key/a", 3, b"\x2a\x03zzz", 7),
     ]
 }
 
 proptest! {
     #[test]
-    fn a_segment_is_its_list_of_changes(changes in changes()) {
-        check(&open(3, &changes), &changes);
+    fn segment_round_trips_random_changes(changes in changes_strategy()) {
+        assert_segment_matches(&build_and_open(3, &changes), &changes);
     }
 
     #[test]
-    fn a_segment_is_the_same_however_it_is_taken(changes in changes(), every in 1..50_usize) {
-        prop_assert_eq!(build_in_pieces(3, &changes, every), build(3, &changes));
+    fn chunked_encoding_matches_one_shot_encoding(changes in changes_strategy(), every in 1..50_usize) {
+        prop_assert_eq!(encode_segment_in_chunks(3, &changes, every), encode_segment(3, &changes));
     }
 
     #[test]
-    fn a_merge_is_what_is_kept_of_its_sources(
-        changes in changes(),
+    fn merged_segment_contains_exactly_the_kept_changes(
+        changes in changes_strategy(),
         cuts in proptest::collection::vec(any::<prop::sample::Index>(), 0..6),
         kept in any::<u64>(),
         budget in prop_oneof![Just(0_usize), 1..4000_usize],
@@ -201,60 +223,60 @@ proptest! {
         cuts.dedup();
         let runs = cuts.windows(2).enumerate();
         let sources: Vec<Segment> =
-            runs.map(|(id, run)| open(id as u64, &changes[run[0]..run[1]])).collect();
-        let keeps = |at: Place| kept >> ((at.main + at.sub) % 64) & 1 == 1;
-        let mut merge = Merge::new(SegmentId(77), sources);
+            runs.map(|(id, run)| build_and_open(id as u64, &changes[run[0]..run[1]])).collect();
+        let keeps = |at: ChangeRevision| kept >> ((at.main + at.sub) % 64) & 1 == 1;
+        let mut merge = SegmentMerger::new(SegmentId(77), sources);
         let mut file = Vec::new();
         let merged = loop {
-            match merge.step(budget, keeps).unwrap() {
-                MergeStep::Chunk(bytes) => file.extend_from_slice(&bytes),
-                MergeStep::Last(bytes) => {
+            match merge.next_chunk(budget, keeps).unwrap() {
+                SegmentChunk::Chunk(bytes) => file.extend_from_slice(&bytes),
+                SegmentChunk::Last(bytes) => {
                     file.extend_from_slice(&bytes);
                     break Some(Segment::open(SegmentId(77), file.clone().into()).unwrap());
                 }
-                MergeStep::Empty => break None,
+                SegmentChunk::Empty => break None,
             }
         };
-        let left: Vec<Change> =
-            changes.iter().filter(|change| keeps(change.place)).cloned().collect();
+        let left: Vec<TestChange> =
+            changes.iter().filter(|change| keeps(change.revision)).cloned().collect();
         match merged {
             Some(merged) => {
-                check(&merged, &left);
+                assert_segment_matches(&merged, &left);
                 // Merging and building must produce identical bytes.
-                prop_assert_eq!(&file[..], &build(77, &left)[..]);
+                prop_assert_eq!(&file[..], &encode_segment(77, &left)[..]);
             }
             None => prop_assert!(left.is_empty()),
         }
     }
 
     #[test]
-    fn any_bytes_are_read_without_panic(
-        changes in changes(),
+    fn reading_corrupt_segment_never_panics(
+        changes in changes_strategy(),
         edits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         sealed in any::<bool>(),
     ) {
-        let mut file = build(3, &changes).to_vec();
+        let mut file = encode_segment(3, &changes).to_vec();
         for (at, byte) in &edits {
             let at = at.index(file.len());
             file[at] = *byte;
         }
         if sealed {
             // Fix the checksum, so that the later checks see the corruption.
-            seal(&mut file);
+            recompute_table_checksum(&mut file);
         }
         if let Ok(segment) = Segment::open(SegmentId(3), file.into()) {
-            for row in 0..segment.changes() {
-                let _ = segment.at(row);
-                let _ = segment.find(segment.place(row));
+            for row in 0..segment.change_count() {
+                let _ = segment.read_row(row);
+                let _ = segment.find(segment.revision_at(row));
             }
-            let _ = segment.frees_bytes(0..=i64::MAX);
-            let mut keys = segment.keys();
+            let _ = segment.bytes_freed_by_compacting(0..=i64::MAX);
+            let mut keys = segment.key_table();
             while let Ok(Some(_)) = keys.advance() {}
         }
     }
 }
 
-fn seal(file: &mut [u8]) {
+fn recompute_table_checksum(file: &mut [u8]) {
     let end = file.len() - 12;
     let mut offset = [0; 8];
     offset.copy_from_slice(&file[end - 24..end - 16]);
@@ -264,14 +286,18 @@ fn seal(file: &mut [u8]) {
 }
 
 /// Panics if a read returns wrong data instead of an error.
-fn is_noticed(file: Vec<u8>, changes: &[Change]) -> bool {
+fn is_corruption_detected(file: Vec<u8>, changes: &[TestChange]) -> bool {
     let Ok(segment) = Segment::open(SegmentId(3), file.into()) else {
         return true;
     };
     let mut detected = false;
     for change in changes {
-        match segment.find(change.place) {
-            Ok(found) => assert_eq!(found, Some(stored(change)), "damage is never served"),
+        match segment.find(change.revision) {
+            Ok(found) => assert_eq!(
+                found,
+                Some(to_stored_change(change)),
+                "damage is never served"
+            ),
             Err(_) => detected = true,
         }
     }
@@ -279,23 +305,26 @@ fn is_noticed(file: Vec<u8>, changes: &[Change]) -> bool {
 }
 
 #[test]
-fn every_flipped_bit_is_noticed() {
-    let changes = small();
-    let file = build(3, &changes);
-    assert!(!is_noticed(file.to_vec(), &changes));
+fn every_flipped_bit_is_detected() {
+    let changes = sample_changes();
+    let file = encode_segment(3, &changes);
+    assert!(!is_corruption_detected(file.to_vec(), &changes));
     for at in 0..file.len() {
         for bit in 0..8 {
             let mut damaged = file.to_vec();
             damaged[at] ^= 1 << bit;
-            assert!(is_noticed(damaged, &changes), "bit {bit} of byte {at}");
+            assert!(
+                is_corruption_detected(damaged, &changes),
+                "bit {bit} of byte {at}"
+            );
         }
     }
 }
 
 #[test]
-fn every_cut_and_every_extension_is_noticed() {
-    let changes = small();
-    let file = build(3, &changes);
+fn truncated_or_extended_segment_is_rejected() {
+    let changes = sample_changes();
+    let file = encode_segment(3, &changes);
     for length in 0..file.len() {
         let cut = file.slice(..length);
         Segment::open(SegmentId(3), cut).expect_err("a truncated file must be rejected");
@@ -306,30 +335,30 @@ fn every_cut_and_every_extension_is_noticed() {
 }
 
 #[test]
-fn damage_after_the_file_was_opened_is_found_by_the_merge() {
-    let changes = small();
-    let mut segment = open(3, &changes);
-    let mut file = build(3, &changes).to_vec();
+fn merge_detects_corruption_since_open() {
+    let changes = sample_changes();
+    let mut segment = build_and_open(3, &changes);
+    let mut file = encode_segment(3, &changes).to_vec();
     // The last byte of the key table, which no other read verifies again.
     let at = file.len() - 45;
     file[at] ^= 1;
     segment.replace_bytes(file.into());
-    let mut merge = Merge::new(SegmentId(4), vec![segment]);
+    let mut merge = SegmentMerger::new(SegmentId(4), vec![segment]);
     let error = loop {
-        match merge.step(1 << 20, |_| true) {
-            Ok(MergeStep::Chunk(_)) => {}
+        match merge.next_chunk(1 << 20, |_| true) {
+            Ok(SegmentChunk::Chunk(_)) => {}
             other => break other.expect_err("the merge must not hide damage"),
         }
     };
     assert!(matches!(
         error.fault,
-        Fault::TableChecksum { .. } | Fault::KeyTable
+        SegmentDamageKind::TableChecksum { .. } | SegmentDamageKind::KeyTable
     ));
 }
 
 #[test]
-fn refusals_name_file_and_offset() {
-    let file = build(3, &small());
+fn corruption_errors_report_file_and_offset() {
+    let file = encode_segment(3, &sample_changes());
     let with = |at: usize, byte: u8| {
         let mut file = file.to_vec();
         file[at] = byte;
@@ -351,7 +380,7 @@ fn refusals_name_file_and_offset() {
     let mut damaged = file.to_vec();
     damaged[24 + 6] ^= 0x40;
     let segment = Segment::open(SegmentId(3), damaged.into()).unwrap();
-    let error = segment.at(0).unwrap_err();
+    let error = segment.read_row(0).unwrap_err();
     assert_eq!(error.offset, 24);
     assert!(
         error
@@ -361,10 +390,10 @@ fn refusals_name_file_and_offset() {
 }
 
 #[test]
-fn file_names_are_numbers_in_sixteen_digits() {
+fn file_names_are_sixteen_hex_digits() {
     for id in [0, 1, 0xabc, u64::MAX] {
         let id = SegmentId(id);
-        assert_eq!(SegmentId::of_file_name(&id.file_name()), Some(id));
+        assert_eq!(SegmentId::from_file_name(&id.file_name()), Some(id));
     }
     for name in [
         "manifest",
@@ -373,13 +402,13 @@ fn file_names_are_numbers_in_sixteen_digits() {
         "+000000000000001.seg",
         ".seg",
     ] {
-        assert_eq!(SegmentId::of_file_name(name), None, "{name}");
+        assert_eq!(SegmentId::from_file_name(name), None, "{name}");
     }
 }
 
 /// Returns the number of bytes verified.
-fn scrub(segment: &Segment, step_bytes: usize) -> Result<usize, Damage> {
-    let mut scrub = Scrub::new(segment.clone());
+fn scrub_to_end(segment: &Segment, step_bytes: usize) -> Result<usize, SegmentDamage> {
+    let mut scrub = SegmentScrubber::new(segment.clone());
     let mut read = 0;
     loop {
         let (bytes, is_done) = scrub.step(step_bytes)?;
@@ -391,28 +420,28 @@ fn scrub(segment: &Segment, step_bytes: usize) -> Result<usize, Damage> {
 }
 
 #[test]
-fn a_scrub_finds_every_bit_that_flips_after_the_file_was_opened() {
-    let changes = small();
-    let whole = build(3, &changes);
-    let mut segment = open(3, &changes);
+fn scrubber_detects_every_bit_flipped_after_open() {
+    let changes = sample_changes();
+    let whole = encode_segment(3, &changes);
+    let mut segment = build_and_open(3, &changes);
     for step_bytes in [0, 1, 7, usize::MAX] {
-        let read = scrub(&segment, step_bytes).expect("nothing is damaged");
+        let read = scrub_to_end(&segment, step_bytes).expect("nothing is damaged");
         assert!(read > whole.len() / 2, "{read} of {}", whole.len());
     }
     for bit in 0..whole.len() * 8 {
         let mut file = whole.to_vec();
         file[bit / 8] ^= 1 << (bit % 8);
         segment.replace_bytes(file.into());
-        let damage = scrub(&segment, 40).expect_err("a flipped bit");
+        let damage = scrub_to_end(&segment, 40).expect_err("a flipped bit");
         assert_eq!(damage.segment, SegmentId(3), "bit {bit}");
     }
 }
 
 #[test]
-fn a_row_that_is_damaged_after_opening_hides_no_change() {
-    let changes = small();
-    let whole = build(3, &changes);
-    let mut segment = open(3, &changes);
+fn corrupt_revision_table_never_silently_skips_changes() {
+    let changes = sample_changes();
+    let whole = encode_segment(3, &changes);
+    let mut segment = build_and_open(3, &changes);
     let trailer = whole.len() - 44;
     let offset = |at: usize| {
         let mut number = [0; 8];
@@ -426,8 +455,8 @@ fn a_row_that_is_damaged_after_opening_hides_no_change() {
         file[bit / 8] ^= 1 << (bit % 8);
         segment.replace_bytes(file.into());
         for (number, change) in changes.iter().enumerate() {
-            let found: Result<Vec<_>, _> = segment.from(change.place).collect();
-            let expected: Vec<_> = changes[number..].iter().map(stored).collect();
+            let found: Result<Vec<_>, _> = segment.iter_from(change.revision).collect();
+            let expected: Vec<_> = changes[number..].iter().map(to_stored_change).collect();
             match found {
                 Ok(found) => assert_eq!(found, expected, "bit {bit} from change {number}"),
                 Err(_) => detected += 1,
@@ -438,17 +467,17 @@ fn a_row_that_is_damaged_after_opening_hides_no_change() {
 }
 
 #[test]
-fn a_walk_asks_ahead_within_the_file_wherever_it_begins() {
+fn read_ahead_issues_few_prefetches_from_any_start() {
     let value = [7; 3000];
-    let changes: Vec<Change> = (1..=1000)
-        .map(|main| Change::new(Place { main, sub: 0 }, b"key", 1, &value, 0))
+    let changes: Vec<TestChange> = (1..=1000)
+        .map(|main| TestChange::new(ChangeRevision { main, sub: 0 }, b"key", 1, &value, 0))
         .collect();
-    let segment = open(5, &changes);
+    let segment = build_and_open(5, &changes);
     for first in [0, 1, 500, 999] {
-        let (mut ahead, mut prefetches) = (Ahead::default(), 0);
+        let (mut ahead, mut prefetches) = (ReadAhead::default(), 0);
         for row in first..changes.len() {
             let before = ahead;
-            ahead.reach(&segment, row);
+            ahead.prefetch_from(&segment, row);
             prefetches += u64::from(before != ahead);
         }
         // 3 MB in prefetches of 256 to 512 KiB.

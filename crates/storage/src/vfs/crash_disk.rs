@@ -15,20 +15,22 @@ type Sector = [u8; SECTOR_BYTES];
 
 /// What happens to unsynced writes in a crash.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum UnsyncedWrites {
     Lost,
     Kept,
     /// Each sector, length and directory entry is kept or lost independently.
-    Torn { seed: u64 },
+    Torn {
+        seed: u64,
+    },
 }
 
 /// A deterministic random number generator (splitmix64).
 #[derive(Clone, Debug)]
-pub(crate) struct Dice(pub(crate) u64);
+pub(crate) struct CrashTestRng(pub(crate) u64);
 
-impl Dice {
+impl CrashTestRng {
     /// `bound` must not be zero.
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn next_below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -38,25 +40,25 @@ impl Dice {
 }
 
 #[derive(Clone, Debug)]
-enum Node {
+enum CrashDiskInode {
     File {
         sectors: Vec<Vec<Sector>>,
         lengths: Vec<u64>,
     },
     Directory {
         durable: BTreeMap<String, usize>,
-        changes: Vec<Change>,
+        changes: Vec<UnsyncedDirChange>,
     },
 }
 
 #[derive(Clone, Debug)]
-enum Change {
+enum UnsyncedDirChange {
     Add(String, usize),
     Remove(String),
     Rename(String, String),
 }
 
-impl Change {
+impl UnsyncedDirChange {
     fn apply(&self, names: &mut BTreeMap<String, usize>) {
         match self {
             Self::Add(name, node) => {
@@ -75,8 +77,8 @@ impl Change {
 }
 
 #[derive(Debug, Default)]
-struct State {
-    nodes: Vec<Node>,
+struct CrashDiskState {
+    nodes: Vec<CrashDiskInode>,
     locks: BTreeMap<usize, u64>,
     handles: u64,
     calls: u64,
@@ -89,42 +91,42 @@ struct State {
 /// Clones share the same disk.
 #[derive(Clone, Debug)]
 pub(crate) struct CrashDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<CrashDiskState>>,
 }
 
 /// An open file of the disk.
 #[derive(Debug)]
 pub(crate) struct CrashFile {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<CrashDiskState>>,
     node: usize,
     handle: u64,
 }
 
 const ROOT: usize = 0;
 
-fn power_failed() -> io::Error {
+fn power_loss_error() -> io::Error {
     io::Error::other("simulated power loss")
 }
 
-impl State {
+impl CrashDiskState {
     /// Returns `true` if the power fails during this call.
-    fn call(&mut self) -> io::Result<bool> {
+    fn count_call_and_check_crash(&mut self) -> io::Result<bool> {
         self.calls += 1;
         match self.crash_at {
-            Some(at) if self.calls > at => Err(power_failed()),
+            Some(at) if self.calls > at => Err(power_loss_error()),
             at => Ok(at == Some(self.calls)),
         }
     }
 
-    fn alive(&self) -> io::Result<()> {
+    fn check_not_crashed(&self) -> io::Result<()> {
         match self.crash_at {
-            Some(at) if self.calls >= at => Err(power_failed()),
+            Some(at) if self.calls >= at => Err(power_loss_error()),
             Some(_) | None => Ok(()),
         }
     }
 
-    fn names(&self, node: usize) -> io::Result<BTreeMap<String, usize>> {
-        let Node::Directory { durable, changes } = &self.nodes[node] else {
+    fn directory_entries(&self, node: usize) -> io::Result<BTreeMap<String, usize>> {
+        let CrashDiskInode::Directory { durable, changes } = &self.nodes[node] else {
             return Err(io::ErrorKind::NotADirectory.into());
         };
         let mut names = durable.clone();
@@ -132,46 +134,56 @@ impl State {
         Ok(names)
     }
 
-    fn find(&self, path: &Path) -> io::Result<usize> {
+    fn resolve_path(&self, path: &Path) -> io::Result<usize> {
         let mut node = ROOT;
         for part in path.components() {
             if let Component::Normal(name) = part {
                 let name = name.to_str().unwrap();
-                node = *self.names(node)?.get(name).ok_or(io::ErrorKind::NotFound)?;
+                node = *self
+                    .directory_entries(node)?
+                    .get(name)
+                    .ok_or(io::ErrorKind::NotFound)?;
             }
         }
         Ok(node)
     }
 
-    fn change(&mut self, directory: &Path, change: Change) -> io::Result<()> {
-        let node = self.find(directory)?;
+    fn record_directory_change(
+        &mut self,
+        directory: &Path,
+        change: UnsyncedDirChange,
+    ) -> io::Result<()> {
+        let node = self.resolve_path(directory)?;
         match &mut self.nodes[node] {
-            Node::Directory { changes, .. } => changes.push(change),
-            Node::File { .. } => return Err(io::ErrorKind::NotADirectory.into()),
+            CrashDiskInode::Directory { changes, .. } => changes.push(change),
+            CrashDiskInode::File { .. } => return Err(io::ErrorKind::NotADirectory.into()),
         }
         Ok(())
     }
 
-    fn add(&mut self, path: &Path, node: Node) -> io::Result<usize> {
-        if self.find(path).is_ok() {
+    fn create_inode(&mut self, path: &Path, node: CrashDiskInode) -> io::Result<usize> {
+        if self.resolve_path(path).is_ok() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let id = self.nodes.len();
         self.nodes.push(node);
-        self.change(path.parent().unwrap(), Change::Add(name_of(path), id))?;
+        self.record_directory_change(
+            path.parent().unwrap(),
+            UnsyncedDirChange::Add(file_name(path), id),
+        )?;
         Ok(id)
     }
 
-    fn file(&mut self, node: usize) -> (&mut Vec<Vec<Sector>>, &mut Vec<u64>) {
+    fn file_versions_mut(&mut self, node: usize) -> (&mut Vec<Vec<Sector>>, &mut Vec<u64>) {
         match &mut self.nodes[node] {
-            Node::File { sectors, lengths } => (sectors, lengths),
-            Node::Directory { .. } => panic!("a directory was opened as a file"),
+            CrashDiskInode::File { sectors, lengths } => (sectors, lengths),
+            CrashDiskInode::Directory { .. } => panic!("a directory was opened as a file"),
         }
     }
 
     /// Adds a new version of the sectors. `durable` discards the older ones.
     fn write(&mut self, node: usize, offset: u64, bytes: &[u8], durable: bool) {
-        let (sectors, lengths) = self.file(node);
+        let (sectors, lengths) = self.file_versions_mut(node);
         let end = offset as usize + bytes.len();
         if sectors.len() < end.div_ceil(SECTOR_BYTES) {
             sectors.resize(end.div_ceil(SECTOR_BYTES), vec![[0; SECTOR_BYTES]]);
@@ -197,85 +209,85 @@ impl State {
     }
 }
 
-fn name_of(path: &Path) -> String {
+fn file_name(path: &Path) -> String {
     path.file_name().unwrap().to_str().unwrap().to_owned()
 }
 
 impl CrashDisk {
     /// An empty disk.
     pub(crate) fn new() -> Self {
-        let root = Node::Directory {
+        let root = CrashDiskInode::Directory {
             durable: BTreeMap::new(),
             changes: Vec::new(),
         };
-        let state = State {
+        let state = CrashDiskState {
             nodes: vec![root],
-            ..State::default()
+            ..CrashDiskState::default()
         };
         Self {
             state: Arc::new(Mutex::new(state)),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, CrashDiskState> {
         self.state.lock().unwrap()
     }
 
     /// Schedules a power loss during the nth mutating call from now; 1 is the next.
-    pub(crate) fn crash_in(&self, calls: u64) {
+    pub(crate) fn crash_on_nth_call(&self, calls: u64) {
         let mut state = self.state();
         state.crash_at = Some(state.calls + calls);
     }
 
-    pub(crate) fn calls(&self) -> u64 {
+    pub(crate) fn mutating_call_count(&self) -> u64 {
         self.state().calls
     }
 
     /// Makes all further preallocation fail.
-    pub(crate) fn fill(&self) {
+    pub(crate) fn set_full(&self) {
         self.state().full = true;
     }
 
     /// Simulates a process crash without power loss: unsynced data stays, still unsynced.
-    pub(crate) fn restart(&self) {
+    pub(crate) fn restart_process(&self) {
         let mut state = self.state();
         state.crash_at = None;
         state.locks.clear();
     }
 
     /// Returns the disk's contents after a power loss.
-    pub(crate) fn after_crash(&self, unsynced: Fate) -> Self {
-        let mut rng = Dice(match unsynced {
-            Fate::Torn { seed } => seed,
-            Fate::Lost | Fate::Kept => 0,
+    pub(crate) fn after_crash(&self, unsynced: UnsyncedWrites) -> Self {
+        let mut rng = CrashTestRng(match unsynced {
+            UnsyncedWrites::Torn { seed } => seed,
+            UnsyncedWrites::Lost | UnsyncedWrites::Kept => 0,
         });
         let mut pick = |versions: usize| match unsynced {
-            Fate::Lost => 0,
-            Fate::Kept => versions - 1,
-            Fate::Torn { .. } => rng.below(versions),
+            UnsyncedWrites::Lost => 0,
+            UnsyncedWrites::Kept => versions - 1,
+            UnsyncedWrites::Torn { .. } => rng.next_below(versions),
         };
         let nodes = self
             .state()
             .nodes
             .iter()
-            .map(|node| survivor(node, &mut pick))
+            .map(|node| inode_after_crash(node, &mut pick))
             .collect();
         Self {
-            state: Arc::new(Mutex::new(State {
+            state: Arc::new(Mutex::new(CrashDiskState {
                 nodes,
-                ..State::default()
+                ..CrashDiskState::default()
             })),
         }
     }
 
-    pub(crate) fn contents(&self, path: &Path) -> Vec<u8> {
+    pub(crate) fn read_file(&self, path: &Path) -> Vec<u8> {
         let file = self.open(path, OpenMode::Read).unwrap();
         let mut bytes = vec![0; file.length().unwrap() as usize];
         file.read_at(0, &mut bytes).unwrap();
         bytes
     }
 
-    pub(crate) fn put(&self, path: &Path, bytes: &[u8]) {
+    pub(crate) fn replace_file_durably(&self, path: &Path, bytes: &[u8]) {
         let _ = self.remove(path);
         let mut file = self
             .open(path, OpenMode::CreateNew { mode: 0o600 })
@@ -285,9 +297,12 @@ impl CrashDisk {
     }
 }
 
-fn survivor(node: &Node, pick: &mut impl FnMut(usize) -> usize) -> Node {
+fn inode_after_crash(
+    node: &CrashDiskInode,
+    pick: &mut impl FnMut(usize) -> usize,
+) -> CrashDiskInode {
     match node {
-        Node::File { sectors, lengths } => {
+        CrashDiskInode::File { sectors, lengths } => {
             let length = lengths[pick(lengths.len())];
             let mut sectors: Vec<_> = sectors
                 .iter()
@@ -303,19 +318,19 @@ fn survivor(node: &Node, pick: &mut impl FnMut(usize) -> usize) -> Node {
                     last[0][within..].fill(0);
                 }
             }
-            Node::File {
+            CrashDiskInode::File {
                 sectors,
                 lengths: vec![length],
             }
         }
-        Node::Directory { durable, changes } => {
+        CrashDiskInode::Directory { durable, changes } => {
             let mut durable = durable.clone();
             for change in changes {
                 if pick(2) == 1 {
                     change.apply(&mut durable);
                 }
             }
-            Node::Directory {
+            CrashDiskInode::Directory {
                 durable,
                 changes: Vec::new(),
             }
@@ -328,20 +343,20 @@ impl Vfs for CrashDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<CrashFile> {
         let mut state = self.state();
-        state.alive()?;
+        state.check_not_crashed()?;
         let node = match mode {
-            OpenMode::Read | OpenMode::ReadWrite => state.find(path)?,
+            OpenMode::Read | OpenMode::ReadWrite => state.resolve_path(path)?,
             OpenMode::CreateNew { .. } => {
-                let crash = state.call()?;
-                let node = state.add(
+                let crash = state.count_call_and_check_crash()?;
+                let node = state.create_inode(
                     path,
-                    Node::File {
+                    CrashDiskInode::File {
                         sectors: Vec::new(),
                         lengths: vec![0],
                     },
                 )?;
                 if crash {
-                    return Err(power_failed());
+                    return Err(power_loss_error());
                 }
                 node
             }
@@ -356,27 +371,34 @@ impl Vfs for CrashDisk {
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let state = self.state();
-        state.alive()?;
-        Ok(state.names(state.find(directory)?)?.into_keys().collect())
+        state.check_not_crashed()?;
+        Ok(state
+            .directory_entries(state.resolve_path(directory)?)?
+            .into_keys()
+            .collect())
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let state = self.state();
-        state.alive()?;
-        Ok(state.find(path).is_ok())
+        state.check_not_crashed()?;
+        Ok(state.resolve_path(path).is_ok())
     }
 
     fn create_directory(&self, path: &Path, _mode: u32) -> io::Result<()> {
         let mut state = self.state();
-        let crash = state.call()?;
-        state.add(
+        let crash = state.count_call_and_check_crash()?;
+        state.create_inode(
             path,
-            Node::Directory {
+            CrashDiskInode::Directory {
                 durable: BTreeMap::new(),
                 changes: Vec::new(),
             },
         )?;
-        if crash { Err(power_failed()) } else { Ok(()) }
+        if crash {
+            Err(power_loss_error())
+        } else {
+            Ok(())
+        }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -386,21 +408,32 @@ impl Vfs for CrashDisk {
             "cross-directory renames are not supported"
         );
         let mut state = self.state();
-        let crash = state.call()?;
-        state.find(from)?;
-        state.change(
+        let crash = state.count_call_and_check_crash()?;
+        state.resolve_path(from)?;
+        state.record_directory_change(
             from.parent().unwrap(),
-            Change::Rename(name_of(from), name_of(to)),
+            UnsyncedDirChange::Rename(file_name(from), file_name(to)),
         )?;
-        if crash { Err(power_failed()) } else { Ok(()) }
+        if crash {
+            Err(power_loss_error())
+        } else {
+            Ok(())
+        }
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
-        let crash = state.call()?;
-        state.find(path)?;
-        state.change(path.parent().unwrap(), Change::Remove(name_of(path)))?;
-        if crash { Err(power_failed()) } else { Ok(()) }
+        let crash = state.count_call_and_check_crash()?;
+        state.resolve_path(path)?;
+        state.record_directory_change(
+            path.parent().unwrap(),
+            UnsyncedDirChange::Remove(file_name(path)),
+        )?;
+        if crash {
+            Err(power_loss_error())
+        } else {
+            Ok(())
+        }
     }
 
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
@@ -409,12 +442,12 @@ impl Vfs for CrashDisk {
 
     fn sync_directory(&self, directory: &Path) -> io::Result<()> {
         let mut state = self.state();
-        if state.call()? {
-            return Err(power_failed());
+        if state.count_call_and_check_crash()? {
+            return Err(power_loss_error());
         }
-        let node = state.find(directory)?;
-        let names = state.names(node)?;
-        state.nodes[node] = Node::Directory {
+        let node = state.resolve_path(directory)?;
+        let names = state.directory_entries(node)?;
+        state.nodes[node] = CrashDiskInode::Directory {
             durable: names,
             changes: Vec::new(),
         };
@@ -423,7 +456,7 @@ impl Vfs for CrashDisk {
 }
 
 impl CrashFile {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, CrashDiskState> {
         self.state.lock().unwrap()
     }
 }
@@ -431,14 +464,14 @@ impl CrashFile {
 impl VfsFile for CrashFile {
     fn length(&self) -> io::Result<u64> {
         let mut state = self.state();
-        state.alive()?;
-        Ok(*state.file(self.node).1.last().unwrap())
+        state.check_not_crashed()?;
+        Ok(*state.file_versions_mut(self.node).1.last().unwrap())
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.state();
-        state.alive()?;
-        let (sectors, lengths) = state.file(self.node);
+        state.check_not_crashed()?;
+        let (sectors, lengths) = state.file_versions_mut(self.node);
         let length = *lengths.last().unwrap() as usize;
         let start = (offset as usize).min(length);
         let count = buffer.len().min(length - start);
@@ -451,21 +484,29 @@ impl VfsFile for CrashFile {
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.state();
-        let crash = state.call()?;
+        let crash = state.count_call_and_check_crash()?;
         state.write(self.node, offset, bytes, false);
-        if crash { Err(power_failed()) } else { Ok(()) }
+        if crash {
+            Err(power_loss_error())
+        } else {
+            Ok(())
+        }
     }
 
     fn write_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.state();
-        let crash = state.call()?;
+        let crash = state.count_call_and_check_crash()?;
         state.write(self.node, offset, bytes, !crash);
-        if crash { Err(power_failed()) } else { Ok(()) }
+        if crash {
+            Err(power_loss_error())
+        } else {
+            Ok(())
+        }
     }
 
     fn reserve(&mut self, _length: u64) -> io::Result<()> {
         let state = self.state();
-        state.alive()?;
+        state.check_not_crashed()?;
         if state.full {
             Err(io::ErrorKind::StorageFull.into())
         } else {
@@ -475,28 +516,32 @@ impl VfsFile for CrashFile {
 
     fn set_length(&mut self, length: u64) -> io::Result<()> {
         let mut state = self.state();
-        let crash = state.call()?;
-        let old = *state.file(self.node).1.last().unwrap();
+        let crash = state.count_call_and_check_crash()?;
+        let old = *state.file_versions_mut(self.node).1.last().unwrap();
         if length < old {
             // Truncated bytes must read as zeros if the file grows again.
             state.write(self.node, length, &vec![0; (old - length) as usize], false);
         } else {
-            let sectors = state.file(self.node).0;
+            let sectors = state.file_versions_mut(self.node).0;
             sectors.resize(
                 (length as usize).div_ceil(SECTOR_BYTES),
                 vec![[0; SECTOR_BYTES]],
             );
         }
-        state.file(self.node).1.push(length);
-        if crash { Err(power_failed()) } else { Ok(()) }
+        state.file_versions_mut(self.node).1.push(length);
+        if crash {
+            Err(power_loss_error())
+        } else {
+            Ok(())
+        }
     }
 
     fn sync(&mut self) -> io::Result<()> {
         let mut state = self.state();
-        if state.call()? {
-            return Err(power_failed());
+        if state.count_call_and_check_crash()? {
+            return Err(power_loss_error());
         }
-        let (sectors, lengths) = state.file(self.node);
+        let (sectors, lengths) = state.file_versions_mut(self.node);
         for versions in sectors {
             versions.drain(..versions.len() - 1);
         }
@@ -507,7 +552,7 @@ impl VfsFile for CrashFile {
     fn try_lock(&mut self) -> io::Result<bool> {
         let handle = self.handle;
         let mut state = self.state();
-        state.alive()?;
+        state.check_not_crashed()?;
         Ok(*state.locks.entry(self.node).or_insert(handle) == handle)
     }
 }

@@ -20,37 +20,37 @@ pub(super) const DIRECT_BYTES_MIN: usize = 128 << 10;
 const BLOCK_BYTES: usize = 4096;
 
 /// Bytes copied into aligned memory and written at once.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Writes with `O_DIRECT`, unless the file system rejects it.
 #[derive(Debug, Default)]
-pub(super) struct Direct {
-    refused: bool,
+pub(super) struct DirectWriter {
+    unsupported: bool,
     /// One chunk plus alignment padding. Allocated on first use.
-    memory: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Direct {
+impl DirectWriter {
     /// Writes all bytes without syncing. Returns `false` if the caller must use a buffered write instead.
-    pub(super) fn write(&mut self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<bool> {
-        if self.refused || bytes.len() < DIRECT_BYTES_MIN {
+    pub(super) fn try_write(&mut self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<bool> {
+        if self.unsupported || bytes.len() < DIRECT_BYTES_MIN {
             return Ok(false);
         }
         let flags = rustix::fs::fcntl_getfl(file)?;
         if rustix::fs::fcntl_setfl(file, flags | OFlags::DIRECT).is_err() {
-            self.refused = true;
+            self.unsupported = true;
             return Ok(false);
         }
-        let middle = aligned(offset, bytes.len());
-        let written = self.write_pieces(file, offset, &bytes[middle.clone()], middle.start);
+        let middle = block_aligned_range(offset, bytes.len());
+        let written = self.write_aligned_chunks(file, offset, &bytes[middle.clone()], middle.start);
         rustix::fs::fcntl_setfl(file, flags)?;
         match written {
             Ok(()) => {}
             // Some file systems accept the flag but reject the write. The fallback overwrites any partial
             // data.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                self.refused = true;
-                self.memory = Vec::new();
+                self.unsupported = true;
+                self.buffer = Vec::new();
                 return Ok(false);
             }
             Err(error) => return Err(error),
@@ -61,29 +61,29 @@ impl Direct {
     }
 
     #[cfg(test)]
-    pub(super) fn is_in_use(&self) -> bool {
-        !self.memory.is_empty()
+    pub(super) fn has_written(&self) -> bool {
+        !self.buffer.is_empty()
     }
 
     #[cfg(test)]
-    pub(super) fn is_refused(&self) -> bool {
-        self.refused
+    pub(super) fn is_unsupported(&self) -> bool {
+        self.unsupported
     }
 
-    fn write_pieces(
+    fn write_aligned_chunks(
         &mut self,
         file: &File,
         offset: u64,
         middle: &[u8],
         start: usize,
     ) -> io::Result<()> {
-        self.memory.resize(PIECE_BYTES + BLOCK_BYTES, 0);
-        let from = self.memory.as_ptr().align_offset(BLOCK_BYTES);
-        let Some(buffer) = self.memory.get_mut(from..from.saturating_add(PIECE_BYTES)) else {
+        self.buffer.resize(CHUNK_BYTES + BLOCK_BYTES, 0);
+        let from = self.buffer.as_ptr().align_offset(BLOCK_BYTES);
+        let Some(buffer) = self.buffer.get_mut(from..from.saturating_add(CHUNK_BYTES)) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         let mut at = offset + start as u64;
-        for chunk in middle.chunks(PIECE_BYTES) {
+        for chunk in middle.chunks(CHUNK_BYTES) {
             let buffer = &mut buffer[..chunk.len()];
             buffer.copy_from_slice(chunk);
             file.write_all_at(buffer, at)?;
@@ -94,7 +94,7 @@ impl Direct {
 }
 
 /// The part of a write that covers whole blocks, as indices into its bytes.
-fn aligned(offset: u64, length: usize) -> Range<usize> {
+fn block_aligned_range(offset: u64, length: usize) -> Range<usize> {
     let block = BLOCK_BYTES as u64;
     // Both are smaller than a block, so the casts are lossless.
     let head = (offset.wrapping_neg() % block) as usize;
@@ -107,14 +107,14 @@ fn aligned(offset: u64, length: usize) -> Range<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BLOCK_BYTES, aligned};
+    use super::{BLOCK_BYTES, block_aligned_range};
 
     #[test]
-    fn the_middle_is_whole_blocks_and_leaves_less_than_one_at_each_end() {
+    fn aligned_range_excludes_only_partial_blocks() {
         let block = BLOCK_BYTES as u64;
         for offset in [0, 8, 4088, 4096, 4104, 63_999_992] {
             for length in [0, 8, 4088, 4096, 8192, 70_000, 1 << 20] {
-                let middle = aligned(offset, length);
+                let middle = block_aligned_range(offset, length);
                 assert!(middle.end <= length);
                 if middle.is_empty() {
                     assert!(length < 2 * BLOCK_BYTES, "{offset} {length}");

@@ -1,7 +1,7 @@
 //! Memory-mapped files: the only `unsafe` code in the workspace.
 //!
 //! Point lookups are random, so kernel read-ahead is disabled. A miss then reads one page instead of 128 KiB,
-//! which would evict useful pages. Scans prefetch explicitly ([`Mapped::will_need`]).
+//! which would evict useful pages. Scans prefetch explicitly ([`MappedFile::prefetch`]).
 
 #![allow(unsafe_code)]
 
@@ -15,13 +15,13 @@ use memmap2::{Advice, Mmap};
 
 /// The bytes of an immutable file. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Mapped {
+pub struct MappedFile {
     bytes: Bytes,
     /// `None` if the bytes are on the heap.
     map: Option<Arc<Mmap>>,
 }
 
-impl Mapped {
+impl MappedFile {
     /// The bytes.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
@@ -29,7 +29,7 @@ impl Mapped {
     }
 
     /// Asks the kernel to read a range in the background. Only a hint; the range is clamped to the file.
-    pub fn will_need(&self, range: Range<usize>) {
+    pub fn prefetch(&self, range: Range<usize>) {
         let end = range.end.min(self.bytes.len());
         if let Some(map) = &self.map
             && range.start < end
@@ -40,14 +40,14 @@ impl Mapped {
     }
 }
 
-impl From<Bytes> for Mapped {
+impl From<Bytes> for MappedFile {
     fn from(bytes: Bytes) -> Self {
-        Mapped { bytes, map: None }
+        MappedFile { bytes, map: None }
     }
 }
 
 /// The file must no longer change.
-pub(super) fn map(file: &File) -> io::Result<Mapped> {
+pub(super) fn map_file(file: &File) -> io::Result<MappedFile> {
     if file.metadata()?.len() == 0 {
         // An empty mapping is an error on some systems.
         return Ok(Bytes::new().into());
@@ -59,16 +59,16 @@ pub(super) fn map(file: &File) -> io::Result<Mapped> {
     let map = Arc::new(unsafe { Mmap::map(file) }?);
     // On failure, the kernel merely reads ahead more than necessary.
     let _ = map.advise(Advice::Random);
-    Ok(Mapped {
-        bytes: Bytes::from_owner(Whole(Arc::clone(&map))),
+    Ok(MappedFile {
+        bytes: Bytes::from_owner(SharedMmap(Arc::clone(&map))),
         map: Some(map),
     })
 }
 
 /// Lets `Bytes` co-own a mapping.
-struct Whole(Arc<Mmap>);
+struct SharedMmap(Arc<Mmap>);
 
-impl AsRef<[u8]> for Whole {
+impl AsRef<[u8]> for SharedMmap {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }

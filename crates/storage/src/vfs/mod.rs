@@ -24,9 +24,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-pub use map::Mapped;
+pub use map::MappedFile;
 pub use os::{OsFile, OsVfs, SyncMode};
-pub use output::FileOutput;
+pub use output::BufferedFileWriter;
 
 /// Owner-only directory permissions, as in etcd.
 pub const DIRECTORY_MODE: u32 = 0o700;
@@ -60,14 +60,14 @@ pub struct DiskSpace {
 
 /// Inode counts. Some file systems run out of inodes long before they run out of space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Inodes {
+pub struct InodeCounts {
     /// Free inodes; `u64::MAX` if unlimited.
     pub free: u64,
     /// Total inodes; `u64::MAX` if unlimited.
     pub total: u64,
 }
 
-impl Inodes {
+impl InodeCounts {
     /// For file systems that allocate inodes dynamically.
     pub const UNBOUNDED: Self = Self {
         free: u64::MAX,
@@ -109,9 +109,9 @@ pub trait Vfs: Clone + Send + 'static {
         })
     }
     /// Returns the inode counts of the directory's file system.
-    fn inodes(&self, directory: &Path) -> io::Result<Inodes> {
+    fn inodes(&self, directory: &Path) -> io::Result<InodeCounts> {
         let _ = directory;
-        Ok(Inodes::UNBOUNDED)
+        Ok(InodeCounts::UNBOUNDED)
     }
 }
 
@@ -127,7 +127,7 @@ pub trait VfsFile: Send + 'static {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
     /// Maps a file that no longer changes. The bytes may be loaded lazily, and stay readable after the file
     /// is removed.
-    fn map(&self) -> io::Result<Mapped> {
+    fn map(&self) -> io::Result<MappedFile> {
         let length = usize::try_from(self.length()?).map_err(io::Error::other)?;
         let mut bytes = vec![0; length];
         let read = self.read_at(0, &mut bytes)?;
@@ -138,7 +138,7 @@ pub trait VfsFile: Send + 'static {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Like [`VfsFile::write_at`], but bypasses the page cache if possible. For bulk data that is not read
     /// soon. Does not sync.
-    fn write_past_cache(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write_uncached(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_at(offset, bytes)
     }
     /// Writes all bytes; they and the length that makes them readable are durable on return.

@@ -6,8 +6,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 
 #[cfg(target_os = "linux")]
-use super::direct::Direct;
-use super::{DiskSpace, Inodes, Mapped, OpenMode, Vfs, VfsFile, map};
+use super::direct::DirectWriter;
+use super::{DiskSpace, InodeCounts, MappedFile, OpenMode, Vfs, VfsFile, map};
 
 /// How writes are made durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl Vfs for OsVfs {
             file: options.open(path)?,
             sync: self.sync,
             #[cfg(target_os = "linux")]
-            direct: Direct::default(),
+            direct: DirectWriter::default(),
         })
     }
 
@@ -114,13 +114,13 @@ impl Vfs for OsVfs {
         })
     }
 
-    fn inodes(&self, directory: &Path) -> io::Result<Inodes> {
+    fn inodes(&self, directory: &Path) -> io::Result<InodeCounts> {
         let disk = rustix::fs::statvfs(directory)?;
         // File systems with dynamic inodes report zero.
         if disk.f_files == 0 {
-            return Ok(Inodes::UNBOUNDED);
+            return Ok(InodeCounts::UNBOUNDED);
         }
-        Ok(Inodes {
+        Ok(InodeCounts {
             free: disk.f_favail,
             total: disk.f_files,
         })
@@ -133,7 +133,7 @@ pub struct OsFile {
     file: File,
     sync: SyncMode,
     #[cfg(target_os = "linux")]
-    direct: Direct,
+    direct: DirectWriter,
 }
 
 impl VfsFile for OsFile {
@@ -154,17 +154,17 @@ impl VfsFile for OsFile {
         Ok(read)
     }
 
-    fn map(&self) -> io::Result<Mapped> {
-        map::map(&self.file)
+    fn map(&self) -> io::Result<MappedFile> {
+        map::map_file(&self.file)
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)
     }
 
-    fn write_past_cache(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write_uncached(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         #[cfg(target_os = "linux")]
-        if self.sync != SyncMode::Never && self.direct.write(&self.file, offset, bytes)? {
+        if self.sync != SyncMode::Never && self.direct.try_write(&self.file, offset, bytes)? {
             return Ok(());
         }
         self.write_at(offset, bytes)
@@ -172,7 +172,7 @@ impl VfsFile for OsFile {
 
     fn write_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         #[cfg(target_os = "linux")]
-        if self.sync != SyncMode::Never && self.direct.write(&self.file, offset, bytes)? {
+        if self.sync != SyncMode::Never && self.direct.try_write(&self.file, offset, bytes)? {
             return self.sync();
         }
         if self.sync == SyncMode::Dsync {
@@ -301,9 +301,9 @@ mod tests {
     use crate::vfs::{DIRECTORY_MODE, FILE_MODE};
 
     /// Removed on drop.
-    struct Place(PathBuf);
+    struct TestDir(PathBuf);
 
-    impl Place {
+    impl TestDir {
         fn new() -> Self {
             static NUMBER: AtomicU32 = AtomicU32::new(0);
             let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -315,12 +315,12 @@ mod tests {
             dir
         }
 
-        fn file(&self) -> PathBuf {
+        fn file_path(&self) -> PathBuf {
             self.0.join("file")
         }
     }
 
-    impl Drop for Place {
+    impl Drop for TestDir {
         fn drop(&mut self) {
             let _ = std::fs::remove_dir_all(&self.0);
         }
@@ -329,19 +329,23 @@ mod tests {
     const CREATE: OpenMode = OpenMode::CreateNew { mode: FILE_MODE };
 
     #[test]
-    fn bytes_are_read_back_in_every_sync_mode() {
+    fn writes_round_trip_in_every_sync_mode() {
         for sync in [SyncMode::Dsync, SyncMode::Fdatasync, SyncMode::Never] {
-            let dir = Place::new();
+            let dir = TestDir::new();
             let disk = OsVfs::new(sync);
-            let mut file = disk.open(&dir.file(), CREATE).unwrap();
+            let mut file = disk.open(&dir.file_path(), CREATE).unwrap();
             file.reserve(1 << 16).unwrap();
-            assert_eq!(file.length().unwrap(), 0, "preallocation must not change the length");
+            assert_eq!(
+                file.length().unwrap(),
+                0,
+                "preallocation must not change the length"
+            );
             file.write_through(4, b"durable").unwrap();
             file.write_at(0, b"page").unwrap();
             file.sync().unwrap();
             disk.sync_directory(&dir.0).unwrap();
             let mut buffer = [0; 32];
-            let read = disk.open(&dir.file(), OpenMode::Read).unwrap();
+            let read = disk.open(&dir.file_path(), OpenMode::Read).unwrap();
             assert_eq!(read.read_at(0, &mut buffer).unwrap(), 11, "{sync:?}");
             assert_eq!(&buffer[..11], b"pagedurable");
             file.set_length(2).unwrap();
@@ -351,11 +355,11 @@ mod tests {
     }
 
     #[test]
-    fn large_writes_are_read_back_wherever_they_begin_and_end() {
+    fn large_unaligned_writes_round_trip() {
         for sync in [SyncMode::Dsync, SyncMode::Fdatasync, SyncMode::Never] {
-            let dir = Place::new();
+            let dir = TestDir::new();
             let disk = OsVfs::new(sync);
-            let mut file = disk.open(&dir.file(), CREATE).unwrap();
+            let mut file = disk.open(&dir.file_path(), CREATE).unwrap();
             file.reserve(8 << 20).unwrap();
             let mut expected = Vec::new();
             for (number, length) in [300, 200_000, 4096, 1 << 20, 131_072, 3_000_008, 8]
@@ -366,7 +370,7 @@ mod tests {
                 file.write_through(expected.len() as u64, &bytes).unwrap();
                 expected.extend_from_slice(&bytes);
                 let mut found = vec![0; expected.len() + 1];
-                let read = disk.open(&dir.file(), OpenMode::Read).unwrap();
+                let read = disk.open(&dir.file_path(), OpenMode::Read).unwrap();
                 assert_eq!(read.read_at(0, &mut found).unwrap(), expected.len());
                 assert!(found[..expected.len()] == expected, "{sync:?} {length}");
             }
@@ -374,71 +378,70 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_past_the_cache_is_mapped_and_read_back() {
+    fn uncached_writes_are_visible_through_mmap() {
         for sync in [SyncMode::Dsync, SyncMode::Fdatasync, SyncMode::Never] {
-            let dir = Place::new();
+            let dir = TestDir::new();
             let disk = OsVfs::new(sync);
-            let mut file = disk.open(&dir.file(), CREATE).unwrap();
+            let mut file = disk.open(&dir.file_path(), CREATE).unwrap();
             let mut expected = Vec::new();
             for (number, length) in [1 << 20, 1 << 20, 300_004, 17, 262_144]
                 .into_iter()
                 .enumerate()
             {
                 let bytes: Vec<u8> = (0..length).map(|at| (at * 11 + number) as u8).collect();
-                file.write_past_cache(expected.len() as u64, &bytes)
-                    .unwrap();
+                file.write_uncached(expected.len() as u64, &bytes).unwrap();
                 expected.extend_from_slice(&bytes);
             }
             file.sync().unwrap();
-            let map = disk.open(&dir.file(), OpenMode::Read).unwrap().map();
+            let map = disk.open(&dir.file_path(), OpenMode::Read).unwrap().map();
             assert!(map.unwrap().bytes() == &expected, "{sync:?}");
         }
     }
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn much_is_written_past_the_cache_where_the_disk_lets_it() {
-        let dir = Place::new();
-        let mut file = OsVfs::default().open(&dir.file(), CREATE).unwrap();
-        file.write_past_cache(0, &vec![7; 1 << 20]).unwrap();
+    fn large_writes_use_direct_io_if_supported() {
+        let dir = TestDir::new();
+        let mut file = OsVfs::default().open(&dir.file_path(), CREATE).unwrap();
+        file.write_uncached(0, &vec![7; 1 << 20]).unwrap();
         // Direct I/O was either used or found to be unsupported.
-        assert_ne!(file.direct.is_in_use(), file.direct.is_refused());
+        assert_ne!(file.direct.has_written(), file.direct.is_unsupported());
     }
 
     #[test]
-    fn a_map_outlives_its_file_and_an_empty_one_is_no_error() {
-        let dir = Place::new();
+    fn mapping_works_for_empty_and_deleted_files() {
+        let dir = TestDir::new();
         let disk = OsVfs::default();
-        let mut file = disk.open(&dir.file(), CREATE).unwrap();
+        let mut file = disk.open(&dir.file_path(), CREATE).unwrap();
         assert_eq!(file.map().unwrap().bytes(), "");
         file.write_at(0, b"bytes").unwrap();
         let map = file.map().unwrap();
         drop(file);
-        disk.remove(&dir.file()).unwrap();
-        map.will_need(2..usize::MAX);
-        map.will_need(9..12);
+        disk.remove(&dir.file_path()).unwrap();
+        map.prefetch(2..usize::MAX);
+        map.prefetch(9..12);
         assert_eq!(map.bytes(), "bytes");
     }
 
     #[test]
-    fn only_the_owner_may_enter_and_read() {
-        let dir = Place::new();
-        drop(OsVfs::default().open(&dir.file(), CREATE).unwrap());
+    fn files_and_directories_are_owner_only() {
+        let dir = TestDir::new();
+        drop(OsVfs::default().open(&dir.file_path(), CREATE).unwrap());
         let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode(&dir.0), mode(&dir.file())), (0o700, 0o600));
+        assert_eq!((mode(&dir.0), mode(&dir.file_path())), (0o700, 0o600));
     }
 
     #[test]
-    fn lock_is_held_by_one_open_file_until_it_is_dropped() {
-        let dir = Place::new();
+    fn lock_is_exclusive_until_file_is_dropped() {
+        let dir = TestDir::new();
         let disk = OsVfs::default();
-        let mut first = disk.open(&dir.file(), CREATE).unwrap();
-        let mut second = disk.open(&dir.file(), OpenMode::ReadWrite).unwrap();
+        let mut first = disk.open(&dir.file_path(), CREATE).unwrap();
+        let mut second = disk.open(&dir.file_path(), OpenMode::ReadWrite).unwrap();
         assert!(first.try_lock().unwrap());
         assert!(first.try_lock().unwrap(), "the holder can lock again");
         assert!(!second.try_lock().unwrap());
         // A classic lock of this process would be lost when any handle of the file is closed.
-        drop(disk.open(&dir.file(), OpenMode::Read).unwrap());
+        drop(disk.open(&dir.file_path(), OpenMode::Read).unwrap());
         assert!(!second.try_lock().unwrap());
         drop(first);
         assert!(second.try_lock().unwrap());
@@ -446,14 +449,14 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn lock_is_the_kind_that_etcd_takes() {
+    fn lock_conflicts_with_etcd_ofd_lock() {
         use nix::fcntl::{FcntlArg, fcntl};
         use nix::libc;
 
-        let dir = Place::new();
+        let dir = TestDir::new();
         let disk = OsVfs::default();
-        let mut ours = disk.open(&dir.file(), CREATE).unwrap();
-        let theirs = disk.open(&dir.file(), OpenMode::ReadWrite).unwrap();
+        let mut ours = disk.open(&dir.file_path(), CREATE).unwrap();
+        let theirs = disk.open(&dir.file_path(), OpenMode::ReadWrite).unwrap();
         let request = libc::flock {
             l_type: libc::F_WRLCK as libc::c_short,
             l_whence: libc::SEEK_SET as libc::c_short,
@@ -469,16 +472,19 @@ mod tests {
         assert!(!is_locked());
         assert!(ours.try_lock().unwrap());
         assert!(is_locked());
-        theirs.file.try_lock().expect("flock is independent of OFD locks");
+        theirs
+            .file
+            .try_lock()
+            .expect("flock is independent of OFD locks");
         drop(ours);
         fcntl(&theirs.file, FcntlArg::F_OFD_SETLK(&request)).unwrap();
-        let mut ours = disk.open(&dir.file(), OpenMode::ReadWrite).unwrap();
+        let mut ours = disk.open(&dir.file_path(), OpenMode::ReadWrite).unwrap();
         assert!(!ours.try_lock().unwrap());
     }
 
     #[test]
-    fn directory_behind_a_dangling_link_is_created() {
-        let dir = Place::new();
+    fn create_directory_follows_dangling_symlink() {
+        let dir = TestDir::new();
         let disk = OsVfs::default();
         let link = dir.0.join("link");
         std::os::unix::fs::symlink("volume/wal", &link).unwrap();
@@ -492,15 +498,15 @@ mod tests {
     }
 
     #[test]
-    fn names_are_taken_once_and_can_be_moved() {
-        let dir = Place::new();
+    fn exclusive_create_rename_and_remove_work() {
+        let dir = TestDir::new();
         let disk = OsVfs::default();
-        drop(disk.open(&dir.file(), CREATE).unwrap());
-        let again = disk.open(&dir.file(), CREATE).map(drop);
+        drop(disk.open(&dir.file_path(), CREATE).unwrap());
+        let again = disk.open(&dir.file_path(), CREATE).map(drop);
         assert_eq!(again.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
-        disk.rename(&dir.file(), &dir.0.join("moved")).unwrap();
+        disk.rename(&dir.file_path(), &dir.0.join("moved")).unwrap();
         assert_eq!(disk.list(&dir.0).unwrap(), ["moved"]);
-        assert!(!disk.exists(&dir.file()).unwrap());
+        assert!(!disk.exists(&dir.file_path()).unwrap());
         disk.remove(&dir.0.join("moved")).unwrap();
         disk.remove_directory(&dir.0).unwrap();
     }

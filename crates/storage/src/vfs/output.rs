@@ -6,16 +6,16 @@ use super::VfsFile;
 
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Writes a new file sequentially. The data is durable only after [`FileOutput::finish`].
+/// Writes a new file sequentially. The data is durable only after [`BufferedFileWriter::finish`].
 #[derive(Debug)]
-pub struct FileOutput<F> {
+pub struct BufferedFileWriter<F> {
     file: F,
     buffer: Vec<u8>,
     /// File offset of the buffer's first byte.
     offset: u64,
 }
 
-impl<F: VfsFile> FileOutput<F> {
+impl<F: VfsFile> BufferedFileWriter<F> {
     /// `file` must be empty.
     pub fn new(file: F) -> Self {
         Self {
@@ -37,7 +37,7 @@ impl<F: VfsFile> FileOutput<F> {
     }
 }
 
-impl<F: VfsFile> Write for FileOutput<F> {
+impl<F: VfsFile> Write for BufferedFileWriter<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.buffer.len() >= BUFFER_BYTES {
             self.flush()?;

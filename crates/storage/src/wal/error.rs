@@ -69,13 +69,13 @@ pub enum WalError {
         /// File offset.
         offset: u64,
         /// What is wrong there.
-        damage: Damage,
+        damage: WalDamage,
     },
 }
 
 /// The kind of corruption in a WAL file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Damage {
+pub enum WalDamage {
     /// The length field is invalid.
     #[error("invalid frame length field {0:#018x}")]
     Length(u64),
@@ -115,9 +115,9 @@ pub enum Damage {
     AfterEnd,
     /// The damage looks like a torn tail, but records written later follow it.
     #[error("{cause}, and later records follow at offset {behind}")]
-    Behind {
+    FollowedByRecords {
         /// What is wrong.
-        cause: Box<Damage>,
+        cause: Box<WalDamage>,
         /// Offset of the first later record.
         behind: u64,
     },
@@ -139,7 +139,7 @@ pub enum Damage {
 
 impl WalError {
     /// Adds context to an I/O error. A full disk becomes [`WalError::DiskFull`].
-    pub(super) fn disk(file: &Path, operation: &'static str, source: io::Error) -> Self {
+    pub(super) fn from_io(file: &Path, operation: &'static str, source: io::Error) -> Self {
         let file = file.to_owned();
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

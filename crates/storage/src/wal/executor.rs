@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::allocated_bytes;
 use super::error::WalError;
-use super::job::{Job, Work};
-use super::segment::{SegmentName, Spare};
+use super::file_name::{WalFileName, WalTempName};
+use super::job::{WalDiskOp, WalJob};
+use super::preallocation_bytes;
 use crate::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile};
 
 /// Zeros are written in chunks of this size.
@@ -13,30 +13,30 @@ const ZEROS: &[u8] = &[0; 64 << 10];
 
 /// Write counters for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct WalCounters {
     /// Bytes of groups and file heads, excluding zero-fill.
     pub bytes_written: u64,
     /// Groups written and made durable.
     pub groups: u64,
     /// Number of file rotations.
-    pub cuts: u64,
+    pub rotations: u64,
 }
 
 /// Runs foreground jobs, and holds the lock of the current file.
 #[derive(Debug)]
-pub struct Executor<V: Vfs> {
+pub struct WalExecutor<V: Vfs> {
     vfs: V,
     directory: PathBuf,
-    current: (SegmentName, V::File),
+    current: (WalFileName, V::File),
     segment_bytes: u64,
-    counts: Counts,
+    counts: WalCounters,
 }
 
-impl<V: Vfs> Executor<V> {
+impl<V: Vfs> WalExecutor<V> {
     pub(super) fn new(
         vfs: V,
         directory: PathBuf,
-        current: (SegmentName, V::File),
+        current: (WalFileName, V::File),
         segment_bytes: u64,
     ) -> Self {
         Self {
@@ -44,7 +44,7 @@ impl<V: Vfs> Executor<V> {
             directory,
             current,
             segment_bytes,
-            counts: Counts::default(),
+            counts: WalCounters::default(),
         }
     }
 
@@ -57,14 +57,14 @@ impl<V: Vfs> Executor<V> {
     /// # Panics
     ///
     /// If the job is a background job or belongs to another WAL.
-    pub fn run(&mut self, job: &Job) -> Result<(), WalError> {
+    pub fn run(&mut self, job: &WalJob) -> Result<(), WalError> {
         match &job.work {
-            Work::Write {
+            WalDiskOp::Write {
                 segment,
                 offset,
                 bytes,
-            } => self.write(*segment, *offset, bytes),
-            Work::Cut {
+            } => self.write_group(*segment, *offset, bytes),
+            WalDiskOp::Rotate {
                 full,
                 used,
                 next,
@@ -72,10 +72,12 @@ impl<V: Vfs> Executor<V> {
                 spare,
                 prepared,
             } => {
-                self.end_current(*full, *used)?;
-                self.begin(*next, head, *spare, *prepared)
+                self.truncate_full_file(*full, *used)?;
+                self.start_next_file(*next, head, *spare, *prepared)
             }
-            Work::ZeroAhead { .. } | Work::Prepare { .. } | Work::Remove { .. } => {
+            WalDiskOp::ZeroFill { .. }
+            | WalDiskOp::PrepareNextFile { .. }
+            | WalDiskOp::Remove { .. } => {
                 panic!("foreground WAL executor received a background job")
             }
         }
@@ -83,15 +85,20 @@ impl<V: Vfs> Executor<V> {
 
     /// Returns the write counters.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn counters(&self) -> WalCounters {
         self.counts
     }
 
-    fn write(&mut self, segment: SegmentName, offset: u64, bytes: &[u8]) -> Result<(), WalError> {
+    fn write_group(
+        &mut self,
+        segment: WalFileName,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), WalError> {
         let (name, file) = &mut self.current;
         assert_eq!(*name, segment, "groups go to the current file");
         file.write_through(offset, bytes).map_err(|source| {
-            WalError::disk(
+            WalError::from_io(
                 &self.directory.join(name.to_string()),
                 "writing records",
                 source,
@@ -103,11 +110,11 @@ impl<V: Vfs> Executor<V> {
     }
 
     /// Needs no sync: the groups are durable, and a lost truncation only leaves trailing zeros.
-    fn end_current(&mut self, full: SegmentName, used: u64) -> Result<(), WalError> {
+    fn truncate_full_file(&mut self, full: WalFileName, used: u64) -> Result<(), WalError> {
         let (name, file) = &mut self.current;
         assert_eq!(*name, full, "only the current file can be rotated");
         file.set_length(used).map_err(|source| {
-            WalError::disk(
+            WalError::from_io(
                 &self.directory.join(name.to_string()),
                 "truncating a full file",
                 source,
@@ -116,53 +123,59 @@ impl<V: Vfs> Executor<V> {
     }
 
     /// Locks the file and syncs its head before giving it its final name.
-    fn begin(
+    fn start_next_file(
         &mut self,
-        next: SegmentName,
+        next: WalFileName,
         head: &[u8],
-        spare: Spare,
+        spare: WalTempName,
         prepared: bool,
     ) -> Result<(), WalError> {
         let temp_path = self.directory.join(spare.name());
         let final_path = self.directory.join(next.to_string());
         let spare_exists = prepared
-            && self
-                .vfs
-                .exists(&temp_path)
-                .map_err(|source| WalError::disk(&temp_path, "looking for the next file", source))?;
+            && self.vfs.exists(&temp_path).map_err(|source| {
+                WalError::from_io(&temp_path, "looking for the next file", source)
+            })?;
         let mut file = if spare_exists {
             self.vfs
                 .open(&temp_path, OpenMode::ReadWrite)
-                .map_err(|source| WalError::disk(&temp_path, "opening the next file", source))?
+                .map_err(|source| WalError::from_io(&temp_path, "opening the next file", source))?
         } else {
-            create_spare(&self.vfs, &temp_path, self.segment_bytes)?
+            create_preallocated_file(&self.vfs, &temp_path, self.segment_bytes)?
         };
         match file.try_lock() {
             Ok(true) => {}
             Ok(false) => return Err(WalError::Locked { file: temp_path }),
-            Err(source) => return Err(WalError::disk(&temp_path, "locking the next file", source)),
+            Err(source) => {
+                return Err(WalError::from_io(
+                    &temp_path,
+                    "locking the next file",
+                    source,
+                ));
+            }
         }
-        file.write_through(0, head)
-            .map_err(|source| WalError::disk(&temp_path, "writing the next file's header", source))?;
+        file.write_through(0, head).map_err(|source| {
+            WalError::from_io(&temp_path, "writing the next file's header", source)
+        })?;
         self.vfs
             .rename(&temp_path, &final_path)
             .and_then(|()| self.vfs.sync_directory(&self.directory))
-            .map_err(|source| WalError::disk(&final_path, "renaming the next file", source))?;
+            .map_err(|source| WalError::from_io(&final_path, "renaming the next file", source))?;
         self.current = (next, file);
         self.counts.bytes_written += head.len() as u64;
-        self.counts.cuts += 1;
+        self.counts.rotations += 1;
         Ok(())
     }
 }
 
-/// Runs background jobs; it may live on another thread than the [`Executor`].
+/// Runs background jobs; it may live on another thread than the [`WalExecutor`].
 #[derive(Debug)]
 pub struct BackgroundExecutor<V: Vfs> {
     vfs: V,
     directory: PathBuf,
     segment_bytes: u64,
     /// Keeps the file open between zero-fill jobs.
-    filling: Option<(SegmentName, V::File)>,
+    filling: Option<(WalFileName, V::File)>,
 }
 
 impl<V: Vfs> BackgroundExecutor<V> {
@@ -187,29 +200,29 @@ impl<V: Vfs> BackgroundExecutor<V> {
     /// # Panics
     ///
     /// If the job is a foreground job.
-    pub fn run(&mut self, job: &Job) -> Result<(), WalError> {
+    pub fn run(&mut self, job: &WalJob) -> Result<(), WalError> {
         match &job.work {
-            Work::ZeroAhead {
+            WalDiskOp::ZeroFill {
                 segment,
                 offset,
                 length,
-            } => self.zero_ahead(*segment, *offset, *length),
-            Work::Prepare { spare, zeros } => self.prepare(*spare, *zeros),
-            Work::Remove { segment } => self.remove(*segment),
-            Work::Write { .. } | Work::Cut { .. } => {
+            } => self.zero_fill(*segment, *offset, *length),
+            WalDiskOp::PrepareNextFile { spare, zeros } => self.prepare_next_file(*spare, *zeros),
+            WalDiskOp::Remove { segment } => self.remove_file(*segment),
+            WalDiskOp::Write { .. } | WalDiskOp::Rotate { .. } => {
                 panic!("background WAL executor received a foreground job")
             }
         }
     }
 
-    fn zero_ahead(
+    fn zero_fill(
         &mut self,
-        segment: SegmentName,
+        segment: WalFileName,
         offset: u64,
         length: u64,
     ) -> Result<(), WalError> {
         let path = self.directory.join(segment.to_string());
-        let failed = |source| WalError::disk(&path, "filling a file with zeros", source);
+        let failed = |source| WalError::from_io(&path, "filling a file with zeros", source);
         let file = match &mut self.filling {
             Some((open, file)) if *open == segment => file,
             filling => {
@@ -218,42 +231,42 @@ impl<V: Vfs> BackgroundExecutor<V> {
             }
         };
         let end = offset + length;
-        let is_first_use = allocated_bytes(offset, self.segment_bytes) < self.segment_bytes;
-        if is_first_use && allocated_bytes(end, self.segment_bytes) == self.segment_bytes {
-            reserve(file, self.segment_bytes).map_err(failed)?;
+        let is_first_use = preallocation_bytes(offset, self.segment_bytes) < self.segment_bytes;
+        if is_first_use && preallocation_bytes(end, self.segment_bytes) == self.segment_bytes {
+            preallocate_if_possible(file, self.segment_bytes).map_err(failed)?;
         }
         write_zeros(file, offset, length)
             .and_then(|()| file.sync())
             .map_err(failed)
     }
 
-    fn prepare(&mut self, spare: Spare, zeros: u64) -> Result<(), WalError> {
+    fn prepare_next_file(&mut self, spare: WalTempName, zeros: u64) -> Result<(), WalError> {
         let path = self.directory.join(spare.name());
-        let mut file = match create_spare(&self.vfs, &path, self.segment_bytes) {
+        let mut file = match create_preallocated_file(&self.vfs, &path, self.segment_bytes) {
             Err(WalError::DiskFull { .. }) => return Ok(()),
             created => created?,
         };
         write_zeros(&mut file, 0, zeros)
             .and_then(|()| file.sync())
-            .map_err(|source| WalError::disk(&path, "preparing the next file", source))
+            .map_err(|source| WalError::from_io(&path, "preparing the next file", source))
     }
 
-    fn remove(&mut self, segment: SegmentName) -> Result<(), WalError> {
+    fn remove_file(&mut self, segment: WalFileName) -> Result<(), WalError> {
         let path = self.directory.join(segment.to_string());
         self.filling.take_if(|(open, _)| *open == segment);
         self.vfs
             .remove(&path)
             .and_then(|()| self.vfs.sync_directory(&self.directory))
-            .map_err(|source| WalError::disk(&path, "removing an old file", source))
+            .map_err(|source| WalError::from_io(&path, "removing an old file", source))
     }
 }
 
 /// On a full disk, the file simply allocates as it grows.
-pub(super) fn reserve(file: &mut impl VfsFile, bytes: u64) -> std::io::Result<()> {
-    unless_full(file.reserve(bytes))
+pub(super) fn preallocate_if_possible(file: &mut impl VfsFile, bytes: u64) -> std::io::Result<()> {
+    ignore_disk_full(file.reserve(bytes))
 }
 
-fn unless_full(result: std::io::Result<()>) -> std::io::Result<()> {
+fn ignore_disk_full(result: std::io::Result<()>) -> std::io::Result<()> {
     use std::io::ErrorKind::{QuotaExceeded, StorageFull};
     match result {
         Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => Ok(()),
@@ -262,7 +275,7 @@ fn unless_full(result: std::io::Result<()>) -> std::io::Result<()> {
 }
 
 /// Replaces any leftover file at `path`.
-pub(super) fn create_spare<V: Vfs>(
+pub(super) fn create_preallocated_file<V: Vfs>(
     vfs: &V,
     path: &Path,
     segment_bytes: u64,
@@ -272,10 +285,10 @@ pub(super) fn create_spare<V: Vfs>(
             vfs.remove(path)?;
         }
         let mut file = vfs.open(path, OpenMode::CreateNew { mode: FILE_MODE })?;
-        reserve(&mut file, segment_bytes)?;
+        preallocate_if_possible(&mut file, segment_bytes)?;
         Ok(file)
     };
-    create().map_err(|source| WalError::disk(path, "preparing the next file", source))
+    create().map_err(|source| WalError::from_io(path, "preparing the next file", source))
 }
 
 /// Stops silently on a full disk, since the unwritten part reads as zeros anyway.
@@ -290,5 +303,5 @@ fn write_zeros(file: &mut impl VfsFile, offset: u64, length: u64) -> std::io::Re
         }
         Ok(())
     };
-    unless_full(fill())
+    ignore_disk_full(fill())
 }

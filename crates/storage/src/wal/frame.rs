@@ -10,7 +10,7 @@ use kvorum_proto::raftpb::{Entry, HardState};
 use kvorum_proto::walpb::Snapshot;
 use prost::Message;
 
-use super::error::Damage;
+use super::error::WalDamage;
 
 /// Every frame begins at a multiple of this.
 pub(super) const ALIGNMENT_BYTES: usize = 8;
@@ -24,7 +24,7 @@ const TAG_CRC: u8 = 2 << 3;
 const TAG_DATA: u8 = 3 << 3 | 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum WalRecordType {
     Metadata = 1,
     Entry = 2,
     State = 3,
@@ -32,7 +32,7 @@ pub(super) enum Kind {
     Snapshot = 5,
 }
 
-impl Kind {
+impl WalRecordType {
     fn from_wire(kind: u64) -> Option<Self> {
         [
             Self::Metadata,
@@ -48,7 +48,7 @@ impl Kind {
 
 /// Identifies the member and cluster that a WAL belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Metadata {
+pub struct WalMetadata {
     /// The member that writes it.
     pub node: MemberId,
     /// The cluster it belongs to.
@@ -57,12 +57,12 @@ pub struct Metadata {
 
 /// Appends records to a buffer and carries the running checksum from one to the next.
 #[derive(Clone, Debug)]
-pub(super) struct Encoder {
+pub(super) struct WalEncoder {
     bytes: Vec<u8>,
     crc: u32,
 }
 
-impl Encoder {
+impl WalEncoder {
     /// `crc` is the previous record's checksum; 0 for a new WAL.
     pub(super) fn new(crc: u32) -> Self {
         Self {
@@ -71,7 +71,7 @@ impl Encoder {
         }
     }
 
-    pub(super) fn length(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         self.bytes.len()
     }
 
@@ -82,81 +82,81 @@ impl Encoder {
 
     /// Empties the buffer but keeps the running checksum.
     pub(super) fn take_bytes(&mut self) -> Vec<u8> {
-        self.replace_bytes(Vec::new())
+        self.swap_buffer(Vec::new())
     }
 
     /// Like `take_bytes`, but continues in `buffer`, which must be empty.
-    pub(super) fn replace_bytes(&mut self, buffer: Vec<u8>) -> Vec<u8> {
+    pub(super) fn swap_buffer(&mut self, buffer: Vec<u8>) -> Vec<u8> {
         debug_assert!(buffer.is_empty(), "replacement buffer must be empty");
         std::mem::replace(&mut self.bytes, buffer)
     }
 
     /// Every file and every group starts with this record, which repeats the running checksum.
-    pub(super) fn checksum(&mut self) {
-        self.record(Kind::Crc, &[]);
+    pub(super) fn write_crc_record(&mut self) {
+        self.write_record(WalRecordType::Crc, &[]);
     }
 
-    pub(super) fn metadata(&mut self, metadata: &Metadata) {
-        let mut head = Small::new();
-        head.field(1, metadata.node.0);
-        head.field(2, metadata.cluster.0);
-        self.record(Kind::Metadata, &[head.as_slice()]);
+    pub(super) fn write_metadata(&mut self, metadata: &WalMetadata) {
+        let mut head = InlineProtoBuffer::new();
+        head.put_varint_field(1, metadata.node.0);
+        head.put_varint_field(2, metadata.cluster.0);
+        self.write_record(WalRecordType::Metadata, &[head.as_slice()]);
     }
 
-    pub(super) fn entry(&mut self, entry: &Entry) {
-        let mut head = Small::new();
+    pub(super) fn write_entry(&mut self, entry: &Entry) {
+        let mut head = InlineProtoBuffer::new();
         // Protobuf sign-extends negative enum values, although no entry type is negative.
-        head.field(1, i64::from(entry.r#type.unwrap_or(0)) as u64);
-        head.field(2, entry.term.unwrap_or(0));
-        head.field(3, entry.index.unwrap_or(0));
+        head.put_varint_field(1, i64::from(entry.r#type.unwrap_or(0)) as u64);
+        head.put_varint_field(2, entry.term.unwrap_or(0));
+        head.put_varint_field(3, entry.index.unwrap_or(0));
         match &entry.data {
             Some(data) => {
-                head.byte(4 << 3 | 2);
-                head.varint(data.len() as u64);
-                self.record(Kind::Entry, &[head.as_slice(), data]);
+                head.put_byte(4 << 3 | 2);
+                head.put_varint(data.len() as u64);
+                self.write_record(WalRecordType::Entry, &[head.as_slice(), data]);
             }
-            None => self.record(Kind::Entry, &[head.as_slice()]),
+            None => self.write_record(WalRecordType::Entry, &[head.as_slice()]),
         }
     }
 
-    pub(super) fn state(&mut self, state: &HardState) {
-        let mut head = Small::new();
-        head.field(1, state.term.unwrap_or(0));
-        head.field(2, state.vote.unwrap_or(0));
-        head.field(3, state.commit.unwrap_or(0));
-        self.record(Kind::State, &[head.as_slice()]);
+    pub(super) fn write_hard_state(&mut self, state: &HardState) {
+        let mut head = InlineProtoBuffer::new();
+        head.put_varint_field(1, state.term.unwrap_or(0));
+        head.put_varint_field(2, state.vote.unwrap_or(0));
+        head.put_varint_field(3, state.commit.unwrap_or(0));
+        self.write_record(WalRecordType::State, &[head.as_slice()]);
     }
 
-    pub(super) fn snapshot(&mut self, snapshot: &Snapshot) {
+    pub(super) fn write_snapshot(&mut self, snapshot: &Snapshot) {
         // Rare enough for the generic encoder. Index and term are written even if zero.
         let whole = Snapshot {
             index: Some(snapshot.index.unwrap_or(0)),
             term: Some(snapshot.term.unwrap_or(0)),
             conf_state: snapshot.conf_state.clone(),
         };
-        self.record(Kind::Snapshot, &[&whole.encode_to_vec()]);
+        self.write_record(WalRecordType::Snapshot, &[&whole.encode_to_vec()]);
     }
 
     /// Writes one frame whose data is the concatenation of `parts`.
-    fn record(&mut self, kind: Kind, parts: &[&[u8]]) {
+    fn write_record(&mut self, kind: WalRecordType, parts: &[&[u8]]) {
         let mut data_bytes = 0;
         for part in parts {
             self.crc = crc32c::crc32c_append(self.crc, part);
             data_bytes += part.len();
         }
-        let mut head = Small::new();
-        head.byte(TAG_KIND);
-        head.byte(kind as u8);
-        head.byte(TAG_CRC);
-        head.varint(u64::from(self.crc));
+        let mut head = InlineProtoBuffer::new();
+        head.put_byte(TAG_KIND);
+        head.put_byte(kind as u8);
+        head.put_byte(TAG_CRC);
+        head.put_varint(u64::from(self.crc));
         if !parts.is_empty() {
-            head.byte(TAG_DATA);
-            head.varint(data_bytes as u64);
+            head.put_byte(TAG_DATA);
+            head.put_varint(data_bytes as u64);
         }
         let size = head.as_slice().len() + data_bytes;
-        let padding = padding(size);
+        let padding = padding_len(size);
         self.bytes.reserve(LENGTH_BYTES + size + padding);
-        self.bytes.put_u64_le(length_field(size));
+        self.bytes.put_u64_le(encode_length_field(size));
         self.bytes.extend_from_slice(head.as_slice());
         for part in parts {
             self.bytes.extend_from_slice(part);
@@ -167,13 +167,13 @@ impl Encoder {
 }
 
 /// Encodes the protobuf fields that precede a payload, without allocating.
-struct Small {
+struct InlineProtoBuffer {
     /// Enough for four varint fields.
     bytes: [u8; 48],
     length: usize,
 }
 
-impl Small {
+impl InlineProtoBuffer {
     fn new() -> Self {
         Self {
             bytes: [0; 48],
@@ -181,22 +181,22 @@ impl Small {
         }
     }
 
-    fn byte(&mut self, byte: u8) {
+    fn put_byte(&mut self, byte: u8) {
         self.bytes[self.length] = byte;
         self.length += 1;
     }
 
-    fn varint(&mut self, mut value: u64) {
+    fn put_varint(&mut self, mut value: u64) {
         while value >= 0x80 {
-            self.byte(value as u8 | 0x80);
+            self.put_byte(value as u8 | 0x80);
             value >>= 7;
         }
-        self.byte(value as u8);
+        self.put_byte(value as u8);
     }
 
-    fn field(&mut self, number: u8, value: u64) {
-        self.byte(number << 3);
-        self.varint(value);
+    fn put_varint_field(&mut self, number: u8, value: u64) {
+        self.put_byte(number << 3);
+        self.put_varint(value);
     }
 
     fn as_slice(&self) -> &[u8] {
@@ -204,54 +204,57 @@ impl Small {
     }
 }
 
-fn padding(size: usize) -> usize {
+fn padding_len(size: usize) -> usize {
     size.wrapping_neg() % ALIGNMENT_BYTES
 }
 
-fn length_field(size: usize) -> u64 {
-    let padding = padding(size) as u64;
+fn encode_length_field(size: usize) -> u64 {
+    let padding = padding_len(size) as u64;
     let flag = if padding == 0 { 0 } else { 0x80 | padding };
     size as u64 | flag << SIZE_BITS
 }
 
 /// Returns the record size, or `None` if the field is invalid.
-pub(super) fn record_size(field: u64) -> Option<usize> {
+pub(super) fn decode_length_field(field: u64) -> Option<usize> {
     let size = usize::try_from(field & ((1 << SIZE_BITS) - 1)).ok()?;
-    (size != 0 && length_field(size) == field).then_some(size)
+    (size != 0 && encode_length_field(size) == field).then_some(size)
 }
 
 /// Includes the length field and padding.
-pub(super) fn frame_bytes(size: usize) -> usize {
+pub(super) fn frame_len_for_record(size: usize) -> usize {
     LENGTH_BYTES
         .saturating_add(size)
-        .saturating_add(padding(size))
+        .saturating_add(padding_len(size))
 }
 
 /// A record whose data is not decoded yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Record<'a> {
-    pub(super) kind: Kind,
+pub(super) struct RawWalRecord<'a> {
+    pub(super) kind: WalRecordType,
     pub(super) crc: u32,
     /// Empty in checksum records only.
     pub(super) data: &'a [u8],
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next<'a> {
+pub(super) enum FrameReadResult<'a> {
     /// A well-formed frame. Its checksum has not been verified.
-    Record { record: Record<'a>, end: usize },
+    Record {
+        record: RawWalRecord<'a>,
+        end: usize,
+    },
     /// A length field of zero, or the end of the file.
     End,
-    Damaged(Damage),
+    Damaged(WalDamage),
 }
 
 /// Reads the frame at `offset`, which is a multiple of [`ALIGNMENT_BYTES`] within the file.
-pub(super) fn read(file: &[u8], offset: usize) -> Next<'_> {
+pub(super) fn read_frame(file: &[u8], offset: usize) -> FrameReadResult<'_> {
     let rest = &file[offset..];
     let Some((field, body)) = rest.split_first_chunk::<LENGTH_BYTES>() else {
         return match rest.iter().all(|byte| *byte == 0) {
-            true => Next::End,
-            false => Next::Damaged(Damage::Truncated {
+            true => FrameReadResult::End,
+            false => FrameReadResult::Damaged(WalDamage::Truncated {
                 frame: LENGTH_BYTES as u64,
                 left: rest.len() as u64,
             }),
@@ -259,27 +262,27 @@ pub(super) fn read(file: &[u8], offset: usize) -> Next<'_> {
     };
     let field = u64::from_le_bytes(*field);
     if field == 0 {
-        return Next::End;
+        return FrameReadResult::End;
     }
-    let Some(size) = record_size(field) else {
-        return Next::Damaged(Damage::Length(field));
+    let Some(size) = decode_length_field(field) else {
+        return FrameReadResult::Damaged(WalDamage::Length(field));
     };
-    let frame = frame_bytes(size);
+    let frame = frame_len_for_record(size);
     if frame > rest.len() {
         let (frame, left) = (frame as u64, rest.len() as u64);
-        return Next::Damaged(Damage::Truncated { frame, left });
+        return FrameReadResult::Damaged(WalDamage::Truncated { frame, left });
     }
     let (body, padding) = body[..frame - LENGTH_BYTES].split_at(size);
     if padding.iter().any(|byte| *byte != 0) {
-        return Next::Damaged(Damage::Padding);
+        return FrameReadResult::Damaged(WalDamage::Padding);
     }
     match read_record(body, size) {
-        Ok(Some(record)) => Next::Record {
+        Ok(Some(record)) => FrameReadResult::Record {
             record,
             end: offset + frame,
         },
-        Ok(None) => Next::Damaged(Damage::Record),
-        Err(damage) => Next::Damaged(damage),
+        Ok(None) => FrameReadResult::Damaged(WalDamage::Record),
+        Err(damage) => FrameReadResult::Damaged(damage),
     }
 }
 
@@ -290,78 +293,81 @@ pub(super) fn read(file: &[u8], offset: usize) -> Next<'_> {
 /// # Errors
 ///
 /// If `bytes` cannot be the start of a record of that size.
-pub(super) fn read_record(bytes: &[u8], size: usize) -> Result<Option<Record<'_>>, Damage> {
-    let mut cursor = Cursor { bytes, at: 0, size };
-    let Some(TAG_KIND) = cursor.byte()? else {
+pub(super) fn read_record(
+    bytes: &[u8],
+    size: usize,
+) -> Result<Option<RawWalRecord<'_>>, WalDamage> {
+    let mut cursor = PartialRecordReader { bytes, at: 0, size };
+    let Some(TAG_KIND) = cursor.read_byte()? else {
         return if bytes.is_empty() {
             Ok(None)
         } else {
-            Err(Damage::Record)
+            Err(WalDamage::Record)
         };
     };
-    let Some(kind) = cursor.varint()? else {
+    let Some(kind) = cursor.read_varint()? else {
         return Ok(None);
     };
-    let kind = Kind::from_wire(kind).ok_or(Damage::Kind(kind))?;
-    let Some(tag) = cursor.byte()? else {
+    let kind = WalRecordType::from_wire(kind).ok_or(WalDamage::Kind(kind))?;
+    let Some(tag) = cursor.read_byte()? else {
         return Ok(None);
     };
     if tag != TAG_CRC {
-        return Err(Damage::Record);
+        return Err(WalDamage::Record);
     }
-    let Some(crc) = cursor.varint()? else {
+    let Some(crc) = cursor.read_varint()? else {
         return Ok(None);
     };
-    let crc = u32::try_from(crc).map_err(|_| Damage::Record)?;
-    if kind == Kind::Crc {
+    let crc = u32::try_from(crc).map_err(|_| WalDamage::Record)?;
+    if kind == WalRecordType::Crc {
         return if cursor.at == size {
-            Ok(Some(Record {
+            Ok(Some(RawWalRecord {
                 kind,
                 crc,
                 data: &[],
             }))
         } else {
-            Err(Damage::Record)
+            Err(WalDamage::Record)
         };
     }
-    let Some(tag) = cursor.byte()? else {
+    let Some(tag) = cursor.read_byte()? else {
         return Ok(None);
     };
     if tag != TAG_DATA {
-        return Err(Damage::Record);
+        return Err(WalDamage::Record);
     }
-    let Some(length) = cursor.varint()? else {
+    let Some(length) = cursor.read_varint()? else {
         return Ok(None);
     };
     if length != (size - cursor.at) as u64 {
-        return Err(Damage::Record);
+        return Err(WalDamage::Record);
     }
     let data = &bytes[cursor.at..];
-    Ok((bytes.len() == size).then_some(Record { kind, crc, data }))
+    Ok((bytes.len() == size).then_some(RawWalRecord { kind, crc, data }))
 }
 
 /// Reads from `bytes`, which is a prefix of a record of `size` bytes.
-struct Cursor<'a> {
+struct PartialRecordReader<'a> {
     bytes: &'a [u8],
     at: usize,
     size: usize,
 }
 
-impl Cursor<'_> {
+impl PartialRecordReader<'_> {
     /// Returns `None` past the prefix, and an error past the record.
-    fn byte(&mut self) -> Result<Option<u8>, Damage> {
+    fn read_byte(&mut self) -> Result<Option<u8>, WalDamage> {
         if self.at >= self.size {
-            return Err(Damage::Record);
+            return Err(WalDamage::Record);
         }
         let byte = self.bytes.get(self.at).copied();
         self.at += 1;
         Ok(byte)
     }
 
-    fn varint(&mut self) -> Result<Option<u64>, Damage> {
+    fn read_varint(&mut self) -> Result<Option<u64>, WalDamage> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
-            let Some(byte) = self.byte()? else {
+            let Some(byte) = self.read_byte()? else {
                 return Ok(None);
             };
             value |= u64::from(byte & 0x7f) << shift;
@@ -369,49 +375,50 @@ impl Cursor<'_> {
                 return Ok(Some(value));
             }
         }
-        Err(Damage::Record)
+        Err(WalDamage::Record)
     }
 }
 
-pub(super) fn metadata(data: &[u8]) -> Result<Metadata, Damage> {
-    let message = whole(data, "metadata", |message: &etcdserverpb::Metadata| {
-        // The WAL includes zero fields, which prost omits.
-        let zeros = usize::from(message.node_id == 0) + usize::from(message.cluster_id == 0);
-        message.encoded_len() + 2 * zeros
-    })?;
-    Ok(Metadata {
+pub(super) fn decode_metadata(data: &[u8]) -> Result<WalMetadata, WalDamage> {
+    let message =
+        decode_rejecting_unknown_fields(data, "metadata", |message: &etcdserverpb::Metadata| {
+            // The WAL includes zero fields, which prost omits.
+            let zeros = usize::from(message.node_id == 0) + usize::from(message.cluster_id == 0);
+            message.encoded_len() + 2 * zeros
+        })?;
+    Ok(WalMetadata {
         node: MemberId(message.node_id),
         cluster: ClusterId(message.cluster_id),
     })
 }
 
 /// Copies the entry's data, so that it does not keep the file's buffer alive.
-pub(super) fn entry(data: &[u8]) -> Result<Entry, Damage> {
-    let entry: Entry = whole(data, "entry", Entry::encoded_len)?;
+pub(super) fn decode_entry(data: &[u8]) -> Result<Entry, WalDamage> {
+    let entry: Entry = decode_rejecting_unknown_fields(data, "entry", Entry::encoded_len)?;
     // A configuration change always has data. A hard state misread as one does not.
     match (entry.r#type.unwrap_or(0), &entry.data) {
         (0, _) | (1 | 2, Some(_)) => Ok(entry),
-        _ => Err(Damage::Message("entry")),
+        _ => Err(WalDamage::Message("entry")),
     }
 }
 
-pub(super) fn state(data: &[u8]) -> Result<HardState, Damage> {
-    whole(data, "state", HardState::encoded_len)
+pub(super) fn decode_hard_state(data: &[u8]) -> Result<HardState, WalDamage> {
+    decode_rejecting_unknown_fields(data, "state", HardState::encoded_len)
 }
 
-pub(super) fn snapshot(data: &[u8]) -> Result<Snapshot, Damage> {
-    whole(data, "snapshot", Snapshot::encoded_len)
+pub(super) fn decode_snapshot(data: &[u8]) -> Result<Snapshot, WalDamage> {
+    decode_rejecting_unknown_fields(data, "snapshot", Snapshot::encoded_len)
 }
 
 /// The checksum does not cover the record type, so unknown fields indicate a corrupt type.
-fn whole<M: Message + Default>(
+fn decode_rejecting_unknown_fields<M: Message + Default>(
     data: &[u8],
     name: &'static str,
     length: impl Fn(&M) -> usize,
-) -> Result<M, Damage> {
+) -> Result<M, WalDamage> {
     match M::decode(data) {
         Ok(message) if length(&message) == data.len() => Ok(message),
-        Ok(_) | Err(_) => Err(Damage::Message(name)),
+        Ok(_) | Err(_) => Err(WalDamage::Message(name)),
     }
 }
 
@@ -420,7 +427,7 @@ mod tests {
     use super::*;
 
     /// The log of the worked example in `docs/formats/wal.md`, without its entry.
-    const METADATA: Metadata = Metadata {
+    const METADATA: WalMetadata = WalMetadata {
         node: MemberId(0x8e9e_05c5_2164_694d),
         cluster: ClusterId(0xcdf8_1819_4e3a_8c32),
     };
@@ -432,7 +439,7 @@ mod tests {
     /// The running checksum after the entry of the example.
     const CRC_BEFORE_TAIL: u32 = 0xb2a4_b742;
 
-    fn bytes(hex: &str) -> Vec<u8> {
+    fn from_hex(hex: &str) -> Vec<u8> {
         let digits: Vec<char> = hex
             .chars()
             .filter(|digit| digit.is_ascii_hexdigit())
@@ -441,7 +448,7 @@ mod tests {
         digits.chunks(2).map(byte).collect()
     }
 
-    fn state() -> HardState {
+    fn sample_hard_state() -> HardState {
         HardState {
             term: Some(1),
             vote: Some(METADATA.node.0),
@@ -458,59 +465,59 @@ mod tests {
     }
 
     #[test]
-    fn worked_example_is_written_byte_for_byte() {
-        let mut head = Encoder::new(0);
-        head.checksum();
-        head.metadata(&METADATA);
-        head.snapshot(&Snapshot::default());
-        assert_eq!(head.take_bytes(), bytes(HEAD));
+    fn encoder_output_matches_documented_example() {
+        let mut head = WalEncoder::new(0);
+        head.write_crc_record();
+        head.write_metadata(&METADATA);
+        head.write_snapshot(&Snapshot::default());
+        assert_eq!(head.take_bytes(), from_hex(HEAD));
 
-        let mut tail = Encoder::new(CRC_BEFORE_TAIL);
-        tail.state(&state());
-        tail.snapshot(&snapshot_at(1, 1));
-        assert_eq!(tail.take_bytes(), bytes(TAIL));
+        let mut tail = WalEncoder::new(CRC_BEFORE_TAIL);
+        tail.write_hard_state(&sample_hard_state());
+        tail.write_snapshot(&snapshot_at(1, 1));
+        assert_eq!(tail.take_bytes(), from_hex(TAIL));
     }
 
     #[test]
-    fn worked_example_is_read() {
-        let file = bytes(HEAD);
+    fn decoder_reads_documented_example() {
+        let file = from_hex(HEAD);
         let mut seen = Vec::new();
         let mut at = 0;
-        while let Next::Record { record, end } = read(&file, at) {
+        while let FrameReadResult::Record { record, end } = read_frame(&file, at) {
             seen.push((at, record.kind, record.crc));
             at = end;
         }
-        assert_eq!(read(&file, at), Next::End);
+        assert_eq!(read_frame(&file, at), FrameReadResult::End);
         assert_eq!(
             seen,
             [
-                (0, Kind::Crc, 0),
-                (16, Kind::Metadata, 0x5f91_c0bb),
-                (56, Kind::Snapshot, 0xedb1_dd94)
+                (0, WalRecordType::Crc, 0),
+                (16, WalRecordType::Metadata, 0x5f91_c0bb),
+                (56, WalRecordType::Snapshot, 0xedb1_dd94)
             ]
         );
-        let Next::Record { record, .. } = read(&file, 16) else {
+        let FrameReadResult::Record { record, .. } = read_frame(&file, 16) else {
             panic!("metadata")
         };
-        assert_eq!(metadata(record.data), Ok(METADATA));
+        assert_eq!(decode_metadata(record.data), Ok(METADATA));
 
-        let file = bytes(TAIL);
-        let Next::Record { record, end } = read(&file, 0) else {
+        let file = from_hex(TAIL);
+        let FrameReadResult::Record { record, end } = read_frame(&file, 0) else {
             panic!("state")
         };
-        assert_eq!(state_of(record), Ok(state()));
-        let Next::Record { record, .. } = read(&file, end) else {
+        assert_eq!(hard_state_from_record(record), Ok(sample_hard_state()));
+        let FrameReadResult::Record { record, .. } = read_frame(&file, end) else {
             panic!("snapshot")
         };
-        assert_eq!(snapshot(record.data), Ok(snapshot_at(1, 1)));
+        assert_eq!(decode_snapshot(record.data), Ok(snapshot_at(1, 1)));
     }
 
-    fn state_of(record: Record<'_>) -> Result<HardState, Damage> {
-        super::state(record.data)
+    fn hard_state_from_record(record: RawWalRecord<'_>) -> Result<HardState, WalDamage> {
+        decode_hard_state(record.data)
     }
 
     #[test]
-    fn entries_are_written_as_the_general_encoder_does() {
+    fn entry_encoding_matches_prost() {
         for data in [None, Some(vec![]), Some(vec![7; 300])] {
             let entry = Entry {
                 r#type: Some(0),
@@ -518,20 +525,20 @@ mod tests {
                 index: Some(0),
                 data: data.map(Into::into),
             };
-            let mut encoder = Encoder::new(0);
-            encoder.entry(&entry);
+            let mut encoder = WalEncoder::new(0);
+            encoder.write_entry(&entry);
             let file = encoder.take_bytes();
-            let Next::Record { record, end } = read(&file, 0) else {
+            let FrameReadResult::Record { record, end } = read_frame(&file, 0) else {
                 panic!("entry")
             };
             assert_eq!(record.data, entry.encode_to_vec());
             assert_eq!(end, file.len());
-            assert_eq!(super::entry(record.data), Ok(entry));
+            assert_eq!(decode_entry(record.data), Ok(entry));
         }
     }
 
     #[test]
-    fn length_field_must_fit_its_padding() {
+    fn length_field_with_wrong_padding_bits_is_rejected() {
         for (field, size) in [
             (0x8400_0000_0000_0004, Some(4)),
             (8, Some(8)),
@@ -540,7 +547,7 @@ mod tests {
             (0x8000_0000_0000_0008, None),
             (0x0400_0000_0000_0004, None),
         ] {
-            assert_eq!(record_size(field), size, "{field:#x}");
+            assert_eq!(decode_length_field(field), size, "{field:#x}");
         }
     }
 }

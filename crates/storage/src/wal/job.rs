@@ -1,6 +1,6 @@
 //! The disk jobs that the WAL emits.
 
-use super::segment::{SegmentName, Spare};
+use super::file_name::{WalFileName, WalTempName};
 
 /// Identifies a job. Unique within one open WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -8,8 +8,8 @@ pub struct JobId(pub u64);
 
 /// The executor that runs a job. Each lane has at most one job in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
-    /// On the write path; run by [`super::Executor`].
+pub enum WalJobLane {
+    /// On the write path; run by [`super::WalExecutor`].
     Foreground,
     /// Maintenance that may be slow; run by [`super::BackgroundExecutor`].
     Background,
@@ -17,79 +17,81 @@ pub enum Lane {
 
 /// A disk job. The shell reports completion with [`super::Log::done`], and stops the process on failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Job {
+pub struct WalJob {
     /// The ID to pass to [`super::Log::done`].
     pub id: JobId,
     /// The operation to perform.
-    pub work: Work,
+    pub work: WalDiskOp,
 }
 
 /// Up to this size, a write's duration is dominated by disk latency.
 const SMALL_WRITE_BYTES: usize = 112 << 10;
 
-impl Job {
+impl WalJob {
     /// Whether this is a write whose duration is dominated by disk latency.
     #[must_use]
     pub fn is_small_write(&self) -> bool {
-        matches!(&self.work, Work::Write { bytes, .. } if bytes.len() <= SMALL_WRITE_BYTES)
+        matches!(&self.work, WalDiskOp::Write { bytes, .. } if bytes.len() <= SMALL_WRITE_BYTES)
     }
 
     /// Which executor runs it.
     #[must_use]
-    pub fn lane(&self) -> Lane {
+    pub fn lane(&self) -> WalJobLane {
         match self.work {
-            Work::Write { .. } | Work::Cut { .. } => Lane::Foreground,
-            Work::ZeroAhead { .. } | Work::Prepare { .. } | Work::Remove { .. } => Lane::Background,
+            WalDiskOp::Write { .. } | WalDiskOp::Rotate { .. } => WalJobLane::Foreground,
+            WalDiskOp::ZeroFill { .. }
+            | WalDiskOp::PrepareNextFile { .. }
+            | WalDiskOp::Remove { .. } => WalJobLane::Background,
         }
     }
 }
 
 /// A WAL file operation. Offsets and lengths are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum WalDiskOp {
     /// Write one group and make it durable.
     Write {
         /// The current file.
-        segment: SegmentName,
+        segment: WalFileName,
         /// Where the group begins.
         offset: u64,
         /// The group.
         bytes: Vec<u8>,
     },
     /// Truncate the current file and start the next.
-    Cut {
+    Rotate {
         /// The file that is full.
-        full: SegmentName,
+        full: WalFileName,
         /// The length to truncate it to.
         used: u64,
         /// The name of the next file.
-        next: SegmentName,
+        next: WalFileName,
         /// The first records of the next file.
         head: Vec<u8>,
         /// The next file's temporary name.
-        spare: Spare,
-        /// Whether [`Work::Prepare`] has already created it.
+        spare: WalTempName,
+        /// Whether [`WalDiskOp::PrepareNextFile`] has already created it.
         prepared: bool,
     },
     /// Fill the current file with zeros ahead of the groups.
-    ZeroAhead {
+    ZeroFill {
         /// The current file.
-        segment: SegmentName,
+        segment: WalFileName,
         /// Where the zeros begin; nothing else is written there before this job is done.
         offset: u64,
         /// Number of zero bytes.
         length: u64,
     },
     /// Create and preallocate the next file.
-    Prepare {
+    PrepareNextFile {
         /// Its temporary name.
-        spare: Spare,
+        spare: WalTempName,
         /// How many bytes are filled with zeros.
         zeros: u64,
     },
     /// Durably remove the oldest file.
     Remove {
         /// That file.
-        segment: SegmentName,
+        segment: WalFileName,
     },
 }

@@ -32,17 +32,17 @@ use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb::{Entry, HardState};
 use kvorum_proto::walpb::Snapshot;
 
-use super::frame::{Encoder, Metadata};
-use super::job::{Job, JobId, Lane, Work};
-use super::segment::{SegmentName, Spare};
-use super::{Options, USED_PART};
+use super::file_name::{WalFileName, WalTempName};
+use super::frame::{WalEncoder, WalMetadata};
+use super::job::{JobId, WalDiskOp, WalJob, WalJobLane};
+use super::{FULL_ALLOCATION_DIVISOR, WalOptions};
 
 /// Maximum size of one zero-fill job, which bounds the wait of a write that catches up with it.
 const ZERO_STEP_BYTES: u64 = 1 << 20;
 /// Zero-filling pauses while the average group is larger than this.
 const ZERO_GROUP_BYTES_MAX: usize = 128 << 10;
 /// Smoothing factor for the moving average of group sizes.
-const USUAL_GROUPS: usize = 8;
+const GROUP_AVERAGE_WINDOW: usize = 8;
 /// A write buffer is reused if its capacity is at most this many average groups, and at most
 /// [`SPARE_BYTES_MAX`].
 const SPARE_GROUPS_MAX: usize = 8;
@@ -53,13 +53,13 @@ const WAITING_BYTES_MAX: usize = 64 << 10;
 
 /// The sequence number of an append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(pub u64);
+pub struct AppendTicket(pub u64);
 
 /// Entries and a hard state to append to the WAL.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Append {
-    /// Reported in [`Output::Persisted`].
-    pub ticket: Ticket,
+pub struct WalAppend {
+    /// Reported in [`WalOutput::Persisted`].
+    pub ticket: AppendTicket,
     /// The hard state, if it changed.
     pub hard_state: Option<HardState>,
     /// Consecutive entries. If the first is at or below the last index, they replace the log's tail.
@@ -70,18 +70,18 @@ pub struct Append {
 
 /// An output of the WAL state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
-    /// Run this on the executor of its lane, then call [`Log::done`].
-    Job(Job),
+pub enum WalOutput {
+    /// Run this on the executor of its lane, then call [`WriteAheadLog::on_job_done`].
+    Job(WalJob),
     /// All appends up to this ticket are durable, except for updates of only the commit index.
-    Persisted(Ticket),
+    Persisted(AppendTicket),
 }
 
 #[derive(Debug)]
-pub(super) struct Position {
-    pub(super) metadata: Metadata,
+pub(super) struct InitialWalState {
+    pub(super) metadata: WalMetadata,
     /// The files, oldest first; the last is the current one.
-    pub(super) segments: VecDeque<SegmentName>,
+    pub(super) segments: VecDeque<WalFileName>,
     /// End of the valid bytes in the current file, a multiple of eight.
     pub(super) offset: u64,
     /// Checksum of the last record.
@@ -91,24 +91,29 @@ pub(super) struct Position {
 }
 
 #[derive(Debug)]
-enum Flight {
-    Write { id: JobId, ticket: Option<Ticket> },
-    Cut { id: JobId },
+enum InFlightForegroundJob {
+    Write {
+        id: JobId,
+        ticket: Option<AppendTicket>,
+    },
+    Rotate {
+        id: JobId,
+    },
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Next {
+enum NextFileState {
     None,
-    Preparing(Spare),
-    Ready(Spare),
+    Preparing(WalTempName),
+    Ready(WalTempName),
 }
 
 /// The write-ahead log of one member.
 #[derive(Debug)]
-pub struct Log {
-    options: Options,
-    metadata: Metadata,
-    segments: VecDeque<SegmentName>,
+pub struct WriteAheadLog {
+    options: WalOptions,
+    metadata: WalMetadata,
+    segments: VecDeque<WalFileName>,
     /// End of the sealed data in the current file.
     offset: u64,
     /// The current file is filled with zeros or groups up to here. At least `offset`.
@@ -116,31 +121,31 @@ pub struct Log {
     last_index: LogIndex,
     hard_state: HardState,
     released: LogIndex,
-    is_short: bool,
+    is_disk_space_low: bool,
 
     /// The current group. Either empty or starts with a checksum record.
-    group: Encoder,
-    group_ticket: Option<Ticket>,
+    group: WalEncoder,
+    group_ticket: Option<AppendTicket>,
     group_must_sync: bool,
-    last_ticket: Option<Ticket>,
+    last_ticket: Option<AppendTicket>,
     /// Moving average.
-    group_bytes_usual: usize,
+    average_group_bytes: usize,
     /// An empty buffer for the next group.
-    spare: Vec<u8>,
+    spare_buffer: Vec<u8>,
 
-    foreground: Option<Flight>,
+    foreground: Option<InFlightForegroundJob>,
     /// Runs after the write in flight.
-    cut: Option<Work>,
+    pending_rotation: Option<WalDiskOp>,
     /// A sealed group that is waiting for an overlapping zero-fill.
-    sealed: Option<(Work, Option<Ticket>)>,
-    background: Option<(JobId, Work)>,
-    next: Next,
+    sealed: Option<(WalDiskOp, Option<AppendTicket>)>,
+    background: Option<(JobId, WalDiskOp)>,
+    next_file: NextFileState,
     next_job: u64,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<WalOutput>,
 }
 
-impl Log {
-    pub(super) fn new(position: Position, options: Options) -> Self {
+impl WriteAheadLog {
+    pub(super) fn new(position: InitialWalState, options: WalOptions) -> Self {
         let mut log = Self {
             options,
             metadata: position.metadata,
@@ -150,22 +155,22 @@ impl Log {
             last_index: position.last_index,
             hard_state: position.hard_state,
             released: LogIndex(0),
-            is_short: false,
-            group: Encoder::new(position.crc),
+            is_disk_space_low: false,
+            group: WalEncoder::new(position.crc),
             group_ticket: None,
             group_must_sync: false,
             last_ticket: None,
-            group_bytes_usual: 0,
-            spare: Vec::new(),
+            average_group_bytes: 0,
+            spare_buffer: Vec::new(),
             foreground: None,
-            cut: None,
+            pending_rotation: None,
             sealed: None,
             background: None,
-            next: Next::None,
+            next_file: NextFileState::None,
             next_job: 1,
             outputs: VecDeque::new(),
         };
-        log.advance();
+        log.schedule_jobs();
         log
     }
 
@@ -174,14 +179,14 @@ impl Log {
     /// # Panics
     ///
     /// If tickets do not ascend or an index is skipped.
-    pub fn append(&mut self, append: Append) {
-        let Append {
+    pub fn append(&mut self, append: WalAppend) {
+        let WalAppend {
             ticket,
             hard_state,
             entries,
             must_sync,
         } = append;
-        self.take_ticket(ticket);
+        self.advance_last_ticket(ticket);
         let mut must_sync = must_sync || !entries.is_empty();
         for (position, entry) in entries.iter().enumerate() {
             let index = entry.index.unwrap_or(0);
@@ -195,12 +200,12 @@ impl Log {
                 },
                 "an entry with index {index} must not follow {last}"
             );
-            self.record(|group| group.entry(entry));
+            self.add_record_to_group(|group| group.write_entry(entry));
             self.last_index = LogIndex(index);
         }
         if let Some(state) = hard_state {
             must_sync |= self.hard_state_needs_sync(&state);
-            self.state(state);
+            self.append_hard_state(state);
         }
         self.finish_append(ticket, must_sync);
     }
@@ -215,13 +220,13 @@ impl Log {
     /// If tickets do not ascend or the snapshot is not committed.
     pub fn append_snapshot(
         &mut self,
-        ticket: Ticket,
+        ticket: AppendTicket,
         snapshot: &Snapshot,
         hard_state: Option<HardState>,
     ) {
         let index = LogIndex(snapshot.index.unwrap_or(0));
         self.last_index = self.last_index.max(index);
-        self.snapshot(ticket, snapshot, hard_state);
+        self.append_snapshot_record(ticket, snapshot, hard_state);
     }
 
     /// Records a snapshot from the leader, which replaces the whole log. See
@@ -232,19 +237,24 @@ impl Log {
     /// If tickets do not ascend or the snapshot is not committed.
     pub fn append_received_snapshot(
         &mut self,
-        ticket: Ticket,
+        ticket: AppendTicket,
         snapshot: &Snapshot,
         hard_state: HardState,
     ) {
         self.last_index = LogIndex(snapshot.index.unwrap_or(0));
-        self.snapshot(ticket, snapshot, Some(hard_state));
+        self.append_snapshot_record(ticket, snapshot, Some(hard_state));
     }
 
-    fn snapshot(&mut self, ticket: Ticket, snapshot: &Snapshot, hard_state: Option<HardState>) {
-        self.take_ticket(ticket);
-        self.record(|group| group.snapshot(snapshot));
+    fn append_snapshot_record(
+        &mut self,
+        ticket: AppendTicket,
+        snapshot: &Snapshot,
+        hard_state: Option<HardState>,
+    ) {
+        self.advance_last_ticket(ticket);
+        self.add_record_to_group(|group| group.write_snapshot(snapshot));
         if let Some(state) = hard_state {
-            self.state(state);
+            self.append_hard_state(state);
         }
         assert!(
             snapshot.index.unwrap_or(0) <= self.hard_state.commit.unwrap_or(0),
@@ -253,25 +263,25 @@ impl Log {
         self.finish_append(ticket, true);
     }
 
-    /// Allows removing files that hold only entries up to `index`, subject to [`Options::max_wals`]. A
+    /// Allows removing files that hold only entries up to `index`, subject to [`WalOptions::max_wals`]. A
     /// snapshot record at or after `index` must be durable.
     ///
     /// Source: etcd v3.7.1, `server/storage/wal/wal.go`, `ReleaseLockTo`.
-    pub fn release(&mut self, index: LogIndex) {
+    pub fn release_entries_through(&mut self, index: LogIndex) {
         self.released = self.released.max(index);
-        self.advance();
+        self.schedule_jobs();
     }
 
     /// While disk space is low, only the files needed for recovery are kept.
-    pub fn set_short(&mut self, is_low: bool) {
-        self.is_short = is_low;
-        self.advance();
+    pub fn set_disk_space_low(&mut self, is_low: bool) {
+        self.is_disk_space_low = is_low;
+        self.schedule_jobs();
     }
 
     /// Forces a write of buffered commit index updates, for shutdown.
     pub fn flush(&mut self) {
-        self.group_must_sync |= self.group.length() > 0;
-        self.advance();
+        self.group_must_sync |= self.group.buffered_bytes() > 0;
+        self.schedule_jobs();
     }
 
     /// Reports that a job has completed.
@@ -279,47 +289,48 @@ impl Log {
     /// # Panics
     ///
     /// When the job is not in flight.
-    pub fn done(&mut self, job: JobId) {
+    pub fn on_job_done(&mut self, job: JobId) {
         match (&self.foreground, &self.background) {
-            (Some(Flight::Write { id, ticket }), _) if *id == job => {
+            (Some(InFlightForegroundJob::Write { id, ticket }), _) if *id == job => {
                 let ticket = *ticket;
                 self.foreground = None;
-                self.persisted(ticket);
+                self.report_persisted(ticket);
             }
-            (Some(Flight::Cut { id }), _) if *id == job => {
+            (Some(InFlightForegroundJob::Rotate { id }), _) if *id == job => {
                 self.foreground = None;
-                self.persisted(None);
+                self.report_persisted(None);
             }
-            (_, Some((id, _))) if *id == job => self.background_done(),
+            (_, Some((id, _))) if *id == job => self.on_background_job_done(),
             _ => panic!("job {} is not in flight", job.0),
         }
-        self.advance();
+        self.schedule_jobs();
     }
 
     /// Takes back a finished job's buffer. Allocators return large buffers to the kernel, and faulting in new
     /// pages costs more than filling them.
-    pub fn reuse(&mut self, job: Job) {
-        let Work::Write { mut bytes, .. } = job.work else {
+    pub fn recycle_buffer(&mut self, job: WalJob) {
+        let WalDiskOp::Write { mut bytes, .. } = job.work else {
             return;
         };
-        let useful = self.group_bytes_usual.saturating_mul(SPARE_GROUPS_MAX);
+        let useful = self.average_group_bytes.saturating_mul(SPARE_GROUPS_MAX);
         bytes.clear();
-        if (self.spare.capacity()..=useful.min(SPARE_BYTES_MAX)).contains(&bytes.capacity()) {
-            self.spare = bytes;
-        } else if self.spare.capacity() > useful {
-            self.spare = Vec::new();
+        if (self.spare_buffer.capacity()..=useful.min(SPARE_BYTES_MAX)).contains(&bytes.capacity())
+        {
+            self.spare_buffer = bytes;
+        } else if self.spare_buffer.capacity() > useful {
+            self.spare_buffer = Vec::new();
         }
     }
 
     /// Returns the oldest queued output.
-    pub fn take_output(&mut self) -> Option<Output> {
+    pub fn take_output(&mut self) -> Option<WalOutput> {
         self.outputs.pop_front()
     }
 
     /// Bytes buffered for the next write. Callers use this for backpressure.
     #[must_use]
-    pub fn waiting_bytes(&self) -> usize {
-        self.group.length()
+    pub fn buffered_bytes(&self) -> usize {
+        self.group.buffered_bytes()
     }
 
     /// Whether no foreground job is in flight or pending.
@@ -327,7 +338,7 @@ impl Log {
     pub fn is_idle(&self) -> bool {
         self.foreground.is_none()
             && self.sealed.is_none()
-            && self.cut.is_none()
+            && self.pending_rotation.is_none()
             && !self.group_must_sync
     }
 
@@ -360,44 +371,44 @@ impl Log {
         );
     }
 
-    fn take_ticket(&mut self, ticket: Ticket) {
+    fn advance_last_ticket(&mut self, ticket: AppendTicket) {
         assert!(self.last_ticket < Some(ticket), "tickets ascend");
         self.last_ticket = Some(ticket);
     }
 
-    fn record(&mut self, encode: impl FnOnce(&mut Encoder)) {
-        if self.group.length() == 0 {
-            self.group.checksum();
+    fn add_record_to_group(&mut self, encode: impl FnOnce(&mut WalEncoder)) {
+        if self.group.buffered_bytes() == 0 {
+            self.group.write_crc_record();
         }
         encode(&mut self.group);
     }
 
-    fn state(&mut self, state: HardState) {
-        if !is_empty(&state) {
-            self.record(|group| group.state(&state));
+    fn append_hard_state(&mut self, state: HardState) {
+        if !is_empty_hard_state(&state) {
+            self.add_record_to_group(|group| group.write_hard_state(&state));
             self.hard_state = state;
         }
     }
 
-    fn finish_append(&mut self, ticket: Ticket, must_sync: bool) {
+    fn finish_append(&mut self, ticket: AppendTicket, must_sync: bool) {
         self.group_ticket = Some(ticket);
         self.group_must_sync |= must_sync;
         if !self.group_must_sync && self.foreground.is_none() && self.sealed.is_none() {
-            self.persisted(None);
+            self.report_persisted(None);
         }
-        self.group_must_sync |= self.group.length() >= WAITING_BYTES_MAX;
-        self.advance();
+        self.group_must_sync |= self.group.buffered_bytes() >= WAITING_BYTES_MAX;
+        self.schedule_jobs();
     }
 
     /// Reports the ticket just written, or a later one whose append needs no sync.
-    fn persisted(&mut self, written: Option<Ticket>) {
+    fn report_persisted(&mut self, written: Option<AppendTicket>) {
         let waiting = if self.group_must_sync {
             None
         } else {
             self.group_ticket.take()
         };
         if let Some(ticket) = written.max(waiting) {
-            self.outputs.push_back(Output::Persisted(ticket));
+            self.outputs.push_back(WalOutput::Persisted(ticket));
         }
     }
 
@@ -409,87 +420,90 @@ impl Log {
             || state.vote.unwrap_or(0) != self.hard_state.vote.unwrap_or(0)
     }
 
-    fn current(&self) -> SegmentName {
+    fn current_file(&self) -> WalFileName {
         *self
             .segments
             .back()
             .expect("a log has at least its current file")
     }
 
-    fn advance(&mut self) {
-        self.advance_foreground();
-        self.advance_background();
+    fn schedule_jobs(&mut self) {
+        self.schedule_foreground_job();
+        self.schedule_background_job();
     }
 
-    fn advance_foreground(&mut self) {
+    fn schedule_foreground_job(&mut self) {
         if self.foreground.is_some() {
             return;
         }
-        if self.sealed.is_none() && self.cut.is_none() && self.group_must_sync {
-            self.seal();
+        if self.sealed.is_none() && self.pending_rotation.is_none() && self.group_must_sync {
+            self.seal_group();
         }
         if let Some((write, ticket)) = self.sealed.take() {
-            if self.zero_fill_in_the_way(&write) {
+            if self.conflicts_with_running_zero_fill(&write) {
                 self.sealed = Some((write, ticket));
                 return;
             }
-            let id = self.hand_out(write);
-            self.foreground = Some(Flight::Write { id, ticket });
-        } else if let Some(rotation) = self.cut.take() {
-            if self.zero_fill_in_the_way(&rotation) {
-                self.cut = Some(rotation);
+            let id = self.emit_job(write);
+            self.foreground = Some(InFlightForegroundJob::Write { id, ticket });
+        } else if let Some(rotation) = self.pending_rotation.take() {
+            if self.conflicts_with_running_zero_fill(&rotation) {
+                self.pending_rotation = Some(rotation);
                 return;
             }
-            let rotation = self.with_spare(rotation);
-            let id = self.hand_out(rotation);
-            self.foreground = Some(Flight::Cut { id });
+            let rotation = self.choose_file_for_rotation(rotation);
+            let id = self.emit_job(rotation);
+            self.foreground = Some(InFlightForegroundJob::Rotate { id });
         }
     }
 
     /// Turns the group into a write, followed by a rotation if it fills the file.
-    fn seal(&mut self) {
-        let segment = self.current();
+    fn seal_group(&mut self) {
+        let segment = self.current_file();
         let offset = self.offset;
-        let bytes = self.group.replace_bytes(std::mem::take(&mut self.spare));
-        self.group_bytes_usual =
-            (self.group_bytes_usual * (USUAL_GROUPS - 1) + bytes.len()) / USUAL_GROUPS;
+        let bytes = self
+            .group
+            .swap_buffer(std::mem::take(&mut self.spare_buffer));
+        self.average_group_bytes = (self.average_group_bytes * (GROUP_AVERAGE_WINDOW - 1)
+            + bytes.len())
+            / GROUP_AVERAGE_WINDOW;
         self.offset += bytes.len() as u64;
         self.filled = self.filled.max(self.offset);
         self.group_must_sync = false;
         let ticket = self.group_ticket.take();
         self.sealed = Some((
-            Work::Write {
+            WalDiskOp::Write {
                 segment,
                 offset,
                 bytes,
             },
             ticket,
         ));
-        if self.offset >= self.options.segment_bytes {
-            self.plan_cut();
+        if self.offset >= self.options.file_bytes {
+            self.plan_file_rotation();
         }
     }
 
-    fn plan_cut(&mut self) {
-        let full = self.current();
-        let next = SegmentName {
+    fn plan_file_rotation(&mut self) {
+        let full = self.current_file();
+        let next = WalFileName {
             sequence: full.sequence + 1,
             first_index: LogIndex(self.last_index.0 + 1),
         };
-        self.group.checksum();
-        self.group.metadata(&self.metadata);
-        if !is_empty(&self.hard_state) {
-            self.group.state(&self.hard_state);
+        self.group.write_crc_record();
+        self.group.write_metadata(&self.metadata);
+        if !is_empty_hard_state(&self.hard_state) {
+            self.group.write_hard_state(&self.hard_state);
         }
         // Marks the file as one whose groups start with a checksum record; see `torn_tail`.
-        self.group.checksum();
+        self.group.write_crc_record();
         let head = self.group.take_bytes();
         let used = self.offset;
         self.offset = head.len() as u64;
         self.filled = self.offset;
         self.segments.push_back(next);
-        let spare = Spare::Zero;
-        self.cut = Some(Work::Cut {
+        let spare = WalTempName::Zero;
+        self.pending_rotation = Some(WalDiskOp::Rotate {
             full,
             used,
             next,
@@ -500,8 +514,8 @@ impl Log {
     }
 
     /// Uses the prepared file if it is ready, and otherwise a temporary name that is free.
-    fn with_spare(&mut self, rotation: Work) -> Work {
-        let Work::Cut {
+    fn choose_file_for_rotation(&mut self, rotation: WalDiskOp) -> WalDiskOp {
+        let WalDiskOp::Rotate {
             full,
             used,
             next,
@@ -511,16 +525,16 @@ impl Log {
         else {
             return rotation;
         };
-        let (spare, prepared) = match self.next {
-            Next::Ready(spare) => {
-                self.next = Next::None;
-                self.filled = self.filled.max(self.zeros_of_spare());
+        let (spare, prepared) = match self.next_file {
+            NextFileState::Ready(spare) => {
+                self.next_file = NextFileState::None;
+                self.filled = self.filled.max(self.initial_zero_fill_bytes());
                 (spare, true)
             }
-            Next::Preparing(spare) => (spare.other(), false),
-            Next::None => (Spare::Zero, false),
+            NextFileState::Preparing(spare) => (spare.other(), false),
+            NextFileState::None => (WalTempName::Zero, false),
         };
-        Work::Cut {
+        WalDiskOp::Rotate {
             full,
             used,
             next,
@@ -530,10 +544,10 @@ impl Log {
         }
     }
 
-    fn zero_fill_in_the_way(&self, work: &Work) -> bool {
+    fn conflicts_with_running_zero_fill(&self, work: &WalDiskOp) -> bool {
         let Some((
             _,
-            Work::ZeroAhead {
+            WalDiskOp::ZeroFill {
                 offset: zeros_from, ..
             },
         )) = &self.background
@@ -541,84 +555,97 @@ impl Log {
             return false;
         };
         match work {
-            Work::Write { offset, bytes, .. } => offset + bytes.len() as u64 > *zeros_from,
-            Work::Cut { .. } => true,
-            Work::ZeroAhead { .. } | Work::Prepare { .. } | Work::Remove { .. } => false,
+            WalDiskOp::Write { offset, bytes, .. } => offset + bytes.len() as u64 > *zeros_from,
+            WalDiskOp::Rotate { .. } => true,
+            WalDiskOp::ZeroFill { .. }
+            | WalDiskOp::PrepareNextFile { .. }
+            | WalDiskOp::Remove { .. } => false,
         }
     }
 
-    fn advance_background(&mut self) {
+    fn schedule_background_job(&mut self) {
         if self.background.is_some() {
             return;
         }
         let Some(work) = self
-            .zero_ahead()
-            .or_else(|| self.prepare())
-            .or_else(|| self.remove())
+            .next_zero_fill_job()
+            .or_else(|| self.next_file_preparation_job())
+            .or_else(|| self.next_file_removal_job())
         else {
             return;
         };
         match &work {
-            Work::ZeroAhead { offset, length, .. } => self.filled = offset + length,
-            Work::Prepare { spare, .. } => self.next = Next::Preparing(*spare),
-            Work::Write { .. } | Work::Cut { .. } | Work::Remove { .. } => {}
+            WalDiskOp::ZeroFill { offset, length, .. } => self.filled = offset + length,
+            WalDiskOp::PrepareNextFile { spare, .. } => {
+                self.next_file = NextFileState::Preparing(*spare)
+            }
+            WalDiskOp::Write { .. } | WalDiskOp::Rotate { .. } | WalDiskOp::Remove { .. } => {}
         }
-        let id = self.hand_out(work.clone());
+        let id = self.emit_job(work.clone());
         self.background = Some((id, work));
     }
 
-    fn background_done(&mut self) {
+    fn on_background_job_done(&mut self) {
         match self.background.take() {
-            Some((_, Work::Prepare { spare, .. })) => self.next = Next::Ready(spare),
-            Some((_, Work::Remove { segment })) => {
+            Some((_, WalDiskOp::PrepareNextFile { spare, .. })) => {
+                self.next_file = NextFileState::Ready(spare)
+            }
+            Some((_, WalDiskOp::Remove { segment })) => {
                 let removed = self.segments.pop_front();
                 assert_eq!(removed, Some(segment), "files are removed oldest first");
             }
-            Some((_, Work::ZeroAhead { .. } | Work::Write { .. } | Work::Cut { .. })) | None => {}
+            Some((
+                _,
+                WalDiskOp::ZeroFill { .. } | WalDiskOp::Write { .. } | WalDiskOp::Rotate { .. },
+            ))
+            | None => {}
         }
     }
 
-    fn zero_ahead(&self) -> Option<Work> {
-        let is_rotating = self.cut.is_some() || matches!(self.foreground, Some(Flight::Cut { .. }));
-        let ahead = self.options.ahead_bytes;
-        let wanted = self.options.segment_bytes.min(self.offset + ahead);
+    fn next_zero_fill_job(&self) -> Option<WalDiskOp> {
+        let is_rotating = self.pending_rotation.is_some()
+            || matches!(self.foreground, Some(InFlightForegroundJob::Rotate { .. }));
+        let ahead = self.options.zero_fill_bytes;
+        let wanted = self.options.file_bytes.min(self.offset + ahead);
         let enough = self.filled - self.offset >= ahead.div_ceil(2) || self.filled >= wanted;
-        if is_rotating || enough || self.group_bytes_usual > ZERO_GROUP_BYTES_MAX {
+        if is_rotating || enough || self.average_group_bytes > ZERO_GROUP_BYTES_MAX {
             return None;
         }
         let length = ZERO_STEP_BYTES.min(wanted - self.filled);
-        Some(Work::ZeroAhead {
-            segment: self.current(),
+        Some(WalDiskOp::ZeroFill {
+            segment: self.current_file(),
             offset: self.filled,
             length,
         })
     }
 
     /// Prepares the next file early, but not for a nearly empty WAL.
-    fn prepare(&self) -> Option<Work> {
-        let zeros = self.zeros_of_spare();
-        let is_wanted = self.offset >= self.options.segment_bytes / USED_PART;
-        let is_rotating = self.cut.is_some() || self.foreground_cut().is_some();
-        (is_wanted && self.next == Next::None && !is_rotating).then_some(Work::Prepare {
-            spare: Spare::Zero,
-            zeros,
-        })
+    fn next_file_preparation_job(&self) -> Option<WalDiskOp> {
+        let zeros = self.initial_zero_fill_bytes();
+        let is_wanted = self.offset >= self.options.file_bytes / FULL_ALLOCATION_DIVISOR;
+        let is_rotating = self.pending_rotation.is_some() || self.rotation_in_flight().is_some();
+        (is_wanted && self.next_file == NextFileState::None && !is_rotating).then_some(
+            WalDiskOp::PrepareNextFile {
+                spare: WalTempName::Zero,
+                zeros,
+            },
+        )
     }
 
     /// No file may be prepared meanwhile, because the rotation may use the same temporary name.
-    fn foreground_cut(&self) -> Option<JobId> {
+    fn rotation_in_flight(&self) -> Option<JobId> {
         match self.foreground {
-            Some(Flight::Cut { id }) => Some(id),
-            Some(Flight::Write { .. }) | None => None,
+            Some(InFlightForegroundJob::Rotate { id }) => Some(id),
+            Some(InFlightForegroundJob::Write { .. }) | None => None,
         }
     }
 
-    fn zeros_of_spare(&self) -> u64 {
-        self.options.ahead_bytes.min(self.options.segment_bytes)
+    fn initial_zero_fill_bytes(&self) -> u64 {
+        self.options.zero_fill_bytes.min(self.options.file_bytes)
     }
 
-    fn remove(&self) -> Option<Work> {
-        let keep = if self.is_short {
+    fn next_file_removal_job(&self) -> Option<WalDiskOp> {
+        let keep = if self.is_disk_space_low {
             1
         } else {
             self.options.max_wals
@@ -627,23 +654,26 @@ impl Log {
         // The snapshot record that released an index follows that index's entry. It is therefore in the
         // second file or later, and replay still finds it.
         let is_obsolete = second.first_index <= self.released;
-        let busy = self.cut.is_some() || self.foreground_cut().is_some();
+        let busy = self.pending_rotation.is_some() || self.rotation_in_flight().is_some();
         (keep != 0 && self.segments.len() > keep && is_obsolete && !busy)
-            .then_some(Work::Remove { segment: *oldest })
+            .then_some(WalDiskOp::Remove { segment: *oldest })
     }
 
-    fn hand_out(&mut self, work: Work) -> JobId {
+    fn emit_job(&mut self, work: WalDiskOp) -> JobId {
         let id = JobId(self.next_job);
         self.next_job += 1;
-        let job = Job { id, work };
-        debug_assert!(matches!(job.lane(), Lane::Foreground | Lane::Background));
-        self.outputs.push_back(Output::Job(job));
+        let job = WalJob { id, work };
+        debug_assert!(matches!(
+            job.lane(),
+            WalJobLane::Foreground | WalJobLane::Background
+        ));
+        self.outputs.push_back(WalOutput::Job(job));
         id
     }
 }
 
 /// etcd does not write an all-zero hard state.
-fn is_empty(state: &HardState) -> bool {
+fn is_empty_hard_state(state: &HardState) -> bool {
     [state.term, state.vote, state.commit]
         .iter()
         .all(|field| field.unwrap_or(0) == 0)

@@ -6,8 +6,8 @@
 //! snapshot marker or a checksum. Each carries the running checksum of all data so far, so lost, moved or
 //! changed records are detected. See `docs/formats/wal.md`.
 //!
-//! [`Log`] does no I/O: it turns appends into [`Job`]s, and completed jobs into [`Output::Persisted`].
-//! [`Executor`] and [`BackgroundExecutor`] run the jobs. [`open`] replays the WAL, repairs a torn tail and
+//! [`Log`] does no I/O: it turns appends into [`Job`]s, and completed jobs into [`WalOutput::Persisted`].
+//! [`WalExecutor`] and [`BackgroundExecutor`] run the jobs. [`open`] replays the WAL, repairs a torn tail and
 //! rejects corruption.
 //!
 //! # Invariants
@@ -19,47 +19,47 @@
 
 mod error;
 mod executor;
+mod file_name;
 mod frame;
 mod job;
 mod log;
 mod replay;
-mod segment;
-mod tear;
 #[cfg(test)]
 mod tests;
+mod torn_tail;
 
 use std::path::{Path, PathBuf};
 
 use kvorum_proto::raftpb::{Entry, HardState};
 use kvorum_proto::walpb::Snapshot;
 
-pub use error::{Damage, WalError};
-pub use executor::{BackgroundExecutor, Counts, Executor};
-pub use frame::Metadata;
-pub use job::{Job, JobId, Lane, Work};
-pub use log::{Append, Log, Output, Ticket};
-pub use segment::{SegmentName, Spare};
+pub use error::{WalDamage, WalError};
+pub use executor::{BackgroundExecutor, WalCounters, WalExecutor};
+pub use file_name::{WalFileName, WalTempName};
+pub use frame::WalMetadata;
+pub use job::{JobId, WalDiskOp, WalJob, WalJobLane};
+pub use log::{AppendTicket, WalAppend, WalOutput, WriteAheadLog};
 
 use crate::vfs::{DIRECTORY_MODE, OpenMode, Vfs, VfsFile};
-use frame::Encoder;
-use log::Position;
-use replay::Replay;
-use segment::{BROKEN_SUFFIX, NEW_DIRECTORY_SUFFIX};
+use file_name::{BROKEN_SUFFIX, NEW_DIRECTORY_SUFFIX};
+use frame::WalEncoder;
+use log::InitialWalState;
+use replay::WalReplayer;
 
 /// File size at which the WAL rotates, as in etcd.
 ///
 /// Source: etcd v3.7.1, `server/storage/wal/wal.go`, `SegmentSizeBytes`.
 pub const WAL_FILE_BYTES: u64 = 64_000_000;
 /// A file takes at most the disk size divided by this, to leave space for segments.
-const WAL_FILE_DISK_PART: u64 = 16;
+const WAL_FILE_DISK_DIVISOR: u64 = 16;
 /// Minimum file size, even on a small disk.
 const WAL_FILE_BYTES_MIN: u64 = 1 << 20;
-/// Space preallocated for a nearly empty file; see [`allocated_bytes`].
-const FIRST_BYTES: u64 = 8 << 20;
+/// Space preallocated for a nearly empty file; see [`preallocation_bytes`].
+const INITIAL_ALLOCATION_BYTES: u64 = 8 << 20;
 /// At 1/this of its size limit, a file is fully preallocated and the next one is prepared.
-const USED_PART: u64 = 4;
+const FULL_ALLOCATION_DIVISOR: u64 = 4;
 /// Default distance to zero-fill ahead of the writes.
-pub const AHEAD_BYTES: u64 = 4 << 20;
+pub const ZERO_FILL_AHEAD_BYTES: u64 = 4 << 20;
 /// Default number of files to retain.
 ///
 /// Source: etcd v3.7.1, `server/embed/config.go`, `DefaultMaxWALs`.
@@ -67,39 +67,39 @@ pub const MAX_WALS: usize = 5;
 
 /// File size and retention settings. The [`Vfs`] determines how writes are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Options {
+pub struct WalOptions {
     /// The WAL rotates after the group that reaches this size.
-    pub segment_bytes: u64,
+    pub file_bytes: u64,
     /// Distance to zero-fill ahead of the writes; 0 disables it.
-    pub ahead_bytes: u64,
+    pub zero_fill_bytes: u64,
     /// Number of files to retain even if they are not needed; 0 keeps all.
     pub max_wals: usize,
 }
 
-impl Default for Options {
+impl Default for WalOptions {
     fn default() -> Self {
         Self {
-            segment_bytes: WAL_FILE_BYTES,
-            ahead_bytes: AHEAD_BYTES,
+            file_bytes: WAL_FILE_BYTES,
+            zero_fill_bytes: ZERO_FILL_AHEAD_BYTES,
             max_wals: MAX_WALS,
         }
     }
 }
 
-impl Options {
+impl WalOptions {
     /// On a small disk, uses smaller files and retains at most two, unless retention is unlimited.
-    fn on_disk_of(self, vfs: &impl Vfs, directory: &Path) -> Self {
+    fn adjust_for_disk_size(self, vfs: &impl Vfs, directory: &Path) -> Self {
         // Assume a large disk if its size is unknown.
         let total_bytes = vfs
             .space(directory)
             .map_or(u64::MAX, |disk| disk.total_bytes);
-        let part = (total_bytes / WAL_FILE_DISK_PART).max(WAL_FILE_BYTES_MIN);
-        if part >= self.segment_bytes {
+        let part = (total_bytes / WAL_FILE_DISK_DIVISOR).max(WAL_FILE_BYTES_MIN);
+        if part >= self.file_bytes {
             return self;
         }
         let keeps_all = self.max_wals == 0 || self.max_wals == usize::MAX;
         Self {
-            segment_bytes: part,
+            file_bytes: part,
             max_wals: match keeps_all {
                 true => self.max_wals,
                 false => self.max_wals.min(2),
@@ -111,9 +111,9 @@ impl Options {
 
 /// The Raft state recovered from a WAL.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Recovered {
+pub struct RecoveredRaftState {
     /// The member and cluster.
-    pub metadata: Metadata,
+    pub metadata: WalMetadata,
     /// The last hard state; all zero in a new log.
     pub hard_state: HardState,
     /// The newest committed snapshot. Index and term are 0 if the log is complete.
@@ -124,7 +124,7 @@ pub struct Recovered {
 
 /// A torn tail that was truncated on open. It held nothing that was reported durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Repair {
+pub struct TornTailRepair {
     /// The truncated file.
     pub file: PathBuf,
     /// Its new length.
@@ -134,19 +134,19 @@ pub struct Repair {
     /// A backup of the file from before the repair.
     pub copy: PathBuf,
     /// The damage found at `offset`.
-    pub damage: Damage,
+    pub damage: WalDamage,
 }
 
 /// The parts of an open WAL.
-pub struct Opened<V: Vfs> {
+pub struct OpenWal<V: Vfs> {
     /// The recovered state.
-    pub recovered: Recovered,
+    pub recovered: RecoveredRaftState,
     /// Set if a torn tail was truncated, so that the caller can log it.
-    pub repair: Option<Repair>,
+    pub repair: Option<TornTailRepair>,
     /// The state machine.
-    pub log: Log,
+    pub log: WriteAheadLog,
     /// Runs foreground jobs and holds the file lock.
-    pub executor: Executor<V>,
+    pub executor: WalExecutor<V>,
     /// Runs background jobs.
     pub background: BackgroundExecutor<V>,
 }
@@ -157,7 +157,7 @@ pub struct Opened<V: Vfs> {
 ///
 /// When the directory cannot be read. A missing directory holds no log.
 pub fn exists(vfs: &impl Vfs, directory: &Path) -> Result<bool, WalError> {
-    match list_segments(vfs, directory) {
+    match list_wal_files(vfs, directory) {
         Ok(_) => Ok(true),
         Err(WalError::Missing { .. }) => Ok(false),
         Err(error) => Err(error),
@@ -177,42 +177,42 @@ pub fn exists(vfs: &impl Vfs, directory: &Path) -> Result<bool, WalError> {
 pub fn create<V: Vfs>(
     vfs: &V,
     directory: &Path,
-    metadata: Metadata,
-    options: Options,
-) -> Result<Opened<V>, WalError> {
+    metadata: WalMetadata,
+    options: WalOptions,
+) -> Result<OpenWal<V>, WalError> {
     create_directories(vfs, directory)
-        .map_err(|source| WalError::disk(directory, "creating the log directory", source))?;
-    remove_abandoned(vfs, directory);
-    let options = options.on_disk_of(vfs, directory);
+        .map_err(|source| WalError::from_io(directory, "creating the log directory", source))?;
+    remove_stale_temp_directory(vfs, directory);
+    let options = options.adjust_for_disk_size(vfs, directory);
 
-    let new = directory.join(Spare::Zero.name());
-    remove_unfinished(vfs, directory, &new)?;
-    let allocated = allocated_bytes(0, options.segment_bytes);
-    let mut file = executor::create_spare(vfs, &new, allocated)?;
-    lock(&mut file, &new)?;
+    let new = directory.join(WalTempName::Zero.name());
+    remove_incomplete_first_file(vfs, directory, &new)?;
+    let allocated = preallocation_bytes(0, options.file_bytes);
+    let mut file = executor::create_preallocated_file(vfs, &new, allocated)?;
+    lock_file(&mut file, &new)?;
     // Check under the lock: another process may have just created a WAL.
     if exists(vfs, directory)? {
         return Err(WalError::Exists {
             directory: directory.to_owned(),
         });
     }
-    let mut head = Encoder::new(0);
-    head.checksum();
-    head.metadata(&metadata);
-    head.snapshot(&Snapshot::default());
+    let mut head = WalEncoder::new(0);
+    head.write_crc_record();
+    head.write_metadata(&metadata);
+    head.write_snapshot(&Snapshot::default());
     // Marks the file as one whose groups start with a checksum record; see `torn_tail`.
-    head.checksum();
+    head.write_crc_record();
     let crc = head.crc();
     let head = head.take_bytes();
     file.write_through(0, &head)
-        .map_err(|source| WalError::disk(&new, "writing the first file's header", source))?;
-    let final_path = directory.join(SegmentName::FIRST.to_string());
+        .map_err(|source| WalError::from_io(&new, "writing the first file's header", source))?;
+    let final_path = directory.join(WalFileName::FIRST.to_string());
     vfs.rename(&new, &final_path)
         .and_then(|()| vfs.sync_directory(directory))
         .and_then(|()| sync_parent(vfs, directory))
-        .map_err(|source| WalError::disk(&final_path, "renaming the first file", source))?;
+        .map_err(|source| WalError::from_io(&final_path, "renaming the first file", source))?;
 
-    let recovered = Recovered {
+    let recovered = RecoveredRaftState {
         metadata,
         hard_state: HardState::default(),
         snapshot: Snapshot {
@@ -222,12 +222,14 @@ pub fn create<V: Vfs>(
         },
         entries: Vec::new(),
     };
-    let end = End {
-        segments: vec![SegmentName::FIRST],
+    let end = WalEndPosition {
+        segments: vec![WalFileName::FIRST],
         offset: head.len() as u64,
         crc,
     };
-    Ok(opened(vfs, directory, options, file, recovered, None, end))
+    Ok(assemble_open_wal(
+        vfs, directory, options, file, recovered, None, end,
+    ))
 }
 
 /// Opens a WAL for writing: locks it, replays it and truncates a torn tail.
@@ -237,29 +239,33 @@ pub fn create<V: Vfs>(
 /// [`WalError::Locked`] when another process has it open (the caller may try again later),
 /// [`WalError::Missing`], [`WalError::Damaged`] and [`WalError::SequenceGap`] with nothing changed
 /// on disk, [`WalError::DiskFull`], [`WalError::Disk`].
-pub fn open<V: Vfs>(vfs: &V, directory: &Path, options: Options) -> Result<Opened<V>, WalError> {
-    let segments = list_segments(vfs, directory)?;
-    let options = options.on_disk_of(vfs, directory);
+pub fn open<V: Vfs>(
+    vfs: &V,
+    directory: &Path,
+    options: WalOptions,
+) -> Result<OpenWal<V>, WalError> {
+    let segments = list_wal_files(vfs, directory)?;
+    let options = options.adjust_for_disk_size(vfs, directory);
     let last = segments[segments.len() - 1];
     let path = directory.join(last.to_string());
     let failed = |operation| {
         let path = path.clone();
-        move |source| WalError::disk(&path, operation, source)
+        move |source| WalError::from_io(&path, operation, source)
     };
     let mut file = vfs
         .open(&path, OpenMode::ReadWrite)
         .map_err(failed("opening the log"))?;
-    lock(&mut file, &path)?;
+    lock_file(&mut file, &path)?;
     // The lock holder may have rotated to a new file between the listing and the lock.
-    if list_segments(vfs, directory)? != segments {
+    if list_wal_files(vfs, directory)? != segments {
         return Err(WalError::Locked { file: path });
     }
 
-    let (replay, tail, bytes) = replay_needed(vfs, directory, &segments)?;
-    let recovered = finish(replay, &path, tail.offset)?;
-    remove_spares(vfs, directory)?;
+    let (replay, tail, bytes) = replay_from_latest_snapshot(vfs, directory, &segments)?;
+    let recovered = finish_replay(replay, &path, tail.offset)?;
+    remove_temp_files(vfs, directory)?;
     let repair = match tail.torn {
-        Some(damage) => Some(repair(
+        Some(damage) => Some(repair_torn_tail(
             vfs,
             directory,
             &path,
@@ -270,17 +276,21 @@ pub fn open<V: Vfs>(vfs: &V, directory: &Path, options: Options) -> Result<Opene
         )?),
         None => None,
     };
-    let allocated = allocated_bytes(tail.offset as u64, options.segment_bytes);
-    executor::reserve(&mut file, allocated).map_err(failed("preallocating space for the log"))?;
+    let allocated = preallocation_bytes(tail.offset as u64, options.file_bytes);
+    executor::preallocate_if_possible(&mut file, allocated)
+        .map_err(failed("preallocating space for the log"))?;
     // The previous process may have died because the last group's sync failed. Linux then marks those pages
     // clean, so no later sync would persist them. Rewrite them.
-    file.write_through(tail.group as u64, &bytes[tail.group..tail.offset])
-        .map_err(failed("rewriting the last records"))?;
+    file.write_through(
+        tail.last_group_offset as u64,
+        &bytes[tail.last_group_offset..tail.offset],
+    )
+    .map_err(failed("rewriting the last records"))?;
     // etcd writes no checksum record before each group. Mark that this file has them from here on.
     let mut offset = tail.offset;
-    if !tail.marked {
-        let mut mark = Encoder::new(tail.crc);
-        mark.checksum();
+    if !tail.has_group_markers {
+        let mut mark = WalEncoder::new(tail.crc);
+        mark.write_crc_record();
         let mark = mark.take_bytes();
         file.write_through(offset as u64, &mark)
             .map_err(failed("writing to the log"))?;
@@ -292,12 +302,12 @@ pub fn open<V: Vfs>(vfs: &V, directory: &Path, options: Options) -> Result<Opene
         .and_then(|()| vfs.sync_directory(directory))
         .and_then(|()| sync_parent(vfs, directory))
         .map_err(failed("syncing the log"))?;
-    let end = End {
+    let end = WalEndPosition {
         segments,
         offset: offset as u64,
         crc: tail.crc,
     };
-    Ok(opened(
+    Ok(assemble_open_wal(
         vfs, directory, options, file, recovered, repair, end,
     ))
 }
@@ -307,39 +317,39 @@ pub fn open<V: Vfs>(vfs: &V, directory: &Path, options: Options) -> Result<Opene
 /// # Errors
 ///
 /// [`WalError::Missing`], [`WalError::Damaged`], [`WalError::SequenceGap`], [`WalError::Disk`].
-pub fn read(vfs: &impl Vfs, directory: &Path) -> Result<Recovered, WalError> {
-    let segments = list_segments(vfs, directory)?;
-    let (replay, tail, _) = replay_needed(vfs, directory, &segments)?;
+pub fn read(vfs: &impl Vfs, directory: &Path) -> Result<RecoveredRaftState, WalError> {
+    let segments = list_wal_files(vfs, directory)?;
+    let (replay, tail, _) = replay_from_latest_snapshot(vfs, directory, &segments)?;
     let path = directory.join(segments[segments.len() - 1].to_string());
-    finish(replay, &path, tail.offset)
+    finish_replay(replay, &path, tail.offset)
 }
 
 /// The space to preallocate for a file that is used up to `offset`. Keeps a nearly empty WAL small.
-fn allocated_bytes(offset: u64, segment_bytes: u64) -> u64 {
-    match offset < segment_bytes / USED_PART {
-        true => segment_bytes.min(FIRST_BYTES),
+fn preallocation_bytes(offset: u64, segment_bytes: u64) -> u64 {
+    match offset < segment_bytes / FULL_ALLOCATION_DIVISOR {
+        true => segment_bytes.min(INITIAL_ALLOCATION_BYTES),
         false => segment_bytes,
     }
 }
 
-struct End {
-    segments: Vec<SegmentName>,
+struct WalEndPosition {
+    segments: Vec<WalFileName>,
     offset: u64,
     crc: u32,
 }
 
-fn opened<V: Vfs>(
+fn assemble_open_wal<V: Vfs>(
     vfs: &V,
     directory: &Path,
-    options: Options,
+    options: WalOptions,
     file: V::File,
-    recovered: Recovered,
-    repair: Option<Repair>,
-    end: End,
-) -> Opened<V> {
+    recovered: RecoveredRaftState,
+    repair: Option<TornTailRepair>,
+    end: WalEndPosition,
+) -> OpenWal<V> {
     let current = end.segments[end.segments.len() - 1];
-    let log = Log::new(
-        Position {
+    let log = WriteAheadLog::new(
+        InitialWalState {
             metadata: recovered.metadata,
             segments: end.segments.into(),
             offset: end.offset,
@@ -349,11 +359,11 @@ fn opened<V: Vfs>(
         },
         options,
     );
-    let bytes = options.segment_bytes;
+    let bytes = options.file_bytes;
     let directory = directory.to_owned();
-    let executor = Executor::new(vfs.clone(), directory.clone(), (current, file), bytes);
+    let executor = WalExecutor::new(vfs.clone(), directory.clone(), (current, file), bytes);
     let background = BackgroundExecutor::new(vfs.clone(), directory, bytes);
-    Opened {
+    OpenWal {
         recovered,
         repair,
         log,
@@ -363,18 +373,24 @@ fn opened<V: Vfs>(
 }
 
 /// Oldest first, and never empty.
-fn list_segments(vfs: &impl Vfs, directory: &Path) -> Result<Vec<SegmentName>, WalError> {
+fn list_wal_files(vfs: &impl Vfs, directory: &Path) -> Result<Vec<WalFileName>, WalError> {
     let missing = || WalError::Missing {
         directory: directory.to_owned(),
     };
     let names = match vfs.list(directory) {
         Ok(names) => names,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(missing()),
-        Err(source) => return Err(WalError::disk(directory, "listing the log files", source)),
+        Err(source) => {
+            return Err(WalError::from_io(
+                directory,
+                "listing the log files",
+                source,
+            ));
+        }
     };
     let mut segments: Vec<_> = names
         .iter()
-        .filter_map(|name| SegmentName::parse(name))
+        .filter_map(|name| WalFileName::parse(name))
         .collect();
     segments.sort_unstable();
     if let Some(gap) = segments
@@ -394,29 +410,29 @@ fn list_segments(vfs: &impl Vfs, directory: &Path) -> Result<Vec<SegmentName>, W
     }
 }
 
-fn lock(file: &mut impl VfsFile, path: &Path) -> Result<(), WalError> {
+fn lock_file(file: &mut impl VfsFile, path: &Path) -> Result<(), WalError> {
     match file.try_lock() {
         Ok(true) => Ok(()),
         Ok(false) => Err(WalError::Locked {
             file: path.to_owned(),
         }),
-        Err(source) => Err(WalError::disk(path, "locking the log", source)),
+        Err(source) => Err(WalError::from_io(path, "locking the log", source)),
     }
 }
 
 /// Replays only enough files to include the newest committed snapshot record. Also returns the last file's
 /// bytes.
-fn replay_needed(
+fn replay_from_latest_snapshot(
     vfs: &impl Vfs,
     directory: &Path,
-    segments: &[SegmentName],
-) -> Result<(Replay, replay::Tail, Vec<u8>), WalError> {
+    segments: &[WalFileName],
+) -> Result<(WalReplayer, replay::WalTail, Vec<u8>), WalError> {
     let mut count = 1;
     loop {
         let needed = &segments[segments.len().saturating_sub(count)..];
         let replayed = replay_files(vfs, directory, needed)?;
         let is_whole = needed.len() == segments.len();
-        if is_whole || replayed.0.needs_nothing_before(needed[0].first_index) {
+        if is_whole || replayed.0.can_skip_older_files(needed[0].first_index) {
             return Ok(replayed);
         }
         // Doubling keeps the total work proportional to the files needed.
@@ -428,23 +444,31 @@ fn replay_needed(
 fn replay_files(
     vfs: &impl Vfs,
     directory: &Path,
-    segments: &[SegmentName],
-) -> Result<(Replay, replay::Tail, Vec<u8>), WalError> {
-    let mut replay = Replay::new();
+    segments: &[WalFileName],
+) -> Result<(WalReplayer, replay::WalTail, Vec<u8>), WalError> {
+    let mut replay = WalReplayer::new();
     let mut bytes = Vec::new();
     let (last, before) = segments.split_last().expect("a log has at least one file");
     for segment in before {
         let path = directory.join(segment.to_string());
         read_file(vfs, &path, &mut bytes)?;
-        replay.full_file(&bytes).map_err(|found| found.at(&path))?;
+        replay
+            .replay_rotated_file(&bytes)
+            .map_err(|found| found.into_wal_error(&path))?;
     }
     let path = directory.join(last.to_string());
     read_file(vfs, &path, &mut bytes)?;
-    let tail = replay.last_file(&bytes).map_err(|found| found.at(&path))?;
+    let tail = replay
+        .replay_last_file(&bytes)
+        .map_err(|found| found.into_wal_error(&path))?;
     Ok((replay, tail, bytes))
 }
 
-fn finish(replay: Replay, path: &Path, offset: usize) -> Result<Recovered, WalError> {
+fn finish_replay(
+    replay: WalReplayer,
+    path: &Path,
+    offset: usize,
+) -> Result<RecoveredRaftState, WalError> {
     let offset = offset as u64;
     replay.finish().map_err(|damage| WalError::Damaged {
         file: path.to_owned(),
@@ -465,32 +489,34 @@ fn read_file(vfs: &impl Vfs, path: &Path, bytes: &mut Vec<u8>) -> Result<(), Wal
         bytes.truncate(read);
         Ok(())
     };
-    read().map_err(|source| WalError::disk(path, "reading the log", source))
+    read().map_err(|source| WalError::from_io(path, "reading the log", source))
 }
 
 /// These are left over from an unfinished rotation.
-fn remove_spares(vfs: &impl Vfs, directory: &Path) -> Result<(), WalError> {
-    for spare in Spare::ALL {
+fn remove_temp_files(vfs: &impl Vfs, directory: &Path) -> Result<(), WalError> {
+    for spare in WalTempName::ALL {
         let path = directory.join(spare.name());
         let remove = || match vfs.exists(&path)? {
             true => vfs.remove(&path),
             false => Ok(()),
         };
-        remove().map_err(|source| WalError::disk(&path, "removing a leftover temporary file", source))?;
+        remove().map_err(|source| {
+            WalError::from_io(&path, "removing a leftover temporary file", source)
+        })?;
     }
     Ok(())
 }
 
 /// Backs up the file, then truncates it at `offset`. Safe to repeat after a crash.
-fn repair<V: Vfs>(
+fn repair_torn_tail<V: Vfs>(
     vfs: &V,
     directory: &Path,
     path: &Path,
     file: &mut V::File,
     bytes: &[u8],
     offset: usize,
-    damage: Damage,
-) -> Result<Repair, WalError> {
+    damage: WalDamage,
+) -> Result<TornTailRepair, WalError> {
     let mut copy = path.as_os_str().to_owned();
     copy.push(BROKEN_SUFFIX);
     let copy = PathBuf::from(copy);
@@ -506,16 +532,16 @@ fn repair<V: Vfs>(
         backup.sync()?;
         vfs.sync_directory(directory)
     };
-    write_backup().map_err(|source| WalError::disk(&copy, "copying a torn log file", source))?;
+    write_backup().map_err(|source| WalError::from_io(&copy, "copying a torn log file", source))?;
     file.set_length(offset as u64)
         .and_then(|()| file.sync())
-        .map_err(|source| WalError::disk(path, "truncating a torn log file", source))?;
+        .map_err(|source| WalError::from_io(path, "truncating a torn log file", source))?;
     let used = bytes
         .iter()
         .rposition(|byte| *byte != 0)
         .map_or(0, |last| last + 1);
     let bytes_cut = used.saturating_sub(offset) as u64;
-    Ok(Repair {
+    Ok(TornTailRepair {
         file: path.to_owned(),
         offset: offset as u64,
         bytes_cut,
@@ -529,7 +555,7 @@ fn create_directories(vfs: &impl Vfs, directory: &Path) -> std::io::Result<()> {
     if vfs.exists(directory)? {
         return Ok(());
     }
-    let parent = parent(directory);
+    let parent = parent_or_current_dir(directory);
     // The root and the working directory have no name and are always there.
     if parent.file_name().is_some() {
         create_directories(vfs, parent)?;
@@ -540,7 +566,7 @@ fn create_directories(vfs: &impl Vfs, directory: &Path) -> std::io::Result<()> {
 
 /// etcd and earlier Kvorum releases create a WAL in a temporary sibling directory, which a crash leaves
 /// behind. It only wastes space, so errors are ignored.
-fn remove_abandoned(vfs: &impl Vfs, directory: &Path) {
+fn remove_stale_temp_directory(vfs: &impl Vfs, directory: &Path) {
     let Some(name) = directory.file_name() else {
         return;
     };
@@ -548,7 +574,7 @@ fn remove_abandoned(vfs: &impl Vfs, directory: &Path) {
     name.push(NEW_DIRECTORY_SUFFIX);
     let abandoned = directory.with_file_name(name);
     if vfs.exists(&abandoned).unwrap_or(false) {
-        let _ = vfs.remove(&abandoned.join(SegmentName::FIRST.to_string()));
+        let _ = vfs.remove(&abandoned.join(WalFileName::FIRST.to_string()));
         let _ = vfs.remove_directory(&abandoned);
     }
 }
@@ -557,13 +583,17 @@ fn remove_abandoned(vfs: &impl Vfs, directory: &Path) {
 ///
 /// The removal is synced. Otherwise a crash could undo it but keep the later rename, exposing the incomplete
 /// file.
-fn remove_unfinished(vfs: &impl Vfs, directory: &Path, path: &Path) -> Result<(), WalError> {
-    let failed = |source| WalError::disk(path, "removing a leftover temporary file", source);
+fn remove_incomplete_first_file(
+    vfs: &impl Vfs,
+    directory: &Path,
+    path: &Path,
+) -> Result<(), WalError> {
+    let failed = |source| WalError::from_io(path, "removing a leftover temporary file", source);
     if !vfs.exists(path).map_err(failed)? {
         return Ok(());
     }
     let mut file = vfs.open(path, OpenMode::ReadWrite).map_err(failed)?;
-    lock(&mut file, path)?;
+    lock_file(&mut file, path)?;
     vfs.remove(path)
         .and_then(|()| vfs.sync_directory(directory))
         .map_err(failed)
@@ -572,13 +602,13 @@ fn remove_unfinished(vfs: &impl Vfs, directory: &Path, path: &Path) -> Result<()
 /// Makes the directory's own entry durable. An unreadable parent means that we did not create the directory,
 /// as with a mount point.
 fn sync_parent(vfs: &impl Vfs, directory: &Path) -> std::io::Result<()> {
-    match vfs.sync_directory(parent(directory)) {
+    match vfs.sync_directory(parent_or_current_dir(directory)) {
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced,
     }
 }
 
-fn parent(directory: &Path) -> &Path {
+fn parent_or_current_dir(directory: &Path) -> &Path {
     match directory.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),

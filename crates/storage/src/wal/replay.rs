@@ -1,6 +1,6 @@
 //! WAL replay.
 //!
-//! [`Replay`] takes whole files, oldest first. It verifies the checksum chain and collects the entries. An
+//! [`WalReplayer`] takes whole files, oldest first. It verifies the checksum chain and collects the entries. An
 //! entry with an existing index replaces the tail.
 //!
 //! No checksum covers the record type, so records are also rejected if they contradict earlier ones: a
@@ -13,18 +13,18 @@ use kvorum_proto::ids::LogIndex;
 use kvorum_proto::raftpb::{Entry, HardState};
 use kvorum_proto::walpb::Snapshot;
 
-use super::error::{Damage, WalError};
-use super::frame::{self, Kind, Metadata, Next, Record};
-use super::{Recovered, tear};
+use super::error::{WalDamage, WalError};
+use super::frame::{self, FrameReadResult, RawWalRecord, WalMetadata, WalRecordType};
+use super::{RecoveredRaftState, torn_tail};
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct DamageAtOffset {
     pub(super) offset: usize,
-    pub(super) damage: Damage,
+    pub(super) damage: WalDamage,
 }
 
-impl Found {
-    pub(super) fn at(self, file: &Path) -> WalError {
+impl DamageAtOffset {
+    pub(super) fn into_wal_error(self, file: &Path) -> WalError {
         WalError::Damaged {
             file: file.to_owned(),
             offset: self.offset as u64,
@@ -35,67 +35,67 @@ impl Found {
 
 /// The end of the last file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Tail {
+pub(super) struct WalTail {
     /// Where the valid bytes end.
     pub(super) offset: usize,
     /// Checksum of the last valid record.
     pub(super) crc: u32,
     /// Whether groups in this file begin with a checksum record.
-    pub(super) marked: bool,
+    pub(super) has_group_markers: bool,
     /// 0 in a file without group markers.
-    pub(super) group: usize,
+    pub(super) last_group_offset: usize,
     /// Set if a torn tail follows `offset`.
-    pub(super) torn: Option<Damage>,
+    pub(super) torn: Option<WalDamage>,
 }
 
 /// Accumulates the Raft state from WAL files.
 #[derive(Debug)]
-pub(super) struct Replay {
+pub(super) struct WalReplayer {
     crc: u32,
-    metadata: Option<Metadata>,
+    metadata: Option<WalMetadata>,
     state: HardState,
     /// The newest snapshot that is known to be committed.
-    start: Option<Snapshot>,
+    committed_snapshot: Option<Snapshot>,
     /// Later snapshots that the commit index has not reached.
     uncommitted: Vec<Snapshot>,
     /// Index of the first of `entries`.
-    first: u64,
+    first_index: u64,
     /// Consecutive entries. A jump in the index restarts the list, and `finish` checks that a snapshot covers
     /// the gap.
     entries: Vec<Entry>,
     /// For the error message.
-    before_run: u64,
+    last_index_before_gap: u64,
 }
 
 /// Where and why the scan of one file ended.
-struct Stop {
+struct FileScanResult {
     offset: usize,
-    marked: bool,
-    group: usize,
+    has_group_markers: bool,
+    last_group_offset: usize,
     /// Records seen in this file.
     records: usize,
-    damage: Option<Damage>,
+    damage: Option<WalDamage>,
 }
 
-impl Replay {
+impl WalReplayer {
     pub(super) fn new() -> Self {
         Self {
             crc: 0,
             metadata: None,
             state: HardState::default(),
-            start: None,
+            committed_snapshot: None,
             uncommitted: Vec::new(),
-            first: 0,
+            first_index: 0,
             entries: Vec::new(),
-            before_run: 0,
+            last_index_before_gap: 0,
         }
     }
 
     /// Any file but the last was synced before its successor was created, so it cannot be torn.
-    pub(super) fn full_file(&mut self, file: &[u8]) -> Result<(), Found> {
-        let scan = self.records(file)?;
+    pub(super) fn replay_rotated_file(&mut self, file: &[u8]) -> Result<(), DamageAtOffset> {
+        let scan = self.replay_records(file)?;
         match scan.damage {
-            Some(damage) => Err(Found {
+            Some(damage) => Err(DamageAtOffset {
                 offset: scan.offset,
                 damage,
             }),
@@ -104,31 +104,31 @@ impl Replay {
     }
 
     /// The last file may have a torn tail.
-    pub(super) fn last_file(&mut self, file: &[u8]) -> Result<Tail, Found> {
-        let Stop {
+    pub(super) fn replay_last_file(&mut self, file: &[u8]) -> Result<WalTail, DamageAtOffset> {
+        let FileScanResult {
             offset,
-            marked,
-            group,
+            has_group_markers: marked,
+            last_group_offset: group,
             records,
             damage,
-        } = self.records(file)?;
+        } = self.replay_records(file)?;
         let torn = match damage {
             Some(damage) => {
                 // The head cannot be torn: it is synced before the file is renamed.
                 let torn = if records < 2 {
                     Err(damage)
                 } else {
-                    tear::judge(file, offset, marked, damage)
+                    torn_tail::check_is_torn_tail(file, offset, marked, damage)
                 };
-                Some(torn.map_err(|damage| Found { offset, damage })?)
+                Some(torn.map_err(|damage| DamageAtOffset { offset, damage })?)
             }
             None => None,
         };
-        Ok(Tail {
+        Ok(WalTail {
             offset,
             crc: self.crc,
-            marked,
-            group,
+            has_group_markers: marked,
+            last_group_offset: group,
             torn,
         })
     }
@@ -138,53 +138,53 @@ impl Replay {
     /// # Errors
     ///
     /// If a record has a valid checksum but impossible contents, which no crash can explain.
-    fn records(&mut self, file: &[u8]) -> Result<Stop, Found> {
-        let mut scan = Stop {
+    fn replay_records(&mut self, file: &[u8]) -> Result<FileScanResult, DamageAtOffset> {
+        let mut scan = FileScanResult {
             offset: 0,
-            marked: false,
-            group: 0,
+            has_group_markers: false,
+            last_group_offset: 0,
             records: 0,
             damage: None,
         };
         loop {
             let offset = scan.offset;
-            let (record, end) = match frame::read(file, offset) {
-                Next::Record { record, end } => (record, end),
-                Next::End if scan.records < 2 => {
-                    return Err(Found {
+            let (record, end) = match frame::read_frame(file, offset) {
+                FrameReadResult::Record { record, end } => (record, end),
+                FrameReadResult::End if scan.records < 2 => {
+                    return Err(DamageAtOffset {
                         offset,
-                        damage: Damage::Head,
+                        damage: WalDamage::Head,
                     });
                 }
-                Next::End => {
+                FrameReadResult::End => {
                     let clean = file[offset..].iter().all(|byte| *byte == 0);
-                    scan.damage = (!clean).then_some(Damage::AfterEnd);
+                    scan.damage = (!clean).then_some(WalDamage::AfterEnd);
                     return Ok(scan);
                 }
-                Next::Damaged(damage) => {
+                FrameReadResult::Damaged(damage) => {
                     scan.damage = Some(damage);
                     return Ok(scan);
                 }
             };
-            if let Err(damage) = self.check(&record) {
+            if let Err(damage) = self.verify_running_checksum(&record) {
                 scan.damage = Some(damage);
                 return Ok(scan);
             }
-            let head = [Kind::Crc, Kind::Metadata];
+            let head = [WalRecordType::Crc, WalRecordType::Metadata];
             if head
                 .get(scan.records)
                 .is_some_and(|kind| *kind != record.kind)
             {
-                return Err(Found {
+                return Err(DamageAtOffset {
                     offset,
-                    damage: Damage::Head,
+                    damage: WalDamage::Head,
                 });
             }
-            self.apply(&record)
-                .map_err(|damage| Found { offset, damage })?;
-            if record.kind == Kind::Crc {
-                scan.marked |= offset > 0;
-                scan.group = offset;
+            self.apply_record(&record)
+                .map_err(|damage| DamageAtOffset { offset, damage })?;
+            if record.kind == WalRecordType::Crc {
+                scan.has_group_markers |= offset > 0;
+                scan.last_group_offset = offset;
                 // A snapshot record is committed within its group. If a crash tore the group between the two, the
                 // snapshot was discarded at the next start, and a later commit index must not revive its record.
                 if offset > 0 {
@@ -197,16 +197,17 @@ impl Replay {
     }
 
     /// The first checksum record seeds the chain.
-    fn check(&mut self, record: &Record<'_>) -> Result<(), Damage> {
+    fn verify_running_checksum(&mut self, record: &RawWalRecord<'_>) -> Result<(), WalDamage> {
         let expected = match record.kind {
-            Kind::Crc if self.crc == 0 => record.crc,
-            Kind::Crc => self.crc,
-            Kind::Metadata | Kind::Entry | Kind::State | Kind::Snapshot => {
-                crc32c::crc32c_append(self.crc, record.data)
-            }
+            WalRecordType::Crc if self.crc == 0 => record.crc,
+            WalRecordType::Crc => self.crc,
+            WalRecordType::Metadata
+            | WalRecordType::Entry
+            | WalRecordType::State
+            | WalRecordType::Snapshot => crc32c::crc32c_append(self.crc, record.data),
         };
         if record.crc != expected {
-            return Err(Damage::Checksum {
+            return Err(WalDamage::Checksum {
                 expected,
                 found: record.crc,
             });
@@ -215,23 +216,23 @@ impl Replay {
         Ok(())
     }
 
-    fn apply(&mut self, record: &Record<'_>) -> Result<(), Damage> {
+    fn apply_record(&mut self, record: &RawWalRecord<'_>) -> Result<(), WalDamage> {
         match record.kind {
-            Kind::Crc => Ok(()),
-            Kind::Metadata => self.metadata(frame::metadata(record.data)?),
-            Kind::Entry => self.entry(frame::entry(record.data)?),
-            Kind::State => self.state(frame::state(record.data)?),
-            Kind::Snapshot => {
-                self.uncommitted.push(frame::snapshot(record.data)?);
-                self.settle_snapshots(false);
+            WalRecordType::Crc => Ok(()),
+            WalRecordType::Metadata => self.apply_metadata(frame::decode_metadata(record.data)?),
+            WalRecordType::Entry => self.apply_entry(frame::decode_entry(record.data)?),
+            WalRecordType::State => self.apply_hard_state(frame::decode_hard_state(record.data)?),
+            WalRecordType::Snapshot => {
+                self.uncommitted.push(frame::decode_snapshot(record.data)?);
+                self.apply_committed_snapshots(false);
                 Ok(())
             }
         }
     }
 
-    fn metadata(&mut self, metadata: Metadata) -> Result<(), Damage> {
+    fn apply_metadata(&mut self, metadata: WalMetadata) -> Result<(), WalDamage> {
         match self.metadata {
-            Some(known) if known != metadata => Err(Damage::Metadata),
+            Some(known) if known != metadata => Err(WalDamage::Metadata),
             Some(_) | None => {
                 self.metadata = Some(metadata);
                 Ok(())
@@ -239,27 +240,27 @@ impl Replay {
         }
     }
 
-    fn entry(&mut self, entry: Entry) -> Result<(), Damage> {
+    fn apply_entry(&mut self, entry: Entry) -> Result<(), WalDamage> {
         let index = entry.index.unwrap_or(0);
-        if index <= self.commit() {
-            return Err(Damage::Contradiction(
+        if index <= self.commit_index() {
+            return Err(WalDamage::Contradiction(
                 "entry overwrites a committed index",
             ));
         }
-        let next = self.first + self.entries.len() as u64;
-        if !self.entries.is_empty() && (self.first..=next).contains(&index) {
-            self.entries.truncate((index - self.first) as usize);
+        let next = self.first_index + self.entries.len() as u64;
+        if !self.entries.is_empty() && (self.first_index..=next).contains(&index) {
+            self.entries.truncate((index - self.first_index) as usize);
         } else {
-            self.before_run = next.saturating_sub(1);
+            self.last_index_before_gap = next.saturating_sub(1);
             self.entries.clear();
-            self.first = index;
+            self.first_index = index;
         }
         if self
             .entries
             .last()
             .is_some_and(|before| before.term > entry.term)
         {
-            return Err(Damage::Contradiction(
+            return Err(WalDamage::Contradiction(
                 "entry has a lower term than the previous entry",
             ));
         }
@@ -267,19 +268,19 @@ impl Replay {
         Ok(())
     }
 
-    fn state(&mut self, state: HardState) -> Result<(), Damage> {
+    fn apply_hard_state(&mut self, state: HardState) -> Result<(), WalDamage> {
         if state.term.unwrap_or(0) < self.state.term.unwrap_or(0) {
-            return Err(Damage::Contradiction("term decreased"));
+            return Err(WalDamage::Contradiction("term decreased"));
         }
-        if state.commit.unwrap_or(0) < self.commit() {
-            return Err(Damage::Contradiction("commit index decreased"));
+        if state.commit.unwrap_or(0) < self.commit_index() {
+            return Err(WalDamage::Contradiction("commit index decreased"));
         }
         self.state = state;
-        self.settle_snapshots(true);
+        self.apply_committed_snapshots(true);
         Ok(())
     }
 
-    fn commit(&self) -> u64 {
+    fn commit_index(&self) -> u64 {
         self.state.commit.unwrap_or(0)
     }
 
@@ -287,70 +288,73 @@ impl Replay {
     ///
     /// A snapshot that was ahead of the commit index came from a leader. If its term conflicts with the local
     /// entry at its index, this log had diverged, and the later entries are dropped too.
-    fn settle_snapshots(&mut self, from_leader: bool) {
-        let commit = self.commit();
+    fn apply_committed_snapshots(&mut self, from_leader: bool) {
+        let commit = self.commit_index();
         let is_committed = |snapshot: &Snapshot| snapshot.index.unwrap_or(0) <= commit;
         for snapshot in self
             .uncommitted
             .extract_if(.., |snapshot| is_committed(snapshot))
         {
             if self
-                .start
+                .committed_snapshot
                 .as_ref()
                 .is_none_or(|start| start.index <= snapshot.index)
             {
-                let position = snapshot.index.unwrap_or(0).checked_sub(self.first);
+                let position = snapshot.index.unwrap_or(0).checked_sub(self.first_index);
                 let entry = position.and_then(|position| self.entries.get(position as usize));
                 if from_leader && entry.is_some_and(|entry| entry.term != snapshot.term) {
                     self.entries.clear();
                 }
-                self.start = Some(snapshot);
+                self.committed_snapshot = Some(snapshot);
             }
         }
-        if let Some(start) = &self.start {
-            self.drop_entries(start.index.unwrap_or(0));
+        if let Some(start) = &self.committed_snapshot {
+            self.drop_entries_through(start.index.unwrap_or(0));
         }
     }
 
-    fn drop_entries(&mut self, index: u64) {
+    fn drop_entries_through(&mut self, index: u64) {
         let count = (index + 1)
-            .saturating_sub(self.first)
+            .saturating_sub(self.first_index)
             .min(self.entries.len() as u64);
         self.entries.drain(..count as usize);
-        self.first += count;
+        self.first_index += count;
     }
 
     /// `first_index` comes from the name of the oldest file replayed.
     ///
     /// The entry at the snapshot's index must be in the replayed files, because its term shows whether later
     /// entries conflict with a leader's snapshot.
-    pub(super) fn needs_nothing_before(&self, first_index: LogIndex) -> bool {
-        let start = self.start.as_ref().and_then(|start| start.index);
+    pub(super) fn can_skip_older_files(&self, first_index: LogIndex) -> bool {
+        let start = self
+            .committed_snapshot
+            .as_ref()
+            .and_then(|start| start.index);
         start.is_some_and(|start| start >= first_index.0)
     }
 
     /// Validates and returns the state after the last file.
-    pub(super) fn finish(self) -> Result<Recovered, Damage> {
-        let metadata = self.metadata.ok_or(Damage::Head)?;
-        let snapshot = self.start.ok_or(Damage::Contradiction(
+    pub(super) fn finish(self) -> Result<RecoveredRaftState, WalDamage> {
+        let metadata = self.metadata.ok_or(WalDamage::Head)?;
+        let snapshot = self.committed_snapshot.ok_or(WalDamage::Contradiction(
             "no committed snapshot record to start from",
         ))?;
         let start = LogIndex(snapshot.index.unwrap_or(0));
-        if !self.entries.is_empty() && self.first > start.0 + 1 {
-            let expected_after = LogIndex(self.before_run.max(start.0));
-            return Err(Damage::IndexGap {
+        if !self.entries.is_empty() && self.first_index > start.0 + 1 {
+            let expected_after = LogIndex(self.last_index_before_gap.max(start.0));
+            return Err(WalDamage::IndexGap {
                 expected_after,
-                found: LogIndex(self.first),
+                found: LogIndex(self.first_index),
             });
         }
-        let recovered = Recovered {
+        let recovered = RecoveredRaftState {
             metadata,
             hard_state: self.state,
             snapshot,
             entries: self.entries,
         };
         if self.state.commit.unwrap_or(0) > last_index(&recovered).0 {
-            return Err(Damage::Contradiction(
+            return Err(WalDamage::Contradiction(
                 "commit index is beyond the last entry",
             ));
         }
@@ -359,7 +363,7 @@ impl Replay {
 }
 
 /// The last entry's index, or the snapshot's if there are no entries.
-pub(super) fn last_index(recovered: &Recovered) -> LogIndex {
+pub(super) fn last_index(recovered: &RecoveredRaftState) -> LogIndex {
     let last = recovered.entries.last().map(|entry| entry.index);
     LogIndex(last.unwrap_or(recovered.snapshot.index).unwrap_or(0))
 }

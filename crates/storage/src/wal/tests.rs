@@ -2,7 +2,7 @@
 
 mod crash;
 mod damage;
-mod history;
+mod harness;
 
 use std::path::Path;
 
@@ -10,10 +10,10 @@ use kvorum_proto::ids::LogIndex;
 
 use super::*;
 use crate::vfs::crash_disk::CrashDisk;
-use history::{History, METADATA, OPTIONS, entry};
+use harness::{METADATA, OPTIONS, WalHarness, test_entry};
 
 #[test]
-fn new_log_is_empty_and_opens_again() {
+fn new_wal_reopens_empty() {
     let disk = CrashDisk::new();
     drop(create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap());
     let opened = open(&disk, Path::new("/wal"), OPTIONS).unwrap();
@@ -23,7 +23,7 @@ fn new_log_is_empty_and_opens_again() {
 }
 
 #[test]
-fn creating_over_a_log_is_refused() {
+fn create_fails_if_wal_exists() {
     let disk = CrashDisk::new();
     drop(create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap());
     let again = create(&disk, Path::new("/wal"), METADATA, OPTIONS);
@@ -31,7 +31,7 @@ fn creating_over_a_log_is_refused() {
 }
 
 #[test]
-fn missing_log_is_told_from_a_broken_one() {
+fn opening_absent_wal_reports_missing() {
     let disk = CrashDisk::new();
     assert!(!exists(&disk, Path::new("/wal")).unwrap());
     let opened = open(&disk, Path::new("/wal"), OPTIONS);
@@ -39,7 +39,7 @@ fn missing_log_is_told_from_a_broken_one() {
 }
 
 #[test]
-fn second_opener_is_told_that_the_log_is_locked() {
+fn second_open_fails_while_locked() {
     let disk = CrashDisk::new();
     let owner = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
     let second = open(&disk, Path::new("/wal"), OPTIONS);
@@ -49,27 +49,27 @@ fn second_opener_is_told_that_the_log_is_locked() {
 }
 
 #[test]
-fn lock_moves_to_the_next_file() {
+fn wal_stays_locked_after_rotation() {
     let disk = CrashDisk::new();
-    let mut wal = History::create(&disk, 7).unwrap();
-    while wal.counts().cuts == 0 {
+    let mut wal = WalHarness::create(&disk, 7).unwrap();
+    while wal.counters().rotations == 0 {
         wal.append_entries(1, 300);
-        wal.run_all().unwrap();
+        wal.run_all_jobs().unwrap();
     }
     let second = open(&disk, Path::new("/wal"), OPTIONS);
     assert!(matches!(second.err(), Some(WalError::Locked { .. })));
 }
 
 #[test]
-fn missing_file_in_the_middle_is_refused_by_name() {
+fn sequence_gap_error_names_neighbouring_files() {
     let disk = CrashDisk::new();
-    let mut wal = History::create(&disk, 7).unwrap();
-    while wal.counts().cuts < 2 {
+    let mut wal = WalHarness::create(&disk, 7).unwrap();
+    while wal.counters().rotations < 2 {
         wal.append_entries(1, 300);
-        wal.run_all().unwrap();
+        wal.run_all_jobs().unwrap();
     }
     drop(wal);
-    let files = list_segments(&disk, Path::new("/wal")).unwrap();
+    let files = list_wal_files(&disk, Path::new("/wal")).unwrap();
     disk.remove(&Path::new("/wal").join(files[1].to_string()))
         .unwrap();
     let error = open(&disk, Path::new("/wal"), OPTIONS).err().unwrap();
@@ -78,57 +78,59 @@ fn missing_file_in_the_middle_is_refused_by_name() {
 }
 
 #[test]
-fn appends_during_a_write_share_the_next_one() {
+fn appends_during_a_write_are_batched() {
     let disk = CrashDisk::new();
     let opened = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
-    let Opened {
+    let OpenWal {
         mut log,
         mut executor,
         mut background,
         ..
     } = opened;
     for index in 1..=10 {
-        log.append(Append {
-            ticket: Ticket(index),
-            entries: vec![entry(1, index, 10)],
-            ..Append::default()
+        log.append(WalAppend {
+            ticket: AppendTicket(index),
+            entries: vec![test_entry(1, index, 10)],
+            ..WalAppend::default()
         });
     }
     let mut reported = Vec::new();
     while let Some(output) = log.take_output() {
         match output {
-            Output::Job(job) => {
+            WalOutput::Job(job) => {
                 match job.lane() {
-                    Lane::Foreground => executor.run(&job).unwrap(),
-                    Lane::Background => background.run(&job).unwrap(),
+                    WalJobLane::Foreground => executor.run(&job).unwrap(),
+                    WalJobLane::Background => background.run(&job).unwrap(),
                 }
-                log.done(job.id);
+                log.on_job_done(job.id);
             }
-            Output::Persisted(ticket) => reported.push(ticket),
+            WalOutput::Persisted(ticket) => reported.push(ticket),
         }
     }
-    assert_eq!(reported, [Ticket(1), Ticket(10)]);
-    assert_eq!(executor.counts().groups, 2);
+    assert_eq!(reported, [AppendTicket(1), AppendTicket(10)]);
+    assert_eq!(executor.counters().groups, 2);
 }
 
 #[test]
-fn groups_take_turns_in_the_same_memory() {
+fn write_buffers_are_reused() {
     let disk = CrashDisk::new();
-    let Opened { mut log, .. } = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
+    let OpenWal { mut log, .. } = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
     let mut addresses = Vec::new();
     for index in 1..=6 {
-        log.append(Append {
-            ticket: Ticket(index),
-            entries: vec![entry(1, index, 100)],
-            ..Append::default()
+        log.append(WalAppend {
+            ticket: AppendTicket(index),
+            entries: vec![test_entry(1, index, 100)],
+            ..WalAppend::default()
         });
         while let Some(output) = log.take_output() {
-            let Output::Job(job) = output else { continue };
-            log.done(job.id);
-            if let Work::Write { bytes, .. } = &job.work {
+            let WalOutput::Job(job) = output else {
+                continue;
+            };
+            log.on_job_done(job.id);
+            if let WalDiskOp::Write { bytes, .. } = &job.work {
                 addresses.push(bytes.as_ptr());
             }
-            log.reuse(job);
+            log.recycle_buffer(job);
         }
     }
     // Two buffers alternate: one is being written while the other fills.
@@ -138,16 +140,16 @@ fn groups_take_turns_in_the_same_memory() {
 /// A leader's snapshot discards the local entries after its index. The next file must not be named after
 /// those discarded entries.
 #[test]
-fn received_snapshot_ends_the_log_at_its_index() {
+fn received_snapshot_resets_last_index() {
     let disk = CrashDisk::new();
     let mut opened = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
-    let filling = OPTIONS.segment_bytes as usize;
+    let filling = OPTIONS.file_bytes as usize;
     for (ticket, entries) in [(1, vec![1]), (2, vec![2, 3, 4])] {
-        let entries = entries.iter().map(|index| entry(1, *index, filling));
-        opened.log.append(Append {
-            ticket: Ticket(ticket),
+        let entries = entries.iter().map(|index| test_entry(1, *index, filling));
+        opened.log.append(WalAppend {
+            ticket: AppendTicket(ticket),
             entries: entries.collect(),
-            ..Append::default()
+            ..WalAppend::default()
         });
     }
     let snapshot = Snapshot {
@@ -162,36 +164,36 @@ fn received_snapshot_ends_the_log_at_its_index() {
     };
     opened
         .log
-        .append_received_snapshot(Ticket(3), &snapshot, reached);
+        .append_received_snapshot(AppendTicket(3), &snapshot, reached);
     assert_eq!(opened.log.last_index(), LogIndex(2));
-    run_jobs(&mut opened);
-    let files = list_segments(&disk, Path::new("/wal")).unwrap();
+    run_jobs_until_idle(&mut opened);
+    let files = list_wal_files(&disk, Path::new("/wal")).unwrap();
     let first: Vec<_> = files.iter().map(|file| file.first_index.0).collect();
     assert_eq!(first, [0, 2, 3]);
 }
 
 #[test]
-fn only_files_that_a_start_needs_are_read() {
+fn replay_skips_files_before_latest_snapshot() {
     for with_snapshot in [false, true] {
         let disk = CrashDisk::new();
-        let mut wal = History::create(&disk, 7).unwrap();
-        while wal.counts().cuts < 4 {
+        let mut wal = WalHarness::create(&disk, 7).unwrap();
+        while wal.counters().rotations < 4 {
             wal.append_entries(1, 300);
             wal.commit_all();
-            wal.run_all().unwrap();
+            wal.run_all_jobs().unwrap();
         }
         if with_snapshot {
-            wal.snapshot();
+            wal.append_snapshot();
         }
         wal.append_entries(3, 10);
-        wal.run_all().unwrap();
+        wal.run_all_jobs().unwrap();
         drop(wal);
         let directory = Path::new("/wal");
         let whole = read(&disk, directory).unwrap();
         let start = LogIndex(whole.snapshot.index.unwrap_or(0));
-        let files = list_segments(&disk, directory).unwrap();
+        let files = list_wal_files(&disk, directory).unwrap();
         assert_eq!(start >= files[1].first_index, with_snapshot);
-        disk.put(&directory.join(files[0].to_string()), b"rubbish");
+        disk.replace_file_durably(&directory.join(files[0].to_string()), b"rubbish");
         let found = read(&disk, directory);
         if with_snapshot {
             assert_eq!(found.unwrap(), whole);
@@ -201,24 +203,24 @@ fn only_files_that_a_start_needs_are_read() {
     }
 }
 
-fn run_jobs(opened: &mut Opened<CrashDisk>) {
+fn run_jobs_until_idle(opened: &mut OpenWal<CrashDisk>) {
     while let Some(output) = opened.log.take_output() {
-        if let Output::Job(job) = output {
+        if let WalOutput::Job(job) = output {
             match job.lane() {
-                Lane::Foreground => opened.executor.run(&job).unwrap(),
-                Lane::Background => opened.background.run(&job).unwrap(),
+                WalJobLane::Foreground => opened.executor.run(&job).unwrap(),
+                WalJobLane::Background => opened.background.run(&job).unwrap(),
             }
-            opened.log.done(job.id);
+            opened.log.on_job_done(job.id);
         }
     }
 }
 
 /// Total bytes zero-filled while appending 64 entries one at a time.
-fn zeros_beside_entries_of(bytes: usize) -> u64 {
+fn zero_filled_bytes_for_entry_size(bytes: usize) -> u64 {
     const ENTRIES: u64 = 64;
-    let options = Options {
-        ahead_bytes: 64 << 10,
-        ..Options::default()
+    let options = WalOptions {
+        zero_fill_bytes: 64 << 10,
+        ..WalOptions::default()
     };
     let disk = CrashDisk::new();
     let opened = create(&disk, Path::new("/wal"), METADATA, options).unwrap();
@@ -226,54 +228,54 @@ fn zeros_beside_entries_of(bytes: usize) -> u64 {
     let mut append = 1..=ENTRIES;
     loop {
         while let Some(output) = log.take_output() {
-            if let Output::Job(job) = output {
-                if let Work::ZeroAhead { length, .. } = job.work {
+            if let WalOutput::Job(job) = output {
+                if let WalDiskOp::ZeroFill { length, .. } = job.work {
                     zeros += length;
                 }
-                log.done(job.id);
+                log.on_job_done(job.id);
             }
         }
         let Some(index) = append.next() else {
             return zeros;
         };
-        log.append(Append {
-            ticket: Ticket(index),
-            entries: vec![entry(1, index, bytes)],
-            ..Append::default()
+        log.append(WalAppend {
+            ticket: AppendTicket(index),
+            entries: vec![test_entry(1, index, bytes)],
+            ..WalAppend::default()
         });
     }
 }
 
 #[test]
-fn zeros_are_written_ahead_of_small_groups_and_not_of_large_ones() {
-    let small = zeros_beside_entries_of(32 << 10);
+fn zero_fill_is_skipped_for_large_writes() {
+    let small = zero_filled_bytes_for_entry_size(32 << 10);
     assert!(small >= 64 * (32 << 10), "{small}");
     // Some zero-filling happens before the average group size has adapted.
-    let large = zeros_beside_entries_of(512 << 10);
+    let large = zero_filled_bytes_for_entry_size(512 << 10);
     assert!(large <= 4 * (512 << 10), "{large}");
 }
 
 #[test]
-fn commit_index_alone_is_reported_without_a_write() {
+fn commit_index_update_is_acknowledged_without_a_write() {
     let disk = CrashDisk::new();
-    let mut wal = History::create(&disk, 7).unwrap();
+    let mut wal = WalHarness::create(&disk, 7).unwrap();
     wal.append_entries(1, 10);
-    wal.run_all().unwrap();
-    let groups = wal.counts().groups;
+    wal.run_all_jobs().unwrap();
+    let groups = wal.counters().groups;
     wal.commit_all();
-    wal.run_all().unwrap();
-    assert!(wal.all_reported());
-    assert_eq!(wal.counts().groups, groups);
+    wal.run_all_jobs().unwrap();
+    assert!(wal.all_appends_acknowledged());
+    assert_eq!(wal.counters().groups, groups);
 }
 
 #[test]
-fn flush_writes_what_waits_for_company() {
+fn flush_persists_buffered_commit_index() {
     let disk = CrashDisk::new();
-    let mut wal = History::create(&disk, 7).unwrap();
+    let mut wal = WalHarness::create(&disk, 7).unwrap();
     wal.append_entries(3, 10);
     wal.commit_all();
     wal.flush();
-    wal.run_all().unwrap();
+    wal.run_all_jobs().unwrap();
     drop(wal);
     assert_eq!(
         read(&disk, Path::new("/wal")).unwrap().hard_state.commit,
@@ -282,24 +284,24 @@ fn flush_writes_what_waits_for_company() {
 }
 
 #[test]
-fn released_files_go_but_for_the_number_kept() {
+fn released_files_are_removed_down_to_retention_limit() {
     let disk = CrashDisk::new();
-    let mut wal = History::create(&disk, 7).unwrap();
-    while wal.counts().cuts < 6 {
+    let mut wal = WalHarness::create(&disk, 7).unwrap();
+    while wal.counters().rotations < 6 {
         wal.append_entries(1, 300);
-        wal.run_all().unwrap();
+        wal.run_all_jobs().unwrap();
     }
     wal.commit_all();
-    wal.snapshot();
-    wal.run_all().unwrap();
-    wal.release();
-    wal.run_all().unwrap();
-    let files = list_segments(&disk, Path::new("/wal")).unwrap();
+    wal.append_snapshot();
+    wal.run_all_jobs().unwrap();
+    wal.release_entries_through_snapshot();
+    wal.run_all_jobs().unwrap();
+    let files = list_wal_files(&disk, Path::new("/wal")).unwrap();
     assert_eq!(files.len(), OPTIONS.max_wals);
-    wal.set_short();
-    wal.run_all().unwrap();
+    wal.set_disk_space_low();
+    wal.run_all_jobs().unwrap();
     drop(wal);
-    let files = list_segments(&disk, Path::new("/wal")).unwrap();
+    let files = list_wal_files(&disk, Path::new("/wal")).unwrap();
     assert_eq!(
         files.len(),
         2,
@@ -309,39 +311,39 @@ fn released_files_go_but_for_the_number_kept() {
 }
 
 #[test]
-fn full_file_is_cut_to_its_used_length() {
+fn rotation_truncates_file_to_used_length() {
     let disk = CrashDisk::new();
-    let mut wal = History::create(&disk, 7).unwrap();
-    while wal.counts().cuts == 0 {
+    let mut wal = WalHarness::create(&disk, 7).unwrap();
+    while wal.counters().rotations == 0 {
         wal.append_entries(1, 300);
-        wal.run_all().unwrap();
+        wal.run_all_jobs().unwrap();
     }
-    let first = disk.contents(&Path::new("/wal").join(SegmentName::FIRST.to_string()));
-    assert!(first.len() as u64 >= OPTIONS.segment_bytes);
+    let first = disk.read_file(&Path::new("/wal").join(WalFileName::FIRST.to_string()));
+    assert!(first.len() as u64 >= OPTIONS.file_bytes);
     let used = first.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     // The last record ends with commit index 0 and seven bytes of padding.
     assert_eq!(first.len() - used, 8);
 }
 
 #[test]
-fn log_goes_on_where_no_space_can_be_taken_ahead() {
+fn wal_keeps_working_when_preallocation_fails() {
     let disk = CrashDisk::new();
-    let mut wal = History::create(&disk, 7).unwrap();
-    disk.fill();
-    while wal.counts().cuts < 2 {
+    let mut wal = WalHarness::create(&disk, 7).unwrap();
+    disk.set_full();
+    while wal.counters().rotations < 2 {
         wal.append_entries(1, 300);
-        wal.run_all().unwrap();
+        wal.run_all_jobs().unwrap();
     }
     // An exceeded quota counts as a full disk.
     use std::io::ErrorKind::{QuotaExceeded, StorageFull};
     for full in [StorageFull, QuotaExceeded] {
-        let error = WalError::disk(Path::new("/wal/0.tmp"), "writing", full.into()).to_string();
+        let error = WalError::from_io(Path::new("/wal/0.tmp"), "writing", full.into()).to_string();
         assert!(error.contains("/wal/0.tmp: no space left"), "{error}");
     }
 }
 
 #[test]
-fn log_is_created_in_an_existing_directory_and_leaves_other_files_alone() {
+fn create_in_existing_directory_keeps_other_files() {
     let disk = CrashDisk::new();
     let directory = Path::new("/volume/wal");
     disk.create_directory(Path::new("/volume"), DIRECTORY_MODE)
@@ -349,27 +351,27 @@ fn log_is_created_in_an_existing_directory_and_leaves_other_files_alone() {
     disk.create_directory(directory, DIRECTORY_MODE).unwrap();
     disk.create_directory(&directory.join("lost+found"), DIRECTORY_MODE)
         .unwrap();
-    disk.put(&directory.join("0.tmp"), b"an unfinished first file");
+    disk.replace_file_durably(&directory.join("0.tmp"), b"an unfinished first file");
     drop(create(&disk, directory, METADATA, OPTIONS).unwrap());
     assert!(disk.exists(&directory.join("lost+found")).unwrap());
     assert!(open(&disk, directory, OPTIONS).is_ok());
 }
 
 #[test]
-fn missing_directories_above_a_log_are_created() {
+fn create_makes_missing_parent_directories() {
     let disk = CrashDisk::new();
     let directory = Path::new("/volumes/fast/wal/");
     drop(create(&disk, directory, METADATA, OPTIONS).unwrap());
-    let disk = disk.after_crash(crate::vfs::crash_disk::Fate::Lost);
+    let disk = disk.after_crash(crate::vfs::crash_disk::UnsyncedWrites::Lost);
     assert!(open(&disk, directory, OPTIONS).is_ok());
 }
 
 #[test]
-fn log_that_another_process_is_creating_is_left_alone() {
+fn concurrent_create_fails_and_keeps_the_other_file() {
     let disk = CrashDisk::new();
     let directory = Path::new("/wal");
     disk.create_directory(directory, DIRECTORY_MODE).unwrap();
-    let new = directory.join(Spare::Zero.name());
+    let new = directory.join(WalTempName::Zero.name());
     let mut owner = disk
         .open(&new, OpenMode::CreateNew { mode: 0o600 })
         .unwrap();
@@ -380,11 +382,11 @@ fn log_that_another_process_is_creating_is_left_alone() {
 }
 
 #[test]
-fn directory_that_an_interrupted_official_start_left_beside_the_log_is_removed() {
+fn create_removes_temp_directory_left_by_etcd() {
     let disk = CrashDisk::new();
     let abandoned = Path::new("/wal.tmp");
     disk.create_directory(abandoned, DIRECTORY_MODE).unwrap();
-    disk.put(&abandoned.join(SegmentName::FIRST.to_string()), b"half");
+    disk.replace_file_durably(&abandoned.join(WalFileName::FIRST.to_string()), b"half");
     drop(create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap());
     assert!(!disk.exists(abandoned).unwrap());
 }

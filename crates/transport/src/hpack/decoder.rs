@@ -5,22 +5,22 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::table::STATIC;
-use super::{ENTRY_BYTES, STRING_PREFIX_BITS, TABLE_BYTES_MAX, huffman};
+use super::{ENTRY_OVERHEAD_BYTES, STRING_PREFIX_BITS, TABLE_BYTES_MAX, huffman};
 
 /// Maximum continuation bytes of an integer. Every valid length or index fits in 32 bits.
 const INTEGER_BYTES_MAX: u32 = 4;
 
 /// Name and value.
-pub(crate) type Field = (Bytes, Bytes);
+pub(crate) type HeaderField = (Bytes, Bytes);
 
 /// Fatal for the connection, because the two dynamic tables are now out of sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Malformed;
+pub(crate) struct MalformedBlock;
 
 /// The fields of a block, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fields {
-    pub(crate) list: Vec<Field>,
+pub(crate) struct HeaderList {
+    pub(crate) list: Vec<HeaderField>,
     /// Names and values, and [`ENTRY_BYTES`] for each field.
     pub(crate) bytes: usize,
     /// The size limit was exceeded and `list` is truncated.
@@ -32,68 +32,68 @@ pub(crate) struct Fields {
 /// Invariants: `table_bytes` is the size of `table` and at most `table_bytes_max`, which is at most
 /// [`TABLE_BYTES_MAX`].
 #[derive(Debug)]
-pub(crate) struct Decoder {
+pub(crate) struct HpackDecoder {
     /// The newest entry first.
-    table: VecDeque<Field>,
+    table: VecDeque<HeaderField>,
     table_bytes: usize,
     table_bytes_max: usize,
     /// Incremented on every change to the table.
-    changes: u64,
+    table_version: u64,
     /// Largest size of the fields of a block.
     fields_bytes_max: usize,
 }
 
-impl Decoder {
+impl HpackDecoder {
     pub(crate) fn new(fields_bytes_max: usize) -> Self {
         Self {
             table: VecDeque::new(),
             table_bytes: 0,
             table_bytes_max: TABLE_BYTES_MAX,
-            changes: 0,
+            table_version: 0,
             fields_bytes_max,
         }
     }
 
     /// Equal blocks decode to equal fields as long as this value is unchanged.
-    pub(crate) fn changes(&self) -> u64 {
-        self.changes
+    pub(crate) fn table_version(&self) -> u64 {
+        self.table_version
     }
 
     /// Decodes a complete header block.
     ///
     /// # Errors
     /// The block is malformed.
-    pub(crate) fn decode(&mut self, block: &[u8]) -> Result<Fields, Malformed> {
-        let mut fields = Fields::default();
-        let mut reader = Reader { block, position: 0 };
+    pub(crate) fn decode(&mut self, block: &[u8]) -> Result<HeaderList, MalformedBlock> {
+        let mut fields = HeaderList::default();
+        let mut reader = HeaderBlockReader { block, position: 0 };
         while let Some(first) = block.get(reader.position) {
             match first.leading_zeros() {
                 // Indexed field.
                 0 => {
-                    let index = reader.integer(7)?;
-                    let field = self.entry(index)?;
-                    self.push(&mut fields, field);
+                    let index = reader.read_integer(7)?;
+                    let field = self.table_entry(index)?;
+                    self.append_field(&mut fields, field);
                 }
                 // Literal with incremental indexing.
                 1 => {
-                    let field = self.literal(&mut reader, 6)?;
-                    self.push(&mut fields, field.clone());
-                    self.insert(field);
+                    let field = self.read_literal(&mut reader, 6)?;
+                    self.append_field(&mut fields, field.clone());
+                    self.insert_into_table(field);
                 }
                 // Table size update, allowed only at the start of a block.
                 2 => {
-                    let size = reader.integer(5)?;
+                    let size = reader.read_integer(5)?;
                     if size > TABLE_BYTES_MAX || fields.bytes > 0 {
-                        return Err(Malformed);
+                        return Err(MalformedBlock);
                     }
                     self.table_bytes_max = size;
-                    self.changes += 1;
+                    self.table_version += 1;
                     self.evict(0);
                 }
                 // Literal without indexing, or never indexed.
                 _ => {
-                    let field = self.literal(&mut reader, 4)?;
-                    self.push(&mut fields, field);
+                    let field = self.read_literal(&mut reader, 4)?;
+                    self.append_field(&mut fields, field);
                 }
             }
         }
@@ -101,8 +101,8 @@ impl Decoder {
     }
 
     /// `index` starts at 1.
-    fn entry(&self, index: usize) -> Result<Field, Malformed> {
-        let offset = index.checked_sub(1).ok_or(Malformed)?;
+    fn table_entry(&self, index: usize) -> Result<HeaderField, MalformedBlock> {
+        let offset = index.checked_sub(1).ok_or(MalformedBlock)?;
         if let Some((name, value)) = STATIC.get(offset) {
             return Ok((
                 Bytes::from_static(name.as_bytes()),
@@ -110,28 +110,32 @@ impl Decoder {
             ));
         }
         let entry = self.table.get(offset - STATIC.len());
-        entry.cloned().ok_or(Malformed)
+        entry.cloned().ok_or(MalformedBlock)
     }
 
-    fn literal(&self, reader: &mut Reader<'_>, name_bits: u32) -> Result<Field, Malformed> {
-        let name = match reader.integer(name_bits)? {
-            0 => reader.string()?,
-            index => self.entry(index)?.0,
+    fn read_literal(
+        &self,
+        reader: &mut HeaderBlockReader<'_>,
+        name_bits: u32,
+    ) -> Result<HeaderField, MalformedBlock> {
+        let name = match reader.read_integer(name_bits)? {
+            0 => reader.read_string()?,
+            index => self.table_entry(index)?.0,
         };
-        Ok((name, reader.string()?))
+        Ok((name, reader.read_string()?))
     }
 
-    fn push(&self, fields: &mut Fields, field: Field) {
-        fields.bytes += size(&field);
+    fn append_field(&self, fields: &mut HeaderList, field: HeaderField) {
+        fields.bytes += entry_size(&field);
         fields.too_large |= fields.bytes > self.fields_bytes_max;
         if !fields.too_large {
             fields.list.push(field);
         }
     }
 
-    fn insert(&mut self, field: Field) {
-        self.changes += 1;
-        let bytes = size(&field);
+    fn insert_into_table(&mut self, field: HeaderField) {
+        self.table_version += 1;
+        let bytes = entry_size(&field);
         self.evict(bytes);
         // An entry larger than the table leaves it empty.
         if bytes <= self.table_bytes_max {
@@ -145,53 +149,55 @@ impl Decoder {
         while self.table_bytes + needed_bytes > self.table_bytes_max
             && let Some(oldest) = self.table.pop_back()
         {
-            self.table_bytes -= size(&oldest);
+            self.table_bytes -= entry_size(&oldest);
         }
     }
 }
 
-fn size((name, value): &Field) -> usize {
-    name.len() + value.len() + ENTRY_BYTES
+fn entry_size((name, value): &HeaderField) -> usize {
+    name.len() + value.len() + ENTRY_OVERHEAD_BYTES
 }
 
-struct Reader<'a> {
+struct HeaderBlockReader<'a> {
     block: &'a [u8],
     position: usize,
 }
 
-impl Reader<'_> {
-    fn byte(&mut self) -> Result<u8, Malformed> {
-        let byte = *self.block.get(self.position).ok_or(Malformed)?;
+impl HeaderBlockReader<'_> {
+    fn read_byte(&mut self) -> Result<u8, MalformedBlock> {
+        let byte = *self.block.get(self.position).ok_or(MalformedBlock)?;
         self.position += 1;
         Ok(byte)
     }
 
     /// Reads an integer that begins in the last `prefix_bits` of the next byte.
-    fn integer(&mut self, prefix_bits: u32) -> Result<usize, Malformed> {
+    fn read_integer(&mut self, prefix_bits: u32) -> Result<usize, MalformedBlock> {
         let prefix_max = (1 << prefix_bits) - 1;
-        let mut value = usize::from(self.byte()?) & prefix_max;
+        let mut value = usize::from(self.read_byte()?) & prefix_max;
         if value < prefix_max {
             return Ok(value);
         }
         for index in 0..INTEGER_BYTES_MAX {
-            let byte = self.byte()?;
+            let byte = self.read_byte()?;
             value += usize::from(byte & 0x7f) << (7 * index);
             if byte & 0x80 == 0 {
                 return Ok(value);
             }
         }
-        Err(Malformed)
+        Err(MalformedBlock)
     }
 
-    fn string(&mut self) -> Result<Bytes, Malformed> {
-        let first = self.block.get(self.position).ok_or(Malformed)?;
+    fn read_string(&mut self) -> Result<Bytes, MalformedBlock> {
+        let first = self.block.get(self.position).ok_or(MalformedBlock)?;
         let is_huffman = first & 1 << STRING_PREFIX_BITS != 0;
-        let length = self.integer(STRING_PREFIX_BITS)?;
-        let rest = self.block.get(self.position..).ok_or(Malformed)?;
-        let bytes = rest.get(..length).ok_or(Malformed)?;
+        let length = self.read_integer(STRING_PREFIX_BITS)?;
+        let rest = self.block.get(self.position..).ok_or(MalformedBlock)?;
+        let bytes = rest.get(..length).ok_or(MalformedBlock)?;
         self.position += length;
         if is_huffman {
-            huffman::decode(bytes).map(Bytes::from).ok_or(Malformed)
+            huffman::decode(bytes)
+                .map(Bytes::from)
+                .ok_or(MalformedBlock)
         } else {
             Ok(Bytes::copy_from_slice(bytes))
         }
@@ -203,26 +209,29 @@ mod tests {
     use proptest::prelude::{any, proptest};
 
     use super::super::{write_huffman, write_string};
-    use super::{Decoder, Malformed, Reader};
+    use super::{HeaderBlockReader, HpackDecoder, MalformedBlock};
 
-    fn read(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<String>, Malformed> {
+    fn decode_to_strings(
+        decoder: &mut HpackDecoder,
+        block: &[u8],
+    ) -> Result<Vec<String>, MalformedBlock> {
         let fields = decoder.decode(block)?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let line = |(name, value): &super::Field| format!("{}={}", text(name), text(value));
+        let line = |(name, value): &super::HeaderField| format!("{}={}", text(name), text(value));
         Ok(fields.list.iter().map(line).collect())
     }
 
-    fn check(blocks: &[(&[u8], &[&str])]) -> Decoder {
-        let mut decoder = Decoder::new(1000);
+    fn assert_blocks_decode_to(blocks: &[(&[u8], &[&str])]) -> HpackDecoder {
+        let mut decoder = HpackDecoder::new(1000);
         for (block, expected) in blocks {
-            let fields = read(&mut decoder, block).unwrap();
+            let fields = decode_to_strings(&mut decoder, block).unwrap();
             assert_eq!(fields, *expected, "{}", block.escape_ascii());
         }
         decoder
     }
 
     #[test]
-    fn requests_of_the_standard() {
+    fn decodes_rfc_7541_example_requests() {
         // Source: RFC 7541, appendix C.3 and C.4.
         let expected: [&[&str]; 3] = [
             &[
@@ -258,14 +267,14 @@ mod tests {
         ];
         for blocks in [plain, coded] {
             let cases: Vec<_> = blocks.into_iter().zip(expected).collect();
-            let decoder = check(&cases);
+            let decoder = assert_blocks_decode_to(&cases);
             assert_eq!((decoder.table.len(), decoder.table_bytes), (3, 164));
         }
     }
 
     #[test]
-    fn the_table_forgets_its_oldest_entries() {
-        let decoder = check(&[
+    fn dynamic_table_evicts_oldest_entries() {
+        let decoder = assert_blocks_decode_to(&[
             // Shrink the table to fit one entry, then insert two.
             (
                 b"\x3f\x03\x40\x01a\x01b\x40\x01c\x01d\xbe",
@@ -277,12 +286,15 @@ mod tests {
             (b"\x40\x02gg\x02hh", &["gg=hh"]),
         ]);
         assert_eq!((decoder.table.len(), decoder.table_bytes), (0, 0));
-        assert_eq!(read(&mut { decoder }, b"\xbe"), Err(Malformed));
+        assert_eq!(
+            decode_to_strings(&mut { decoder }, b"\xbe"),
+            Err(MalformedBlock)
+        );
     }
 
     #[test]
-    fn only_what_changes_the_table_changes_what_a_block_means() {
-        let mut decoder = Decoder::new(1000);
+    fn table_version_changes_only_on_insert_or_resize() {
+        let mut decoder = HpackDecoder::new(1000);
         let mut changes = Vec::new();
         for block in [
             &b"\x82"[..],
@@ -291,8 +303,8 @@ mod tests {
             b"\x41\x01a",
             b"\x20",
         ] {
-            read(&mut decoder, block).unwrap();
-            changes.push(decoder.changes());
+            decode_to_strings(&mut decoder, block).unwrap();
+            changes.push(decoder.table_version());
         }
         assert_eq!(changes, [0, 0, 0, 1, 2]);
     }
@@ -313,41 +325,41 @@ mod tests {
             b"\x41\x81\xff",
         ];
         for block in cases {
-            let refused = Decoder::new(1000).decode(block);
-            assert_eq!(refused, Err(Malformed), "{}", block.escape_ascii());
+            let refused = HpackDecoder::new(1000).decode(block);
+            assert_eq!(refused, Err(MalformedBlock), "{}", block.escape_ascii());
         }
     }
 
     #[test]
-    fn a_large_list_is_read_to_its_end_and_not_kept() {
-        let mut decoder = Decoder::new(1000);
+    fn oversized_header_list_is_truncated_but_updates_table() {
+        let mut decoder = HpackDecoder::new(1000);
         let mut block = b"\x40\x01a".to_vec();
         write_string(&[b'x'; 500], &mut block);
         block.extend_from_slice(&[0xbe; 10_000]);
         block.extend_from_slice(b"\x40\x01b\x01c");
         let fields = decoder.decode(&block).unwrap();
         assert!(fields.too_large && fields.list.len() < 3);
-        assert_eq!(read(&mut decoder, b"\xbe").unwrap(), ["b=c"]);
+        assert_eq!(decode_to_strings(&mut decoder, b"\xbe").unwrap(), ["b=c"]);
     }
 
     proptest! {
         #[test]
-        fn strings_are_read_as_written(text in proptest::collection::vec(any::<u8>(), 0..400)) {
+        fn strings_round_trip(text in proptest::collection::vec(any::<u8>(), 0..400)) {
             let mut block = Vec::new();
             write_string(&text, &mut block);
             write_huffman(&text, &mut block);
-            let mut reader = Reader { block: &block, position: 0 };
+            let mut reader = HeaderBlockReader { block: &block, position: 0 };
             for _ in 0..2 {
-                assert_eq!(reader.string().unwrap(), text);
+                assert_eq!(reader.read_string().unwrap(), text);
             }
             assert_eq!(reader.position, block.len());
         }
 
         #[test]
-        fn rubbish_is_read_without_a_panic(
+        fn random_header_blocks_never_panic(
             blocks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..200), 1..5)
         ) {
-            let mut decoder = Decoder::new(1000);
+            let mut decoder = HpackDecoder::new(1000);
             for block in blocks {
                 let _ = decoder.decode(&block);
                 assert!(decoder.table_bytes <= decoder.table_bytes_max);

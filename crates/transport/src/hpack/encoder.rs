@@ -8,7 +8,7 @@
 //! the previous block, so that both sides evict the same entries, followed by the current size.
 //! Source: RFC 7541, section 4.2.
 
-use super::{ENTRY_BYTES, TABLE_BYTES_MAX, write_integer, write_string};
+use super::{ENTRY_OVERHEAD_BYTES, TABLE_BYTES_MAX, write_integer, write_string};
 
 /// Indexes in the static table.
 const STATUS_200: usize = 8;
@@ -18,18 +18,19 @@ const CONTENT_TYPE: usize = 31;
 const NEWEST: usize = 62;
 
 /// Static index of the name (or 0), name and value.
-const REPEATED: [(usize, &str, &str); 3] = [
+const INDEXED_FIELDS: [(usize, &str, &str); 3] = [
     (CONTENT_TYPE, "content-type", "application/grpc"),
     (0, "grpc-status", "0"),
     (0, "grpc-message", ""),
 ];
 
-/// Table size needed to hold all of [`REPEATED`].
+/// Table size needed to hold all of [`INDEXED_FIELDS`].
 const TABLE_BYTES_NEEDED: usize = {
     let mut bytes = 0;
     let mut index = 0;
-    while index < REPEATED.len() {
-        bytes += REPEATED[index].1.len() + REPEATED[index].2.len() + ENTRY_BYTES;
+    while index < INDEXED_FIELDS.len() {
+        bytes +=
+            INDEXED_FIELDS[index].1.len() + INDEXED_FIELDS[index].2.len() + ENTRY_OVERHEAD_BYTES;
         index += 1;
     }
     bytes
@@ -38,93 +39,93 @@ const _: () = assert!(TABLE_BYTES_NEEDED <= TABLE_BYTES_MAX);
 
 /// The HPACK encoder of one connection.
 #[derive(Debug)]
-pub(crate) struct Encoder {
-    /// The value of `count` when each of [`REPEATED`] was inserted.
-    entered: [Option<usize>; REPEATED.len()],
+pub(crate) struct HpackEncoder {
+    /// The value of `count` when each of [`INDEXED_FIELDS`] was inserted.
+    inserted_at: [Option<usize>; INDEXED_FIELDS.len()],
     count: usize,
     /// The table size last announced to the client.
     table_bytes: usize,
-    resized: Option<Resized>,
+    pending_resize: Option<PendingTableResize>,
 }
 
 /// Table size limits that the client has set since the previous block.
 #[derive(Clone, Copy, Debug)]
-struct Resized {
+struct PendingTableResize {
     smallest: usize,
     last: usize,
 }
 
-impl Default for Encoder {
+impl Default for HpackEncoder {
     fn default() -> Self {
         Self {
-            entered: [None; REPEATED.len()],
+            inserted_at: [None; INDEXED_FIELDS.len()],
             count: 0,
             table_bytes: TABLE_BYTES_MAX,
-            resized: None,
+            pending_resize: None,
         }
     }
 }
 
-impl Encoder {
+impl HpackEncoder {
     /// Applies the client's `SETTINGS_HEADER_TABLE_SIZE`.
-    pub(crate) fn limit_table(&mut self, bytes: usize) {
-        let smallest = self.resized.map_or(bytes, |before| before.smallest);
-        self.resized = Some(Resized {
+    pub(crate) fn set_table_size_limit(&mut self, bytes: usize) {
+        let smallest = self.pending_resize.map_or(bytes, |before| before.smallest);
+        self.pending_resize = Some(PendingTableResize {
             smallest: smallest.min(bytes),
             last: bytes,
         });
     }
 
-    pub(crate) fn answer(&mut self, block: &mut Vec<u8>) {
-        self.begin(block);
+    pub(crate) fn write_grpc_headers(&mut self, block: &mut Vec<u8>) {
+        self.write_pending_size_updates(block);
         write_integer(0x80, 7, STATUS_200, block);
-        self.repeated(0, block);
+        self.write_indexed_field(0, block);
     }
 
-    pub(crate) fn gzip_answer(&mut self, block: &mut Vec<u8>) {
-        self.answer(block);
+    pub(crate) fn write_grpc_gzip_headers(&mut self, block: &mut Vec<u8>) {
+        self.write_grpc_headers(block);
         write_field("grpc-encoding", "gzip", block);
     }
 
-    pub(crate) fn ok(&mut self, block: &mut Vec<u8>) {
-        self.begin(block);
-        self.repeated(1, block);
-        self.repeated(2, block);
+    pub(crate) fn write_ok_trailers(&mut self, block: &mut Vec<u8>) {
+        self.write_pending_size_updates(block);
+        self.write_indexed_field(1, block);
+        self.write_indexed_field(2, block);
     }
 
     /// `message` must be percent-encoded.
-    pub(crate) fn failed(&mut self, code: u8, message: &str, block: &mut Vec<u8>) {
-        self.begin(block);
-        self.status(code, message, block);
+    pub(crate) fn write_error_trailers(&mut self, code: u8, message: &str, block: &mut Vec<u8>) {
+        self.write_pending_size_updates(block);
+        self.write_grpc_status(code, message, block);
     }
 
     /// Headers and trailers in one, for a call that failed before its first message.
-    pub(crate) fn failure(
+    pub(crate) fn write_trailers_only_error(
         &mut self,
         http_status: u16,
         code: u8,
         message: &str,
         block: &mut Vec<u8>,
     ) {
-        self.begin(block);
-        self.http_status(http_status, block);
-        self.repeated(0, block);
-        self.status(code, message, block);
+        self.write_pending_size_updates(block);
+        self.write_http_status(http_status, block);
+        self.write_indexed_field(0, block);
+        self.write_grpc_status(code, message, block);
     }
 
-    pub(crate) fn bare(&mut self, http_status: u16, block: &mut Vec<u8>) {
-        self.begin(block);
-        self.http_status(http_status, block);
+    pub(crate) fn write_status_only_headers(&mut self, http_status: u16, block: &mut Vec<u8>) {
+        self.write_pending_size_updates(block);
+        self.write_http_status(http_status, block);
     }
 
-    pub(crate) fn page(
+    pub(crate) fn write_page_headers(
         &mut self,
         http_status: u16,
         headers: &[(&'static str, String)],
         block: &mut Vec<u8>,
     ) {
-        self.begin(block);
-        self.http_status(http_status, block);
+        self.write_pending_size_updates(block);
+        self.write_http_status(http_status, block);
         for (name, value) in headers {
             // HTTP/2 does not allow this header.
             if !name.eq_ignore_ascii_case("connection") {
@@ -133,33 +134,33 @@ impl Encoder {
         }
     }
 
-    fn begin(&mut self, block: &mut Vec<u8>) {
-        let Some(Resized { smallest, last }) = self.resized.take() else {
+    fn write_pending_size_updates(&mut self, block: &mut Vec<u8>) {
+        let Some(PendingTableResize { smallest, last }) = self.pending_resize.take() else {
             return;
         };
         if smallest < self.table_bytes {
-            self.resize(smallest, block);
+            self.write_size_update(smallest, block);
         }
         let last = last.min(TABLE_BYTES_MAX);
         if last != self.table_bytes {
-            self.resize(last, block);
+            self.write_size_update(last, block);
         }
     }
 
-    fn resize(&mut self, bytes: usize, block: &mut Vec<u8>) {
+    fn write_size_update(&mut self, bytes: usize, block: &mut Vec<u8>) {
         write_integer(0x20, 5, bytes, block);
         self.table_bytes = bytes;
-        if !self.has_table() {
+        if !self.table_fits_indexed_fields() {
             // Some entries were evicted. Any survivors are evicted first when the table refills.
-            self.entered = [None; REPEATED.len()];
+            self.inserted_at = [None; INDEXED_FIELDS.len()];
         }
     }
 
-    fn has_table(&self) -> bool {
+    fn table_fits_indexed_fields(&self) -> bool {
         self.table_bytes >= TABLE_BYTES_NEEDED
     }
 
-    fn http_status(&mut self, http_status: u16, block: &mut Vec<u8>) {
+    fn write_http_status(&mut self, http_status: u16, block: &mut Vec<u8>) {
         if http_status == 200 {
             return write_integer(0x80, 7, STATUS_200, block);
         }
@@ -167,7 +168,7 @@ impl Encoder {
         write_string(http_status.to_string().as_bytes(), block);
     }
 
-    fn status(&mut self, code: u8, message: &str, block: &mut Vec<u8>) {
+    fn write_grpc_status(&mut self, code: u8, message: &str, block: &mut Vec<u8>) {
         for (name, value) in [
             ("grpc-status", code.to_string().as_str()),
             ("grpc-message", message),
@@ -176,19 +177,23 @@ impl Encoder {
         }
     }
 
-    fn repeated(&mut self, field: usize, block: &mut Vec<u8>) {
-        if let Some(inserted_at) = self.entered[field] {
+    fn write_indexed_field(&mut self, field: usize, block: &mut Vec<u8>) {
+        if let Some(inserted_at) = self.inserted_at[field] {
             return write_integer(0x80, 7, NEWEST + self.count - 1 - inserted_at, block);
         }
-        let (index, name, value) = REPEATED[field];
-        let (mark, bits) = if self.has_table() { (0x40, 6) } else { (0, 4) };
+        let (index, name, value) = INDEXED_FIELDS[field];
+        let (mark, bits) = if self.table_fits_indexed_fields() {
+            (0x40, 6)
+        } else {
+            (0, 4)
+        };
         write_integer(mark, bits, index, block);
         if index == 0 {
             write_string(name.as_bytes(), block);
         }
         write_string(value.as_bytes(), block);
-        if self.has_table() {
-            self.entered[field] = Some(self.count);
+        if self.table_fits_indexed_fields() {
+            self.inserted_at[field] = Some(self.count);
             self.count += 1;
         }
     }
@@ -203,10 +208,10 @@ fn write_field(name: &str, value: &str, block: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Decoder;
-    use super::Encoder;
+    use super::super::HpackDecoder;
+    use super::HpackEncoder;
 
-    fn read(decoder: &mut Decoder, block: &[u8]) -> String {
+    fn decode_to_string(decoder: &mut HpackDecoder, block: &[u8]) -> String {
         let fields = decoder.decode(block).unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let lines = fields
@@ -217,26 +222,29 @@ mod tests {
     }
 
     #[test]
-    fn blocks_are_read_back_in_any_order_and_repeat_in_few_bytes() {
-        type Write = fn(&mut Encoder, &mut Vec<u8>);
-        let kinds: [(Write, &str); 5] = [
+    fn header_blocks_round_trip_and_repeated_fields_are_indexed() {
+        type EncodeFn = fn(&mut HpackEncoder, &mut Vec<u8>);
+        let kinds: [(EncodeFn, &str); 5] = [
             (
-                |encoder, block| encoder.answer(block),
+                |encoder, block| encoder.write_grpc_headers(block),
                 ":status=200 content-type=application/grpc",
             ),
             (
-                |encoder, block| encoder.ok(block),
+                |encoder, block| encoder.write_ok_trailers(block),
                 "grpc-status=0 grpc-message=",
             ),
             (
-                |encoder, block| encoder.failed(14, "gone", block),
+                |encoder, block| encoder.write_error_trailers(14, "gone", block),
                 "grpc-status=14 grpc-message=gone",
             ),
             (
-                |encoder, block| encoder.failure(415, 3, "bad", block),
+                |encoder, block| encoder.write_trailers_only_error(415, 3, "bad", block),
                 ":status=415 content-type=application/grpc grpc-status=3 grpc-message=bad",
             ),
-            (|encoder, block| encoder.bare(431, block), ":status=431"),
+            (
+                |encoder, block| encoder.write_status_only_headers(431, block),
+                ":status=431",
+            ),
         ];
         // Pairs of block number and the table size limit set before that block.
         let limits: [&[(u32, usize)]; 7] = [
@@ -250,31 +258,31 @@ mod tests {
         ];
         for order in 0..3125_usize {
             for limits in limits {
-                let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new(1000));
+                let (mut encoder, mut decoder) = (HpackEncoder::default(), HpackDecoder::new(1000));
                 for step in 0..5_u32 {
                     for (_, limit) in limits.iter().filter(|(before, _)| *before == step) {
-                        encoder.limit_table(*limit);
+                        encoder.set_table_size_limit(*limit);
                     }
                     let (write, expected) = kinds[order / 5_usize.pow(step) % 5];
                     let mut block = Vec::new();
                     write(&mut encoder, &mut block);
-                    assert_eq!(read(&mut decoder, &block), expected);
+                    assert_eq!(decode_to_string(&mut decoder, &block), expected);
                 }
             }
         }
-        let mut encoder = Encoder::default();
+        let mut encoder = HpackEncoder::default();
         for _ in 0..2 {
-            encoder.answer(&mut Vec::new());
-            encoder.ok(&mut Vec::new());
+            encoder.write_grpc_headers(&mut Vec::new());
+            encoder.write_ok_trailers(&mut Vec::new());
         }
         let mut block = Vec::new();
-        encoder.answer(&mut block);
-        encoder.ok(&mut block);
+        encoder.write_grpc_headers(&mut block);
+        encoder.write_ok_trailers(&mut block);
         assert_eq!(block, [0x88, 0xc0, 0xbf, 0xbe]);
     }
     /// Source: RFC 7541, section 4.2.
     #[test]
-    fn next_block_tells_smallest_and_last_size_of_the_table() {
+    fn next_block_announces_smallest_and_latest_table_size() {
         // The bytes before `:status` 200 in blocks that follow these limits.
         let cases: [(&[usize], &[u8]); 10] = [
             (&[], b""),
@@ -289,11 +297,13 @@ mod tests {
             (&[65536, 100, 4096, 256], b"\x3f\x45\x3f\xe1\x01"),
         ];
         for (limits, expected) in cases {
-            let mut encoder = Encoder::default();
-            limits.iter().for_each(|limit| encoder.limit_table(*limit));
+            let mut encoder = HpackEncoder::default();
+            limits
+                .iter()
+                .for_each(|limit| encoder.set_table_size_limit(*limit));
             for expected in [expected, b""] {
                 let mut block = Vec::new();
-                encoder.bare(200, &mut block);
+                encoder.write_status_only_headers(200, &mut block);
                 assert_eq!(block, [expected, b"\x88"].concat(), "{limits:?}");
             }
         }

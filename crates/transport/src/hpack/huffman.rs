@@ -26,9 +26,9 @@ const CODE_BITS: [u8; 256] = [
     26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26,
 ];
 
-static CODE: Code = Code::new();
+static CODE: HuffmanTable = HuffmanTable::new();
 
-struct Code {
+struct HuffmanTable {
     /// All bytes in the order of their codes.
     bytes: [u8; 256],
     /// For each length: its first code, and the index of that code's symbol in `bytes`.
@@ -37,7 +37,7 @@ struct Code {
     end: [u64; CODE_BITS_MAX + 1],
 }
 
-impl Code {
+impl HuffmanTable {
     const fn new() -> Self {
         let mut code = Self {
             bytes: [0; 256],
@@ -129,7 +129,7 @@ mod tests {
     use super::{decode, encode};
 
     #[test]
-    fn codes_of_the_standard() {
+    fn matches_rfc_7541_huffman_examples() {
         // Source: RFC 7541, appendix C.
         let cases: &[(&str, &[u8])] = &[
             (
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_is_decoded_to_itself() {
+    fn every_byte_value_round_trips() {
         let all: Vec<u8> = (0..=u8::MAX).collect();
         assert_eq!(decode(&encode(&all)), Some(all));
         for byte in 0..=u8::MAX {

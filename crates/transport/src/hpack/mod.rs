@@ -10,14 +10,14 @@ mod encoder;
 mod huffman;
 mod table;
 
-pub(super) use decoder::{Decoder, Fields};
-pub(super) use encoder::Encoder;
+pub(super) use decoder::{HeaderList, HpackDecoder};
+pub(super) use encoder::HpackEncoder;
 
 /// Prefix bits of a string's length. The remaining high bit marks Huffman encoding.
 const STRING_PREFIX_BITS: u32 = 7;
 
 /// Per-entry overhead in the dynamic table.
-const ENTRY_BYTES: usize = 32;
+const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// Default size of the dynamic table.
 pub(super) const TABLE_BYTES_MAX: usize = 4096;

@@ -1,7 +1,7 @@
 //! A sans-I/O HTTP/2 server, limited to the features that gRPC needs.
 //!
-//! [`Http2::next`] turns the client's bytes into events and handles connection-level frames itself.
-//! [`Http2::answer`] and related methods append frames to the [`Outbox`], which the socket's owner flushes
+//! [`Http2Session::next`] turns the client's bytes into events and handles connection-level frames itself.
+//! [`Http2Session::answer`] and related methods append frames to the [`FrameOutbox`], which the socket's owner flushes
 //! once per turn.
 //!
 //! # Resource limits
@@ -35,12 +35,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::frames::{self, ErrorCode};
-use super::head::Head;
-use super::hpack::{Decoder, Encoder};
+use super::head::ParsedHeaders;
+use super::hpack::{HpackDecoder, HpackEncoder};
 
-pub(super) use outbox::{OUTBOX_BYTES_MAX, Outbox};
-use stream::Stream;
-use streams::Streams;
+pub(super) use outbox::{FrameOutbox, OUTBOX_BYTES_MAX};
+use stream::Http2Stream;
+use streams::StreamTable;
 use window::ReceiveWindow;
 
 /// Receive window of a connection and of a stream, in bytes.
@@ -60,7 +60,7 @@ const BLOCK_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
 
 /// Size of an error's headers without the message, as counted against the client's header list limit.
 /// Source: RFC 9113, section 6.5.2: names, values and 32 bytes for each field.
-const FAILURE_BYTES: usize = (7 + 3 + 32) + (12 + 16 + 32) + (11 + 2 + 32) + (12 + 32);
+const ERROR_HEADERS_BYTES: usize = (7 + 3 + 32) + (12 + 16 + 32) + (11 + 2 + 32) + (12 + 32);
 
 /// The connection is closed after this many stream resets caused by client errors.
 const ERROR_RESETS_MAX: u32 = 1024;
@@ -68,7 +68,7 @@ const ERROR_RESETS_MAX: u32 = 1024;
 /// The connection is closed after this many consecutive empty DATA frames without END_STREAM.
 const EMPTY_FRAMES_MAX: u32 = 1024;
 
-const HEADS_KEPT: usize = 4;
+const HEADER_CACHE_ENTRIES: usize = 4;
 
 /// Payload of the ping that follows the first GOAWAY of a graceful shutdown.
 const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
@@ -77,11 +77,11 @@ const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
 const KEEPALIVE_PING: [u8; 8] = [0; 8];
 
 #[derive(Debug)]
-pub(super) enum Event<'a, C> {
-    /// A new request. Accept it with [`Http2::open`] or answer it with [`Http2::refuse`].
+pub(super) enum Http2Event<'a, C> {
+    /// A new request. Accept it with [`Http2Session::accept_stream`] or answer it with [`Http2Session::refuse`].
     Call {
         stream: u32,
-        head: Arc<Head>,
+        head: Arc<ParsedHeaders>,
         /// The client has sent everything.
         ended: bool,
     },
@@ -99,74 +99,74 @@ pub(super) enum Event<'a, C> {
 
 /// A fatal protocol error, reported to the client in a GOAWAY frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Broken(pub(super) ErrorCode);
+pub(super) struct ConnectionError(pub(super) ErrorCode);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Going {
-    No,
+enum ShutdownPhase {
+    Running,
     /// The first GOAWAY was sent; streams already in flight are still accepted.
-    Asked,
+    Announced,
     /// The final GOAWAY was sent; new streams are ignored.
     Closed,
 }
 
 /// A header block that awaits CONTINUATION frames.
 #[derive(Debug)]
-struct Block {
+struct PartialHeaderBlock {
     stream: u32,
     ended: bool,
     bytes: Vec<u8>,
     /// Includes the frame headers.
-    cost: usize,
+    wire_bytes: usize,
 }
 
 /// A parsed block that does not modify the dynamic table. Valid only for one table version.
 #[derive(Debug)]
-struct KnownHead {
-    changes: u64,
+struct CachedHeaders {
+    table_version: u64,
     block: Vec<u8>,
-    head: Arc<Head>,
+    head: Arc<ParsedHeaders>,
     content_length: Option<u64>,
 }
 
 /// The protocol state of one connection. `C` is the caller's per-stream state.
 #[derive(Debug)]
-pub(super) struct Http2<C> {
-    pub(super) outbox: Outbox,
-    decoder: Decoder,
-    encoder: Encoder,
+pub(super) struct Http2Session<C> {
+    pub(super) outbox: FrameOutbox,
+    decoder: HpackDecoder,
+    encoder: HpackEncoder,
     /// Largest message of a failed call that the client accepts, in bytes.
     message_bytes_max: usize,
     has_pages: bool,
     streams_max: usize,
-    streams: Streams<C>,
+    streams: StreamTable<C>,
     /// The highest stream ID that the client has used.
     last_stream: u32,
     /// The `content-length` of the newest request.
     content_length: Option<u64>,
-    block: Option<Block>,
-    heads: VecDeque<KnownHead>,
-    receive: ReceiveWindow,
+    block: Option<PartialHeaderBlock>,
+    header_cache: VecDeque<CachedHeaders>,
+    receive_window: ReceiveWindow,
     send_window: i64,
     /// Send window of a new stream.
     initial_window: i64,
     /// Streams with data and send window, served round-robin.
-    row: VecDeque<u32>,
+    send_queue: VecDeque<u32>,
     /// Streams whose send buffer has emptied since the last `take_drained_streams`.
     drained: Vec<u32>,
-    unsent: usize,
-    opened: bool,
-    going: Going,
+    unsent_bytes: usize,
+    settings_received: bool,
+    shutdown: ShutdownPhase,
     error_resets: u32,
     empty_frames: u32,
     /// Reusable buffer for encoding header blocks.
     scratch: Vec<u8>,
 }
 
-impl<C> Http2<C> {
+impl<C> Http2Session<C> {
     /// A connection whose client has sent its preface. `has_pages`: accepts requests that are not gRPC.
     pub(super) fn new(max_concurrent_streams: u32, has_pages: bool) -> Self {
-        let mut outbox = Outbox::default();
+        let mut outbox = FrameOutbox::default();
         let mut settings = vec![
             (frames::INITIAL_WINDOW_SIZE, STREAM_WINDOW),
             (frames::MAX_HEADER_LIST_SIZE, HEADER_BYTES_MAX as u32),
@@ -175,44 +175,44 @@ impl<C> Http2<C> {
             settings.push((frames::MAX_CONCURRENT_STREAMS, max_concurrent_streams));
         }
         outbox.write(|out| frames::write_settings(out, &settings));
-        outbox.window_update(0, CONNECTION_WINDOW - INITIAL_WINDOW);
+        outbox.write_window_update(0, CONNECTION_WINDOW - INITIAL_WINDOW);
         Self {
             outbox,
-            decoder: Decoder::new(HEADER_BYTES_MAX),
-            encoder: Encoder::default(),
+            decoder: HpackDecoder::new(HEADER_BYTES_MAX),
+            encoder: HpackEncoder::default(),
             message_bytes_max: usize::MAX,
             has_pages,
             streams_max: max_concurrent_streams as usize,
-            streams: Streams::default(),
+            streams: StreamTable::default(),
             last_stream: 0,
             content_length: None,
             block: None,
-            heads: VecDeque::new(),
-            receive: ReceiveWindow::new(CONNECTION_WINDOW),
+            header_cache: VecDeque::new(),
+            receive_window: ReceiveWindow::new(CONNECTION_WINDOW),
             send_window: i64::from(INITIAL_WINDOW),
             initial_window: i64::from(INITIAL_WINDOW),
-            row: VecDeque::new(),
+            send_queue: VecDeque::new(),
             drained: Vec::new(),
-            unsent: 0,
-            opened: false,
-            going: Going::No,
+            unsent_bytes: 0,
+            settings_received: false,
+            shutdown: ShutdownPhase::Running,
             error_resets: 0,
             empty_frames: 0,
             scratch: Vec::new(),
         }
     }
 
-    /// Accepts a request reported by [`Event::Call`].
-    pub(super) fn open(&mut self, stream: u32, ended: bool, call: C) {
-        let state = Stream {
+    /// Accepts a request reported by [`Http2Event::Call`].
+    pub(super) fn accept_stream(&mut self, stream: u32, ended: bool, call: C) {
+        let state = Http2Stream {
             remote_ended: ended,
             content_length: self.content_length,
-            ..Stream::new(call, self.initial_window, ReceiveWindow::new(STREAM_WINDOW))
+            ..Http2Stream::new(call, self.initial_window, ReceiveWindow::new(STREAM_WINDOW))
         };
-        self.streams.open(stream, state);
+        self.streams.insert(stream, state);
     }
 
-    pub(super) fn call(&mut self, stream: u32) -> Option<&mut C> {
+    pub(super) fn call_mut(&mut self, stream: u32) -> Option<&mut C> {
         self.streams.get_mut(stream).map(|state| &mut state.call)
     }
 
@@ -225,8 +225,8 @@ impl<C> Http2<C> {
 
     /// Removes all streams.
     pub(super) fn take_calls(&mut self) -> impl Iterator<Item = C> + use<C> {
-        self.unsent = 0;
-        self.row.clear();
+        self.unsent_bytes = 0;
+        self.send_queue.clear();
         let streams = std::mem::take(&mut self.streams);
         streams.into_streams().map(|state| state.call)
     }
@@ -236,35 +236,35 @@ impl<C> Http2<C> {
     }
 
     /// Reply bytes buffered in the streams, excluding the outbox.
-    pub(super) fn unsent(&self) -> usize {
-        self.unsent
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes
     }
 
-    pub(super) fn is_opened(&self) -> bool {
-        self.opened
+    pub(super) fn has_received_settings(&self) -> bool {
+        self.settings_received
     }
 
-    pub(super) fn ping(&mut self) {
-        self.outbox.ping(false, KEEPALIVE_PING);
+    pub(super) fn send_keepalive_ping(&mut self) {
+        self.outbox.write_ping(false, KEEPALIVE_PING);
     }
 
     /// Asks the client to open no more streams.
     pub(super) fn start_shutdown(&mut self) {
-        if self.going == Going::No {
-            self.going = Going::Asked;
+        if self.shutdown == ShutdownPhase::Running {
+            self.shutdown = ShutdownPhase::Announced;
             self.outbox.write(|out| {
                 frames::write_goaway(out, WINDOW_MAX as u32, ErrorCode::None, b"");
             });
-            self.outbox.ping(false, SHUTDOWN_PING);
+            self.outbox.write_ping(false, SHUTDOWN_PING);
         }
     }
 
     /// Whether the final GOAWAY was sent and all streams have closed.
-    pub(super) fn is_finished(&self) -> bool {
-        self.going == Going::Closed && self.streams.is_empty()
+    pub(super) fn is_shutdown_complete(&self) -> bool {
+        self.shutdown == ShutdownPhase::Closed && self.streams.is_empty()
     }
 
-    pub(super) fn give_up(&mut self, code: ErrorCode, debug: &[u8]) {
+    pub(super) fn send_goaway(&mut self, code: ErrorCode, debug: &[u8]) {
         let last = self.last_stream;
         self.outbox
             .write(|out| frames::write_goaway(out, last, code, debug));
@@ -275,19 +275,26 @@ impl<C> Http2<C> {
         let waiting: usize = self
             .streams
             .iter()
-            .map(|(_, state)| state.waiting_bytes())
+            .map(|(_, state)| state.buffered_bytes())
             .sum();
-        assert_eq!(self.unsent, waiting, "unsent byte count is wrong");
+        assert_eq!(self.unsent_bytes, waiting, "unsent byte count is wrong");
         for (stream, state) in self.streams.iter() {
-            let occurrences = self.row.iter().filter(|other| **other == stream).count();
-            let queued = state.waiting.as_ref().is_some_and(|waiting| waiting.queued);
+            let occurrences = self
+                .send_queue
+                .iter()
+                .filter(|other| **other == stream)
+                .count();
+            let queued = state
+                .send_buffer
+                .as_ref()
+                .is_some_and(|waiting| waiting.queued);
             assert_eq!(
                 occurrences,
                 usize::from(queued),
                 "send queue disagrees with the queued flag of stream {stream}"
             );
             assert!(
-                queued || state.waiting_bytes() == 0 || state.send_window <= 0,
+                queued || state.buffered_bytes() == 0 || state.send_window <= 0,
                 "stream {stream} can send but is not in the send queue"
             );
         }

@@ -20,43 +20,43 @@ thread_local! {
 
 /// Encoded frames that wait to be written to the socket.
 #[derive(Debug, Default)]
-pub(crate) struct Outbox {
+pub(crate) struct FrameOutbox {
     bytes: Vec<u8>,
     /// Bytes at the start that are written already.
     sent: usize,
     /// Stream ID and offset of the last frame, if it is a DATA frame that can be extended.
     open_data: Option<(u32, usize)>,
     /// Set when headers or data are written.
-    answered: bool,
+    wrote_response: bool,
     /// The highest stream that the server has reset.
     highest_reset: u32,
 }
 
-impl Outbox {
+impl FrameOutbox {
     pub(crate) fn unwritten(&self) -> &[u8] {
         &self.bytes[self.sent..]
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.bytes.len() - self.sent < OUTBOX_BYTES_MAX
     }
 
-    pub(crate) fn written(&mut self, bytes: usize) {
+    pub(crate) fn mark_written(&mut self, bytes: usize) {
         self.sent += bytes;
         self.open_data = None;
         if self.sent == self.bytes.len() {
             self.sent = 0;
-            self.give_room_back();
+            self.release_buffer();
         }
     }
 
-    fn take_room(&mut self) {
+    fn acquire_buffer(&mut self) {
         if self.bytes.capacity() == 0 {
             self.bytes = SPARE_BUFFER.take();
         }
     }
 
-    fn give_room_back(&mut self) {
+    fn release_buffer(&mut self) {
         let mut buffer = std::mem::take(&mut self.bytes);
         buffer.clear();
         if buffer.capacity() <= OUTBOX_BYTES_KEPT {
@@ -65,19 +65,19 @@ impl Outbox {
     }
 
     /// Whether headers or data were written since the last time.
-    pub(crate) fn take_answered(&mut self) -> bool {
-        std::mem::take(&mut self.answered)
+    pub(crate) fn take_wrote_response_flag(&mut self) -> bool {
+        std::mem::take(&mut self.wrote_response)
     }
 
     pub(super) fn write(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.open_data = None;
-        self.take_room();
+        self.acquire_buffer();
         write(&mut self.bytes);
     }
 
     /// Writes a header block, with CONTINUATION frames if needed.
-    pub(super) fn headers(&mut self, stream: u32, ends: bool, block: &[u8]) {
-        self.answered = true;
+    pub(super) fn write_headers(&mut self, stream: u32, ends: bool, block: &[u8]) {
+        self.wrote_response = true;
         let end = if ends { frames::END_STREAM } else { 0 };
         let mut fragments = block.chunks(PAYLOAD_BYTES_MAX).peekable();
         let (mut kind, mut flags) = (frames::HEADERS, end);
@@ -85,15 +85,15 @@ impl Outbox {
             if fragments.peek().is_none() {
                 flags |= frames::END_HEADERS;
             }
-            self.write(|out| frames::write(out, kind, flags, stream, fragment));
+            self.write(|out| frames::write_frame(out, kind, flags, stream, fragment));
             (kind, flags) = (frames::CONTINUATION, 0);
         }
     }
 
     /// Writes `data` in as few frames as possible.
-    pub(super) fn data(&mut self, stream: u32, mut data: &[u8]) {
-        self.answered = true;
-        self.take_room();
+    pub(super) fn write_data(&mut self, stream: u32, mut data: &[u8]) {
+        self.wrote_response = true;
+        self.acquire_buffer();
         // More large chunks usually follow, so reserve once instead of doubling repeatedly.
         if data.len() >= PAYLOAD_BYTES_MAX && self.bytes.capacity() < OUTBOX_BYTES_MAX {
             self.bytes.reserve(OUTBOX_BYTES_MAX);
@@ -101,7 +101,7 @@ impl Outbox {
         while !data.is_empty() {
             let frame_start = match self.open_data {
                 Some((open, offset)) if open == stream => offset,
-                _ => self.begin_data(stream),
+                _ => self.start_data_frame(stream),
             };
             let filled = self.bytes.len() - frame_start - HEADER_BYTES;
             let (chunk, rest) = data.split_at(data.len().min(PAYLOAD_BYTES_MAX - filled));
@@ -115,12 +115,12 @@ impl Outbox {
     }
 
     /// Ends a stream without trailers.
-    pub(super) fn end_data(&mut self, stream: u32) {
-        self.answered = true;
-        self.write(|out| frames::write(out, frames::DATA, frames::END_STREAM, stream, &[]));
+    pub(super) fn write_end_stream(&mut self, stream: u32) {
+        self.wrote_response = true;
+        self.write(|out| frames::write_frame(out, frames::DATA, frames::END_STREAM, stream, &[]));
     }
 
-    fn begin_data(&mut self, stream: u32) -> usize {
+    fn start_data_frame(&mut self, stream: u32) -> usize {
         let frame_start = self.bytes.len();
         let header = FrameHeader {
             length: 0,
@@ -132,9 +132,9 @@ impl Outbox {
         frame_start
     }
 
-    pub(super) fn window_update(&mut self, stream: u32, bytes: u32) {
+    pub(super) fn write_window_update(&mut self, stream: u32, bytes: u32) {
         let payload = bytes.to_be_bytes();
-        self.write(|out| frames::write(out, frames::WINDOW_UPDATE, 0, stream, &payload));
+        self.write(|out| frames::write_frame(out, frames::WINDOW_UPDATE, 0, stream, &payload));
     }
 
     /// Whether the server may have reset a stream, so that frames of the client may still be in flight on it.
@@ -142,14 +142,14 @@ impl Outbox {
         stream <= self.highest_reset
     }
 
-    pub(super) fn reset(&mut self, stream: u32, code: ErrorCode) {
+    pub(super) fn write_rst_stream(&mut self, stream: u32, code: ErrorCode) {
         self.highest_reset = self.highest_reset.max(stream);
         let payload = (code as u32).to_be_bytes();
-        self.write(|out| frames::write(out, frames::RST_STREAM, 0, stream, &payload));
+        self.write(|out| frames::write_frame(out, frames::RST_STREAM, 0, stream, &payload));
     }
 
-    pub(super) fn ping(&mut self, is_ack: bool, payload: [u8; 8]) {
+    pub(super) fn write_ping(&mut self, is_ack: bool, payload: [u8; 8]) {
         let flags = if is_ack { frames::ACK } else { 0 };
-        self.write(|out| frames::write(out, frames::PING, flags, 0, &payload));
+        self.write(|out| frames::write_frame(out, frames::PING, flags, 0, &payload));
     }
 }

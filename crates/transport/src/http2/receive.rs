@@ -5,11 +5,12 @@ use std::sync::Arc;
 use super::super::frames::{
     self, ACK, END_HEADERS, END_STREAM, ErrorCode, FrameHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX,
 };
-use super::super::head::{self, Head};
+use super::super::head::{self, ParsedHeaders};
 use super::super::routes::Routes;
 use super::{
-    BLOCK_BYTES_MAX, Block, Broken, EMPTY_FRAMES_MAX, ERROR_RESETS_MAX, Event, FAILURE_BYTES,
-    Going, HEADS_KEPT, Http2, KnownHead, SHUTDOWN_PING, WINDOW_MAX,
+    BLOCK_BYTES_MAX, CachedHeaders, ConnectionError, EMPTY_FRAMES_MAX, ERROR_HEADERS_BYTES,
+    ERROR_RESETS_MAX, HEADER_CACHE_ENTRIES, Http2Event, Http2Session, PartialHeaderBlock,
+    SHUTDOWN_PING, ShutdownPhase, WINDOW_MAX,
 };
 
 /// Bytes of a priority before a header block.
@@ -24,23 +25,23 @@ const PARAMETER_BYTES: usize = 6;
 /// A frame may set the largest payload to values in this range. Source: RFC 9113, section 6.5.2.
 const MAX_FRAME_SIZE_RANGE: std::ops::RangeInclusive<u32> = 16_384..=16_777_215;
 
-const PROTOCOL: Broken = Broken(ErrorCode::Protocol);
-const FRAME_SIZE: Broken = Broken(ErrorCode::FrameSize);
-const FLOW_CONTROL: Broken = Broken(ErrorCode::FlowControl);
-const COMPRESSION: Broken = Broken(ErrorCode::Compression);
-const CALM: Broken = Broken(ErrorCode::EnhanceYourCalm);
+const PROTOCOL: ConnectionError = ConnectionError(ErrorCode::Protocol);
+const FRAME_SIZE: ConnectionError = ConnectionError(ErrorCode::FrameSize);
+const FLOW_CONTROL: ConnectionError = ConnectionError(ErrorCode::FlowControl);
+const COMPRESSION: ConnectionError = ConnectionError(ErrorCode::Compression);
+const CALM: ConnectionError = ConnectionError(ErrorCode::EnhanceYourCalm);
 
-impl<C> Http2<C> {
+impl<C> Http2Session<C> {
     /// Consumes frames from `input` until one produces an event. Returns `None` if more bytes are needed,
     /// leaving any partial frame in `input`.
     ///
     /// # Errors
     /// A protocol violation; the connection must be closed.
-    pub(crate) fn next<'a>(
+    pub(crate) fn next_event<'a>(
         &mut self,
         input: &mut &'a [u8],
         routes: &Routes,
-    ) -> Result<Option<Event<'a, C>>, Broken> {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         while let Some((header, rest)) = input.split_first_chunk::<HEADER_BYTES>() {
             let header = FrameHeader::parse(*header);
             if header.length > PAYLOAD_BYTES_MAX {
@@ -50,20 +51,20 @@ impl<C> Http2<C> {
                 return Ok(None);
             };
             *input = rest;
-            if let Some(event) = self.frame(header, payload, routes)? {
+            if let Some(event) = self.handle_frame(header, payload, routes)? {
                 return Ok(Some(event));
             }
         }
         Ok(None)
     }
 
-    fn frame<'a>(
+    fn handle_frame<'a>(
         &mut self,
         header: FrameHeader,
         payload: &'a [u8],
         routes: &Routes,
-    ) -> Result<Option<Event<'a, C>>, Broken> {
-        if !self.opened && header.kind != frames::SETTINGS {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
+        if !self.settings_received && header.kind != frames::SETTINGS {
             return Err(PROTOCOL);
         }
         let in_block = self
@@ -76,13 +77,13 @@ impl<C> Http2<C> {
             return Err(PROTOCOL);
         }
         match header.kind {
-            frames::DATA => self.data(header, payload),
-            frames::HEADERS => self.headers(header, payload, routes),
-            frames::CONTINUATION => self.continuation(header, payload, routes),
-            frames::RST_STREAM => self.reset_by_client(header, payload),
-            frames::SETTINGS => self.settings(header, payload).map(|()| None),
-            frames::PING => self.pinged(header, payload),
-            frames::WINDOW_UPDATE => self.window_update(header, payload),
+            frames::DATA => self.handle_data(header, payload),
+            frames::HEADERS => self.handle_headers(header, payload, routes),
+            frames::CONTINUATION => self.handle_continuation(header, payload, routes),
+            frames::RST_STREAM => self.handle_rst_stream(header, payload),
+            frames::SETTINGS => self.handle_settings(header, payload).map(|()| None),
+            frames::PING => self.handle_ping(header, payload),
+            frames::WINDOW_UPDATE => self.handle_window_update(header, payload),
             // Validated but otherwise ignored: we do not prioritize, and clients close their own sockets.
             frames::GOAWAY if payload.len() < GOAWAY_BYTES_MIN => Err(FRAME_SIZE),
             frames::PRIORITY_FRAME if payload.len() != PRIORITY_BYTES => Err(FRAME_SIZE),
@@ -95,60 +96,61 @@ impl<C> Http2<C> {
         }
     }
 
-    fn data<'a>(
+    fn handle_data<'a>(
         &mut self,
         header: FrameHeader,
         payload: &'a [u8],
-    ) -> Result<Option<Event<'a, C>>, Broken> {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         let (stream, bytes) = (header.stream, payload.len() as u32);
         if stream == 0 || stream > self.last_stream {
             return Err(PROTOCOL);
         }
-        if !self.receive.take(bytes) {
+        if !self.receive_window.try_consume(bytes) {
             return Err(FLOW_CONTROL);
         }
-        let data = frames::unpadded(header, payload).ok_or(PROTOCOL)?;
-        let ended = header.has(END_STREAM);
-        self.count_empty(data.is_empty() && !ended)?;
+        let data = frames::strip_padding(header, payload).ok_or(PROTOCOL)?;
+        let ended = header.has_flag(END_STREAM);
+        self.limit_empty_frames(data.is_empty() && !ended)?;
         let Some(state) = self.streams.get_mut(stream) else {
-            self.release_connection(bytes);
+            self.release_connection_window(bytes);
             if !self.outbox.may_have_reset(stream) {
-                self.outbox.reset(stream, ErrorCode::StreamClosed);
+                self.outbox
+                    .write_rst_stream(stream, ErrorCode::StreamClosed);
             }
             return Ok(None);
         };
         if state.remote_ended {
-            return Err(Broken(ErrorCode::StreamClosed));
+            return Err(ConnectionError(ErrorCode::StreamClosed));
         }
-        if !state.receive.take(bytes) {
+        if !state.receive_window.try_consume(bytes) {
             return Err(FLOW_CONTROL);
         }
         state.remote_ended = ended;
         state.received_bytes += data.len() as u64;
         if state.has_wrong_length() {
-            self.release_connection(bytes);
+            self.release_connection_window(bytes);
             return self.fail_stream(stream, ErrorCode::Protocol);
         }
         if state.local_ended {
             if !state.may_finish_request() {
-                self.remove(stream);
-                self.stop_client(stream, ended);
+                self.remove_stream(stream);
+                self.reset_if_client_still_sending(stream, ended);
             }
-            self.release_connection(bytes);
+            self.release_connection_window(bytes);
             return Ok(None);
         }
         let padding = payload.len() - data.len();
         if padding > 0 {
-            self.release(stream, padding);
+            self.release_window(stream, padding);
         }
-        Ok(Some(Event::Data {
+        Ok(Some(Http2Event::Data {
             stream,
             data,
             ended,
         }))
     }
 
-    fn count_empty(&mut self, empty: bool) -> Result<(), Broken> {
+    fn limit_empty_frames(&mut self, empty: bool) -> Result<(), ConnectionError> {
         self.empty_frames = if empty { self.empty_frames + 1 } else { 0 };
         if self.empty_frames > EMPTY_FRAMES_MAX {
             return Err(CALM);
@@ -156,70 +158,70 @@ impl<C> Http2<C> {
         Ok(())
     }
 
-    fn headers<'a>(
+    fn handle_headers<'a>(
         &mut self,
         header: FrameHeader,
         payload: &[u8],
         routes: &Routes,
-    ) -> Result<Option<Event<'a, C>>, Broken> {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         // Client stream IDs are odd.
         if header.stream.is_multiple_of(2) {
             return Err(PROTOCOL);
         }
-        let mut fragment = frames::unpadded(header, payload).ok_or(PROTOCOL)?;
-        if header.has(frames::PRIORITY) {
+        let mut fragment = frames::strip_padding(header, payload).ok_or(PROTOCOL)?;
+        if header.has_flag(frames::PRIORITY) {
             if depends_on_itself(header, fragment) {
                 return Err(PROTOCOL);
             }
             fragment = fragment.get(PRIORITY_BYTES..).ok_or(FRAME_SIZE)?;
         }
-        let (stream, ended) = (header.stream, header.has(END_STREAM));
-        if header.has(END_HEADERS) {
-            return self.end_block(stream, ended, fragment, routes);
+        let (stream, ended) = (header.stream, header.has_flag(END_STREAM));
+        if header.has_flag(END_HEADERS) {
+            return self.handle_header_block(stream, ended, fragment, routes);
         }
-        self.block = Some(Block {
+        self.block = Some(PartialHeaderBlock {
             stream,
             ended,
             bytes: fragment.to_vec(),
-            cost: HEADER_BYTES + fragment.len(),
+            wire_bytes: HEADER_BYTES + fragment.len(),
         });
         Ok(None)
     }
 
-    fn continuation<'a>(
+    fn handle_continuation<'a>(
         &mut self,
         header: FrameHeader,
         payload: &[u8],
         routes: &Routes,
-    ) -> Result<Option<Event<'a, C>>, Broken> {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         let Some(mut block) = self.block.take() else {
             return Err(PROTOCOL);
         };
-        block.cost += HEADER_BYTES + payload.len();
-        if block.cost > BLOCK_BYTES_MAX {
+        block.wire_bytes += HEADER_BYTES + payload.len();
+        if block.wire_bytes > BLOCK_BYTES_MAX {
             return Err(CALM);
         }
         block.bytes.extend_from_slice(payload);
-        if header.has(END_HEADERS) {
-            return self.end_block(block.stream, block.ended, &block.bytes, routes);
+        if header.has_flag(END_HEADERS) {
+            return self.handle_header_block(block.stream, block.ended, &block.bytes, routes);
         }
         self.block = Some(block);
         Ok(None)
     }
 
     /// Always decodes the block, even for a rejected stream, because it may change the dynamic table.
-    fn end_block<'a>(
+    fn handle_header_block<'a>(
         &mut self,
         stream: u32,
         ended: bool,
         block: &[u8],
         routes: &Routes,
-    ) -> Result<Option<Event<'a, C>>, Broken> {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         if stream <= self.last_stream {
-            return self.trailers(stream, ended, block);
+            return self.handle_trailers(stream, ended, block);
         }
-        let head = self.read_head(block, routes)?;
-        if self.going == Going::Closed {
+        let head = self.parse_headers_cached(block, routes)?;
+        if self.shutdown == ShutdownPhase::Closed {
             return Ok(None);
         }
         self.last_stream = stream;
@@ -230,38 +232,48 @@ impl<C> Http2<C> {
             return self.fail_stream(stream, ErrorCode::Protocol);
         }
         match &*head {
-            Head::Malformed => self.fail_stream(stream, ErrorCode::Protocol),
-            Head::TooLarge => {
-                self.refuse_too_large(stream, ended);
+            ParsedHeaders::Malformed => self.fail_stream(stream, ErrorCode::Protocol),
+            ParsedHeaders::TooLarge => {
+                self.reject_oversized_headers(stream, ended);
                 Ok(None)
             }
-            Head::Refused(refusal) => {
-                self.refuse(stream, ended, refusal);
+            ParsedHeaders::Rejected(refusal) => {
+                self.reject_request(stream, ended, refusal);
                 Ok(None)
             }
-            Head::Call(_) | Head::Page(_) | Head::NotGrpc(_) => Ok(Some(Event::Call {
-                stream,
-                head,
-                ended,
-            })),
+            ParsedHeaders::Call(_) | ParsedHeaders::Page(_) | ParsedHeaders::NotGrpc(_) => {
+                Ok(Some(Http2Event::Call {
+                    stream,
+                    head,
+                    ended,
+                }))
+            }
         }
     }
 
-    fn read_head(&mut self, block: &[u8], routes: &Routes) -> Result<Arc<Head>, Broken> {
-        let table_version = self.decoder.changes();
-        let is_hit = |cached: &&KnownHead| cached.changes == table_version && cached.block == block;
-        if let Some(cached) = self.heads.iter().find(is_hit) {
+    fn parse_headers_cached(
+        &mut self,
+        block: &[u8],
+        routes: &Routes,
+    ) -> Result<Arc<ParsedHeaders>, ConnectionError> {
+        let table_version = self.decoder.table_version();
+        let is_hit = |cached: &&CachedHeaders| {
+            cached.table_version == table_version && cached.block == block
+        };
+        if let Some(cached) = self.header_cache.iter().find(is_hit) {
             self.content_length = cached.content_length;
             return Ok(Arc::clone(&cached.head));
         }
         let fields = self.decoder.decode(block).map_err(|_| COMPRESSION)?;
         self.content_length = head::content_length(&fields);
-        let head = Arc::new(head::read(fields, routes, self.has_pages));
-        if self.decoder.changes() == table_version && matches!(*head, Head::Call(_)) {
-            self.heads.retain(|cached| cached.changes == table_version);
-            self.heads.truncate(HEADS_KEPT - 1);
-            self.heads.push_front(KnownHead {
-                changes: table_version,
+        let head = Arc::new(head::parse_headers(fields, routes, self.has_pages));
+        if self.decoder.table_version() == table_version && matches!(*head, ParsedHeaders::Call(_))
+        {
+            self.header_cache
+                .retain(|cached| cached.table_version == table_version);
+            self.header_cache.truncate(HEADER_CACHE_ENTRIES - 1);
+            self.header_cache.push_front(CachedHeaders {
+                table_version,
                 block: block.to_vec(),
                 head: Arc::clone(&head),
                 content_length: self.content_length,
@@ -270,64 +282,68 @@ impl<C> Http2<C> {
         Ok(head)
     }
 
-    fn trailers<'a>(
+    fn handle_trailers<'a>(
         &mut self,
         stream: u32,
         ended: bool,
         block: &[u8],
-    ) -> Result<Option<Event<'a, C>>, Broken> {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         let fields = self.decoder.decode(block).map_err(|_| COMPRESSION)?;
         let Some(state) = self.streams.get_mut(stream) else {
             return if self.outbox.may_have_reset(stream) {
                 Ok(None)
             } else if stream == self.last_stream {
-                Err(Broken(ErrorCode::StreamClosed))
+                Err(ConnectionError(ErrorCode::StreamClosed))
             } else {
                 // Stream numbers must increase.
                 Err(PROTOCOL)
             };
         };
         if state.remote_ended {
-            return Err(Broken(ErrorCode::StreamClosed));
+            return Err(ConnectionError(ErrorCode::StreamClosed));
         }
         if !ended {
             return Err(PROTOCOL);
         }
         state.remote_ended = true;
-        if state.has_wrong_length() || !head::are_trailers(&fields) {
+        if state.has_wrong_length() || !head::are_valid_trailers(&fields) {
             return self.fail_stream(stream, ErrorCode::Protocol);
         }
         if state.local_ended {
-            self.remove(stream);
+            self.remove_stream(stream);
             return Ok(None);
         }
-        Ok(Some(Event::Data {
+        Ok(Some(Http2Event::Data {
             stream,
             data: &[],
             ended,
         }))
     }
 
-    fn reset_by_client<'a>(
+    fn handle_rst_stream<'a>(
         &mut self,
         header: FrameHeader,
         payload: &[u8],
-    ) -> Result<Option<Event<'a, C>>, Broken> {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         if payload.len() != 4 {
             return Err(FRAME_SIZE);
         }
         if header.stream == 0 || header.stream > self.last_stream {
             return Err(PROTOCOL);
         }
-        Ok(self.remove(header.stream).map(Event::Reset))
+        Ok(self.remove_stream(header.stream).map(Http2Event::Reset))
     }
 
-    fn settings(&mut self, header: FrameHeader, payload: &[u8]) -> Result<(), Broken> {
+    fn handle_settings(
+        &mut self,
+        header: FrameHeader,
+        payload: &[u8],
+    ) -> Result<(), ConnectionError> {
         if header.stream != 0 {
             return Err(PROTOCOL);
         }
-        if header.has(ACK) {
-            return if payload.is_empty() && self.opened {
+        if header.has_flag(ACK) {
+            return if payload.is_empty() && self.settings_received {
                 Ok(())
             } else {
                 Err(FRAME_SIZE)
@@ -339,19 +355,19 @@ impl<C> Http2<C> {
         for parameter in payload.as_chunks::<PARAMETER_BYTES>().0 {
             let [n0, n1, v0, v1, v2, v3] = *parameter;
             let value = u32::from_be_bytes([v0, v1, v2, v3]);
-            self.setting(u16::from_be_bytes([n0, n1]), value)?;
+            self.apply_setting(u16::from_be_bytes([n0, n1]), value)?;
         }
-        self.opened = true;
+        self.settings_received = true;
         self.outbox
-            .write(|out| frames::write(out, frames::SETTINGS, ACK, 0, &[]));
+            .write(|out| frames::write_frame(out, frames::SETTINGS, ACK, 0, &[]));
         Ok(())
     }
 
-    fn setting(&mut self, name: u16, value: u32) -> Result<(), Broken> {
+    fn apply_setting(&mut self, name: u16, value: u32) -> Result<(), ConnectionError> {
         match name {
-            frames::HEADER_TABLE_SIZE => self.encoder.limit_table(value as usize),
+            frames::HEADER_TABLE_SIZE => self.encoder.set_table_size_limit(value as usize),
             frames::MAX_HEADER_LIST_SIZE => {
-                self.message_bytes_max = (value as usize).saturating_sub(FAILURE_BYTES);
+                self.message_bytes_max = (value as usize).saturating_sub(ERROR_HEADERS_BYTES);
             }
             frames::ENABLE_PUSH if value > 1 => return Err(PROTOCOL),
             // Only validated: we never send frames above the default size.
@@ -369,8 +385,8 @@ impl<C> Http2<C> {
                     if state.send_window > WINDOW_MAX {
                         return Err(FLOW_CONTROL);
                     }
-                    if state.joins_the_row() {
-                        self.row.push_back(stream);
+                    if state.mark_queued_if_sendable() {
+                        self.send_queue.push_back(stream);
                     }
                 }
             }
@@ -379,32 +395,32 @@ impl<C> Http2<C> {
         Ok(())
     }
 
-    fn pinged<'a>(
+    fn handle_ping<'a>(
         &mut self,
         header: FrameHeader,
         payload: &[u8],
-    ) -> Result<Option<Event<'a, C>>, Broken> {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         let payload: [u8; 8] = payload.try_into().map_err(|_| FRAME_SIZE)?;
         if header.stream != 0 {
             return Err(PROTOCOL);
         }
-        if !header.has(ACK) {
-            self.outbox.ping(true, payload);
-            return Ok(Some(Event::Ping));
+        if !header.has_flag(ACK) {
+            self.outbox.write_ping(true, payload);
+            return Ok(Some(Http2Event::Ping));
         }
-        if payload == SHUTDOWN_PING && self.going == Going::Asked {
+        if payload == SHUTDOWN_PING && self.shutdown == ShutdownPhase::Announced {
             // All streams that the client opened before it saw the first GOAWAY have arrived.
-            self.going = Going::Closed;
-            self.give_up(ErrorCode::None, b"");
+            self.shutdown = ShutdownPhase::Closed;
+            self.send_goaway(ErrorCode::None, b"");
         }
         Ok(None)
     }
 
-    fn window_update<'a>(
+    fn handle_window_update<'a>(
         &mut self,
         header: FrameHeader,
         payload: &[u8],
-    ) -> Result<Option<Event<'a, C>>, Broken> {
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         let payload: [u8; 4] = payload.try_into().map_err(|_| FRAME_SIZE)?;
         let bytes = i64::from(u32::from_be_bytes(payload) & 0x7fff_ffff);
         if header.stream > self.last_stream {
@@ -426,8 +442,8 @@ impl<C> Http2<C> {
             0 => ErrorCode::Protocol,
             _ if state.send_window > WINDOW_MAX => ErrorCode::FlowControl,
             _ => {
-                if state.joins_the_row() {
-                    self.row.push_back(header.stream);
+                if state.mark_queued_if_sendable() {
+                    self.send_queue.push_back(header.stream);
                 }
                 return Ok(None);
             }
@@ -440,31 +456,31 @@ impl<C> Http2<C> {
         &mut self,
         stream: u32,
         code: ErrorCode,
-    ) -> Result<Option<Event<'a, C>>, Broken> {
-        self.outbox.reset(stream, code);
+    ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
+        self.outbox.write_rst_stream(stream, code);
         self.error_resets += 1;
         if self.error_resets > ERROR_RESETS_MAX {
             return Err(CALM);
         }
-        Ok(self.remove(stream).map(Event::Reset))
+        Ok(self.remove_stream(stream).map(Http2Event::Reset))
     }
 
     /// Returns `bytes` to the receive windows of the stream and the connection.
-    pub(crate) fn release(&mut self, stream: u32, bytes: usize) {
+    pub(crate) fn release_window(&mut self, stream: u32, bytes: usize) {
         // Cannot overflow: the bytes were received within a `u32` window.
         let bytes = bytes as u32;
         if let Some(state) = self.streams.get_mut(stream)
             && !state.remote_ended
-            && let Some(increment) = state.receive.release(bytes)
+            && let Some(increment) = state.receive_window.release(bytes)
         {
-            self.outbox.window_update(stream, increment);
+            self.outbox.write_window_update(stream, increment);
         }
-        self.release_connection(bytes);
+        self.release_connection_window(bytes);
     }
 
-    fn release_connection(&mut self, bytes: u32) {
-        if let Some(increment) = self.receive.release(bytes) {
-            self.outbox.window_update(0, increment);
+    fn release_connection_window(&mut self, bytes: u32) {
+        if let Some(increment) = self.receive_window.release(bytes) {
+            self.outbox.write_window_update(0, increment);
         }
     }
 }

@@ -1,73 +1,79 @@
 //! Encodes responses and applies send flow control.
 
 use super::super::frames::{ErrorCode, PAYLOAD_BYTES_MAX};
-use super::super::head::{Refusal, percent_encode_within};
-use super::super::hpack::Encoder;
-use super::super::{Body, HttpResponse, Status};
-use super::{Http2, Outbox};
+use super::super::head::{HeaderRejection, percent_encode_truncated};
+use super::super::hpack::HpackEncoder;
+use super::super::{HttpResponse, ReplyBody, Status};
+use super::{FrameOutbox, Http2Session};
 
 /// HTTP status "Request Header Fields Too Large".
 const TOO_LARGE: u16 = 431;
 
-impl<C> Http2<C> {
+impl<C> Http2Session<C> {
     /// Returns the call's state, or `None` if the stream stays open because flow control blocks part of the
     /// reply.
-    pub(crate) fn answer(&mut self, stream: u32, body: Body) -> Option<C> {
-        let body = self.prepare(stream, body);
-        if self.fits(stream, body.written_bytes()) {
-            self.send_whole(stream, body);
-            return self.close(stream, &Ok(()));
+    pub(crate) fn send_unary_reply(&mut self, stream: u32, body: ReplyBody) -> Option<C> {
+        let body = self.start_response_and_compress(stream, body);
+        if self.can_send_now(stream, body.wire_len()) {
+            self.send_now(stream, body);
+            return self.close_stream(stream, &Ok(()));
         }
-        self.push(stream, body);
-        self.finish(stream, Ok(()))
+        self.send_or_buffer(stream, body);
+        self.finish_stream(stream, Ok(()))
     }
 
     /// Returns the call's state if the stream has closed.
-    pub(crate) fn answer_page(&mut self, stream: u32, response: HttpResponse) -> Option<C> {
-        self.begin_page(stream, response.status, &response.headers);
+    pub(crate) fn send_page(&mut self, stream: u32, response: HttpResponse) -> Option<C> {
+        self.send_page_headers(stream, response.status, &response.headers);
         if !response.body.is_empty() {
-            self.push(stream, Body::bare(response.body));
+            self.send_or_buffer(stream, ReplyBody::without_prefix(response.body));
         }
-        self.finish(stream, Ok(()))
+        self.finish_stream(stream, Ok(()))
     }
 
-    pub(crate) fn begin_page(
+    pub(crate) fn send_page_headers(
         &mut self,
         stream: u32,
         status: u16,
         headers: &[(&'static str, String)],
     ) {
         if let Some(state) = self.streams.get_mut(stream) {
-            (state.is_page, state.answered) = (true, true);
-            self.headers_with(stream, false, |encoder, block| {
-                encoder.page(status, headers, block);
+            (state.is_page, state.headers_sent) = (true, true);
+            self.write_header_block(stream, false, |encoder, block| {
+                encoder.write_page_headers(status, headers, block);
             });
         }
     }
 
     /// Refuses a request that was not processed; the client may retry it.
     pub(crate) fn refuse_stream(&mut self, stream: u32) {
-        self.outbox.reset(stream, ErrorCode::RefusedStream);
+        self.outbox
+            .write_rst_stream(stream, ErrorCode::RefusedStream);
     }
 
     /// Sends an error for a request that was never accepted as a stream.
-    pub(crate) fn refuse(&mut self, stream: u32, ended: bool, refusal: &Refusal) {
-        let Refusal {
+    pub(crate) fn reject_request(&mut self, stream: u32, ended: bool, refusal: &HeaderRejection) {
+        let HeaderRejection {
             http_status,
             status,
         } = refusal;
-        let message = percent_encode_within(status.message(), self.message_bytes_max);
-        self.headers_with(stream, true, |encoder, block| {
-            encoder.failure(*http_status, status.code().number(), &message, block);
+        let message = percent_encode_truncated(status.message(), self.message_bytes_max);
+        self.write_header_block(stream, true, |encoder, block| {
+            encoder.write_trailers_only_error(
+                *http_status,
+                status.code().number(),
+                &message,
+                block,
+            );
         });
-        self.stop_client(stream, ended);
+        self.reset_if_client_still_sending(stream, ended);
     }
 
-    pub(super) fn refuse_too_large(&mut self, stream: u32, ended: bool) {
-        self.headers_with(stream, true, |encoder, block| {
-            encoder.bare(TOO_LARGE, block);
+    pub(super) fn reject_oversized_headers(&mut self, stream: u32, ended: bool) {
+        self.write_header_block(stream, true, |encoder, block| {
+            encoder.write_status_only_headers(TOO_LARGE, block);
         });
-        self.stop_client(stream, ended);
+        self.reset_if_client_still_sending(stream, ended);
     }
 
     /// Compresses the replies of a stream from now on. Call it before the first one.
@@ -77,15 +83,15 @@ impl<C> Http2<C> {
         }
     }
 
-    pub(crate) fn reply(&mut self, stream: u32, body: Body) {
-        let body = self.prepare(stream, body);
-        self.push(stream, body);
+    pub(crate) fn send_stream_reply(&mut self, stream: u32, body: ReplyBody) {
+        let body = self.start_response_and_compress(stream, body);
+        self.send_or_buffer(stream, body);
     }
 
     /// Writes the headers before the first reply, and returns the reply in the stream's encoding.
     #[inline]
-    fn prepare(&mut self, stream: u32, body: Body) -> Body {
-        if self.begin_answer(stream) {
+    fn start_response_and_compress(&mut self, stream: u32, body: ReplyBody) -> ReplyBody {
+        if self.send_headers_once(stream) {
             body.gzipped()
         } else {
             body
@@ -93,197 +99,202 @@ impl<C> Http2<C> {
     }
 
     /// Returns whether the stream uses gzip.
-    pub(super) fn begin_answer(&mut self, stream: u32) -> bool {
+    pub(super) fn send_headers_once(&mut self, stream: u32) -> bool {
         let Some(state) = self.streams.get_mut(stream) else {
             return false;
         };
         let uses_gzip = state.uses_gzip;
-        match (std::mem::replace(&mut state.answered, true), uses_gzip) {
-            (false, false) => self.headers_with(stream, false, Encoder::answer),
-            (false, true) => self.headers_with(stream, false, Encoder::gzip_answer),
+        match (std::mem::replace(&mut state.headers_sent, true), uses_gzip) {
+            (false, false) => {
+                self.write_header_block(stream, false, HpackEncoder::write_grpc_headers)
+            }
+            (false, true) => {
+                self.write_header_block(stream, false, HpackEncoder::write_grpc_gzip_headers)
+            }
             (true, _) => {}
         }
         uses_gzip
     }
 
     /// The response headers must have been sent.
-    pub(crate) fn push(&mut self, stream: u32, body: Body) {
-        if self.fits(stream, body.written_bytes()) {
-            return self.send_whole(stream, body);
+    pub(crate) fn send_or_buffer(&mut self, stream: u32, body: ReplyBody) {
+        if self.can_send_now(stream, body.wire_len()) {
+            return self.send_now(stream, body);
         }
         let Some(state) = self.streams.get_mut(stream) else {
             return;
         };
-        self.unsent += body.written_bytes();
-        let (head, tail, rest) = body.into_own().into_pieces();
-        state.wait(head);
-        state.wait(tail);
+        self.unsent_bytes += body.wire_len();
+        let (head, tail, rest) = body.copy_out_of_arena().into_parts();
+        state.buffer_chunk(head);
+        state.buffer_chunk(tail);
         if let Some(rest) = rest {
-            state.wait_to_be_made(rest);
+            state.buffer_lazy_chunks(rest);
         }
-        if state.joins_the_row() {
-            self.row.push_back(stream);
+        if state.mark_queued_if_sendable() {
+            self.send_queue.push_back(stream);
         }
     }
 
     /// Whether the stream's send buffer is empty.
     pub(crate) fn is_drained(&self, stream: u32) -> bool {
         let state = self.streams.get(stream);
-        state.is_none_or(|state| state.waiting_bytes() == 0)
+        state.is_none_or(|state| state.buffered_bytes() == 0)
     }
 
     /// Ends the stream after its buffered data. Returns the call's state if the stream has closed.
-    pub(crate) fn finish(&mut self, stream: u32, result: Result<(), Status>) -> Option<C> {
+    pub(crate) fn finish_stream(&mut self, stream: u32, result: Result<(), Status>) -> Option<C> {
         let state = self.streams.get_mut(stream)?;
-        if let Some(waiting) = &mut state.waiting
+        if let Some(waiting) = &mut state.send_buffer
             && waiting.bytes > 0
         {
             waiting.end = Some(result);
             return None;
         }
-        self.end(stream, &result)
+        self.end_response(stream, &result)
     }
 
     /// Moves buffered data into the outbox, as far as the windows and its capacity allow.
-    pub(crate) fn pump(&mut self) {
+    pub(crate) fn fill_outbox(&mut self) {
         while self.send_window > 0
-            && self.outbox.has_room()
-            && let Some(stream) = self.row.pop_front()
+            && self.outbox.has_capacity()
+            && let Some(stream) = self.send_queue.pop_front()
         {
-            self.pump_stream(stream);
+            self.send_next_data_frame(stream);
         }
     }
 
     /// Returns the open streams whose send buffer has emptied since the last call.
-    pub(crate) fn take_drained(&mut self) -> Vec<u32> {
+    pub(crate) fn take_drained_streams(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.drained)
     }
 
-    fn pump_stream(&mut self, stream: u32) {
+    fn send_next_data_frame(&mut self, stream: u32) {
         let Some(state) = self.streams.get_mut(stream) else {
             return;
         };
-        let Some(buffer) = &mut state.waiting else {
+        let Some(buffer) = &mut state.send_buffer else {
             return;
         };
         buffer.queued = false;
         let window = self.send_window.min(state.send_window).max(0) as usize;
         let mut budget = window.min(PAYLOAD_BYTES_MAX);
         while budget > 0
-            && let Some(data) = buffer.take(budget)
+            && let Some(data) = buffer.take_up_to(budget)
         {
-            self.outbox.data(stream, &data);
+            self.outbox.write_data(stream, &data);
             budget -= data.len();
             state.send_window -= data.len() as i64;
             self.send_window -= data.len() as i64;
-            self.unsent -= data.len();
+            self.unsent_bytes -= data.len();
         }
         if buffer.bytes > 0 {
-            if state.joins_the_row() {
-                self.row.push_back(stream);
+            if state.mark_queued_if_sendable() {
+                self.send_queue.push_back(stream);
             }
             return;
         }
-        match state.waiting.take().and_then(|buffer| buffer.end) {
-            Some(result) => drop(self.end(stream, &result)),
+        match state.send_buffer.take().and_then(|buffer| buffer.end) {
+            Some(result) => drop(self.end_response(stream, &result)),
             None => self.drained.push(stream),
         }
     }
 
     /// False while other streams are queued, for fairness.
-    fn fits(&self, stream: u32, bytes: usize) -> bool {
+    fn can_send_now(&self, stream: u32, bytes: usize) -> bool {
         let window = self.streams.get(stream).map_or(0, |state| {
-            if state.waiting_bytes() > 0 {
+            if state.buffered_bytes() > 0 {
                 0
             } else {
                 state.send_window
             }
         });
-        self.row.is_empty()
-            && self.outbox.has_room()
+        self.send_queue.is_empty()
+            && self.outbox.has_capacity()
             && window.min(self.send_window) >= bytes as i64
             && bytes <= super::OUTBOX_BYTES_MAX
     }
 
     /// Requires `can_send_now`.
-    fn send_whole(&mut self, stream: u32, body: Body) {
-        let bytes = body.written_bytes() as i64;
+    fn send_now(&mut self, stream: u32, body: ReplyBody) {
+        let bytes = body.wire_len() as i64;
         self.send_window -= bytes;
         if let Some(state) = self.streams.get_mut(stream) {
             state.send_window -= bytes;
         }
-        let (head, tail, rest) = body.into_pieces();
+        let (head, tail, rest) = body.into_parts();
         for chunk in [head, tail].into_iter().chain(rest.into_iter().flatten()) {
-            self.outbox.data(stream, &chunk);
+            self.outbox.write_data(stream, &chunk);
         }
     }
 
     /// Ends the response. `None`: the stream stays until the client has finished its request.
-    fn end(&mut self, stream: u32, result: &Result<(), Status>) -> Option<C> {
+    fn end_response(&mut self, stream: u32, result: &Result<(), Status>) -> Option<C> {
         let state = self.streams.get_mut(stream)?;
         if !state.may_finish_request() {
-            return self.close(stream, result);
+            return self.close_stream(stream, result);
         }
         state.local_ended = true;
-        self.outbox.end_data(stream);
+        self.outbox.write_end_stream(stream);
         None
     }
 
     /// Writes the final frame and removes the stream.
-    fn close(&mut self, stream: u32, result: &Result<(), Status>) -> Option<C> {
+    fn close_stream(&mut self, stream: u32, result: &Result<(), Status>) -> Option<C> {
         let state = self.streams.remove(stream)?;
         if state.is_page {
-            self.outbox.end_data(stream);
-            self.stop_client(stream, state.remote_ended);
+            self.outbox.write_end_stream(stream);
+            self.reset_if_client_still_sending(stream, state.remote_ended);
             return Some(state.call);
         }
         let message_bytes_max = self.message_bytes_max;
-        self.headers_with(stream, true, |encoder, block| match result {
+        self.write_header_block(stream, true, |encoder, block| match result {
             Ok(()) => {
-                if !state.answered {
-                    encoder.answer(block);
+                if !state.headers_sent {
+                    encoder.write_grpc_headers(block);
                 }
-                encoder.ok(block);
+                encoder.write_ok_trailers(block);
             }
             Err(status) => {
                 let code = status.code().number();
-                let message = percent_encode_within(status.message(), message_bytes_max);
-                if state.answered {
-                    encoder.failed(code, &message, block);
+                let message = percent_encode_truncated(status.message(), message_bytes_max);
+                if state.headers_sent {
+                    encoder.write_error_trailers(code, &message, block);
                 } else {
-                    let Refusal { http_status, .. } = Refusal::of_call(status.clone());
-                    encoder.failure(http_status, code, &message, block);
+                    let HeaderRejection { http_status, .. } =
+                        HeaderRejection::from_status(status.clone());
+                    encoder.write_trailers_only_error(http_status, code, &message, block);
                 }
             }
         });
-        self.stop_client(stream, state.remote_ended);
+        self.reset_if_client_still_sending(stream, state.remote_ended);
         Some(state.call)
     }
 
     /// Removes a reset stream and drops its buffered data.
-    pub(super) fn remove(&mut self, stream: u32) -> Option<C> {
+    pub(super) fn remove_stream(&mut self, stream: u32) -> Option<C> {
         let state = self.streams.remove(stream)?;
-        self.unsent -= state.waiting_bytes();
-        if state.waiting.is_some_and(|waiting| waiting.queued) {
-            self.row.retain(|other| *other != stream);
+        self.unsent_bytes -= state.buffered_bytes();
+        if state.send_buffer.is_some_and(|waiting| waiting.queued) {
+            self.send_queue.retain(|other| *other != stream);
         }
         Some(state.call)
     }
 
-    pub(super) fn stop_client(&mut self, stream: u32, remote_ended: bool) {
+    pub(super) fn reset_if_client_still_sending(&mut self, stream: u32, remote_ended: bool) {
         if !remote_ended {
-            self.outbox.reset(stream, ErrorCode::None);
+            self.outbox.write_rst_stream(stream, ErrorCode::None);
         }
     }
 
-    fn headers_with(
+    fn write_header_block(
         &mut self,
         stream: u32,
         ends: bool,
-        write: impl FnOnce(&mut Encoder, &mut Vec<u8>),
+        write: impl FnOnce(&mut HpackEncoder, &mut Vec<u8>),
     ) {
         self.scratch.clear();
         write(&mut self.encoder, &mut self.scratch);
-        Outbox::headers(&mut self.outbox, stream, ends, &self.scratch);
+        FrameOutbox::write_headers(&mut self.outbox, stream, ends, &self.scratch);
     }
 }

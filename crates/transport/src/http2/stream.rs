@@ -6,18 +6,18 @@ use bytes::Bytes;
 
 use super::window::ReceiveWindow;
 use crate::Status;
-use crate::body::Rest;
+use crate::body::LazyChunks;
 
 /// Largest request body that is read to its end although its page is already answered.
 const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
 
 /// An open stream. `C` is the caller's per-stream state.
 #[derive(Debug)]
-pub(super) struct Stream<C> {
+pub(super) struct Http2Stream<C> {
     pub(super) call: C,
     /// Can be negative after the client lowers its initial window size.
     pub(super) send_window: i64,
-    pub(super) receive: ReceiveWindow,
+    pub(super) receive_window: ReceiveWindow,
     /// The client has sent everything.
     pub(super) remote_ended: bool,
     /// The response is complete; the rest of the request is checked and discarded.
@@ -27,16 +27,16 @@ pub(super) struct Stream<C> {
     pub(super) received_bytes: u64,
     /// Reply messages may be compressed.
     pub(super) uses_gzip: bool,
-    pub(super) answered: bool,
+    pub(super) headers_sent: bool,
     /// The response is a page, which ends without gRPC trailers.
     pub(super) is_page: bool,
-    pub(super) waiting: Option<Box<Waiting>>,
+    pub(super) send_buffer: Option<Box<SendBuffer>>,
 }
 
 /// Data blocked by flow control.
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
-    pieces: VecDeque<Piece>,
+pub(super) struct SendBuffer {
+    chunks: VecDeque<BufferedChunk>,
     /// Total length of `chunks`, including lazy ones.
     pub(super) bytes: usize,
     /// The status to send after the data.
@@ -46,48 +46,48 @@ pub(super) struct Waiting {
 }
 
 #[derive(Debug)]
-enum Piece {
-    Made(Bytes),
+enum BufferedChunk {
+    Encoded(Bytes),
     /// Encoded only when it can be sent.
-    Unmade(Rest),
+    Lazy(LazyChunks),
 }
 
-impl Waiting {
+impl SendBuffer {
     /// Returns `None` if the buffer is empty.
-    pub(super) fn take(&mut self, bytes_max: usize) -> Option<Bytes> {
+    pub(super) fn take_up_to(&mut self, bytes_max: usize) -> Option<Bytes> {
         loop {
-            match self.pieces.front_mut()? {
-                Piece::Made(chunk) => {
+            match self.chunks.front_mut()? {
+                BufferedChunk::Encoded(chunk) => {
                     let data = chunk.split_to(chunk.len().min(bytes_max));
                     if chunk.is_empty() {
-                        self.pieces.pop_front();
+                        self.chunks.pop_front();
                     }
                     self.bytes -= data.len();
                     return Some(data);
                 }
-                Piece::Unmade(rest) => match rest.next() {
-                    Some(chunk) => self.pieces.push_front(Piece::Made(chunk)),
-                    None => _ = self.pieces.pop_front(),
+                BufferedChunk::Lazy(rest) => match rest.next() {
+                    Some(chunk) => self.chunks.push_front(BufferedChunk::Encoded(chunk)),
+                    None => _ = self.chunks.pop_front(),
                 },
             }
         }
     }
 }
 
-impl<C> Stream<C> {
+impl<C> Http2Stream<C> {
     pub(super) fn new(call: C, send_window: i64, receive: ReceiveWindow) -> Self {
         Self {
             call,
             send_window,
-            receive,
+            receive_window: receive,
             remote_ended: false,
             local_ended: false,
             content_length: None,
             received_bytes: 0,
             uses_gzip: false,
-            answered: false,
+            headers_sent: false,
             is_page: false,
-            waiting: None,
+            send_buffer: None,
         }
     }
 
@@ -104,30 +104,30 @@ impl<C> Stream<C> {
         self.is_page && !self.remote_ended && self.received_bytes <= DISCARDED_BYTES_MAX
     }
 
-    pub(super) fn waiting_bytes(&self) -> usize {
-        self.waiting.as_ref().map_or(0, |waiting| waiting.bytes)
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.send_buffer.as_ref().map_or(0, |waiting| waiting.bytes)
     }
 
-    pub(super) fn wait(&mut self, chunk: Bytes) {
+    pub(super) fn buffer_chunk(&mut self, chunk: Bytes) {
         if !chunk.is_empty() {
-            let buffer = self.waiting.get_or_insert_default();
+            let buffer = self.send_buffer.get_or_insert_default();
             buffer.bytes += chunk.len();
-            buffer.pieces.push_back(Piece::Made(chunk));
+            buffer.chunks.push_back(BufferedChunk::Encoded(chunk));
         }
     }
 
-    pub(super) fn wait_to_be_made(&mut self, rest: Rest) {
-        if rest.bytes() > 0 {
-            let buffer = self.waiting.get_or_insert_default();
-            buffer.bytes += rest.bytes();
-            buffer.pieces.push_back(Piece::Unmade(rest));
+    pub(super) fn buffer_lazy_chunks(&mut self, rest: LazyChunks) {
+        if rest.remaining_bytes() > 0 {
+            let buffer = self.send_buffer.get_or_insert_default();
+            buffer.bytes += rest.remaining_bytes();
+            buffer.chunks.push_back(BufferedChunk::Lazy(rest));
         }
     }
 
     /// Returns `true` if the caller must add the stream to the send queue.
-    pub(super) fn joins_the_row(&mut self) -> bool {
+    pub(super) fn mark_queued_if_sendable(&mut self) -> bool {
         let may_send = self.send_window > 0;
-        match &mut self.waiting {
+        match &mut self.send_buffer {
             Some(waiting) if waiting.bytes > 0 && may_send => {
                 !std::mem::replace(&mut waiting.queued, true)
             }

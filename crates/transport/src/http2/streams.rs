@@ -12,46 +12,46 @@
 
 use std::collections::VecDeque;
 
-use super::stream::Stream;
+use super::stream::Http2Stream;
 
 /// This many empty slots are always tolerated, and a capacity of up to four times as many is kept.
 const STREAMS_KEPT: usize = 32;
 
 #[derive(Debug)]
-pub(super) struct Streams<C> {
-    places: VecDeque<(u32, Option<Stream<C>>)>,
+pub(super) struct StreamTable<C> {
+    slots: VecDeque<(u32, Option<Http2Stream<C>>)>,
     open: usize,
 }
 
-impl<C> Streams<C> {
+impl<C> StreamTable<C> {
     /// Adds a stream.
     ///
     /// # Panics
     /// If `number` is not greater than the IDs of all open streams.
-    pub(super) fn open(&mut self, number: u32, stream: Stream<C>) {
-        let last = self.places.back().map(|(last, _)| *last);
+    pub(super) fn insert(&mut self, number: u32, stream: Http2Stream<C>) {
+        let last = self.slots.back().map(|(last, _)| *last);
         assert!(
             last.is_none_or(|last| last < number),
             "stream IDs must increase: {number} after {last:?}"
         );
-        self.places.push_back((number, Some(stream)));
+        self.slots.push_back((number, Some(stream)));
         self.open += 1;
     }
 
-    pub(super) fn get(&self, number: u32) -> Option<&Stream<C>> {
-        self.places.get(self.place(number)?)?.1.as_ref()
+    pub(super) fn get(&self, number: u32) -> Option<&Http2Stream<C>> {
+        self.slots.get(self.slot_index(number)?)?.1.as_ref()
     }
 
-    pub(super) fn get_mut(&mut self, number: u32) -> Option<&mut Stream<C>> {
-        let index = self.place(number)?;
-        self.places.get_mut(index)?.1.as_mut()
+    pub(super) fn get_mut(&mut self, number: u32) -> Option<&mut Http2Stream<C>> {
+        let index = self.slot_index(number)?;
+        self.slots.get_mut(index)?.1.as_mut()
     }
 
-    pub(super) fn remove(&mut self, number: u32) -> Option<Stream<C>> {
-        let index = self.place(number)?;
-        let stream = self.places.get_mut(index)?.1.take()?;
+    pub(super) fn remove(&mut self, number: u32) -> Option<Http2Stream<C>> {
+        let index = self.slot_index(number)?;
+        let stream = self.slots.get_mut(index)?.1.take()?;
         self.open -= 1;
-        self.drop_empty_places();
+        self.drop_empty_slots();
         Some(stream)
     }
 
@@ -64,47 +64,47 @@ impl<C> Streams<C> {
     }
 
     /// Iterates in ID order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &Stream<C>)> {
-        self.places
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &Http2Stream<C>)> {
+        self.slots
             .iter()
             .filter_map(|(number, stream)| Some((*number, stream.as_ref()?)))
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut Stream<C>)> {
-        self.places
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut Http2Stream<C>)> {
+        self.slots
             .iter_mut()
             .filter_map(|(number, stream)| Some((*number, stream.as_mut()?)))
     }
 
-    pub(super) fn into_streams(self) -> impl Iterator<Item = Stream<C>> {
-        self.places.into_iter().filter_map(|(_, stream)| stream)
+    pub(super) fn into_streams(self) -> impl Iterator<Item = Http2Stream<C>> {
+        self.slots.into_iter().filter_map(|(_, stream)| stream)
     }
 
-    fn place(&self, number: u32) -> Option<usize> {
-        self.places
+    fn slot_index(&self, number: u32) -> Option<usize> {
+        self.slots
             .binary_search_by_key(&number, |(number, _)| *number)
             .ok()
     }
 
-    fn drop_empty_places(&mut self) {
-        let is_empty = |slot: &mut (u32, Option<Stream<C>>)| slot.1.is_none();
-        while self.places.pop_front_if(is_empty).is_some() {}
-        while self.places.pop_back_if(is_empty).is_some() {}
-        let empty = self.places.len() - self.open;
+    fn drop_empty_slots(&mut self) {
+        let is_empty = |slot: &mut (u32, Option<Http2Stream<C>>)| slot.1.is_none();
+        while self.slots.pop_front_if(is_empty).is_some() {}
+        while self.slots.pop_back_if(is_empty).is_some() {}
+        let empty = self.slots.len() - self.open;
         if empty > self.open.max(STREAMS_KEPT) {
-            self.places.retain(|(_, stream)| stream.is_some());
+            self.slots.retain(|(_, stream)| stream.is_some());
         }
-        let kept = self.places.len().max(STREAMS_KEPT);
-        if self.places.capacity() > 4 * kept {
-            self.places.shrink_to(2 * kept);
+        let kept = self.slots.len().max(STREAMS_KEPT);
+        if self.slots.capacity() > 4 * kept {
+            self.slots.shrink_to(2 * kept);
         }
     }
 }
 
-impl<C> Default for Streams<C> {
+impl<C> Default for StreamTable<C> {
     fn default() -> Self {
         Self {
-            places: VecDeque::new(),
+            slots: VecDeque::new(),
             open: 0,
         }
     }
@@ -120,31 +120,31 @@ mod tests {
     use super::super::window::ReceiveWindow;
     use super::*;
 
-    fn stream(call: u32) -> Stream<u32> {
-        Stream::new(call, 0, ReceiveWindow::new(0))
+    fn new_stream(call: u32) -> Http2Stream<u32> {
+        Http2Stream::new(call, 0, ReceiveWindow::new(0))
     }
 
-    fn check_invariants(streams: &Streams<u32>) {
+    fn check_invariants(streams: &StreamTable<u32>) {
         let occupied = |slot: Option<&(u32, Option<_>)>| slot.is_none_or(|slot| slot.1.is_some());
-        assert!(occupied(streams.places.front()) && occupied(streams.places.back()));
-        assert!(streams.places.iter().is_sorted_by(|a, b| a.0 < b.0));
+        assert!(occupied(streams.slots.front()) && occupied(streams.slots.back()));
+        assert!(streams.slots.iter().is_sorted_by(|a, b| a.0 < b.0));
         assert_eq!(streams.open, streams.iter().count());
-        let empty = streams.places.len() - streams.open;
+        let empty = streams.slots.len() - streams.open;
         assert!(empty <= streams.open.max(STREAMS_KEPT));
-        assert!(streams.places.capacity() <= 4 * streams.places.len().max(STREAMS_KEPT));
+        assert!(streams.slots.capacity() <= 4 * streams.slots.len().max(STREAMS_KEPT));
     }
 
     proptest! {
         /// Each step opens some streams, then removes every `span`-th one starting at `from`.
         #[test]
-        fn streams_are_those_that_were_opened_and_not_removed(
+        fn stream_table_matches_a_map_model(
             steps in vec((0..100_u32, 1..4_usize, 0..200_usize), 1..12),
         ) {
-            let (mut streams, mut model) = (Streams::default(), BTreeMap::new());
+            let (mut streams, mut model) = (StreamTable::default(), BTreeMap::new());
             let mut next = 1;
             for (opened, span, from) in steps {
                 for number in (next..).step_by(2).take(opened as usize) {
-                    streams.open(number, stream(number));
+                    streams.insert(number, new_stream(number));
                     model.insert(number, number);
                 }
                 next += 2 * opened;
@@ -166,12 +166,12 @@ mod tests {
     }
 
     #[test]
-    fn the_room_of_a_burst_goes_and_that_of_the_usual_stays() {
-        let mut streams = Streams::default();
+    fn capacity_shrinks_to_baseline_after_a_burst() {
+        let mut streams = StreamTable::default();
         let burst = 100 * STREAMS_KEPT as u32;
-        (0..burst).for_each(|number| streams.open(number, stream(number)));
+        (0..burst).for_each(|number| streams.insert(number, new_stream(number)));
         (0..burst).for_each(|number| assert!(streams.remove(number).is_some()));
-        assert!(streams.places.capacity() <= 4 * STREAMS_KEPT);
-        assert!(streams.places.capacity() >= STREAMS_KEPT);
+        assert!(streams.slots.capacity() <= 4 * STREAMS_KEPT);
+        assert!(streams.slots.capacity() >= STREAMS_KEPT);
     }
 }

@@ -7,56 +7,75 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::client::run;
-use super::echo::{Echo, FLOOD_MESSAGE_BYTES, Seen};
-use crate::{Body, CallContext, Caller, Code, Metadata, Peer, STREAM_REQUESTS_MAX, StreamEvent};
+use super::client::block_on_with_timeout;
+use super::echo::{EchoService, FLOOD_MESSAGE_BYTES, RecordedCalls};
+use crate::{
+    CallContext, Code, InProcessCaller, Metadata, RemoteClient, ReplyBody, STREAM_REQUESTS_MAX,
+    StreamEvent,
+};
 use kvorum_metrics::Metrics;
 
-fn caller() -> (Caller, Arc<Seen>, Metrics) {
-    let echo = Echo::new();
-    let (recorded, metrics) = (Arc::clone(&echo.seen), Metrics::new(false));
-    (Caller::new(Arc::new(echo), &metrics), recorded, metrics)
+fn echo_caller() -> (InProcessCaller, Arc<RecordedCalls>, Metrics) {
+    let echo = EchoService::new();
+    let (recorded, metrics) = (Arc::clone(&echo.recorded), Metrics::new(false));
+    (
+        InProcessCaller::new(Arc::new(echo), &metrics),
+        recorded,
+        metrics,
+    )
 }
 
-fn context() -> CallContext {
+fn default_context() -> CallContext {
     CallContext {
         metadata: Metadata::default(),
         deadline: None,
-        peer: Arc::new(Peer {
+        peer: Arc::new(RemoteClient {
             address: "a page".to_owned(),
             certificate_name: None,
         }),
     }
 }
 
-fn short_deadline() -> CallContext {
+fn context_with_short_deadline() -> CallContext {
     CallContext {
         deadline: Some(Instant::now() + Duration::from_millis(10)),
-        ..context()
+        ..default_context()
     }
 }
 
 #[test]
 fn unary_calls_return_replies_and_errors() {
-    run(async {
-        let (caller, _, metrics) = caller();
+    block_on_with_timeout(async {
+        let (caller, _, metrics) = echo_caller();
         let message = || Bytes::from_static(b"hello");
         for path in ["/test.Echo/Echo", "/test.Echo/Thread"] {
             assert_eq!(
-                caller.call(path, context(), message()).await.unwrap(),
+                caller
+                    .call(path, default_context(), message())
+                    .await
+                    .unwrap(),
                 "hello"
             );
         }
         let refused = CallContext {
             metadata: Metadata::from_pairs(&[("fail", "yes")]),
-            ..context()
+            ..default_context()
         };
         let status = caller.call("/test.Echo/Echo", refused, message()).await;
         assert_eq!(status.unwrap_err().code(), Code::Unavailable);
         for path in ["/test.Echo/None", "/test.Echo/Bidi"] {
-            assert!(caller.call(path, context(), message()).await.is_err());
+            assert!(
+                caller
+                    .call(path, default_context(), message())
+                    .await
+                    .is_err()
+            );
         }
-        assert!(caller.open("/test.Echo/Echo", context()).is_err());
+        assert!(
+            caller
+                .open_stream("/test.Echo/Echo", default_context())
+                .is_err()
+        );
         let text = metrics.render();
         let handled = |code: &str, count: u32| {
             let start =
@@ -71,16 +90,16 @@ fn unary_calls_return_replies_and_errors() {
 
 #[test]
 fn reads_run_in_the_callers_task() {
-    run(async {
-        let (caller, recorded, _) = caller();
-        let call = caller.call("/test.Echo/Hold", context(), Bytes::new());
+    block_on_with_timeout(async {
+        let (caller, recorded, _) = echo_caller();
+        let call = caller.call("/test.Echo/Hold", default_context(), Bytes::new());
         let confirm = async {
             let (_, reply) = recorded.held.lock().unwrap().pop().unwrap();
             let confirming = thread::spawn(move || {
                 let here = thread::current().id();
-                reply.run(move || {
+                reply.send_deferred(move || {
                     assert_ne!(thread::current().id(), here);
-                    Ok(Body::from_encoded(Bytes::from_static(b"read")))
+                    Ok(ReplyBody::from_encoded(Bytes::from_static(b"read")))
                 });
             });
             confirming.join().unwrap();
@@ -92,15 +111,21 @@ fn reads_run_in_the_callers_task() {
 
 #[test]
 fn deadlines_end_calls_and_notify_the_service() {
-    run(async {
-        let (caller, recorded, _) = caller();
+    block_on_with_timeout(async {
+        let (caller, recorded, _) = echo_caller();
         let late = caller
-            .call("/test.Echo/Hold", short_deadline(), Bytes::new())
+            .call(
+                "/test.Echo/Hold",
+                context_with_short_deadline(),
+                Bytes::new(),
+            )
             .await;
         assert_eq!(late.unwrap_err().code(), Code::DeadlineExceeded);
         let (_, reply) = recorded.held.lock().unwrap().pop().unwrap();
         reply.closed().await;
-        let mut stream = caller.open("/test.Echo/Bidi", short_deadline()).unwrap();
+        let mut stream = caller
+            .open_stream("/test.Echo/Bidi", context_with_short_deadline())
+            .unwrap();
         let StreamEvent::End(Err(status)) = stream.next().await else {
             panic!("no error");
         };
@@ -112,14 +137,18 @@ fn deadlines_end_calls_and_notify_the_service() {
 
 #[test]
 fn streams_deliver_replies_and_the_final_status() {
-    run(async {
-        let (caller, _, _) = caller();
-        let mut stream = caller.open("/test.Echo/Bidi", context()).unwrap();
+    block_on_with_timeout(async {
+        let (caller, _, _) = echo_caller();
+        let mut stream = caller
+            .open_stream("/test.Echo/Bidi", default_context())
+            .unwrap();
         assert!(stream.send(Bytes::from_static(b"one")));
         assert!(matches!(stream.next().await, StreamEvent::Reply(reply) if reply == "one"));
-        stream.finish();
+        stream.close_send();
         assert!(matches!(stream.next().await, StreamEvent::End(Ok(()))));
-        let mut stream = caller.open("/test.Echo/Bidi", context()).unwrap();
+        let mut stream = caller
+            .open_stream("/test.Echo/Bidi", default_context())
+            .unwrap();
         stream.send(Bytes::from_static(b"fail"));
         let StreamEvent::End(Err(status)) = stream.next().await else {
             panic!("no error");
@@ -130,14 +159,16 @@ fn streams_deliver_replies_and_the_final_status() {
 
 #[test]
 fn requests_wait_while_the_service_is_busy() {
-    run(async {
-        let (caller, recorded, _) = caller();
-        let mut stream = caller.open("/test.Echo/Greedy", context()).unwrap();
+    block_on_with_timeout(async {
+        let (caller, recorded, _) = echo_caller();
+        let mut stream = caller
+            .open_stream("/test.Echo/Greedy", default_context())
+            .unwrap();
         for _ in 0..STREAM_REQUESTS_MAX {
             assert!(stream.send(Bytes::new()));
         }
         assert!(!stream.send(Bytes::new()));
-        stream.finish();
+        stream.close_send();
         assert_eq!(recorded.finished.load(Ordering::SeqCst), 0);
         let credits = std::mem::take(&mut *recorded.credits.lock().unwrap());
         let working = thread::spawn(move || drop(credits));
@@ -149,23 +180,27 @@ fn requests_wait_while_the_service_is_busy() {
 }
 
 #[test]
-fn a_full_stream_continues_when_it_is_read() {
-    run(async {
-        let (caller, recorded, _) = caller();
-        let mut stream = caller.open("/test.Echo/Flood", context()).unwrap();
+fn full_stream_resumes_when_client_reads() {
+    block_on_with_timeout(async {
+        let (caller, recorded, _) = echo_caller();
+        let mut stream = caller
+            .open_stream("/test.Echo/Flood", default_context())
+            .unwrap();
         stream.send(Bytes::new());
         // A server-streaming call has exactly one request.
         assert_eq!(recorded.finished.load(Ordering::SeqCst), 1);
         stream.send(Bytes::new());
-        stream.finish();
+        stream.close_send();
         assert_eq!(recorded.finished.load(Ordering::SeqCst), 1);
-        let mut empty = caller.open("/test.Echo/Flood", context()).unwrap();
-        empty.finish();
+        let mut empty = caller
+            .open_stream("/test.Echo/Flood", default_context())
+            .unwrap();
+        empty.close_send();
         assert!(matches!(empty.next().await, StreamEvent::End(Err(_))));
-        let at_first = recorded.flooded.load(Ordering::SeqCst);
+        let at_first = recorded.flooded_bytes.load(Ordering::SeqCst);
         for _ in 0..at_first / FLOOD_MESSAGE_BYTES + 1 {
             assert!(matches!(stream.next().await, StreamEvent::Reply(_)));
         }
-        assert!(recorded.flooded.load(Ordering::SeqCst) > at_first);
+        assert!(recorded.flooded_bytes.load(Ordering::SeqCst) > at_first);
     });
 }

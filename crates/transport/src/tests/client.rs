@@ -11,23 +11,23 @@ use http::{HeaderMap, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::echo::{Echo, Seen};
-use crate::{Address, HttpHandler, HttpReply, HttpRequest, HttpResponse};
-use crate::{Listener, ListenerConfig, Server, Settings, Side};
+use super::echo::{EchoService, RecordedCalls};
+use crate::{HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, SocketAddress};
+use crate::{Listener, ListenerConfig, PortRole, TransportServer, TransportSettings};
 use kvorum_metrics::Metrics;
 
 /// Nothing in these tests takes this long unless it hangs.
-pub(super) const HANG: Duration = Duration::from_secs(120);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a test on a runtime like the server's.
-pub(super) fn run(test: impl Future<Output = ()>) {
+pub(super) fn block_on_with_timeout(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
         .unwrap();
     runtime.block_on(async {
-        tokio::time::timeout(HANG, test)
+        tokio::time::timeout(TEST_TIMEOUT, test)
             .await
             .expect("test timed out");
     });
@@ -41,10 +41,10 @@ pub(super) async fn wait_until(condition: impl Fn() -> bool) {
 }
 
 /// Answers every request with its own path.
-struct PathHandler;
+struct EchoPathHandler;
 
-impl HttpHandler for PathHandler {
-    fn handle(&self, request: HttpRequest) -> HttpReply {
+impl HttpHandler for EchoPathHandler {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
         Box::pin(async move {
             HttpResponse {
                 status: 200,
@@ -57,78 +57,84 @@ impl HttpHandler for PathHandler {
 
 pub(super) struct TestServer {
     pub(super) address: String,
-    pub(super) seen: Arc<Seen>,
+    pub(super) recorded: Arc<RecordedCalls>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) server: Server,
+    pub(super) server: TransportServer,
 }
 
 /// Listens on a free port.
-pub(super) fn start(configure: impl FnOnce(&mut Settings)) -> TestServer {
-    start_at(Address::Tcp("127.0.0.1:0".to_owned()), configure)
+pub(super) fn start_server(configure: impl FnOnce(&mut TransportSettings)) -> TestServer {
+    start_server_at(SocketAddress::Tcp("127.0.0.1:0".to_owned()), configure)
 }
 
-pub(super) fn start_at(address: Address, configure: impl FnOnce(&mut Settings)) -> TestServer {
-    let echo = Echo::new();
-    let recorded = Arc::clone(&echo.seen);
+pub(super) fn start_server_at(
+    address: SocketAddress,
+    configure: impl FnOnce(&mut TransportSettings),
+) -> TestServer {
+    let echo = EchoService::new();
+    let recorded = Arc::clone(&echo.recorded);
     let metrics = Arc::new(Metrics::new(false));
-    let mut settings = Settings::new(Arc::clone(&metrics));
+    let mut settings = TransportSettings::new(Arc::clone(&metrics));
     configure(&mut settings);
     let listener = Listener::bind(ListenerConfig {
         address,
-        side: Side::Client,
+        port_role: PortRole::Client,
         reuse_port: false,
         tls: None,
-        takes_plain: false,
+        accepts_plaintext: false,
         service: Some(Arc::new(echo)),
-        http: Some(Arc::new(PathHandler)),
+        http: Some(Arc::new(EchoPathHandler)),
     });
     let listener = listener.unwrap();
     let address = match listener.local_address() {
-        Address::Tcp(address) => address,
-        Address::Unix(path) => path.to_str().unwrap().to_owned(),
+        SocketAddress::Tcp(address) => address,
+        SocketAddress::Unix(path) => path.to_str().unwrap().to_owned(),
     };
     TestServer {
         address,
-        seen: recorded,
+        recorded,
         metrics,
-        server: Server::start(vec![listener], settings),
+        server: TransportServer::start(vec![listener], settings),
     }
 }
 
 impl TestServer {
-    pub(super) async fn connect(&self) -> Client {
+    pub(super) async fn connect(&self) -> H2TestClient {
         // The `h2` default is too low for a thousand small unread replies.
         self.connect_with(h2::client::Builder::new().data_frame_budget(1 << 30))
             .await
     }
 
-    pub(super) async fn connect_with(&self, builder: &mut h2::client::Builder) -> Client {
+    pub(super) async fn connect_with(&self, builder: &mut h2::client::Builder) -> H2TestClient {
         let socket = TcpStream::connect(&self.address).await.unwrap();
         socket.set_nodelay(true).unwrap();
         let (sender, connection) = builder.handshake(socket).await.unwrap();
         let ended = tokio::spawn(async move { connection.await.err() });
-        Client { sender, ended }
+        H2TestClient {
+            sender,
+            connection_task: ended,
+        }
     }
 
     /// Waits until a call of `Hold` has reached the service.
     pub(super) async fn wait_for_held_call(&self) {
-        wait_until(|| !self.seen.held.lock().unwrap().is_empty()).await;
+        wait_until(|| !self.recorded.held.lock().unwrap().is_empty()).await;
     }
 
-    pub(super) async fn raw(&self) -> TcpStream {
+    pub(super) async fn connect_tcp(&self) -> TcpStream {
         TcpStream::connect(&self.address).await.unwrap()
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct RawGrpcResponse {
     pub(super) http_status: u16,
     pub(super) code: String,
     pub(super) text: String,
     pub(super) data: Bytes,
 }
 
-impl Answer {
+impl RawGrpcResponse {
     /// Code number and text, for comparisons.
     pub(super) fn status(&self) -> (&str, &str) {
         (&self.code, &self.text)
@@ -142,12 +148,12 @@ impl Answer {
 }
 
 /// One HTTP/2 connection.
-pub(super) struct Client {
+pub(super) struct H2TestClient {
     pub(super) sender: SendRequest<Bytes>,
-    pub(super) ended: tokio::task::JoinHandle<Option<h2::Error>>,
+    pub(super) connection_task: tokio::task::JoinHandle<Option<h2::Error>>,
 }
 
-pub(super) fn framed(message: &[u8]) -> Bytes {
+pub(super) fn with_grpc_prefix(message: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u8(0);
     frame.put_u32(message.len() as u32);
@@ -155,9 +161,9 @@ pub(super) fn framed(message: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-impl Client {
+impl H2TestClient {
     /// `name` is a method of `test.Echo` or a full path.
-    pub(super) async fn begin(
+    pub(super) async fn start_call(
         &self,
         name: &str,
         headers: &[(&str, &str)],
@@ -179,31 +185,35 @@ impl Client {
     }
 
     /// Makes a call that sends `data` without adding a prefix.
-    pub(super) async fn send(
+    pub(super) async fn call_raw(
         &self,
         name: &str,
         headers: &[(&str, &str)],
         data: Bytes,
-    ) -> Result<Answer, h2::Error> {
-        let (response, mut body) = self.begin(name, headers).await?;
+    ) -> Result<RawGrpcResponse, h2::Error> {
+        let (response, mut body) = self.start_call(name, headers).await?;
         // A refused call may be over before its data is sent.
         let _ = body.send_data(data, true);
-        collect(response).await
+        read_response(response).await
     }
 
-    pub(super) async fn call(&self, name: &str, message: &[u8]) -> Answer {
-        self.send(name, &[], framed(message)).await.unwrap()
+    pub(super) async fn call_unary(&self, name: &str, message: &[u8]) -> RawGrpcResponse {
+        self.call_raw(name, &[], with_grpc_prefix(message))
+            .await
+            .unwrap()
     }
 
     pub(super) async fn assert_usable(&self) {
         assert_eq!(
-            self.call("Echo", b"still here").await.message(),
+            self.call_unary("Echo", b"still here").await.message(),
             b"still here"
         );
     }
 }
 
-pub(super) async fn collect(response: h2::client::ResponseFuture) -> Result<Answer, h2::Error> {
+pub(super) async fn read_response(
+    response: h2::client::ResponseFuture,
+) -> Result<RawGrpcResponse, h2::Error> {
     let (head, mut body) = response.await?.into_parts();
     let mut data = BytesMut::new();
     while let Some(chunk) = body.data().await {
@@ -211,7 +221,7 @@ pub(super) async fn collect(response: h2::client::ResponseFuture) -> Result<Answ
         body.flow_control().release_capacity(chunk.len())?;
         data.extend_from_slice(&chunk);
     }
-    let trailers = trailers(&mut body).await?;
+    let trailers = read_trailers(&mut body).await?;
     let trailers = if trailers.is_empty() {
         &head.headers
     } else {
@@ -223,7 +233,7 @@ pub(super) async fn collect(response: h2::client::ResponseFuture) -> Result<Answ
             .map_or("", |value| value.to_str().unwrap())
             .to_owned()
     };
-    Ok(Answer {
+    Ok(RawGrpcResponse {
         http_status: head.status.as_u16(),
         code: text("grpc-status"),
         text: text("grpc-message"),
@@ -231,7 +241,7 @@ pub(super) async fn collect(response: h2::client::ResponseFuture) -> Result<Answ
     })
 }
 
-pub(super) async fn trailers(body: &mut RecvStream) -> Result<HeaderMap, h2::Error> {
+pub(super) async fn read_trailers(body: &mut RecvStream) -> Result<HeaderMap, h2::Error> {
     Ok(body.trailers().await?.unwrap_or_default())
 }
 
@@ -250,7 +260,7 @@ pub(super) async fn next_message(body: &mut RecvStream, buffer: &mut BytesMut) -
     }
 }
 
-pub(super) async fn exchange(mut socket: TcpStream, bytes: &[u8]) -> Vec<u8> {
+pub(super) async fn send_and_read_to_end(mut socket: TcpStream, bytes: &[u8]) -> Vec<u8> {
     // Errors are expected if the server has already closed the connection.
     let _ = socket.write_all(bytes).await;
     let mut response = Vec::new();

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{BufMut, Bytes};
 
-use crate::{Body, Call, Code, Credit, Method, MethodKind, ReplySink};
+use crate::{Call, Code, GrpcMethod, MethodKind, ReplyBody, ReplySink, RequestPermit};
 use crate::{RequestStream, Service, Status, StreamSink, Turn};
 
-const METHODS: [Method; 9] = [
+const METHODS: [GrpcMethod; 9] = [
     method("/test.Echo/Echo", MethodKind::Unary),
     method("/test.Echo/Thread", MethodKind::Unary),
     method("/test.Echo/Hold", MethodKind::Unary),
@@ -21,8 +21,8 @@ const METHODS: [Method; 9] = [
     method("/test.Echo/Greedy", MethodKind::Bidi),
 ];
 
-const fn method(path: &'static str, kind: MethodKind) -> Method {
-    Method { path, kind }
+const fn method(path: &'static str, kind: MethodKind) -> GrpcMethod {
+    GrpcMethod { path, kind }
 }
 
 /// Message size of `Flood`.
@@ -32,84 +32,88 @@ pub(super) const FLOOD_MESSAGE_BYTES: usize = 10_000;
 pub(super) const HERE_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
-pub(crate) struct Seen {
+pub(crate) struct RecordedCalls {
     /// Sinks of `Hold`, in order.
     pub(super) held: Mutex<Vec<(Call, ReplySink)>>,
     /// Request permits that `Greedy` holds on to.
-    pub(super) credits: Mutex<Vec<Credit>>,
+    pub(super) credits: Mutex<Vec<RequestPermit>>,
     /// Bytes that `Flood` has sent.
-    pub(super) flooded: AtomicUsize,
+    pub(super) flooded_bytes: AtomicUsize,
     /// Number of replies that `Here` has encoded.
-    pub(super) ran_here: AtomicUsize,
-    pub(super) room_calls: AtomicUsize,
+    pub(super) replies_encoded: AtomicUsize,
+    pub(super) capacity_callbacks: AtomicUsize,
     pub(super) finished: AtomicUsize,
     pub(super) closed: AtomicUsize,
 }
 
 /// Echoes in several ways; `Thread` answers from a thread of its own.
-pub(crate) struct Echo {
-    pub(crate) seen: Arc<Seen>,
+pub(crate) struct EchoService {
+    pub(crate) recorded: Arc<RecordedCalls>,
     thread: mpsc::Sender<(Bytes, ReplySink)>,
 }
 
-impl Echo {
+impl EchoService {
     pub(crate) fn new() -> Self {
         let (thread, requests) = mpsc::channel::<(Bytes, ReplySink)>();
         std::thread::spawn(move || {
             for (message, reply) in requests {
-                reply.send(Ok(Body::from_encoded(message)));
+                reply.send(Ok(ReplyBody::from_encoded(message)));
             }
         });
         Self {
-            seen: Arc::default(),
+            recorded: Arc::default(),
             thread,
         }
     }
 }
 
-impl Service for Echo {
-    fn methods(&self) -> &[Method] {
+impl Service for EchoService {
+    fn methods(&self) -> &[GrpcMethod] {
         &METHODS
     }
 
-    fn unary(&self, _turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
-        match call.method.names().1 {
-            "Echo" if call.metadata.text("fail").is_some() => {
+    fn handle_unary(&self, _turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
+        match call.method.service_and_method_name().1 {
+            "Echo" if call.metadata.get_str("fail").is_some() => {
                 reply.send(Err(Status::new(Code::Unavailable, "etcdserver: 100% gone")));
             }
-            "Echo" => reply.send(Ok(Body::from_encoded(message))),
+            "Echo" => reply.send(Ok(ReplyBody::from_encoded(message))),
             "Thread" => self.thread.send((message, reply)).unwrap(),
-            "Hold" => self.seen.held.lock().unwrap().push((call, reply)),
+            "Hold" => self.recorded.held.lock().unwrap().push((call, reply)),
             "Large" => {
                 let length: usize = std::str::from_utf8(&message).unwrap().parse().unwrap();
-                reply.run(move || Ok(Body::encode(length, |buffer| buffer.put_bytes(7, length))));
+                reply.send_deferred(move || {
+                    Ok(ReplyBody::encode(length, |buffer| {
+                        buffer.put_bytes(7, length)
+                    }))
+                });
             }
             "Here" => {
-                let seen = Arc::clone(&self.seen);
+                let seen = Arc::clone(&self.recorded);
                 let work = move || {
-                    seen.ran_here.fetch_add(1, Ordering::SeqCst);
-                    Ok(Body::encode(HERE_BYTES, |buffer| {
+                    seen.replies_encoded.fetch_add(1, Ordering::SeqCst);
+                    Ok(ReplyBody::encode(HERE_BYTES, |buffer| {
                         buffer.put_bytes(7, HERE_BYTES);
                     }))
                 };
                 if message == "queued" {
-                    reply.run(work);
+                    reply.send_deferred(work);
                 } else {
-                    reply.run_here(work);
+                    reply.send_inline_or_defer(work);
                 }
             }
             _ => drop(reply),
         }
     }
 
-    fn stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
+    fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
         let mut stream = EchoStream {
-            name: call.method.names().1,
-            seen: Arc::clone(&self.seen),
+            name: call.method.service_and_method_name().1,
+            seen: Arc::clone(&self.recorded),
             replies,
         };
         if stream.name == "Flood" {
-            stream.flood();
+            stream.send_until_full();
         }
         Box::new(stream)
     }
@@ -117,50 +121,50 @@ impl Service for Echo {
 
 struct EchoStream {
     name: &'static str,
-    seen: Arc<Seen>,
+    seen: Arc<RecordedCalls>,
     replies: StreamSink,
 }
 
 impl EchoStream {
-    fn flood(&mut self) {
-        while !self.replies.room().is_empty() {
-            let body = Body::encode(FLOOD_MESSAGE_BYTES, |buffer| {
+    fn send_until_full(&mut self) {
+        while !self.replies.capacity().is_exhausted() {
+            let body = ReplyBody::encode(FLOOD_MESSAGE_BYTES, |buffer| {
                 buffer.put_bytes(1, FLOOD_MESSAGE_BYTES);
             });
             self.replies.send(body);
             self.seen
-                .flooded
+                .flooded_bytes
                 .fetch_add(FLOOD_MESSAGE_BYTES, Ordering::SeqCst);
         }
     }
 }
 
 impl RequestStream for EchoStream {
-    fn message(&mut self, _turn: &mut Turn, message: Bytes, credit: Credit) {
+    fn on_message(&mut self, _turn: &mut Turn, message: Bytes, credit: RequestPermit) {
         match self.name {
             "Greedy" => self.seen.credits.lock().unwrap().push(credit),
             "Bidi" if message == "fail" => {
                 self.replies
                     .finish(Err(Status::new(Code::OutOfRange, "told to fail")));
             }
-            "Bidi" => self.replies.send(Body::from_encoded(message)),
+            "Bidi" => self.replies.send(ReplyBody::from_encoded(message)),
             _ => {}
         }
     }
 
-    fn finished(&mut self, _turn: &mut Turn) {
+    fn on_half_close(&mut self, _turn: &mut Turn) {
         self.seen.finished.fetch_add(1, Ordering::SeqCst);
         if self.name == "Bidi" {
             self.replies.finish(Ok(()));
         }
     }
 
-    fn room(&mut self) {
-        self.seen.room_calls.fetch_add(1, Ordering::SeqCst);
-        self.flood();
+    fn on_send_capacity(&mut self) {
+        self.seen.capacity_callbacks.fetch_add(1, Ordering::SeqCst);
+        self.send_until_full();
     }
 
-    fn closed(&mut self) {
+    fn on_close(&mut self) {
         assert!(self.replies.is_closed());
         self.seen.closed.fetch_add(1, Ordering::SeqCst);
     }

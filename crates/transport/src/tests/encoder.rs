@@ -14,19 +14,19 @@ const ENTRY_BYTES: usize = 32;
 pub(super) const TABLE_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Style {
+pub(super) struct FieldEncoding {
     /// 0: incremental indexing, 1: without indexing, 2: never indexed.
     pub(super) literal: usize,
     /// Whether a reference to the whole field is used where the table has one.
-    pub(super) refer: bool,
+    pub(super) use_index: bool,
     pub(super) huffman: bool,
     /// Whether a name of the static table is spelled out.
-    pub(super) spell: bool,
+    pub(super) literal_name: bool,
 }
 
 /// How a header block is split into frames.
 #[derive(Clone, Debug)]
-pub(super) struct Framing {
+pub(super) struct HeaderFraming {
     pub(super) fragment_bytes: usize,
     pub(super) padding: Option<u8>,
     pub(super) priority: bool,
@@ -36,19 +36,19 @@ pub(super) struct Framing {
 
 /// The headers of a request and how to encode them.
 #[derive(Clone, Debug)]
-pub(super) struct Request {
+pub(super) struct RequestSpec {
     pub(super) authority: &'static str,
     pub(super) fields: Vec<(&'static str, String)>,
-    pub(super) styles: Vec<Style>,
-    pub(super) framing: Framing,
+    pub(super) styles: Vec<FieldEncoding>,
+    pub(super) framing: HeaderFraming,
 }
 
-pub(super) struct Encoder {
+pub(super) struct ClientHpackEncoder {
     table: VecDeque<(String, String)>,
     table_bytes_max: usize,
 }
 
-impl Encoder {
+impl ClientHpackEncoder {
     pub(super) fn new() -> Self {
         Self {
             table: VecDeque::new(),
@@ -69,11 +69,11 @@ impl Encoder {
         hpack::write_integer(0x20, 5, bytes, block);
     }
 
-    fn field(&mut self, name: &str, value: &str, style: Style, block: &mut Vec<u8>) {
+    fn encode_field(&mut self, name: &str, value: &str, style: FieldEncoding, block: &mut Vec<u8>) {
         const STATIC_ENTRIES: usize = 61;
         let known = self.table.iter().position(|(n, v)| n == name && v == value);
         if let Some(position) = known
-            && style.refer
+            && style.use_index
         {
             return hpack::write_integer(0x80, 7, STATIC_ENTRIES + 1 + position, block);
         }
@@ -84,7 +84,7 @@ impl Encoder {
             ":scheme" => 6,
             _ => 0,
         };
-        let index = if style.spell { 0 } else { index };
+        let index = if style.literal_name { 0 } else { index };
         let (mark, bits) = [(0x40, 6), (0x00, 4), (0x10, 4)][style.literal];
         hpack::write_integer(mark, bits, index, block);
         let write = if style.huffman {
@@ -103,7 +103,7 @@ impl Encoder {
     }
 
     /// The frames of a request without a body.
-    pub(super) fn request(&mut self, request: &Request, stream: u32) -> Vec<u8> {
+    pub(super) fn encode_request(&mut self, request: &RequestSpec, stream: u32) -> Vec<u8> {
         let mut block = Vec::new();
         if let Some(bytes) = request.framing.table_bytes {
             self.resize(bytes, &mut block);
@@ -121,14 +121,14 @@ impl Encoder {
             .map(|(name, value)| (*name, value.as_str()));
         for (name, value) in pseudo.into_iter().chain(fields) {
             let style = styles.next().copied().unwrap();
-            self.field(name, value, style, &mut block);
+            self.encode_field(name, value, style, &mut block);
         }
-        request.framing.cut(&block, stream)
+        request.framing.split_into_frames(&block, stream)
     }
 }
 
-impl Framing {
-    fn cut(&self, block: &[u8], stream: u32) -> Vec<u8> {
+impl HeaderFraming {
+    fn split_into_frames(&self, block: &[u8], stream: u32) -> Vec<u8> {
         let mut frames = Vec::new();
         let mut fragments = block.chunks(self.fragment_bytes).peekable();
         let mut kind = HEADERS;

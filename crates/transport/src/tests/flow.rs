@@ -5,32 +5,34 @@ use std::sync::atomic::Ordering;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::client::{collect, framed, next_message, run, start, wait_until};
+use super::client::{
+    block_on_with_timeout, next_message, read_response, start_server, wait_until, with_grpc_prefix,
+};
 use super::echo::{FLOOD_MESSAGE_BYTES, HERE_BYTES};
 use super::encoder::frame;
 use crate::connection::UNSENT_BYTES_MAX;
 use crate::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS};
-use crate::{Body, Capacity, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX};
+use crate::{ReplyBody, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, SendCapacity};
 use crate::{STREAM_REQUESTS_MAX, StreamSink};
 
 /// Bytes of a stream beyond its reply queue: the client's window plus the send buffer.
-const BELOW_BYTES: usize = 64 * 1024 + 128 * 1024;
+const HTTP2_BUFFERED_BYTES: usize = 64 * 1024 + 128 * 1024;
 
 #[test]
-fn stream_that_never_reads_costs_bounded_memory() {
-    run(async {
-        let server = start(|_| {});
+fn unread_stream_uses_bounded_memory() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
-        let (response, mut body) = client.begin("Flood", &[]).await.unwrap();
-        body.send_data(framed(b""), true).unwrap();
+        let (response, mut body) = client.start_call("Flood", &[]).await.unwrap();
+        body.send_data(with_grpc_prefix(b""), true).unwrap();
         let mut replies = response.await.unwrap().into_body();
         // Other clients are still served. This client's connection window is exhausted.
         let other = server.connect().await;
         for _ in 0..100 {
             other.assert_usable().await;
         }
-        let flooded = server.seen.flooded.load(Ordering::SeqCst);
-        let bound = STREAM_QUEUED_BYTES_MAX + BELOW_BYTES + 2 * FLOOD_MESSAGE_BYTES;
+        let flooded = server.recorded.flooded_bytes.load(Ordering::SeqCst);
+        let bound = STREAM_QUEUED_BYTES_MAX + HTTP2_BUFFERED_BYTES + 2 * FLOOD_MESSAGE_BYTES;
         assert!(
             flooded >= STREAM_QUEUED_BYTES_MAX && flooded <= bound,
             "{flooded}"
@@ -41,23 +43,23 @@ fn stream_that_never_reads_costs_bounded_memory() {
             let message = next_message(&mut replies, &mut left).await.unwrap();
             assert_eq!(message.len(), FLOOD_MESSAGE_BYTES);
         }
-        assert!(server.seen.room_calls.load(Ordering::SeqCst) > 1);
+        assert!(server.recorded.capacity_callbacks.load(Ordering::SeqCst) > 1);
         drop((replies, body));
-        wait_until(|| server.seen.closed.load(Ordering::SeqCst) == 1).await;
+        wait_until(|| server.recorded.closed.load(Ordering::SeqCst) == 1).await;
         client.assert_usable().await;
     });
 }
 
 #[test]
-fn large_answers_wait_for_their_reader_and_reads_behind_them_are_put_off() {
-    run(async {
-        let server = start(|_| {});
+fn replies_beyond_the_unsent_limit_are_eventually_delivered() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
         let mut pending = Vec::new();
         for _ in 0..60 {
-            let (response, mut body) = client.begin("Large", &[]).await.unwrap();
-            body.send_data(framed(b"1000000"), true).unwrap();
-            pending.push(tokio::spawn(collect(response)));
+            let (response, mut body) = client.start_call("Large", &[]).await.unwrap();
+            body.send_data(with_grpc_prefix(b"1000000"), true).unwrap();
+            pending.push(tokio::spawn(read_response(response)));
         }
         for answer in pending {
             assert_eq!(answer.await.unwrap().unwrap().message().len(), 1_000_000);
@@ -66,18 +68,18 @@ fn large_answers_wait_for_their_reader_and_reads_behind_them_are_put_off() {
 }
 
 #[test]
-fn answers_made_at_once_are_no_more_than_may_wait() {
-    run(async {
-        let server = start(|_| {});
+fn inline_replies_respect_the_unsent_limit() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let (client, other) = (server.connect().await, server.connect().await);
         let mut responses = Vec::new();
         for _ in 0..60 {
-            let (response, mut body) = client.begin("Here", &[]).await.unwrap();
-            body.send_data(framed(b""), true).unwrap();
+            let (response, mut body) = client.start_call("Here", &[]).await.unwrap();
+            body.send_data(with_grpc_prefix(b""), true).unwrap();
             responses.push(response);
         }
         // The client does not read, so the replies pile up.
-        let encoded = || server.seen.ran_here.load(Ordering::SeqCst);
+        let encoded = || server.recorded.replies_encoded.load(Ordering::SeqCst);
         while encoded() * HERE_BYTES <= UNSENT_BYTES_MAX {
             other.assert_usable().await;
         }
@@ -89,7 +91,7 @@ fn answers_made_at_once_are_no_more_than_may_wait() {
         );
         let reading: Vec<_> = responses
             .into_iter()
-            .map(|response| tokio::spawn(collect(response)))
+            .map(|response| tokio::spawn(read_response(response)))
             .collect();
         for answer in reading {
             let answer = answer.await.unwrap().unwrap();
@@ -105,107 +107,115 @@ fn answers_made_at_once_are_no_more_than_may_wait() {
 fn reply_limit_holds_for_any_order_of_reads() {
     const FIRST: &[u8] = b"\x83\x86\x44\x0f/test.Echo/Here\x5f\x10application/grpc";
     const INDEXED: &[u8] = b"\x83\x86\xbf\xbe";
-    run(async {
+    block_on_with_timeout(async {
         for queued in [0, 16] {
-            let server = start(|_| {});
+            let server = start_server(|_| {});
             let mut bytes = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
             for call in 0..60 {
                 let block = if call == 0 { FIRST } else { INDEXED };
-                let message = framed(if call < queued { b"queued" } else { b"" });
+                let message = with_grpc_prefix(if call < queued { b"queued" } else { b"" });
                 bytes.extend(frame(HEADERS, END_HEADERS, 2 * call + 1, block));
                 bytes.extend(frame(DATA, END_STREAM, 2 * call + 1, &message));
             }
-            let mut socket = server.raw().await;
+            let mut socket = server.connect_tcp().await;
             socket.write_all(&bytes).await.unwrap();
             // The server writes only after it has handled everything that it has read.
             socket.read_u8().await.unwrap();
-            let encoded = || server.seen.ran_here.load(Ordering::SeqCst);
+            let encoded = || server.recorded.replies_encoded.load(Ordering::SeqCst);
             wait_until(|| encoded() * HERE_BYTES > UNSENT_BYTES_MAX).await;
-            assert_eq!(encoded(), UNSENT_BYTES_MAX / HERE_BYTES + 1, "{queued} queued");
+            assert_eq!(
+                encoded(),
+                UNSENT_BYTES_MAX / HERE_BYTES + 1,
+                "{queued} queued"
+            );
         }
     });
 }
 
 #[test]
-fn requests_beyond_the_credit_wait_in_the_connection() {
-    run(async {
-        let server = start(|_| {});
+fn stream_requests_beyond_the_limit_wait_for_permits() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
-        let (_response, mut requests) = client.begin("Greedy", &[]).await.unwrap();
+        let (_response, mut requests) = client.start_call("Greedy", &[]).await.unwrap();
         let sent = STREAM_REQUESTS_MAX + 50;
         for _ in 0..sent {
-            requests.send_data(framed(b"request"), false).unwrap();
+            requests
+                .send_data(with_grpc_prefix(b"request"), false)
+                .unwrap();
         }
         requests.send_data(Bytes::new(), true).unwrap();
-        wait_until(|| server.seen.credits.lock().unwrap().len() >= STREAM_REQUESTS_MAX).await;
+        wait_until(|| server.recorded.credits.lock().unwrap().len() >= STREAM_REQUESTS_MAX).await;
         client.assert_usable().await;
-        let credits = std::mem::take(&mut *server.seen.credits.lock().unwrap());
+        let credits = std::mem::take(&mut *server.recorded.credits.lock().unwrap());
         assert_eq!(credits.len(), STREAM_REQUESTS_MAX);
-        assert_eq!(server.seen.finished.load(Ordering::SeqCst), 0);
+        assert_eq!(server.recorded.finished.load(Ordering::SeqCst), 0);
         drop(credits);
-        while server.seen.finished.load(Ordering::SeqCst) == 0 {
+        while server.recorded.finished.load(Ordering::SeqCst) == 0 {
             client.assert_usable().await;
         }
-        assert_eq!(server.seen.credits.lock().unwrap().len(), 50);
+        assert_eq!(server.recorded.credits.lock().unwrap().len(), 50);
     });
 }
 
 /// Leaking the unconsumed bytes of failed streams would eventually stall the connection.
 #[test]
 fn failed_streams_return_their_bytes_to_the_connection_window() {
-    run(async {
-        let server = start(|_| {});
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
         let invalid = Bytes::from(vec![0xff; 16_000]);
         for _ in 0..300 {
-            let answer = client.send("Bidi", &[], invalid.clone()).await.unwrap();
+            let answer = client.call_raw("Bidi", &[], invalid.clone()).await.unwrap();
             assert_eq!(answer.code, "8");
         }
     });
 }
 
 #[test]
-fn room_counts_down_and_is_none_when_either_limit_is_reached() {
-    let full = Capacity {
+fn send_capacity_is_zero_at_byte_or_message_limit() {
+    let full = SendCapacity {
         bytes: 0,
         messages: 0,
     };
-    let (sink, output) = StreamSink::detached();
-    let all = Capacity {
+    let (sink, output) = StreamSink::channel();
+    let all = SendCapacity {
         bytes: STREAM_QUEUED_BYTES_MAX,
         messages: STREAM_QUEUED_MESSAGES_MAX,
     };
-    assert_eq!(sink.room(), all);
-    sink.send(Body::from_encoded(Bytes::from_static(b"12345")));
-    let less = Capacity {
+    assert_eq!(sink.capacity(), all);
+    sink.send(ReplyBody::from_encoded(Bytes::from_static(b"12345")));
+    let less = SendCapacity {
         bytes: all.bytes - 10,
         messages: all.messages - 1,
     };
-    assert_eq!(sink.room(), less);
-    sink.send(Body::from_encoded(vec![0; STREAM_QUEUED_BYTES_MAX].into()));
-    assert_eq!(sink.room(), full);
-    assert_eq!(output.take().unwrap().unwrap(), "12345");
+    assert_eq!(sink.capacity(), less);
+    sink.send(ReplyBody::from_encoded(
+        vec![0; STREAM_QUEUED_BYTES_MAX].into(),
+    ));
+    assert_eq!(sink.capacity(), full);
+    assert_eq!(output.try_recv().unwrap().unwrap(), "12345");
     assert_eq!(
-        output.take().unwrap().unwrap().len(),
+        output.try_recv().unwrap().unwrap().len(),
         STREAM_QUEUED_BYTES_MAX
     );
-    assert_eq!(sink.room(), all);
+    assert_eq!(sink.capacity(), all);
     for _ in 0..STREAM_QUEUED_MESSAGES_MAX {
-        sink.send(Body::from_encoded(Bytes::new()));
+        sink.send(ReplyBody::from_encoded(Bytes::new()));
     }
-    assert_eq!(sink.room(), full);
+    assert_eq!(sink.capacity(), full);
     output.close();
     assert!(sink.is_closed());
-    assert!(output.take().is_none());
+    assert!(output.try_recv().is_none());
 }
 
 #[test]
-fn sink_dropped_without_an_end_ends_with_internal() {
-    let (sink, output) = StreamSink::detached();
+fn dropping_unfinished_sink_fails_stream_with_internal() {
+    let (sink, output) = StreamSink::channel();
     let twin = sink.clone();
     drop(sink);
-    assert!(output.take().is_none());
+    assert!(output.try_recv().is_none());
     drop(twin);
-    let status = output.take().unwrap().unwrap_err().unwrap_err();
+    let status = output.try_recv().unwrap().unwrap_err().unwrap_err();
     assert_eq!(status.code(), crate::Code::Internal);
 }

@@ -5,14 +5,16 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::client::{HANG, exchange, framed, run, start};
+use super::client::{
+    TEST_TIMEOUT, block_on_with_timeout, send_and_read_to_end, start_server, with_grpc_prefix,
+};
 use crate::frames::PREFACE;
 
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 const SETTINGS_ACK: &[u8] = &[0, 0, 0, 4, 1, 0, 0, 0, 0];
 const PING: &[u8] = &[0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
 
-fn opened(frames: &[u8], times: usize) -> Vec<u8> {
+fn preface_then_repeated(frames: &[u8], times: usize) -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();
     bytes.extend_from_slice(SETTINGS);
     for _ in 0..times {
@@ -26,10 +28,10 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 }
 
 #[test]
-fn rubbish_closes_the_connection_and_nothing_else() {
-    run(async {
+fn garbage_input_closes_only_its_own_connection() {
+    block_on_with_timeout(async {
         // Long enough for a well-behaved client on a loaded machine.
-        let server = start(|settings| settings.sniff_timeout = Duration::from_secs(3));
+        let server = start_server(|settings| settings.sniff_timeout = Duration::from_secs(3));
         let client = server.connect().await;
         client.assert_usable().await;
         let cases: &[&[u8]] = &[
@@ -45,7 +47,10 @@ fn rubbish_closes_the_connection_and_nothing_else() {
         ];
         let mut exchanges = Vec::new();
         for bytes in cases {
-            exchanges.push((bytes, tokio::spawn(exchange(server.raw().await, bytes))));
+            exchanges.push((
+                bytes,
+                tokio::spawn(send_and_read_to_end(server.connect_tcp().await, bytes)),
+            ));
         }
         for (bytes, answer) in exchanges {
             let answer = answer.await.unwrap();
@@ -57,8 +62,8 @@ fn rubbish_closes_the_connection_and_nothing_else() {
 
 #[test]
 fn broken_frames_close_their_connection() {
-    run(async {
-        let server = start(|_| {});
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let cases: &[&[u8]] = &[
             // Oversized frame, data on an idle stream, invalid header block, short ping.
             &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1],
@@ -67,7 +72,9 @@ fn broken_frames_close_their_connection() {
             &[0, 0, 3, 6, 0, 0, 0, 0, 0, 1, 2, 3],
         ];
         for frame in cases {
-            let answer = exchange(server.raw().await, &opened(frame, 1)).await;
+            let answer =
+                send_and_read_to_end(server.connect_tcp().await, &preface_then_repeated(frame, 1))
+                    .await;
             // Type 7 is GOAWAY.
             assert!(
                 contains(&answer, &[7, 0, 0, 0, 0, 0]),
@@ -80,55 +87,59 @@ fn broken_frames_close_their_connection() {
 }
 
 #[test]
-fn client_that_pings_too_often_is_sent_away() {
-    run(async {
-        let server = start(|_| {});
-        let answer = exchange(server.raw().await, &opened(PING, 100)).await;
+fn client_that_pings_too_often_is_disconnected() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
+        let answer = send_and_read_to_end(
+            server.connect_tcp().await,
+            &preface_then_repeated(PING, 100),
+        )
+        .await;
         assert!(contains(&answer, b"\0\0\0\x0btoo_many_pings"));
-        let server = start(|settings| settings.keepalive_min_time = Duration::ZERO);
+        let server = start_server(|settings| settings.keepalive_min_time = Duration::ZERO);
         let client = server.connect().await;
         client.assert_usable().await;
     });
 }
 
 #[test]
-fn flood_of_settings_is_answered_without_growth() {
-    run(async {
-        let server = start(|_| {});
-        let mut bytes = opened(SETTINGS, 10_000);
+fn server_survives_a_settings_flood() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
+        let mut bytes = preface_then_repeated(SETTINGS, 10_000);
         // An invalid frame makes the server close the connection.
         bytes.extend_from_slice(&[0, 0, 3, 6, 0, 0, 0, 0, 0, 1, 2, 3]);
-        let answer = exchange(server.raw().await, &bytes).await;
+        let answer = send_and_read_to_end(server.connect_tcp().await, &bytes).await;
         assert!(contains(&answer, SETTINGS_ACK));
         server.connect().await.assert_usable().await;
     });
 }
 
 #[test]
-fn flood_of_resets_leaves_the_server_alive() {
-    run(async {
-        let server = start(|_| {});
+fn server_survives_a_reset_flood() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
         let attacker = server.connect().await;
         for _ in 0..20_000 {
-            let Ok((response, mut body)) = attacker.begin("Hold", &[]).await else {
+            let Ok((response, mut body)) = attacker.start_call("Hold", &[]).await else {
                 break;
             };
             // The attacker's connection may be gone by now.
-            let _ = body.send_data(framed(b"x"), true);
+            let _ = body.send_data(with_grpc_prefix(b"x"), true);
             drop(response);
         }
         client.assert_usable().await;
-        let held = std::mem::take(&mut *server.seen.held.lock().unwrap());
+        let held = std::mem::take(&mut *server.recorded.held.lock().unwrap());
         drop(held);
         server.connect().await.assert_usable().await;
     });
 }
 
 #[test]
-fn too_large_headers_are_refused_and_the_connection_stays() {
-    run(async {
-        let server = start(|_| {});
+fn oversized_headers_are_rejected_without_closing_connection() {
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         let client = server.connect().await;
         let large = "x".repeat(15_000);
         let names: Vec<String> = (0..20).map(|number| format!("large-{number}")).collect();
@@ -136,7 +147,10 @@ fn too_large_headers_are_refused_and_the_connection_stays() {
             .iter()
             .map(|name| (name.as_str(), large.as_str()))
             .collect();
-        match client.send("Echo", &headers, framed(b"x")).await {
+        match client
+            .call_raw("Echo", &headers, with_grpc_prefix(b"x"))
+            .await
+        {
             Ok(answer) => assert_eq!(answer.http_status, 431),
             // The refusal may be a reset.
             Err(error) => assert!(error.is_reset(), "{error}"),
@@ -145,11 +159,14 @@ fn too_large_headers_are_refused_and_the_connection_stays() {
     });
 }
 
-async fn answer_pings(mut socket: TcpStream, count: usize) {
+async fn acknowledge_pings(mut socket: TcpStream, count: usize) {
     const HEAD_BYTES: usize = 9;
     const PING_KIND: u8 = 6;
     const ACK: u8 = 1;
-    socket.write_all(&opened(b"", 0)).await.unwrap();
+    socket
+        .write_all(&preface_then_repeated(b"", 0))
+        .await
+        .unwrap();
     let mut answered = 0;
     while answered < count {
         let mut head = [0; HEAD_BYTES];
@@ -169,29 +186,30 @@ async fn answer_pings(mut socket: TcpStream, count: usize) {
 }
 
 #[test]
-fn dead_client_is_found_by_pings() {
+fn keepalive_disconnects_only_unresponsive_clients() {
     let start_with_timeout = |timeout| {
-        start(move |settings| {
+        start_server(move |settings| {
             settings.keepalive_interval = Duration::from_millis(20);
             settings.keepalive_timeout = timeout;
         })
     };
-    run(async {
+    block_on_with_timeout(async {
         // This client never acknowledges the ping.
         let server = start_with_timeout(Duration::from_millis(20));
-        let answer = exchange(server.raw().await, &opened(b"", 0)).await;
+        let answer =
+            send_and_read_to_end(server.connect_tcp().await, &preface_then_repeated(b"", 0)).await;
         assert!(contains(&answer, &[0, 0, 8, 6, 0, 0, 0, 0, 0]));
         // A responsive client stays connected. The timeout is generous for loaded machines.
-        let server = start_with_timeout(HANG);
-        answer_pings(server.raw().await, 10).await;
+        let server = start_with_timeout(TEST_TIMEOUT);
+        acknowledge_pings(server.connect_tcp().await, 10).await;
         server.connect().await.assert_usable().await;
     });
 }
 
 #[test]
-fn streams_over_the_limit_are_refused() {
-    run(async {
-        let server = start(|settings| settings.max_concurrent_streams = 2);
+fn stream_limit_is_advertised_to_the_client() {
+    block_on_with_timeout(async {
+        let server = start_server(|settings| settings.max_concurrent_streams = 2);
         let client = server.connect().await;
         client.assert_usable().await;
         assert_eq!(client.sender.current_max_send_streams(), 2);

@@ -4,12 +4,14 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 use proptest::sample::{Index, select};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::client::{framed, run, start};
-use super::echo::Echo;
-use super::encoder::{Encoder, Framing, Request, Style, TABLE_BYTES, frame};
+use super::client::{block_on_with_timeout, start_server, with_grpc_prefix};
+use super::echo::EchoService;
+use super::encoder::{
+    ClientHpackEncoder, FieldEncoding, HeaderFraming, RequestSpec, TABLE_BYTES, frame,
+};
 use crate::frames::{DATA, END_STREAM, PREFACE, SETTINGS};
-use crate::head::Head;
-use crate::http2::{Event, Http2};
+use crate::head::ParsedHeaders;
+use crate::http2::{Http2Event, Http2Session};
 use crate::routes::Routes;
 
 /// Authorities that real clients send, and more extreme ones. Only the first three are valid in URIs.
@@ -25,14 +27,14 @@ const AUTHORITIES: [&str; 9] = [
     "/",
 ];
 
-fn opening() -> Vec<u8> {
+fn client_preface() -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
 }
 
 /// Feeds `bytes`, split at `cuts`, and returns the metadata of each request.
-fn read(bytes: &[u8], cuts: &[usize]) -> Vec<Vec<(String, String)>> {
-    let routes = Routes::new(&Echo::new());
-    let mut http2 = Http2::new(u32::MAX, false);
+fn decode_request_metadata(bytes: &[u8], cuts: &[usize]) -> Vec<Vec<(String, String)>> {
+    let routes = Routes::new(&EchoService::new());
+    let mut http2 = Http2Session::new(u32::MAX, false);
     let mut requests = Vec::new();
     let mut buffered = Vec::new();
     let mut start = 0;
@@ -40,8 +42,11 @@ fn read(bytes: &[u8], cuts: &[usize]) -> Vec<Vec<(String, String)>> {
         buffered.extend_from_slice(&bytes[start..cut]);
         start = cut;
         let mut rest = &buffered[..];
-        while let Some(event) = http2.next(&mut rest, &routes).expect("the frames are valid") {
-            let Event::Call {
+        while let Some(event) = http2
+            .next_event(&mut rest, &routes)
+            .expect("the frames are valid")
+        {
+            let Http2Event::Call {
                 stream,
                 head,
                 ended,
@@ -49,10 +54,10 @@ fn read(bytes: &[u8], cuts: &[usize]) -> Vec<Vec<(String, String)>> {
             else {
                 panic!("expected a call event");
             };
-            let Head::Call(call) = &*head else {
+            let ParsedHeaders::Call(call) = &*head else {
                 panic!("{head:?}");
             };
-            http2.open(stream, ended, ());
+            http2.accept_stream(stream, ended, ());
             requests.push(call.metadata.to_pairs());
         }
         buffered = rest.to_vec();
@@ -60,8 +65,8 @@ fn read(bytes: &[u8], cuts: &[usize]) -> Vec<Vec<(String, String)>> {
     requests
 }
 
-fn expected(requests: &[Request]) -> Vec<Vec<(String, String)>> {
-    let pairs = |request: &Request| {
+fn expected_metadata(requests: &[RequestSpec]) -> Vec<Vec<(String, String)>> {
+    let pairs = |request: &RequestSpec| {
         let fields = request.fields.iter();
         fields
             .map(|(name, value)| ((*name).to_owned(), value.clone()))
@@ -70,18 +75,18 @@ fn expected(requests: &[Request]) -> Vec<Vec<(String, String)>> {
     requests.iter().map(pairs).collect()
 }
 
-fn style() -> impl Strategy<Value = Style> {
+fn arbitrary_field_encoding() -> impl Strategy<Value = FieldEncoding> {
     (0..3_usize, any::<bool>(), any::<bool>(), any::<bool>()).prop_map(
-        |(literal, refer, huffman, spell)| Style {
+        |(literal, refer, huffman, spell)| FieldEncoding {
             literal,
-            refer,
+            use_index: refer,
             huffman,
-            spell,
+            literal_name: spell,
         },
     )
 }
 
-fn framing() -> impl Strategy<Value = Framing> {
+fn arbitrary_framing() -> impl Strategy<Value = HeaderFraming> {
     let fragment_bytes = prop_oneof![Just(16_000_usize), 20..100_usize];
     let table_bytes = select(vec![
         None,
@@ -97,15 +102,17 @@ fn framing() -> impl Strategy<Value = Framing> {
         any::<bool>(),
         table_bytes,
     )
-        .prop_map(|(fragment_bytes, padding, priority, table_bytes)| Framing {
-            fragment_bytes,
-            padding,
-            priority,
-            table_bytes,
-        })
+        .prop_map(
+            |(fragment_bytes, padding, priority, table_bytes)| HeaderFraming {
+                fragment_bytes,
+                padding,
+                priority,
+                table_bytes,
+            },
+        )
 }
 
-fn request(authorities: &'static [&'static str]) -> impl Strategy<Value = Request> {
+fn arbitrary_request(authorities: &'static [&'static str]) -> impl Strategy<Value = RequestSpec> {
     let name = select(vec![
         "te",
         "x-a",
@@ -115,9 +122,9 @@ fn request(authorities: &'static [&'static str]) -> impl Strategy<Value = Reques
     ]);
     let value = "[ -~]{0,3}|[a-z]{50}|trailers".prop_map(|value: String| value.trim().to_owned());
     let fields = proptest::collection::vec((name, value), 0..6);
-    let styles = proptest::collection::vec(style(), 1..8);
-    (select(authorities), fields, styles, framing()).prop_map(
-        |(authority, fields, styles, framing)| Request {
+    let styles = proptest::collection::vec(arbitrary_field_encoding(), 1..8);
+    (select(authorities), fields, styles, arbitrary_framing()).prop_map(
+        |(authority, fields, styles, framing)| RequestSpec {
             authority,
             fields: fields
                 .into_iter()
@@ -131,11 +138,11 @@ fn request(authorities: &'static [&'static str]) -> impl Strategy<Value = Reques
     )
 }
 
-fn encode(requests: &[Request]) -> Vec<u8> {
-    let mut encoder = Encoder::new();
-    let mut bytes = opening();
+fn encode_requests(requests: &[RequestSpec]) -> Vec<u8> {
+    let mut encoder = ClientHpackEncoder::new();
+    let mut bytes = client_preface();
     for (number, request) in requests.iter().enumerate() {
-        bytes.extend_from_slice(&encoder.request(request, number as u32 * 2 + 1));
+        bytes.extend_from_slice(&encoder.encode_request(request, number as u32 * 2 + 1));
     }
     bytes
 }
@@ -143,35 +150,35 @@ fn encode(requests: &[Request]) -> Vec<u8> {
 proptest! {
     /// Also checks that the two dynamic tables stay in sync.
     #[test]
-    fn what_a_client_wrote_is_read(
-        requests in proptest::collection::vec(request(&AUTHORITIES), 1..12),
+    fn headers_round_trip_with_any_encoding_and_chunking(
+        requests in proptest::collection::vec(arbitrary_request(&AUTHORITIES), 1..12),
         cuts in proptest::collection::vec(any::<Index>(), 0..20),
     ) {
-        let bytes = encode(&requests);
+        let bytes = encode_requests(&requests);
         let frames = bytes.len() - PREFACE.len();
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(frames)).collect();
         cuts.sort_unstable();
-        assert_eq!(read(&bytes[PREFACE.len()..], &cuts), expected(&requests));
+        assert_eq!(decode_request_metadata(&bytes[PREFACE.len()..], &cuts), expected_metadata(&requests));
     }
 
     #[test]
     fn random_frames_never_panic(rest in proptest::collection::vec(any::<u8>(), 0..500)) {
-        let routes = Routes::new(&Echo::new());
-        let mut http2: Http2<()> = Http2::new(u32::MAX, false);
+        let routes = Routes::new(&EchoService::new());
+        let mut http2: Http2Session<()> = Http2Session::new(u32::MAX, false);
         let bytes = [frame(SETTINGS, 0, 0, &[]), rest].concat();
         let mut rest = &bytes[..];
-        while let Ok(Some(_)) = http2.next(&mut rest, &routes) {}
+        while let Ok(Some(_)) = http2.next_event(&mut rest, &routes) {}
     }
 }
 
-const PLAIN: Style = Style {
+const PLAIN: FieldEncoding = FieldEncoding {
     literal: 0,
-    refer: true,
+    use_index: true,
     huffman: true,
-    spell: false,
+    literal_name: false,
 };
 
-const ONE_FRAME: Framing = Framing {
+const ONE_FRAME: HeaderFraming = HeaderFraming {
     fragment_bytes: 16_000,
     padding: None,
     priority: false,
@@ -179,8 +186,8 @@ const ONE_FRAME: Framing = Framing {
 };
 
 /// A gRPC request the way Go clients write it.
-fn ordinary(authority: &'static str) -> Request {
-    Request {
+fn go_client_request(authority: &'static str) -> RequestSpec {
+    RequestSpec {
         authority,
         fields: vec![
             ("content-type", "application/grpc".to_owned()),
@@ -194,21 +201,26 @@ fn ordinary(authority: &'static str) -> Request {
 #[test]
 fn calls_with_any_authority_are_answered() {
     const CALLS: u32 = 3;
-    run(async {
-        let server = start(|_| {});
+    block_on_with_timeout(async {
+        let server = start_server(|_| {});
         for authority in AUTHORITIES {
-            let mut encoder = Encoder::new();
-            let mut socket = server.raw().await;
-            socket.write_all(&opening()).await.unwrap();
+            let mut encoder = ClientHpackEncoder::new();
+            let mut socket = server.connect_tcp().await;
+            socket.write_all(&client_preface()).await.unwrap();
             for stream in (0..CALLS).map(|number| number * 2 + 1) {
-                let mut headers = encoder.request(&ordinary(authority), stream);
+                let mut headers = encoder.encode_request(&go_client_request(authority), stream);
                 // The body follows.
                 headers[4] &= !END_STREAM;
                 socket.write_all(&headers).await.unwrap();
-                let data = frame(DATA, END_STREAM, stream, &framed(authority.as_bytes()));
+                let data = frame(
+                    DATA,
+                    END_STREAM,
+                    stream,
+                    &with_grpc_prefix(authority.as_bytes()),
+                );
                 socket.write_all(&data).await.unwrap();
             }
-            let echo = framed(authority.as_bytes());
+            let echo = with_grpc_prefix(authority.as_bytes());
             let mut answers = Vec::new();
             while answers
                 .windows(echo.len())

@@ -12,12 +12,12 @@ use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::x509::X509Name;
 
 /// Big-endian, without leading zeros.
-pub(super) type Serial = Vec<u8>;
+pub(super) type CertificateSerial = Vec<u8>;
 
 /// The serial number and names of a certificate.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Certificate {
-    pub(super) serial: Serial,
+pub(super) struct CertificateIdentity {
+    pub(super) serial: CertificateSerial,
     /// The last common name of its subject; empty when there is none.
     pub(super) common_name: String,
     /// DNS subject alternative names.
@@ -26,26 +26,26 @@ pub(super) struct Certificate {
     pub(super) addresses: Vec<IpAddr>,
 }
 
-impl Certificate {
+impl CertificateIdentity {
     /// Returns `None` if `der` is not a valid certificate.
-    pub(super) fn read(der: &[u8]) -> Option<Self> {
+    pub(super) fn parse_der(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let mut identity = Self {
-            serial: serial(certificate.raw_serial()),
+            serial: normalize_serial(certificate.raw_serial()),
             common_name: common_name(certificate.subject())?,
             ..Self::default()
         };
         let names = certificate.subject_alternative_name().ok()?;
         for name in names.iter().flat_map(|names| &names.value.general_names) {
-            identity.add(name)?;
+            identity.add_subject_alt_name(name)?;
         }
         Some(identity)
     }
 
-    fn add(&mut self, name: &GeneralName<'_>) -> Option<()> {
+    fn add_subject_alt_name(&mut self, name: &GeneralName<'_>) -> Option<()> {
         match name {
             GeneralName::DNSName(host) => self.hosts.push((*host).to_owned()),
-            GeneralName::IPAddress(bytes) => self.addresses.push(address(bytes)?),
+            GeneralName::IPAddress(bytes) => self.addresses.push(parse_ip_address(bytes)?),
             GeneralName::Invalid(..) => return None,
             _ => {}
         }
@@ -54,13 +54,17 @@ impl Certificate {
 }
 
 /// Returns `None` if `der` is not a valid CRL.
-pub(super) fn revoked(der: &[u8]) -> Option<BTreeSet<Serial>> {
+pub(super) fn parse_revoked_serials(der: &[u8]) -> Option<BTreeSet<CertificateSerial>> {
     let (_, list) = CertificateRevocationList::from_der(der).ok()?;
     let revoked = list.iter_revoked_certificates();
-    Some(revoked.map(|it| serial(it.raw_serial())).collect())
+    Some(
+        revoked
+            .map(|it| normalize_serial(it.raw_serial()))
+            .collect(),
+    )
 }
 
-fn serial(integer: &[u8]) -> Serial {
+fn normalize_serial(integer: &[u8]) -> CertificateSerial {
     let zeros = integer.iter().take_while(|byte| **byte == 0).count();
     integer[zeros..].to_vec()
 }
@@ -75,7 +79,7 @@ fn common_name(subject: &X509Name<'_>) -> Option<String> {
         })
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+fn parse_ip_address(bytes: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     let sixteen = || <[u8; 16]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| sixteen()).ok()
@@ -91,9 +95,13 @@ mod tests {
         KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
     };
 
-    use super::{Certificate, revoked};
+    use super::{CertificateIdentity, parse_revoked_serials};
 
-    fn made(names: &[&str], common_name: &str, serial: &[u8]) -> CertifiedIssuer<'static, KeyPair> {
+    fn self_signed_certificate(
+        names: &[&str],
+        common_name: &str,
+        serial: &[u8],
+    ) -> CertifiedIssuer<'static, KeyPair> {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
         let mut params = CertificateParams::new(names).expect("valid names");
         params
@@ -108,7 +116,7 @@ mod tests {
         CertifiedIssuer::self_signed(params, key).expect("sign certificate")
     }
 
-    fn list(serials: &[&[u8]]) -> Vec<u8> {
+    fn crl_with_serials(serials: &[&[u8]]) -> Vec<u8> {
         let revoked = |serial: &&[u8]| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),
             revocation_time: date_time_ymd(2026, 1, 1),
@@ -123,23 +131,23 @@ mod tests {
             revoked_certs: serials.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let issuer = made(&[], "ca", &[1]);
+        let issuer = self_signed_certificate(&[], "ca", &[1]);
         let list = params.signed_by(&issuer).expect("sign CRL");
         list.der().to_vec()
     }
 
     #[test]
-    fn a_certificate_tells_its_names() {
-        let certificate = made(
+    fn parses_certificate_names_and_serial() {
+        let certificate = self_signed_certificate(
             &["a.example", "*.b.example", "10.0.0.1", "::1"],
             "n\u{e4}me",
             &[0x81, 2, 3],
         );
-        let read = Certificate::read(certificate.der()).expect("valid certificate");
+        let read = CertificateIdentity::parse_der(certificate.der()).expect("valid certificate");
         let addresses: [IpAddr; 2] = ["10.0.0.1", "::1"].map(|text| text.parse().expect(text));
         assert_eq!(
             read,
-            Certificate {
+            CertificateIdentity {
                 serial: vec![0x81, 2, 3],
                 common_name: "n\u{e4}me".to_owned(),
                 hosts: vec!["a.example".to_owned(), "*.b.example".to_owned()],
@@ -149,38 +157,45 @@ mod tests {
     }
 
     #[test]
-    fn a_list_tells_what_was_revoked() {
-        let read = revoked(&list(&[&[0, 0x81, 2], &[7]])).expect("valid CRL");
+    fn parses_crl_serials_and_rejects_invalid_crls() {
+        let read =
+            parse_revoked_serials(&crl_with_serials(&[&[0, 0x81, 2], &[7]])).expect("valid CRL");
         assert_eq!(
             read.into_iter().collect::<Vec<_>>(),
             [vec![7], vec![0x81, 2]]
         );
-        assert!(revoked(&list(&[])).is_some_and(|read| read.is_empty()));
+        assert!(parse_revoked_serials(&crl_with_serials(&[])).is_some_and(|read| read.is_empty()));
         // Certificates and CRLs are not mistaken for each other.
-        assert_eq!(revoked(made(&["a"], "a", &[1]).der()), None);
-        assert_eq!(Certificate::read(&list(&[&[1]])), None);
+        assert_eq!(
+            parse_revoked_serials(self_signed_certificate(&["a"], "a", &[1]).der()),
+            None
+        );
+        assert_eq!(
+            CertificateIdentity::parse_der(&crl_with_serials(&[&[1]])),
+            None
+        );
         // Accepting a truncated CRL would admit revoked clients.
-        let whole = list(&[&[1], &[2]]);
+        let whole = crl_with_serials(&[&[1], &[2]]);
         for bytes in 0..whole.len() {
-            assert_eq!(revoked(&whole[..bytes]), None, "{bytes}");
+            assert_eq!(parse_revoked_serials(&whole[..bytes]), None, "{bytes}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(
+        fn corrupt_certificates_and_crls_never_panic(
             at in 0_usize..600,
             byte: u8,
             rubbish: Vec<u8>,
         ) {
-            let mut bytes = made(&["a.example", "10.0.0.1"], "a", &[1]).der().to_vec();
+            let mut bytes = self_signed_certificate(&["a.example", "10.0.0.1"], "a", &[1]).der().to_vec();
             if let Some(place) = bytes.get_mut(at) {
                 *place = byte;
             }
-            let _ = Certificate::read(&bytes);
-            let _ = Certificate::read(&rubbish);
-            let _ = revoked(&bytes);
-            let _ = revoked(&rubbish);
+            let _ = CertificateIdentity::parse_der(&bytes);
+            let _ = CertificateIdentity::parse_der(&rubbish);
+            let _ = parse_revoked_serials(&bytes);
+            let _ = parse_revoked_serials(&rubbish);
         }
     }
 }

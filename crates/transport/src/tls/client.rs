@@ -14,15 +14,15 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::pair::Pair;
-use super::protocols::Protocols;
+use super::pair::ReloadingCertResolver;
+use super::protocols::VersionsAndSuites;
 use super::reload::Reloadable;
-use super::{Allowed, HANDSHAKE_TIMEOUT, TlsError, TlsOptions};
+use super::{AllowedCertNames, HANDSHAKE_TIMEOUT, TlsError, TransportTlsOptions};
 
 /// TLS configuration for outgoing connections.
 #[derive(Debug, Default)]
 pub struct TlsClient {
-    options: TlsOptions,
+    options: TransportTlsOptions,
     /// Built on first use, so that a member without TLS never loads the system CAs.
     config: OnceLock<Reloadable<ClientConfig>>,
 }
@@ -30,7 +30,7 @@ pub struct TlsClient {
 impl TlsClient {
     /// Creates a client that loads its files on first use.
     #[must_use]
-    pub fn new(options: TlsOptions) -> Self {
+    pub fn new(options: TransportTlsOptions) -> Self {
         Self {
             options,
             config: OnceLock::new(),
@@ -41,7 +41,7 @@ impl TlsClient {
     ///
     /// # Errors
     /// A file cannot be used.
-    pub fn check(&self) -> Result<(), TlsError> {
+    pub fn load_files(&self) -> Result<(), TlsError> {
         self.config().map(drop)
     }
 
@@ -51,10 +51,12 @@ impl TlsClient {
         }
         let files = self.options.ca_file.iter().cloned().collect();
         let options = self.options.clone();
-        let pair = options.own_pair().cloned();
-        let pair = pair.map(|files| Pair::open(files, Protocols::new(&options).provider));
+        let pair = options.outgoing_cert_files().cloned();
+        let pair = pair.map(|files| {
+            ReloadingCertResolver::open(files, VersionsAndSuites::new(&options).provider)
+        });
         let pair = pair.transpose()?;
-        let loaded = Reloadable::new(files, move || make(&options, pair.clone()))?;
+        let loaded = Reloadable::new(files, move || build_client_config(&options, pair.clone()))?;
         // If another thread won the race, it has loaded the same files.
         Ok(self.config.get_or_init(|| loaded).get())
     }
@@ -75,13 +77,18 @@ impl TlsClient {
         })?;
         let handshake = TlsConnector::from(config).connect(name, stream);
         let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
-        timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?
+        timeout(HANDSHAKE_TIMEOUT, handshake)
+            .await
+            .map_err(timed_out)?
     }
 }
 
-fn make(options: &TlsOptions, pair: Option<Arc<Pair>>) -> Result<ClientConfig, TlsError> {
-    let Protocols { provider, versions } = Protocols::new(options);
-    let verifier = verifier(options, Arc::clone(&provider))?;
+fn build_client_config(
+    options: &TransportTlsOptions,
+    pair: Option<Arc<ReloadingCertResolver>>,
+) -> Result<ClientConfig, TlsError> {
+    let VersionsAndSuites { provider, versions } = VersionsAndSuites::new(options);
+    let verifier = server_cert_verifier(options, Arc::clone(&provider))?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)?
         .dangerous()
@@ -94,16 +101,16 @@ fn make(options: &TlsOptions, pair: Option<Arc<Pair>>) -> Result<ClientConfig, T
     Ok(config)
 }
 
-fn verifier(
-    options: &TlsOptions,
+fn server_cert_verifier(
+    options: &TransportTlsOptions,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-    if options.trusts_anybody {
+    if options.skips_server_verification {
         return Ok(trust::any_server(provider));
     }
     let by_issuer = trust::server_verifier(options.ca_file.as_deref(), provider)?;
     Ok(match &options.allowed {
-        Allowed::All => by_issuer,
+        AllowedCertNames::All => by_issuer,
         allowed => {
             let allowed = allowed.clone();
             judged::server(by_issuer, move |certificate, _, found| {

@@ -8,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::reload::Reloadable;
-use super::{PairFiles, TlsOptions, pair};
+use super::{CertKeyFiles, TransportTlsOptions, pair};
 
 /// A certificate chain or CA bundle. As for handshakes, a new certificate counts only once its key is in place.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub struct CertificateFile {
 impl CertificateFile {
     /// Opens the usable certificate files of `options`.
     #[must_use]
-    pub fn open_all(options: &TlsOptions) -> Vec<Self> {
+    pub fn open_all(options: &TransportTlsOptions) -> Vec<Self> {
         let pairs = options.pair.iter().chain(&options.client_pair).cloned();
         let bundle = options.ca_file.clone().and_then(Self::open_bundle);
         pairs.filter_map(Self::open_pair).chain(bundle).collect()
@@ -36,11 +36,11 @@ impl CertificateFile {
         *self.not_after.get()
     }
 
-    fn open_pair(files: PairFiles) -> Option<Self> {
+    fn open_pair(files: CertKeyFiles) -> Option<Self> {
         let (path, key) = (files.cert.clone(), files.key.clone());
         let load = move || {
             Ok(earliest_expiry(
-                &pair::read(&files, &default_provider())?.cert,
+                &pair::load_certified_key(&files, &default_provider())?.cert,
             ))
         };
         let not_after = Reloadable::new(vec![path.clone(), key], load).ok()?;

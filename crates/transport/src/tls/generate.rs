@@ -14,25 +14,29 @@ use rcgen::{
 };
 use tracing::{info, warn};
 
-use super::{PairFiles, TlsError};
+use super::{CertKeyFiles, TlsError};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-const YEARS_MAX: u32 = 1000;
+const VALIDITY_YEARS_MAX: u32 = 1000;
 
-impl PairFiles {
+impl CertKeyFiles {
     /// Generates a self-signed certificate for `hosts`, unless `directory` already has one.
     ///
     /// # Errors
     /// `years` is not between 1 and 1000, or the directory is not writable.
-    pub fn own(directory: &Path, hosts: &[&str], years: u64) -> Result<Self, TlsError> {
+    pub fn ensure_self_signed(
+        directory: &Path,
+        hosts: &[&str],
+        years: u64,
+    ) -> Result<Self, TlsError> {
         let validity = u32::try_from(years)
             .ok()
-            .filter(|years| *years <= YEARS_MAX);
+            .filter(|years| *years <= VALIDITY_YEARS_MAX);
         let validity = match validity {
-            Some(0) => return Err(TlsError::NoLife),
+            Some(0) => return Err(TlsError::ZeroValidity),
             Some(years) => YEAR * years,
-            None => return Err(TlsError::LongLife),
+            None => return Err(TlsError::ValidityTooLong),
         };
         let files = Self {
             cert: directory.join("cert.pem"),
@@ -48,17 +52,20 @@ impl PairFiles {
         let mut builder = DirBuilder::new();
         builder.recursive(true).mode(0o700);
         builder.create(directory).map_err(write_error)?;
-        let (cert, key) = make(hosts, validity)?;
-        write(&files.cert, &cert, 0o644).map_err(write_error)?;
+        let (cert, key) = generate_self_signed_pem(hosts, validity)?;
+        write_atomically(&files.cert, &cert, 0o644).map_err(write_error)?;
         info!(path = %files.cert.display(), "created cert file");
-        write(&files.key, &key, 0o600).map_err(write_error)?;
+        write_atomically(&files.key, &key, 0o600).map_err(write_error)?;
         info!(path = %files.key.display(), "created key file");
         Ok(files)
     }
 }
 
 /// A certificate and its key, in PEM.
-fn make(hosts: &[&str], validity: Duration) -> Result<(String, String), rcgen::Error> {
+fn generate_self_signed_pem(
+    hosts: &[&str],
+    validity: Duration,
+) -> Result<(String, String), rcgen::Error> {
     let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
     let mut params = CertificateParams::new(hosts)?;
     let now = SystemTime::now();
@@ -84,7 +91,7 @@ fn make(hosts: &[&str], validity: Duration) -> Result<(String, String), rcgen::E
     Ok((certificate.pem(), key.serialize_pem()))
 }
 
-fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = OpenOptions::new()
         .write(true)

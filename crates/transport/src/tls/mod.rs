@@ -1,15 +1,16 @@
 //! TLS for incoming and outgoing connections.
 //!
-//! [`TlsServer`] and [`TlsClient`] share [`TlsOptions`]: both trust the same CAs, and the server certificate
+//! [`TlsServer`] and [`TlsClient`] share [`TransportTlsOptions`]: both trust the same CAs, and the server certificate
 //! doubles as the client certificate unless one is configured. Files can be replaced at run time (`reload`).
 //!
 //! Session resumption is disabled, because it would bypass replaced or revoked certificates.
 //!
 //! Source: etcd v3.7.1 `client/pkg/transport/listener.go` (`TLSInfo`), `listener_tls.go`.
 
-mod callers;
 mod certificate;
 mod client;
+mod client_verifier;
+mod error_text;
 mod expiry;
 mod generate;
 mod names;
@@ -18,42 +19,41 @@ mod protocols;
 mod reload;
 mod revocation;
 mod server;
-mod words;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub use client::TlsClient;
 pub use expiry::CertificateFile;
-pub use names::Allowed;
+pub use names::AllowedCertNames;
 pub use protocols::TlsVersions;
 pub use server::TlsServer;
 
 pub(super) use revocation::RevocationCheck;
-pub(super) use server::Rejection;
+pub(super) use server::HandshakeFailure;
 
 /// Time for a handshake. Source: as above, `tlsHandshakeTimeout`.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// TLS settings. The default has no certificate and trusts the system CAs.
 #[derive(Clone, Debug, Default)]
-pub struct TlsOptions {
+pub struct TransportTlsOptions {
     /// The certificate to present.
-    pub pair: Option<PairFiles>,
+    pub pair: Option<CertKeyFiles>,
     /// A separate certificate for outgoing connections.
-    pub client_pair: Option<PairFiles>,
+    pub client_pair: Option<CertKeyFiles>,
     /// PEM bundle of trusted CAs. If set, clients must present a certificate.
     pub ca_file: Option<PathBuf>,
     /// Requires a client certificate even without `ca_file`.
-    pub demands_certificate: bool,
+    pub requires_client_cert: bool,
     /// Restricts the names in both client and server certificates.
-    pub allowed: Allowed,
+    pub allowed: AllowedCertNames,
     /// Revocation list for client certificates, in DER or PEM.
     pub crl_file: Option<PathBuf>,
     /// Requires a client's IP address to match its certificate's subject alternative names.
     pub checks_address: bool,
     /// Accepts any server certificate, as automatic TLS requires.
-    pub trusts_anybody: bool,
+    pub skips_server_verification: bool,
     /// Enabled protocol versions.
     pub versions: TlsVersions,
     /// IANA IDs of the enabled TLS 1.2 cipher suites. Empty enables all secure ones.
@@ -62,15 +62,15 @@ pub struct TlsOptions {
     pub server_name: Option<String>,
 }
 
-impl TlsOptions {
-    fn own_pair(&self) -> Option<&PairFiles> {
+impl TransportTlsOptions {
+    fn outgoing_cert_files(&self) -> Option<&CertKeyFiles> {
         self.client_pair.as_ref().or(self.pair.as_ref())
     }
 }
 
 /// Paths of a certificate chain and its private key, both in PEM.
 #[derive(Clone, Debug)]
-pub struct PairFiles {
+pub struct CertKeyFiles {
     /// The certificate.
     pub cert: PathBuf,
     /// The key.
@@ -104,16 +104,16 @@ pub enum TlsError {
     NoAuthority,
     /// No certificate is configured.
     #[error("a TLS listener requires a certificate and key")]
-    NoPair,
+    MissingCertificate,
     /// The validity period for self-signed certificates is zero.
     #[error("selfSignedCertValidity is invalid,it should be greater than 0")]
-    NoLife,
+    ZeroValidity,
     /// The validity period for self-signed certificates is too long.
     #[error("selfSignedCertValidity is invalid, it should be at most 1000")]
-    LongLife,
+    ValidityTooLong,
     /// Generating a self-signed certificate failed.
     #[error("{0}")]
-    Own(#[from] rcgen::Error),
+    Generate(#[from] rcgen::Error),
     /// The versions and cipher suites are incompatible.
     #[error("{0}")]
     Protocols(#[from] rustls::Error),

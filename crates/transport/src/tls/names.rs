@@ -11,11 +11,11 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use tokio::net::lookup_host;
 
-use super::certificate::Certificate;
+use super::certificate::CertificateIdentity;
 
 /// An allowlist that applies to otherwise valid certificates.
 #[derive(Clone, Debug, Default)]
-pub enum Allowed {
+pub enum AllowedCertNames {
     /// Any name is allowed.
     #[default]
     All,
@@ -25,7 +25,7 @@ pub enum Allowed {
     Hosts(Vec<String>),
 }
 
-impl Allowed {
+impl AllowedCertNames {
     /// Checks a certificate against the allowlist.
     ///
     /// # Errors
@@ -33,12 +33,14 @@ impl Allowed {
     pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
         let is_allowed = match self {
             Self::All => true,
-            Self::CommonNames(names) => Certificate::read(certificate).is_some_and(|read| {
-                !read.common_name.is_empty() && names.contains(&read.common_name)
-            }),
+            Self::CommonNames(names) => {
+                CertificateIdentity::parse_der(certificate).is_some_and(|read| {
+                    !read.common_name.is_empty() && names.contains(&read.common_name)
+                })
+            }
             Self::Hosts(hosts) => {
                 let parsed = ParsedCertificate::try_from(certificate)?;
-                hosts.iter().any(|host| is_for(&parsed, host))
+                hosts.iter().any(|host| is_valid_for_host(&parsed, host))
             }
         };
         if is_allowed {
@@ -49,7 +51,7 @@ impl Allowed {
     }
 }
 
-fn is_for(certificate: &ParsedCertificate<'_>, host: &str) -> bool {
+fn is_valid_for_host(certificate: &ParsedCertificate<'_>, host: &str) -> bool {
     ServerName::try_from(host).is_ok_and(|name| verify_server_name(certificate, &name).is_ok())
 }
 
@@ -58,11 +60,11 @@ fn is_for(certificate: &ParsedCertificate<'_>, host: &str) -> bool {
 ///
 /// # Errors
 /// No name matches. The message is etcd's.
-pub(super) async fn check_address(
-    certificate: &Certificate,
+pub(super) async fn check_san_matches_address(
+    certificate: &CertificateIdentity,
     address: IpAddr,
 ) -> Result<(), String> {
-    let Certificate {
+    let CertificateIdentity {
         hosts, addresses, ..
     } = certificate;
     if addresses.contains(&address) || hosts.is_empty() && addresses.is_empty() {
@@ -75,7 +77,7 @@ pub(super) async fn check_address(
             "x509: certificate is valid for {valid}, not {address}"
         ));
     }
-    let failure = match find(hosts, address).await {
+    let failure = match any_host_resolves_to(hosts, address).await {
         Ok(true) => return Ok(()),
         Ok(false) => String::new(),
         Err(failure) => format!(" ({failure})"),
@@ -88,7 +90,7 @@ pub(super) async fn check_address(
 }
 
 /// Tries a reverse lookup first, then forward lookups. Wildcard names can match only in the reverse lookup.
-async fn find(hosts: &[String], address: IpAddr) -> Result<bool, String> {
+async fn any_host_resolves_to(hosts: &[String], address: IpAddr) -> Result<bool, String> {
     let mut failure = None;
     match look_up_address(address).await {
         Ok(names) => {
@@ -121,21 +123,21 @@ async fn find(hosts: &[String], address: IpAddr) -> Result<bool, String> {
 mod tests {
     use std::net::IpAddr;
 
-    use super::{Certificate, check_address};
+    use super::{CertificateIdentity, check_san_matches_address};
 
     #[tokio::test]
-    async fn who_calls_is_where_the_certificate_says() {
-        let certificate = |hosts: &[&str], addresses: &[&str]| Certificate {
+    async fn client_address_must_match_certificate_san() {
+        let certificate = |hosts: &[&str], addresses: &[&str]| CertificateIdentity {
             hosts: hosts.iter().map(|&host| host.to_owned()).collect(),
             addresses: addresses
                 .iter()
                 .map(|text| text.parse().expect("valid address"))
                 .collect(),
-            ..Certificate::default()
+            ..CertificateIdentity::default()
         };
         let address: IpAddr = "127.0.0.1".parse().expect("valid address");
         let check = async |hosts: &[&str], addresses: &[&str]| {
-            check_address(&certificate(hosts, addresses), address).await
+            check_san_matches_address(&certificate(hosts, addresses), address).await
         };
         assert_eq!(check(&[], &[]).await, Ok(()));
         assert_eq!(check(&[], &["10.0.0.1", "127.0.0.1"]).await, Ok(()));

@@ -15,39 +15,42 @@ use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, SignatureScheme};
 
 use super::reload::Reloadable;
-use super::{PairFiles, TlsError};
+use super::{CertKeyFiles, TlsError};
 
 /// Supplies the current certificate and key to rustls.
 #[derive(Debug)]
-pub(super) struct Pair(Reloadable<CertifiedKey>);
+pub(super) struct ReloadingCertResolver(Reloadable<CertifiedKey>);
 
-impl Pair {
+impl ReloadingCertResolver {
     /// Loads the certificate and key.
     ///
     /// # Errors
     /// A file cannot be read or used, or the key belongs to another certificate.
     pub(super) fn open(
-        files: PairFiles,
+        files: CertKeyFiles,
         provider: Arc<CryptoProvider>,
     ) -> Result<Arc<Self>, TlsError> {
         let both = vec![files.cert.clone(), files.key.clone()];
-        let pair = Reloadable::new(both, move || read(&files, &provider))?;
+        let pair = Reloadable::new(both, move || load_certified_key(&files, &provider))?;
         Ok(Arc::new(Self(pair)))
     }
 }
 
 /// Reads a certificate chain and checks that the key belongs to it.
-pub(super) fn read(files: &PairFiles, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
-    let PairFiles { cert, key } = files;
+pub(super) fn load_certified_key(
+    files: &CertKeyFiles,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, TlsError> {
+    let CertKeyFiles { cert, key } = files;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(cert)
         .and_then(Iterator::collect)
-        .map_err(|error| unusable(cert, "certificate", error));
+        .map_err(|error| pem_error(cert, "certificate", error));
     let chain: Vec<CertificateDer<'static>> = chain?;
     if chain.is_empty() {
-        return Err(unusable(cert, "certificate", pem::Error::NoItemsFound));
+        return Err(pem_error(cert, "certificate", pem::Error::NoItemsFound));
     }
     let secret = PrivateKeyDer::from_pem_file(key)
-        .map_err(|error| unusable(key, "unencrypted private key", error))?;
+        .map_err(|error| pem_error(key, "unencrypted private key", error))?;
     trust::certified_key(chain, secret, provider).map_err(|error| {
         let reason = match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
@@ -62,13 +65,13 @@ pub(super) fn read(files: &PairFiles, provider: &CryptoProvider) -> Result<Certi
     })
 }
 
-impl ResolvesServerCert for Pair {
+impl ResolvesServerCert for ReloadingCertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.get())
     }
 }
 
-impl ResolvesClientCert for Pair {
+impl ResolvesClientCert for ReloadingCertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.0.get())
     }
@@ -78,7 +81,7 @@ impl ResolvesClientCert for Pair {
     }
 }
 
-fn unusable(path: &Path, expected: &str, error: pem::Error) -> TlsError {
+fn pem_error(path: &Path, expected: &str, error: pem::Error) -> TlsError {
     let content = |reason: &dyn fmt::Display| TlsError::Content {
         path: path.to_owned(),
         reason: reason.to_string(),

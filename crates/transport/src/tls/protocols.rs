@@ -6,7 +6,7 @@ use rustls::SupportedProtocolVersion;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};
 
-use super::TlsOptions;
+use super::TransportTlsOptions;
 
 /// The enabled TLS versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum TlsVersions {
 }
 
 impl TlsVersions {
-    fn list(self) -> &'static [&'static SupportedProtocolVersion] {
+    fn to_rustls(self) -> &'static [&'static SupportedProtocolVersion] {
         static ALL: [&SupportedProtocolVersion; 2] = [&TLS13, &TLS12];
         match self {
             Self::All => &ALL,
@@ -31,14 +31,14 @@ impl TlsVersions {
     }
 }
 
-pub(super) struct Protocols {
+pub(super) struct VersionsAndSuites {
     pub(super) provider: Arc<CryptoProvider>,
     pub(super) versions: &'static [&'static SupportedProtocolVersion],
 }
 
-impl Protocols {
+impl VersionsAndSuites {
     /// As in Go, TLS 1.3 suites are not configurable.
-    pub(super) fn new(options: &TlsOptions) -> Self {
+    pub(super) fn new(options: &TransportTlsOptions) -> Self {
         let mut provider = aws_lc_rs::default_provider();
         if !options.cipher_suites.is_empty() {
             provider.cipher_suites.retain(|suite| {
@@ -47,7 +47,7 @@ impl Protocols {
         }
         Self {
             provider: Arc::new(provider),
-            versions: options.versions.list(),
+            versions: options.versions.to_rustls(),
         }
     }
 }

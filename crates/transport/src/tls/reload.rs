@@ -17,15 +17,15 @@ use super::TlsError;
 pub(super) struct Reloadable<T> {
     files: Vec<PathBuf>,
     load: Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>,
-    current: Mutex<Current<T>>,
+    current: Mutex<LoadedValue<T>>,
 }
 
-struct Current<T> {
+struct LoadedValue<T> {
     value: Arc<T>,
     /// The files that `value` was loaded from; `None` if they were too new to detect the next change.
-    loaded_from: Option<Vec<Option<Stamp>>>,
+    loaded_from: Option<Vec<Option<FileVersion>>>,
     /// The unusable files that were last logged.
-    reported: Vec<Option<Stamp>>,
+    reported: Vec<Option<FileVersion>>,
 }
 
 /// A file changed within this time may change again and keep its time stamp: some kernels count in steps of 10 ms.
@@ -33,7 +33,7 @@ const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(50);
 
 /// Identifies a version of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stamp {
+struct FileVersion {
     device: u64,
     inode: u64,
     bytes: u64,
@@ -49,12 +49,12 @@ impl<T> Reloadable<T> {
         files: Vec<PathBuf>,
         load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<Self, TlsError> {
-        let loaded_from = if_reliable(stamps(&files));
+        let loaded_from = versions_if_old_enough(read_file_versions(&files));
         let value = Arc::new(load()?);
         Ok(Self {
             files,
             load: Box::new(load),
-            current: Mutex::new(Current {
+            current: Mutex::new(LoadedValue {
                 value,
                 loaded_from,
                 reported: Vec::new(),
@@ -67,13 +67,13 @@ impl<T> Reloadable<T> {
         // The value behind a poisoned lock is still a good one.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         // The files are small and in the page cache, so this thread may read them. Others need the same value and wait.
-        let now = stamps(&self.files);
+        let now = read_file_versions(&self.files);
         if current.loaded_from.as_ref() != Some(&now) {
             // A failure is retried at each call: its cause may be something else than these files.
             match (self.load)() {
                 Ok(value) => {
                     current.value = Arc::new(value);
-                    current.loaded_from = if_reliable(now);
+                    current.loaded_from = versions_if_old_enough(now);
                 }
                 Err(error) if current.reported != now => {
                     warn!(%error, "cannot load changed TLS files, keeping the previous ones");
@@ -96,18 +96,19 @@ impl<T> std::fmt::Debug for Reloadable<T> {
 }
 
 /// Returns `None` if a file is so new that another change could leave its timestamp the same.
-fn if_reliable(stamps: Vec<Option<Stamp>>) -> Option<Vec<Option<Stamp>>> {
+fn versions_if_old_enough(stamps: Vec<Option<FileVersion>>) -> Option<Vec<Option<FileVersion>>> {
     let latest = SystemTime::now().checked_sub(TIMESTAMP_GRANULARITY)?;
     let latest = latest.duration_since(UNIX_EPOCH).ok()?;
     let latest = (latest.as_secs() as i64, i64::from(latest.subsec_nanos()));
-    let is_reliable = |stamp: &Option<Stamp>| stamp.is_none_or(|stamp| stamp.changed < latest);
+    let is_reliable =
+        |stamp: &Option<FileVersion>| stamp.is_none_or(|stamp| stamp.changed < latest);
     stamps.iter().all(is_reliable).then_some(stamps)
 }
 
-fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {
+fn read_file_versions(files: &[PathBuf]) -> Vec<Option<FileVersion>> {
     let stamp = |file: &PathBuf| {
         let found = fs::metadata(file).ok()?;
-        Some(Stamp {
+        Some(FileVersion {
             device: found.dev(),
             inode: found.ino(),
             bytes: found.len(),
@@ -124,7 +125,7 @@ mod tests {
     use super::{Reloadable, TlsError};
 
     #[test]
-    fn changed_files_are_loaded_at_once_and_bad_ones_are_ignored() {
+    fn reloads_changed_files_and_keeps_last_valid_value() {
         let directory = std::env::temp_dir().join(format!("kvorum-reload-{}", std::process::id()));
         fs::create_dir_all(&directory).expect("create directory");
         let file = directory.join("number");

@@ -13,7 +13,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tracing::warn;
 
 use super::TlsError;
-use super::certificate::{self, Serial};
+use super::certificate::{self, CertificateSerial};
 use super::pair::open_error;
 use super::reload::Reloadable;
 
@@ -22,12 +22,12 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The serial numbers in a CRL file, reloaded when it changes.
 #[derive(Clone, Debug)]
-pub(super) struct RevocationList(Arc<Reloadable<BTreeSet<Serial>>>);
+pub(super) struct RevocationList(Arc<Reloadable<BTreeSet<CertificateSerial>>>);
 
 /// Ends a connection whose certificate is revoked after the handshake. gRPC clients stay connected for months.
 pub(crate) struct RevocationCheck {
     list: RevocationList,
-    serials: Vec<Serial>,
+    serials: Vec<CertificateSerial>,
     address: String,
     timer: Interval,
     is_revoked: bool,
@@ -42,7 +42,7 @@ impl RevocationList {
         let file = file.to_owned();
         let serials = Reloadable::new(vec![file.clone()], move || {
             let bytes = fs::read(&file).map_err(|error| open_error(&file, &error))?;
-            parse(&bytes).ok_or_else(|| TlsError::Content {
+            parse_der_or_pem_crls(&bytes).ok_or_else(|| TlsError::Content {
                 path: file.clone(),
                 reason: "x509: malformed crl".to_owned(),
             })
@@ -54,12 +54,12 @@ impl RevocationList {
     ///
     /// # Errors
     /// etcd's text for a revoked certificate.
-    pub(super) fn admit(
+    pub(super) fn check_new_connection(
         &self,
-        serials: Vec<Serial>,
+        serials: Vec<CertificateSerial>,
         address: &str,
     ) -> Result<RevocationCheck, String> {
-        self.check(&serials)?;
+        self.ensure_not_revoked(&serials)?;
         let mut timer = interval_at(Instant::now() + RECHECK_INTERVAL, RECHECK_INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(RevocationCheck {
@@ -71,7 +71,7 @@ impl RevocationList {
         })
     }
 
-    fn check(&self, serials: &[Serial]) -> Result<(), String> {
+    fn ensure_not_revoked(&self, serials: &[CertificateSerial]) -> Result<(), String> {
         let revoked = self.0.get();
         let Some(serial) = serials.iter().find(|serial| revoked.contains(*serial)) else {
             return Ok(());
@@ -91,7 +91,7 @@ impl RevocationCheck {
             if self.timer.poll_tick(cx).is_pending() {
                 return Ok(());
             }
-            if let Err(error) = self.list.check(&self.serials) {
+            if let Err(error) = self.list.ensure_not_revoked(&self.serials) {
                 warn!(
                     "remote-addr" = self.address,
                     error, "closing connection with a revoked certificate"
@@ -103,12 +103,12 @@ impl RevocationCheck {
     }
 }
 
-fn parse(bytes: &[u8]) -> Option<BTreeSet<Serial>> {
-    certificate::revoked(bytes).or_else(|| {
-        let mut all: Option<BTreeSet<Serial>> = None;
+fn parse_der_or_pem_crls(bytes: &[u8]) -> Option<BTreeSet<CertificateSerial>> {
+    certificate::parse_revoked_serials(bytes).or_else(|| {
+        let mut all: Option<BTreeSet<CertificateSerial>> = None;
         for list in CertificateRevocationListDer::pem_slice_iter(bytes) {
             all.get_or_insert_default()
-                .extend(certificate::revoked(&list.ok()?)?);
+                .extend(certificate::parse_revoked_serials(&list.ok()?)?);
         }
         all
     })

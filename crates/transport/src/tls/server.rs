@@ -12,26 +12,26 @@ use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::callers;
-use super::certificate::Certificate;
-use super::names::check_address;
-use super::pair::Pair;
-use super::protocols::Protocols;
+use super::certificate::CertificateIdentity;
+use super::client_verifier;
+use super::error_text::handshake_error_text;
+use super::names::check_san_matches_address;
+use super::pair::ReloadingCertResolver;
+use super::protocols::VersionsAndSuites;
 use super::reload::Reloadable;
 use super::revocation::{RevocationCheck, RevocationList};
-use super::words::in_words;
-use super::{HANDSHAKE_TIMEOUT, TlsError, TlsOptions};
+use super::{HANDSHAKE_TIMEOUT, TlsError, TransportTlsOptions};
 
 /// TLS configuration of a listener.
 #[derive(Debug)]
 pub struct TlsServer {
     /// Reloaded when the CA bundle changes.
-    configs: Reloadable<Configs>,
+    configs: Reloadable<AlpnServerConfigs>,
     revoked: Option<RevocationList>,
     checks_address: bool,
 }
 
-struct Configs {
+struct AlpnServerConfigs {
     /// Agrees on HTTP/2 by ALPN.
     http2: Arc<ServerConfig>,
     /// Ignores ALPN, as Go does for clients that offer HTTP/1 but not HTTP/2.
@@ -50,7 +50,7 @@ pub(crate) struct SecuredConnection<S> {
 
 /// The fields of a client hello that are needed after the handshake.
 #[derive(Default)]
-struct HelloFields {
+struct ClientHelloFields {
     /// The server name (SNI), or empty.
     server_name: String,
     offers_http1: bool,
@@ -58,14 +58,14 @@ struct HelloFields {
 
 /// Details of a failed handshake, for the log.
 #[derive(Debug, Default)]
-pub(crate) struct Rejection {
+pub(crate) struct HandshakeFailure {
     /// The server name (SNI), or empty.
     pub(crate) server_name: String,
     /// IP addresses and DNS names of the client certificate, if its chain was valid.
     pub(crate) names: Option<(Vec<IpAddr>, Vec<String>)>,
     pub(crate) error: String,
     /// The client closed the connection during the handshake.
-    pub(crate) left: bool,
+    pub(crate) client_closed: bool,
 }
 
 impl TlsServer {
@@ -73,13 +73,15 @@ impl TlsServer {
     ///
     /// # Errors
     /// A file cannot be used, or there is no certificate.
-    pub fn new(options: &TlsOptions) -> Result<Self, TlsError> {
+    pub fn new(options: &TransportTlsOptions) -> Result<Self, TlsError> {
         let files = options.ca_file.iter().cloned().collect();
-        let pair = options.pair.clone().ok_or(TlsError::NoPair)?;
-        let pair = Pair::open(pair, Protocols::new(options).provider)?;
+        let pair = options.pair.clone().ok_or(TlsError::MissingCertificate)?;
+        let pair = ReloadingCertResolver::open(pair, VersionsAndSuites::new(options).provider)?;
         let reload_options = options.clone();
         Ok(Self {
-            configs: Reloadable::new(files, move || Configs::new(&reload_options, Arc::clone(&pair)))?,
+            configs: Reloadable::new(files, move || {
+                AlpnServerConfigs::new(&reload_options, Arc::clone(&pair))
+            })?,
             revoked: options
                 .crl_file
                 .as_deref()
@@ -98,11 +100,11 @@ impl TlsServer {
         socket: S,
         address: &str,
         serves_http2: bool,
-    ) -> Result<SecuredConnection<S>, Rejection> {
-        let mut hello = HelloFields::default();
+    ) -> Result<SecuredConnection<S>, HandshakeFailure> {
+        let mut hello = ClientHelloFields::default();
         let handshake = timeout(
             HANDSHAKE_TIMEOUT,
-            self.shake(socket, serves_http2, &mut hello),
+            self.handshake(socket, serves_http2, &mut hello),
         )
         .await;
         let server_name = hello.server_name;
@@ -110,29 +112,32 @@ impl TlsServer {
         let stream = match handshake {
             Ok(stream) => stream,
             Err(error) => {
-                return Err(Rejection {
+                return Err(HandshakeFailure {
                     server_name,
-                    error: in_words(&error),
-                    left: error.kind() == io::ErrorKind::UnexpectedEof,
-                    ..Rejection::default()
+                    error: handshake_error_text(&error),
+                    client_closed: error.kind() == io::ErrorKind::UnexpectedEof,
+                    ..HandshakeFailure::default()
                 });
             }
         };
         let (_, session) = stream.get_ref();
         let (mut common_name, mut revocation) = (None, None);
         if let Some(chain) = session.peer_certificates() {
-            let (leaf, check) = self.check(chain, address).await.map_err(|refused| {
-                let CertificateRefusal { error, certificate } = refused;
-                let Certificate {
-                    hosts, addresses, ..
-                } = certificate;
-                Rejection {
-                    server_name,
-                    names: Some((addresses, hosts)),
-                    error,
-                    left: false,
-                }
-            })?;
+            let (leaf, check) = self
+                .check_address_and_revocation(chain, address)
+                .await
+                .map_err(|refused| {
+                    let RejectedCertificate { error, certificate } = refused;
+                    let CertificateIdentity {
+                        hosts, addresses, ..
+                    } = certificate;
+                    HandshakeFailure {
+                        server_name,
+                        names: Some((addresses, hosts)),
+                        error,
+                        client_closed: false,
+                    }
+                })?;
             common_name = Some(leaf.common_name);
             revocation = check;
         }
@@ -144,11 +149,11 @@ impl TlsServer {
         })
     }
 
-    async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
+    async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         socket: S,
         serves_http2: bool,
-        fields: &mut HelloFields,
+        fields: &mut ClientHelloFields,
     ) -> io::Result<TlsStream<S>> {
         let started = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         let hello = started.client_hello();
@@ -170,17 +175,17 @@ impl TlsServer {
     }
 
     /// Checks a verified chain against the address and the CRL, and returns the client's certificate.
-    async fn check(
+    async fn check_address_and_revocation(
         &self,
         chain: &[CertificateDer<'_>],
         address: &str,
-    ) -> Result<(Certificate, Option<RevocationCheck>), CertificateRefusal> {
+    ) -> Result<(CertificateIdentity, Option<RevocationCheck>), RejectedCertificate> {
         let mut certificates = Vec::new();
         for certificate in chain {
-            let read = Certificate::read(certificate);
-            certificates.push(read.ok_or_else(|| CertificateRefusal {
+            let read = CertificateIdentity::parse_der(certificate);
+            certificates.push(read.ok_or_else(|| RejectedCertificate {
                 error: "x509: malformed certificate".to_owned(),
-                certificate: Certificate::default(),
+                certificate: CertificateIdentity::default(),
             })?);
         }
         let checked = async {
@@ -189,33 +194,38 @@ impl TlsServer {
             if let (true, Some(address), Some(leaf)) =
                 (self.checks_address, remote, certificates.first())
             {
-                let look_up = check_address(leaf, address.ip().to_canonical());
+                let look_up = check_san_matches_address(leaf, address.ip().to_canonical());
                 let timed_out = |_| "i/o timeout".to_owned();
-                timeout(HANDSHAKE_TIMEOUT, look_up).await.map_err(timed_out)??;
+                timeout(HANDSHAKE_TIMEOUT, look_up)
+                    .await
+                    .map_err(timed_out)??;
             }
             let serials = certificates.iter().map(|it| it.serial.clone());
             let revoked = self.revoked.as_ref();
             revoked
-                .map(|list| list.admit(serials.collect(), address))
+                .map(|list| list.check_new_connection(serials.collect(), address))
                 .transpose()
         };
         let checked = checked.await;
         let certificate = certificates.into_iter().next().unwrap_or_default();
         match checked {
             Ok(revocation) => Ok((certificate, revocation)),
-            Err(error) => Err(CertificateRefusal { error, certificate }),
+            Err(error) => Err(RejectedCertificate { error, certificate }),
         }
     }
 }
 
-impl Configs {
-    fn new(options: &TlsOptions, pair: Arc<Pair>) -> Result<Self, TlsError> {
-        let Protocols { provider, versions } = Protocols::new(options);
+impl AlpnServerConfigs {
+    fn new(
+        options: &TransportTlsOptions,
+        pair: Arc<ReloadingCertResolver>,
+    ) -> Result<Self, TlsError> {
+        let VersionsAndSuites { provider, versions } = VersionsAndSuites::new(options);
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)?;
-        let verifier = if options.ca_file.is_some() || options.demands_certificate {
+        let verifier = if options.ca_file.is_some() || options.requires_client_cert {
             let (ca_file, allowed) = (options.ca_file.as_deref(), options.allowed.clone());
-            callers::verifier(ca_file, allowed, provider)?
+            client_verifier::client_cert_verifier(ca_file, allowed, provider)?
         } else {
             WebPkiClientVerifier::no_client_auth()
         };
@@ -233,7 +243,7 @@ impl Configs {
     }
 }
 
-struct CertificateRefusal {
+struct RejectedCertificate {
     error: String,
-    certificate: Certificate,
+    certificate: CertificateIdentity,
 }

@@ -1,15 +1,15 @@
 //! Identifies callers and checks their permissions.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use kvorum_auth::Credentials;
+use kvorum_auth::CallCredentials;
 use kvorum_member::auth::Principal;
-use kvorum_runtime::Member;
+use kvorum_runtime::MemberHandle;
 use kvorum_transport::{HttpRequest, HttpResponse};
-use kvorum_v2_store::{Code, Error};
+use kvorum_v2_store::{Error, V2ErrorCode};
 
-use super::records::{GUEST, Record as _, Role, User, is_enabled, names};
-use crate::responses::{key_error, message, server_error};
-use crate::state::State;
+use super::records::{AuthRecord as _, GUEST, V2Role, V2User, is_enabled, strings_or_empty};
+use crate::responses::{error_response, key_error_response, server_error};
+use crate::state::V2State;
 
 const DENIED: &str = "Insufficient credentials";
 
@@ -25,7 +25,7 @@ pub(crate) struct KeyAccess {
 
 impl KeyAccess {
     pub(crate) async fn check(
-        member: &Member,
+        member: &MemberHandle,
         request: &HttpRequest,
         key: &[u8],
         is_recursive: bool,
@@ -40,26 +40,26 @@ impl KeyAccess {
             is_write: !matches!(request.method.as_str(), "GET" | "HEAD"),
             is_recursive,
         };
-        if !member.look(|view| is_enabled(&view.keys)) {
+        if !member.with_read_view(|view| is_enabled(&view.keys)) {
             return Ok(access);
         }
-        access.user = Box::pin(v2_user(member, request))
+        access.user = Box::pin(authenticate_v2_user(member, request))
             .await
             .map(|user| user.user);
         let login_failed = access.user.is_none() && request.header("authorization").is_some();
         if login_failed || !access.is_allowed(member) {
-            return Err(Code::Unauthorized.because(DENIED));
+            return Err(V2ErrorCode::Unauthorized.with_cause(DENIED));
         }
         Ok(access)
     }
 
-    pub(crate) fn is_allowed(&self, member: &Member) -> bool {
-        member.look(|view| {
+    pub(crate) fn is_allowed(&self, member: &MemberHandle) -> bool {
+        member.with_read_view(|view| {
             let view = &view.keys;
             match &self.user {
                 _ if !is_enabled(view) => true,
-                None => Role::load(view, GUEST).is_some_and(|role| self.is_granted_by(&role)),
-                Some(name) => User::load(view, name).is_some_and(|user| {
+                None => V2Role::load(view, GUEST).is_some_and(|role| self.is_granted_by(&role)),
+                Some(name) => V2User::load(view, name).is_some_and(|user| {
                     user.load_roles(view)
                         .iter()
                         .any(|role| self.is_granted_by(role))
@@ -68,18 +68,20 @@ impl KeyAccess {
         })
     }
 
-    fn is_granted_by(&self, role: &Role) -> bool {
+    fn is_granted_by(&self, role: &V2Role) -> bool {
         let patterns = &role.permissions.kv;
         let patterns = if self.is_write {
             &patterns.write
         } else {
             &patterns.read
         };
-        names(patterns).iter().any(|pattern| self.matches(pattern))
+        strings_or_empty(patterns)
+            .iter()
+            .any(|pattern| self.key_matches_pattern(pattern))
     }
 
     /// `*` matches the rest of the key, and `\` escapes the next character. Recursive access needs a `*`.
-    fn matches(&self, pattern: &str) -> bool {
+    fn key_matches_pattern(&self, pattern: &str) -> bool {
         let (mut pattern, mut key) = (pattern.bytes(), self.key.iter().copied());
         while let Some(byte) = pattern.next() {
             let literal = match byte {
@@ -96,34 +98,37 @@ impl KeyAccess {
 }
 
 /// Requires the root role under v2 or v3 authentication, whichever is enabled. Waits for a read index first.
-pub(crate) async fn require_root(state: &State, request: &HttpRequest) -> Result<(), HttpResponse> {
+pub(crate) async fn require_root(
+    state: &V2State,
+    request: &HttpRequest,
+) -> Result<(), HttpResponse> {
     let member = &state.member;
-    state.tree_is_ready().await.map_err(key_error)?;
-    member.confirm_read().await.map_err(server_error)?;
-    let (v2, v3) = (is_enabled(&member.view()), member.is_auth_enabled());
+    state.wait_until_ready().await.map_err(key_error_response)?;
+    member.wait_for_read_index().await.map_err(server_error)?;
+    let (v2, v3) = (is_enabled(&member.keys_view()), member.is_auth_enabled());
     let is_root = (v2
-        && v2_user(member, request)
+        && authenticate_v2_user(member, request)
             .await
             .is_some_and(|user| user.is_root()))
         || (v3 && is_v3_root(member, request).await);
     if (v2 || v3) && !is_root {
-        return Err(message(401, DENIED));
+        return Err(error_response(401, DENIED));
     }
     Ok(())
 }
 
 /// Authenticates by password or, without an `Authorization` header, by client certificate.
-async fn v2_user(member: &Member, request: &HttpRequest) -> Option<User> {
+async fn authenticate_v2_user(member: &MemberHandle, request: &HttpRequest) -> Option<V2User> {
     let authenticator = member.authenticator();
     if request.header("authorization").is_none() {
         let view = member.read_view();
         let caller = authenticator
-            .identify(credentials(request), &view.cluster.auth)
+            .identify_user(credentials(request), &view.cluster.auth)
             .ok()?;
-        return User::load(&view.keys, caller.principal().name);
+        return V2User::load(&view.keys, caller.principal().name);
     }
     let (name, password) = basic_credentials(request)?;
-    let user = User::load(&member.view(), &name)?;
+    let user = V2User::load(&member.keys_view(), &name)?;
     // A v3 user of the same name must not evict this one from the cache of logins.
     let (cache_key, hash) = (format!("v2:{name}"), user.password.clone()?.into());
     authenticator
@@ -135,14 +140,20 @@ async fn v2_user(member: &Member, request: &HttpRequest) -> Option<User> {
 }
 
 /// v2 clients can only send a password, so that is accepted as well as a token or certificate.
-async fn is_v3_root(member: &Member, request: &HttpRequest) -> bool {
+async fn is_v3_root(member: &MemberHandle, request: &HttpRequest) -> bool {
     let (authenticator, cluster) = (member.authenticator(), member.read_view().cluster);
-    let is_root = |principal: Principal<'_>| cluster.auth.access(principal).check_root().is_ok();
+    let is_root = |principal: Principal<'_>| {
+        cluster
+            .auth
+            .permission_checker(principal)
+            .check_root()
+            .is_ok()
+    };
     let Some((name, password)) = basic_credentials(request) else {
-        let caller = authenticator.identify(credentials(request), &cluster.auth);
+        let caller = authenticator.identify_user(credentials(request), &cluster.auth);
         return caller.is_ok_and(|caller| is_root(caller.principal()));
     };
-    let Ok(hash) = cluster.auth.login_hash(&name) else {
+    let Ok(hash) = cluster.auth.password_hash_for_login(&name) else {
         return false;
     };
     authenticator
@@ -150,11 +161,11 @@ async fn is_v3_root(member: &Member, request: &HttpRequest) -> bool {
         .verify(&name, &hash, &password)
         .await
         .is_ok()
-        && is_root(Principal::lasting(&name))
+        && is_root(Principal::valid_at_any_revision(&name))
 }
 
-fn credentials(request: &HttpRequest) -> Credentials<'_> {
-    Credentials {
+fn credentials(request: &HttpRequest) -> CallCredentials<'_> {
+    CallCredentials {
         token: request.header("authorization").map(str::as_bytes),
         certificate_name: request.peer.certificate_name.as_deref(),
     }

@@ -9,42 +9,45 @@ mod records;
 mod roles;
 mod users;
 
-use kvorum_transport::{HttpRequest, HttpResponse, answers};
-use kvorum_v2_store::{Code, Write};
+use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
+use kvorum_v2_store::{V2ErrorCode, V2Write};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::responses::{Reply, allow, key_error, message, object, with_status};
-use crate::state::State;
+use crate::responses::{
+    HandlerResult, error_response, json_response, key_error_response, raw_json_response,
+    require_method,
+};
+use crate::state::V2State;
 pub(crate) use access::{KeyAccess, require_root};
-use records::{GUEST, ROOT, Record as _, Role, User};
+use records::{AuthRecord as _, GUEST, ROOT, V2Role, V2User};
 
 /// `path` has the names after `/v2/auth`.
-pub(crate) async fn answer(
-    state: &State,
+pub(crate) async fn handle_request(
+    state: &V2State,
     request: &HttpRequest,
     path: &[&str],
     body: &[u8],
-) -> Reply {
+) -> HandlerResult {
     match path {
-        ["users" | "roles"] => allow(request, "GET")?,
-        ["enable"] | ["users" | "roles", _] => allow(request, "GET,PUT,DELETE")?,
-        ["users" | "roles", ..] => return Err(message(400, "Invalid path")),
-        _ => return Err(answers::not_found()),
+        ["users" | "roles"] => require_method(request, "GET")?,
+        ["enable"] | ["users" | "roles", _] => require_method(request, "GET,PUT,DELETE")?,
+        ["users" | "roles", ..] => return Err(error_response(400, "Invalid path")),
+        _ => return Err(http_responses::not_found()),
     }
     if request.method == "GET" && path == ["enable"] {
-        state.tree_is_ready().await.map_err(key_error)?;
-        return Ok(object(
+        state.wait_until_ready().await.map_err(key_error_response)?;
+        return Ok(json_response(
             200,
-            &json!({ "enabled": records::is_enabled(&state.member.view()) }),
+            &json!({ "enabled": records::is_enabled(&state.member.keys_view()) }),
         ));
     }
     require_root(state, request).await?;
-    let view = state.member.view();
+    let view = state.member.keys_view();
     // Without v3 authentication anyone can download a snapshot, which contains the password hashes. Imported users that
     // are already in force stay manageable.
     if request.method == "PUT" && !state.member.is_auth_enabled() && !records::is_enabled(&view) {
-        return Err(message(
+        return Err(error_response(
             409,
             "auth: v2 users need v3 authentication; enable that first",
         ));
@@ -52,20 +55,20 @@ pub(crate) async fn answer(
     match (request.method.as_str(), path) {
         (_, ["users"]) => Ok(users::list(&view)),
         ("GET", ["users", name]) => users::get(&view, name),
-        ("PUT", ["users", name]) => users::put(state, name, parse(body)?).await,
+        ("PUT", ["users", name]) => users::put(state, name, parse_json_body(body)?).await,
         (_, ["users", name]) => users::delete(state, name).await,
         (_, ["roles"]) => Ok(roles::list(&view)),
         ("GET", ["roles", name]) => roles::get(&view, name),
-        ("PUT", ["roles", name]) => roles::put(state, name, parse(body)?).await,
+        ("PUT", ["roles", name]) => roles::put(state, name, parse_json_body(body)?).await,
         (_, ["roles", name]) => roles::delete(state, name).await,
         (method, _) => set_enabled(state, method == "PUT").await,
     }
 }
 
-async fn set_enabled(state: &State, enabled: bool) -> Reply {
-    let view = state.member.view();
+async fn set_enabled(state: &V2State, enabled: bool) -> HandlerResult {
+    let view = state.member.keys_view();
     if records::is_enabled(&view) == enabled {
-        return Err(message(
+        return Err(error_response(
             409,
             if enabled {
                 "auth: already enabled"
@@ -74,30 +77,34 @@ async fn set_enabled(state: &State, enabled: bool) -> Reply {
             },
         ));
     }
-    if enabled && User::load(&view, ROOT).is_none() {
-        return Err(message(
+    if enabled && V2User::load(&view, ROOT).is_none() {
+        return Err(error_response(
             409,
             "auth: No root user available, please create one",
         ));
     }
-    if enabled && Role::load(&view, GUEST).is_none() {
-        commit(state, Role::unrestricted(GUEST).save(GUEST, &view)).await?;
+    if enabled && V2Role::load(&view, GUEST).is_none() {
+        commit_write(
+            state,
+            V2Role::unrestricted(GUEST).to_conditional_write(GUEST, &view),
+        )
+        .await?;
     }
-    commit(state, records::set_enabled(enabled)).await
+    commit_write(state, records::enabled_flag_write(enabled)).await
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpResponse> {
-    serde_json::from_slice(body).map_err(|_| message(400, "Invalid JSON in request body."))
+fn parse_json_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpResponse> {
+    serde_json::from_slice(body).map_err(|_| error_response(400, "Invalid JSON in request body."))
 }
 
 /// Executes a write, and returns an empty response.
-async fn commit(state: &State, write: Write) -> Reply {
+async fn commit_write(state: &V2State, write: V2Write) -> HandlerResult {
     match state.writer.write(write).await {
-        Ok(_) => Ok(with_status(200, "")),
-        Err(error) if error.code == Code::Internal => {
-            Err(message(500, String::from_utf8_lossy(&error.cause)))
+        Ok(_) => Ok(raw_json_response(200, "")),
+        Err(error) if error.code == V2ErrorCode::Internal => {
+            Err(error_response(500, String::from_utf8_lossy(&error.cause)))
         }
-        Err(_) => Err(message(
+        Err(_) => Err(error_response(
             409,
             "auth: changed by another request at the same time; try again",
         )),

@@ -1,7 +1,7 @@
 //! Users and roles as they are stored.
 
 use kvorum_mvcc::View;
-use kvorum_v2_store::{Tree as _, Write, path};
+use kvorum_v2_store::{V2Tree as _, V2Write, path};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -15,9 +15,9 @@ pub(super) const GUEST: &str = "guest";
 const ENABLED: &str = "/2/enabled";
 
 /// Go writes `null` for a list that was never set.
-pub(super) type Names = Option<Vec<String>>;
+pub(super) type NullableStrings = Option<Vec<String>>;
 
-pub(super) fn names(list: &Names) -> &[String] {
+pub(super) fn strings_or_empty(list: &NullableStrings) -> &[String] {
     list.as_deref().unwrap_or_default()
 }
 
@@ -27,15 +27,15 @@ pub(super) fn is_enabled(view: &View) -> bool {
         .is_some_and(|value| value == "true")
 }
 
-pub(super) fn set_enabled(enabled: bool) -> Write {
-    Write {
+pub(super) fn enabled_flag_write(enabled: bool) -> V2Write {
+    V2Write {
         value: enabled.to_string().into(),
-        ..Write::new("PUT", ENABLED)
+        ..V2Write::new("PUT", ENABLED)
     }
 }
 
 /// A JSON file in a directory.
-pub(super) trait Record: Serialize + DeserializeOwned {
+pub(super) trait AuthRecord: Serialize + DeserializeOwned {
     const DIRECTORY: &'static str;
 
     fn path(name: &str) -> Vec<u8> {
@@ -54,64 +54,66 @@ pub(super) trait Record: Serialize + DeserializeOwned {
     }
 
     /// Returns a write that fails if the record has changed since `view`.
-    fn save(&self, name: &str, view: &View) -> Write {
+    fn to_conditional_write(&self, name: &str, view: &View) -> V2Write {
         let path = Self::path(name);
         let previous = view.node(&path);
-        Write {
+        V2Write {
             value: to_json(self).into(),
             previous_exists: Some(previous.is_some()),
             previous_index: previous.map_or(0, |node| node.modified),
-            ..Write::new("PUT", path)
+            ..V2Write::new("PUT", path)
         }
     }
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct User {
+pub(super) struct V2User {
     pub(super) user: String,
     /// A bcrypt hash; in requests, the password itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) password: Option<String>,
-    pub(super) roles: Names,
+    pub(super) roles: NullableStrings,
 }
 
-impl Record for User {
+impl AuthRecord for V2User {
     const DIRECTORY: &'static str = path::USERS;
 }
 
-impl User {
+impl V2User {
     pub(super) fn is_root(&self) -> bool {
-        names(&self.roles).iter().any(|role| role == ROOT)
+        strings_or_empty(&self.roles)
+            .iter()
+            .any(|role| role == ROOT)
     }
 
     /// Skips roles that do not exist.
-    pub(super) fn load_roles(&self, view: &View) -> Vec<Role> {
-        names(&self.roles)
+    pub(super) fn load_roles(&self, view: &View) -> Vec<V2Role> {
+        strings_or_empty(&self.roles)
             .iter()
-            .filter_map(|name| Role::find(view, name))
+            .filter_map(|name| V2Role::find(view, name))
             .collect()
     }
 }
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Role {
+pub(super) struct V2Role {
     pub(super) role: String,
-    pub(super) permissions: Permissions,
+    pub(super) permissions: V2Permissions,
 }
 
-impl Record for Role {
+impl AuthRecord for V2Role {
     const DIRECTORY: &'static str = "/2/roles";
 }
 
-impl Role {
+impl V2Role {
     pub(super) fn unrestricted(name: &str) -> Self {
         let all = || Some(vec!["/*".to_owned()]);
         Self {
             role: name.to_owned(),
-            permissions: Permissions {
-                kv: Patterns {
+            permissions: V2Permissions {
+                kv: KeyPatterns {
                     read: all(),
                     write: all(),
                 },
@@ -131,19 +133,19 @@ impl Role {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Permissions {
-    pub(super) kv: Patterns,
+pub(super) struct V2Permissions {
+    pub(super) kv: KeyPatterns,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Patterns {
-    pub(super) read: Names,
-    pub(super) write: Names,
+pub(super) struct KeyPatterns {
+    pub(super) read: NullableStrings,
+    pub(super) write: NullableStrings,
 }
 
-impl Patterns {
+impl KeyPatterns {
     pub(super) fn is_empty(&self) -> bool {
-        names(&self.read).is_empty() && names(&self.write).is_empty()
+        strings_or_empty(&self.read).is_empty() && strings_or_empty(&self.write).is_empty()
     }
 }

@@ -6,31 +6,33 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kvorum_member::apply::RequestError;
 use kvorum_mvcc::View;
 use kvorum_transport::HttpResponse;
-use kvorum_v2_store::Write;
+use kvorum_v2_store::V2Write;
 use serde::{Deserialize, Serialize};
 
-use super::commit;
-use super::records::{Names, ROOT, Record as _, Role, User, is_enabled, names};
-use crate::responses::{Reply, message, object, server_error};
-use crate::state::State;
+use super::commit_write;
+use super::records::{
+    AuthRecord as _, NullableStrings, ROOT, V2Role, V2User, is_enabled, strings_or_empty,
+};
+use crate::responses::{HandlerResult, error_response, json_response, server_error};
+use crate::state::V2State;
 
 /// The body of a `PUT`.
 #[derive(Deserialize)]
 pub(super) struct UserChange {
     #[serde(flatten)]
-    user: User,
-    grant: Names,
-    revoke: Names,
+    user: V2User,
+    grant: NullableStrings,
+    revoke: NullableStrings,
 }
 
 #[derive(Serialize)]
 struct UserWithRoles {
     user: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    roles: Vec<Role>,
+    roles: Vec<V2Role>,
 }
 
-fn with_roles(view: &View, user: User) -> UserWithRoles {
+fn with_roles(view: &View, user: V2User) -> UserWithRoles {
     UserWithRoles {
         roles: user.load_roles(view),
         user: user.user,
@@ -38,32 +40,33 @@ fn with_roles(view: &View, user: User) -> UserWithRoles {
 }
 
 pub(super) fn list(view: &View) -> HttpResponse {
-    let users: Vec<_> = User::load_all(view)
+    let users: Vec<_> = V2User::load_all(view)
         .into_iter()
         .map(|user| with_roles(view, user))
         .collect();
-    object(
+    json_response(
         200,
         &BTreeMap::from([("users", (!users.is_empty()).then_some(users))]),
     )
 }
 
-pub(super) fn get(view: &View, name: &str) -> Reply {
-    let user = User::load(view, name).ok_or_else(|| not_found(name))?;
-    Ok(object(200, &with_roles(view, user)))
+pub(super) fn get(view: &View, name: &str) -> HandlerResult {
+    let user = V2User::load(view, name).ok_or_else(|| not_found(name))?;
+    Ok(json_response(200, &with_roles(view, user)))
 }
 
-pub(super) async fn put(state: &State, name: &str, mut change: UserChange) -> Reply {
+pub(super) async fn put(state: &V2State, name: &str, mut change: UserChange) -> HandlerResult {
     if change.user.user != name {
-        return Err(message(
+        return Err(error_response(
             400,
             "User JSON name does not match the name in the URL",
         ));
     }
-    let sets_roles = !names(&change.user.roles).is_empty();
-    let edits_roles = !names(&change.grant).is_empty() || !names(&change.revoke).is_empty();
+    let sets_roles = !strings_or_empty(&change.user.roles).is_empty();
+    let edits_roles =
+        !strings_or_empty(&change.grant).is_empty() || !strings_or_empty(&change.revoke).is_empty();
     if sets_roles && edits_roles {
-        return Err(message(
+        return Err(error_response(
             400,
             "User JSON contains both roles and grant/revoke",
         ));
@@ -74,45 +77,54 @@ pub(super) async fn put(state: &State, name: &str, mut change: UserChange) -> Re
         .take()
         .filter(|password| !password.is_empty())
     {
-        change.user.password = Some(hash(state, password).await?);
+        change.user.password = Some(hash_password(state, password).await?);
     }
-    let view = state.member.view();
-    let (status, user) = match User::load(&view, name) {
+    let view = state.member.keys_view();
+    let (status, user) = match V2User::load(&view, name) {
         Some(_) if sets_roles => {
-            return Err(message(409, format!("auth: User {name} already exists.")));
+            return Err(error_response(
+                409,
+                format!("auth: User {name} already exists."),
+            ));
         }
-        Some(old) => (200, updated(&old, change)?),
+        Some(old) => (200, apply_user_change(&old, change)?),
         None if edits_roles => return Err(not_found(name)),
         // etcd answers 200 for a new user with roles.
-        None => (if sets_roles { 200 } else { 201 }, created(change.user)?),
+        None => (
+            if sets_roles { 200 } else { 201 },
+            validate_new_user(change.user)?,
+        ),
     };
-    commit(state, user.save(name, &view)).await?;
-    Ok(object(
+    commit_write(state, user.to_conditional_write(name, &view)).await?;
+    Ok(json_response(
         status,
-        &User {
+        &V2User {
             password: None,
             ..user
         },
     ))
 }
 
-pub(super) async fn delete(state: &State, name: &str) -> Reply {
-    let view = state.member.view();
+pub(super) async fn delete(state: &V2State, name: &str) -> HandlerResult {
+    let view = state.member.keys_view();
     if name == ROOT && is_enabled(&view) {
-        return Err(message(
+        return Err(error_response(
             403,
             "auth: Cannot delete root user while auth is enabled.",
         ));
     }
-    if User::load(&view, name).is_none() {
-        return Err(message(404, format!("auth: User {name} does not exist")));
+    if V2User::load(&view, name).is_none() {
+        return Err(error_response(
+            404,
+            format!("auth: User {name} does not exist"),
+        ));
     }
-    commit(state, Write::new("DELETE", User::path(name))).await
+    commit_write(state, V2Write::new("DELETE", V2User::path(name))).await
 }
 
-fn created(user: User) -> Result<User, HttpResponse> {
+fn validate_new_user(user: V2User) -> Result<V2User, HttpResponse> {
     if user.password.is_none() {
-        return Err(message(
+        return Err(error_response(
             400,
             format!(
                 "auth: Cannot create user {} with an empty password",
@@ -124,39 +136,39 @@ fn created(user: User) -> Result<User, HttpResponse> {
 }
 
 /// The root user always has the root role.
-fn with_root_role(mut user: User) -> User {
+fn with_root_role(mut user: V2User) -> V2User {
     if user.user == ROOT && !user.is_root() {
         user.roles.get_or_insert_default().push(ROOT.to_owned());
     }
     user
 }
 
-fn updated(old: &User, change: UserChange) -> Result<User, HttpResponse> {
+fn apply_user_change(old: &V2User, change: UserChange) -> Result<V2User, HttpResponse> {
     let name = &old.user;
-    let mut roles: BTreeSet<String> = names(&old.roles).iter().cloned().collect();
-    for role in names(&change.grant) {
+    let mut roles: BTreeSet<String> = strings_or_empty(&old.roles).iter().cloned().collect();
+    for role in strings_or_empty(&change.grant) {
         if !roles.insert(role.clone()) {
-            return Err(message(
+            return Err(error_response(
                 409,
                 format!("auth: Granting duplicate role {role} for user {name}"),
             ));
         }
     }
-    for role in names(&change.revoke) {
+    for role in strings_or_empty(&change.revoke) {
         if !roles.remove(role) {
-            return Err(message(
+            return Err(error_response(
                 409,
                 format!("auth: Revoking ungranted role {role} for user {name}"),
             ));
         }
     }
-    let user = with_root_role(User {
+    let user = with_root_role(V2User {
         user: name.clone(),
         password: change.user.password.or_else(|| old.password.clone()),
         roles: Some(roles.into_iter().collect()),
     });
     if user == *old {
-        return Err(message(
+        return Err(error_response(
             400,
             "auth: User not updated. Use grant/revoke/password to update the user.",
         ));
@@ -164,10 +176,10 @@ fn updated(old: &User, change: UserChange) -> Result<User, HttpResponse> {
     Ok(user)
 }
 
-async fn hash(state: &State, password: String) -> Result<String, HttpResponse> {
+async fn hash_password(state: &V2State, password: String) -> Result<String, HttpResponse> {
     let encoded = state.member.authenticator().passwords.hash(password).await;
     let encoded = encoded.map_err(|error| match error {
-        RequestError::PasswordTooLong => message(400, format!("auth: {error}")),
+        RequestError::PasswordTooLong => error_response(400, format!("auth: {error}")),
         _ => server_error(error),
     })?;
     let hash = BASE64_STANDARD
@@ -177,5 +189,5 @@ async fn hash(state: &State, password: String) -> Result<String, HttpResponse> {
 }
 
 fn not_found(name: &str) -> HttpResponse {
-    message(404, format!("auth: User {name} does not exist."))
+    error_response(404, format!("auth: User {name} does not exist."))
 }

@@ -9,15 +9,15 @@ use pprof::{Report, Symbol};
 use prost::Message as _;
 
 /// Encodes the samples, with symbols and a `thread` label.
-pub(super) fn encode(report: &Report) -> Vec<u8> {
+pub(super) fn encode_pprof(report: &Report) -> Vec<u8> {
     let period = 1_000_000_000 / i64::from(report.timing.frequency);
-    let mut tables = Tables::default();
+    let mut tables = ProfileInterner::default();
     // The format reserves index 0 for the empty string.
-    tables.string("");
+    tables.intern_string("");
     let [count, cpu] =
         [("samples", "count"), ("cpu", "nanoseconds")].map(|(kind, unit)| ValueType {
-            kind: tables.string(kind),
-            unit: tables.string(unit),
+            kind: tables.intern_string(kind),
+            unit: tables.intern_string(unit),
         });
     let mut samples = Vec::new();
     for (stack, &hits) in &report.data {
@@ -25,13 +25,15 @@ pub(super) fn encode(report: &Report) -> Vec<u8> {
             .frames
             .iter()
             .flatten()
-            .skip_while(|symbol| is_profiler(symbol));
-        samples.push(Sample {
-            locations: symbols.map(|symbol| tables.location(symbol)).collect(),
+            .skip_while(|symbol| is_profiler_frame(symbol));
+        samples.push(PprofSample {
+            locations: symbols
+                .map(|symbol| tables.intern_location(symbol))
+                .collect(),
             values: vec![hits as i64, hits as i64 * period],
-            labels: vec![Label {
-                key: tables.string("thread"),
-                text: tables.string(&stack.thread_name),
+            labels: vec![PprofLabel {
+                key: tables.intern_string("thread"),
+                text: tables.intern_string(&stack.thread_name),
             }],
         });
     }
@@ -41,7 +43,7 @@ pub(super) fn encode(report: &Report) -> Vec<u8> {
         samples,
         mappings: vec![Mapping {
             id: MAPPING,
-            file: tables.string("etcd"),
+            file: tables.intern_string("etcd"),
             has_functions: true,
         }],
         time_nanos: started.unwrap_or_default().as_nanos() as i64,
@@ -54,7 +56,7 @@ pub(super) fn encode(report: &Report) -> Vec<u8> {
 }
 
 /// Whether a frame belongs to the signal handler that took the sample.
-fn is_profiler(symbol: &Symbol) -> bool {
+fn is_profiler_frame(symbol: &Symbol) -> bool {
     let name = symbol.name();
     name.starts_with("backtrace::") || name.starts_with("<pprof::")
 }
@@ -64,22 +66,25 @@ const MAPPING: u64 = 1;
 
 /// Adds each string and location to a profile once.
 #[derive(Default)]
-struct Tables {
+struct ProfileInterner {
     profile: Profile,
     strings: HashMap<String, i64>,
     locations: HashMap<(i64, i64, i64), u64>,
 }
 
-impl Tables {
-    fn string(&mut self, text: &str) -> i64 {
+impl ProfileInterner {
+    fn intern_string(&mut self, text: &str) -> i64 {
         *self.strings.entry(text.to_owned()).or_insert_with(|| {
             self.profile.strings.push(text.to_owned());
             self.profile.strings.len() as i64 - 1
         })
     }
 
-    fn location(&mut self, symbol: &Symbol) -> u64 {
-        let (name, file) = (self.string(&symbol.name()), self.string(&symbol.filename()));
+    fn intern_location(&mut self, symbol: &Symbol) -> u64 {
+        let (name, file) = (
+            self.intern_string(&symbol.name()),
+            self.intern_string(&symbol.filename()),
+        );
         let line = i64::from(symbol.lineno());
         *self.locations.entry((name, file, line)).or_insert_with(|| {
             let id = self.profile.locations.len() as u64 + 1;
@@ -87,7 +92,7 @@ impl Tables {
             self.profile.locations.push(Location {
                 id,
                 mapping: MAPPING,
-                lines: vec![Line { function: id, line }],
+                lines: vec![PprofLine { function: id, line }],
             });
             id
         })
@@ -99,7 +104,7 @@ struct Profile {
     #[prost(message, repeated, tag = "1")]
     sample_types: Vec<ValueType>,
     #[prost(message, repeated, tag = "2")]
-    samples: Vec<Sample>,
+    samples: Vec<PprofSample>,
     #[prost(message, repeated, tag = "3")]
     mappings: Vec<Mapping>,
     #[prost(message, repeated, tag = "4")]
@@ -127,17 +132,17 @@ struct ValueType {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Sample {
+struct PprofSample {
     #[prost(uint64, repeated, tag = "1")]
     locations: Vec<u64>,
     #[prost(int64, repeated, tag = "2")]
     values: Vec<i64>,
     #[prost(message, repeated, tag = "3")]
-    labels: Vec<Label>,
+    labels: Vec<PprofLabel>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Label {
+struct PprofLabel {
     #[prost(int64, tag = "1")]
     key: i64,
     #[prost(int64, tag = "2")]
@@ -161,11 +166,11 @@ struct Location {
     #[prost(uint64, tag = "2")]
     mapping: u64,
     #[prost(message, repeated, tag = "4")]
-    lines: Vec<Line>,
+    lines: Vec<PprofLine>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Line {
+struct PprofLine {
     #[prost(uint64, tag = "1")]
     function: u64,
     #[prost(int64, tag = "2")]

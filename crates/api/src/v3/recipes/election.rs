@@ -16,40 +16,46 @@ use kvorum_proto::v3electionpb::{
 };
 use tokio::sync::Notify;
 
-use super::queue::{LEASE_TTL_SECONDS, Place, operation, prefix};
-use super::session::{self, Session};
-use crate::v3::{body, decode, decode_or_answer};
-use kvorum_transport::{Body, Code, Credit, ReplySink, RequestStream, Status, StreamSink, Turn};
+use super::queue::{LEASE_TTL_SECONDS, LockQueueEntry, queue_prefix, to_request_op};
+use super::session::{self, RecipeCallContext};
+use crate::v3::{decode, decode_or_reject, ok_response};
+use kvorum_transport::{
+    Code, ReplyBody, ReplySink, RequestPermit, RequestStream, Status, StreamSink, Turn,
+};
 
-fn not_leader() -> Status {
+fn not_leader_error() -> Status {
     Status::new(Code::Unknown, "election: not leader")
 }
 
-fn missing_leader() -> Status {
+fn missing_leader_field_error() -> Status {
     Status::new(Code::Unknown, "\"leader\" field must be provided")
 }
 
-pub(in crate::v3) fn campaign(session: Session, message: Bytes, reply: ReplySink) {
-    let request: CampaignRequest = decode_or_answer!(message, reply);
-    Arc::clone(&session.api).hand_over_by_task(reply, async move {
-        let (entry, key) = run(&session, request).await?;
+pub(in crate::v3) fn campaign(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
+    let request: CampaignRequest = decode_or_reject!(message, reply);
+    Arc::clone(&session.api).respond_from_task_unless_canceled(reply, async move {
+        let (entry, key) = campaign_until_elected(&session, request).await?;
         Ok(move || {
-            let response = body(&CampaignResponse {
+            let response = ok_response(&CampaignResponse {
                 // The revision at which the candidate joined the queue, not the one at which it won.
-                header: Some(session.api.member.header(entry.taken_at)),
+                header: Some(session.api.member.response_header(entry.enqueued_at)),
                 leader: Some(key),
             });
-            entry.keep();
+            entry.keep_key();
             response
         })
     });
 }
 
-async fn run(session: &Session, request: CampaignRequest) -> Result<(Place, LeaderKey), Status> {
+async fn campaign_until_elected(
+    session: &RecipeCallContext,
+    request: CampaignRequest,
+) -> Result<(LockQueueEntry, LeaderKey), Status> {
     let lease = session
-        .lease_or_new(request.lease, LEASE_TTL_SECONDS)
+        .use_or_grant_lease(request.lease, LEASE_TTL_SECONDS)
         .await?;
-    let entry = Place::take(session, &request.name, lease, request.value.clone()).await?;
+    let entry =
+        LockQueueEntry::enqueue(session, &request.name, lease, request.value.clone()).await?;
     let key = LeaderKey {
         name: request.name,
         key: entry.key.clone(),
@@ -58,19 +64,19 @@ async fn run(session: &Session, request: CampaignRequest) -> Result<(Place, Lead
     };
     // A candidate that is already queued proclaims its new value.
     if entry
-        .found
+        .existing
         .as_ref()
         .is_some_and(|pair| pair.value != request.value)
     {
-        write_value(session, &key, request.value).await?;
+        write_value_if_leader(session, &key, request.value).await?;
     }
-    entry.wait_for_turn().await?;
+    entry.wait_until_first_in_queue().await?;
     Ok((entry, key))
 }
 
 /// Writes the leader's value if it still leads.
-async fn write_value(
-    session: &Session,
+async fn write_value_if_leader(
+    session: &RecipeCallContext,
     leader: &LeaderKey,
     value: Bytes,
 ) -> Result<ResponseHeader, Status> {
@@ -80,89 +86,94 @@ async fn write_value(
         lease: LeaseId(leader.lease).0,
         ..PutRequest::default()
     };
-    let response = guarded(session, leader, Request::RequestPut(put)).await?;
+    let response = txn_if_still_leader(session, leader, Request::RequestPut(put)).await?;
     if response.succeeded {
-        Ok(header(session, &response))
+        Ok(txn_response_header(session, &response))
     } else {
-        Err(not_leader())
+        Err(not_leader_error())
     }
 }
 
 /// Runs `request` only if the leader's key still has the create revision from its campaign.
-async fn guarded(
-    session: &Session,
+async fn txn_if_still_leader(
+    session: &RecipeCallContext,
     leader: &LeaderKey,
     request: Request,
 ) -> Result<TxnResponse, Status> {
     let request = TxnRequest {
-        compare: vec![session::created_at(&leader.key, leader.rev)],
-        success: vec![operation(request)],
+        compare: vec![session::compare_create_revision(&leader.key, leader.rev)],
+        success: vec![to_request_op(request)],
         failure: Vec::new(),
     };
-    kvorum_member::check::txn(&request, usize::MAX).map_err(session::refusal)?;
+    kvorum_member::check::txn(&request, usize::MAX).map_err(session::recipe_error_status)?;
     session.txn(request).await
 }
 
-fn header(session: &Session, response: &TxnResponse) -> ResponseHeader {
+fn txn_response_header(session: &RecipeCallContext, response: &TxnResponse) -> ResponseHeader {
     session
         .api
         .member
-        .header(response.header.unwrap_or_default().revision)
+        .response_header(response.header.unwrap_or_default().revision)
 }
 
-pub(in crate::v3) fn proclaim(session: Session, message: Bytes, reply: ReplySink) {
-    let request: ProclaimRequest = decode_or_answer!(message, reply);
+pub(in crate::v3) fn proclaim(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
+    let request: ProclaimRequest = decode_or_reject!(message, reply);
     let Some(mut leader) = request.leader else {
-        return reply.send(Err(missing_leader()));
+        return reply.send(Err(missing_leader_field_error()));
     };
-    Arc::clone(&session.api).answer_by_task(reply, async move {
+    Arc::clone(&session.api).respond_from_task(reply, async move {
         // A leader key without a lease gets a new one, as in Campaign.
         leader.lease = session
-            .lease_or_new(leader.lease, LEASE_TTL_SECONDS)
+            .use_or_grant_lease(leader.lease, LEASE_TTL_SECONDS)
             .await?
             .0;
-        let header = write_value(&session, &leader, request.value).await?;
-        body(&ProclaimResponse {
+        let header = write_value_if_leader(&session, &leader, request.value).await?;
+        ok_response(&ProclaimResponse {
             header: Some(header),
         })
     });
 }
 
-pub(in crate::v3) fn resign(session: Session, message: Bytes, reply: ReplySink) {
-    let request: ResignRequest = decode_or_answer!(message, reply);
+pub(in crate::v3) fn resign(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
+    let request: ResignRequest = decode_or_reject!(message, reply);
     let Some(leader) = request.leader else {
-        return reply.send(Err(missing_leader()));
+        return reply.send(Err(missing_leader_field_error()));
     };
-    Arc::clone(&session.api).answer_by_task(reply, async move {
+    Arc::clone(&session.api).respond_from_task(reply, async move {
         let delete = DeleteRangeRequest {
             key: leader.key.clone(),
             ..DeleteRangeRequest::default()
         };
-        let response = guarded(&session, &leader, Request::RequestDeleteRange(delete)).await?;
-        body(&ResignResponse {
-            header: Some(header(&session, &response)),
+        let response =
+            txn_if_still_leader(&session, &leader, Request::RequestDeleteRange(delete)).await?;
+        ok_response(&ResignResponse {
+            header: Some(txn_response_header(&session, &response)),
         })
     });
 }
 
-pub(in crate::v3) fn leader(session: Session, message: Bytes, reply: ReplySink) {
-    let request: LeaderRequest = decode_or_answer!(message, reply);
-    Arc::clone(&session.api).answer_by_task(reply, async move {
-        let (header, pair) = first(&session, &prefix(&request.name)).await?;
+pub(in crate::v3) fn leader(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
+    let request: LeaderRequest = decode_or_reject!(message, reply);
+    Arc::clone(&session.api).respond_from_task(reply, async move {
+        let (header, pair) = read_current_leader(&session, &queue_prefix(&request.name)).await?;
         let kv = Some(pair.ok_or_else(|| Status::new(Code::Unknown, "election: no leader"))?);
-        body(&LeaderResponse {
+        ok_response(&LeaderResponse {
             header: Some(header),
             kv,
         })
     });
 }
 
-async fn first(
-    session: &Session,
+async fn read_current_leader(
+    session: &RecipeCallContext,
     prefix: &Bytes,
 ) -> Result<(ResponseHeader, Option<KeyValue>), Status> {
     let response = session
-        .range(&session::by_creation(prefix, SortOrder::Ascend, 0))
+        .range(&session::oldest_or_newest_key_request(
+            prefix,
+            SortOrder::Ascend,
+            0,
+        ))
         .await?;
     Ok((
         response.header.unwrap_or_default(),
@@ -172,55 +183,62 @@ async fn first(
 
 /// Streams the current leader and each later one. A slow client may miss intermediate leaders, but never the
 /// latest.
-pub(in crate::v3) struct Observe {
-    session: Session,
+pub(in crate::v3) struct ObserveLeaderStream {
+    session: RecipeCallContext,
     replies: StreamSink,
-    room: Arc<Notify>,
+    capacity_freed: Arc<Notify>,
     task: Option<tokio::task::JoinHandle<()>>,
 }
 
-impl Observe {
-    pub(in crate::v3) fn new(session: Session, replies: StreamSink) -> Self {
+impl ObserveLeaderStream {
+    pub(in crate::v3) fn new(session: RecipeCallContext, replies: StreamSink) -> Self {
         Self {
             session,
             replies,
-            room: Arc::new(Notify::new()),
+            capacity_freed: Arc::new(Notify::new()),
             task: None,
         }
     }
 }
 
-impl RequestStream for Observe {
-    fn message(&mut self, _turn: &mut Turn, message: Bytes, _credit: Credit) {
+impl RequestStream for ObserveLeaderStream {
+    fn on_message(&mut self, _turn: &mut Turn, message: Bytes, _credit: RequestPermit) {
         let request: Result<LeaderRequest, Status> = decode(message);
         let request = match request {
             Ok(request) => request,
             Err(malformed) => return self.replies.finish(Err(malformed)),
         };
         let (session, replies) = (self.session.clone(), self.replies.clone());
-        let capacity_freed = Arc::clone(&self.room);
+        let capacity_freed = Arc::clone(&self.capacity_freed);
         self.task = Some(self.session.api.runtime.spawn(async move {
-            if let Err(error) = observe(&session, &prefix(&request.name), &replies, &capacity_freed).await {
+            if let Err(error) = stream_leader_changes(
+                &session,
+                &queue_prefix(&request.name),
+                &replies,
+                &capacity_freed,
+            )
+            .await
+            {
                 replies.finish(Err(error));
             }
         }));
     }
 
-    fn finished(&mut self, _turn: &mut Turn) {}
+    fn on_half_close(&mut self, _turn: &mut Turn) {}
 
-    fn room(&mut self) {
-        self.room.notify_one();
+    fn on_send_capacity(&mut self) {
+        self.capacity_freed.notify_one();
     }
 
-    fn closed(&mut self) {
+    fn on_close(&mut self) {
         if let Some(task) = self.task.take() {
             task.abort();
         }
     }
 }
 
-async fn observe(
-    session: &Session,
+async fn stream_leader_changes(
+    session: &RecipeCallContext,
     prefix: &Bytes,
     replies: &StreamSink,
     capacity_freed: &Notify,
@@ -228,23 +246,23 @@ async fn observe(
     let mut last_sent = None;
     loop {
         // Wait for capacity before reading, so that the result can be sent right away.
-        while replies.room().is_empty() {
+        while replies.capacity().is_exhausted() {
             capacity_freed.notified().await;
         }
-        let (header, pair) = first(session, prefix).await?;
+        let (header, pair) = read_current_leader(session, prefix).await?;
         let from = header.revision + 1;
         // Skip duplicates.
         if let Some(pair) = pair
             && last_sent.replace((pair.key.clone(), pair.mod_revision))
                 != Some((pair.key.clone(), pair.mod_revision))
         {
-            replies.send(Body::from_message(&LeaderResponse {
+            replies.send(ReplyBody::from_message(&LeaderResponse {
                 header: Some(header),
                 kv: Some(pair),
             }));
         }
         let end = session::prefix_end(prefix);
-        session::Watch::start(session, prefix.clone(), end, from, None)
+        session::InternalWatch::start(session, prefix.clone(), end, from, None)
             .next()
             .await?;
     }

@@ -7,57 +7,60 @@ use kvorum_proto::etcdserverpb::DeleteRangeRequest;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-use super::queue::{LEASE_TTL_SECONDS, Place};
-use super::session::{self, Session};
-use crate::v3::{body, decode_or_answer};
+use super::queue::{LEASE_TTL_SECONDS, LockQueueEntry};
+use super::session::{self, RecipeCallContext};
+use crate::v3::{decode_or_reject, ok_response};
 use kvorum_transport::{Code, ReplySink, Status};
 
-pub(in crate::v3) fn lock(session: Session, message: Bytes, reply: ReplySink) {
-    let request: LockRequest = decode_or_answer!(message, reply);
-    Arc::clone(&session.api).hand_over_by_task(reply, async move {
-        let entry = take(&session, request).await?;
+pub(in crate::v3) fn lock(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
+    let request: LockRequest = decode_or_reject!(message, reply);
+    Arc::clone(&session.api).respond_from_task_unless_canceled(reply, async move {
+        let entry = acquire_lock(&session, request).await?;
         Ok(move || {
-            let response = body(&LockResponse {
+            let response = ok_response(&LockResponse {
                 header: Some(
                     session
                         .api
                         .member
-                        .header(session.api.member.view().current_revision()),
+                        .response_header(session.api.member.keys_view().current_revision()),
                 ),
                 key: entry.key.clone(),
             });
-            entry.keep();
+            entry.keep_key();
             response
         })
     });
 }
 
-async fn take(session: &Session, request: LockRequest) -> Result<Place, Status> {
+async fn acquire_lock(
+    session: &RecipeCallContext,
+    request: LockRequest,
+) -> Result<LockQueueEntry, Status> {
     let lease = session
-        .lease_or_new(request.lease, LEASE_TTL_SECONDS)
+        .use_or_grant_lease(request.lease, LEASE_TTL_SECONDS)
         .await?;
-    let entry = Place::take(session, &request.name, lease, Bytes::new()).await?;
-    entry.wait_for_turn().await?;
-    if !entry.is_held().await? {
+    let entry = LockQueueEntry::enqueue(session, &request.name, lease, Bytes::new()).await?;
+    entry.wait_until_first_in_queue().await?;
+    if !entry.key_still_exists().await? {
         return Err(Status::new(Code::Unknown, "mutex: session is expired"));
     }
     Ok(entry)
 }
 
-pub(in crate::v3) fn unlock(session: Session, message: Bytes, reply: ReplySink) {
-    let request: UnlockRequest = decode_or_answer!(message, reply);
+pub(in crate::v3) fn unlock(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
+    let request: UnlockRequest = decode_or_reject!(message, reply);
     let delete = DeleteRangeRequest {
         key: request.key,
         ..DeleteRangeRequest::default()
     };
     if let Err(error) = kvorum_member::check::delete_range(&delete) {
-        return reply.send(Err(session::refusal(error)));
+        return reply.send(Err(session::recipe_error_status(error)));
     }
     let deleted = session.propose(Payload::DeleteRange(delete));
-    Arc::clone(&session.api).answer_by_task(reply, async move {
+    Arc::clone(&session.api).respond_from_task(reply, async move {
         let response = deleted.await?;
-        body(&UnlockResponse {
-            header: Some(session.api.member.header(response.revision())),
+        ok_response(&UnlockResponse {
+            header: Some(session.api.member.response_header(response.revision())),
         })
     });
 }

@@ -15,6 +15,6 @@ mod lock;
 mod queue;
 mod session;
 
-pub(super) use election::{Observe, campaign, leader, proclaim, resign};
+pub(super) use election::{ObserveLeaderStream, campaign, leader, proclaim, resign};
 pub(super) use lock::{lock, unlock};
-pub(super) use session::Session;
+pub(super) use session::RecipeCallContext;

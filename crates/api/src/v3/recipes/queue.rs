@@ -15,7 +15,7 @@ use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::{KeyValue, event};
 use tokio::sync::oneshot;
 
-use super::session::{self, Session};
+use super::session::{self, RecipeCallContext};
 use kvorum_transport::Status;
 
 /// TTL of the lease granted to a caller that supplies none. It is never renewed.
@@ -23,48 +23,48 @@ use kvorum_transport::Status;
 pub(super) const LEASE_TTL_SECONDS: i64 = 60;
 
 /// One caller's key in the queue.
-pub(super) struct Place {
-    session: Session,
+pub(super) struct LockQueueEntry {
+    session: RecipeCallContext,
     pub(super) prefix: Bytes,
     pub(super) key: Bytes,
     /// The key's create revision.
     pub(super) revision: i64,
     /// The store's revision when the key was created or found.
-    pub(super) taken_at: i64,
+    pub(super) enqueued_at: i64,
     /// Set if the key already existed.
-    pub(super) found: Option<KeyValue>,
-    armed: bool,
+    pub(super) existing: Option<KeyValue>,
+    delete_on_drop: bool,
 }
 
-pub(super) fn prefix(name: &[u8]) -> Bytes {
+pub(super) fn queue_prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-impl Place {
+impl LockQueueEntry {
     /// Joins the queue, or finds this lease's existing entry.
     ///
     /// If the caller cancels, the transaction still completes and a newly created key is deleted. An existing
     /// key is kept, because it may be a lock that the caller holds.
-    pub(super) async fn take(
-        session: &Session,
+    pub(super) async fn enqueue(
+        session: &RecipeCallContext,
         name: &[u8],
         lease: LeaseId,
         value: Bytes,
     ) -> Result<Self, Status> {
         let (sender, receiver) = oneshot::channel();
-        let creation = Self::take_to_the_end(session.clone(), prefix(name), lease, value);
+        let creation = Self::create_or_find_key(session.clone(), queue_prefix(name), lease, value);
         session
             .api
             .runtime
             .spawn(async move { drop(sender.send(creation.await)) });
-        let stopped = || Err(session::refusal(RequestError::Stopped));
+        let stopped = || Err(session::recipe_error_status(RequestError::Stopped));
         let mut entry = receiver.await.unwrap_or_else(|_| stopped())?;
-        entry.armed = true;
+        entry.delete_on_drop = true;
         Ok(entry)
     }
 
-    async fn take_to_the_end(
-        session: Session,
+    async fn create_or_find_key(
+        session: RecipeCallContext,
         prefix: Bytes,
         lease: LeaseId,
         value: Bytes,
@@ -81,14 +81,14 @@ impl Place {
             ..RangeRequest::default()
         };
         // Makes the transaction fail before it writes if the caller may not read the queue.
-        let owner = session::by_creation(&prefix, SortOrder::Ascend, 0);
+        let owner = session::oldest_or_newest_key_request(&prefix, SortOrder::Ascend, 0);
         let response = session
             .txn(TxnRequest {
-                compare: vec![session::created_at(&key, 0)],
-                success: vec![operation(Request::RequestPut(put))],
+                compare: vec![session::compare_create_revision(&key, 0)],
+                success: vec![to_request_op(Request::RequestPut(put))],
                 failure: [get, owner]
                     .map(Request::RequestRange)
-                    .map(operation)
+                    .map(to_request_op)
                     .into(),
             })
             .await?;
@@ -98,9 +98,9 @@ impl Place {
             prefix,
             key,
             revision: enqueued_at,
-            taken_at: enqueued_at,
-            found: None,
-            armed: response.succeeded,
+            enqueued_at,
+            existing: None,
+            delete_on_drop: response.succeeded,
         };
         if !response.succeeded {
             let existing = response
@@ -111,14 +111,18 @@ impl Place {
                     _ => None,
                 });
             entry.revision = existing.as_ref().map_or(0, |pair| pair.create_revision);
-            entry.found = existing;
+            entry.existing = existing;
         }
         Ok(entry)
     }
 
-    pub(super) async fn wait_for_turn(&self) -> Result<(), Status> {
+    pub(super) async fn wait_until_first_in_queue(&self) -> Result<(), Status> {
         loop {
-            let earlier = session::by_creation(&self.prefix, SortOrder::Descend, self.revision - 1);
+            let earlier = session::oldest_or_newest_key_request(
+                &self.prefix,
+                SortOrder::Descend,
+                self.revision - 1,
+            );
             let response = self.session.range(&earlier).await?;
             let Some(last) = response.kvs.into_iter().next() else {
                 return Ok(());
@@ -130,7 +134,8 @@ impl Place {
 
     async fn wait_until_deleted(&self, key: Bytes, from: i64) -> Result<(), Status> {
         let filter = Some(FilterType::Noput);
-        let mut watch = session::Watch::start(&self.session, key, Bytes::new(), from, filter);
+        let mut watch =
+            session::InternalWatch::start(&self.session, key, Bytes::new(), from, filter);
         loop {
             let response = watch.next().await?;
             let is_delete = |event: &kvorum_proto::mvccpb::Event| {
@@ -144,7 +149,7 @@ impl Place {
     }
 
     /// False if the key was deleted, even if it has since been recreated.
-    pub(super) async fn is_held(&self) -> Result<bool, Status> {
+    pub(super) async fn key_still_exists(&self) -> Result<bool, Status> {
         let request = RangeRequest {
             key: self.key.clone(),
             ..RangeRequest::default()
@@ -156,14 +161,14 @@ impl Place {
             .is_some_and(|pair| pair.create_revision == self.revision))
     }
 
-    pub(super) fn keep(mut self) {
-        self.armed = false;
+    pub(super) fn keep_key(mut self) {
+        self.delete_on_drop = false;
     }
 }
 
-impl Drop for Place {
+impl Drop for LockQueueEntry {
     fn drop(&mut self) {
-        if self.armed {
+        if self.delete_on_drop {
             let delete = DeleteRangeRequest {
                 key: self.key.clone(),
                 ..DeleteRangeRequest::default()
@@ -176,7 +181,7 @@ impl Drop for Place {
     }
 }
 
-pub(super) fn operation(request: Request) -> RequestOp {
+pub(super) fn to_request_op(request: Request) -> RequestOp {
     RequestOp {
         request: Some(request),
     }

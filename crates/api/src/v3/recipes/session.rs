@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvorum_auth::CallUser;
-use kvorum_member::apply::{RequestError, Response};
+use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -17,29 +17,29 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::LeaseId;
 use tokio::sync::mpsc;
 
-use crate::v3::{Api, access, reserved, status};
-use kvorum_runtime::Target;
+use crate::v3::{GrpcApi, access, reserved, to_grpc_status};
+use kvorum_runtime::WatchDestination;
 use kvorum_transport::{Call, Code, Status};
 
 /// Keeps the error's message but not its code, because etcd's recipes go through a client that strips the
 /// gRPC status. `Stopped` keeps its code so that callers retry on another member.
 /// Source: etcd v3.7.1 `client/v3/client.go`, `ContextError`; `api/v3rpc/rpctypes/error.go`, `EtcdError`.
-pub(super) fn refusal(error: RequestError) -> Status {
+pub(super) fn recipe_error_status(error: RequestError) -> Status {
     match error {
-        RequestError::Stopped => status(error),
-        other => Status::new(Code::Unknown, crate::v3::text(other)),
+        RequestError::Stopped => to_grpc_status(error),
+        other => Status::new(Code::Unknown, crate::v3::error_message(other)),
     }
 }
 
 /// One call of a recipe. The caller is identified once, so a waiter outlives its token but not its permissions.
 #[derive(Clone)]
-pub(in crate::v3) struct Session {
-    pub(super) api: Arc<Api>,
+pub(in crate::v3) struct RecipeCallContext {
+    pub(super) api: Arc<GrpcApi>,
     user: Result<CallUser, RequestError>,
 }
 
-impl Session {
-    pub(in crate::v3) fn new(api: &Arc<Api>, call: &Call) -> Self {
+impl RecipeCallContext {
+    pub(in crate::v3) fn new(api: &Arc<GrpcApi>, call: &Call) -> Self {
         Self {
             api: Arc::clone(api),
             user: access::authorize(&api.member, call, |it| it.check_identified()),
@@ -47,7 +47,10 @@ impl Session {
     }
 
     fn principal(&self) -> Result<Principal<'_>, Status> {
-        let user = self.user.as_ref().map_err(|denied| refusal(*denied))?;
+        let user = self
+            .user
+            .as_ref()
+            .map_err(|denied| recipe_error_status(*denied))?;
         Ok(user.principal())
     }
 
@@ -55,42 +58,46 @@ impl Session {
     pub(super) fn propose(
         &self,
         mut payload: Payload,
-    ) -> impl Future<Output = Result<Response, Status>> + use<> {
+    ) -> impl Future<Output = Result<ApplyResponse, Status>> + use<> {
         let member = &self.api.member;
-        let proposed = reserved::confine_write(member, &mut payload)
-            .map_err(refusal)
+        let proposed = reserved::exclude_from_write(member, &mut payload)
+            .map_err(recipe_error_status)
             .and(self.principal())
             .map(|user| member.propose_as(user, payload));
-        async move { proposed?.await.map_err(refusal) }
+        async move { proposed?.await.map_err(recipe_error_status) }
     }
 
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let response = self.propose(Payload::Txn(request)).await?;
         let mut bytes = Vec::new();
-        response.encode(&self.api.member.header(0), &mut bytes);
+        response.encode(&self.api.member.response_header(0), &mut bytes);
         crate::v3::decode(bytes.into())
     }
 
     /// Executes a linearizable range.
     pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {
         let member = &self.api.member;
-        member.confirm_read().await.map_err(refusal)?;
+        member
+            .wait_for_read_index()
+            .await
+            .map_err(recipe_error_status)?;
         let view = member.read_view();
         let mut request = request.clone();
-        reserved::confine(member, &request.key, &mut request.range_end).map_err(refusal)?;
-        let access = view.cluster.auth.access(self.principal()?);
+        reserved::exclude_from_range(member, &request.key, &mut request.range_end)
+            .map_err(recipe_error_status)?;
+        let access = view.cluster.auth.permission_checker(self.principal()?);
         access
             .check_read(&request.key, &request.range_end)
-            .map_err(refusal)?;
+            .map_err(recipe_error_status)?;
         let reply = view
             .keys
             .range(&request)
-            .map_err(|error| refusal(error.into()))?;
-        Ok(reply.to_message(Some(member.header(view.keys.current_revision()))))
+            .map_err(|error| recipe_error_status(error.into()))?;
+        Ok(reply.to_message(Some(member.response_header(view.keys.current_revision()))))
     }
 
     /// Returns the given lease, or for 0 a new one of `ttl_seconds` that is not kept alive.
-    pub(super) async fn lease_or_new(
+    pub(super) async fn use_or_grant_lease(
         &self,
         lease: i64,
         ttl_seconds: i64,
@@ -109,7 +116,7 @@ impl Session {
 }
 
 /// Revision 0 means that the key must not exist.
-pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
+pub(super) fn compare_create_revision(key: &Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Create as i32,
@@ -120,7 +127,7 @@ pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
 }
 
 /// A `max_create_revision` of 0 means no limit.
-pub(super) fn by_creation(
+pub(super) fn oldest_or_newest_key_request(
     prefix: &Bytes,
     order: SortOrder,
     max_create_revision: i64,
@@ -149,15 +156,15 @@ pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 /// A server-side watch that is closed on drop.
-pub(super) struct Watch {
-    api: Arc<Api>,
+pub(super) struct InternalWatch {
+    api: Arc<GrpcApi>,
     stream: kvorum_mvcc::watch::StreamId,
     messages: mpsc::UnboundedReceiver<Bytes>,
 }
 
-impl Watch {
+impl InternalWatch {
     pub(super) fn start(
-        session: &Session,
+        session: &RecipeCallContext,
         key: Bytes,
         range_end: Bytes,
         start_revision: i64,
@@ -165,10 +172,11 @@ impl Watch {
     ) -> Self {
         let api = &session.api;
         let (sender, messages) = mpsc::unbounded_channel();
-        let stream = api
-            .member
-            .watch()
-            .open(Target::Inside(sender), false, || api.member.view());
+        let stream = api.member.watch_handle().open_stream(
+            WatchDestination::Internal(sender),
+            false,
+            || api.member.keys_view(),
+        );
         let mut request = WatchCreateRequest {
             key,
             range_end,
@@ -176,10 +184,14 @@ impl Watch {
             filters: filter.into_iter().map(|filter| filter as i32).collect(),
             ..WatchCreateRequest::default()
         };
-        let user = reserved::confine_watch(&mut request).and(session.user.clone());
-        api.member
-            .watch()
-            .create(stream, request, api.member.view(), user, None);
+        let user = reserved::exclude_from_watch(&mut request).and(session.user.clone());
+        api.member.watch_handle().create_watcher(
+            stream,
+            request,
+            api.member.keys_view(),
+            user,
+            None,
+        );
         Self {
             api: Arc::clone(api),
             stream,
@@ -194,11 +206,14 @@ impl Watch {
                 .messages
                 .recv()
                 .await
-                .ok_or_else(|| refusal(RequestError::Stopped))?;
+                .ok_or_else(|| recipe_error_status(RequestError::Stopped))?;
             let response: WatchResponse = crate::v3::decode(message)?;
             if response.compact_revision > 0 {
                 let (asked, compacted) = (0, response.compact_revision);
-                return Err(refusal(RequestError::Compacted { asked, compacted }));
+                return Err(recipe_error_status(RequestError::Compacted {
+                    asked,
+                    compacted,
+                }));
             }
             if !response.events.is_empty() || response.canceled {
                 return Ok(response);
@@ -207,9 +222,9 @@ impl Watch {
     }
 }
 
-impl Drop for Watch {
+impl Drop for InternalWatch {
     fn drop(&mut self) {
-        self.api.member.watch().close(self.stream);
+        self.api.member.watch_handle().close_stream(self.stream);
     }
 }
 

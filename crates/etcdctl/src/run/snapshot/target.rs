@@ -10,11 +10,11 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use kvorum_cli::{Failure, go, input, process};
+use kvorum_cli::{CommandError, go, input, process};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 
-use super::interrupted;
+use super::interrupted_error;
 
 /// Owner only, because a snapshot contains all keys.
 const MODE: u32 = 0o600;
@@ -22,27 +22,27 @@ const MODE: u32 = 0o600;
 const LINKS_MAX: usize = 40;
 
 #[derive(Debug)]
-pub(super) enum Target {
+pub(super) enum SnapshotDestination {
     /// A regular file, which may not exist yet.
     File(PathBuf),
     /// A pipe, device or inherited descriptor.
     Stream(PathBuf, Metadata),
 }
 
-impl Target {
+impl SnapshotDestination {
     /// Follows symlinks, including dangling ones.
     ///
     /// # Errors
     /// The path is a directory or cannot be resolved.
-    pub(super) fn find(name: &Path) -> Result<Self, Failure> {
-        let failed = |error: &io::Error| cannot_open(name, error);
+    pub(super) fn resolve_path(name: &Path) -> Result<Self, CommandError> {
+        let failed = |error: &io::Error| open_error(name, error);
         let mut path = name.to_owned();
         for _ in 0..LINKS_MAX {
             let Ok(metadata) = fs::symlink_metadata(&path) else {
                 // If the path is invalid rather than missing, creating the file reports it.
                 return Ok(Self::File(path));
             };
-            if metadata.is_symlink() && !is_descriptor(&path) {
+            if metadata.is_symlink() && !is_proc_fd_path(&path) {
                 let link = fs::read_link(&path).map_err(|error| failed(&error))?;
                 path = path.parent().unwrap_or(Path::new("/")).join(link);
                 continue;
@@ -61,21 +61,21 @@ impl Target {
         )))
     }
 
-    pub(super) fn shown(&self) -> String {
+    pub(super) fn display_path(&self) -> String {
         let (Self::File(path) | Self::Stream(path, _)) = self;
-        input::shown_path(path)
+        input::display_path(path)
     }
 
     /// Whether opening blocks until the FIFO has a reader.
-    pub(super) fn waits_for_reader(&self) -> bool {
+    pub(super) fn open_blocks_until_read(&self) -> bool {
         let Self::Stream(_, target) = self else {
             return false;
         };
-        target.file_type().is_fifo() && !self.is_behind(io::stdout())
+        target.file_type().is_fifo() && !self.is_same_file_as(io::stdout())
     }
 
     /// Whether writes to `descriptor` would be interleaved with the snapshot.
-    pub(super) fn is_behind(&self, descriptor: impl AsFd) -> bool {
+    pub(super) fn is_same_file_as(&self, descriptor: impl AsFd) -> bool {
         let Self::Stream(_, target) = self else {
             return false;
         };
@@ -87,8 +87,8 @@ impl Target {
     ///
     /// # Errors
     /// It cannot be opened or created.
-    pub(super) async fn open(&self) -> Result<Output, Failure> {
-        let is_stdout = self.is_behind(io::stdout());
+    pub(super) async fn open_for_writing(&self) -> Result<SnapshotFileWriter, CommandError> {
+        let is_stdout = self.is_same_file_as(io::stdout());
         let mut options = OpenOptions::new();
         let (opened, path, target) = match self {
             Self::File(target) => {
@@ -113,30 +113,30 @@ impl Target {
             }
         };
         match opened {
-            Ok(file) => Ok(Output {
+            Ok(file) => Ok(SnapshotFileWriter {
                 file,
                 path,
                 target,
                 is_stdout,
             }),
-            Err(error) => Err(cannot_open(&path, &error)),
+            Err(error) => Err(open_error(&path, &error)),
         }
     }
 }
 
 /// Entries in `/proc/*/fd` look like symlinks but must not be resolved.
-fn is_descriptor(path: &Path) -> bool {
+fn is_proc_fd_path(path: &Path) -> bool {
     let folder = path.parent().and_then(|folder| folder.canonicalize().ok());
     folder.is_some_and(|folder| folder.starts_with("/proc") && folder.ends_with("fd"))
 }
 
-fn cannot_open(path: &Path, error: &io::Error) -> Failure {
-    let (path, error) = (input::shown_path(path), go::os_error(error));
-    interrupted(format!("could not open {path} (open {path}: {error})"))
+fn open_error(path: &Path, error: &io::Error) -> CommandError {
+    let (path, error) = (input::display_path(path), go::format_os_error(error));
+    interrupted_error(format!("could not open {path} (open {path}: {error})"))
 }
 
 /// An open destination. Dropping it removes an unfinished file.
-pub(super) struct Output {
+pub(super) struct SnapshotFileWriter {
     file: File,
     /// The open path: `NAME.part` for regular files.
     path: PathBuf,
@@ -145,19 +145,19 @@ pub(super) struct Output {
     is_stdout: bool,
 }
 
-impl Output {
-    pub(super) fn part(&self) -> Option<&Path> {
+impl SnapshotFileWriter {
+    pub(super) fn temporary_path(&self) -> Option<&Path> {
         self.target.is_some().then_some(&self.path)
     }
 
-    pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         let written = self.file.write_all(bytes).await;
-        written.map_err(|error| self.write_failed(&error))
+        written.map_err(|error| self.handle_write_error(&error))
     }
 
-    pub(super) async fn finish(mut self) -> Result<(), Failure> {
+    pub(super) async fn sync_and_rename(mut self) -> Result<(), CommandError> {
         let flushed = self.file.flush().await;
-        flushed.map_err(|error| self.write_failed(&error))?;
+        flushed.map_err(|error| self.handle_write_error(&error))?;
         let synced = match self.file.sync_all().await {
             // Pipes and terminals do not support fsync.
             Err(error) if self.target.is_none() && error.kind() == ErrorKind::InvalidInput => {
@@ -165,44 +165,44 @@ impl Output {
             }
             synced => synced,
         };
-        synced.map_err(|error| self.failed("could not fsync snapshot: sync", &error))?;
+        synced.map_err(|error| self.io_error("could not fsync snapshot: sync", &error))?;
         let Some(target) = self.target.take() else {
             return Ok(());
         };
-        let renamed = fs::rename(&self.path, &target).and_then(|()| sync_folder(&target));
+        let renamed = fs::rename(&self.path, &target).and_then(|()| sync_parent_directory(&target));
         renamed.map_err(|error| {
-            let (path, error) = (input::shown_path(&self.path), go::os_error(&error));
+            let (path, error) = (input::display_path(&self.path), go::format_os_error(&error));
             // Let `drop` remove the temporary file.
             self.target = Some(target.clone());
-            let target = input::shown_path(&target);
-            interrupted(format!(
+            let target = input::display_path(&target);
+            interrupted_error(format!(
                 "could not rename {path} to {target} (rename {path} {target}: {error})"
             ))
         })
     }
 
-    fn write_failed(&self, error: &io::Error) -> Failure {
+    fn handle_write_error(&self, error: &io::Error) -> CommandError {
         if self.is_stdout && error.kind() == ErrorKind::BrokenPipe {
-            process::end_by_broken_pipe();
+            process::exit_with_sigpipe();
         }
-        self.failed("could not write snapshot: write", error)
+        self.io_error("could not write snapshot: write", error)
     }
 
-    fn failed(&self, step: &str, error: &io::Error) -> Failure {
-        let (path, error) = (input::shown_path(&self.path), go::os_error(error));
-        interrupted(format!("{step} {path}: {error}"))
+    fn io_error(&self, step: &str, error: &io::Error) -> CommandError {
+        let (path, error) = (input::display_path(&self.path), go::format_os_error(error));
+        interrupted_error(format!("{step} {path}: {error}"))
     }
 }
 
 /// Makes a rename durable.
-fn sync_folder(target: &Path) -> io::Result<()> {
+fn sync_parent_directory(target: &Path) -> io::Result<()> {
     let folder = target
         .parent()
         .filter(|folder| !folder.as_os_str().is_empty());
     fs::File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-impl Drop for Output {
+impl Drop for SnapshotFileWriter {
     fn drop(&mut self) {
         if self.target.is_some() {
             // If this fails, the `.part` suffix still marks the file as incomplete.

@@ -17,40 +17,40 @@ fn add_user(name: &str, plaintext: &str) -> Payload {
     })
 }
 
-fn with_authentication() -> World {
-    let mut fixture = World::new();
-    fixture.done(add_user("root", ""));
-    fixture.done(add_user("ann", ""));
+fn fixture_with_auth_enabled() -> ApplyFixture {
+    let mut fixture = ApplyFixture::new();
+    fixture.apply_ok(add_user("root", ""));
+    fixture.apply_ok(add_user("ann", ""));
     let (user, role) = ("root".to_owned(), "root".to_owned());
-    fixture.done(Payload::AuthUserGrantRole(AuthUserGrantRoleRequest {
+    fixture.apply_ok(Payload::AuthUserGrantRole(AuthUserGrantRoleRequest {
         user,
         role,
     }));
-    fixture.done(Payload::AuthEnable(AuthEnableRequest {}));
+    fixture.apply_ok(Payload::AuthEnable(AuthEnableRequest {}));
     fixture.effects.clear();
     fixture
 }
 
-fn error_as(
-    fixture: &mut World,
+fn apply_error_as_user(
+    fixture: &mut ApplyFixture,
     name: &str,
     revision: u64,
     payload: Payload,
 ) -> Option<RequestError> {
     let request = InternalRaftRequest {
-        header: Some(Principal { name, revision }.to_header(FIRST)),
+        header: Some(Principal { name, revision }.to_header(FIRST_REQUEST_ID)),
         id: 0,
         payload: Some(payload),
     };
     fixture
-        .entry(EntryType::EntryNormal, request.encode_to_vec())
+        .apply_entry(EntryType::EntryNormal, request.encode_to_vec())
         .unwrap()
         .err()
 }
 
 #[test]
 fn entries_are_checked_against_the_user_in_their_header() {
-    let mut fixture = with_authentication();
+    let mut fixture = fixture_with_auth_enabled();
     for (name, revision, error) in [
         ("", 0, Some(RequestError::UserEmpty)),
         ("root", 3, Some(RequestError::AuthOldRevision)),
@@ -59,7 +59,7 @@ fn entries_are_checked_against_the_user_in_their_header() {
         ("root", 4, None),
     ] {
         assert_eq!(
-            error_as(&mut fixture, name, revision, Payload::Put(put("k", "v"))),
+            apply_error_as_user(&mut fixture, name, revision, Payload::Put(put("k", "v"))),
             error
         );
         assert_eq!(fixture.value("k").is_some(), error.is_none());
@@ -67,9 +67,9 @@ fn entries_are_checked_against_the_user_in_their_header() {
 }
 
 #[test]
-fn plaintext_password_of_an_old_entry_gets_the_same_hash_on_every_member() {
-    let [one, other] = [World::new(), World::new()].map(|mut fixture| {
-        fixture.done(add_user("ann", "secret"));
+fn plaintext_password_in_old_entry_hashes_deterministically() {
+    let [one, other] = [ApplyFixture::new(), ApplyFixture::new()].map(|mut fixture| {
+        fixture.apply_ok(add_user("ann", "secret"));
         fixture
             .apply
             .cluster()
@@ -85,27 +85,27 @@ fn plaintext_password_of_an_old_entry_gets_the_same_hash_on_every_member() {
 
 #[test]
 fn tokens_are_revoked_before_the_view_is_published() {
-    let mut fixture = with_authentication();
+    let mut fixture = fixture_with_auth_enabled();
     let delete = Payload::AuthUserDelete(AuthUserDeleteRequest {
         name: "ann".to_owned(),
     });
-    assert_eq!(error_as(&mut fixture, "root", 4, delete), None);
+    assert_eq!(apply_error_as_user(&mut fixture, "root", 4, delete), None);
     assert!(matches!(
         fixture.effects[..],
         [
-            Effect::Tokens(TokenChange::RevokeUser(_)),
-            Effect::Published(_),
+            ApplyEffect::Tokens(TokenChange::RevokeUser(_)),
+            ApplyEffect::Published(_),
             ..
         ]
     ));
 
-    let mut behind = with_authentication();
-    behind.input(Input::Install(Box::new(fixture.apply)));
+    let mut behind = fixture_with_auth_enabled();
+    behind.input_and_take_reply(ApplyInput::InstallSnapshot(Box::new(fixture.apply)));
     assert!(matches!(
         behind.effects[..],
         [
-            Effect::Tokens(TokenChange::RevokeAll),
-            Effect::Published(_),
+            ApplyEffect::Tokens(TokenChange::RevokeAll),
+            ApplyEffect::Published(_),
             ..
         ]
     ));
@@ -113,25 +113,25 @@ fn tokens_are_revoked_before_the_view_is_published() {
 
 #[test]
 fn login_without_a_secret_issues_no_token() {
-    let mut fixture = with_authentication();
+    let mut fixture = fixture_with_auth_enabled();
     for (secret, tokens) in [("", 0), ("abc", 1)] {
-        fixture.done(Payload::Authenticate(InternalAuthenticateRequest {
+        fixture.apply_ok(Payload::Authenticate(InternalAuthenticateRequest {
             name: "ann".to_owned(),
             simple_token: secret.to_owned(),
             password: String::new(),
         }));
-        assert_eq!(fixture.news().len(), tokens);
+        assert_eq!(fixture.take_effects().len(), tokens);
     }
 }
 
 #[test]
-fn entry_digest_shows_a_change_to_users_that_only_one_member_made() {
+fn entry_digest_detects_diverging_user_changes() {
     let [made, refused] = ["bob", "ann"].map(|existing| {
-        let mut fixture = World::new();
-        fixture.done(add_user(existing, ""));
-        fixture.request(add_user("ann", ""));
-        let last = EntrySpan::single(fixture.apply.applied());
-        fixture.apply.trail().digest(last).unwrap().sums
+        let mut fixture = ApplyFixture::new();
+        fixture.apply_ok(add_user(existing, ""));
+        fixture.apply_request(add_user("ann", ""));
+        let last = EntrySpan::single(fixture.apply.applied_index());
+        fixture.apply.digest_history().digest(last).unwrap().sums
     });
     assert_eq!(made.log, refused.log);
     assert_ne!(made.state, refused.state);

@@ -7,33 +7,38 @@ use kvorum_proto::membershippb::{
 
 use super::*;
 use crate::auth;
-use crate::cluster::{CLUSTER_VERSION, Change, Member, Roster};
+use crate::cluster::{CLUSTER_VERSION, ClusterMember, Membership, MembershipChange};
 
-fn member(id: u64) -> Member {
-    Member::new(MemberId(id), vec![format!("http://127.0.0.1:{id}")], false)
+fn voting_member(id: u64) -> ClusterMember {
+    ClusterMember::new(MemberId(id), vec![format!("http://127.0.0.1:{id}")], false)
 }
 
-fn wire(change: &Change) -> ConfChange {
-    change.to_wire(0, &Roster::new())
+fn to_conf_change(change: &MembershipChange) -> ConfChange {
+    change.to_wire(0, &Membership::new())
 }
 
 /// Applies an invalid entry and returns the fatal error message.
 #[track_caller]
-fn stops(fixture: &mut World, kind: EntryType, data: Vec<u8>) -> String {
-    let applied = fixture.apply.applied();
-    assert_eq!(fixture.entry(kind, data), None);
-    assert_eq!(fixture.apply.applied(), applied, "the entry is not applied");
-    let Some(Effect::Stop(reason)) = fixture.news().pop() else {
+fn expect_fatal_error(fixture: &mut ApplyFixture, kind: EntryType, data: Vec<u8>) -> String {
+    let applied = fixture.apply.applied_index();
+    assert_eq!(fixture.apply_entry(kind, data), None);
+    assert_eq!(
+        fixture.apply.applied_index(),
+        applied,
+        "the entry is not applied"
+    );
+    let Some(ApplyEffect::Stop(reason)) = fixture.take_effects().pop() else {
         panic!("expected a Stop effect")
     };
     reason
 }
 
 #[test]
-fn membership_changes_are_answered_with_all_members() {
-    let mut fixture = World::new();
-    let added = fixture.conf_change(&wire(&Change::Add(member(2))));
-    let Ok(Response::MemberAdd {
+fn membership_change_response_lists_all_members() {
+    let mut fixture = ApplyFixture::new();
+    let added =
+        fixture.apply_conf_change(&to_conf_change(&MembershipChange::Add(voting_member(2))));
+    let Ok(ApplyResponse::MemberAdd {
         member: new,
         members,
     }) = added
@@ -41,27 +46,31 @@ fn membership_changes_are_answered_with_all_members() {
         panic!("{added:?}")
     };
     assert_eq!((new.id, members.len()), (2, 1));
-    fixture.conf_change(&wire(&Change::Add(member(1)))).unwrap();
-    let removed = fixture.conf_change(&wire(&Change::Remove(MemberId(2))));
-    let Ok(Response::Members(members)) = removed else {
+    fixture
+        .apply_conf_change(&to_conf_change(&MembershipChange::Add(voting_member(1))))
+        .unwrap();
+    let removed =
+        fixture.apply_conf_change(&to_conf_change(&MembershipChange::Remove(MemberId(2))));
+    let Ok(ApplyResponse::Members(members)) = removed else {
         panic!("{removed:?}")
     };
     assert_eq!(members[0].id, 1);
-    let again = fixture.conf_change(&wire(&Change::Add(member(2))));
+    let again =
+        fixture.apply_conf_change(&to_conf_change(&MembershipChange::Add(voting_member(2))));
     assert_eq!(
         again,
         Err(RequestError::MemberNotFound),
         "a removed ID must not be reused"
     );
-    let effects = fixture.news();
+    let effects = fixture.take_effects();
     let last = &effects[effects.len() - 1];
     assert!(
-        matches!(last, Effect::ConfChanged { change, .. } if change.node_id() == 0),
+        matches!(last, ApplyEffect::ConfChanged { change, .. } if change.node_id() == 0),
         "{last:?}"
     );
     let conf_changes = effects
         .iter()
-        .filter(|effect| matches!(effect, Effect::ConfChanged { .. }));
+        .filter(|effect| matches!(effect, ApplyEffect::ConfChanged { .. }));
     assert_eq!(
         conf_changes.count(),
         4,
@@ -70,24 +79,30 @@ fn membership_changes_are_answered_with_all_members() {
 }
 
 #[test]
-fn a_member_hears_of_its_own_removal() {
-    let mut fixture = World::new();
+fn removing_the_local_member_emits_removed_effect() {
+    let mut fixture = ApplyFixture::new();
     fixture
-        .conf_change(&wire(&Change::Add(member(THIS.0))))
+        .apply_conf_change(&to_conf_change(&MembershipChange::Add(voting_member(
+            LOCAL_MEMBER.0,
+        ))))
         .unwrap();
-    fixture.conf_change(&wire(&Change::Remove(THIS))).unwrap();
+    fixture
+        .apply_conf_change(&to_conf_change(&MembershipChange::Remove(LOCAL_MEMBER)))
+        .unwrap();
     assert!(
         fixture
-            .news()
+            .take_effects()
             .iter()
-            .any(|effect| matches!(effect, Effect::Removed))
+            .any(|effect| matches!(effect, ApplyEffect::Removed))
     );
 }
 
 #[test]
-fn members_publish_themselves() {
-    let mut fixture = World::new();
-    fixture.conf_change(&wire(&Change::Add(member(1)))).unwrap();
+fn only_known_members_can_publish_attributes() {
+    let mut fixture = ApplyFixture::new();
+    fixture
+        .apply_conf_change(&to_conf_change(&MembershipChange::Add(voting_member(1))))
+        .unwrap();
     let attributes = Attributes {
         name: "m1".to_owned(),
         client_urls: vec!["http://c".to_owned()],
@@ -99,20 +114,23 @@ fn members_publish_themselves() {
             member_attributes,
         })
     };
-    assert_eq!(fixture.done(publish(1)), Response::Done { revision: 1 });
+    assert_eq!(
+        fixture.apply_ok(publish(1)),
+        ApplyResponse::Done { revision: 1 }
+    );
     assert!(
         fixture
             .apply
             .cluster()
-            .roster
+            .membership
             .member(MemberId(1))
             .unwrap()
             .is_started()
     );
-    let reason = stops(
+    let reason = expect_fatal_error(
         &mut fixture,
         EntryType::EntryNormal,
-        request(FIRST, publish(9)),
+        encode_request(FIRST_REQUEST_ID, publish(9)),
     );
     assert_eq!(
         reason,
@@ -121,14 +139,14 @@ fn members_publish_themselves() {
 }
 
 #[test]
-fn versions_and_downgrades_are_written_down() {
-    let mut fixture = World::new();
+fn cluster_version_and_downgrade_target_are_recorded() {
+    let mut fixture = ApplyFixture::new();
     let version = |text: &str| {
         Payload::ClusterVersionSet(ClusterVersionSetRequest {
             ver: text.to_owned(),
         })
     };
-    fixture.done(version("3.7.0"));
+    fixture.apply_ok(version("3.7.0"));
     assert_eq!(fixture.apply.cluster().version, Some(CLUSTER_VERSION));
     let downgrade = |enabled| {
         Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
@@ -136,12 +154,12 @@ fn versions_and_downgrades_are_written_down() {
             ver: "3.6.0".to_owned(),
         })
     };
-    fixture.done(downgrade(true));
+    fixture.apply_ok(downgrade(true));
     assert_eq!(
         fixture.apply.cluster().downgrade.target.as_deref(),
         Some("3.6.0")
     );
-    fixture.done(downgrade(false));
+    fixture.apply_ok(downgrade(false));
     assert_eq!(fixture.apply.cluster().downgrade.target, None);
     for (text, reason) in [
         (
@@ -153,23 +171,26 @@ fn versions_and_downgrades_are_written_down() {
             r#"cluster version "seven" is not in major.minor.patch format"#,
         ),
     ] {
-        let mut fixture = World::new();
-        let data = request(FIRST, version(text));
+        let mut fixture = ApplyFixture::new();
+        let data = encode_request(FIRST_REQUEST_ID, version(text));
         let expected = format!("log entry 1: {reason}");
-        assert_eq!(stops(&mut fixture, EntryType::EntryNormal, data), expected);
+        assert_eq!(
+            expect_fatal_error(&mut fixture, EntryType::EntryNormal, data),
+            expected
+        );
     }
 }
 
 #[test]
 fn authentication_starts_disabled() {
-    let status = auth::Status {
+    let status = auth::AuthStatus {
         enabled: false,
         revision: 1,
     };
-    let response = World::new().done(Payload::AuthStatus(AuthStatusRequest {}));
+    let response = ApplyFixture::new().apply_ok(Payload::AuthStatus(AuthStatusRequest {}));
     assert_eq!(
         response,
-        Response::AuthStatus {
+        ApplyResponse::AuthStatus {
             revision: 1,
             status
         }
@@ -177,7 +198,7 @@ fn authentication_starts_disabled() {
 }
 
 #[test]
-fn entries_that_no_correct_member_proposes_stop_the_process() {
+fn invalid_entries_stop_the_process() {
     use EntryType::{EntryConfChange, EntryConfChangeV2, EntryNormal};
     let empty = InternalRaftRequest {
         id: 5,
@@ -203,13 +224,15 @@ fn entries_that_no_correct_member_proposes_stop_the_process() {
         ),
         (EntryConfChangeV2, vec![1], "unknown entry type 2"),
     ] {
-        let mut fixture = World::new();
-        let reason = stops(&mut fixture, kind, data);
+        let mut fixture = ApplyFixture::new();
+        let reason = expect_fatal_error(&mut fixture, kind, data);
         let expected = format!("log entry 1: {start}");
         assert!(reason.starts_with(&expected), "{reason}");
-        fixture
-            .apply
-            .input(Input::Committed(vec![entry(1, EntryNormal, Vec::new())]));
+        fixture.apply.input(ApplyInput::Committed(vec![raft_entry(
+            1,
+            EntryNormal,
+            Vec::new(),
+        )]));
         assert!(
             fixture.apply.take_effect().is_none(),
             "inputs must be ignored after a stop"
@@ -218,7 +241,7 @@ fn entries_that_no_correct_member_proposes_stop_the_process() {
 }
 
 #[test]
-fn members_of_old_releases_publish_themselves_without_an_envelope() {
+fn legacy_v2_entries_set_member_attributes_and_version() {
     use kvorum_proto::etcdserverpb::Request;
     let request = |method: &str, path: &str, val: &str| Request {
         id: 7,
@@ -227,8 +250,10 @@ fn members_of_old_releases_publish_themselves_without_an_envelope() {
         val: val.to_owned(),
         ..Request::default()
     };
-    let mut fixture = World::new();
-    fixture.conf_change(&wire(&Change::Add(member(0xa)))).unwrap();
+    let mut fixture = ApplyFixture::new();
+    fixture
+        .apply_conf_change(&to_conf_change(&MembershipChange::Add(voting_member(0xa))))
+        .unwrap();
     let attributes = r#"{"name":"ten","clientURLs":["http://c:1"]}"#;
     for request in [
         request("PUT", "/0/members/a/attributes", attributes),
@@ -236,15 +261,15 @@ fn members_of_old_releases_publish_themselves_without_an_envelope() {
         request("SYNC", "", ""),
         request("QGET", "", ""),
     ] {
-        let applied = fixture.apply.applied();
-        fixture.entry(EntryType::EntryNormal, request.encode_to_vec());
-        assert!(fixture.apply.applied() > applied, "{request:?}");
+        let applied = fixture.apply.applied_index();
+        fixture.apply_entry(EntryType::EntryNormal, request.encode_to_vec());
+        assert!(fixture.apply.applied_index() > applied, "{request:?}");
     }
     let cluster = fixture.apply.cluster();
-    let ten = cluster.roster.member(MemberId(0xa)).unwrap();
+    let ten = cluster.membership.member(MemberId(0xa)).unwrap();
     assert_eq!((ten.name.as_str(), ten.client_urls.len()), ("ten", 1));
     assert_eq!(cluster.version.unwrap().to_string(), "3.4.0");
     let user_key = request("PUT", "/1/a", "b").encode_to_vec();
-    let reason = stops(&mut fixture, EntryType::EntryNormal, user_key);
+    let reason = expect_fatal_error(&mut fixture, EntryType::EntryNormal, user_key);
     assert!(reason.contains("version 2 API"), "{reason}");
 }

@@ -9,48 +9,60 @@ use kvorum_proto::ids::LeaseId;
 use super::*;
 use crate::lease;
 
-fn grant(id: i64, ttl: i64) -> Payload {
+fn lease_grant_request(id: i64, ttl: i64) -> Payload {
     Payload::LeaseGrant(LeaseGrantRequest { ttl, id })
 }
 
-fn revoke(id: i64) -> Payload {
+fn lease_revoke_request(id: i64) -> Payload {
     Payload::LeaseRevoke(LeaseRevokeRequest { id })
 }
 
 #[test]
-fn grants_are_refused_with_the_official_errors() {
-    let mut fixture = World::new();
-    let response = Response::LeaseGrant {
+fn invalid_lease_requests_return_etcd_errors() {
+    let mut fixture = ApplyFixture::new();
+    let response = ApplyResponse::LeaseGrant {
         revision: 1,
         id: LeaseId(-7),
         ttl_seconds: 60,
     };
-    assert_eq!(fixture.done(grant(-7, 60)), response);
-    assert_eq!(fixture.refused(grant(-7, 60)), RequestError::LeaseExist);
-    assert_eq!(fixture.refused(grant(0, 60)), RequestError::LeaseNotFound);
+    assert_eq!(fixture.apply_ok(lease_grant_request(-7, 60)), response);
     assert_eq!(
-        fixture.refused(grant(8, 9_000_000_001)),
+        fixture.apply_expecting_error(lease_grant_request(-7, 60)),
+        RequestError::LeaseExist
+    );
+    assert_eq!(
+        fixture.apply_expecting_error(lease_grant_request(0, 60)),
+        RequestError::LeaseNotFound
+    );
+    assert_eq!(
+        fixture.apply_expecting_error(lease_grant_request(8, 9_000_000_001)),
         RequestError::LeaseTtlTooLarge
     );
-    fixture.done(grant(9, 9_000_000_000));
-    assert_eq!(fixture.refused(revoke(8)), RequestError::LeaseNotFound);
+    fixture.apply_ok(lease_grant_request(9, 9_000_000_000));
+    assert_eq!(
+        fixture.apply_expecting_error(lease_revoke_request(8)),
+        RequestError::LeaseNotFound
+    );
 }
 
 #[test]
-fn a_revoke_deletes_the_keys_in_order_in_one_revision() {
-    let mut fixture = World::new();
-    fixture.grant(7);
-    fixture.grant(8);
+fn revoke_deletes_keys_in_order_in_one_revision() {
+    let mut fixture = ApplyFixture::new();
+    fixture.grant_lease(7);
+    fixture.grant_lease(8);
     for (key, lease) in [("c", 7), ("a", 7), ("b", 7), ("b", 8), ("d", 7)] {
-        fixture.done(Payload::Put(put_with(key, lease)));
+        fixture.apply_ok(Payload::Put(put_with_lease(key, lease)));
     }
-    fixture.done(Payload::DeleteRange(delete("d", "")));
-    fixture.news();
-    assert_eq!(fixture.done(revoke(7)), Response::LeaseRevoke { revision: 8 });
-    let effects = fixture.news();
+    fixture.apply_ok(Payload::DeleteRange(delete("d", "")));
+    fixture.take_effects();
+    assert_eq!(
+        fixture.apply_ok(lease_revoke_request(7)),
+        ApplyResponse::LeaseRevoke { revision: 8 }
+    );
+    let effects = fixture.take_effects();
     let [
-        Effect::Events(batch),
-        Effect::Lease(lease::Input::Revoked(LeaseId(7))),
+        ApplyEffect::Events(batch),
+        ApplyEffect::Lease(lease::LeaseInput::Revoked(LeaseId(7))),
     ] = &effects[..]
     else {
         panic!("{effects:?}")
@@ -65,17 +77,20 @@ fn a_revoke_deletes_the_keys_in_order_in_one_revision() {
 }
 
 #[test]
-fn revoking_a_lease_without_keys_takes_no_revision() {
-    let mut fixture = World::new();
-    fixture.grant(7);
-    assert_eq!(fixture.done(revoke(7)), Response::LeaseRevoke { revision: 1 });
+fn revoking_lease_without_keys_keeps_the_revision() {
+    let mut fixture = ApplyFixture::new();
+    fixture.grant_lease(7);
+    assert_eq!(
+        fixture.apply_ok(lease_revoke_request(7)),
+        ApplyResponse::LeaseRevoke { revision: 1 }
+    );
 }
 
 #[test]
-fn checkpoints_are_written_up_to_the_first_missing_lease() {
-    let mut fixture = World::new();
-    fixture.grant(1);
-    fixture.grant(3);
+fn lease_checkpoint_stops_at_first_missing_lease() {
+    let mut fixture = ApplyFixture::new();
+    fixture.grant_lease(1);
+    fixture.grant_lease(3);
     let checkpoints = [1, 2, 3]
         .map(|id| LeaseCheckpoint {
             id,
@@ -83,7 +98,10 @@ fn checkpoints_are_written_up_to_the_first_missing_lease() {
         })
         .to_vec();
     let request = Payload::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-    assert_eq!(fixture.refused(request), RequestError::LeaseNotFound);
+    assert_eq!(
+        fixture.apply_expecting_error(request),
+        RequestError::LeaseNotFound
+    );
     let remaining = |id| {
         fixture
             .apply
@@ -95,7 +113,7 @@ fn checkpoints_are_written_up_to_the_first_missing_lease() {
     assert_eq!((remaining(1), remaining(3)), (5, 0));
 }
 
-fn alarm(action: i32, member_id: u64, alarm: i32) -> Payload {
+fn alarm_request(action: i32, member_id: u64, alarm: i32) -> Payload {
     Payload::Alarm(AlarmRequest {
         action,
         member_id,
@@ -108,10 +126,10 @@ fn alarms_are_raised_listed_and_cleared() {
     const GET: i32 = 0;
     const ACTIVATE: i32 = 1;
     const DEACTIVATE: i32 = 2;
-    let mut fixture = World::new();
+    let mut fixture = ApplyFixture::new();
     let mut check = |action, member, kind, expected: &[(u64, i32)], changes: bool| {
-        let response = fixture.done(alarm(action, member, kind));
-        let Response::Alarm {
+        let response = fixture.apply_ok(alarm_request(action, member, kind));
+        let ApplyResponse::Alarm {
             alarms,
             revision: 1,
         } = response
@@ -124,9 +142,9 @@ fn alarms_are_raised_listed_and_cleared() {
             .collect();
         assert_eq!(found, expected);
         let changed = fixture
-            .news()
+            .take_effects()
             .iter()
-            .any(|e| matches!(e, Effect::AlarmsChanged));
+            .any(|e| matches!(e, ApplyEffect::AlarmsChanged));
         assert_eq!(changed, changes);
     };
     check(GET, 0, 0, &[], false);
@@ -143,12 +161,12 @@ fn alarms_are_raised_listed_and_cleared() {
 
 #[test]
 fn alarms_refuse_requests_until_they_are_cleared() {
-    let txn = |request| Payload::Txn(then(vec![request]));
+    let txn = |request| Payload::Txn(unconditional_txn(vec![request]));
     let adding_data = || {
         vec![
             Payload::Put(put("a", "1")),
             txn(Request::RequestPut(put("a", "1"))),
-            grant(9, 60),
+            lease_grant_request(9, 60),
         ]
     };
     let adding_no_data = || {
@@ -156,33 +174,39 @@ fn alarms_refuse_requests_until_they_are_cleared() {
             txn(Request::RequestRange(range("a", 0))),
             Payload::Range(range("a", 0)),
             Payload::DeleteRange(delete("a", "")),
-            revoke(7),
+            lease_revoke_request(7),
             Payload::Compaction(CompactionRequest {
                 revision: 0,
                 physical: false,
             }),
         ]
     };
-    let mut fixture = World::new();
-    fixture.grant(7);
-    fixture.done(alarm(1, 99, 1));
+    let mut fixture = ApplyFixture::new();
+    fixture.grant_lease(7);
+    fixture.apply_ok(alarm_request(1, 99, 1));
     for request in adding_data() {
-        assert_eq!(fixture.refused(request), RequestError::NoSpace);
+        assert_eq!(
+            fixture.apply_expecting_error(request),
+            RequestError::NoSpace
+        );
     }
-    fixture.done(alarm(1, 99, 2));
+    fixture.apply_ok(alarm_request(1, 99, 2));
     for request in adding_data().into_iter().chain(adding_no_data()) {
-        assert_eq!(fixture.refused(request), RequestError::Corrupt);
+        assert_eq!(
+            fixture.apply_expecting_error(request),
+            RequestError::Corrupt
+        );
     }
-    fixture.done(alarm(2, 99, 2));
+    fixture.apply_ok(alarm_request(2, 99, 2));
     for request in adding_no_data() {
-        fixture.done(request);
+        fixture.apply_ok(request);
     }
     assert_eq!(
-        fixture.refused(Payload::Put(put("a", "1"))),
+        fixture.apply_expecting_error(Payload::Put(put("a", "1"))),
         RequestError::NoSpace
     );
-    fixture.done(alarm(2, 99, 1));
+    fixture.apply_ok(alarm_request(2, 99, 1));
     for request in adding_data() {
-        fixture.done(request);
+        fixture.apply_ok(request);
     }
 }

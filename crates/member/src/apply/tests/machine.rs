@@ -5,14 +5,14 @@ use kvorum_proto::ids::{LogIndex, Term};
 use super::*;
 use crate::consensus::ReadToken;
 
-fn kinds(apply: &mut Apply) -> Vec<&'static str> {
+fn drain_effect_names(apply: &mut Apply) -> Vec<&'static str> {
     let kind = |effect| match effect {
-        Effect::Published(_) => "published",
-        Effect::Events(_) => "events",
-        Effect::Reply { .. } => "reply",
-        Effect::ReadReady(_) => "read",
-        Effect::Applied(_) => "applied",
-        Effect::Stop(_) => "stop",
+        ApplyEffect::Published(_) => "published",
+        ApplyEffect::Events(_) => "events",
+        ApplyEffect::Reply { .. } => "reply",
+        ApplyEffect::ReadReady(_) => "read",
+        ApplyEffect::Applied(_) => "applied",
+        ApplyEffect::Stop(_) => "stop",
         _ => "other",
     };
     std::iter::from_fn(|| apply.take_effect())
@@ -21,76 +21,83 @@ fn kinds(apply: &mut Apply) -> Vec<&'static str> {
 }
 
 fn put_entry(index: u64) -> raftpb::Entry {
-    let id = RequestId(FIRST.0 + index);
-    entry(
+    let id = RequestId(FIRST_REQUEST_ID.0 + index);
+    raft_entry(
         index,
         EntryType::EntryNormal,
-        request(id, Payload::Put(put("a", "1"))),
+        encode_request(id, Payload::Put(put("a", "1"))),
     )
 }
 
 #[test]
-fn a_batch_publishes_once_and_before_everything_that_rests_on_it() {
-    let mut apply = Apply::new(local());
-    apply.input(Input::Committed(vec![put_entry(1), put_entry(2)]));
+fn batch_publishes_one_view_before_events_and_replies() {
+    let mut apply = Apply::new(local_identity());
+    apply.input(ApplyInput::Committed(vec![put_entry(1), put_entry(2)]));
     let expected = ["published", "events", "reply", "events", "reply", "applied"];
-    assert_eq!(kinds(&mut apply), expected);
+    assert_eq!(drain_effect_names(&mut apply), expected);
 }
 
 #[test]
-fn the_noop_of_a_leader_moves_index_and_term_alone() {
-    let mut fixture = World::new();
-    fixture.entry(EntryType::EntryNormal, Vec::new());
+fn empty_entry_advances_only_index_and_term() {
+    let mut fixture = ApplyFixture::new();
+    fixture.apply_entry(EntryType::EntryNormal, Vec::new());
     let view = fixture.apply.read_view();
     assert_eq!((view.applied, view.term), (LogIndex(1), Term(2)));
     assert_eq!(view.keys.current_revision(), 1);
-    assert!(fixture.news().is_empty());
+    assert!(fixture.take_effects().is_empty());
 }
 
 #[test]
-fn a_read_waits_for_its_index() {
-    let mut apply = Apply::new(local());
-    let read = |index| Input::ReadAt {
+fn read_waits_until_its_index_is_applied() {
+    let mut apply = Apply::new(local_identity());
+    let read = |index| ApplyInput::ReadAt {
         tokens: vec![ReadToken(index)],
         index: LogIndex(index),
     };
     apply.input(read(0));
-    assert_eq!(kinds(&mut apply), ["read"]);
+    assert_eq!(drain_effect_names(&mut apply), ["read"]);
     apply.input(read(2));
     apply.input(read(1));
-    assert!(kinds(&mut apply).is_empty());
-    apply.input(Input::Committed(vec![put_entry(1)]));
+    assert!(drain_effect_names(&mut apply).is_empty());
+    apply.input(ApplyInput::Committed(vec![put_entry(1)]));
     assert_eq!(
-        kinds(&mut apply),
+        drain_effect_names(&mut apply),
         ["published", "events", "reply", "read", "applied"]
     );
-    apply.input(Input::Committed(vec![put_entry(2)]));
+    apply.input(ApplyInput::Committed(vec![put_entry(2)]));
     assert_eq!(
-        kinds(&mut apply),
+        drain_effect_names(&mut apply),
         ["published", "events", "reply", "read", "applied"]
     );
 }
 
 #[test]
-fn a_gap_or_a_repetition_in_the_log_stops_the_process() {
+fn skipped_or_repeated_log_index_stops_the_process() {
     for second in [1, 3] {
-        let mut apply = Apply::new(local());
-        apply.input(Input::Committed(vec![put_entry(1), put_entry(second)]));
-        let kinds = kinds(&mut apply);
+        let mut apply = Apply::new(local_identity());
+        apply.input(ApplyInput::Committed(vec![put_entry(1), put_entry(second)]));
+        let kinds = drain_effect_names(&mut apply);
         assert_eq!(kinds, ["published", "events", "reply", "applied", "stop"]);
-        assert_eq!(apply.applied(), LogIndex(1));
+        assert_eq!(apply.applied_index(), LogIndex(1));
     }
 }
 
 #[test]
-fn replies_are_only_for_requests_of_this_run() {
+fn only_proposals_from_this_process_get_replies() {
     let other_member = RequestId(0xabce << 48 | 5_000);
-    let last_run = RequestId(FIRST.0 - 1);
-    for (id, waits) in [(FIRST, true), (last_run, false), (other_member, false)] {
-        assert_eq!(local().waits_for(id), waits);
-        let mut fixture = World::new();
-        let data = request(id, Payload::Put(put("a", "1")));
-        assert_eq!(fixture.entry(EntryType::EntryNormal, data).is_some(), waits);
+    let last_run = RequestId(FIRST_REQUEST_ID.0 - 1);
+    for (id, waits) in [
+        (FIRST_REQUEST_ID, true),
+        (last_run, false),
+        (other_member, false),
+    ] {
+        assert_eq!(local_identity().is_own_proposal(id), waits);
+        let mut fixture = ApplyFixture::new();
+        let data = encode_request(id, Payload::Put(put("a", "1")));
+        assert_eq!(
+            fixture.apply_entry(EntryType::EntryNormal, data).is_some(),
+            waits
+        );
         // Older releases store the ID outside the header.
         let plain = InternalRaftRequest {
             id: id.0,
@@ -99,7 +106,7 @@ fn replies_are_only_for_requests_of_this_run() {
         };
         assert_eq!(
             fixture
-                .entry(EntryType::EntryNormal, plain.encode_to_vec())
+                .apply_entry(EntryType::EntryNormal, plain.encode_to_vec())
                 .is_some(),
             waits
         );
@@ -107,20 +114,23 @@ fn replies_are_only_for_requests_of_this_run() {
 }
 
 #[test]
-fn the_reported_size_follows_after_a_defragmentation() {
+fn defragment_shrinks_the_reported_size() {
     use kvorum_proto::etcdserverpb::CompactionRequest;
-    let mut fixture = World::new();
+    let mut fixture = ApplyFixture::new();
     for _ in 0..3 {
-        fixture.done(Payload::Put(put("a", &"x".repeat(1_000))));
+        fixture.apply_ok(Payload::Put(put("a", &"x".repeat(1_000))));
     }
-    let full = fixture.apply.sizes();
-    fixture.done(Payload::Compaction(CompactionRequest {
+    let full = fixture.apply.store_sizes();
+    fixture.apply_ok(Payload::Compaction(CompactionRequest {
         revision: 4,
         physical: false,
     }));
-    let compacted = fixture.apply.sizes();
+    let compacted = fixture.apply.store_sizes();
     assert!(compacted.in_use_bytes < full.in_use_bytes);
     assert_eq!(compacted.total_bytes, full.total_bytes);
-    fixture.input(Input::Defragment);
-    assert_eq!(fixture.apply.sizes().total_bytes, compacted.in_use_bytes);
+    fixture.input_and_take_reply(ApplyInput::Defragment);
+    assert_eq!(
+        fixture.apply.store_sizes().total_bytes,
+        compacted.in_use_bytes
+    );
 }

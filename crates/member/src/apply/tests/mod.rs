@@ -2,10 +2,10 @@
 
 mod auth;
 mod cluster;
+mod determinism;
 mod keys;
 mod leases;
 mod machine;
-mod same_state;
 mod wire;
 
 use bytes::Bytes;
@@ -19,19 +19,19 @@ use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_proto::raftpb::{self, ConfChange, EntryType};
 use prost::Message as _;
 
-use super::{Apply, Effect, Input, Local, RequestError, Response};
+use super::{Apply, ApplyEffect, ApplyInput, ApplyResponse, LocalIdentity, RequestError};
 
-const THIS: MemberId = MemberId(0xabcd);
-const FIRST: RequestId = RequestId(0xabcd << 48 | 1_000);
+const LOCAL_MEMBER: MemberId = MemberId(0xabcd);
+const FIRST_REQUEST_ID: RequestId = RequestId(0xabcd << 48 | 1_000);
 
-fn local() -> Local {
-    Local {
-        member: THIS,
-        first_request: FIRST,
+fn local_identity() -> LocalIdentity {
+    LocalIdentity {
+        member: LOCAL_MEMBER,
+        first_request: FIRST_REQUEST_ID,
     }
 }
 
-fn entry(index: u64, kind: EntryType, data: Vec<u8>) -> raftpb::Entry {
+fn raft_entry(index: u64, kind: EntryType, data: Vec<u8>) -> raftpb::Entry {
     raftpb::Entry {
         r#type: Some(kind as i32),
         term: Some(2),
@@ -40,7 +40,7 @@ fn entry(index: u64, kind: EntryType, data: Vec<u8>) -> raftpb::Entry {
     }
 }
 
-fn request(id: RequestId, payload: Payload) -> Vec<u8> {
+fn encode_request(id: RequestId, payload: Payload) -> Vec<u8> {
     let header = RequestHeader {
         id: id.0,
         ..RequestHeader::default()
@@ -53,35 +53,42 @@ fn request(id: RequestId, payload: Payload) -> Vec<u8> {
     request.encode_to_vec()
 }
 
-struct World {
+struct ApplyFixture {
     apply: Apply,
     next_id: u64,
     /// Effects other than replies that have not been taken yet.
-    effects: Vec<Effect>,
+    effects: Vec<ApplyEffect>,
 }
 
-impl World {
+impl ApplyFixture {
     fn new() -> Self {
         Self {
-            apply: Apply::new(local()),
-            next_id: FIRST.0,
+            apply: Apply::new(local_identity()),
+            next_id: FIRST_REQUEST_ID.0,
             effects: Vec::new(),
         }
     }
 
     /// Applies one entry and returns the reply to it.
-    fn entry(&mut self, kind: EntryType, data: Vec<u8>) -> Option<Result<Response, RequestError>> {
-        let index = self.apply.applied().0 + 1;
-        self.input(Input::Committed(vec![entry(index, kind, data)]))
+    fn apply_entry(
+        &mut self,
+        kind: EntryType,
+        data: Vec<u8>,
+    ) -> Option<Result<ApplyResponse, RequestError>> {
+        let index = self.apply.applied_index().0 + 1;
+        self.input_and_take_reply(ApplyInput::Committed(vec![raft_entry(index, kind, data)]))
     }
 
-    fn input(&mut self, input: Input) -> Option<Result<Response, RequestError>> {
+    fn input_and_take_reply(
+        &mut self,
+        input: ApplyInput,
+    ) -> Option<Result<ApplyResponse, RequestError>> {
         self.apply.input(input);
         self.apply.check_invariants();
         let mut reply = None;
         while let Some(effect) = self.apply.take_effect() {
             match effect {
-                Effect::Reply { result, .. } => {
+                ApplyEffect::Reply { result, .. } => {
                     assert!(
                         reply.replace(result).is_none(),
                         "more than one reply to a request"
@@ -93,25 +100,27 @@ impl World {
         reply
     }
 
-    fn request(&mut self, payload: Payload) -> Option<Result<Response, RequestError>> {
+    fn apply_request(&mut self, payload: Payload) -> Option<Result<ApplyResponse, RequestError>> {
         self.next_id += 1;
-        self.entry(
+        self.apply_entry(
             EntryType::EntryNormal,
-            request(RequestId(self.next_id), payload),
+            encode_request(RequestId(self.next_id), payload),
         )
     }
 
     #[track_caller]
-    fn done(&mut self, payload: Payload) -> Response {
-        self.request(payload).expect("a reply").expect("a response")
+    fn apply_ok(&mut self, payload: Payload) -> ApplyResponse {
+        self.apply_request(payload)
+            .expect("a reply")
+            .expect("a response")
     }
 
     /// Applies a request that must fail without changing the state.
     #[track_caller]
-    fn refused(&mut self, payload: Payload) -> RequestError {
+    fn apply_expecting_error(&mut self, payload: Payload) -> RequestError {
         let before = self.apply.read_view();
         let error = self
-            .request(payload)
+            .apply_request(payload)
             .expect("a reply")
             .expect_err("the request should fail");
         let after = self.apply.read_view();
@@ -123,19 +132,21 @@ impl World {
         error
     }
 
-    fn conf_change(&mut self, change: &ConfChange) -> Result<Response, RequestError> {
+    fn apply_conf_change(&mut self, change: &ConfChange) -> Result<ApplyResponse, RequestError> {
         let change = ConfChange {
-            id: Some(FIRST.0),
+            id: Some(FIRST_REQUEST_ID.0),
             ..change.clone()
         };
-        self.entry(EntryType::EntryConfChange, change.encode_to_vec())
+        self.apply_entry(EntryType::EntryConfChange, change.encode_to_vec())
             .expect("a reply")
     }
 
     /// Omits the effects that every batch emits.
-    fn news(&mut self) -> Vec<Effect> {
+    fn take_effects(&mut self) -> Vec<ApplyEffect> {
         let mut effects = std::mem::take(&mut self.effects);
-        effects.retain(|effect| !matches!(effect, Effect::Published(_) | Effect::Applied(_)));
+        effects.retain(|effect| {
+            !matches!(effect, ApplyEffect::Published(_) | ApplyEffect::Applied(_))
+        });
         effects
     }
 
@@ -152,8 +163,8 @@ impl World {
             .map(|pair| pair.value().to_vec())
     }
 
-    fn grant(&mut self, id: i64) {
-        self.done(Payload::LeaseGrant(LeaseGrantRequest { ttl: 60, id }));
+    fn grant_lease(&mut self, id: i64) {
+        self.apply_ok(Payload::LeaseGrant(LeaseGrantRequest { ttl: 60, id }));
     }
 }
 
@@ -169,7 +180,7 @@ fn put(key: &str, value: &str) -> PutRequest {
     }
 }
 
-fn put_with(key: &str, lease: i64) -> PutRequest {
+fn put_with_lease(key: &str, lease: i64) -> PutRequest {
     PutRequest {
         lease,
         ..put(key, "v")
@@ -192,15 +203,15 @@ fn range(key: &str, revision: i64) -> RangeRequest {
     }
 }
 
-fn op(request: Request) -> RequestOp {
+fn txn_op(request: Request) -> RequestOp {
     RequestOp {
         request: Some(request),
     }
 }
 
-fn then(success: Vec<Request>) -> TxnRequest {
+fn unconditional_txn(success: Vec<Request>) -> TxnRequest {
     TxnRequest {
-        success: success.into_iter().map(op).collect(),
+        success: success.into_iter().map(txn_op).collect(),
         ..TxnRequest::default()
     }
 }

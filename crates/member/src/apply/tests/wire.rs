@@ -15,11 +15,11 @@ const HEADER: ResponseHeader = ResponseHeader {
     raft_term: 4,
 };
 
-fn at(revision: i64) -> Option<ResponseHeader> {
+fn header_at_revision(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..HEADER })
 }
 
-fn inner(revision: i64) -> Option<ResponseHeader> {
+fn nested_header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         revision,
         ..ResponseHeader::default()
@@ -27,8 +27,8 @@ fn inner(revision: i64) -> Option<ResponseHeader> {
 }
 
 #[track_caller]
-fn check<M: prost::Message + Default + PartialEq + std::fmt::Debug>(
-    response: &Response,
+fn assert_encodes_as<M: prost::Message + Default + PartialEq + std::fmt::Debug>(
+    response: &ApplyResponse,
     message: M,
 ) {
     let mut out = bytes::BytesMut::new();
@@ -39,29 +39,33 @@ fn check<M: prost::Message + Default + PartialEq + std::fmt::Debug>(
 }
 
 #[test]
-fn small_responses_are_messages() {
+fn simple_responses_encode_like_prost() {
     let member = pb::Member {
         id: 3,
         name: "m".to_owned(),
         ..pb::Member::default()
     };
     let members = vec![member.clone(), pb::Member::default()];
-    check(
-        &Response::Compaction { revision: 7 },
-        pb::CompactionResponse { header: at(7) },
+    assert_encodes_as(
+        &ApplyResponse::Compaction { revision: 7 },
+        pb::CompactionResponse {
+            header: header_at_revision(7),
+        },
     );
-    check(
-        &Response::LeaseRevoke { revision: 7 },
-        pb::LeaseRevokeResponse { header: at(7) },
+    assert_encodes_as(
+        &ApplyResponse::LeaseRevoke { revision: 7 },
+        pb::LeaseRevokeResponse {
+            header: header_at_revision(7),
+        },
     );
-    check(
-        &Response::LeaseGrant {
+    assert_encodes_as(
+        &ApplyResponse::LeaseGrant {
             revision: 7,
             id: LeaseId(-1),
             ttl_seconds: 5,
         },
         pb::LeaseGrantResponse {
-            header: at(7),
+            header: header_at_revision(7),
             id: -1,
             ttl: 5,
             error: String::new(),
@@ -74,33 +78,33 @@ fn small_responses_are_messages() {
         },
         AlarmMember::default(),
     ];
-    check(
-        &Response::Alarm {
+    assert_encodes_as(
+        &ApplyResponse::Alarm {
             revision: 7,
             alarms: alarms.clone(),
         },
         pb::AlarmResponse {
-            header: at(7),
+            header: header_at_revision(7),
             alarms,
         },
     );
-    check(
-        &Response::AuthStatus {
+    assert_encodes_as(
+        &ApplyResponse::AuthStatus {
             revision: 7,
-            status: auth::Status {
+            status: auth::AuthStatus {
                 enabled: true,
                 revision: 9,
             },
         },
         pb::AuthStatusResponse {
-            header: at(7),
+            header: header_at_revision(7),
             enabled: true,
             auth_revision: 9,
         },
     );
-    let (header, members) = (at(0), members);
-    check(
-        &Response::MemberAdd {
+    let (header, members) = (header_at_revision(0), members);
+    assert_encodes_as(
+        &ApplyResponse::MemberAdd {
             member: member.clone(),
             members: members.clone(),
         },
@@ -110,32 +114,32 @@ fn small_responses_are_messages() {
             members: members.clone(),
         },
     );
-    check(
-        &Response::Members(members.clone()),
+    assert_encodes_as(
+        &ApplyResponse::Members(members.clone()),
         pb::MemberListResponse { header, members },
     );
 }
 
 #[test]
-fn pairs_are_spliced_into_responses() {
-    let mut fixture = World::new();
-    fixture.grant(7);
+fn responses_with_stored_records_encode_like_prost() {
+    let mut fixture = ApplyFixture::new();
+    fixture.grant_lease(7);
     for value in ["1", "2"] {
         let put = PutRequest {
             value: bytes(value),
             prev_kv: true,
-            ..put_with("a", 7)
+            ..put_with_lease("a", 7)
         };
-        let response = fixture.done(Payload::Put(put));
+        let response = fixture.apply_ok(Payload::Put(put));
         let prev_kv = match &response {
-            Response::Put(put) => put.previous.as_ref().map(|pair| pair.to_key_value()),
+            ApplyResponse::Put(put) => put.previous.as_ref().map(|pair| pair.to_key_value()),
             _ => None,
         };
         assert_eq!(prev_kv.is_some(), value == "2");
-        check(
+        assert_encodes_as(
             &response,
             pb::PutResponse {
-                header: at(fixture.revision()),
+                header: header_at_revision(fixture.revision()),
                 prev_kv,
             },
         );
@@ -151,17 +155,17 @@ fn pairs_are_spliced_into_responses() {
         .keys
         .range(&all)
         .unwrap()
-        .to_message(at(3));
-    check(&fixture.done(Payload::Range(all)), found.clone());
+        .to_message(header_at_revision(3));
+    assert_encodes_as(&fixture.apply_ok(Payload::Range(all)), found.clone());
     let delete = DeleteRangeRequest {
         prev_kv: true,
         ..delete("a", "z")
     };
-    let response = fixture.done(Payload::DeleteRange(delete));
-    check(
+    let response = fixture.apply_ok(Payload::DeleteRange(delete));
+    assert_encodes_as(
         &response,
         pb::DeleteRangeResponse {
-            header: at(4),
+            header: header_at_revision(4),
             deleted: 1,
             prev_kvs: found.kvs,
         },
@@ -169,60 +173,60 @@ fn pairs_are_spliced_into_responses() {
 }
 
 #[test]
-fn the_parts_of_a_transaction_carry_a_revision_only() {
+fn headers_inside_txn_carry_only_a_revision() {
     use response_op::Response::{ResponseDeleteRange, ResponsePut, ResponseRange, ResponseTxn};
-    let mut fixture = World::new();
-    fixture.done(Payload::Put(put("old", "1")));
-    let nested = then(vec![Request::RequestDeleteRange(delete("old", ""))]);
-    let txn = then(vec![
+    let mut fixture = ApplyFixture::new();
+    fixture.apply_ok(Payload::Put(put("old", "1")));
+    let nested = unconditional_txn(vec![Request::RequestDeleteRange(delete("old", ""))]);
+    let txn = unconditional_txn(vec![
         Request::RequestRange(range("a", 0)),
         Request::RequestPut(put("a", "1")),
         Request::RequestTxn(nested),
     ]);
-    let response = fixture.done(Payload::Txn(txn));
+    let response = fixture.apply_ok(Payload::Txn(txn));
     let op = |response| pb::ResponseOp {
         response: Some(response),
     };
     let deleted = pb::DeleteRangeResponse {
-        header: inner(3),
+        header: nested_header(3),
         deleted: 1,
         ..pb::DeleteRangeResponse::default()
     };
     let nested = TxnResponse {
-        header: inner(0),
+        header: nested_header(0),
         succeeded: true,
         responses: vec![op(ResponseDeleteRange(deleted))],
     };
     let message = TxnResponse {
-        header: at(3),
+        header: header_at_revision(3),
         succeeded: true,
         responses: vec![
             op(ResponseRange(pb::RangeResponse {
-                header: inner(2),
+                header: nested_header(2),
                 ..pb::RangeResponse::default()
             })),
             op(ResponsePut(pb::PutResponse {
-                header: inner(3),
+                header: nested_header(3),
                 prev_kv: None,
             })),
             op(ResponseTxn(nested)),
         ],
     };
-    check(&response, message);
+    assert_encodes_as(&response, message);
 }
 
 #[test]
-fn a_transaction_of_ranges_is_answered_from_a_view() {
-    let mut fixture = World::new();
-    fixture.done(Payload::Put(put("a", "1")));
-    let txn = then(vec![Request::RequestRange(range("a", 0))]);
+fn read_only_txn_is_served_from_a_view() {
+    let mut fixture = ApplyFixture::new();
+    fixture.apply_ok(Payload::Put(put("a", "1")));
+    let txn = unconditional_txn(vec![Request::RequestRange(range("a", 0))]);
     let read = |txn| super::super::read_txn(&fixture.apply.read_view().keys, txn);
-    let expected = read(&txn).map(Response::Txn);
-    let future = then(vec![Request::RequestRange(range("a", 3))]);
+    let expected = read(&txn).map(ApplyResponse::Txn);
+    let future = unconditional_txn(vec![Request::RequestRange(range("a", 3))]);
     let error = RequestError::FutureRevision {
         asked: 3,
         current: 2,
     };
     assert_eq!(read(&future), Err(error));
-    assert_eq!(Ok(fixture.done(Payload::Txn(txn))), expected);
+    assert_eq!(Ok(fixture.apply_ok(Payload::Txn(txn))), expected);
 }

@@ -1,36 +1,36 @@
 //! Tests that exported files import again and that invalid ones are rejected.
 
-use kvorum_storage::bolt::{Reader, Sizer, Writer};
+use kvorum_storage::bolt::{BoltReader, BoltWriter, LayoutPlanner};
 
 use super::*;
-use crate::backend::import::{Changes, ImportError, Imported};
+use crate::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
 
-type Pairs<'a> = &'a [(Vec<u8>, Vec<u8>)];
+type RawBucketPairs<'a> = &'a [(Vec<u8>, Vec<u8>)];
 
 /// Buckets and keys must be sorted.
-fn made(buckets: &[(&[u8], Pairs<'_>)]) -> Vec<u8> {
-    let mut sizer = Sizer::new();
+fn build_bolt_file(buckets: &[(&[u8], RawBucketPairs<'_>)]) -> Vec<u8> {
+    let mut sizer = LayoutPlanner::new();
     for (name, pairs) in buckets {
-        sizer.bucket(name).unwrap();
+        sizer.begin_bucket(name).unwrap();
         for (key, value) in *pairs {
-            sizer.pair(key.len(), value.len()).unwrap();
+            sizer.add_pair(key.len(), value.len()).unwrap();
         }
     }
-    let mut writer = Writer::new(Vec::new(), sizer.finish().unwrap()).unwrap();
+    let mut writer = BoltWriter::new(Vec::new(), sizer.finish().unwrap()).unwrap();
     for (name, pairs) in buckets {
-        writer.bucket(name).unwrap();
+        writer.begin_bucket(name).unwrap();
         for (key, value) in *pairs {
-            writer.pair(key, value).unwrap();
+            writer.add_pair(key, value).unwrap();
         }
     }
     writer.finish().unwrap()
 }
 
 /// Returns the metadata and one line per key record.
-fn read(file: &[u8]) -> Result<(Imported, Vec<String>), ImportError> {
-    let reader = Reader::open(file)?;
-    let imported = Imported::read(&reader)?;
-    let mut changes = Changes::new(&reader)?;
+fn import_file(file: &[u8]) -> Result<(BackendMetadata, Vec<String>), BackendImportError> {
+    let reader = BoltReader::open(file)?;
+    let imported = BackendMetadata::read(&reader)?;
+    let mut changes = KeyBucketReader::new(&reader)?;
     let mut shown = Vec::new();
     while let Some(change) = changes.next()? {
         let kind = if change.is_tombstone { "delete" } else { "put" };
@@ -40,46 +40,47 @@ fn read(file: &[u8]) -> Result<(Imported, Vec<String>), ImportError> {
 }
 
 #[test]
-fn a_file_says_what_the_state_was() {
-    let mut fixture = World::new();
+fn exported_state_round_trips_through_import() {
+    let mut fixture = ExportFixture::new();
     for (id, learner) in [(0xa, false), (0x10, true), (0xc, false)] {
-        let member = Member::new(MemberId(id), vec![format!("http://m:{id}")], learner);
-        fixture.change(&Change::Add(member));
+        let member = ClusterMember::new(MemberId(id), vec![format!("http://m:{id}")], learner);
+        fixture.change_membership(&MembershipChange::Add(member));
     }
-    fixture.change(&Change::Remove(MemberId(0xc)));
+    fixture.change_membership(&MembershipChange::Remove(MemberId(0xc)));
     let ver = "3.7.0".to_owned();
-    fixture.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
+    fixture.apply_request(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
     let (enabled, ver) = (true, "3.6.0".to_owned());
-    fixture.apply(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
+    fixture.apply_request(Payload::DowngradeInfoSet(DowngradeInfoSetRequest {
         enabled,
         ver,
     }));
     for id in [-2, 9] {
-        fixture.grant(id, 1000);
+        fixture.grant_lease(id, 1000);
     }
     for value in [&b"1"[..], b"2"] {
         fixture.put("a", value);
         fixture.put("b", value);
     }
     fixture.compact(3);
-    fixture.apply(Payload::DeleteRange(DeleteRangeRequest {
+    fixture.apply_request(Payload::DeleteRange(DeleteRangeRequest {
         key: "b".into(),
         ..DeleteRangeRequest::default()
     }));
-    fixture.apply(Payload::Alarm(AlarmRequest {
+    fixture.apply_request(Payload::Alarm(AlarmRequest {
         action: AlarmAction::Activate as i32,
         member_id: 0xa,
         alarm: 1,
     }));
-    let backend = Backend::new(&fixture.0);
-    let (imported, changes) = read(&file(&backend, usize::MAX).concat()).unwrap();
-    let expected = Imported {
-        applied: fixture.0.applied(),
+    let backend = BackendExport::new(&fixture.0);
+    let (imported, changes) =
+        import_file(&encode_in_chunks(&backend, usize::MAX).concat()).unwrap();
+    let expected = BackendMetadata {
+        applied: fixture.0.applied_index(),
         term: kvorum_proto::ids::Term(TERM),
         storage_version: Some("3.7.0".to_owned()),
         scheduled_compact: 3,
         finished_compact: 3,
-        leases: leases(fixture.0.grants()),
+        leases: leases_in_bucket_order(fixture.0.grants()),
         cluster: fixture.0.cluster().clone(),
     };
     assert_eq!(imported, expected);
@@ -97,7 +98,7 @@ fn a_file_says_what_the_state_was() {
 }
 
 #[test]
-fn a_compaction_that_was_begun_counts_as_a_revision_that_was_reached() {
+fn scheduled_compaction_raises_compact_and_current_revision() {
     let at = |main| {
         let (sub, tombstone) = (0, false);
         let key = RevisionKey {
@@ -111,33 +112,33 @@ fn a_compaction_that_was_begun_counts_as_a_revision_that_was_reached() {
         (schema::meta::FINISHED_COMPACT.to_vec(), at(5)),
         (schema::meta::SCHEDULED_COMPACT.to_vec(), at(9)),
     ];
-    let file = made(&[(schema::KEY, &[]), (schema::META, &meta)]);
-    let (imported, _) = read(&file).unwrap();
+    let file = build_bolt_file(&[(schema::KEY, &[]), (schema::META, &meta)]);
+    let (imported, _) = import_file(&file).unwrap();
     assert_eq!(imported.compact_revision(), 9);
     assert_eq!(imported.current_revision(7), 9);
     assert_eq!(imported.current_revision(12), 12);
 }
 
 #[test]
-fn users_and_roles_are_exported_as_imported_even_with_names_that_are_not_utf8() {
+fn non_utf8_role_names_survive_import_and_export() {
     let users = [(
         b"ann".to_vec(),
         b"\x0a\x03ann\x12\x01h\x1a\x01\xff".to_vec(),
     )];
     let roles = [(b"\xff".to_vec(), b"\x0a\x01\xff\x12\x03\x12\x01k".to_vec())];
-    let file = made(&[
+    let file = build_bolt_file(&[
         (schema::AUTH_ROLES, &roles),
         (schema::AUTH_USERS, &users),
         (schema::KEY, &[]),
         (schema::META, &[]),
     ]);
-    let store = read(&file).unwrap().0.cluster.auth;
+    let store = import_file(&file).unwrap().0.cluster.auth;
     assert_eq!(store.export_users().collect::<Vec<_>>(), users);
     assert_eq!(store.export_roles().collect::<Vec<_>>(), roles);
 }
 
 #[test]
-fn what_no_server_writes_is_refused_with_its_place() {
+fn invalid_pairs_are_rejected_with_their_position() {
     let revision = |main, tombstone| RevisionKey {
         main,
         sub: 0,
@@ -154,7 +155,7 @@ fn what_no_server_writes_is_refused_with_its_place() {
     let check = |bucket: &'static [u8], bad: (Vec<u8>, Vec<u8>), expected: &str| {
         let bad = [bad];
         let (mut keys, mut meta) = (vec![good.clone()], Vec::new());
-        let mut buckets: Vec<(&[u8], Pairs<'_>)> = Vec::new();
+        let mut buckets: Vec<(&[u8], RawBucketPairs<'_>)> = Vec::new();
         match bucket {
             schema::KEY => keys.extend(bad),
             schema::META => meta.extend(bad),
@@ -163,7 +164,9 @@ fn what_no_server_writes_is_refused_with_its_place() {
         buckets.push((schema::KEY, &keys));
         buckets.push((schema::META, &meta));
         buckets.sort_unstable_by_key(|(name, _)| *name);
-        let error = read(&made(&buckets)).unwrap_err().to_string();
+        let error = import_file(&build_bolt_file(&buckets))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{error}");
         assert!(error.contains("on the page at offset "), "{error}");
     };
@@ -182,21 +185,25 @@ fn what_no_server_writes_is_refused_with_its_place() {
     check(schema::KEY, twice, "two changes at one revision");
     check(schema::META, (b"term".to_vec(), vec![1]), "no number");
     check(schema::MEMBERS, (b"3".to_vec(), json), "EOF");
-    check(schema::MEMBERS, (b"4".to_vec(), member), "member ID does not match");
+    check(
+        schema::MEMBERS,
+        (b"4".to_vec(), member),
+        "member ID does not match",
+    );
     let version = (b"clusterVersion".to_vec(), b"three".to_vec());
     check(schema::CLUSTER, version, "\"three\"");
-    let missing = read(&made(&[(schema::KEY, &[])])).unwrap_err();
+    let missing = import_file(&build_bolt_file(&[(schema::KEY, &[])])).unwrap_err();
     assert!(missing.to_string().contains("no bucket \"meta\""));
 }
 
 #[test]
-fn a_file_for_an_older_server_lacks_what_came_later() {
-    let mut fixture = World::new();
+fn export_for_older_etcd_omits_newer_fields() {
+    let mut fixture = ExportFixture::new();
     let ver = "3.7.0".to_owned();
-    fixture.apply(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
+    fixture.apply_request(Payload::ClusterVersionSet(ClusterVersionSetRequest { ver }));
     let check = |minor, fields: &[&str], missing: &[&str], expected: &str| {
-        let backend = Backend::new(&fixture.0).written_for(super::super::minor(minor));
-        let shown = show(&backend);
+        let backend = BackendExport::new(&fixture.0).with_format_version(etcd_3_version(minor));
+        let shown = dump_buckets(&backend);
         for field in fields {
             assert!(shown.contains(field), "{field} in {shown}");
         }

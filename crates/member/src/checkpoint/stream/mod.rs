@@ -4,7 +4,7 @@
 //!
 //! Sending etcd's database file costs a full export and a full import. Segments are immutable and contain the
 //! tables for the index, so Kvorum members send them unchanged except for the ID in the header
-//! ([`kvorum_mvcc::View::export`]). The in-memory run follows as one more segment, then a manifest without a
+//! ([`kvorum_mvcc::View::export_segments`]). The in-memory run follows as one more segment, then a manifest without a
 //! segment list. The receiver writes each segment straight to its final file, which no manifest lists until
 //! `persist_snapshot` runs.
 //!
@@ -15,35 +15,35 @@
 //!
 //! - The sender verifies a whole segment before sending its first byte, so disk corruption does not spread.
 //! - The receiver buffers only one chunk and the manifest, and never allocates based on a length field.
-//! - Nothing takes effect until [`Receiving::finish`] has verified that the snapshot is complete and has the
+//! - Nothing takes effect until [`SnapshotStreamDecoder::finish`] has verified that the snapshot is complete and has the
 //!   announced index.
 
 mod receiving;
 mod sending;
 
-use kvorum_mvcc::RestoreError;
-use kvorum_storage::checkpoint::{ManifestDamage, StateError};
+use kvorum_mvcc::StoreRestoreError;
+use kvorum_storage::checkpoint::{CheckpointFileError, ManifestDamage};
 
-use super::body::BodyError;
+use super::body::ManifestBodyError;
 
-pub use receiving::Receiving;
-pub use sending::{SendStep, Sending};
+pub use receiving::SnapshotStreamDecoder;
+pub use sending::{SendStep, SnapshotStreamEncoder};
 
 /// The stream format that this release sends. Older formats are accepted too.
 pub const FORM: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"KVORUMst";
 /// Magic number and format version.
-const HEAD_BYTES: usize = 12;
+const HEADER_BYTES: usize = 12;
 /// Kind, length, checksum.
-const CHUNK_HEAD_BYTES: usize = 9;
+const CHUNK_HEADER_BYTES: usize = 9;
 /// Maximum chunk size, excluding its header.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// Large enough for tens of millions of leases.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ChunkKind {
     Segment = 1,
     /// The last chunk of a segment.
     SegmentEnd = 2,
@@ -53,8 +53,8 @@ enum Kind {
     ManifestEnd = 4,
 }
 
-impl Kind {
-    fn of(byte: u8) -> Option<Self> {
+impl ChunkKind {
+    fn from_byte(byte: u8) -> Option<Self> {
         [
             Self::Segment,
             Self::SegmentEnd,
@@ -66,7 +66,7 @@ impl Kind {
     }
 }
 
-fn checksum(before: u32, kind: u8, bytes: &[u8]) -> u32 {
+fn extend_checksum(before: u32, kind: u8, bytes: &[u8]) -> u32 {
     let length = bytes.len() as u32;
     let head = crc32c::crc32c_append(before, &[kind]);
     let head = crc32c::crc32c_append(head, &length.to_le_bytes());
@@ -75,22 +75,22 @@ fn checksum(before: u32, kind: u8, bytes: &[u8]) -> u32 {
 
 /// Reasons a snapshot stream is rejected.
 #[derive(Debug, thiserror::Error)]
-pub enum StreamError {
+pub enum SnapshotStreamError {
     /// The magic number is wrong.
     #[error("not a snapshot stream")]
     Magic,
     /// The format is newer than this release supports.
     #[error("snapshot stream format {found} is newer than the supported format {FORM}")]
-    Newer {
+    UnsupportedVersion {
         /// The stream's format version.
         found: u32,
     },
     /// The stream ends early.
     #[error("snapshot stream is truncated")]
-    Cut,
+    Truncated,
     /// Data follows the last chunk.
     #[error("trailing bytes after the end of the snapshot")]
-    Longer,
+    TrailingBytes,
     /// A chunk's kind is unknown or out of order.
     #[error("unexpected snapshot chunk of kind {0}")]
     Kind(u8),
@@ -116,7 +116,7 @@ pub enum StreamError {
         /// Its zero-based position in the stream.
         number: u64,
         /// The cause.
-        damage: kvorum_storage::segment::Damage,
+        damage: kvorum_storage::segment::SegmentDamage,
     },
     /// The number of segments does not match the manifest.
     #[error("received {found} segments, but the manifest expects {counted}")]
@@ -136,11 +136,11 @@ pub enum StreamError {
     },
     /// The manifest's body cannot be decoded.
     #[error(transparent)]
-    Body(#[from] BodyError),
+    Body(#[from] ManifestBodyError),
     /// The segments are inconsistent with each other.
     #[error(transparent)]
-    History(#[from] RestoreError),
+    History(#[from] StoreRestoreError),
     /// A segment could not be written. Not fatal, because nothing refers to it yet.
     #[error("{0}")]
-    Write(#[source] StateError),
+    Write(#[source] CheckpointFileError),
 }

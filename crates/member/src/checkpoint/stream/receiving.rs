@@ -2,18 +2,21 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use kvorum_proto::ids::LogIndex;
-use kvorum_storage::checkpoint::{Listed, Manifest, StateError};
+use kvorum_storage::checkpoint::{CheckpointFileError, ListedSegment, Manifest};
 use kvorum_storage::segment::{Segment, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
-use super::super::executor::Executor;
-use super::super::open::{StateOfError, state_of};
-use super::super::receive::{NUMBERS_PER_INDEX, ReceiveError, first_number, is_needed, numbers};
-use super::{
-    CHUNK_BYTES_MAX, CHUNK_HEAD_BYTES, FORM, HEAD_BYTES, Kind, MAGIC, MANIFEST_BYTES_MAX,
-    StreamError, checksum,
+use super::super::executor::StateJobExecutor;
+use super::super::open::{CheckpointDecodeError, state_from_checkpoint};
+use super::super::receive::{
+    ReceiveError, SEGMENT_IDS_PER_INDEX, first_snapshot_segment_id, is_snapshot_needed,
+    snapshot_segment_ids,
 };
-use crate::apply::{Apply, Local};
+use super::{
+    CHUNK_BYTES_MAX, CHUNK_HEADER_BYTES, ChunkKind, FORM, HEADER_BYTES, MAGIC, MANIFEST_BYTES_MAX,
+    SnapshotStreamError, extend_checksum,
+};
+use crate::apply::{Apply, LocalIdentity};
 use crate::disk_space;
 
 /// Size of each direct write; a segment is synced once, at its end. With buffered writes, syncing a 64 MiB
@@ -22,14 +25,14 @@ const WRITE_BYTES: usize = 1 << 20;
 
 /// Writes the segments of an incoming snapshot stream to disk. Only one may be active per directory.
 ///
-/// After an error or a broken stream, call [`Receiving::give_up`] to remove the files. After a crash, the
+/// After an error or a broken stream, call [`SnapshotStreamDecoder::abort`] to remove the files. After a crash, the
 /// next startup removes them.
 #[derive(Debug)]
-pub struct Receiving<V: Vfs> {
-    executor: Executor<V>,
-    named: LogIndex,
+pub struct SnapshotStreamDecoder<V: Vfs> {
+    executor: StateJobExecutor<V>,
+    expected_index: LogIndex,
     /// Received bytes that do not form a whole chunk yet.
-    waiting: BytesMut,
+    buffer: BytesMut,
     /// Running checksum of the stream.
     checksum: u32,
     has_begun: bool,
@@ -44,21 +47,24 @@ pub struct Receiving<V: Vfs> {
     manifest: BytesMut,
 }
 
-impl<V: Vfs> Receiving<V> {
+impl<V: Vfs> SnapshotStreamDecoder<V> {
     /// Starts receiving a snapshot announced at `expected_index`, removing leftovers of earlier attempts.
     /// Returns `None` if the current checkpoint is at least as new.
     ///
     /// # Errors
     ///
     /// [`ReceiveError::State`]; the process must stop.
-    pub fn begin(executor: &Executor<V>, expected_index: LogIndex) -> Result<Option<Self>, ReceiveError> {
-        if !is_needed(executor, expected_index)? {
+    pub fn begin(
+        executor: &StateJobExecutor<V>,
+        expected_index: LogIndex,
+    ) -> Result<Option<Self>, ReceiveError> {
+        if !is_snapshot_needed(executor, expected_index)? {
             return Ok(None);
         }
-        let decoder = Receiving {
+        let decoder = SnapshotStreamDecoder {
             executor: executor.clone(),
-            named: expected_index,
-            waiting: BytesMut::new(),
+            expected_index,
+            buffer: BytesMut::new(),
             checksum: 0,
             has_begun: false,
             has_ended: false,
@@ -68,7 +74,7 @@ impl<V: Vfs> Receiving<V> {
             unwritten: BytesMut::new(),
             manifest: BytesMut::new(),
         };
-        decoder.clear()?;
+        decoder.remove_segment_files()?;
         Ok(Some(decoder))
     }
 
@@ -77,24 +83,24 @@ impl<V: Vfs> Receiving<V> {
     /// # Errors
     ///
     /// After [`ReceiveError::State`] the process must stop. After any other error, abort the transfer.
-    pub fn input(&mut self, bytes: &[u8]) -> Result<(), ReceiveError> {
-        self.waiting.extend_from_slice(bytes);
+    pub fn push_bytes(&mut self, bytes: &[u8]) -> Result<(), ReceiveError> {
+        self.buffer.extend_from_slice(bytes);
         if !self.has_begun {
-            if self.waiting.len() < HEAD_BYTES {
+            if self.buffer.len() < HEADER_BYTES {
                 return Ok(());
             }
-            let head = self.waiting.split_to(HEAD_BYTES);
-            self.head(&head)?;
+            let head = self.buffer.split_to(HEADER_BYTES);
+            self.parse_header(&head)?;
         }
         while let Some((kind, chunk)) = self.next_chunk()? {
-            self.chunk(kind, chunk)?;
+            self.handle_chunk(kind, chunk)?;
         }
         Ok(())
     }
 
     /// Whether the last chunk has arrived.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.has_ended
     }
 
@@ -102,11 +108,11 @@ impl<V: Vfs> Receiving<V> {
     ///
     /// # Errors
     ///
-    /// As for [`Receiving::input`]. The files are removed unless the error is fatal.
-    pub fn finish(mut self, local: Local) -> Result<Apply, ReceiveError> {
-        let finished = self.state(local);
-        if matches!(&finished, Err(error) if !error.is_of_own_disk()) {
-            self.give_up()?;
+    /// As for [`SnapshotStreamDecoder::push_bytes`]. The files are removed unless the error is fatal.
+    pub fn finish(mut self, local: LocalIdentity) -> Result<Apply, ReceiveError> {
+        let finished = self.build_state(local);
+        if matches!(&finished, Err(error) if !error.is_fatal_disk_error()) {
+            self.abort()?;
         }
         finished
     }
@@ -116,90 +122,92 @@ impl<V: Vfs> Receiving<V> {
     /// # Errors
     ///
     /// [`ReceiveError::State`]; the process must stop.
-    pub fn give_up(self) -> Result<(), ReceiveError> {
-        Ok(self.clear()?)
+    pub fn abort(self) -> Result<(), ReceiveError> {
+        Ok(self.remove_segment_files()?)
     }
 
-    fn clear(&self) -> Result<(), StateError> {
+    fn remove_segment_files(&self) -> Result<(), CheckpointFileError> {
         let directory = self.executor.directory();
-        directory.remove_segments(numbers(self.named))
+        directory.remove_segments(snapshot_segment_ids(self.expected_index))
     }
 
-    fn head(&mut self, header: &[u8]) -> Result<(), StreamError> {
+    fn parse_header(&mut self, header: &[u8]) -> Result<(), SnapshotStreamError> {
         let (magic, mut version) = header.split_at(MAGIC.len());
         let version = version.get_u32_le();
         if magic != MAGIC {
-            return Err(StreamError::Magic);
+            return Err(SnapshotStreamError::Magic);
         }
         if version > FORM {
-            return Err(StreamError::Newer { found: version });
+            return Err(SnapshotStreamError::UnsupportedVersion { found: version });
         }
         self.checksum = crc32c::crc32c(header);
         self.has_begun = true;
         Ok(())
     }
 
-    fn next_chunk(&mut self) -> Result<Option<(Kind, Bytes)>, StreamError> {
-        if self.has_ended && !self.waiting.is_empty() {
-            return Err(StreamError::Longer);
+    fn next_chunk(&mut self) -> Result<Option<(ChunkKind, Bytes)>, SnapshotStreamError> {
+        if self.has_ended && !self.buffer.is_empty() {
+            return Err(SnapshotStreamError::TrailingBytes);
         }
-        let Some(mut head) = self.waiting.get(..CHUNK_HEAD_BYTES) else {
+        let Some(mut head) = self.buffer.get(..CHUNK_HEADER_BYTES) else {
             return Ok(None);
         };
         let (byte, length, expected) = (head.get_u8(), head.get_u32_le(), head.get_u32_le());
         let (length, limit) = (length as usize, CHUNK_BYTES_MAX);
         if length > limit {
-            return Err(StreamError::Length { length, limit });
+            return Err(SnapshotStreamError::Length { length, limit });
         }
-        if self.waiting.len() < CHUNK_HEAD_BYTES + length {
+        if self.buffer.len() < CHUNK_HEADER_BYTES + length {
             return Ok(None);
         }
-        self.waiting.advance(CHUNK_HEAD_BYTES);
-        let bytes = self.waiting.split_to(length).freeze();
-        let actual = checksum(self.checksum, byte, &bytes);
+        self.buffer.advance(CHUNK_HEADER_BYTES);
+        let bytes = self.buffer.split_to(length).freeze();
+        let actual = extend_checksum(self.checksum, byte, &bytes);
         if actual != expected {
-            return Err(StreamError::Checksum { expected, actual });
+            return Err(SnapshotStreamError::Checksum { expected, actual });
         }
         self.checksum = actual;
-        let kind = Kind::of(byte).ok_or(StreamError::Kind(byte))?;
+        let kind = ChunkKind::from_byte(byte).ok_or(SnapshotStreamError::Kind(byte))?;
         Ok(Some((kind, bytes)))
     }
 
-    fn chunk(&mut self, kind: Kind, bytes: Bytes) -> Result<(), ReceiveError> {
+    fn handle_chunk(&mut self, kind: ChunkKind, bytes: Bytes) -> Result<(), ReceiveError> {
         match kind {
-            Kind::Segment | Kind::SegmentEnd if !self.manifest.is_empty() => {
-                Err(StreamError::Kind(kind as u8).into())
+            ChunkKind::Segment | ChunkKind::SegmentEnd if !self.manifest.is_empty() => {
+                Err(SnapshotStreamError::Kind(kind as u8).into())
             }
-            Kind::Segment => self.add(&bytes),
-            Kind::SegmentEnd => {
-                self.add(&bytes)?;
+            ChunkKind::Segment => self.append_to_segment(&bytes),
+            ChunkKind::SegmentEnd => {
+                self.append_to_segment(&bytes)?;
                 self.end_segment()
             }
-            Kind::Manifest | Kind::ManifestEnd if self.is_in_segment() => {
-                Err(StreamError::Kind(kind as u8).into())
+            ChunkKind::Manifest | ChunkKind::ManifestEnd if self.is_in_segment() => {
+                Err(SnapshotStreamError::Kind(kind as u8).into())
             }
-            Kind::Manifest | Kind::ManifestEnd => {
+            ChunkKind::Manifest | ChunkKind::ManifestEnd => {
                 let (length, limit) = (self.manifest.len() + bytes.len(), MANIFEST_BYTES_MAX);
                 if length > limit {
-                    return Err(StreamError::Length { length, limit }.into());
+                    return Err(SnapshotStreamError::Length { length, limit }.into());
                 }
                 self.manifest.extend_from_slice(&bytes);
-                self.has_ended = kind == Kind::ManifestEnd;
+                self.has_ended = kind == ChunkKind::ManifestEnd;
                 Ok(())
             }
         }
     }
 
-    fn number(&self) -> Result<SegmentId, StreamError> {
+    fn current_segment_id(&self) -> Result<SegmentId, SnapshotStreamError> {
         let count = self.segments.len();
-        if count as u64 >= NUMBERS_PER_INDEX {
-            let limit = NUMBERS_PER_INDEX as usize;
-            return Err(StreamError::Length {
+        if count as u64 >= SEGMENT_IDS_PER_INDEX {
+            let limit = SEGMENT_IDS_PER_INDEX as usize;
+            return Err(SnapshotStreamError::Length {
                 length: count,
                 limit,
             });
         }
-        Ok(SegmentId(first_number(self.named.0).0 + count as u64))
+        Ok(SegmentId(
+            first_snapshot_segment_id(self.expected_index.0).0 + count as u64,
+        ))
     }
 
     /// Whether a segment has begun and not ended.
@@ -207,25 +215,27 @@ impl<V: Vfs> Receiving<V> {
         self.offset > 0 || !self.unwritten.is_empty()
     }
 
-    fn add(&mut self, bytes: &[u8]) -> Result<(), ReceiveError> {
+    fn append_to_segment(&mut self, bytes: &[u8]) -> Result<(), ReceiveError> {
         self.unwritten.extend_from_slice(bytes);
         while self.unwritten.len() >= WRITE_BYTES {
-            self.write(WRITE_BYTES)?;
+            self.write_buffered_bytes(WRITE_BYTES)?;
         }
         Ok(())
     }
 
-    fn write(&mut self, length: usize) -> Result<(), ReceiveError> {
-        let id = self.number()?;
+    fn write_buffered_bytes(&mut self, length: usize) -> Result<(), ReceiveError> {
+        let id = self.current_segment_id()?;
         let directory = self.executor.directory();
-        disk_space::room(directory.space()?, length as u64)?;
+        disk_space::check_space_for_snapshot(directory.disk_space()?, length as u64)?;
         let mut file = match self.file.take() {
             Some(file) => file,
-            None => directory.create_segment(id).map_err(StreamError::Write)?,
+            None => directory
+                .create_segment(id)
+                .map_err(SnapshotStreamError::Write)?,
         };
         let bytes = self.unwritten.split_to(length);
         let written = directory.append_segment(id, &mut file, self.offset, &bytes);
-        written.map_err(StreamError::Write)?;
+        written.map_err(SnapshotStreamError::Write)?;
         self.offset += bytes.len() as u64;
         self.file = Some(file);
         Ok(())
@@ -233,55 +243,58 @@ impl<V: Vfs> Receiving<V> {
 
     fn end_segment(&mut self) -> Result<(), ReceiveError> {
         if !self.is_in_segment() {
-            return Err(StreamError::Kind(Kind::SegmentEnd as u8).into());
+            return Err(SnapshotStreamError::Kind(ChunkKind::SegmentEnd as u8).into());
         }
         if !self.unwritten.is_empty() {
-            self.write(self.unwritten.len())?;
+            self.write_buffered_bytes(self.unwritten.len())?;
         }
         let number = self.segments.len() as u64;
-        let id = self.number()?;
+        let id = self.current_segment_id()?;
         self.file = None;
         self.offset = 0;
         match self.executor.directory().finish_segment(id) {
             Ok(segment) => self.segments.push(segment),
-            Err(StateError::Segment { damage, .. }) => {
-                return Err(StreamError::Segment { number, damage }.into());
+            Err(CheckpointFileError::Segment { damage, .. }) => {
+                return Err(SnapshotStreamError::Segment { number, damage }.into());
             }
             // Not fatal: the file will be deleted, so its content does not matter.
-            Err(error) if error.is_full_disk() => return Err(StreamError::Write(error).into()),
+            Err(error) if error.is_disk_full() => {
+                return Err(SnapshotStreamError::Write(error).into());
+            }
             Err(error) => return Err(error.into()),
         }
         Ok(())
     }
 
-    fn state(&mut self, local: Local) -> Result<Apply, ReceiveError> {
+    fn build_state(&mut self, local: LocalIdentity) -> Result<Apply, ReceiveError> {
         if !self.has_ended {
-            return Err(StreamError::Cut.into());
+            return Err(SnapshotStreamError::Truncated.into());
         }
         let manifest = Manifest::decode(&self.manifest.split().freeze());
-        let mut manifest =
-            manifest.map_err(|(offset, damage)| StreamError::Manifest { offset, damage })?;
-        let (found, named) = (manifest.index, self.named);
+        let mut manifest = manifest
+            .map_err(|(offset, damage)| SnapshotStreamError::Manifest { offset, damage })?;
+        let (found, named) = (manifest.index, self.expected_index);
         if found != named {
-            return Err(ReceiveError::OtherEntry { found, named });
+            return Err(ReceiveError::IndexMismatch { found, named });
         }
         let count = self.segments.len() as u64;
-        let first = first_number(named.0);
+        let first = first_snapshot_segment_id(named.0);
         let counted = manifest.next_segment.0.wrapping_sub(first.0);
         if counted != count || !manifest.segments.is_empty() {
-            return Err(StreamError::Count {
+            return Err(SnapshotStreamError::Count {
                 found: count,
                 counted,
             }
             .into());
         }
         let segments = std::mem::take(&mut self.segments);
-        manifest.segments = segments.iter().map(Listed::of).collect();
-        let state = state_of(&manifest, segments, local).map_err(|error| match error {
-            StateOfError::Body(error) => StreamError::Body(error),
-            StateOfError::Store(error) => StreamError::History(error),
-        })?;
-        self.executor.directory().sync_names()?;
+        manifest.segments = segments.iter().map(ListedSegment::from_segment).collect();
+        let state =
+            state_from_checkpoint(&manifest, segments, local).map_err(|error| match error {
+                CheckpointDecodeError::Body(error) => SnapshotStreamError::Body(error),
+                CheckpointDecodeError::Store(error) => SnapshotStreamError::History(error),
+            })?;
+        self.executor.directory().sync_directory()?;
         Ok(state)
     }
 }

@@ -3,14 +3,16 @@
 use std::collections::VecDeque;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use kvorum_mvcc::SegmentImage;
+use kvorum_mvcc::SegmentEncoder;
 use kvorum_storage::checkpoint::Manifest;
-use kvorum_storage::segment::{Damage, MergeStep};
+use kvorum_storage::segment::{SegmentChunk, SegmentDamage};
 
 use super::super::body::encode_body;
-use super::super::receive::first_number;
-use super::{CHUNK_BYTES_MAX, CHUNK_HEAD_BYTES, FORM, HEAD_BYTES, Kind, MAGIC, checksum};
-use crate::backend::Backend;
+use super::super::receive::first_snapshot_segment_id;
+use super::{
+    CHUNK_BYTES_MAX, CHUNK_HEADER_BYTES, ChunkKind, FORM, HEADER_BYTES, MAGIC, extend_checksum,
+};
+use crate::backend::BackendExport;
 
 /// The result of one encoding step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,25 +27,25 @@ pub enum SendStep {
 
 /// Encodes a snapshot stream incrementally from an immutable view of the state.
 #[derive(Debug)]
-pub struct Sending {
-    segments: VecDeque<SegmentImage>,
+pub struct SnapshotStreamEncoder {
+    segments: VecDeque<SegmentEncoder>,
     manifest: Bytes,
     /// Encoded bytes that have not been sent yet.
-    made: Bytes,
-    made_ends: Option<Kind>,
+    pending: Bytes,
+    pending_end_kind: Option<ChunkKind>,
     /// Running checksum of the stream.
     checksum: u32,
     has_begun: bool,
     has_ended: bool,
 }
 
-impl Sending {
+impl SnapshotStreamEncoder {
     /// Creates an encoder for `state`.
     #[must_use]
-    pub fn new(state: &Backend) -> Self {
-        let metadata = state.metadata();
-        let first = first_number(metadata.index());
-        let (image, segments) = state.keys().export(first);
+    pub fn new(state: &BackendExport) -> Self {
+        let metadata = state.snapshot_metadata();
+        let first = first_snapshot_segment_id(metadata.index());
+        let (image, segments) = state.keys().export_segments(first);
         let manifest = Manifest {
             index: kvorum_proto::ids::LogIndex(metadata.index()),
             term: kvorum_proto::ids::Term(metadata.term()),
@@ -52,11 +54,11 @@ impl Sending {
             segments: Vec::new(),
             body: encode_body(state, &image),
         };
-        Sending {
+        SnapshotStreamEncoder {
             segments: segments.into(),
             manifest: manifest.encode().into(),
-            made: Bytes::new(),
-            made_ends: None,
+            pending: Bytes::new(),
+            pending_end_kind: None,
             checksum: 0,
             has_begun: false,
             has_ended: false,
@@ -67,57 +69,59 @@ impl Sending {
     ///
     /// # Errors
     ///
-    /// [`Damage`] if a local segment is corrupt. The transfer must be aborted.
-    pub fn step(&mut self) -> Result<SendStep, Damage> {
+    /// [`SegmentDamage`] if a local segment is corrupt. The transfer must be aborted.
+    pub fn step(&mut self) -> Result<SendStep, SegmentDamage> {
         if !self.has_begun {
             self.has_begun = true;
-            let mut header = BytesMut::with_capacity(HEAD_BYTES);
+            let mut header = BytesMut::with_capacity(HEADER_BYTES);
             header.put_slice(&MAGIC);
             header.put_u32_le(FORM);
             self.checksum = crc32c::crc32c(&header);
             return Ok(SendStep::Bytes(header.freeze()));
         }
-        if self.made.is_empty() && self.made_ends.is_none() {
-            return self.make();
+        if self.pending.is_empty() && self.pending_end_kind.is_none() {
+            return self.refill_pending();
         }
-        let payload = self.made.split_to(self.made.len().min(CHUNK_BYTES_MAX));
-        let kind = match self.made_ends {
-            Some(end) if self.made.is_empty() => {
-                self.made_ends = None;
-                self.has_ended = end == Kind::ManifestEnd;
+        let payload = self
+            .pending
+            .split_to(self.pending.len().min(CHUNK_BYTES_MAX));
+        let kind = match self.pending_end_kind {
+            Some(end) if self.pending.is_empty() => {
+                self.pending_end_kind = None;
+                self.has_ended = end == ChunkKind::ManifestEnd;
                 end
             }
-            Some(Kind::ManifestEnd) => Kind::Manifest,
-            _ => Kind::Segment,
+            Some(ChunkKind::ManifestEnd) => ChunkKind::Manifest,
+            _ => ChunkKind::Segment,
         };
-        Ok(SendStep::Bytes(self.chunk(kind, &payload)))
+        Ok(SendStep::Bytes(self.frame_chunk(kind, &payload)))
     }
 
-    fn make(&mut self) -> Result<SendStep, Damage> {
+    fn refill_pending(&mut self) -> Result<SendStep, SegmentDamage> {
         if self.has_ended {
             return Ok(SendStep::End);
         }
         let Some(segment) = self.segments.front_mut() else {
-            self.made = std::mem::take(&mut self.manifest);
-            self.made_ends = Some(Kind::ManifestEnd);
-            return Ok(SendStep::Read(self.made.len()));
+            self.pending = std::mem::take(&mut self.manifest);
+            self.pending_end_kind = Some(ChunkKind::ManifestEnd);
+            return Ok(SendStep::Read(self.pending.len()));
         };
-        match segment.step(CHUNK_BYTES_MAX)? {
-            MergeStep::Chunk(bytes) => self.made = bytes,
-            MergeStep::Last(bytes) => {
-                self.made = bytes;
-                self.made_ends = Some(Kind::SegmentEnd);
+        match segment.next_chunk(CHUNK_BYTES_MAX)? {
+            SegmentChunk::Chunk(bytes) => self.pending = bytes,
+            SegmentChunk::Last(bytes) => {
+                self.pending = bytes;
+                self.pending_end_kind = Some(ChunkKind::SegmentEnd);
                 self.segments.pop_front();
             }
             // Does not happen, because an export drops no records.
-            MergeStep::Empty => drop(self.segments.pop_front()),
+            SegmentChunk::Empty => drop(self.segments.pop_front()),
         }
         Ok(SendStep::Read(CHUNK_BYTES_MAX))
     }
 
-    fn chunk(&mut self, kind: Kind, bytes: &[u8]) -> Bytes {
-        self.checksum = checksum(self.checksum, kind as u8, bytes);
-        let mut chunk = BytesMut::with_capacity(CHUNK_HEAD_BYTES + bytes.len());
+    fn frame_chunk(&mut self, kind: ChunkKind, bytes: &[u8]) -> Bytes {
+        self.checksum = extend_checksum(self.checksum, kind as u8, bytes);
+        let mut chunk = BytesMut::with_capacity(CHUNK_HEADER_BYTES + bytes.len());
         chunk.put_u8(kind as u8);
         chunk.put_u32_le(bytes.len() as u32);
         chunk.put_u32_le(self.checksum);

@@ -3,43 +3,43 @@
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
 use kvorum_proto::raftpb;
-use kvorum_storage::wal::Ticket;
+use kvorum_storage::wal::AppendTicket;
 use prost::Message as _;
 use raft::eraftpb::{self, MessageType};
 use raft::{SnapshotStatus, StateRole};
 
 use super::super::fast_election::FastElection;
-use super::super::first_start::Verdict;
+use super::super::first_start::MessageVerdict;
 use super::super::{
-    CATCH_UP_BYTES_ALONE, FORWARDED_PENDING_APPLY_ENTRIES_MAX, HELD_BYTES_MAX, HELD_PROPOSALS_MAX,
-    History, Output, PENDING_APPLY_ENTRIES_MAX, PeerRecord, Proposal, Refusal, SnapshotNumber,
-    WrongDisk, convert, reads,
+    CATCH_UP_BYTES_ALONE, ConsensusOutput, DataDirMismatch, FORWARDED_PENDING_APPLY_ENTRIES_MAX,
+    HELD_BYTES_MAX, HELD_PROPOSALS_MAX, HistoryCheck, PENDING_APPLY_ENTRIES_MAX, Proposal,
+    RejectReason, SnapshotNumber, StartStatusAtPeer, convert, reads,
 };
-use super::{Consensus, Held, send};
+use super::{Consensus, QueuedProposal, to_send_output};
 
 impl Consensus {
     pub(super) fn tick(&mut self) {
         self.now += 1;
-        if self.birth.is_none() && self.may_campaign() {
+        if self.bootstrap_ticket.is_none() && self.may_campaign() {
             self.node.tick();
         }
         self.advance_fast_election();
         let oldest = self.now.saturating_sub(self.config.request_timeout_ticks);
-        for token in self.reads.tick(self.now, oldest) {
-            self.outputs.push_back(Output::ReadRefused {
+        for token in self.reads.expire_reads(self.now, oldest) {
+            self.outputs.push_back(ConsensusOutput::ReadRefused {
                 token,
-                reason: Refusal::NoLeader,
+                reason: RejectReason::NoLeader,
             });
         }
-        while let Some((_, proposal)) = self.held.pop_front_if(|(arrived, _)| *arrived < oldest) {
-            self.held_bytes -= proposal.bytes();
-            self.refuse(proposal.id, Refusal::NoLeader);
+        while let Some((_, proposal)) = self.queued.pop_front_if(|(arrived, _)| *arrived < oldest) {
+            self.queued_bytes -= proposal.size_bytes();
+            self.reject_proposal(proposal.id, RejectReason::NoLeader);
         }
     }
 
     pub(super) fn propose(&mut self, mut proposals: Vec<Proposal>) {
         for Proposal { id, data } in proposals.drain(..) {
-            self.hold(
+            self.queue_proposal(
                 id,
                 eraftpb::Entry {
                     data,
@@ -50,89 +50,102 @@ impl Consensus {
         self.spare_proposals.put_back(proposals);
     }
 
-    pub(super) fn intend(&mut self, data: Bytes) {
-        if self.is_leading() {
+    pub(super) fn propose_as_leader(&mut self, data: Bytes) {
+        if self.is_leader() {
             let entry = eraftpb::Entry {
                 data,
                 ..Default::default()
             };
-            self.hold_for(RequestId(0), entry, Some(self.node.raft.term));
+            self.queue_proposal_for_term(RequestId(0), entry, Some(self.node.raft.term));
         }
     }
 
     pub(super) fn propose_conf_change(&mut self, change: &raftpb::ConfChange) {
         let id = RequestId(change.id());
-        let entry = convert::entry_in(raftpb::Entry {
+        let entry = convert::entry_from_wire(raftpb::Entry {
             r#type: Some(raftpb::EntryType::EntryConfChange as i32),
             data: Some(change.encode_to_vec().into()),
             ..Default::default()
         });
         match entry {
-            Ok(entry) => self.hold(id, entry),
+            Ok(entry) => self.queue_proposal(id, entry),
             Err(error) => {
                 tracing::warn!(%error, "membership change refused");
-                self.refuse(id, Refusal::Malformed);
+                self.reject_proposal(id, RejectReason::Malformed);
             }
         }
     }
 
-    pub(super) fn hold(&mut self, id: RequestId, entry: eraftpb::Entry) {
-        self.hold_for(id, entry, None);
+    pub(super) fn queue_proposal(&mut self, id: RequestId, entry: eraftpb::Entry) {
+        self.queue_proposal_for_term(id, entry, None);
     }
 
     /// Queues a proposal for the next poll, unless the member is overloaded.
-    fn hold_for(&mut self, id: RequestId, entry: eraftpb::Entry, required_term: Option<u64>) {
-        self.hold_within(PENDING_APPLY_ENTRIES_MAX, id, entry, required_term);
+    fn queue_proposal_for_term(
+        &mut self,
+        id: RequestId,
+        entry: eraftpb::Entry,
+        required_term: Option<u64>,
+    ) {
+        self.queue_proposal_with_limit(PENDING_APPLY_ENTRIES_MAX, id, entry, required_term);
     }
 
     /// Rejects the proposal if more than `entries_max` entries wait for apply. Unpersisted entries do not
     /// count, so a follower with a slow disk is not treated as overloaded.
-    fn hold_within(
+    fn queue_proposal_with_limit(
         &mut self,
         entries_max: u64,
         id: RequestId,
         entry: eraftpb::Entry,
         required_term: Option<u64>,
     ) {
-        let proposal = Held { id, only_in: required_term, entry };
+        let proposal = QueuedProposal {
+            id,
+            required_term,
+            entry,
+        };
         let log = &self.node.raft.raft_log;
         let behind = log.committed.min(log.persisted).saturating_sub(log.applied) > entries_max;
-        let full = self.held.len() >= HELD_PROPOSALS_MAX || self.held_bytes >= HELD_BYTES_MAX;
+        let full = self.queued.len() >= HELD_PROPOSALS_MAX || self.queued_bytes >= HELD_BYTES_MAX;
         if behind || (full && !self.may_propose()) {
-            return self.refuse(id, Refusal::TooManyRequests);
+            return self.reject_proposal(id, RejectReason::TooManyRequests);
         }
-        self.held_bytes += proposal.bytes();
-        self.held.push_back((self.now, proposal));
+        self.queued_bytes += proposal.size_bytes();
+        self.queued.push_back((self.now, proposal));
     }
 
-    pub(super) fn persisted(&mut self, ticket: Ticket) {
-        if self.birth.is_some_and(|birth| birth <= ticket) {
-            self.birth = None;
+    pub(super) fn on_wal_persisted(&mut self, ticket: AppendTicket) {
+        if self.bootstrap_ticket.is_some_and(|birth| birth <= ticket) {
+            self.bootstrap_ticket = None;
         }
-        if let Some((batch, messages)) = self.gates.close(ticket) {
+        if let Some((batch, messages)) = self.gates.take_persisted(ticket) {
             self.node.on_persist_ready(batch);
-            self.outputs.extend(messages.into_iter().map(send));
+            self.outputs
+                .extend(messages.into_iter().map(to_send_output));
         }
         while let Some((_, index)) = self.installing.pop_front_if(|(last, _)| *last <= ticket) {
-            self.handed_out = index;
-            self.outputs.push_back(Output::Install(index));
+            self.delivered = index;
+            self.outputs.push_back(ConsensusOutput::Install(index));
         }
     }
 
-    pub(super) fn applied(&mut self, index: LogIndex) {
+    pub(super) fn on_applied(&mut self, index: LogIndex) {
         if index.0 <= self.node.raft.raft_log.applied {
             return;
         }
-        assert!(index <= self.handed_out, "applied an entry that was not delivered");
+        assert!(
+            index <= self.delivered,
+            "applied an entry that was not delivered"
+        );
         self.node.advance_apply_to(index.0);
-        self.flow.confirm(index);
-        self.node.mut_store().applied(index.0);
+        self.flow.on_applied(index);
+        self.node.mut_store().set_applied(index.0);
         let keep = self.config.catch_up_entries;
-        let in_memory = index.0.saturating_sub(self.node.store().trimmed());
+        let in_memory = index.0.saturating_sub(self.node.store().trimmed_index());
         if in_memory >= self.config.snapshot_count.max(keep).saturating_add(keep) {
             self.node.mut_store().trim(index.0 - keep);
         }
-        let has_no_peers = self.node.store().is_for_itself();
+        let has_no_peers = self.node.store().is_single_member();
         let bytes_max = if has_no_peers {
             self.config.catch_up_bytes_max.min(CATCH_UP_BYTES_ALONE)
         } else {
@@ -141,33 +154,33 @@ impl Consensus {
         self.node.mut_store().trim_to_bytes(bytes_max);
     }
 
-    pub(super) fn conf_changed(&mut self, index: LogIndex, change: &raftpb::ConfChange) {
-        if index <= self.configured {
+    pub(super) fn on_conf_change_applied(&mut self, index: LogIndex, change: &raftpb::ConfChange) {
+        if index <= self.conf_snapshot_index {
             return;
         }
-        let result = match convert::change_in(change) {
+        let result = match convert::conf_change_from_wire(change) {
             Ok(None) => return,
             Ok(Some(change)) => self
                 .node
                 .apply_conf_change(&change)
-                .map(|state| self.node.mut_store().configured(state))
+                .map(|state| self.node.mut_store().set_conf_state(state))
                 .map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = result {
             let node = MemberId(change.node_id());
-            self.outputs.push_back(Output::Stop(format!(
+            self.outputs.push_back(ConsensusOutput::Stop(format!(
                 "cannot apply committed membership change of {node}: {error}"
             )));
         }
     }
 
-    pub(super) fn message(&mut self, message: raftpb::Message) {
-        if self.birth.is_some() {
+    pub(super) fn on_peer_message(&mut self, message: raftpb::Message) {
+        if self.bootstrap_ticket.is_some() {
             return;
         }
         let from = MemberId(message.from());
-        let message = match convert::message_in(message) {
+        let message = match convert::message_from_wire(message) {
             Ok(message) => message,
             Err(error) => {
                 tracing::warn!(%from, %error, "message from peer refused");
@@ -179,25 +192,25 @@ impl Consensus {
             return;
         }
         let has_entries = message.msg_type == MessageType::MsgAppend;
-        if has_entries && !self.is_compared(from) {
+        if has_entries && !self.is_peer_history_verified(from) {
             // The leader sends them again.
             return;
         }
-        if !self.is_for_this_start(&message)
-            || self.has_forgotten(&message)
-            || self.is_of_other_history(&message)
+        if !self.passes_first_start_check(&message)
+            || self.detect_lost_entries(&message)
+            || self.detect_conflicting_history(&message)
         {
             return;
         }
-        if !self.fits_log(&message) {
+        if !self.is_consistent_with_log(&message) {
             tracing::warn!(%from, "message from peer refused: it is inconsistent with the local log");
             return;
         }
         if message.msg_type == MessageType::MsgPropose {
-            return self.forwarded(message);
+            return self.on_forwarded_proposals(message);
         }
-        if self.is_half_confirmed(&message) {
-            return self.answer_read(message);
+        if self.read_request_proves_quorum(&message) {
+            return self.respond_with_read_index(message);
         }
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%from, %error, "message from peer ignored");
@@ -205,18 +218,18 @@ impl Consensus {
     }
 
     /// See the `first_start` module.
-    fn is_for_this_start(&mut self, message: &eraftpb::Message) -> bool {
+    fn passes_first_start_check(&mut self, message: &eraftpb::Message) -> bool {
         let Some(first) = &mut self.first_start else {
             return true;
         };
-        match first.judge(message, self.node.raft.term) {
-            Verdict::Take => true,
-            Verdict::Drop => false,
-            Verdict::Restart => {
-                self.ask_for_whole_log(message);
+        match first.check_message(message, self.node.raft.term) {
+            MessageVerdict::Accept => true,
+            MessageVerdict::Drop => false,
+            MessageVerdict::RequestWholeLog => {
+                self.request_whole_log(message);
                 false
             }
-            Verdict::Stop(reason) => {
+            MessageVerdict::Stop(reason) => {
                 self.halt(reason);
                 false
             }
@@ -225,7 +238,7 @@ impl Consensus {
 
     /// Rejects an append as if the log were empty. Responds only once a heartbeat has identified the leader,
     /// which retries after the next heartbeat.
-    fn ask_for_whole_log(&mut self, append: &eraftpb::Message) {
+    fn request_whole_log(&mut self, append: &eraftpb::Message) {
         let raft = &self.node.raft;
         if (raft.term, raft.leader_id) != (append.term, append.from) {
             return;
@@ -239,13 +252,14 @@ impl Consensus {
             ..Default::default()
         };
         response.set_msg_type(MessageType::MsgAppendResponse);
-        self.outputs.push_back(send(convert::message_out(response)));
+        self.outputs
+            .push_back(to_send_output(convert::message_to_wire(response)));
     }
 
     /// A heartbeat's commit index never exceeds what the follower has durably acknowledged in this term, and
     /// such entries are never truncated within the term. So a shorter log must be an old copy. Its votes may
     /// be lost too and cannot be recovered, so the member halts.
-    fn has_forgotten(&mut self, message: &eraftpb::Message) -> bool {
+    fn detect_lost_entries(&mut self, message: &eraftpb::Message) -> bool {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();
         let is_ahead = message.msg_type == MessageType::MsgHeartbeat && message.commit > last;
@@ -265,7 +279,7 @@ impl Consensus {
                  this member catches up when another member leads (etcdctl move-leader)"
             );
         } else {
-            self.halt(WrongDisk::Outdated { acknowledged, last });
+            self.halt(DataDirMismatch::Outdated { acknowledged, last });
         }
         true
     }
@@ -273,7 +287,7 @@ impl Consensus {
     /// Halts if the leader's append contradicts a committed entry. A leader has all committed entries, so one
     /// side must have been restored from a snapshot without the other. raft-rs does not check entries below
     /// the commit index and would mix the two histories.
-    fn is_of_other_history(&mut self, message: &eraftpb::Message) -> bool {
+    fn detect_conflicting_history(&mut self, message: &eraftpb::Message) -> bool {
         let log = &self.node.raft.raft_log;
         let is_current = message.term >= self.node.raft.term;
         if message.msg_type != MessageType::MsgAppend
@@ -294,49 +308,51 @@ impl Consensus {
         let Some((index, _)) = committed.find(differs) else {
             return false;
         };
-        self.halt(WrongDisk::OtherHistory { index });
+        self.halt(DataDirMismatch::OtherHistory { index });
         true
     }
 
-    /// Whether the log of a peer was compared; see [`Consensus::await_histories`].
-    fn is_compared(&self, peer: MemberId) -> bool {
-        let compared = self.compared.as_ref();
+    /// Whether the log of a peer was compared; see [`Consensus::require_history_check`].
+    fn is_peer_history_verified(&self, peer: MemberId) -> bool {
+        let compared = self.verified_peers.as_ref();
         compared.is_none_or(|compared| compared.contains(&peer.0))
     }
 
-    pub(super) fn history(&mut self, history: History) {
+    pub(super) fn on_history_check(&mut self, history: HistoryCheck) {
         match history {
-            History::Fits(peer) => {
-                if let Some(compared) = &mut self.compared {
+            HistoryCheck::Matches(peer) => {
+                if let Some(compared) = &mut self.verified_peers {
                     compared.insert(peer.0);
                 }
             }
-            History::Differs(index) => self.halt(WrongDisk::OtherHistory { index: index.0 }),
-            History::Compared => self.compared = None,
+            HistoryCheck::Differs(index) => {
+                self.halt(DataDirMismatch::OtherHistory { index: index.0 })
+            }
+            HistoryCheck::Compared => self.verified_peers = None,
         }
     }
 
-    pub(super) fn peer_record(&mut self, peer: MemberId, record: PeerRecord) {
+    pub(super) fn on_peer_record(&mut self, peer: MemberId, record: StartStatusAtPeer) {
         let Some(first) = &mut self.first_start else {
             // This member may have published its attributes since the peer was queried.
             return;
         };
         match record {
-            PeerRecord::Started => self.halt(WrongDisk::Lost),
-            record => first.peer_read(peer.0, record),
+            StartStatusAtPeer::Started => self.halt(DataDirMismatch::Lost),
+            record => first.set_peer_record(peer.0, record),
         }
     }
 
     /// Stops participating in Raft and discards unsent messages.
-    fn halt(&mut self, reason: WrongDisk) {
+    fn halt(&mut self, reason: DataDirMismatch) {
         self.halted = true;
         self.outputs.clear();
-        self.outputs.push_back(Output::WrongDisk(reason));
+        self.outputs.push_back(ConsensusOutput::WrongDisk(reason));
     }
 
     /// Rejects messages that would make raft-rs panic or misbehave: an index beyond the log, entries that
     /// contradict committed ones, or a premature election.
-    fn fits_log(&self, message: &eraftpb::Message) -> bool {
+    fn is_consistent_with_log(&self, message: &eraftpb::Message) -> bool {
         let log = &self.node.raft.raft_log;
         let last = log.last_index();
         match message.msg_type {
@@ -356,11 +372,11 @@ impl Consensus {
 
     /// As in etcd, a rejected forwarded proposal is dropped silently and its client times out, so the limit
     /// is generous. Proposals that arrive during a leadership transfer go to the next leader.
-    fn forwarded(&mut self, mut message: eraftpb::Message) {
+    fn on_forwarded_proposals(&mut self, mut message: eraftpb::Message) {
         let entries: Vec<_> = message.take_entries().into();
         for mut entry in entries {
             (entry.index, entry.term) = (0, 0);
-            self.hold_within(
+            self.queue_proposal_with_limit(
                 FORWARDED_PENDING_APPLY_ENTRIES_MAX,
                 RequestId(0),
                 entry,
@@ -371,18 +387,21 @@ impl Consensus {
 
     /// Whether a follower's read index request can skip the heartbeat round: it proves that the follower is
     /// still in this term, and the two form a quorum. See the `reads` module.
-    fn is_half_confirmed(&self, message: &eraftpb::Message) -> bool {
-        if message.msg_type != MessageType::MsgReadIndex || !self.is_leading() || !self.may_read() {
+    fn read_request_proves_quorum(&self, message: &eraftpb::Message) -> bool {
+        if message.msg_type != MessageType::MsgReadIndex
+            || !self.is_leader()
+            || !self.may_request_read_index()
+        {
             return false;
         }
         let context = message.entries.first().map(|entry| &entry.data[..]);
-        let requester = context.and_then(reads::asker);
+        let requester = context.and_then(reads::parse_requester_and_term);
         let current_term = Term(self.node.raft.term);
         requester == Some((MemberId(message.from), current_term))
             && self.is_quorum([self.config.member.0, message.from])
     }
 
-    fn answer_read(&mut self, mut request: eraftpb::Message) {
+    fn respond_with_read_index(&mut self, mut request: eraftpb::Message) {
         let mut response = eraftpb::Message {
             from: self.config.member.0,
             to: request.from,
@@ -392,11 +411,12 @@ impl Consensus {
         };
         response.set_msg_type(MessageType::MsgReadIndexResp);
         response.set_entries(request.take_entries());
-        self.outputs.push_back(send(convert::message_out(response)));
+        self.outputs
+            .push_back(to_send_output(convert::message_to_wire(response)));
     }
 
     /// Handles only the metadata; the caller holds the snapshot's data.
-    pub(super) fn snapshot(&mut self, message: &raftpb::Message) {
+    pub(super) fn on_snapshot_message(&mut self, message: &raftpb::Message) {
         let from = MemberId(message.from());
         let metadata = message
             .snapshot
@@ -406,44 +426,49 @@ impl Consensus {
         if self.installing.iter().any(|(_, other)| *other == index) {
             return;
         }
-        let is_wanted =
-            self.birth.is_none() && self.is_compared(from) && self.may_install(from, index);
-        match convert::snapshot_in(message) {
+        let is_wanted = self.bootstrap_ticket.is_none()
+            && self.is_peer_history_verified(from)
+            && self.may_install_snapshot(from, index);
+        match convert::snapshot_message_from_wire(message) {
             Ok(converted) if is_wanted && converted.to == self.config.member.0 => {
                 if let Err(error) = self.node.step(converted) {
                     tracing::debug!(%from, %error, "snapshot from peer ignored");
                 }
             }
-            Ok(_) => tracing::warn!(%from, "snapshot from peer refused: wrong recipient, or startup checks not passed"),
+            Ok(_) => {
+                tracing::warn!(%from, "snapshot from peer refused: wrong recipient, or startup checks not passed")
+            }
             Err(error) => tracing::warn!(%from, %error, "snapshot from peer refused"),
         }
         let pending = self.node.snap();
         if pending.is_none_or(|snapshot| snapshot.get_metadata().index != index.0) {
-            self.outputs.push_back(Output::SnapshotRefused(index));
+            self.outputs
+                .push_back(ConsensusOutput::SnapshotRefused(index));
         }
     }
 
     /// See the module `first_start`.
-    fn may_install(&self, from: MemberId, index: LogIndex) -> bool {
+    fn may_install_snapshot(&self, from: MemberId, index: LogIndex) -> bool {
         let first = self.first_start.as_ref();
-        first.is_none_or(|first| first.may_install(from.0, index.0))
+        first.is_none_or(|first| first.may_install_snapshot(from.0, index.0))
     }
 
-    pub(super) fn send_snapshot(&mut self, message: raftpb::Message) -> Output {
+    pub(super) fn send_snapshot(&mut self, message: raftpb::Message) -> ConsensusOutput {
         self.snapshots_sent += 1;
         let number = SnapshotNumber(self.snapshots_sent);
-        self.snapshots.insert(MemberId(message.to()), number);
-        Output::SendSnapshot(number, Box::new(message))
+        self.snapshots_in_flight
+            .insert(MemberId(message.to()), number);
+        ConsensusOutput::SendSnapshot(number, Box::new(message))
     }
 
     /// Ignores the result of a superseded snapshot. Retrying for it would supersede the one in flight, whose
     /// failure would cause another retry, forever.
-    pub(super) fn snapshot_sent(&mut self, number: SnapshotNumber, received: bool) {
-        let mut newest = self.snapshots.iter();
+    pub(super) fn on_snapshot_sent(&mut self, number: SnapshotNumber, received: bool) {
+        let mut newest = self.snapshots_in_flight.iter();
         let Some((&to, _)) = newest.find(|(_, newest)| **newest == number) else {
             return;
         };
-        self.snapshots.remove(&to);
+        self.snapshots_in_flight.remove(&to);
         let status = if received {
             SnapshotStatus::Finish
         } else {
@@ -453,7 +478,7 @@ impl Consensus {
     }
 
     /// Starts a fast election if the peer was the leader.
-    pub(super) fn closed(&mut self, peer: MemberId) {
+    pub(super) fn on_peer_disconnected(&mut self, peer: MemberId) {
         let raft = &mut self.node.raft;
         if raft.leader_id != peer.0 || peer == self.config.member {
             return;
@@ -480,12 +505,12 @@ impl Consensus {
             raft.leader_id != raft::INVALID_ID || Term(raft.term) != fast_election.term;
         if is_needless || fast_election.is_over(self.now) {
             self.fast_election = None;
-        } else if fast_election.is_turn(self.now) {
+        } else if fast_election.is_own_slot(self.now) {
             self.campaign();
         }
     }
 
-    pub(super) fn advance_election(&mut self) {
+    pub(super) fn fast_forward_election_timer(&mut self) {
         let ticks = self.config.election_ticks - 1;
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Follower && raft.leader_id == raft::INVALID_ID {
@@ -494,7 +519,7 @@ impl Consensus {
     }
 
     pub(super) fn campaign(&mut self) {
-        if self.birth.is_none() && self.may_campaign() {
+        if self.bootstrap_ticket.is_none() && self.may_campaign() {
             // On failure, the next election timeout retries.
             let _ = self.node.campaign();
         }

@@ -3,39 +3,39 @@
 use kvorum_proto::raftpb;
 use prost::Message as _;
 
-use super::super::{Config, Input};
-use super::member::{Part, TestMember, config};
+use super::super::{ConsensusInput, RaftConfig};
+use super::member::{PausableComponent, TestMember, config};
 
 /// The members have the ids 1, 2, 3 and so on, in this order.
-pub(super) struct Cluster {
+pub(super) struct RaftTestCluster {
     pub(super) members: Vec<TestMember>,
 }
 
-impl Cluster {
+impl RaftTestCluster {
     /// A new cluster that has no leader yet.
     pub(super) fn new(count: u64) -> Self {
         let ids: Vec<u64> = (1..=count).collect();
         let mut cluster = Self::bootstrap(&ids, config);
-        cluster.settle();
+        cluster.run_until_idle();
         cluster
     }
 
     /// The first start of all members. Nothing is durable yet.
-    pub(super) fn bootstrap(ids: &[u64], config: impl Fn(u64) -> Config) -> Self {
+    pub(super) fn bootstrap(ids: &[u64], config: impl Fn(u64) -> RaftConfig) -> Self {
         let member = |id| TestMember::bootstrap(config(id), ids);
         let members = (1..=ids.len() as u64).map(member).collect();
-        Cluster { members }
+        RaftTestCluster { members }
     }
 
     /// Syncs disks and delivers messages until no work is left.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn run_until_idle(&mut self) {
         loop {
             for member in &mut self.members {
-                if !member.is_paused(Part::Disk) {
-                    member.settle();
+                if !member.is_paused(PausableComponent::Disk) {
+                    member.sync_until_idle();
                 }
             }
-            let sent = self.take_sent();
+            let sent = self.take_sent_messages();
             if sent.is_empty() {
                 return;
             }
@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     /// Takes the messages of all members.
-    pub(super) fn take_sent(&mut self) -> Vec<raftpb::Message> {
+    pub(super) fn take_sent_messages(&mut self) -> Vec<raftpb::Message> {
         let members = self.members.iter_mut();
         members
             .flat_map(|member| std::mem::take(&mut member.sent))
@@ -57,27 +57,27 @@ impl Cluster {
         let message = raftpb::Message::decode(&bytes[..]).expect("just encoded");
         let is_lost = |id: u64| {
             let member = self.members.get(id as usize - 1);
-            member.is_none_or(|member| member.is_paused(Part::Network))
+            member.is_none_or(|member| member.is_paused(PausableComponent::Network))
         };
         if !is_lost(message.from()) && !is_lost(message.to()) {
             let to = message.to() as usize - 1;
-            self.members[to].input(Input::Message(Box::new(message)));
+            self.members[to].input(ConsensusInput::Message(Box::new(message)));
         }
     }
 
     /// A tick passes for all members.
     pub(super) fn tick(&mut self) {
         for member in &mut self.members {
-            member.input(Input::Tick);
+            member.input(ConsensusInput::Tick);
         }
-        self.settle();
+        self.run_until_idle();
     }
 
     /// Returns the leader's index in `members`.
-    pub(super) fn elect(&mut self) -> usize {
+    pub(super) fn elect_leader(&mut self) -> usize {
         for _ in 0..2 * config(1).election_ticks {
             self.tick();
-            let leads = |member: &TestMember| member.consensus.is_leading();
+            let leads = |member: &TestMember| member.consensus.is_leader();
             if let Some(leader) = self.members.iter().position(leads) {
                 return leader;
             }

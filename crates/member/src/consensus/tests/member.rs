@@ -5,16 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId};
 use kvorum_proto::{raftpb, walpb};
-use kvorum_storage::wal::Append;
+use kvorum_storage::wal::WalAppend;
 use prost::Message as _;
 
-use super::super::{Config, Consensus, InitialMember, Input, Output, Proposal};
+use super::super::{
+    Consensus, ConsensusInput, ConsensusOutput, InitialMember, Proposal, RaftConfig,
+};
 
 /// The members of a restored cluster.
 pub(super) const FOUNDERS: [u64; 3] = [1, 2, 3];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum PausableComponent {
     /// Inputs are accepted, but `poll` is not called.
     Poll,
     /// Committed entries wait.
@@ -28,10 +30,10 @@ pub(super) enum Part {
 /// A member whose writes become durable only on [`TestMember::sync`].
 pub(super) struct TestMember {
     pub(super) consensus: Consensus,
-    config: Config,
-    paused: BTreeSet<Part>,
+    config: RaftConfig,
+    paused: BTreeSet<PausableComponent>,
     /// Appends that are not durable yet.
-    unsynced: Vec<Append>,
+    unsynced: Vec<WalAppend>,
     durable: BTreeMap<u64, raftpb::Entry>,
     durable_state: raftpb::HardState,
     /// Committed entries that wait while apply is paused.
@@ -40,15 +42,15 @@ pub(super) struct TestMember {
     /// Undelivered messages.
     pub(super) sent: Vec<raftpb::Message>,
     /// All outputs, in order.
-    pub(super) outputs: Vec<Output>,
+    pub(super) outputs: Vec<ConsensusOutput>,
 }
 
-pub(super) fn config(member: u64) -> Config {
-    Config::new(MemberId(member), 42, 7)
+pub(super) fn config(member: u64) -> RaftConfig {
+    RaftConfig::new(MemberId(member), 42, 7)
 }
 
 impl TestMember {
-    pub(super) fn new(config: Config, consensus: Consensus) -> Self {
+    pub(super) fn new(config: RaftConfig, consensus: Consensus) -> Self {
         let mut member = TestMember {
             consensus,
             config,
@@ -61,23 +63,24 @@ impl TestMember {
             sent: Vec::new(),
             outputs: Vec::new(),
         };
-        member.run();
+        member.poll_until_idle();
         member
     }
 
     /// The first start of a member of a new cluster.
-    pub(super) fn bootstrap(config: Config, members: &[u64]) -> Self {
+    pub(super) fn bootstrap(config: RaftConfig, members: &[u64]) -> Self {
         let initial = |&id| InitialMember {
             id: MemberId(id),
             context: Bytes::from_static(b"{}"),
         };
         let initial: Vec<_> = members.iter().map(initial).collect();
-        let consensus = Consensus::bootstrap(config.clone(), &initial).expect("the configuration is valid");
+        let consensus =
+            Consensus::bootstrap(config.clone(), &initial).expect("the configuration is valid");
         Self::new(config, consensus)
     }
 
     /// A member as `snapshot restore` creates it, with a log that starts after the founding entries.
-    pub(super) fn restored(config: Config) -> Self {
+    pub(super) fn restored_from_snapshot(config: RaftConfig) -> Self {
         let snapshot = walpb::Snapshot {
             index: Some(3),
             term: Some(1),
@@ -93,7 +96,7 @@ impl TestMember {
         };
         let consensus = Consensus::restore(config.clone(), &snapshot, hard_state, Vec::new());
         let mut consensus = consensus.expect("the log of a restored member");
-        consensus.was_restored();
+        consensus.mark_restored_from_snapshot();
         Self::new(config, consensus)
     }
 
@@ -112,48 +115,48 @@ impl TestMember {
         self.applied.clear();
         self.sent.clear();
         self.outputs.clear();
-        self.run();
+        self.poll_until_idle();
     }
 
     /// Restarts with an old copy of the disk, which ends at `last`.
-    pub(super) fn roll_back(&mut self, last: u64) {
+    pub(super) fn restart_with_truncated_log(&mut self, last: u64) {
         self.durable.split_off(&(last + 1));
         let commit = self.durable_state.commit().min(last);
         self.durable_state.commit = Some(commit);
         self.restart();
     }
 
-    pub(super) fn pause(&mut self, part: Part) {
+    pub(super) fn pause(&mut self, part: PausableComponent) {
         self.paused.insert(part);
     }
 
-    pub(super) fn resume(&mut self, part: Part) {
+    pub(super) fn resume(&mut self, part: PausableComponent) {
         self.paused.remove(&part);
-        if part == Part::Apply {
+        if part == PausableComponent::Apply {
             let batches = std::mem::take(&mut self.unapplied);
             batches.into_iter().for_each(|batch| self.apply(batch));
         }
-        self.run();
+        self.poll_until_idle();
     }
 
-    pub(super) fn is_paused(&self, part: Part) -> bool {
+    pub(super) fn is_paused(&self, part: PausableComponent) -> bool {
         self.paused.contains(&part)
     }
 
-    pub(super) fn input(&mut self, input: Input) {
+    pub(super) fn input(&mut self, input: ConsensusInput) {
         self.consensus.input(input);
-        self.run();
+        self.poll_until_idle();
     }
 
     pub(super) fn propose(&mut self, id: u64, data: &'static [u8]) {
-        self.input(Input::Propose(vec![Proposal {
+        self.input(ConsensusInput::Propose(vec![Proposal {
             id: RequestId(id),
             data: Bytes::from_static(data),
         }]));
     }
 
-    fn run(&mut self) {
-        while !self.is_paused(Part::Poll) {
+    fn poll_until_idle(&mut self) {
+        while !self.is_paused(PausableComponent::Poll) {
             self.consensus.poll();
             self.consensus.check_invariants();
             let Some(output) = self.consensus.take_output() else {
@@ -161,12 +164,12 @@ impl TestMember {
             };
             self.outputs.push(output.clone());
             match output {
-                Output::Append(append) => self.unsynced.push(append),
-                Output::Send(message) => self.sent.push(*message),
-                Output::Commit(entries) if self.is_paused(Part::Apply) => {
+                ConsensusOutput::Append(append) => self.unsynced.push(append),
+                ConsensusOutput::Send(message) => self.sent.push(*message),
+                ConsensusOutput::Commit(entries) if self.is_paused(PausableComponent::Apply) => {
                     self.unapplied.push(entries);
                 }
-                Output::Commit(entries) => self.apply(entries),
+                ConsensusOutput::Commit(entries) => self.apply(entries),
                 _ => {}
             }
         }
@@ -180,12 +183,14 @@ impl TestMember {
             }
             if entry.r#type() == raftpb::EntryType::EntryConfChange {
                 let change = raftpb::ConfChange::decode(entry.data()).expect("checked before");
-                self.consensus.input(Input::ConfChanged { index, change });
+                self.consensus
+                    .input(ConsensusInput::ConfChanged { index, change });
             }
             self.applied.push(entry);
         }
         let last = self.applied.last().expect("batches are never empty");
-        self.consensus.input(Input::Applied(LogIndex(last.index())));
+        self.consensus
+            .input(ConsensusInput::Applied(LogIndex(last.index())));
     }
 
     /// Makes everything durable that was appended so far.
@@ -200,11 +205,11 @@ impl TestMember {
             }
             self.durable_state = append.hard_state.unwrap_or(self.durable_state);
         }
-        self.input(Input::Persisted(last));
+        self.input(ConsensusInput::Persisted(last));
     }
 
     /// Syncs until nothing more is appended.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn sync_until_idle(&mut self) {
         while !self.unsynced.is_empty() {
             self.sync();
         }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb;
 
-use super::super::{Input, Output, PeerRecord};
-use super::cluster::Cluster;
+use super::super::{ConsensusInput, ConsensusOutput, StartStatusAtPeer};
+use super::cluster::RaftTestCluster;
 use super::member::{TestMember, config};
 
-struct Dice(u64);
+struct SplitMixRng(u64);
 
-impl Dice {
+impl SplitMixRng {
     fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut hash = self.0;
@@ -24,80 +24,80 @@ impl Dice {
 /// The entries that mark each member as started.
 const STARTED: [&[u8]; 3] = [b"0 has started", b"1 has started", b"2 has started"];
 
-struct History {
-    cluster: Cluster,
-    dice: Dice,
-    wire: Vec<raftpb::Message>,
+struct RandomClusterRun {
+    cluster: RaftTestCluster,
+    rng: SplitMixRng,
+    in_flight: Vec<raftpb::Message>,
     /// The member that is currently cut off from the others.
-    apart: Option<usize>,
+    partitioned: Option<usize>,
     /// The member that checks its peers' member lists on every start.
-    asks: Option<usize>,
+    checks_peers: Option<usize>,
     /// Every entry applied on any member, by index.
     agreed: BTreeMap<u64, raftpb::Entry>,
     next_id: u64,
 }
 
-impl History {
+impl RandomClusterRun {
     /// Creates three members that all list each other as started.
-    fn begin(seed: u64) -> Self {
-        let mut cluster = Cluster::new(3);
-        let leader = cluster.elect();
+    fn new(seed: u64) -> Self {
+        let mut cluster = RaftTestCluster::new(3);
+        let leader = cluster.elect_leader();
         for (id, data) in (1..).zip(STARTED) {
             cluster.members[leader].propose(id, data);
         }
         for _ in 0..3 {
             cluster.tick();
         }
-        History {
+        RandomClusterRun {
             cluster,
-            dice: Dice(seed),
-            wire: Vec::new(),
-            apart: None,
-            asks: None,
+            rng: SplitMixRng(seed),
+            in_flight: Vec::new(),
+            partitioned: None,
+            checks_peers: None,
             agreed: BTreeMap::new(),
             next_id: 10,
         }
     }
 
-    fn step(&mut self) {
-        let index = self.dice.below(3);
-        match self.dice.below(32) {
-            0 => self.apart = Some(index),
-            1 | 2 => self.apart = None,
-            3 if !self.wire.is_empty() => drop(self.take_message()),
-            4 => self.restart(index),
+    fn run_random_event(&mut self) {
+        let index = self.rng.below(3);
+        match self.rng.below(32) {
+            0 => self.partitioned = Some(index),
+            1 | 2 => self.partitioned = None,
+            3 if !self.in_flight.is_empty() => drop(self.take_random_message()),
+            4 => self.restart_member(index),
             5..9 => {
                 self.next_id += 1;
                 self.cluster.members[index].propose(self.next_id, b"x");
             }
-            9..16 => self.cluster.members[index].input(Input::Tick),
+            9..16 => self.cluster.members[index].input(ConsensusInput::Tick),
             16..22 => self.cluster.members[index].sync(),
-            _ if !self.wire.is_empty() => {
-                let message = self.take_message();
+            _ if !self.in_flight.is_empty() => {
+                let message = self.take_random_message();
                 let ends = [message.from(), message.to()].map(|id| Some(id as usize - 1));
-                if !ends.contains(&self.apart) {
+                if !ends.contains(&self.partitioned) {
                     self.cluster.deliver(message);
                 }
             }
             _ => {}
         }
-        self.wire.extend(self.cluster.take_sent());
+        self.in_flight.extend(self.cluster.take_sent_messages());
     }
 
-    fn restart(&mut self, index: usize) {
+    fn restart_member(&mut self, index: usize) {
         let member = &mut self.cluster.members[index];
         member.restart();
-        if self.asks == Some(index) {
-            member.consensus.await_peers();
+        if self.checks_peers == Some(index) {
+            member.consensus.require_peer_records();
         }
     }
 
-    fn take_message(&mut self) -> raftpb::Message {
-        let index = self.dice.below(self.wire.len());
-        self.wire.swap_remove(index)
+    fn take_random_message(&mut self) -> raftpb::Message {
+        let index = self.rng.below(self.in_flight.len());
+        self.in_flight.swap_remove(index)
     }
 
-    fn agrees(&mut self) -> bool {
+    fn applied_logs_agree(&mut self) -> bool {
         let applied = self.cluster.members.iter().flat_map(|it| &it.applied);
         for entry in applied {
             let agreed = self.agreed.entry(entry.index());
@@ -113,42 +113,42 @@ impl History {
         let id = index as u64 + 1;
         let mut member = TestMember::bootstrap(config(id), &[1, 2, 3]);
         if checks_peers {
-            assert!(member.consensus.await_peers());
-            self.asks = Some(index);
+            assert!(member.consensus.require_peer_records());
+            self.checks_peers = Some(index);
         }
-        member.settle();
+        member.sync_until_idle();
         self.cluster.members[index] = member;
     }
 
-    fn ask(&mut self, lost: usize) {
-        let peer = (lost + 1 + self.dice.below(2)) % 3;
-        let cut_off = [Some(lost), Some(peer)].contains(&self.apart);
+    fn query_random_peer(&mut self, lost: usize) {
+        let peer = (lost + 1 + self.rng.below(2)) % 3;
+        let cut_off = [Some(lost), Some(peer)].contains(&self.partitioned);
         let knows = |entry: &raftpb::Entry| entry.data() == STARTED[lost];
         let record = if cut_off {
-            PeerRecord::Unreachable
+            StartStatusAtPeer::Unreachable
         } else if self.cluster.members[peer].applied.iter().any(knows) {
-            PeerRecord::Started
+            StartStatusAtPeer::Started
         } else {
-            PeerRecord::NotStarted
+            StartStatusAtPeer::NotStarted
         };
-        let input = Input::PeerRecord(MemberId(peer as u64 + 1), record);
+        let input = ConsensusInput::PeerRecord(MemberId(peer as u64 + 1), record);
         self.cluster.members[lost].input(input);
     }
 }
 
-fn survives(seed: u64, checks_peers: bool) -> bool {
-    let mut run = History::begin(seed);
-    let lost = run.dice.below(3);
-    let before = 40 + run.dice.below(200);
+fn committed_entries_survive_disk_loss(seed: u64, checks_peers: bool) -> bool {
+    let mut run = RandomClusterRun::new(seed);
+    let lost = run.rng.below(3);
+    let before = 40 + run.rng.below(200);
     for step in 0..before + 600 {
         if step == before {
             run.lose_disk(lost, checks_peers);
         }
-        if checks_peers && step > before && run.dice.below(8) == 0 {
-            run.ask(lost);
+        if checks_peers && step > before && run.rng.below(8) == 0 {
+            run.query_random_peer(lost);
         }
-        run.step();
-        if !run.agrees() {
+        run.run_random_event();
+        if !run.applied_logs_agree() {
             return false;
         }
     }
@@ -156,23 +156,24 @@ fn survives(seed: u64, checks_peers: bool) -> bool {
 }
 
 #[test]
-fn lost_disk_loses_no_agreed_entry() {
-    let wrong = (0..400).find(|&seed| !survives(seed, true));
+fn losing_one_disk_loses_no_committed_entry() {
+    let wrong = (0..400).find(|&seed| !committed_entries_survive_disk_loss(seed, true));
     assert_eq!(wrong, None, "the seed that lost an entry");
     // Without the peer check, some of the same seeds do lose entries.
-    assert!((0..400).any(|seed| !survives(seed, false)));
+    assert!((0..400).any(|seed| !committed_entries_survive_disk_loss(seed, false)));
 }
 
 #[test]
-fn no_disk_is_suspected_without_reason() {
+fn intact_data_directory_is_never_reported_as_lost() {
     for seed in 0..400 {
-        let mut run = History::begin(seed);
+        let mut run = RandomClusterRun::new(seed);
         for _ in 0..600 {
-            run.step();
-            assert!(run.agrees(), "seed {seed}");
+            run.run_random_event();
+            assert!(run.applied_logs_agree(), "seed {seed}");
         }
         for member in &run.cluster.members {
-            let suspected = |output: &Output| matches!(output, Output::WrongDisk(_));
+            let suspected =
+                |output: &ConsensusOutput| matches!(output, ConsensusOutput::WrongDisk(_));
             assert!(!member.outputs.iter().any(suspected), "seed {seed}");
         }
     }

@@ -8,17 +8,17 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use kvorum_storage::vfs::{DiskSpace, OpenMode, Vfs, VfsFile};
 
 #[derive(Clone, Debug, Default)]
-struct Bytes {
+struct FileContents {
     cached: Vec<u8>,
     durable: Vec<u8>,
 }
 
-type Contents = Arc<Mutex<Bytes>>;
+type SharedFileContents = Arc<Mutex<FileContents>>;
 
 /// The disk; clones share it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryDisk {
-    files: Arc<Mutex<BTreeMap<PathBuf, Contents>>>,
+    files: Arc<Mutex<BTreeMap<PathBuf, SharedFileContents>>>,
     /// The reported capacity, which is not enforced. `None` is unlimited.
     total_bytes: Arc<Mutex<Option<u64>>>,
     /// Number of syncs that succeed before one fails with a full disk. `None` never fails.
@@ -29,43 +29,43 @@ type SyncsLeft = Arc<Mutex<Option<usize>>>;
 
 #[derive(Debug)]
 pub(super) struct MemoryFile {
-    contents: Contents,
+    contents: SharedFileContents,
     syncs_left: SyncsLeft,
 }
 
 impl MemoryDisk {
-    pub(super) fn flip(&self, file: &Path, offset: usize) {
-        let files = hold(&self.files);
-        hold(&files[file]).cached[offset] ^= 4;
+    pub(super) fn flip_bit(&self, file: &Path, offset: usize) {
+        let files = lock_mutex(&self.files);
+        lock_mutex(&files[file]).cached[offset] ^= 4;
     }
 
-    pub(super) fn set_total(&self, bytes: u64) {
-        *hold(&self.total_bytes) = Some(bytes);
+    pub(super) fn set_capacity(&self, bytes: u64) {
+        *lock_mutex(&self.total_bytes) = Some(bytes);
     }
 
-    pub(super) fn fill_up_after(&self, syncs: usize) {
-        *hold(&self.syncs_left) = Some(syncs);
+    pub(super) fn fail_with_full_disk_after(&self, syncs: usize) {
+        *lock_mutex(&self.syncs_left) = Some(syncs);
     }
 
     /// Returns true if the fault had not fired yet.
-    pub(super) fn has_room_after_all(&self) -> bool {
-        hold(&self.syncs_left).take().is_some()
+    pub(super) fn cancel_full_disk_fault(&self) -> bool {
+        lock_mutex(&self.syncs_left).take().is_some()
     }
 
     /// Discards unsynced data.
     pub(super) fn crash(&self) {
-        for contents in hold(&self.files).values() {
-            let mut bytes = hold(contents);
+        for contents in lock_mutex(&self.files).values() {
+            let mut bytes = lock_mutex(contents);
             bytes.cached = bytes.durable.clone();
         }
     }
 }
 
-fn hold<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_mutex<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("the mutex is not poisoned")
 }
 
-fn missing() -> io::Error {
+fn not_found_error() -> io::Error {
     io::ErrorKind::NotFound.into()
 }
 
@@ -73,19 +73,23 @@ impl Vfs for MemoryDisk {
     type File = MemoryFile;
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<MemoryFile> {
-        let mut files = hold(&self.files);
+        let mut files = lock_mutex(&self.files);
         if let OpenMode::CreateNew { .. } = mode {
-            files.insert(path.to_owned(), Contents::default());
+            files.insert(path.to_owned(), SharedFileContents::default());
         }
         let file = |contents| MemoryFile {
             contents,
             syncs_left: Arc::clone(&self.syncs_left),
         };
-        files.get(path).cloned().map(file).ok_or_else(missing)
+        files
+            .get(path)
+            .cloned()
+            .map(file)
+            .ok_or_else(not_found_error)
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
-        let files = hold(&self.files);
+        let files = lock_mutex(&self.files);
         let inside = files
             .keys()
             .filter_map(|path| path.strip_prefix(directory).ok());
@@ -93,14 +97,16 @@ impl Vfs for MemoryDisk {
             .map(|name| name.to_string_lossy().into_owned())
             .collect();
         if names.is_empty() {
-            Err(missing())
+            Err(not_found_error())
         } else {
             Ok(names)
         }
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        Ok(hold(&self.files).keys().any(|name| name.starts_with(path)))
+        Ok(lock_mutex(&self.files)
+            .keys()
+            .any(|name| name.starts_with(path)))
     }
 
     fn create_directory(&self, _: &Path, _: u32) -> io::Result<()> {
@@ -108,7 +114,7 @@ impl Vfs for MemoryDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut files = hold(&self.files);
+        let mut files = lock_mutex(&self.files);
         let moved: Vec<_> = files
             .keys()
             .filter(|path| path.starts_with(from))
@@ -121,14 +127,17 @@ impl Vfs for MemoryDisk {
             } else {
                 to.join(rest)
             };
-            let contents = files.remove(&path).ok_or_else(missing)?;
+            let contents = files.remove(&path).ok_or_else(not_found_error)?;
             files.insert(target, contents);
         }
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        hold(&self.files).remove(path).map(drop).ok_or_else(missing)
+        lock_mutex(&self.files)
+            .remove(path)
+            .map(drop)
+            .ok_or_else(not_found_error)
     }
 
     fn remove_directory(&self, _: &Path) -> io::Result<()> {
@@ -140,9 +149,12 @@ impl Vfs for MemoryDisk {
     }
 
     fn space(&self, _: &Path) -> io::Result<DiskSpace> {
-        let files = hold(&self.files);
-        let used: usize = files.values().map(|file| hold(file).cached.len()).sum();
-        let total_bytes = hold(&self.total_bytes).unwrap_or(u64::MAX);
+        let files = lock_mutex(&self.files);
+        let used: usize = files
+            .values()
+            .map(|file| lock_mutex(file).cached.len())
+            .sum();
+        let total_bytes = lock_mutex(&self.total_bytes).unwrap_or(u64::MAX);
         Ok(DiskSpace {
             free_bytes: total_bytes.saturating_sub(used as u64),
             total_bytes,
@@ -151,8 +163,8 @@ impl Vfs for MemoryDisk {
 }
 
 impl MemoryFile {
-    fn find_room(&self) -> io::Result<()> {
-        let mut left = hold(&self.syncs_left);
+    fn check_full_disk_fault(&self) -> io::Result<()> {
+        let mut left = lock_mutex(&self.syncs_left);
         match *left {
             Some(0) => {
                 *left = None;
@@ -167,11 +179,11 @@ impl MemoryFile {
 
 impl VfsFile for MemoryFile {
     fn length(&self) -> io::Result<u64> {
-        Ok(hold(&self.contents).cached.len() as u64)
+        Ok(lock_mutex(&self.contents).cached.len() as u64)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let bytes = hold(&self.contents);
+        let bytes = lock_mutex(&self.contents);
         let rest = bytes.cached.get(offset as usize..).unwrap_or_default();
         let count = rest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&rest[..count]);
@@ -179,15 +191,15 @@ impl VfsFile for MemoryFile {
     }
 
     fn write_at(&mut self, offset: u64, new: &[u8]) -> io::Result<()> {
-        write(&mut hold(&self.contents).cached, offset, new);
+        write_at_offset(&mut lock_mutex(&self.contents).cached, offset, new);
         Ok(())
     }
 
     fn write_through(&mut self, offset: u64, new: &[u8]) -> io::Result<()> {
-        self.find_room()?;
-        let mut bytes = hold(&self.contents);
-        write(&mut bytes.cached, offset, new);
-        write(&mut bytes.durable, offset, new);
+        self.check_full_disk_fault()?;
+        let mut bytes = lock_mutex(&self.contents);
+        write_at_offset(&mut bytes.cached, offset, new);
+        write_at_offset(&mut bytes.durable, offset, new);
         Ok(())
     }
 
@@ -196,13 +208,13 @@ impl VfsFile for MemoryFile {
     }
 
     fn set_length(&mut self, length: u64) -> io::Result<()> {
-        hold(&self.contents).cached.resize(length as usize, 0);
+        lock_mutex(&self.contents).cached.resize(length as usize, 0);
         Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.find_room()?;
-        let mut bytes = hold(&self.contents);
+        self.check_full_disk_fault()?;
+        let mut bytes = lock_mutex(&self.contents);
         bytes.durable = bytes.cached.clone();
         Ok(())
     }
@@ -212,7 +224,7 @@ impl VfsFile for MemoryFile {
     }
 }
 
-fn write(bytes: &mut Vec<u8>, offset: u64, new: &[u8]) {
+fn write_at_offset(bytes: &mut Vec<u8>, offset: u64, new: &[u8]) {
     let end = offset as usize + new.len();
     if bytes.len() < end {
         bytes.resize(end, 0);

@@ -10,21 +10,21 @@ use std::sync::{Arc, OnceLock};
 
 use kvorum_proto::ids::LeaseId;
 
-use crate::{Change, Revision};
+use crate::{ChangeMeta, Revision};
 
 /// Cells per buffer size. The buffers take 96, 192, 384 and 1,024 bytes, which allocators do not round up.
 const SMALLEST: usize = 2;
 const SMALL: usize = 8;
 const LARGE: usize = 20;
 const LARGEST: usize = 60;
-const _: () = assert!(piece_bytes::<SMALLEST>() <= 96);
-const _: () = assert!(piece_bytes::<SMALL>() <= 192);
-const _: () = assert!(piece_bytes::<LARGE>() <= 384);
-const _: () = assert!(piece_bytes::<LARGEST>() <= 1024);
+const _: () = assert!(buffer_allocation_bytes::<SMALLEST>() <= 96);
+const _: () = assert!(buffer_allocation_bytes::<SMALL>() <= 192);
+const _: () = assert!(buffer_allocation_bytes::<LARGE>() <= 384);
+const _: () = assert!(buffer_allocation_bytes::<LARGEST>() <= 1024);
 
-const fn piece_bytes<const CELLS: usize>() -> usize {
+const fn buffer_allocation_bytes<const CELLS: usize>() -> usize {
     let reference_counts = 2 * size_of::<usize>();
-    reference_counts + size_of::<Piece<[OnceLock<Row>; CELLS]>>()
+    reference_counts + size_of::<ChangeBuffer<[OnceLock<ChangeDelta>; CELLS]>>()
 }
 
 /// Marks a tombstone in `generation_start`. No buffer has this many slots.
@@ -32,20 +32,20 @@ const TOMBSTONE: u16 = u16::MAX;
 
 /// Ascending changes of one key, at least one.
 #[derive(Clone, Debug)]
-pub(crate) struct Chunk {
-    pub(super) piece: Arc<Piece>,
-    pub(super) held: Held,
+pub(crate) struct HistoryChunk {
+    pub(super) buffer: Arc<ChangeBuffer>,
+    pub(super) slots: SlotRange,
 }
 
 /// The slots of a buffer that one holder can see. Never empty.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Held {
+pub(crate) struct SlotRange {
     /// Slot 0 is the first change, slot 1 the first cell.
     from: u8,
     until: u8,
 }
 
-impl Held {
+impl SlotRange {
     pub(super) fn len(self) -> usize {
         usize::from(self.until - self.from)
     }
@@ -53,78 +53,88 @@ impl Held {
     pub(super) fn without_first(self, count: usize) -> Self {
         assert!(count < self.len(), "a chunk is not empty");
         let from = self.from + count as u8;
-        Held { from, ..self }
+        SlotRange { from, ..self }
     }
 }
 
 /// An append-only buffer of changes, shared with views.
 #[derive(Debug)]
-pub(crate) struct Piece<Cells: ?Sized = [OnceLock<Row>]> {
-    first: Change,
+pub(crate) struct ChangeBuffer<Cells: ?Sized = [OnceLock<ChangeDelta>]> {
+    first: ChangeMeta,
     cells: Cells,
 }
 
 /// A change encoded relative to the earlier ones. A put has the lease of the buffer's first change.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Row {
+pub(crate) struct ChangeDelta {
     /// Revision minus that of the buffer's first change.
-    above_first: u32,
+    revision_offset: u32,
     stored_bytes: u32,
     sub: u16,
     /// The first slot of the same generation in this buffer.
-    began: u16,
+    generation_start: u16,
 }
 
-impl Chunk {
+impl HistoryChunk {
     /// The capacity is capped at the largest buffer size.
-    pub(super) fn with_room(first: Change, capacity: usize) -> Self {
+    pub(super) fn with_capacity(first: ChangeMeta, capacity: usize) -> Self {
         let piece = if capacity <= 1 + SMALLEST {
-            piece::<SMALLEST>(first)
+            allocate_buffer::<SMALLEST>(first)
         } else if capacity <= 1 + SMALL {
-            piece::<SMALL>(first)
+            allocate_buffer::<SMALL>(first)
         } else if capacity <= 1 + LARGE {
-            piece::<LARGE>(first)
+            allocate_buffer::<LARGE>(first)
         } else {
-            piece::<LARGEST>(first)
+            allocate_buffer::<LARGEST>(first)
         };
-        let slots = Held { from: 0, until: 1 };
-        Chunk { piece, held: slots }
+        let slots = SlotRange { from: 0, until: 1 };
+        HistoryChunk {
+            buffer: piece,
+            slots,
+        }
     }
 
     /// Returns `None` if `changes` is empty or cannot be delta-encoded.
-    pub(super) fn of(mut changes: impl Iterator<Item = Change>, capacity: usize) -> Option<Self> {
-        let mut chunk = Chunk::with_room(changes.next()?, capacity);
+    pub(super) fn try_from_changes(
+        mut changes: impl Iterator<Item = ChangeMeta>,
+        capacity: usize,
+    ) -> Option<Self> {
+        let mut chunk = HistoryChunk::with_capacity(changes.next()?, capacity);
         for change in changes {
-            chunk.held = chunk.piece.push(chunk.held, &change)?;
+            chunk.slots = chunk.buffer.push(chunk.slots, &change)?;
         }
         Some(chunk)
     }
 }
 
-fn piece<const CELLS: usize>(first: Change) -> Arc<Piece> {
+fn allocate_buffer<const CELLS: usize>(first: ChangeMeta) -> Arc<ChangeBuffer> {
     let cells = [const { OnceLock::new() }; CELLS];
-    Arc::new(Piece { first, cells })
+    Arc::new(ChangeBuffer { first, cells })
 }
 
-impl Piece {
-    pub(super) fn oldest(&self, slots: Held) -> Change {
-        self.at(slots.from.into())
+impl ChangeBuffer {
+    pub(super) fn oldest(&self, slots: SlotRange) -> ChangeMeta {
+        self.change_at(slots.from.into())
     }
 
-    pub(super) fn newest(&self, slots: Held) -> Change {
-        self.at(usize::from(slots.until) - 1)
+    pub(super) fn newest(&self, slots: SlotRange) -> ChangeMeta {
+        self.change_at(usize::from(slots.until) - 1)
     }
 
-    pub(super) fn changes(&self, slots: Held) -> impl Iterator<Item = Change> {
-        (slots.from..slots.until).map(|slot| self.at(slot.into()))
+    pub(super) fn changes(&self, slots: SlotRange) -> impl Iterator<Item = ChangeMeta> {
+        (slots.from..slots.until).map(|slot| self.change_at(slot.into()))
     }
 
     /// Like `slice::partition_point`.
-    pub(super) fn count_while(&self, slots: Held, predicate: impl Fn(&Change) -> bool) -> usize {
+    pub(super) fn partition_point(
+        &self,
+        slots: SlotRange,
+        predicate: impl Fn(&ChangeMeta) -> bool,
+    ) -> usize {
         let (mut low, mut high) = (usize::from(slots.from), usize::from(slots.until));
         while low < high {
             let middle = low.midpoint(high);
-            if predicate(&self.at(middle)) {
+            if predicate(&self.change_at(middle)) {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -134,92 +144,95 @@ impl Piece {
     }
 
     /// The newest change at or below `at`.
-    pub(super) fn floor(&self, slots: Held, at: Revision) -> Option<Change> {
-        let count = self.count_while(slots, |change| change.mod_revision() <= at);
+    pub(super) fn floor(&self, slots: SlotRange, at: Revision) -> Option<ChangeMeta> {
+        let count = self.partition_point(slots, |change| change.mod_revision() <= at);
         let before = count.checked_sub(1)?;
-        Some(self.at(usize::from(slots.from) + before))
+        Some(self.change_at(usize::from(slots.from) + before))
     }
 
-    pub(super) fn is_full(&self, slots: Held) -> bool {
+    pub(super) fn is_full(&self, slots: SlotRange) -> bool {
         usize::from(slots.until) > self.cells.len()
     }
 
     /// Returns the extended range, or `None` if the change cannot be delta-encoded or the next cell is not
     /// free.
-    pub(super) fn push(&self, slots: Held, change: &Change) -> Option<Held> {
+    pub(super) fn push(&self, slots: SlotRange, change: &ChangeMeta) -> Option<SlotRange> {
         let slot = usize::from(slots.until);
         let cell = self.cells.get(slot - 1)?;
-        cell.set(self.row(slot, change)?).ok()?;
+        cell.set(self.encode_delta(slot, change)?).ok()?;
         let until = slots.until + 1;
-        Some(Held { until, ..slots })
+        Some(SlotRange { until, ..slots })
     }
 
     /// Returns `None` if this is the largest size or the changes cannot be delta-encoded again.
-    pub(super) fn grown(&self, slots: Held) -> Option<Chunk> {
+    pub(super) fn copy_to_larger_buffer(&self, slots: SlotRange) -> Option<HistoryChunk> {
         if self.cells.len() == LARGEST {
             return None;
         }
-        Chunk::of(self.changes(slots), slots.len() + 1)
+        HistoryChunk::try_from_changes(self.changes(slots), slots.len() + 1)
     }
 
-    fn at(&self, slot: usize) -> Change {
+    fn change_at(&self, slot: usize) -> ChangeMeta {
         match slot {
             0 => self.first,
-            _ => self.change(slot, self.written(slot)),
+            _ => self.decode_delta(slot, self.delta_at(slot)),
         }
     }
 
-    fn written(&self, slot: usize) -> &Row {
+    fn delta_at(&self, slot: usize) -> &ChangeDelta {
         let row = self.cells[slot - 1].get();
         row.expect("slots within a holder's range are initialized")
     }
 
-    fn change(&self, slot: usize, delta: &Row) -> Change {
+    fn decode_delta(&self, slot: usize, delta: &ChangeDelta) -> ChangeMeta {
         let first = &self.first;
         let at = Revision {
-            main: self.main(delta),
+            main: self.main_revision(delta),
             sub: i64::from(delta.sub),
         };
-        let generation_start = usize::from(delta.began);
+        let generation_start = usize::from(delta.generation_start);
         let since = (slot as i64) - (generation_start as i64);
-        let (create, version) = match delta.began {
-            TOMBSTONE => return Change::new(at, 0, 0, LeaseId(0), delta.stored_bytes),
+        let (create, version) = match delta.generation_start {
+            TOMBSTONE => return ChangeMeta::new(at, 0, 0, LeaseId(0), delta.stored_bytes),
             0 => (first.create_revision(), first.version() + since),
             _ if since == 0 => (at.main, 1),
-            _ => (self.main(self.written(generation_start)), 1 + since),
+            _ => (
+                self.main_revision(self.delta_at(generation_start)),
+                1 + since,
+            ),
         };
-        Change::new(at, create, version, first.lease(), delta.stored_bytes)
+        ChangeMeta::new(at, create, version, first.lease(), delta.stored_bytes)
     }
 
-    fn main(&self, delta: &Row) -> i64 {
-        self.first.mod_revision().main + i64::from(delta.above_first)
+    fn main_revision(&self, delta: &ChangeDelta) -> i64 {
+        self.first.mod_revision().main + i64::from(delta.revision_offset)
     }
 
     /// Returns `None` if a delta cannot represent the change.
-    fn row(&self, slot: usize, change: &Change) -> Option<Row> {
+    fn encode_delta(&self, slot: usize, change: &ChangeMeta) -> Option<ChangeDelta> {
         let at = change.mod_revision();
-        let delta = Row {
-            above_first: u32::try_from(at.main - self.first.mod_revision().main).ok()?,
+        let delta = ChangeDelta {
+            revision_offset: u32::try_from(at.main - self.first.mod_revision().main).ok()?,
             stored_bytes: u32::try_from(change.stored_bytes()).ok()?,
             sub: u16::try_from(at.sub).ok()?,
-            began: if change.is_tombstone() {
+            generation_start: if change.is_tombstone() {
                 TOMBSTONE
             } else {
-                self.began(slot)
+                self.generation_start(slot)
             },
         };
-        (self.change(slot, &delta) == *change).then_some(delta)
+        (self.decode_delta(slot, &delta) == *change).then_some(delta)
     }
 
     /// The first slot of the generation that a put at `slot` belongs to.
-    fn began(&self, slot: usize) -> u16 {
+    fn generation_start(&self, slot: usize) -> u16 {
         let before = slot - 1;
-        if self.at(before).is_tombstone() {
+        if self.change_at(before).is_tombstone() {
             return slot as u16;
         }
         match before {
             0 => 0,
-            _ => self.written(before).began,
+            _ => self.delta_at(before).generation_start,
         }
     }
 }

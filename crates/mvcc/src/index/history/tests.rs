@@ -3,48 +3,48 @@ use proptest::prelude::*;
 use super::*;
 
 #[derive(Clone, Debug)]
-enum Step {
+enum HistoryOp {
     /// Appends an arbitrary change.
     Push {
-        later: i64,
-        fits: bool,
+        gap: i64,
+        fits_inline: bool,
     },
-    Again {
-        later: i64,
+    Overwrite {
+        gap: i64,
         stored_bytes: u32,
     },
     Delete {
-        later: i64,
+        gap: i64,
     },
     /// A put with a nonzero sub revision. Starts a new generation after a delete.
     Put {
         sub: i64,
         lease: i64,
     },
-    Forget {
+    RemoveBefore {
         number: usize,
-        itself: bool,
+        inclusive: bool,
     },
     Snapshot,
     /// Continues from an earlier snapshot.
-    Return {
+    RestoreSnapshot {
         number: prop::sample::Index,
     },
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn ops_strategy() -> impl Strategy<Value = Vec<HistoryOp>> {
     let step = prop_oneof![
-        12 => (1..4i64, prop::bool::weighted(0.8)).prop_map(|(later, fits)| Step::Push { later, fits }),
+        12 => (1..4i64, prop::bool::weighted(0.8)).prop_map(|(later, fits)| HistoryOp::Push { gap: later, fits_inline: fits }),
         12 => (prop_oneof![9 => 1..4i64, 1 => Just(1 << 32)], prop_oneof![9 => 1..9u32, 1 => 65_534..65_537u32])
-            .prop_map(|(later, stored_bytes)| Step::Again { later, stored_bytes }),
-        4 => (1..4i64).prop_map(|later| Step::Delete { later }),
-        6 => (1..4i64, prop_oneof![9 => Just(0), 1 => Just(7i64)]).prop_map(|(sub, lease)| Step::Put { sub, lease }),
-        1 => (0..60usize, any::<bool>()).prop_map(|(number, itself)| Step::Forget { number, itself }),
-        2 => Just(Step::Snapshot),
-        1 => any::<prop::sample::Index>().prop_map(|number| Step::Return { number }),
+            .prop_map(|(later, stored_bytes)| HistoryOp::Overwrite { gap: later, stored_bytes }),
+        4 => (1..4i64).prop_map(|later| HistoryOp::Delete { gap: later }),
+        6 => (1..4i64, prop_oneof![9 => Just(0), 1 => Just(7i64)]).prop_map(|(sub, lease)| HistoryOp::Put { sub, lease }),
+        1 => (0..60usize, any::<bool>()).prop_map(|(number, itself)| HistoryOp::RemoveBefore { number, inclusive: itself }),
+        2 => Just(HistoryOp::Snapshot),
+        1 => any::<prop::sample::Index>().prop_map(|number| HistoryOp::RestoreSnapshot { number }),
     ];
-    let again = Just(Step::Again {
-        later: 1,
+    let again = Just(HistoryOp::Overwrite {
+        gap: 1,
         stored_bytes: 5,
     });
     let hot = prop::collection::vec(again, 0..150);
@@ -56,16 +56,20 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-fn change(main: i64, fits_inline: bool) -> Change {
-    let version = if fits_inline { 1 } else { i64::from(u32::MAX) + 1 };
-    Change::new(Revision::start_of(main), 2, version, LeaseId(main % 3), 7)
+fn test_change(main: i64, fits_inline: bool) -> ChangeMeta {
+    let version = if fits_inline {
+        1
+    } else {
+        i64::from(u32::MAX) + 1
+    };
+    ChangeMeta::new(Revision::start_of(main), 2, version, LeaseId(main % 3), 7)
 }
 
-fn check(history: &History, model: &[Change]) {
-    history.check();
+fn assert_matches_model(history: &KeyHistory, model: &[ChangeMeta]) {
+    history.check_invariants();
     assert_eq!(history.changes(), model);
     assert_eq!(Some(&history.newest()), model.last());
-    let around = |change: &Change| {
+    let around = |change: &ChangeMeta| {
         (-1..2)
             .map(|by| change.mod_revision().main + by)
             .collect::<Vec<_>>()
@@ -84,32 +88,32 @@ fn check(history: &History, model: &[Change]) {
 
 proptest! {
     #[test]
-    fn agrees_with_a_plain_list_and_leaves_snapshots_alone(steps in steps()) {
-        let first = change(2, true);
-        let (mut history, mut model) = (History::new(first), vec![first]);
-        let mut snapshots: Vec<(History, Vec<Change>)> = Vec::new();
+    fn history_and_snapshots_match_vec_model(steps in ops_strategy()) {
+        let first = test_change(2, true);
+        let (mut history, mut model) = (KeyHistory::new(first), vec![first]);
+        let mut snapshots: Vec<(KeyHistory, Vec<ChangeMeta>)> = Vec::new();
         for step in steps {
             match step {
-                Step::Push { later, fits } => {
-                    let pushed = change(history.newest().mod_revision().main + later, fits);
+                HistoryOp::Push { gap: later, fits_inline: fits } => {
+                    let pushed = test_change(history.newest().mod_revision().main + later, fits);
                     history.push(pushed);
                     model.push(pushed);
                 }
-                Step::Again { later, stored_bytes } => {
+                HistoryOp::Overwrite { gap: later, stored_bytes } => {
                     let newest = history.newest();
                     let at = Revision::start_of(newest.mod_revision().main + later);
                     let (create, version) = (newest.create_revision(), newest.version() + 1);
-                    let again = Change::new(at, create, version, newest.lease(), stored_bytes);
+                    let again = ChangeMeta::new(at, create, version, newest.lease(), stored_bytes);
                     history.push(again);
                     model.push(again);
                 }
-                Step::Delete { later } => {
+                HistoryOp::Delete { gap: later } => {
                     let at = Revision::start_of(history.newest().mod_revision().main + later);
-                    let delete = Change::new(at, 0, 0, LeaseId(0), 3);
+                    let delete = ChangeMeta::new(at, 0, 0, LeaseId(0), 3);
                     history.push(delete);
                     model.push(delete);
                 }
-                Step::Put { sub, lease } => {
+                HistoryOp::Put { sub, lease } => {
                     let newest = history.newest();
                     let at = Revision {
                         sub,
@@ -119,23 +123,23 @@ proptest! {
                         true => (at.main, 1),
                         false => (newest.create_revision(), newest.version() + 1),
                     };
-                    let put = Change::new(at, create, version, LeaseId(lease), 9);
+                    let put = ChangeMeta::new(at, create, version, LeaseId(lease), 9);
                     history.push(put);
                     model.push(put);
                 }
-                Step::Return { number } => {
+                HistoryOp::RestoreSnapshot { number } => {
                     if !snapshots.is_empty() {
                         (history, model) = number.get(&snapshots).clone();
                     }
                 }
-                Step::Forget { number, itself } => {
-                    let Some(at) = model.get(number).map(Change::mod_revision) else {
+                HistoryOp::RemoveBefore { number, inclusive: itself } => {
+                    let Some(at) = model.get(number).map(ChangeMeta::mod_revision) else {
                         continue;
                     };
                     let dead = (number + usize::from(itself)).min(model.len());
                     let mut forgotten = Vec::new();
                     let before = history.clone();
-                    let left = history.forget(at, itself, |change| forgotten.push(*change));
+                    let left = history.remove_before(at, itself, |change| forgotten.push(*change));
                     prop_assert_eq!(&forgotten, &model[..dead]);
                     prop_assert_eq!(left, dead < model.len());
                     if !left {
@@ -144,18 +148,18 @@ proptest! {
                     }
                     model.drain(..dead);
                 }
-                Step::Snapshot => snapshots.push((history.clone(), model.clone())),
+                HistoryOp::Snapshot => snapshots.push((history.clone(), model.clone())),
             }
         }
         snapshots.push((history, model));
         for (history, model) in &snapshots {
-            check(history, model);
+            assert_matches_model(history, model);
         }
     }
 }
 
 #[test]
-fn every_number_comes_back() {
+fn extreme_field_values_round_trip() {
     let far = i64::from(u32::MAX) + 3;
     let at = |main, sub| Revision { main, sub };
     let wide = i64::from(u16::MAX) + 1;
@@ -178,14 +182,14 @@ fn every_number_comes_back() {
         (at(far, 0), 0, 0, 0, 1),
         (at(far, 0), 5, 0, 0, 1),
     ] {
-        let change = Change::new(at, create, version, LeaseId(lease), stored);
-        check_one(change);
+        let change = ChangeMeta::new(at, create, version, LeaseId(lease), stored);
+        assert_change_round_trips(change);
     }
 }
 
-fn check_one(change: Change) {
-    let history = History::new(change);
-    history.check();
+fn assert_change_round_trips(change: ChangeMeta) {
+    let history = KeyHistory::new(change);
+    history.check_invariants();
     assert_eq!(history.newest(), change);
     assert_eq!(history.ends_with_tombstone(), change.is_tombstone());
     assert_eq!(history.changes(), [change]);

@@ -14,12 +14,12 @@ use kvorum_proto::mvccpb::{Event, KeyValue};
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, proptest};
 
-use super::super::{Input, MessageKind, OutputAmount, StreamId};
-use super::steps::{STREAMS, Step, step};
-use super::world::{Change, Seen, World};
+use super::super::{MessagesAndBytes, StreamId, WatchHubInput, WatchResponseKind};
+use super::harness::{DecodedOutput, WatchHarness, WriteOp};
+use super::steps::{HubAction, STREAMS, action_strategy};
 use crate::Interval;
 
-struct Client {
+struct ClientSideWatcher {
     request: WatchCreateRequest,
     interval: Interval,
     /// The next revision it may be sent.
@@ -29,150 +29,155 @@ struct Client {
 }
 
 #[derive(Default)]
-struct Connection {
-    watchers: BTreeMap<i64, Client>,
-    asked: Option<WatchCreateRequest>,
+struct ClientSideStream {
+    watchers: BTreeMap<i64, ClientSideWatcher>,
+    pending_create: Option<WatchCreateRequest>,
     window: usize,
-    held: OutputAmount,
+    unread: MessagesAndBytes,
 }
 
-struct Run {
-    world: World,
+struct WatchModelChecker {
+    world: WatchHarness,
     /// All events by revision; `prev_kv` is set wherever there was a pair.
     history: BTreeMap<i64, Vec<Event>>,
     pairs: BTreeMap<Bytes, KeyValue>,
-    connections: BTreeMap<u64, Connection>,
+    connections: BTreeMap<u64, ClientSideStream>,
     /// The revisions last reported to the hub.
-    told_revision: i64,
-    told_compacted: i64,
+    reported_revision: i64,
+    reported_compacted: i64,
     /// The current stream ID for each of the `STREAMS` slots.
-    names: [u64; STREAMS as usize],
+    stream_ids: [u64; STREAMS as usize],
 }
 
-impl Run {
+impl WatchModelChecker {
     fn new() -> Self {
         Self {
-            world: World::new(),
+            world: WatchHarness::new(),
             history: BTreeMap::new(),
             pairs: BTreeMap::new(),
             connections: BTreeMap::new(),
-            told_revision: 1,
-            told_compacted: -1,
-            names: std::array::from_fn(|slot| slot as u64),
+            reported_revision: 1,
+            reported_compacted: -1,
+            stream_ids: std::array::from_fn(|slot| slot as u64),
         }
     }
 
-    fn step(&mut self, step: Step) {
+    fn apply_action(&mut self, step: HubAction) {
         match step {
-            Step::Open {
+            HubAction::Open {
                 stream,
                 window,
                 requires_leader,
             } => {
-                let id = self.names[stream as usize];
+                let id = self.stream_ids[stream as usize];
                 if self.connections.contains_key(&id) {
                     return;
                 }
-                let connection = Connection {
+                let connection = ClientSideStream {
                     window,
-                    ..Connection::default()
+                    ..ClientSideStream::default()
                 };
                 self.connections.insert(id, connection);
-                let window = OutputAmount {
+                let window = MessagesAndBytes {
                     messages: window,
                     bytes: usize::MAX,
                 };
                 let stream = StreamId(id);
-                self.world.step(Input::StreamOpened {
+                self.world.step(WatchHubInput::StreamOpened {
                     stream,
                     window,
                     requires_leader,
                 });
             }
-            Step::Close { stream } => {
-                let stream = self.names[stream as usize];
-                self.world.step(Input::StreamClosed {
+            HubAction::Close { stream } => {
+                let stream = self.stream_ids[stream as usize];
+                self.world.step(WatchHubInput::StreamClosed {
                     stream: StreamId(stream),
                 });
-                self.forget(stream);
+                self.remove_stream(stream);
             }
-            Step::Create {
+            HubAction::Create {
                 stream,
                 request,
                 start_back,
             } => {
-                self.create(self.names[stream as usize], request, start_back);
+                self.create_watcher(self.stream_ids[stream as usize], request, start_back);
             }
-            Step::Cancel { stream, watch_id } => {
-                let stream = StreamId(self.names[stream as usize]);
-                self.world.step(Input::Cancel { stream, watch_id });
+            HubAction::Cancel { stream, watch_id } => {
+                let stream = StreamId(self.stream_ids[stream as usize]);
+                self.world.step(WatchHubInput::Cancel { stream, watch_id });
             }
-            Step::Progress { stream } => {
-                let stream = StreamId(self.names[stream as usize]);
-                self.world.step(Input::Progress { stream });
+            HubAction::Progress { stream } => {
+                let stream = StreamId(self.stream_ids[stream as usize]);
+                self.world.step(WatchHubInput::Progress { stream });
             }
-            Step::Read { stream, messages } => self.read(self.names[stream as usize], messages),
-            Step::Change { changes, heard: notify_hub } => self.change(&changes, notify_hub),
-            Step::Compact { back } => {
+            HubAction::Read { stream, messages } => {
+                self.consume_messages(self.stream_ids[stream as usize], messages)
+            }
+            HubAction::Change {
+                changes,
+                notify_hub,
+            } => self.write_changes(&changes, notify_hub),
+            HubAction::Compact { back } => {
                 let revision = self.world.store.current_revision() - back;
                 if self.world.store.compact(revision).is_ok() {
-                    self.told_compacted = revision;
-                    self.told_revision = self.world.store.current_revision();
-                    self.world.step(Input::Compacted {
+                    self.reported_compacted = revision;
+                    self.reported_revision = self.world.store.current_revision();
+                    self.world.step(WatchHubInput::Compacted {
                         view: self.world.store.view(),
                     });
                 }
             }
-            Step::Poll { budget } => {
-                self.world.hub.poll(budget);
+            HubAction::Poll { budget } => {
+                self.world.hub.catch_up(budget);
             }
-            Step::Time { seconds } => {
+            HubAction::Time { seconds } => {
                 self.world.now = self.world.now + Duration::from_secs(seconds);
-                self.world.step(Input::Tick);
+                self.world.step(WatchHubInput::Tick);
             }
-            Step::Leader { has_leader } => {
-                self.world.step(Input::Leadership {
+            HubAction::Leader { has_leader } => {
+                self.world.step(WatchHubInput::Leadership {
                     term: Term(5),
                     has_leader,
                 });
             }
         }
-        self.settle();
+        self.drain_and_check_outputs();
     }
 
     /// Returns whether there was any output.
-    fn settle(&mut self) -> bool {
+    fn drain_and_check_outputs(&mut self) -> bool {
         self.world.hub.check_invariants();
-        let seen = self.world.drain();
+        let seen = self.world.drain_outputs();
         let had_output = !seen.is_empty();
         for seen in seen {
             match seen {
-                Seen::NoLeader { stream } => self.forget(stream),
-                Seen::Response {
+                DecodedOutput::NoLeader { stream } => self.remove_stream(stream),
+                DecodedOutput::Response {
                     stream,
                     bytes,
                     kind,
                     response,
                 } => {
-                    self.receive(stream, bytes, kind, &response);
+                    self.check_response(stream, bytes, kind, &response);
                 }
             }
         }
         let unanswered = self
             .connections
             .values()
-            .any(|connection| connection.asked.is_some());
+            .any(|connection| connection.pending_create.is_some());
         assert!(!unanswered, "create requests must be answered immediately");
         had_output
     }
 
-    fn forget(&mut self, stream: u64) {
+    fn remove_stream(&mut self, stream: u64) {
         if self.connections.remove(&stream).is_some() {
-            self.names[(stream % STREAMS) as usize] += STREAMS;
+            self.stream_ids[(stream % STREAMS) as usize] += STREAMS;
         }
     }
 
-    fn create(&mut self, stream: u64, mut request: WatchCreateRequest, start_back: i64) {
+    fn create_watcher(&mut self, stream: u64, mut request: WatchCreateRequest, start_back: i64) {
         let Some(connection) = self.connections.get_mut(&stream) else {
             return;
         };
@@ -183,49 +188,49 @@ impl Run {
         } else {
             (current - start_back).max(1)
         };
-        connection.asked = Some(request.clone());
-        self.world.create(stream, request);
+        connection.pending_create = Some(request.clone());
+        self.world.create_watcher(stream, request);
     }
 
-    fn read(&mut self, stream: u64, messages: usize) {
+    fn consume_messages(&mut self, stream: u64, messages: usize) {
         let Some(connection) = self.connections.get_mut(&stream) else {
             return;
         };
-        let sent = OutputAmount {
-            messages: messages.min(connection.held.messages),
+        let sent = MessagesAndBytes {
+            messages: messages.min(connection.unread.messages),
             bytes: 0,
         };
-        connection.held.messages -= sent.messages;
-        self.world.step(Input::Room {
+        connection.unread.messages -= sent.messages;
+        self.world.step(WatchHubInput::WindowFreed {
             stream: StreamId(stream),
-            gone: sent,
+            sent,
         });
     }
 
-    fn change(&mut self, changes: &[Change], notify_hub: bool) {
+    fn write_changes(&mut self, changes: &[WriteOp], notify_hub: bool) {
         // The API rejects transactions that change a key twice.
         let mut keys = BTreeSet::new();
         let changes: Vec<_> = (changes.iter())
             .filter(|change| match change {
-                Change::Put(key, _) | Change::Delete(key) => keys.insert(key.clone()),
+                WriteOp::Put(key, _) | WriteOp::Delete(key) => keys.insert(key.clone()),
             })
             .cloned()
             .collect();
         let revision = self.world.store.current_revision() + 1;
         let events: Vec<_> = changes
             .iter()
-            .filter_map(|change| self.model_change(change, revision))
+            .filter_map(|change| self.apply_to_model(change, revision))
             .collect();
-        let Some(batch) = self.world.change(&changes) else {
+        let Some(batch) = self.world.write_without_notifying_hub(&changes) else {
             assert!(events.is_empty());
             return;
         };
         assert_eq!(batch.revision, revision);
         self.history.insert(revision, events);
         if notify_hub {
-            self.told_revision = revision;
+            self.reported_revision = revision;
             let view = self.world.store.view();
-            self.world.step(Input::Events {
+            self.world.step(WatchHubInput::Events {
                 batches: vec![batch],
                 view,
             });
@@ -233,9 +238,9 @@ impl Run {
     }
 
     /// Returns the expected event.
-    fn model_change(&mut self, change: &Change, revision: i64) -> Option<Event> {
+    fn apply_to_model(&mut self, change: &WriteOp, revision: i64) -> Option<Event> {
         match change {
-            Change::Put(key, value) => {
+            WriteOp::Put(key, value) => {
                 let key = Bytes::copy_from_slice(key.as_bytes());
                 let before = self.pairs.get(&key).cloned();
                 let kv = KeyValue {
@@ -253,7 +258,7 @@ impl Run {
                     prev_kv: before,
                 })
             }
-            Change::Delete(key) => {
+            WriteOp::Delete(key) => {
                 let before = self.pairs.remove(key.as_bytes())?;
                 let key = before.key.clone();
                 let kv = KeyValue {
@@ -270,49 +275,63 @@ impl Run {
         }
     }
 
-    fn receive(&mut self, stream: u64, bytes: usize, kind: MessageKind, response: &WatchResponse) {
+    fn check_response(
+        &mut self,
+        stream: u64,
+        bytes: usize,
+        kind: WatchResponseKind,
+        response: &WatchResponse,
+    ) {
         let Some(mut connection) = self.connections.remove(&stream) else {
             return;
         };
-        if kind == MessageKind::Events && connection.held.messages >= connection.window {
+        if kind == WatchResponseKind::Events && connection.unread.messages >= connection.window {
             let watcher = &connection.watchers[&response.watch_id];
             assert!(
                 watcher.fragments > 0,
                 "a full stream may only receive remaining fragments"
             );
         }
-        connection.held.messages += 1;
-        connection.held.bytes += bytes;
+        connection.unread.messages += 1;
+        connection.unread.bytes += bytes;
         match kind {
-            MessageKind::Control if response.created => self.created(&mut connection, response),
-            MessageKind::Control => {
+            WatchResponseKind::Control if response.created => {
+                self.check_create_response(&mut connection, response)
+            }
+            WatchResponseKind::Control => {
                 assert!(response.canceled && response.events.is_empty());
                 connection
                     .watchers
                     .remove(&response.watch_id)
                     .expect("canceled watcher exists");
             }
-            MessageKind::Events => {
+            WatchResponseKind::Events => {
                 let watcher = connection.watchers.get_mut(&response.watch_id);
-                self.events(watcher.expect("events come after the create response"), response);
+                self.check_events_response(
+                    watcher.expect("events come after the create response"),
+                    response,
+                );
             }
-            MessageKind::Compacted => {
+            WatchResponseKind::Compacted => {
                 let watcher = connection.watchers.remove(&response.watch_id).unwrap();
                 assert!(response.canceled);
-                assert_eq!(response.compact_revision, self.told_compacted);
+                assert_eq!(response.compact_revision, self.reported_compacted);
                 assert_eq!(response.header.unwrap().revision, 0);
                 assert!(
                     watcher.next < response.compact_revision,
                     "watcher was canceled although its revision is not compacted"
                 );
             }
-            MessageKind::Progress => self.progress(&connection, response),
+            WatchResponseKind::Progress => self.check_progress_response(&connection, response),
         }
         self.connections.insert(stream, connection);
     }
 
-    fn created(&self, connection: &mut Connection, response: &WatchResponse) {
-        let request = connection.asked.take().expect("a create request is pending");
+    fn check_create_response(&self, connection: &mut ClientSideStream, response: &WatchResponse) {
+        let request = connection
+            .pending_create
+            .take()
+            .expect("a create request is pending");
         let revision = response.header.unwrap().revision;
         assert_eq!(revision, self.world.store.current_revision());
         let interval = Interval::from_wire(request.key.clone(), request.range_end.clone());
@@ -327,7 +346,7 @@ impl Run {
         } else {
             request.start_revision
         };
-        let client = Client {
+        let client = ClientSideWatcher {
             request,
             interval,
             next,
@@ -337,7 +356,7 @@ impl Run {
         assert!(before.is_none(), "duplicate watch ID");
     }
 
-    fn events(&self, watcher: &mut Client, response: &WatchResponse) {
+    fn check_events_response(&self, watcher: &mut ClientSideWatcher, response: &WatchResponse) {
         assert!(!response.events.is_empty() && !response.canceled && !response.created);
         assert!(watcher.request.fragment || !response.fragment);
         let last = response
@@ -350,7 +369,7 @@ impl Run {
             .mod_revision;
         assert!(last <= response.header.unwrap().revision);
         let expected: Vec<_> = self
-            .selected(watcher, last)
+            .expected_events_through(watcher, last)
             .skip(watcher.fragments)
             .collect();
         let got = response.events.len();
@@ -358,7 +377,10 @@ impl Run {
             assert_eq!(got, expected);
         }
         if response.fragment {
-            assert!(got < expected.len() || self.selected(watcher, i64::MAX).count() > got);
+            assert!(
+                got < expected.len()
+                    || self.expected_events_through(watcher, i64::MAX).count() > got
+            );
             watcher.fragments += got;
         } else {
             assert_eq!(got, expected.len(), "a revision is sent as a whole");
@@ -367,7 +389,11 @@ impl Run {
         }
     }
 
-    fn selected<'a>(&'a self, watcher: &'a Client, last: i64) -> impl Iterator<Item = Event> + 'a {
+    fn expected_events_through<'a>(
+        &'a self,
+        watcher: &'a ClientSideWatcher,
+        last: i64,
+    ) -> impl Iterator<Item = Event> + 'a {
         let revisions = self.history.range(watcher.next..=last.max(watcher.next));
         let events = revisions.flat_map(|(_, events)| events);
         let events = events.filter(|event| {
@@ -377,7 +403,7 @@ impl Run {
         events.map(|event| {
             let mut event = event.clone();
             let before = event.kv.as_ref().unwrap().mod_revision - 1;
-            if !watcher.request.prev_kv || before < self.told_compacted {
+            if !watcher.request.prev_kv || before < self.reported_compacted {
                 event.prev_kv = None;
             }
             event
@@ -385,46 +411,49 @@ impl Run {
     }
 
     /// All events up to the notification's revision must have been sent.
-    fn progress(&self, connection: &Connection, response: &WatchResponse) {
+    fn check_progress_response(&self, connection: &ClientSideStream, response: &WatchResponse) {
         assert!(response.events.is_empty() && !response.canceled && !response.created);
         let revision = response.header.unwrap().revision;
-        assert!(revision <= self.told_revision);
+        assert!(revision <= self.reported_revision);
         let whole_stream = response.watch_id == -1;
         let mut covered = 0;
         for (id, watcher) in &connection.watchers {
             if whole_stream || *id == response.watch_id {
                 covered += 1;
                 let start = watcher.request.start_revision;
-                assert!(start <= revision, "progress reported before the start revision");
+                assert!(
+                    start <= revision,
+                    "progress reported before the start revision"
+                );
                 assert!(whole_stream || watcher.request.progress_notify);
                 assert_eq!(watcher.fragments, 0);
-                let missing =
-                    (watcher.next <= revision).then(|| self.selected(watcher, revision).count());
+                let missing = (watcher.next <= revision)
+                    .then(|| self.expected_events_through(watcher, revision).count());
                 assert_eq!(missing.unwrap_or(0), 0, "progress reported ahead of events");
             }
         }
         assert!(covered > 0, "progress notification covers no watcher");
     }
 
-    fn finish(mut self) {
-        self.told_revision = self.world.store.current_revision();
-        self.world.step(Input::Compacted {
+    fn drain_and_assert_nothing_missing(mut self) {
+        self.reported_revision = self.world.store.current_revision();
+        self.world.step(WatchHubInput::Compacted {
             view: self.world.store.view(),
         });
         loop {
             for stream in self.connections.keys().copied().collect::<Vec<_>>() {
-                self.read(stream, usize::MAX);
+                self.consume_messages(stream, usize::MAX);
             }
-            self.world.hub.poll(3);
-            if !self.settle() && !self.world.hub.has_work() {
+            self.world.hub.catch_up(3);
+            if !self.drain_and_check_outputs() && !self.world.hub.has_work() {
                 break;
             }
         }
-        assert_eq!(self.world.hub.counts().slow_watchers, 0);
+        assert_eq!(self.world.hub.stats().slow_watchers, 0);
         for connection in self.connections.values() {
             for watcher in connection.watchers.values() {
                 assert_eq!(watcher.fragments, 0);
-                let missing = self.selected(watcher, i64::MAX).count();
+                let missing = self.expected_events_through(watcher, i64::MAX).count();
                 assert_eq!(missing, 0, "watcher missed events");
             }
         }
@@ -435,11 +464,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_watcher_sees_its_history_in_order_once_and_whole(steps in vec(step(), 1..120)) {
-        let mut run = Run::new();
+    fn watchers_receive_all_events_once_and_in_order(steps in vec(action_strategy(), 1..120)) {
+        let mut run = WatchModelChecker::new();
         for step in steps {
-            run.step(step);
+            run.apply_action(step);
         }
-        run.finish();
+        run.drain_and_assert_nothing_missing();
     }
 }

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb::WatchCreateRequest;
 
 use super::super::live::PAGE_BYTES_MAX;
-use super::super::{Output, OutputAmount};
-use super::world::{Change, Seen, World};
+use super::super::{MessagesAndBytes, WatchHubOutput};
+use super::harness::{DecodedOutput, WatchHarness, WriteOp};
 
-fn everything() -> WatchCreateRequest {
+fn watch_all_keys_request() -> WatchCreateRequest {
     let zero = Bytes::from_static(&[0]);
     WatchCreateRequest {
         key: zero.clone(),
@@ -17,9 +17,13 @@ fn everything() -> WatchCreateRequest {
 }
 
 /// Drains the hub and adds to each stream's totals.
-fn take(world: &mut World, unread: &mut [OutputAmount; 2], events: &mut [usize; 2]) {
-    for output in world.drain() {
-        let Seen::Response {
+fn drain_and_count_output(
+    world: &mut WatchHarness,
+    unread: &mut [MessagesAndBytes; 2],
+    events: &mut [usize; 2],
+) {
+    for output in world.drain_outputs() {
+        let DecodedOutput::Response {
             stream,
             bytes,
             response,
@@ -35,36 +39,39 @@ fn take(world: &mut World, unread: &mut [OutputAmount; 2], events: &mut [usize; 
 }
 
 #[test]
-fn a_stream_that_never_reads_holds_its_window_and_delays_nobody() {
+fn stalled_stream_has_bounded_memory_and_delays_nobody() {
     const EVENTS: usize = 100_000;
     const WINDOW_BYTES: usize = 64 * 1024;
-    let mut world = World::new();
-    world.open(0, usize::MAX, WINDOW_BYTES);
-    world.open(1, usize::MAX, usize::MAX);
-    world.create(0, everything());
-    world.create(1, everything());
-    let (mut unread, mut events) = ([OutputAmount::default(); 2], [0; 2]);
+    let mut world = WatchHarness::new();
+    world.open_stream(0, usize::MAX, WINDOW_BYTES);
+    world.open_stream(1, usize::MAX, usize::MAX);
+    world.create_watcher(0, watch_all_keys_request());
+    world.create_watcher(1, watch_all_keys_request());
+    let (mut unread, mut events) = ([MessagesAndBytes::default(); 2], [0; 2]);
     let value = "v".repeat(100);
     for count in 1..=EVENTS {
         world.put(&format!("key-{}", count % 100), &value);
         assert!(
-            !world.hub.poll(1),
+            !world.hub.catch_up(1),
             "nothing to do for a stream with a full window"
         );
-        take(&mut world, &mut unread, &mut events);
-        assert_eq!(events[1], count, "the other stream must get each event immediately");
+        drain_and_count_output(&mut world, &mut unread, &mut events);
+        assert_eq!(
+            events[1], count,
+            "the other stream must get each event immediately"
+        );
     }
     assert!(unread[0].bytes < WINDOW_BYTES + 1024, "{unread:?}");
-    assert_eq!(world.hub.counts().slow_watchers, 1);
+    assert_eq!(world.hub.stats().slow_watchers, 1);
 
     // Once the client reads again, it catches up page by page.
     let mut largest = 0;
     while events[0] < EVENTS {
         let sent = std::mem::take(&mut unread[0]);
         largest = largest.max(sent.bytes);
-        world.give_room(0, sent.messages, sent.bytes);
-        while world.hub.poll(1) {}
-        take(&mut world, &mut unread, &mut events);
+        world.free_window(0, sent.messages, sent.bytes);
+        while world.hub.catch_up(1) {}
+        drain_and_count_output(&mut world, &mut unread, &mut events);
     }
     assert_eq!(events[0], EVENTS);
     assert!(largest < WINDOW_BYTES + 2 * PAGE_BYTES_MAX, "{largest}");
@@ -72,23 +79,23 @@ fn a_stream_that_never_reads_holds_its_window_and_delays_nobody() {
 }
 
 #[test]
-fn a_watcher_far_behind_is_sent_a_thousand_revisions_at_a_time() {
-    let mut world = World::new();
+fn lagging_watcher_gets_1000_revisions_per_response() {
+    let mut world = WatchHarness::new();
     (0..2500).for_each(|_| world.put("k", ""));
-    world.open(0, usize::MAX, usize::MAX);
-    world.create(
+    world.open_stream(0, usize::MAX, usize::MAX);
+    world.create_watcher(
         0,
         WatchCreateRequest {
             start_revision: 2,
-            ..everything()
+            ..watch_all_keys_request()
         },
     );
-    world.drain();
+    world.drain_outputs();
     let mut sizes = Vec::new();
     loop {
-        let more = world.hub.poll(1);
-        for seen in world.drain() {
-            let Seen::Response { response, .. } = seen else {
+        let more = world.hub.catch_up(1);
+        for seen in world.drain_outputs() {
+            let DecodedOutput::Response { response, .. } = seen else {
                 panic!("expected a response")
             };
             sizes.push(response.events.len());
@@ -101,47 +108,50 @@ fn a_watcher_far_behind_is_sent_a_thousand_revisions_at_a_time() {
 }
 
 #[test]
-fn a_flood_of_watchers_behind_does_not_hold_up_another_stream() {
-    let mut world = World::new();
+fn many_lagging_watchers_do_not_starve_other_streams() {
+    let mut world = WatchHarness::new();
     (0..3000).for_each(|count| world.put(&format!("k{}", count % 7), ""));
-    world.open(0, usize::MAX, usize::MAX);
-    world.open(1, usize::MAX, usize::MAX);
+    world.open_stream(0, usize::MAX, usize::MAX);
+    world.open_stream(1, usize::MAX, usize::MAX);
     for _ in 0..3000 {
-        world.create(
+        world.create_watcher(
             0,
             WatchCreateRequest {
                 start_revision: 2,
-                ..everything()
+                ..watch_all_keys_request()
             },
         );
     }
-    world.create(
+    world.create_watcher(
         1,
         WatchCreateRequest {
             start_revision: 3000,
-            ..everything()
+            ..watch_all_keys_request()
         },
     );
-    world.drain();
+    world.drain_outputs();
     let steps = (1..).find(|_| {
-        world.hub.poll(1);
+        world.hub.catch_up(1);
         world
-            .drain()
+            .drain_outputs()
             .iter()
-            .any(|seen| matches!(seen, Seen::Response { stream: 1, .. }))
+            .any(|seen| matches!(seen, DecodedOutput::Response { stream: 1, .. }))
     });
     assert!(
         steps.unwrap() <= 2,
         "the other stream waits for one step at most"
     );
-    assert!(world.hub.has_work(), "the first stream must still be catching up");
+    assert!(
+        world.hub.has_work(),
+        "the first stream must still be catching up"
+    );
 }
 
 #[test]
-fn an_event_reaches_those_who_match_among_very_many() {
-    let mut world = World::new();
+fn event_reaches_only_matching_watchers_among_thousands() {
+    let mut world = WatchHarness::new();
     for stream in 0..100 {
-        world.open(stream, usize::MAX, usize::MAX);
+        world.open_stream(stream, usize::MAX, usize::MAX);
         for watcher in 0..300 {
             let key = format!("/{stream}/{watcher}");
             let range_end = match watcher % 3 {
@@ -153,23 +163,27 @@ fn an_event_reaches_those_who_match_among_very_many() {
                 range_end,
                 ..WatchCreateRequest::default()
             };
-            world.create(stream, request);
+            world.create_watcher(stream, request);
         }
     }
-    world.create(
+    world.create_watcher(
         7,
         WatchCreateRequest {
             key: "/42/".into(),
             range_end: "/420".into(),
-            ..everything()
+            ..watch_all_keys_request()
         },
     );
-    world.drain();
-    world.publish(&[
-        Change::Put("/42/30".to_owned(), String::new()),
-        Change::Put("/42/31/x".to_owned(), String::new()),
+    world.drain_outputs();
+    world.write_and_notify_hub(&[
+        WriteOp::Put("/42/30".to_owned(), String::new()),
+        WriteOp::Put("/42/31/x".to_owned(), String::new()),
     ]);
-    let seen: Vec<_> = world.drain().iter().map(ToString::to_string).collect();
+    let seen: Vec<_> = world
+        .drain_outputs()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     assert_eq!(
         seen,
         [
@@ -182,15 +196,15 @@ fn an_event_reaches_those_who_match_among_very_many() {
 }
 
 #[test]
-fn a_large_event_is_held_once_for_all_its_watchers() {
-    let mut world = World::new();
-    world.open(0, usize::MAX, usize::MAX);
-    (0..3).for_each(|_| world.create(0, everything()));
-    world.drain();
+fn large_event_buffer_is_shared_between_watchers() {
+    let mut world = WatchHarness::new();
+    world.open_stream(0, usize::MAX, usize::MAX);
+    (0..3).for_each(|_| world.create_watcher(0, watch_all_keys_request()));
+    world.drain_outputs();
     world.put("k", &"v".repeat(100_000));
     let bodies: Vec<_> = std::iter::from_fn(|| world.hub.take_output())
         .map(|output| match output {
-            Output::Message(message) => message.body,
+            WatchHubOutput::Message(message) => message.body,
             other => panic!("unexpected output: {other:?}"),
         })
         .collect();

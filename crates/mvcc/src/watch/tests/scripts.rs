@@ -7,54 +7,54 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb::WatchCreateRequest;
 use kvorum_proto::ids::Term;
 
-use super::super::{Input, OutputAmount, StreamId};
-use super::world::{Change, World};
+use super::super::{MessagesAndBytes, StreamId, WatchHubInput};
+use super::harness::{WatchHarness, WriteOp};
 
 #[test]
-fn creating() {
-    check(include_str!("../testdata/creating.txt"));
+fn watch_creation_matches_script() {
+    assert_script_output(include_str!("../testdata/creating.txt"));
 }
 
 #[test]
-fn events() {
-    check(include_str!("../testdata/events.txt"));
+fn event_delivery_matches_script() {
+    assert_script_output(include_str!("../testdata/events.txt"));
 }
 
 #[test]
-fn room() {
-    check(include_str!("../testdata/flow_control.txt"));
+fn flow_control_matches_script() {
+    assert_script_output(include_str!("../testdata/flow_control.txt"));
 }
 
 #[test]
-fn compaction() {
-    check(include_str!("../testdata/compaction.txt"));
+fn watch_after_compaction_matches_script() {
+    assert_script_output(include_str!("../testdata/compaction.txt"));
 }
 
 #[test]
-fn progress() {
-    check(include_str!("../testdata/progress.txt"));
+fn progress_notifications_match_script() {
+    assert_script_output(include_str!("../testdata/progress.txt"));
 }
 
 #[test]
-fn fragments() {
-    check(include_str!("../testdata/fragments.txt"));
+fn response_fragmentation_matches_script() {
+    assert_script_output(include_str!("../testdata/fragments.txt"));
 }
 
 #[test]
-fn leader() {
-    check(include_str!("../testdata/leader.txt"));
+fn leader_loss_handling_matches_script() {
+    assert_script_output(include_str!("../testdata/leader.txt"));
 }
 
 /// Lines that start with `> ` are commands, those with `#` are comments, and the rest is expected output. For
 /// a new script, write the commands and copy the output from the failure.
-fn check(script: &str) {
-    let mut world = World::new();
+fn assert_script_output(script: &str) {
+    let mut world = WatchHarness::new();
     let mut actual = String::new();
     for line in script.lines() {
         if let Some(command) = line.strip_prefix("> ") {
             writeln!(actual, "{line}").unwrap();
-            run(&mut world, command, &mut actual);
-            for output in world.drain() {
+            run_script_command(&mut world, command, &mut actual);
+            for output in world.drain_outputs() {
                 writeln!(actual, "{output}").unwrap();
             }
             world.hub.check_invariants();
@@ -68,7 +68,7 @@ fn check(script: &str) {
     );
 }
 
-fn run(world: &mut World, command: &str, output: &mut String) {
+fn run_script_command(world: &mut WatchHarness, command: &str, output: &mut String) {
     let (verb, rest) = command.split_once(' ').unwrap_or((command, ""));
     let words: Vec<_> = rest.split_whitespace().collect();
     let number = |at: usize| words[at].parse::<u64>().unwrap();
@@ -79,22 +79,22 @@ fn run(world: &mut World, command: &str, output: &mut String) {
             .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
             .map(str::to_owned)
     };
-    let amount = |default: usize| OutputAmount {
+    let amount = |default: usize| MessagesAndBytes {
         messages: option("messages").map_or(default, |value| value.parse().unwrap()),
         bytes: option("bytes").map_or(default, |value| value.parse().unwrap()),
     };
     match verb {
-        "open" => world.step(Input::StreamOpened {
+        "open" => world.step(WatchHubInput::StreamOpened {
             stream: stream(),
             window: amount(1 << 30),
             requires_leader: words.contains(&"leader"),
         }),
-        "close" => world.step(Input::StreamClosed { stream: stream() }),
+        "close" => world.step(WatchHubInput::StreamClosed { stream: stream() }),
         "create" => {
             let view = world.store.view();
             let denied = option("denied");
-            let request = create_request(&words[1..]);
-            world.step(Input::Create {
+            let request = parse_create_request(&words[1..]);
+            world.step(WatchHubInput::Create {
                 stream: stream(),
                 request,
                 view,
@@ -102,24 +102,26 @@ fn run(world: &mut World, command: &str, output: &mut String) {
             });
         }
         "cancel" => {
-            world.step(Input::Cancel {
+            world.step(WatchHubInput::Cancel {
                 stream: stream(),
                 watch_id: words[1].parse().unwrap(),
             });
         }
-        "progress" => world.step(Input::Progress { stream: stream() }),
-        "sent" => world.step(Input::Room {
+        "progress" => world.step(WatchHubInput::Progress { stream: stream() }),
+        "sent" => world.step(WatchHubInput::WindowFreed {
             stream: stream(),
-            gone: amount(0),
+            sent: amount(0),
         }),
-        "txn" => world.publish(&changes(&words)),
-        "unreported" => drop(world.change(&changes(&words))),
+        "txn" => world.write_and_notify_hub(&parse_changes(&words)),
+        "unreported" => drop(world.write_without_notifying_hub(&parse_changes(&words))),
         // Like `txn`, but reports the revision to the hub twice.
         "twice" => {
-            let batch = world.change(&changes(&words)).unwrap();
+            let batch = world
+                .write_without_notifying_hub(&parse_changes(&words))
+                .unwrap();
             for _ in 0..2 {
                 let view = world.store.view();
-                world.step(Input::Events {
+                world.step(WatchHubInput::Events {
                     batches: vec![batch.clone()],
                     view,
                 });
@@ -127,16 +129,16 @@ fn run(world: &mut World, command: &str, output: &mut String) {
         }
         "compact" => {
             world.store.compact(words[0].parse().unwrap()).unwrap();
-            world.step(Input::Compacted {
+            world.step(WatchHubInput::Compacted {
                 view: world.store.view(),
             });
         }
         "tick" => {
             world.now = world.now + Duration::from_secs(number(0));
-            world.step(Input::Tick);
+            world.step(WatchHubInput::Tick);
         }
         "leader" => {
-            world.step(Input::Leadership {
+            world.step(WatchHubInput::Leadership {
                 term: Term(number(0)),
                 has_leader: words[1] == "known",
             });
@@ -145,12 +147,12 @@ fn run(world: &mut World, command: &str, output: &mut String) {
             let budget = words
                 .first()
                 .map_or(usize::MAX, |budget| budget.parse().unwrap());
-            if world.hub.poll(budget) {
+            if world.hub.catch_up(budget) {
                 writeln!(output, "more to do").unwrap();
             }
         }
         "counts" => {
-            let counts = world.hub.counts();
+            let counts = world.hub.stats();
             let (streams, watchers, slow) = (counts.streams, counts.watchers, counts.slow_watchers);
             let events = counts.events_total;
             writeln!(
@@ -164,7 +166,7 @@ fn run(world: &mut World, command: &str, output: &mut String) {
 }
 
 /// Reads `KEY`, `KEY..END` or `KEY..` and options.
-fn create_request(words: &[&str]) -> WatchCreateRequest {
+fn parse_create_request(words: &[&str]) -> WatchCreateRequest {
     let mut request = WatchCreateRequest::default();
     for word in words {
         let (name, value) = word.split_once('=').unwrap_or((word, ""));
@@ -193,16 +195,16 @@ fn create_request(words: &[&str]) -> WatchCreateRequest {
 }
 
 /// Reads `KEY=VALUE` as a put (`KEY=*N` with a value of N bytes) and `-KEY` as a delete.
-fn changes(words: &[&str]) -> Vec<Change> {
+fn parse_changes(words: &[&str]) -> Vec<WriteOp> {
     let change = |word: &&str| match word.split_once('=') {
         Some((key, value)) => {
             let value = match value.strip_prefix('*') {
                 Some(length) => "x".repeat(length.parse().unwrap()),
                 None => value.to_owned(),
             };
-            Change::Put(key.to_owned(), value)
+            WriteOp::Put(key.to_owned(), value)
         }
-        None => Change::Delete(word.strip_prefix('-').unwrap().to_owned()),
+        None => WriteOp::Delete(word.strip_prefix('-').unwrap().to_owned()),
     };
     words.iter().map(change).collect()
 }

@@ -5,14 +5,14 @@ use kvorum_proto::etcdserverpb::WatchCreateRequest;
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
 
-use super::world::Change;
+use super::harness::WriteOp;
 
 const KEYS: [&str; 6] = ["a", "b", "ba", "c", "d", "e"];
 /// Maximum number of concurrently open streams.
 pub(super) const STREAMS: u64 = 3;
 
 #[derive(Clone, Debug)]
-pub(super) enum Step {
+pub(super) enum HubAction {
     Open {
         stream: u64,
         window: usize,
@@ -38,8 +38,8 @@ pub(super) enum Step {
         messages: usize,
     },
     Change {
-        changes: Vec<Change>,
-        heard: bool,
+        changes: Vec<WriteOp>,
+        notify_hub: bool,
     },
     Compact {
         back: i64,
@@ -55,39 +55,39 @@ pub(super) enum Step {
     },
 }
 
-pub(super) fn step() -> impl Strategy<Value = Step> {
+pub(super) fn action_strategy() -> impl Strategy<Value = HubAction> {
     let stream = 0..STREAMS;
     prop_oneof![
         2 => (stream.clone(), 1..6_usize, any::<bool>()).prop_map(
-            |(stream, window, requires_leader)| Step::Open { stream, window, requires_leader }
+            |(stream, window, requires_leader)| HubAction::Open { stream, window, requires_leader }
         ),
-        1 => stream.clone().prop_map(|stream| Step::Close { stream }),
-        5 => (stream.clone(), request(), -3..12_i64).prop_map(
-            |(stream, request, start_back)| Step::Create { stream, request, start_back }
+        1 => stream.clone().prop_map(|stream| HubAction::Close { stream }),
+        5 => (stream.clone(), create_request_strategy(), -3..12_i64).prop_map(
+            |(stream, request, start_back)| HubAction::Create { stream, request, start_back }
         ),
         2 => (stream.clone(), 0..5_i64)
-            .prop_map(|(stream, watch_id)| Step::Cancel { stream, watch_id }),
-        3 => stream.clone().prop_map(|stream| Step::Progress { stream }),
-        6 => (stream, 1..8_usize).prop_map(|(stream, messages)| Step::Read { stream, messages }),
-        12 => (vec(change(), 1..4), prop_oneof![9 => Just(true), 1 => Just(false)])
-            .prop_map(|(changes, notify_hub)| Step::Change { changes, heard: notify_hub }),
-        1 => (0..8_i64).prop_map(|back| Step::Compact { back }),
-        5 => (1..6_usize).prop_map(|budget| Step::Poll { budget }),
-        2 => (1..150_u64).prop_map(|seconds| Step::Time { seconds }),
-        1 => any::<bool>().prop_map(|has_leader| Step::Leader { has_leader }),
+            .prop_map(|(stream, watch_id)| HubAction::Cancel { stream, watch_id }),
+        3 => stream.clone().prop_map(|stream| HubAction::Progress { stream }),
+        6 => (stream, 1..8_usize).prop_map(|(stream, messages)| HubAction::Read { stream, messages }),
+        12 => (vec(write_op_strategy(), 1..4), prop_oneof![9 => Just(true), 1 => Just(false)])
+            .prop_map(|(changes, notify_hub)| HubAction::Change { changes, notify_hub: notify_hub }),
+        1 => (0..8_i64).prop_map(|back| HubAction::Compact { back }),
+        5 => (1..6_usize).prop_map(|budget| HubAction::Poll { budget }),
+        2 => (1..150_u64).prop_map(|seconds| HubAction::Time { seconds }),
+        1 => any::<bool>().prop_map(|has_leader| HubAction::Leader { has_leader }),
     ]
 }
 
-fn change() -> impl Strategy<Value = Change> {
+fn write_op_strategy() -> impl Strategy<Value = WriteOp> {
     // Some values are so large that two of them need fragments.
     let value = prop_oneof![9 => 0..9_usize, 1 => Just(300_000)];
     let put = (0..KEYS.len(), value)
-        .prop_map(|(key, length)| Change::Put(KEYS[key].to_owned(), "v".repeat(length)));
-    let delete = (0..KEYS.len()).prop_map(|key| Change::Delete(KEYS[key].to_owned()));
+        .prop_map(|(key, length)| WriteOp::Put(KEYS[key].to_owned(), "v".repeat(length)));
+    let delete = (0..KEYS.len()).prop_map(|key| WriteOp::Delete(KEYS[key].to_owned()));
     prop_oneof![2 => put, 1 => delete]
 }
 
-fn request() -> impl Strategy<Value = WatchCreateRequest> {
+fn create_request_strategy() -> impl Strategy<Value = WatchCreateRequest> {
     let end = prop_oneof![Just(""), Just("\0"), Just("b"), Just("c"), Just("cc")];
     let filters = prop_oneof![3 => Just(vec![]), 1 => Just(vec![0]), 1 => Just(vec![1])];
     let id = prop_oneof![3 => Just(0), 1 => 1..5_i64];

@@ -17,66 +17,81 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::super::Links;
-use super::super::intake::Claim;
-use super::super::raft_requests::{check_message, check_sender, empty, of_cluster};
+use super::super::PeerLinks;
+use super::super::raft_requests::{
+    check_message_sender_and_recipient, check_sender_cluster_and_version, empty_response,
+    with_cluster_id_header,
+};
+use super::super::snapshot_slot::SnapshotReceivePermit;
 use super::super::wire;
 use crate::lower_priority;
 use kvorum_metrics::Metrics;
-use kvorum_transport::answers;
+use kvorum_transport::http_responses;
 use kvorum_transport::{HttpBody, HttpRequest, HttpResponse};
 
-use super::{Form, PIECES_AHEAD, Piece, SILENCE_MAX, SnapshotRejection, TakeSnapshot, on_thread};
+use super::{
+    BUFFERED_CHUNKS_MAX, IDLE_TIMEOUT, InstallSnapshot, SnapshotChunk, SnapshotFormat,
+    SnapshotRejection, run_on_new_thread,
+};
 
 /// Size limit of the Raft message that precedes a snapshot.
 /// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/http.go`, `snapshotLimitByte`.
-const HEAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const RAFT_MESSAGE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-pub(in crate::peer) async fn receive(
-    links: &Links,
+pub(in crate::peer) async fn handle_snapshot_request(
+    links: &PeerLinks,
     request: &HttpRequest,
     mut body: HttpBody,
-    format: Form,
+    format: SnapshotFormat,
 ) -> HttpResponse {
     if request.method != "POST" {
-        return answers::method_not_allowed("POST");
+        return http_responses::method_not_allowed("POST");
     }
-    if let Err(refused) = check_sender(links, request) {
+    if let Err(refused) = check_sender_cluster_and_version(links, request) {
         return refused;
     }
-    let refuse =
-        |status, text: String| of_cluster(links.local().identity, answers::error(status, &text));
-    let (message, rest) = match head(&mut body).await {
+    let refuse = |status, text: String| {
+        with_cluster_id_header(
+            links.local_context().identity,
+            http_responses::error(status, &text),
+        )
+    };
+    let (message, rest) = match read_leading_raft_message(&mut body).await {
         Ok(head) => head,
         Err(error) => return refuse(400, format!("failed to decode raft message ({error})")),
     };
-    if !wire::is(&message, raftpb::MessageType::MsgSnap) {
+    if !wire::has_message_type(&message, raftpb::MessageType::MsgSnap) {
         return refuse(400, "wrong raft message type".to_owned());
     }
-    if let Err(refused) = check_message(links, &message) {
+    if let Err(refused) = check_message_sender_and_recipient(links, &message) {
         return refused;
     }
-    let Some(installer) = links.local().snapshots.clone() else {
+    let Some(installer) = links.local_context().snapshot_installer.clone() else {
         return refuse(500, "failed to save KV snapshot (not supported)".to_owned());
     };
-    let Some(permit) = links.0.intake.claim(message.term()).await else {
+    let Some(permit) = links.0.snapshot_slot.acquire_for_term(message.term()).await else {
         return refuse(
             500,
             "failed to save KV snapshot (another one is being received)".to_owned(),
         );
     };
     let from = MemberId(message.from());
-    let metrics_guard = Counted::begin(Arc::clone(links.local().published.shared_metrics()), from);
+    let metrics_guard = ReceiveMetricsGuard::new(
+        Arc::clone(links.local_context().published.shared_metrics()),
+        from,
+    );
     let outcome = match format {
-        Form::Database => {
-            let installed = take(permit, installer, message, rest, body).await;
-            metrics_guard.end(installed)
+        SnapshotFormat::Database => {
+            let installed =
+                receive_and_install_database(permit, installer, message, rest, body).await;
+            metrics_guard.record_outcome(installed)
         }
-        Form::Files => {
+        SnapshotFormat::Files => {
             // This future is dropped if the sender disconnects. Spawn a task so that a complete snapshot is
             // still installed and a partial one is cleaned up.
-            let installed = take_files(permit, installer, message, rest, body);
-            let installed = tokio::spawn(async move { metrics_guard.end(installed.await) });
+            let installed = receive_and_install_files(permit, installer, message, rest, body);
+            let installed =
+                tokio::spawn(async move { metrics_guard.record_outcome(installed.await) });
             installed
                 .await
                 .unwrap_or_else(|error| Err(error.to_string().into()))
@@ -85,11 +100,11 @@ pub(in crate::peer) async fn receive(
     match outcome {
         Ok(true) => {
             info!("remote-snapshot-sender-id" = %from, "received and saved database snapshot");
-            of_cluster(links.local().identity, empty(204))
+            with_cluster_id_header(links.local_context().identity, empty_response(204))
         }
-        Ok(false) => of_cluster(links.local().identity, empty(204)),
+        Ok(false) => with_cluster_id_header(links.local_context().identity, empty_response(204)),
         Err(rejection) => {
-            let (status, error) = rejection.answer();
+            let (status, error) = rejection.http_status_and_message();
             warn!("remote-snapshot-sender-id" = %from, error, "failed to save incoming database snapshot");
             refuse(status, format!("failed to save KV snapshot ({error})"))
         }
@@ -97,106 +112,120 @@ pub(in crate::peer) async fn receive(
 }
 
 /// Counts a snapshot as in flight, and records its outcome on drop so that canceled requests are counted too.
-struct Counted {
+struct ReceiveMetricsGuard {
     metrics: Arc<Metrics>,
     label: String,
     started: Instant,
-    is_good: bool,
+    succeeded: bool,
 }
 
-impl Counted {
-    fn begin(metrics: Arc<Metrics>, from: MemberId) -> Self {
+impl ReceiveMetricsGuard {
+    fn new(metrics: Arc<Metrics>, from: MemberId) -> Self {
         let label = from.to_string();
-        metrics.snapshot_receive_inflights.with(&[&label]).add(1.0);
+        metrics
+            .snapshot_receive_inflights
+            .with_labels(&[&label])
+            .add(1.0);
         Self {
             metrics,
             label,
             started: Instant::now(),
-            is_good: false,
+            succeeded: false,
         }
     }
 
-    fn end<T, E>(mut self, outcome: Result<T, E>) -> Result<T, E> {
-        self.is_good = outcome.is_ok();
+    fn record_outcome<T, E>(mut self, outcome: Result<T, E>) -> Result<T, E> {
+        self.succeeded = outcome.is_ok();
         outcome
     }
 }
 
-impl Drop for Counted {
+impl Drop for ReceiveMetricsGuard {
     fn drop(&mut self) {
         let metrics = &self.metrics;
         let label = [self.label.as_str()];
-        metrics.snapshot_receive_inflights.with(&label).add(-1.0);
-        if self.is_good {
-            metrics.snapshot_receive_success.with(&label).increment();
+        metrics
+            .snapshot_receive_inflights
+            .with_labels(&label)
+            .add(-1.0);
+        if self.succeeded {
+            metrics
+                .snapshot_receive_success
+                .with_labels(&label)
+                .increment();
             let took = self.started.elapsed();
             metrics.snap_db_save.observe_duration(took);
             metrics
                 .snapshot_receive_duration
-                .with(&label)
+                .with_labels(&label)
                 .observe_duration(took);
         } else {
-            metrics.snapshot_receive_failures.with(&label).increment();
+            metrics
+                .snapshot_receive_failures
+                .with_labels(&label)
+                .increment();
         }
     }
 }
 
 /// Also returns any snapshot bytes that were read past the message.
-async fn head(body: &mut HttpBody) -> Result<(Box<raftpb::Message>, BytesMut), String> {
+async fn read_leading_raft_message(
+    body: &mut HttpBody,
+) -> Result<(Box<raftpb::Message>, BytesMut), String> {
     let mut buffer = BytesMut::new();
     let mut wanted = size_of::<u64>();
     loop {
         if buffer.len() >= size_of::<u64>() && wanted == size_of::<u64>() {
             let length = buffer.get_u64();
-            if length > HEAD_BYTES_MAX {
+            if length > RAFT_MESSAGE_BYTES_MAX {
                 return Err("rafthttp: error limit exceeded".to_owned());
             }
             wanted = length as usize;
             break;
         }
-        buffer.extend_from_slice(&next(body).await?);
+        buffer.extend_from_slice(&read_required_chunk(body).await?);
     }
     while buffer.len() < wanted {
-        buffer.extend_from_slice(&next(body).await?);
+        buffer.extend_from_slice(&read_required_chunk(body).await?);
     }
     let message = raftpb::Message::decode(buffer.split_to(wanted).freeze());
     let message = message.map_err(|error| error.to_string())?;
     Ok((Box::new(message), buffer))
 }
 
-async fn next(body: &mut HttpBody) -> Result<Bytes, String> {
-    piece(body)
+async fn read_required_chunk(body: &mut HttpBody) -> Result<Bytes, String> {
+    read_chunk_with_timeout(body)
         .await?
         .ok_or_else(|| "unexpected EOF".to_owned())
 }
 
 /// Returns `None` at the end of the body.
-async fn piece(body: &mut HttpBody) -> Result<Option<Bytes>, String> {
-    let chunk = timeout(SILENCE_MAX, body.piece()).await;
+async fn read_chunk_with_timeout(body: &mut HttpBody) -> Result<Option<Bytes>, String> {
+    let chunk = timeout(IDLE_TIMEOUT, body.next_chunk()).await;
     let chunk = chunk.map_err(|_| "i/o timeout".to_owned())?;
     chunk.map_err(|error| error.to_string())
 }
 
-async fn take(
-    permit: Claim,
-    installer: Arc<dyn TakeSnapshot>,
+async fn receive_and_install_database(
+    permit: SnapshotReceivePermit,
+    installer: Arc<dyn InstallSnapshot>,
     message: Box<raftpb::Message>,
     first: BytesMut,
     body: HttpBody,
 ) -> Result<bool, SnapshotRejection> {
-    let path = installer.directory().join(RECEIVING_NAME);
-    let file = Cleaned(path.clone());
+    let path = installer.receive_directory().join(RECEIVING_NAME);
+    let file = RemoveFileOnDrop(path.clone());
     tokio::select! {
-        saved = save(&path, first, body) => saved?,
-        () = permit.replaced() => return Err("superseded by a newer snapshot".to_owned().into()),
+        saved = write_body_to_file(&path, first, body) => saved?,
+        () = permit.wait_until_preempted() => return Err("superseded by a newer snapshot".to_owned().into()),
     }
-    permit.arrived();
+    permit.mark_fully_received();
     // The task owns the permit and the file, so it completes even if the sender disconnects.
     let installed = tokio::task::spawn_blocking(move || {
-        let installed = installer.take(&path, message);
+        let installed = installer.install_from_database(&path, message);
         drop(file);
         if installed == Ok(true) {
-            permit.hand_over();
+            permit.hold_slot_until_installed();
         }
         installed
     });
@@ -204,25 +233,25 @@ async fn take(
 }
 
 /// Streams the checkpoint files to the installer as they arrive.
-async fn take_files(
-    permit: Claim,
-    installer: Arc<dyn TakeSnapshot>,
+async fn receive_and_install_files(
+    permit: SnapshotReceivePermit,
+    installer: Arc<dyn InstallSnapshot>,
     message: Box<raftpb::Message>,
     first: BytesMut,
     body: HttpBody,
 ) -> Result<bool, SnapshotRejection> {
-    let (chunks, receiver) = mpsc::channel(PIECES_AHEAD);
-    let installed = on_thread("receive", move || {
+    let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
+    let installed = run_on_new_thread("receive", move || {
         lower_priority();
-        installer.take_files(receiver, message)
+        installer.install_from_file_stream(receiver, message)
     });
     let installed = installed.map_err(|error| error.to_string())?;
     let forwarded = tokio::select! {
-        forwarded = feed(&chunks, first, body) => forwarded,
-        () = permit.replaced() => Err("superseded by a newer snapshot".to_owned().into()),
+        forwarded = forward_body_chunks(&chunks, first, body) => forwarded,
+        () = permit.wait_until_preempted() => Err("superseded by a newer snapshot".to_owned().into()),
     };
     if forwarded.is_ok() {
-        permit.arrived();
+        permit.mark_fully_received();
         // The installer may already have failed.
         let _ = chunks.send(None).await;
     }
@@ -230,14 +259,14 @@ async fn take_files(
     // Wait even after an abort: the slot must not be released before the files are removed.
     let installed = installed.await.map_err(|error| error.to_string())?;
     if installed == Ok(true) {
-        permit.hand_over();
+        permit.hold_slot_until_installed();
     }
     forwarded.and(installed)
 }
 
 /// Stops early without an error if the receiver is gone, since the installer reports its own.
-async fn feed(
-    chunks: &mpsc::Sender<Piece>,
+async fn forward_body_chunks(
+    chunks: &mpsc::Sender<SnapshotChunk>,
     first: BytesMut,
     mut body: HttpBody,
 ) -> Result<(), SnapshotRejection> {
@@ -246,19 +275,23 @@ async fn feed(
         if chunks.send(Some(bytes)).await.is_err() {
             return Ok(());
         }
-        next = piece(&mut body).await?;
+        next = read_chunk_with_timeout(&mut body).await?;
     }
     Ok(())
 }
 
-async fn save(path: &Path, first: BytesMut, mut body: HttpBody) -> Result<(), SnapshotRejection> {
+async fn write_body_to_file(
+    path: &Path,
+    first: BytesMut,
+    mut body: HttpBody,
+) -> Result<(), SnapshotRejection> {
     let text = |error: io::Error| error.to_string();
     let directory = path.parent().unwrap_or(path);
     let mut file = File::create(path).map_err(text)?;
     file.write_all(&first).map_err(text)?;
-    while let Some(chunk) = piece(&mut body).await? {
+    while let Some(chunk) = read_chunk_with_timeout(&mut body).await? {
         let disk = OsVfs::default().space(directory).map_err(text)?;
-        disk_space::room(disk, chunk.len() as u64)
+        disk_space::check_space_for_snapshot(disk, chunk.len() as u64)
             .map_err(|error| SnapshotRejection::NoSpace(error.to_string()))?;
         // Blocking is acceptable: these are small page-cache writes, and the sender is throttled.
         file.write_all(&chunk).map_err(text)?;
@@ -266,9 +299,9 @@ async fn save(path: &Path, first: BytesMut, mut body: HttpBody) -> Result<(), Sn
     Ok(())
 }
 
-struct Cleaned(PathBuf);
+struct RemoveFileOnDrop(PathBuf);
 
-impl Drop for Cleaned {
+impl Drop for RemoveFileOnDrop {
     fn drop(&mut self) {
         // Best effort: the file may not exist.
         let _ = std::fs::remove_file(&self.0);
@@ -280,9 +313,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_that_came_or_broke_off_is_under_way_no_more() {
+    fn inflight_snapshot_gauge_drops_on_every_outcome() {
         let metrics = Arc::new(Metrics::new(false));
-        let begin = || Counted::begin(Arc::clone(&metrics), MemberId(0xab));
+        let begin = || ReceiveMetricsGuard::new(Arc::clone(&metrics), MemberId(0xab));
         let metric_value = |name: &str| {
             let line = format!("etcd_network_snapshot_receive_{name}{{From=\"ab\"}} ");
             let page = metrics.render();
@@ -292,10 +325,14 @@ mod tests {
         let all = || ["inflights_total", "success", "failures"].map(metric_value);
         let guard = begin();
         assert_eq!(all(), [1, 0, 0]);
-        assert!(guard.end(Ok::<_, SnapshotRejection>(true)).is_ok());
+        assert!(
+            guard
+                .record_outcome(Ok::<_, SnapshotRejection>(true))
+                .is_ok()
+        );
         assert_eq!(all(), [0, 1, 0]);
-        let refused = SnapshotRejection::Refused("transfer aborted".to_owned());
-        assert!(begin().end(Err::<bool, _>(refused)).is_err());
+        let refused = SnapshotRejection::Other("transfer aborted".to_owned());
+        assert!(begin().record_outcome(Err::<bool, _>(refused)).is_err());
         assert_eq!(all(), [0, 1, 1]);
         // A sender that disconnects cancels the request. The gauge must not stay at 1.
         drop(begin());

@@ -7,91 +7,98 @@ use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, any, proptest};
 use proptest::sample::Index;
 
-use super::{Content, PAGE_BYTES, bucket, pairs, read, write};
-use crate::bolt::meta::{META_PAGE_BYTES, Meta, NO_FREELIST};
-use crate::bolt::page::{Header, Kind};
-use crate::bolt::{KEY_BYTES_MAX, PageId, Reader, Source};
+use super::{
+    BucketContents, PAGE_BYTES, bucket_with_sizes, pairs_with_sizes, read_file, write_file,
+};
+use crate::bolt::meta::{META_PAGE_BYTES, MetaPage, NO_FREELIST};
+use crate::bolt::page::{PageHeader, PageKind};
+use crate::bolt::{BoltReader, KEY_BYTES_MAX, PageId, ReadAt};
 
 /// Pages 2 to 4 are the leaves of "bucket" and 5 is their branch. Page 6 is the root leaf, which also has an
 /// inline bucket.
-fn sample() -> Vec<u8> {
-    let mut content: Content = bucket(vec![(8, 1500); 6]);
-    content.push((b"inline".to_vec(), pairs([(8, 1), (8, 1)])));
-    write(&content)
+fn sample_file() -> Vec<u8> {
+    let mut content: BucketContents = bucket_with_sizes(vec![(8, 1500); 6]);
+    content.push((b"inline".to_vec(), pairs_with_sizes([(8, 1), (8, 1)])));
+    write_file(&content)
 }
 
-fn check(page: usize, at: usize, bytes: &[u8], expected: &str) {
-    let mut file = sample();
+fn assert_error_after_overwrite(page: usize, at: usize, bytes: &[u8], expected: &str) {
+    let mut file = sample_file();
     assert_eq!(file.len(), 7 * PAGE_BYTES);
     let at = page * PAGE_BYTES + at;
     file[at..at + bytes.len()].copy_from_slice(bytes);
-    let text = read(&file).map_or_else(|error| error.to_string(), |_| "no error".to_owned());
+    let text = read_file(&file).map_or_else(|error| error.to_string(), |_| "no error".to_owned());
     assert_eq!(text, expected);
 }
 
 #[test]
-fn damaged_pages_are_named() {
-    check(2, 0, &[3], "page 2 at offset 8192: header has wrong page ID 3");
+fn corrupt_leaf_errors_report_page_and_offset() {
+    assert_error_after_overwrite(
+        2,
+        0,
+        &[3],
+        "page 2 at offset 8192: header has wrong page ID 3",
+    );
     let kind = "page 2 at offset 8192: wrong kind of page, flags 0x10";
-    check(2, 8, &[0x10], kind);
+    assert_error_after_overwrite(2, 8, &[0x10], kind);
     let count = "page 2 at offset 8192: invalid element count 0";
-    check(2, 10, &[0, 0], count);
+    assert_error_after_overwrite(2, 10, &[0, 0], count);
     let count = "page 2 at offset 8192: invalid element count 65535";
-    check(2, 10, &[255, 255], count);
+    assert_error_after_overwrite(2, 10, &[255, 255], count);
     let overflow = "page 2 at offset 8192: 5 overflow pages extend past the end of the file";
-    check(2, 12, &[5], overflow);
+    assert_error_after_overwrite(2, 12, &[5], overflow);
     let long = "page 2 at offset 8192: 4294967295 overflow pages extend past the end of the file";
-    check(2, 12, &[255; 4], long);
+    assert_error_after_overwrite(2, 12, &[255; 4], long);
     // Offset, key length and value length of the first pair.
     let element = "page 2 at offset 8192: element 0 is out of bounds or overlaps another";
-    check(2, 16 + 4, &[255; 4], element);
-    check(2, 16 + 4, &[31], element);
-    check(2, 16 + 8, &[255; 4], element);
-    check(2, 16 + 12, &[255; 4], element);
+    assert_error_after_overwrite(2, 16 + 4, &[255; 4], element);
+    assert_error_after_overwrite(2, 16 + 4, &[31], element);
+    assert_error_after_overwrite(2, 16 + 8, &[255; 4], element);
+    assert_error_after_overwrite(2, 16 + 12, &[255; 4], element);
     let overlap = "page 2 at offset 8192: element 1 is out of bounds or overlaps another";
-    check(2, 16 + 12, &[0xdd, 5], overlap);
-    check(
+    assert_error_after_overwrite(2, 16 + 12, &[0xdd, 5], overlap);
+    assert_error_after_overwrite(
         2,
         16 + 8,
         &[0],
         "page 2 at offset 8192: key of element 0 is out of order",
     );
-    check(
+    assert_error_after_overwrite(
         2,
         48,
         &[1],
         "page 2 at offset 8192: key of element 1 is out of order",
     );
     let twice = "page 2 at offset 8192: key of element 1 is out of order";
-    check(2, 48 + 1508 + 7, &[0], twice);
+    assert_error_after_overwrite(2, 48 + 1508 + 7, &[0], twice);
     let nested = "page 2 at offset 8192: element 0 is of the wrong kind";
-    check(2, 16, &[1], nested);
+    assert_error_after_overwrite(2, 16, &[1], nested);
 }
 
 #[test]
-fn branches_that_lie_are_named() {
+fn bad_branch_pointers_are_reported() {
     let at = 16 + 16 + 8;
     let outside = "page 5 at offset 20480: points to page 7, which is outside of the file";
-    check(5, at, &[7], outside);
+    assert_error_after_overwrite(5, at, &[7], outside);
     let meta = "page 5 at offset 20480: points to page 1, which is outside of the file";
-    check(5, at, &[1], meta);
+    assert_error_after_overwrite(5, at, &[1], meta);
     let cycle = "page 5 at offset 20480: points to page 5, which forms a cycle";
-    check(5, at, &[5], cycle);
+    assert_error_after_overwrite(5, at, &[5], cycle);
     // The same child twice: its keys are below the second element's key.
-    check(
+    assert_error_after_overwrite(
         5,
         at,
         &[2],
         "page 2 at offset 8192: key of element 0 is out of order",
     );
     // A child out of order: its keys reach the next element's key.
-    check(
+    assert_error_after_overwrite(
         5,
         at - 16,
         &[3],
         "page 3 at offset 12288: key of element 1 is out of order",
     );
-    check(
+    assert_error_after_overwrite(
         5,
         10,
         &[0],
@@ -99,18 +106,18 @@ fn branches_that_lie_are_named() {
     );
     // A leaf whose overflow pages would include its parent.
     let into = "page 5 at offset 20480: points to page 4, which forms a cycle";
-    check(4, 12, &[2], into);
+    assert_error_after_overwrite(4, 12, &[2], into);
 }
 
 #[test]
-fn damaged_buckets_are_named() {
-    check(
+fn corrupt_bucket_entries_are_reported() {
+    assert_error_after_overwrite(
         6,
         16,
         &[0],
         "page 6 at offset 24576: element 0 is of the wrong kind",
     );
-    check(
+    assert_error_after_overwrite(
         6,
         16 + 12,
         &[15],
@@ -118,21 +125,21 @@ fn damaged_buckets_are_named() {
     );
     let root = 16 + 2 * 16 + 6;
     let outside = "page 6 at offset 24576: points to page 7, which is outside of the file";
-    check(6, root, &[7], outside);
+    assert_error_after_overwrite(6, root, &[7], outside);
     let inline = root + 16 + 6 + 16;
     let kind = "page 6 at offset 24576: wrong kind of page, flags 0x1";
-    check(6, inline + 8, &[1, 0, 0, 0], kind);
+    assert_error_after_overwrite(6, inline + 8, &[1, 0, 0, 0], kind);
     let element = "page 6 at offset 24576: element 1 is out of bounds or overlaps another";
-    check(6, inline + 16 + 16 + 12, &[2], element);
+    assert_error_after_overwrite(6, inline + 16 + 16 + 12, &[2], element);
 }
 
 #[test]
-fn damaged_meta_pages_are_named() {
+fn corrupt_meta_pages_are_reported() {
     let check = |change: &dyn Fn(&mut Vec<u8>), expected: &str| {
-        let mut file = sample();
+        let mut file = sample_file();
         file.copy_within(0..PAGE_BYTES, PAGE_BYTES);
         change(&mut file);
-        let error = Reader::open(&file[..]).map(drop).expect_err("damaged");
+        let error = BoltReader::open(&file[..]).map(drop).expect_err("damaged");
         assert_eq!(error.to_string(), expected);
     };
     let none = "no valid meta page (page 0: missing; page 1: missing)";
@@ -156,20 +163,17 @@ fn damaged_meta_pages_are_named() {
         file[PAGE_BYTES + 16] = 0;
     };
     check(&uneven, size);
-    let endless = format!(
-        "file is truncated: 28672 bytes, expected {}",
-        u64::MAX
-    );
+    let endless = format!("file is truncated: 28672 bytes, expected {}", u64::MAX);
     check(&|file| replace_meta(file, 4096, u64::MAX, 2), &endless);
-    let mut file = sample();
+    let mut file = sample_file();
     replace_meta(&mut file, 4096, 7, 7);
     let outside = "page 0 at offset 0: points to page 7, which is outside of the file";
-    assert_eq!(read(&file).unwrap_err().to_string(), outside);
+    assert_eq!(read_file(&file).unwrap_err().to_string(), outside);
 }
 
 /// Makes the first meta page the newer one.
 fn replace_meta(file: &mut [u8], page_bytes: u32, pages: u64, root: u64) {
-    let meta = Meta {
+    let meta = MetaPage {
         page_bytes,
         root: PageId(root),
         freelist: NO_FREELIST,
@@ -180,23 +184,27 @@ fn replace_meta(file: &mut [u8], page_bytes: u32, pages: u64, root: u64) {
 }
 
 #[test]
-fn second_meta_page_is_looked_for_where_its_page_size_says() {
-    let mut file = sample();
+fn meta_page_at_wrong_offset_is_ignored() {
+    let mut file = sample_file();
     file[16] ^= 1;
     // A value may look like a meta page.
-    let stale = sample();
+    let stale = sample_file();
     file[1024..1024 + META_PAGE_BYTES].copy_from_slice(&stale[..META_PAGE_BYTES]);
-    let reader = Reader::open(&file[..]).unwrap();
-    assert_eq!(reader.transaction(), 1, "must use the meta page at offset 4096");
+    let reader = BoltReader::open(&file[..]).unwrap();
+    assert_eq!(
+        reader.transaction_id(),
+        1,
+        "must use the meta page at offset 4096"
+    );
 }
 
 #[test]
-fn keys_that_are_too_long_are_refused() {
-    let mut file = write(&bucket([(KEY_BYTES_MAX, 10)]));
+fn oversized_keys_are_rejected() {
+    let mut file = write_file(&bucket_with_sizes([(KEY_BYTES_MAX, 10)]));
     let lengths = 2 * PAGE_BYTES + 16 + 8;
     file[lengths] += 1;
     file[lengths + 4] -= 1;
-    let text = read(&file).unwrap_err().to_string();
+    let text = read_file(&file).unwrap_err().to_string();
     assert_eq!(
         text,
         "page 2 at offset 8192: key of element 0 is out of order"
@@ -204,8 +212,8 @@ fn keys_that_are_too_long_are_refused() {
 }
 
 #[test]
-fn inline_buckets_longer_than_a_page_are_refused() {
-    let mut file = write(&vec![(
+fn oversized_inline_buckets_are_rejected() {
+    let mut file = write_file(&vec![(
         b"bucket".to_vec(),
         vec![(b"key".to_vec(), vec![0; 2 * PAGE_BYTES])],
     )]);
@@ -213,20 +221,20 @@ fn inline_buckets_longer_than_a_page_are_refused() {
     file[2 * PAGE_BYTES + 16] = 1;
     let pages = (file.len() / PAGE_BYTES) as u64;
     replace_meta(&mut file, 4096, pages, 2);
-    let text = read(&file).unwrap_err().to_string();
+    let text = read_file(&file).unwrap_err().to_string();
     let expected = "page 2 at offset 8192: element 0 is not a valid bucket";
     assert_eq!(text, expected);
 }
 
 #[test]
-fn endless_chains_of_branches_are_refused() {
+fn excessively_deep_trees_are_rejected() {
     const PAGES: u64 = 100;
     let mut file = vec![0; PAGES as usize * PAGE_BYTES];
     for id in 2..PAGES {
         let mut page = Vec::new();
-        let header = Header {
+        let header = PageHeader {
             id: PageId(id),
-            flags: Kind::Branch.flags(),
+            flags: PageKind::Branch.flags(),
             count: 1,
             overflow: 0,
         };
@@ -238,15 +246,15 @@ fn endless_chains_of_branches_are_refused() {
         file[at..at + page.len()].copy_from_slice(&page);
     }
     replace_meta(&mut file, 4096, PAGES, 2);
-    let text = read(&file).unwrap_err().to_string();
+    let text = read_file(&file).unwrap_err().to_string();
     assert_eq!(text, "page 65 at offset 266240: too many levels of pages");
 }
 
 #[test]
-fn a_walk_is_over_after_an_error() {
-    let mut file = sample();
+fn cursor_ends_after_an_error() {
+    let mut file = sample_file();
     file[3 * PAGE_BYTES] = 9;
-    let reader = Reader::open(&file[..]).unwrap();
+    let reader = BoltReader::open(&file[..]).unwrap();
     let bucket = reader.bucket(b"bucket").unwrap().unwrap();
     let mut pairs = reader.pairs(&bucket).unwrap();
     assert!(pairs.next().unwrap().is_some());
@@ -256,13 +264,13 @@ fn a_walk_is_over_after_an_error() {
 }
 
 /// Counts the bytes read, and panics on a read larger than the file.
-struct Watched<'f> {
+struct BoundedReadSource<'f> {
     file: &'f [u8],
     /// Bytes read so far.
     read: Cell<u64>,
 }
 
-impl Source for &Watched<'_> {
+impl ReadAt for &BoundedReadSource<'_> {
     fn length(&self) -> io::Result<u64> {
         self.file.length()
     }
@@ -276,13 +284,13 @@ impl Source for &Watched<'_> {
 }
 
 /// Also asserts that the amount read is bounded.
-fn survive(file: &[u8]) {
-    let source = Watched {
+fn read_all_ignoring_errors(file: &[u8]) {
+    let source = BoundedReadSource {
         file,
         read: Cell::new(0),
     };
     let walk = || {
-        let reader = Reader::open(&source)?;
+        let reader = BoltReader::open(&source)?;
         let mut buckets = reader.buckets()?;
         while let Some(bucket) = buckets.next()? {
             let before = source.read.get();
@@ -291,7 +299,7 @@ fn survive(file: &[u8]) {
             let taken = source.read.get() - before;
             assert!(taken <= 2 * file.len() as u64, "pages were read repeatedly");
         }
-        Ok::<(), crate::bolt::ReadError>(())
+        Ok::<(), crate::bolt::BoltReadError>(())
     };
     let _ = walk();
 }
@@ -300,14 +308,14 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, cases: 400, ..Default::default() })]
     #[test]
     fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..20_000)) {
-        survive(&bytes);
+        read_all_ignoring_errors(&bytes);
     }
 
     #[test]
-    fn arbitrary_pages_behind_good_meta_pages_never_panic(
+    fn corrupt_page_headers_never_panic(
         changes in vec((any::<Index>(), any::<u8>()), 1..40)
     ) {
-        let mut file = sample();
+        let mut file = sample_file();
         let length = file.len() - 2 * PAGE_BYTES;
         for (at, byte) in changes {
             // Target the start of each page, where the headers are.
@@ -315,14 +323,14 @@ proptest! {
             let place = 2 * PAGE_BYTES + (at / 80) * PAGE_BYTES + at % 80;
             file[place.min(length + 2 * PAGE_BYTES - 1)] = byte;
         }
-        survive(&file);
+        read_all_ignoring_errors(&file);
     }
 
     #[test]
-    fn a_flip_anywhere_never_panics(at in any::<Index>(), bit in 0..8_u32) {
-        let mut file = sample();
+    fn single_bit_flip_never_panics(at in any::<Index>(), bit in 0..8_u32) {
+        let mut file = sample_file();
         let at = at.index(file.len());
         file[at] ^= 1 << bit;
-        survive(&file);
+        read_all_ignoring_errors(&file);
     }
 }

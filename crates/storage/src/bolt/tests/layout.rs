@@ -2,13 +2,13 @@
 
 use kvorum_proto::ids::{LeaseId, MemberId};
 
-use super::{PAGE_BYTES, Reader, write};
+use super::{BoltReader, PAGE_BYTES, write_file};
 use crate::bolt::PageId;
-use crate::bolt::meta::{Meta, NO_FREELIST};
-use crate::bolt::page::{Header, Kind};
+use crate::bolt::meta::{MetaPage, NO_FREELIST};
+use crate::bolt::page::{PageHeader, PageKind};
 use crate::bolt::schema::{
     BUCKETS, RevisionKey, SchemaError, decode_lease_key, decode_member_key, decode_number,
-    lease_key, member_key, number,
+    encode_number, lease_key, member_key,
 };
 
 fn hex(bytes: &[u8]) -> String {
@@ -16,9 +16,9 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn worked_example() {
+fn written_bytes_match_documented_example() {
     let pair = |key: &str, value: &[u8]| (key.as_bytes().to_vec(), value.to_vec());
-    let file = write(&vec![
+    let file = write_file(&vec![
         (b"key".to_vec(), vec![]),
         (
             b"meta".to_vec(),
@@ -73,7 +73,7 @@ fn worked_example() {
 
 /// A file without buckets.
 fn empty_file(page_bytes: u32, freelist: u64) -> Vec<u8> {
-    let meta = |transaction| Meta {
+    let meta = |transaction| MetaPage {
         page_bytes,
         root: PageId(3),
         freelist,
@@ -82,7 +82,7 @@ fn empty_file(page_bytes: u32, freelist: u64) -> Vec<u8> {
     };
     let page = |id, flags| {
         let mut page = Vec::new();
-        let header = Header {
+        let header = PageHeader {
             id: PageId(id),
             flags,
             count: 0,
@@ -96,19 +96,19 @@ fn empty_file(page_bytes: u32, freelist: u64) -> Vec<u8> {
         meta(8).encode(PageId(0)),
         meta(9).encode(PageId(1)),
         page(2, 0x10),
-        page(3, Kind::Leaf.flags()),
+        page(3, PageKind::Leaf.flags()),
     ]
     .concat()
 }
 
 #[test]
-fn pages_may_have_another_size_and_a_list_of_free_ones() {
+fn reader_supports_other_page_sizes_and_freelists() {
     for page_bytes in [1 << 10, 1 << 12, 1 << 14, 1 << 16] {
         let mut file = empty_file(page_bytes, 2);
         let check = |file: &[u8], transaction: u64| {
-            let reader = Reader::open(file).unwrap();
+            let reader = BoltReader::open(file).unwrap();
             assert_eq!(reader.page_bytes(), page_bytes);
-            assert_eq!(reader.transaction(), transaction, "the newer meta page");
+            assert_eq!(reader.transaction_id(), transaction, "the newer meta page");
             assert_eq!(reader.freelist(), Some(PageId(2)));
             assert_eq!(reader.buckets().unwrap().next().unwrap(), None);
         };
@@ -120,12 +120,12 @@ fn pages_may_have_another_size_and_a_list_of_free_ones() {
         file[first] ^= 1;
         check(&file, 9);
         file[second] ^= 1;
-        assert!(Reader::open(&file[..]).is_err());
+        assert!(BoltReader::open(&file[..]).is_err());
         file[first] ^= 1;
         check(&file, 8);
     }
     assert_eq!(
-        Reader::open(&empty_file(4096, NO_FREELIST)[..])
+        BoltReader::open(&empty_file(4096, NO_FREELIST)[..])
             .unwrap()
             .freelist(),
         None
@@ -133,7 +133,7 @@ fn pages_may_have_another_size_and_a_list_of_free_ones() {
 }
 
 #[test]
-fn revisions_are_keys() {
+fn revision_keys_round_trip_and_reject_bad_input() {
     let check = |main, sub, tombstone, expected: &str| {
         let key = RevisionKey {
             main,
@@ -141,7 +141,7 @@ fn revisions_are_keys() {
             tombstone,
         };
         assert_eq!(hex(&key.encode()), expected);
-        assert_eq!(key.encode().len(), key.encoded_bytes());
+        assert_eq!(key.encode().len(), key.encoded_len());
         assert_eq!(RevisionKey::decode(&key.encode()), Ok(key));
     };
     check(13, 0, false, "000000000000000d5f0000000000000000");
@@ -166,9 +166,9 @@ fn revisions_are_keys() {
 }
 
 #[test]
-fn numbers_leases_and_members_are_keys() {
-    assert_eq!(hex(&number(0x26)), "0000000000000026");
-    assert_eq!(decode_number(&number(u64::MAX)), Ok(u64::MAX));
+fn number_lease_and_member_keys_round_trip() {
+    assert_eq!(hex(&encode_number(0x26)), "0000000000000026");
+    assert_eq!(decode_number(&encode_number(u64::MAX)), Ok(u64::MAX));
     assert_eq!(decode_number(b"123"), Err(SchemaError::Number(3)));
     let lease = LeaseId(0x0568_a1fb_6884_c187);
     assert_eq!(hex(&lease_key(lease)), "0568a1fb6884c187");
@@ -193,6 +193,6 @@ fn numbers_leases_and_members_are_keys() {
 }
 
 #[test]
-fn buckets_are_named_in_order() {
+fn bucket_names_are_sorted() {
     assert!(BUCKETS.is_sorted());
 }

@@ -1,0 +1,92 @@
+//! The member status that the HTTP handlers depend on.
+
+use tokio::sync::oneshot;
+
+/// An alarm as `/health` names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ActiveAlarm {
+    /// The backend quota is used up.
+    NoSpace,
+    /// Data of this member differs from that of the others.
+    Corrupt,
+    /// An alarm this version does not know.
+    Unknown,
+}
+
+impl ActiveAlarm {
+    /// The name used in health responses and in `exclude=`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NoSpace => "NOSPACE",
+            Self::Corrupt => "CORRUPT",
+            Self::Unknown => "UNKNOWN",
+        }
+    }
+}
+
+/// The consistency level of a health probe's read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProbeConsistency {
+    /// Confirmed by a quorum.
+    Linearizable,
+    /// From the state of this member.
+    Serializable,
+}
+
+/// Receives a probe's result from any thread. Dropping it reports "server stopped".
+#[derive(Debug)]
+pub struct ProbeResultSender {
+    sender: oneshot::Sender<Result<(), String>>,
+}
+
+impl ProbeResultSender {
+    pub(super) fn new() -> (Self, oneshot::Receiver<Result<(), String>>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self { sender }, receiver)
+    }
+
+    /// Completes the probe. The error is the failed read's message.
+    pub fn send(self, outcome: Result<(), String>) {
+        // The HTTP client may have disconnected.
+        let _ = self.sender.send(outcome);
+    }
+}
+
+/// The error is the message shown in health responses.
+pub(super) async fn run_probe_read(
+    source: &dyn HealthSource,
+    read: ProbeConsistency,
+) -> Result<(), String> {
+    let (sink, outcome) = ProbeResultSender::new();
+    source.start_probe_read(read, sink);
+    outcome
+        .await
+        .unwrap_or_else(|_| Err("etcdserver: server stopped".to_owned()))
+}
+
+/// The member status that the HTTP handlers depend on. No method may block.
+pub trait HealthSource: Send + Sync + 'static {
+    /// Active alarms of the whole cluster.
+    fn alarms(&self) -> Vec<ActiveAlarm>;
+
+    /// Whether a leader is known.
+    fn has_leader(&self) -> bool;
+
+    /// Whether this member is a learner.
+    fn is_learner(&self) -> bool;
+
+    /// Reads one key and reports the result to `done`. The member's request timeout applies.
+    fn start_probe_read(&self, read: ProbeConsistency, done: ProbeResultSender);
+
+    /// Cluster version such as `3.7.0`; `None` before it is decided.
+    fn cluster_version(&self) -> Option<String>;
+
+    /// Storage version such as `3.7.0`; `None` when not set.
+    fn storage_version(&self) -> Option<String>;
+
+    /// The state of consensus as a JSON object, for `/debug/vars`.
+    fn raft_status_json(&self) -> String {
+        "{}".to_owned()
+    }
+}

@@ -1,0 +1,75 @@
+//! Provides the running member's status to the health checks.
+
+use kvorum_mvcc::Interval;
+use kvorum_proto::etcdserverpb::AlarmType;
+
+use crate::http::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeResultSender};
+use kvorum_member::backend::storage_version;
+use kvorum_runtime::MemberHandle;
+use kvorum_runtime::errors::error_message;
+
+/// Exposes a running member to the health endpoints.
+pub struct MemberHealthSource(pub MemberHandle);
+
+impl HealthSource for MemberHealthSource {
+    fn alarms(&self) -> Vec<ActiveAlarm> {
+        let alarms = self
+            .0
+            .read_view()
+            .cluster
+            .alarms
+            .list(AlarmType::None as i32);
+        let named = alarms
+            .iter()
+            .map(|alarm| match AlarmType::try_from(alarm.alarm) {
+                Ok(AlarmType::Nospace) => ActiveAlarm::NoSpace,
+                Ok(AlarmType::Corrupt) => ActiveAlarm::Corrupt,
+                _ => ActiveAlarm::Unknown,
+            });
+        // A diverged member stays unhealthy when the alarm is disarmed.
+        let diverged = self.0.has_diverged().then_some(ActiveAlarm::Corrupt);
+        named.chain(diverged).collect()
+    }
+
+    fn has_leader(&self) -> bool {
+        self.0.has_leader()
+    }
+
+    fn is_learner(&self) -> bool {
+        self.0.is_learner()
+    }
+
+    fn start_probe_read(&self, read: ProbeConsistency, done: ProbeResultSender) {
+        let member = self.0.clone();
+        let read_key = move || {
+            // Only completion matters, not the result.
+            let _ = member
+                .keys_view()
+                .count(&Interval::single(bytes::Bytes::new()), 0);
+            Ok(())
+        };
+        match read {
+            ProbeConsistency::Serializable => done.send(read_key()),
+            ProbeConsistency::Linearizable => self.0.read_index_now(move |confirmed| {
+                done.send(
+                    confirmed
+                        .map_err(|error| error_message(error).to_owned())
+                        .and_then(|()| read_key()),
+                );
+            }),
+        }
+    }
+
+    fn cluster_version(&self) -> Option<String> {
+        self.0
+            .read_view()
+            .cluster
+            .version
+            .map(|version| version.to_string())
+    }
+
+    fn storage_version(&self) -> Option<String> {
+        let cluster = self.0.read_view().cluster.version;
+        Some(storage_version(cluster).to_string())
+    }
+}

@@ -1,0 +1,211 @@
+//! Fetches one kind of report from all peers. Open pages share the requests.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_runtime::MemberHandle;
+use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::report::HexMemberId;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const REPORT_BYTES_MAX: usize = 4 << 20;
+
+/// How long to wait for a peer whose previous request failed. A later response is used by the next poll.
+const FAILING_WAIT: Duration = Duration::from_millis(30);
+
+/// A failure is forgotten once its retry is this overdue.
+const FAILURE_MEMORY: Duration = Duration::from_secs(10);
+
+/// Why a member gave no report. Unlike the text of an error, it reveals no address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum FetchFailureReason {
+    Refused,
+    TimedOut,
+    Certificate,
+    UnknownName,
+    BadAnswer,
+    Disconnected,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct MemberReportResult<T> {
+    /// The last report and when it arrived. Official members and those with the dashboard off have none.
+    pub(super) report: Option<(Arc<T>, Instant)>,
+    /// Why requests fail, and since when.
+    pub(super) failure: Option<(FetchFailureReason, Instant)>,
+}
+
+impl<T> MemberReportResult<T> {
+    pub(super) fn report_if_reachable(&self) -> Option<&T> {
+        self.report
+            .as_ref()
+            .filter(|_| self.failure.is_none())
+            .map(|(report, _)| &**report)
+    }
+}
+
+pub(super) struct PeerReportCollector<T> {
+    path: &'static str,
+    interval: Duration,
+    peers: Mutex<BTreeMap<HexMemberId, PeerFetchState<T>>>,
+}
+
+#[derive(Default)]
+struct PeerFetchState<T> {
+    result: MemberReportResult<T>,
+    last_requested_at: Option<Instant>,
+    /// Each failure moves on to the member's next URL.
+    url_index: usize,
+    connection: Option<HttpConnection>,
+    request: Option<JoinHandle<io::Result<FetchedReport<T>>>>,
+}
+
+struct FetchedReport<T> {
+    report: Option<(Arc<T>, Instant)>,
+    connection: HttpConnection,
+}
+
+impl<T: Clone + Default + DeserializeOwned + Send + Sync + 'static> PeerReportCollector<T> {
+    /// Asks each member for `path` at most once per `interval`.
+    pub(super) fn new(path: &'static str, interval: Duration) -> Self {
+        Self {
+            path,
+            interval,
+            peers: Mutex::default(),
+        }
+    }
+
+    /// Returns all members' reports, using `own` for this member.
+    pub(super) async fn collect_reports(
+        &self,
+        member: &MemberHandle,
+        own: T,
+    ) -> BTreeMap<HexMemberId, MemberReportResult<T>> {
+        let own = MemberReportResult {
+            report: Some((Arc::new(own), Instant::now())),
+            failure: None,
+        };
+        let mut peers = self.peers.lock().await;
+        let (cluster, local, now) = (
+            member.read_view().cluster,
+            member.identity().member,
+            Instant::now(),
+        );
+        peers.retain(|id, _| cluster.membership.member(id.0).is_some());
+        for listed in cluster.membership.members() {
+            if listed.id() == local || listed.peer_urls.is_empty() {
+                continue;
+            }
+            let peer = peers.entry(HexMemberId(listed.id())).or_default();
+            if peer.request.as_ref().is_some_and(JoinHandle::is_finished) {
+                peer.wait_for_response(now).await;
+            }
+            let elapsed = peer
+                .last_requested_at
+                .map_or(Duration::MAX, |requested_at| now - requested_at);
+            if elapsed > self.interval + FAILURE_MEMORY {
+                peer.result.failure = None;
+            }
+            if peer.request.is_none() && elapsed >= self.interval {
+                let url = listed.peer_urls[peer.url_index % listed.peer_urls.len()].clone();
+                let fetched = fetch_report(member.clone(), url, self.path, peer.connection.take());
+                peer.last_requested_at = Some(now);
+                peer.request = Some(tokio::spawn(async {
+                    timeout(REPORT_TIMEOUT, fetched).await?
+                }));
+            }
+        }
+        let mut results = BTreeMap::from([(HexMemberId(local), own)]);
+        for (id, peer) in &mut *peers {
+            let wait_limit = if peer.result.failure.is_some() {
+                FAILING_WAIT
+            } else {
+                2 * REPORT_TIMEOUT
+            };
+            peer.wait_for_response(now + wait_limit).await;
+            results.insert(*id, peer.result.clone());
+        }
+        results
+    }
+}
+
+impl<T> PeerFetchState<T> {
+    async fn wait_for_response(&mut self, deadline: Instant) {
+        let (Some(request), Some(requested_at)) = (&mut self.request, self.last_requested_at)
+        else {
+            return;
+        };
+        let Ok(joined) = timeout_at(deadline, request).await else {
+            return;
+        };
+        self.request = None;
+        match joined.unwrap_or_else(|error| Err(error.into())) {
+            Ok(FetchedReport { report, connection }) => {
+                self.result = MemberReportResult {
+                    report,
+                    failure: None,
+                };
+                self.connection = Some(connection);
+            }
+            Err(error) => {
+                let since = self.result.failure.map_or(requested_at, |(_, since)| since);
+                self.result.failure = Some((classify_fetch_error(&error), since));
+                self.url_index += 1;
+            }
+        }
+    }
+}
+
+async fn fetch_report<T: DeserializeOwned>(
+    member: MemberHandle,
+    url: String,
+    path: &'static str,
+    idle_connection: Option<HttpConnection>,
+) -> io::Result<FetchedReport<T>> {
+    let mut connection = match idle_connection.filter(HttpConnection::is_open) {
+        Some(connection) => connection,
+        None => member.dialer().dial(&url, REPORT_TIMEOUT).await?,
+    };
+    let request = OutgoingRequest {
+        method: "GET",
+        path: path.to_owned(),
+        headers: vec![("X-Etcd-Cluster-ID", member.identity().cluster.to_string())],
+        body: OutgoingHttpBody::Whole("".into()),
+    };
+    let response = connection.send(request).await?;
+    let body = response
+        .body
+        .read_to_end(REPORT_BYTES_MAX)
+        .await
+        .map_err(io::Error::other)?;
+    let report = match response.status {
+        200 => Some((Arc::new(serde_json::from_slice(&body)?), Instant::now())),
+        404 => None,
+        _ => return Err(io::ErrorKind::InvalidData.into()),
+    };
+    Ok(FetchedReport { report, connection })
+}
+
+fn classify_fetch_error(error: &io::Error) -> FetchFailureReason {
+    // Neither TLS nor the resolver has an error kind of its own.
+    let text = format!("{error:?}").to_lowercase();
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => FetchFailureReason::Refused,
+        io::ErrorKind::TimedOut => FetchFailureReason::TimedOut,
+        _ if text.contains("certificate") || text.contains("tls:") => {
+            FetchFailureReason::Certificate
+        }
+        _ if text.contains("lookup") => FetchFailureReason::UnknownName,
+        io::ErrorKind::InvalidData => FetchFailureReason::BadAnswer,
+        _ => FetchFailureReason::Disconnected,
+    }
+}

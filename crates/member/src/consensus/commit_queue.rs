@@ -1,0 +1,134 @@
+//! Flow control between commit and apply.
+//!
+//! Committed entries are delivered in bounded batches, and unapplied bytes count against a credit. This
+//! bounds apply's queue without blocking.
+
+use std::collections::VecDeque;
+
+use kvorum_proto::ids::LogIndex;
+use kvorum_proto::raftpb;
+
+use super::APPLY_CREDIT_BYTES;
+
+/// A batch is closed once it reaches this size.
+const BATCH_BYTES_MAX: u64 = 1024 * 1024;
+
+const BATCH_ENTRIES_MAX: usize = 4096;
+
+/// Added to the size of each entry's data.
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
+
+const _: () = assert!(
+    BATCH_BYTES_MAX < APPLY_CREDIT_BYTES,
+    "a batch fits into the credit"
+);
+
+/// The entries between commit and apply.
+#[derive(Debug, Default)]
+pub(super) struct CommitQueue {
+    waiting: VecDeque<raftpb::Entry>,
+    /// Last index and size of each batch that was delivered but not yet applied, in order.
+    unconfirmed: VecDeque<(LogIndex, u64)>,
+    unconfirmed_bytes: u64,
+    /// The limit for `unconfirmed_bytes`.
+    credit_bytes: u64,
+    /// A batch ends here, so that replay and new entries never share one.
+    boundary: LogIndex,
+}
+
+impl CommitQueue {
+    pub(super) fn new(boundary: LogIndex, credit_bytes: u64) -> Self {
+        CommitQueue {
+            boundary,
+            credit_bytes,
+            ..CommitQueue::default()
+        }
+    }
+
+    pub(super) fn push(&mut self, entries: impl Iterator<Item = raftpb::Entry>) {
+        self.waiting.extend(entries);
+    }
+
+    /// The next batch, when there is one and credit for it.
+    pub(super) fn next_batch(&mut self) -> Option<Vec<raftpb::Entry>> {
+        if self.unconfirmed_bytes >= self.credit_bytes || self.waiting.is_empty() {
+            return None;
+        }
+        let mut bytes = 0;
+        let mut batch = Vec::with_capacity(self.waiting.len().min(BATCH_ENTRIES_MAX));
+        while let Some(entry) = self.waiting.pop_front() {
+            let index = LogIndex(entry.index());
+            bytes += entry.data.as_ref().map_or(0, |data| data.len() as u64) + ENTRY_OVERHEAD_BYTES;
+            batch.push(entry);
+            let full =
+                bytes >= BATCH_BYTES_MAX.min(self.credit_bytes) || batch.len() >= BATCH_ENTRIES_MAX;
+            if full || index == self.boundary || self.waiting.is_empty() {
+                self.unconfirmed.push_back((index, bytes));
+                self.unconfirmed_bytes += bytes;
+                break;
+            }
+        }
+        Some(batch)
+    }
+
+    /// Drops the queued entries, which a snapshot has superseded.
+    pub(super) fn clear(&mut self) {
+        self.waiting.clear();
+    }
+
+    /// Releases the credit of all batches up to `index`.
+    pub(super) fn on_applied(&mut self, index: LogIndex) {
+        while let Some(&(last, bytes)) = self.unconfirmed.front() {
+            if last > index {
+                break;
+            }
+            self.unconfirmed_bytes -= bytes;
+            self.unconfirmed.pop_front();
+        }
+    }
+
+    /// Whether entries wait for credit.
+    pub(super) fn is_backed_up(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(from: u64, to: u64, bytes: usize) -> impl Iterator<Item = raftpb::Entry> {
+        (from..=to).map(move |index| raftpb::Entry {
+            index: Some(index),
+            data: Some(vec![0; bytes].into()),
+            ..Default::default()
+        })
+    }
+
+    fn last_index(batch: Option<Vec<raftpb::Entry>>) -> Option<u64> {
+        batch.and_then(|batch| batch.last().map(raftpb::Entry::index))
+    }
+
+    #[test]
+    fn commit_queue_pauses_when_credit_is_used_up() {
+        let mut flow = CommitQueue::new(LogIndex(0), APPLY_CREDIT_BYTES);
+        flow.push(entries(1, 40, 1024 * 1024));
+        let mut delivered = 0;
+        while let Some(index) = last_index(flow.next_batch()) {
+            delivered = index;
+        }
+        assert_eq!(delivered, 32);
+        assert!(flow.is_backed_up());
+        flow.on_applied(LogIndex(1));
+        assert_eq!(last_index(flow.next_batch()), Some(33));
+        assert_eq!(last_index(flow.next_batch()), None);
+    }
+
+    #[test]
+    fn batch_ends_at_the_replay_boundary() {
+        let mut flow = CommitQueue::new(LogIndex(3), APPLY_CREDIT_BYTES);
+        flow.push(entries(1, 5, 10));
+        assert_eq!(last_index(flow.next_batch()), Some(3));
+        assert_eq!(last_index(flow.next_batch()), Some(5));
+    }
+}

@@ -1,0 +1,245 @@
+//! Passes queued requests to raft-rs and turns each `Ready` into outputs.
+
+use kvorum_proto::ids::{LogIndex, RequestId, Term};
+use kvorum_storage::wal::WalAppend;
+use raft::Ready;
+use raft::eraftpb::{self, MessageType};
+
+use super::super::{ConsensusOutput, RejectReason, UNCOMMITTED_BYTES_MAX, convert};
+use super::{Consensus, READIES_PER_CREDIT, to_send_output};
+
+impl Consensus {
+    /// Ends startup once the log is replayed. A single voter then campaigns without waiting for a timeout.
+    pub(super) fn finish_startup(&mut self) {
+        let log = &self.node.raft.raft_log;
+        if self.starting && log.applied == log.committed {
+            self.starting = false;
+            if self.is_only_voter() {
+                self.campaign();
+            }
+        }
+    }
+
+    /// Passes queued proposals to raft-rs in messages of bounded size.
+    pub(super) fn flush_proposals(&mut self) {
+        while !self.queued.is_empty() && self.may_propose() {
+            let mut ids = self.spare_ids.take();
+            // raft-rs takes ownership of this list, so it cannot be reused.
+            let mut entries = Vec::with_capacity(self.queued.len());
+            let mut bytes = 0;
+            let leader_term = self.is_leader().then_some(self.node.raft.term);
+            while let Some((_, proposal)) = self.queued.pop_front() {
+                bytes += proposal.size_bytes();
+                if proposal.required_term.is_some() && proposal.required_term != leader_term {
+                    continue;
+                }
+                ids.push(proposal.id);
+                entries.push(proposal.entry);
+                if bytes as u64 >= self.config.message_bytes_max {
+                    break;
+                }
+            }
+            self.queued_bytes -= bytes;
+            if entries.is_empty() {
+                continue;
+            }
+            if let Err(reason) = self.submit_proposals(entries, bytes) {
+                ids.drain(..)
+                    .for_each(|id| self.reject_proposal(id, reason));
+            }
+            self.spare_ids.put_back(ids);
+        }
+    }
+
+    pub(super) fn submit_proposals(
+        &mut self,
+        entries: Vec<eraftpb::Entry>,
+        bytes: usize,
+    ) -> Result<(), RejectReason> {
+        let raft = &mut self.node.raft;
+        let uncommitted = raft.uncommitted_size();
+        if uncommitted > 0 && (uncommitted + bytes) as u64 > UNCOMMITTED_BYTES_MAX {
+            return Err(RejectReason::TooManyRequests);
+        }
+        let mut message = eraftpb::Message {
+            from: self.config.member.0,
+            ..Default::default()
+        };
+        message.set_msg_type(MessageType::MsgPropose);
+        message.set_entries(entries.into());
+        // All other reasons for raft-rs to drop a proposal were ruled out earlier.
+        raft.step(message).map_err(|_| RejectReason::Removed)
+    }
+
+    pub(super) fn start_read_round(&mut self) {
+        if !self.may_request_read_index() {
+            return;
+        }
+        let term = Term(self.node.raft.term);
+        if let Some(context) = self.reads.start_round(self.now, term) {
+            self.node.read_index(context.to_vec());
+        }
+    }
+
+    /// Returns whether the `Ready` contained anything besides committed entries.
+    pub(super) fn process_ready(&mut self) -> bool {
+        let credit = if self.flow.is_backed_up() {
+            0
+        } else {
+            self.config.apply_credit_bytes / READIES_PER_CREDIT
+        };
+        self.node.raft.set_max_committed_size_per_ready(credit);
+        let mut ready = self.node.ready();
+        self.report_leadership_change();
+        let committed = ready.take_committed_entries();
+        if let Some(last) = committed.last() {
+            self.delivered = LogIndex(last.index);
+        }
+        self.flow
+            .push(committed.into_iter().map(convert::entry_to_wire));
+        let snapshot = self.start_snapshot_install(&ready);
+        let mut progress = self.append_to_wal(&mut ready);
+        if let Some(index) = snapshot {
+            // raft-rs persists a `Ready` as a unit, so the snapshot waits for its last write.
+            self.installing.push_back((self.gates.last_ticket(), index));
+        }
+        for message in ready.take_messages() {
+            progress = true;
+            let is_snapshot = message.msg_type == MessageType::MsgSnapshot;
+            let message = convert::message_to_wire(message);
+            let output = if is_snapshot {
+                self.send_snapshot(message)
+            } else {
+                to_send_output(message)
+            };
+            self.outputs.push_back(output);
+        }
+        for state in ready.take_read_states() {
+            progress = true;
+            let tokens = self.reads.finish_round(&state.request_ctx);
+            if !tokens.is_empty() {
+                self.outputs.push_back(ConsensusOutput::ReadReady {
+                    tokens,
+                    index: LogIndex(state.index),
+                });
+            }
+        }
+        let batch = ready.number();
+        self.node.advance_append_async(ready);
+        if self.gates.is_empty() {
+            self.node.on_persist_ready(batch);
+        }
+        progress
+    }
+
+    /// Appends the WAL record for a checkpoint. All pending entries were appended first, so the commit index
+    /// is never beyond the WAL.
+    pub(super) fn append_checkpoint_record(&mut self) {
+        if let Some(snapshot) = self.checkpointed.take() {
+            let hard_state = convert::hard_state_to_wire(&self.node.raft.hard_state());
+            self.outputs.push_back(ConsensusOutput::AppendSnapshot {
+                ticket: self.gates.next_ticket(),
+                snapshot,
+                hard_state,
+                received: false,
+            });
+        }
+    }
+
+    /// Replaces the log with a snapshot: in memory now, on disk with the next ticket.
+    fn start_snapshot_install(&mut self, ready: &Ready) -> Option<LogIndex> {
+        let snapshot = ready.snapshot();
+        let metadata = snapshot.get_metadata();
+        if metadata.index == 0 {
+            return None;
+        }
+        let index = LogIndex(metadata.index);
+        self.node.mut_store().reset_to_snapshot(metadata);
+        self.flow.clear();
+        self.conf_snapshot_index = index;
+        // Later entries may be committed too, but they follow this record and a torn write could lose them.
+        let mut hard_state = convert::hard_state_to_wire(&self.node.raft.hard_state());
+        hard_state.commit = Some(index.0);
+        self.outputs.push_back(ConsensusOutput::AppendSnapshot {
+            ticket: self.gates.next_ticket(),
+            snapshot: convert::snapshot_to_wal_record(snapshot),
+            hard_state,
+            received: true,
+        });
+        Some(index)
+    }
+
+    /// Submits new entries and hard state to the WAL, and holds back the messages that depend on them.
+    pub(super) fn append_to_wal(&mut self, ready: &mut Ready) -> bool {
+        let entries = ready.take_entries();
+        self.node.mut_store().append(&entries);
+        let hard_state = ready.hs().map(convert::hard_state_to_wire);
+        // A snapshot advances the commit index, so a write always follows it.
+        let progress = hard_state.is_some() || !entries.is_empty();
+        let must_sync = ready.must_sync();
+        if progress {
+            let ticket = self.gates.next_ticket();
+            if must_sync {
+                self.gates.push(ticket, ready.number());
+            }
+            let entries = entries.into_iter().map(convert::entry_to_wire).collect();
+            self.outputs.push_back(ConsensusOutput::Append(WalAppend {
+                ticket,
+                hard_state,
+                entries,
+                must_sync,
+            }));
+        }
+        let messages = ready.take_persisted_messages();
+        let progress = progress || !messages.is_empty();
+        let (gated, sendable): (Vec<_>, Vec<_>) =
+            messages.into_iter().partition(requires_durable_state);
+        let out = |message| to_send_output(convert::message_to_wire(message));
+        self.outputs.extend(sendable.into_iter().map(out));
+        let gated = gated.into_iter().map(convert::message_to_wire).collect();
+        if let Some(sendable) = self.gates.defer_until_durable(ready.number(), gated) {
+            self.outputs
+                .extend(sendable.into_iter().map(to_send_output));
+        }
+        progress
+    }
+
+    pub(super) fn report_leadership_change(&mut self) {
+        let current = self.current_leadership();
+        let before = self.leadership;
+        if current == before {
+            return;
+        }
+        if (current.term, current.leader) != (before.term, before.leader) {
+            // A round begun under another leader may never be answered.
+            self.reads.abandon_round();
+        }
+        tracing::info!(
+            term = current.term.0,
+            leader = %current.leader,
+            role = ?current.role,
+            settled = current.settled,
+            "raft leadership changed"
+        );
+        self.leadership = current;
+        self.outputs.push_back(ConsensusOutput::Leadership(current));
+    }
+
+    pub(super) fn reject_proposal(&mut self, id: RequestId, reason: RejectReason) {
+        self.outputs
+            .push_back(ConsensusOutput::Refused { id, reason });
+    }
+}
+
+/// Whether a non-leader's message acknowledges state that must be durable before it is sent.
+fn requires_durable_state(message: &eraftpb::Message) -> bool {
+    !matches!(
+        message.msg_type,
+        MessageType::MsgPropose
+            | MessageType::MsgReadIndex
+            | MessageType::MsgTransferLeader
+            | MessageType::MsgHeartbeatResponse
+            | MessageType::MsgRequestPreVote
+            | MessageType::MsgRequestPreVoteResponse
+    )
+}

@@ -1,0 +1,258 @@
+//! Restores a database file as a member of a new cluster.
+//!
+//! Members restored from the same file with the same member list form one cluster. Each log starts with one
+//! entry per member, committed in term 1, and the checkpoint is at the last of them.
+//!
+//! Source: etcd v3.7.1, `etcdutl/snapshot/v3_snapshot.go` (`Restore`).
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
+use kvorum_proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState};
+use kvorum_proto::walpb;
+use kvorum_storage::bolt::BoltReader;
+use kvorum_storage::checkpoint::{CheckpointDir, FORMAT_NAME, format_file_contents};
+use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs};
+use kvorum_storage::wal::{self, AppendTicket, WalAppend, WalMetadata};
+use prost::Message as _;
+
+use super::checkpoint_writer::OfflineCheckpointWriter;
+use super::take_over::{EtcdDatabase, STATE, import_key_history};
+use super::to_etcd::sync_wal;
+use super::{
+    ConversionError, exists, recreate_directory, remove_directory, rename, space, sync_directory,
+    write_file,
+};
+use crate::apply::{Apply, LocalIdentity};
+use crate::cluster::identity::cluster_id;
+use crate::cluster::{ClusterMember, Membership, MembershipChange};
+
+/// The term of the founding entries.
+const TERM: Term = Term(1);
+/// Suffix of a directory under construction.
+const STAGING_SUFFIX: &str = ".new";
+const LOG: &str = "wal";
+/// Suffix that [`wal::create`] uses for an incomplete WAL.
+const UNFINISHED_LOG: &str = ".tmp";
+
+/// The new cluster that a snapshot is restored into.
+#[derive(Clone, Debug)]
+pub struct RestoreClusterConfig {
+    /// All members, without duplicates.
+    pub members: Vec<ClusterMember>,
+    /// The member being restored.
+    pub local_id: MemberId,
+    /// Raises the revision by this much and compacts everything below; 0 to disable.
+    pub bump_revision: i64,
+}
+
+/// The directories of the restored member.
+#[derive(Clone, Copy, Debug)]
+pub struct RestorePaths<'a> {
+    /// The data directory, which exists.
+    pub data: &'a Path,
+    /// A separate WAL directory, which must not exist yet. Defaults to `member/wal`.
+    pub log: Option<&'a Path>,
+}
+
+impl RestorePaths<'_> {
+    fn member_dir(self) -> PathBuf {
+        self.data.join("member")
+    }
+
+    fn staging_member_dir(self) -> PathBuf {
+        staging_path(&self.member_dir())
+    }
+}
+
+/// Whether a directory is missing, empty, or holds only leftovers of an interrupted restore.
+///
+/// # Errors
+///
+/// [`ConversionError::Disk`].
+pub fn is_empty_for_restore<V: Vfs>(vfs: &V, data: &Path) -> Result<bool, ConversionError> {
+    if !exists(vfs, data)? {
+        return Ok(true);
+    }
+    let names = vfs.list(data);
+    let names = names.map_err(ConversionError::wrap_io_error(data, "list"))?;
+    Ok(names
+        .iter()
+        .all(|name| *name == format!("member{STAGING_SUFFIX}")))
+}
+
+/// Atomically creates a member's directory from a database file.
+///
+/// # Errors
+///
+/// [`ConversionError`]. No `member` directory is left behind.
+pub fn restore_member<V: Vfs>(
+    vfs: &V,
+    path: &Path,
+    reader: BoltReader<V::File>,
+    config: &RestoreClusterConfig,
+    paths: RestorePaths<'_>,
+) -> Result<(), ConversionError> {
+    remove_staging_dirs(vfs, paths)?;
+    // Report the original error. If cleanup fails, the next attempt repeats it.
+    write_staging_dirs(vfs, path, reader, config, paths).inspect_err(|_| {
+        let _ = remove_staging_dirs(vfs, paths);
+    })?;
+    rename_into_place(vfs, paths).inspect_err(|_| {
+        let _ = roll_back_restore(vfs, paths);
+    })
+}
+
+fn remove_staging_dirs<V: Vfs>(vfs: &V, paths: RestorePaths<'_>) -> Result<(), ConversionError> {
+    remove_directory(vfs, &paths.staging_member_dir())?;
+    let Some(log) = paths.log else { return Ok(()) };
+    let new_log = staging_path(log);
+    let mut unfinished = new_log.clone().into_os_string();
+    unfinished.push(UNFINISHED_LOG);
+    remove_directory(vfs, Path::new(&unfinished))?;
+    remove_directory(vfs, &new_log)
+}
+
+fn write_staging_dirs<V: Vfs>(
+    vfs: &V,
+    path: &Path,
+    reader: BoltReader<V::File>,
+    config: &RestoreClusterConfig,
+    paths: RestorePaths<'_>,
+) -> Result<(), ConversionError> {
+    space::check_space_for_import(vfs, paths.data, path, &reader, 0)?;
+    let new = paths.staging_member_dir();
+    vfs.create_directory(&new, DIRECTORY_MODE)
+        .map_err(ConversionError::wrap_io_error(&new, "create"))?;
+    let first = write_restored_checkpoint(vfs, path, reader, config, &new.join(STATE))?;
+    let log = paths.log.map_or_else(|| new.join(LOG), staging_path);
+    write_initial_wal(vfs, &log, config, first)?;
+    sync_directory(vfs, &new)
+}
+
+/// The member directory is renamed last, which is the commit point.
+fn rename_into_place<V: Vfs>(vfs: &V, paths: RestorePaths<'_>) -> Result<(), ConversionError> {
+    if let Some(log) = paths.log {
+        rename(vfs, &staging_path(log), log)?;
+        sync_directory(vfs, log.parent().unwrap_or(Path::new(".")))?;
+    }
+    rename(vfs, &paths.staging_member_dir(), &paths.member_dir())?;
+    sync_directory(vfs, paths.data)
+}
+
+/// Reverts a partial `rename_into_place` and removes all output.
+fn roll_back_restore<V: Vfs>(vfs: &V, paths: RestorePaths<'_>) -> Result<(), ConversionError> {
+    let new = paths.staging_member_dir();
+    if !exists(vfs, &new)? {
+        rename(vfs, &paths.member_dir(), &new)?;
+    }
+    if let Some(log) = paths.log {
+        let new_log = staging_path(log);
+        if !exists(vfs, &new_log)? {
+            rename(vfs, log, &new_log)?;
+        }
+    }
+    remove_staging_dirs(vfs, paths)
+}
+
+fn staging_path(path: &Path) -> PathBuf {
+    let mut name: OsString = path.as_os_str().to_owned();
+    name.push(STAGING_SUFFIX);
+    name.into()
+}
+
+struct InitialLog {
+    entries: Vec<Entry>,
+    conf_state: ConfState,
+}
+
+fn write_restored_checkpoint<V: Vfs>(
+    vfs: &V,
+    path: &Path,
+    reader: BoltReader<V::File>,
+    config: &RestoreClusterConfig,
+    state: &Path,
+) -> Result<InitialLog, ConversionError> {
+    recreate_directory(vfs, state)?;
+    let mut database = EtcdDatabase::from_reader(path.to_owned(), reader)?;
+    let mut writer =
+        OfflineCheckpointWriter::new(CheckpointDir::new(vfs.clone(), state.to_owned()), &[]);
+    let (store, _) = import_key_history(&database, &mut writer, config.bump_revision)?;
+    let mut membership = Membership::new();
+    for member in &config.members {
+        membership.apply(MembershipChange::Add(member.clone()));
+    }
+    let entries: Vec<Entry> = (1..)
+        .zip(membership.members())
+        .map(add_member_entry)
+        .collect();
+    database.imported.cluster.membership = membership;
+    database.imported.applied = LogIndex(entries.len() as u64);
+    database.imported.term = TERM;
+    let local = LocalIdentity {
+        member: config.local_id,
+        first_request: RequestId(u64::MAX),
+    };
+    let mut apply = Apply::restore(local, database.imported, store, Vec::new());
+    writer.write_checkpoint(&mut apply)?;
+    write_file(
+        vfs,
+        &state.join(FORMAT_NAME),
+        format_file_contents().as_bytes(),
+    )?;
+    sync_directory(vfs, state)?;
+    let conf_state = apply.conf_state();
+    Ok(InitialLog {
+        entries,
+        conf_state,
+    })
+}
+
+fn add_member_entry((index, member): (u64, &ClusterMember)) -> Entry {
+    let change = ConfChange {
+        id: None,
+        r#type: Some(ConfChangeType::ConfChangeAddNode as i32),
+        node_id: Some(member.id().0),
+        context: Some(member.to_json().into()),
+    };
+    Entry {
+        term: Some(TERM.0),
+        index: Some(index),
+        r#type: Some(EntryType::EntryConfChange as i32),
+        data: Some(change.encode_to_vec().into()),
+    }
+}
+
+fn write_initial_wal<V: Vfs>(
+    vfs: &V,
+    log: &Path,
+    config: &RestoreClusterConfig,
+    initial: InitialLog,
+) -> Result<(), ConversionError> {
+    let ids = config.members.iter().map(ClusterMember::id);
+    let metadata = WalMetadata {
+        node: config.local_id,
+        cluster: cluster_id(ids),
+    };
+    let mut opened = wal::create(vfs, log, metadata, wal::WalOptions::default())?;
+    let last = initial.entries.len() as u64;
+    let hard_state = HardState {
+        term: Some(TERM.0),
+        vote: initial.conf_state.voters.first().copied(),
+        commit: Some(last),
+    };
+    opened.log.append(WalAppend {
+        ticket: AppendTicket(1),
+        hard_state: Some(hard_state),
+        entries: initial.entries,
+        must_sync: true,
+    });
+    let record = walpb::Snapshot {
+        index: Some(last),
+        term: Some(TERM.0),
+        conf_state: Some(initial.conf_state),
+    };
+    opened.log.append_snapshot(AppendTicket(2), &record, None);
+    sync_wal(&mut opened)
+}

@@ -1,0 +1,233 @@
+//! Encodes new segments off the writer's thread.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use kvorum_storage::segment::{
+    MergedKeyTables, Segment, SegmentBuilder, SegmentChunk, SegmentDamage, SegmentId,
+    SegmentMerger, SegmentScrubber,
+};
+
+use crate::Revision;
+use crate::index::KeyIndex;
+use crate::record_log::{self, InMemoryRecords, RecordLog, RunRecords};
+
+/// Budget charged for scanning one key table row.
+const KEY_ROW_BYTES: usize = 64;
+
+/// Produces a segment file chunk by chunk. It owns its immutable input and can run on any thread.
+#[derive(Debug)]
+pub struct SegmentEncoder {
+    id: SegmentId,
+    source: SegmentSource,
+}
+
+#[derive(Debug)]
+enum SegmentSource {
+    /// A sealed run, unfiltered. A checkpoint may list it before it is written, so records compacted since
+    /// must stay.
+    Run {
+        records: InMemoryRecords,
+        next: Revision,
+        builder: Option<Box<SegmentBuilder>>,
+    },
+    /// Several existing segments.
+    Merge(Box<LiveRecordMerge>),
+    /// An existing segment under a new ID.
+    File {
+        /// Verifies the segment first, so that corruption does not spread.
+        scrub: Option<Box<SegmentScrubber>>,
+        /// The parts of the file not yet emitted.
+        parts: [Bytes; 3],
+    },
+}
+
+/// Merges segments in two passes: the first scans the key tables for live changes, the second copies them.
+#[derive(Debug)]
+struct LiveRecordMerge {
+    /// The index as of the start of the merge.
+    index: KeyIndex,
+    /// Dead tombstones can be dropped only if no run is older than the sources.
+    is_oldest: bool,
+    /// The key table scan, while it is in progress.
+    rows: Option<MergedKeyTables>,
+    marking_done: bool,
+    /// One bit per change of all sources, in order: whether it still exists.
+    kept: Vec<u64>,
+    /// The bit index of each source's first change.
+    first_rows: Vec<usize>,
+    /// Number of changes copied or skipped.
+    copied: usize,
+    merge: SegmentMerger,
+}
+
+impl SegmentEncoder {
+    pub(crate) fn from_run(id: SegmentId, records: InMemoryRecords) -> Self {
+        SegmentEncoder {
+            id,
+            source: SegmentSource::Run {
+                records,
+                next: Revision::default(),
+                builder: Some(Box::new(SegmentBuilder::new(id))),
+            },
+        }
+    }
+
+    pub(crate) fn merging_segments(
+        id: SegmentId,
+        sources: Vec<Segment>,
+        index: KeyIndex,
+        is_oldest: bool,
+    ) -> Self {
+        let mut changes = 0;
+        let first_rows = sources.iter().map(|source| {
+            changes += source.change_count();
+            changes - source.change_count()
+        });
+        let first_rows = first_rows.collect();
+        let merge = LiveRecordMerge {
+            index,
+            is_oldest,
+            rows: None,
+            marking_done: false,
+            kept: vec![0; changes.div_ceil(64)],
+            first_rows,
+            copied: 0,
+            merge: SegmentMerger::new(id, sources),
+        };
+        SegmentEncoder {
+            id,
+            source: SegmentSource::Merge(Box::new(merge)),
+        }
+    }
+
+    fn renumbering_segment(id: SegmentId, segment: &Segment) -> Self {
+        SegmentEncoder {
+            id,
+            source: SegmentSource::File {
+                parts: segment.file_parts_with_id(id),
+                scrub: Some(Box::new(SegmentScrubber::new(segment.clone()))),
+            },
+        }
+    }
+
+    /// Returns one encoder per run, with IDs from `first`.
+    pub(crate) fn for_all_runs(first: SegmentId, log: &RecordLog) -> Vec<Self> {
+        let ids = (first.0..).map(SegmentId);
+        let images = ids.zip(log.runs()).map(|(id, run)| match run {
+            RunRecords::Memory(records) => SegmentEncoder::from_run(id, records),
+            RunRecords::File(segment) => SegmentEncoder::renumbering_segment(id, &segment),
+        });
+        images.collect()
+    }
+
+    /// The segment's ID, which determines its file name.
+    pub fn id(&self) -> SegmentId {
+        self.id
+    }
+
+    /// Processes about `budget_bytes` and returns the next chunk. After [`SegmentChunk::Empty`] there is no
+    /// file, and the caller passes `None` to [`crate::Store::written`].
+    ///
+    /// # Errors
+    ///
+    /// [`SegmentDamage`] if a source segment is corrupt. The process must stop.
+    ///
+    /// # Panics
+    ///
+    /// If called after the last chunk.
+    pub fn next_chunk(&mut self, budget_bytes: usize) -> Result<SegmentChunk, SegmentDamage> {
+        match &mut self.source {
+            SegmentSource::Run {
+                records,
+                next,
+                builder,
+            } => Ok(encode_run_chunk(records, next, builder, budget_bytes)),
+            SegmentSource::Merge(merge) => merge.next_chunk(budget_bytes),
+            SegmentSource::File { scrub, parts } => {
+                verify_then_copy_chunk(scrub, parts, budget_bytes)
+            }
+        }
+    }
+}
+
+impl LiveRecordMerge {
+    fn next_chunk(&mut self, budget_bytes: usize) -> Result<SegmentChunk, SegmentDamage> {
+        if !self.marking_done {
+            self.mark_live_changes(budget_bytes)?;
+            return Ok(SegmentChunk::Chunk(Bytes::new()));
+        }
+        let (kept, copied) = (&self.kept, &mut self.copied);
+        self.merge.next_chunk(budget_bytes, |_| {
+            *copied += 1;
+            kept[(*copied - 1) / 64] & (1 << ((*copied - 1) % 64)) != 0
+        })
+    }
+
+    /// Also marks dead tombstones that are still needed.
+    fn mark_live_changes(&mut self, budget_bytes: usize) -> Result<(), SegmentDamage> {
+        let sources = self.merge.sources();
+        let mut rows = match self.rows.take() {
+            Some(rows) => rows,
+            None => MergedKeyTables::new(sources)?,
+        };
+        for _ in 0..budget_bytes / KEY_ROW_BYTES + 1 {
+            let Some(row) = rows.advance()? else {
+                self.marking_done = true;
+                return Ok(());
+            };
+            let is_needed = row.version == 0 && !self.is_oldest;
+            if is_needed || self.index.contains(rows.key(), row.revision.into()) {
+                let source = rows.segment_index();
+                let number = self.first_rows[source] + sources[source].lower_bound(row.revision);
+                self.kept[number / 64] |= 1 << (number % 64);
+            }
+        }
+        self.rows = Some(rows);
+        Ok(())
+    }
+}
+
+fn encode_run_chunk(
+    records: &InMemoryRecords,
+    next: &mut Revision,
+    builder: &mut Option<Box<SegmentBuilder>>,
+    budget_bytes: usize,
+) -> SegmentChunk {
+    let building = builder
+        .as_mut()
+        .expect("segment encoder called after its last chunk");
+    let end = building.frame_bytes() + budget_bytes.max(1) as u64;
+    for (at, logged) in records.iter_ascending(Bound::Included(next)) {
+        if building.frame_bytes() >= end {
+            *next = *at;
+            return SegmentChunk::Chunk(building.take_chunk());
+        }
+        building.push(&record_log::to_segment_entry(logged));
+    }
+    let whole = builder.take().map(|builder| builder.finish());
+    SegmentChunk::Last(whole.unwrap_or_default())
+}
+
+/// Emits empty chunks until the whole segment is verified.
+fn verify_then_copy_chunk(
+    scrub: &mut Option<Box<SegmentScrubber>>,
+    parts: &mut [Bytes; 3],
+    budget_bytes: usize,
+) -> Result<SegmentChunk, SegmentDamage> {
+    if let Some(scrubber) = scrub {
+        let (_, is_whole) = scrubber.step(budget_bytes)?;
+        if is_whole {
+            *scrub = None;
+        }
+        return Ok(SegmentChunk::Chunk(Bytes::new()));
+    }
+    let [header, middle, end] = parts;
+    for part in [header, middle] {
+        if !part.is_empty() {
+            let length = part.len().min(budget_bytes.max(1));
+            return Ok(SegmentChunk::Chunk(part.split_to(length)));
+        }
+    }
+    Ok(SegmentChunk::Last(std::mem::take(end)))
+}

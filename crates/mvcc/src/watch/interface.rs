@@ -1,0 +1,175 @@
+//! The watch hub's configuration, inputs and outputs.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum_proto::etcdserverpb::WatchCreateRequest;
+use kvorum_proto::ids::{ClusterId, MemberId, Term};
+use kvorum_storage::segment::SegmentDamage;
+
+use crate::{EventBatch, View};
+
+use super::stream::{MessagesAndBytes, StreamId};
+
+/// Default interval between progress notifications.
+pub const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
+
+/// Minimum interval between progress notifications. Shorter settings are raised to it.
+pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Settings of the watch hub.
+#[derive(Clone, Debug)]
+pub struct WatchHubConfig {
+    /// The cluster, for the headers.
+    pub cluster: ClusterId,
+    /// This member, for the headers.
+    pub member: MemberId,
+    /// Size at which responses to watchers with `fragment` are split: the maximum request size plus
+    /// [`super::FRAGMENT_OVERHEAD_BYTES`].
+    pub message_bytes_max: usize,
+    /// Interval between progress notifications for idle watchers, plus up to 10% jitter. Zero means
+    /// [`PROGRESS_INTERVAL_DEFAULT`].
+    pub progress_interval: Duration,
+    /// How long a stream that requires a leader survives without one. etcd uses three election timeouts.
+    pub leaderless_max: Duration,
+    /// Seed for the progress jitter.
+    pub seed: u64,
+}
+
+/// An input to the watch hub.
+#[derive(Clone, Debug)]
+pub enum WatchHubInput {
+    /// A client opened a stream.
+    StreamOpened {
+        /// The new stream's ID.
+        stream: StreamId,
+        /// Limit on unsent output, exceeded by at most one delivery. While the window is full, events stay in
+        /// the history. Control responses are never held back; instead the shell stops reading the stream's
+        /// requests.
+        window: MessagesAndBytes,
+        /// Whether to end the stream when there is no leader (`hasleader` metadata).
+        requires_leader: bool,
+    },
+    /// The stream was closed. The caller discards any messages still queued for it.
+    StreamClosed {
+        /// The stream.
+        stream: StreamId,
+    },
+    /// A request to watch.
+    Create {
+        /// The stream.
+        stream: StreamId,
+        /// The request.
+        request: WatchCreateRequest,
+        /// The store at the time of the request. A watch without a start revision begins after it.
+        view: View,
+        /// The error text if the user may not read these keys.
+        denied: Option<String>,
+    },
+    /// A request to end a watch.
+    Cancel {
+        /// The stream.
+        stream: StreamId,
+        /// The watcher's ID. Unknown IDs are ignored.
+        watch_id: i64,
+    },
+    /// A progress request. Ignored unless all watchers of the stream are synced and none starts in the
+    /// future.
+    Progress {
+        /// The stream.
+        stream: StreamId,
+    },
+    /// Messages were sent, which frees part of the stream's window.
+    WindowFreed {
+        /// The stream.
+        stream: StreamId,
+        /// The amount sent since the last report.
+        sent: MessagesAndBytes,
+    },
+    /// Revisions were applied. Batches must be in order; missing ones are read from the history. May be
+    /// omitted while no stream is open.
+    Events {
+        /// The changes, revisions ascending.
+        batches: Vec<EventBatch>,
+        /// The store after them, or later.
+        view: View,
+    },
+    /// The store was compacted, or advanced without reporting its events.
+    Compacted {
+        /// The store after it.
+        view: View,
+    },
+    /// The term changed, or the member gained or lost its leader.
+    Leadership {
+        /// The term, for the headers.
+        term: Term,
+        /// Whether there is a leader.
+        has_leader: bool,
+    },
+    /// Time passed.
+    Tick,
+}
+
+/// An output of the watch hub.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WatchHubOutput {
+    /// A message for a stream. The order of messages for one stream is kept.
+    Message(EncodedWatchResponse),
+    /// The hub has dropped the stream. The call must end with `etcdserver: no leader`.
+    NoLeader {
+        /// The stream.
+        stream: StreamId,
+    },
+    /// A segment is corrupt. The hub has stopped, and the process must stop too.
+    Damaged(SegmentDamage),
+}
+
+/// An encoded `WatchResponse`: `head`, then `body`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EncodedWatchResponse {
+    /// The destination.
+    pub stream: StreamId,
+    /// The kind of response, for metrics.
+    pub kind: WatchResponseKind,
+    /// The whole response, or everything but the events.
+    pub head: Bytes,
+    /// Large events, shared with other watchers' responses. Empty if they are in `head`.
+    pub body: Bytes,
+    /// How many events it carries.
+    pub events: usize,
+}
+
+impl EncodedWatchResponse {
+    /// Size without framing, as counted by [`WatchHubInput::WindowFreed`].
+    pub fn encoded_len(&self) -> usize {
+        self.head.len() + self.body.len()
+    }
+}
+
+/// The kind of a watch response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchResponseKind {
+    /// The response to a create or cancel request.
+    Control,
+    /// Events.
+    Events,
+    /// Cancels a watcher whose next revision was compacted.
+    Compacted,
+    /// A progress notification.
+    Progress,
+}
+
+/// Watch statistics for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WatchHubStats {
+    /// Open streams.
+    pub streams: usize,
+    /// Watchers.
+    pub watchers: usize,
+    /// Watchers that are behind.
+    pub slow_watchers: usize,
+    /// Events in messages that have not been taken from the hub yet.
+    pub pending_events: usize,
+    /// Total number of events sent.
+    pub events_total: u64,
+}

@@ -1,0 +1,118 @@
+//! A slab with typed keys, through which watchers, streams and targets refer to each other.
+//!
+//! A lookup is one array access, which matters with tens of thousands of watchers per event. Keys are reused
+//! after `remove`, so they never leave the hub. `check_invariants` verifies that none is stale.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::marker::PhantomData;
+
+/// The index of a `T` in a [`Slab`].
+pub(super) struct SlabKey<T>(u32, PhantomData<fn() -> T>);
+
+impl<T> SlabKey<T> {
+    /// The smallest key, for range queries over tuples.
+    pub(super) const MIN: Self = Self(0, PhantomData);
+}
+
+impl<T> Clone for SlabKey<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for SlabKey<T> {}
+
+impl<T> PartialEq for SlabKey<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
+
+impl<T> Eq for SlabKey<T> {}
+
+impl<T> PartialOrd for SlabKey<T> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl<T> Ord for SlabKey<T> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.cmp(&other.0)
+    }
+}
+
+impl<T> fmt::Debug for SlabKey<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "#{}", self.0)
+    }
+}
+
+/// Values with stable keys. The key of a removed value is reused.
+#[derive(Debug)]
+pub(super) struct Slab<T> {
+    cells: Vec<Option<T>>,
+    free: Vec<u32>,
+}
+
+impl<T> Slab<T> {
+    pub(super) const fn new() -> Self {
+        Self {
+            cells: Vec::new(),
+            free: Vec::new(),
+        }
+    }
+
+    pub(super) fn insert(&mut self, value: T) -> SlabKey<T> {
+        if let Some(index) = self.free.pop() {
+            self.cells[index as usize] = Some(value);
+            return SlabKey(index, PhantomData);
+        }
+        let index = u32::try_from(self.cells.len()).expect("slab has fewer than 2^32 values");
+        self.cells.push(Some(value));
+        SlabKey(index, PhantomData)
+    }
+
+    pub(super) fn remove(&mut self, slot: SlabKey<T>) -> T {
+        let value = self.cells[slot.0 as usize]
+            .take()
+            .expect("a slot in use holds a value");
+        self.free.push(slot.0);
+        value
+    }
+
+    pub(super) fn get(&self, slot: SlabKey<T>) -> Option<&T> {
+        self.cells.get(slot.0 as usize)?.as_ref()
+    }
+
+    /// Iterates in key order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (SlabKey<T>, &T)> {
+        self.cells.iter().enumerate().filter_map(|(index, cell)| {
+            cell.as_ref()
+                .map(|value| (SlabKey(index as u32, PhantomData), value))
+        })
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.cells.len() - self.free.len()
+    }
+}
+
+impl<T> std::ops::Index<SlabKey<T>> for Slab<T> {
+    type Output = T;
+
+    fn index(&self, slot: SlabKey<T>) -> &T {
+        self.cells[slot.0 as usize]
+            .as_ref()
+            .expect("a slot in use holds a value")
+    }
+}
+
+impl<T> std::ops::IndexMut<SlabKey<T>> for Slab<T> {
+    fn index_mut(&mut self, slot: SlabKey<T>) -> &mut T {
+        self.cells[slot.0 as usize]
+            .as_mut()
+            .expect("a slot in use holds a value")
+    }
+}

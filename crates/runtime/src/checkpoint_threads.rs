@@ -1,0 +1,253 @@
+//! The threads that write checkpoints and merge segments.
+//!
+//! Both write in small steps and yield to the WAL, which shares the disk and which clients wait for. Merges
+//! are throttled by WAL latency ([`IoThrottle`]). If checkpoint jobs pile up they run unthrottled, because apply
+//! stalls when too much data is unwritten.
+//!
+//! A failed job stops the process. A job that finds no free inode waits instead, since its data is safe in
+//! the WAL. Neither thread is joined at exit: a file that no manifest lists is not part of the checkpoint.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
+
+use kvorum_member::checkpoint::{JobObserver, StateJob, StateJobDone, StateJobExecutor, StateLane};
+use kvorum_mvcc::{ReplacedRuns, StoreJob};
+use kvorum_storage::checkpoint::CheckpointFileError;
+use kvorum_storage::vfs::Vfs;
+use tracing::{info, warn};
+
+use super::command::CoreCommand;
+use super::command_queue::CommandQueue;
+use super::io_throttle::{IoThrottle, WalLatency, transfer_time};
+use super::priority::lower_priority;
+use super::wal_threads::WalLoad;
+use kvorum_logging::format_error_chain;
+use kvorum_metrics::Metrics;
+
+/// Applies while the WAL is busy and no other checkpoint job is waiting.
+const CHECKPOINT_BYTES_PER_SECOND: u64 = 128 << 20;
+const MERGE_BYTES_PER_SECOND_MAX: u64 = 128 << 20;
+/// Charged for a merge step that only scanned rows.
+const MERGE_STEP_BYTES_MIN: usize = 16 << 10;
+const CREATE_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Sends jobs to the thread of their lane.
+pub(super) struct CheckpointThreads {
+    checkpoint_jobs: Sender<StateJob>,
+    /// Number of checkpoint jobs queued or running.
+    unfinished: Arc<AtomicUsize>,
+    merge_jobs: Sender<StateJob>,
+    free: Sender<ReplacedRuns>,
+}
+
+impl CheckpointThreads {
+    /// Starts the threads. They report completions as [`CoreCommand::StateDone`] and errors as
+    /// [`CoreCommand::Failed`].
+    pub(super) fn start<V: Vfs>(
+        executor: StateJobExecutor<V>,
+        load: &WalLoad,
+        completions: &Arc<CommandQueue>,
+        metrics: &Arc<Metrics>,
+    ) -> std::io::Result<Self> {
+        let (checkpoint_jobs, jobs) = channel();
+        let unfinished = Arc::new(AtomicUsize::new(0));
+        let (busy, waiting) = (load.clone(), Arc::clone(&unfinished));
+        let mut last_completed = 0;
+        let pace = move |bytes| {
+            if busy.is_busy(&mut last_completed) && waiting.load(Ordering::Relaxed) <= 1 {
+                std::thread::sleep(transfer_time(bytes as u64, CHECKPOINT_BYTES_PER_SECOND));
+            }
+        };
+        let latency = load.latency();
+        let finished = Arc::clone(&unfinished);
+        let mut run = throttled_job_runner(executor.clone(), latency, pace);
+        let commits = Arc::clone(metrics);
+        let run = move |job, queue: &mut CheckpointJobQueue| {
+            let commits = commits_checkpoint(&job).then_some(&commits.backend_commit);
+            let started = Instant::now();
+            let result = run(job, queue);
+            if let Some(commits) = commits {
+                commits.observe_duration(started.elapsed());
+            }
+            let removals = std::mem::take(&mut queue.removals_done);
+            finished.fetch_sub(1 + removals, Ordering::Relaxed);
+            result
+        };
+        spawn_job_thread("state", || {}, jobs, run, Arc::clone(completions))?;
+        let (merge_jobs, jobs) = channel();
+        let mut throttle = IoThrottle::new(latency.clone(), MERGE_BYTES_PER_SECOND_MAX);
+        let metrics = Arc::clone(metrics);
+        let pace = move |bytes: usize| {
+            let pause = throttle.delay_after(bytes.max(MERGE_STEP_BYTES_MIN) as u64);
+            metrics.copied_bytes.add(bytes as u64);
+            metrics.copier_speed.set(throttle.bytes_per_second() as f64);
+            std::thread::sleep(pause);
+        };
+        spawn_job_thread(
+            "copier",
+            lower_priority,
+            jobs,
+            throttled_job_runner(executor, latency, pace),
+            Arc::clone(completions),
+        )?;
+        Ok(Self {
+            checkpoint_jobs,
+            unfinished,
+            merge_jobs,
+            free: spawn_deallocation_thread()?,
+        })
+    }
+
+    pub(super) fn free_in_background(&self, freed: ReplacedRuns) {
+        let _ = self.free.send(freed);
+    }
+
+    /// Queues a job. Send errors are ignored: a thread that has exited has already reported its failure.
+    pub(super) fn submit_job(&self, job: StateJob) {
+        let lane = match job.lane() {
+            StateLane::State => {
+                self.unfinished.fetch_add(1, Ordering::Relaxed);
+                &self.checkpoint_jobs
+            }
+            StateLane::Merge => &self.merge_jobs,
+        };
+        let _ = lane.send(job);
+    }
+}
+
+/// Whether this job is the commit point for the files written before it.
+fn commits_checkpoint(job: &StateJob) -> bool {
+    matches!(job, StateJob::Manifest(_) | StateJob::AdoptSnapshot)
+}
+
+fn spawn_deallocation_thread() -> std::io::Result<Sender<ReplacedRuns>> {
+    let (free, freed) = channel::<ReplacedRuns>();
+    std::thread::Builder::new()
+        .name("free".to_owned())
+        .spawn(move || {
+            lower_priority();
+            freed.into_iter().for_each(drop);
+        })?;
+    Ok(free)
+}
+
+/// The jobs of one lane, in order.
+struct CheckpointJobQueue {
+    jobs: Receiver<StateJob>,
+    /// Jobs dequeued while looking for removals.
+    waiting: VecDeque<StateJob>,
+    /// Removals run out of order during the current job.
+    removals_done: usize,
+}
+
+impl CheckpointJobQueue {
+    fn next(&mut self) -> Option<StateJob> {
+        self.waiting.pop_front().or_else(|| self.jobs.recv().ok())
+    }
+
+    /// Removals need no space, so they may overtake other jobs.
+    fn take_file_removal_jobs(&mut self) -> Vec<StateJob> {
+        let removes = |job: &StateJob| matches!(job, StateJob::Store(StoreJob::Remove(_)));
+        let (removals, others): (VecDeque<_>, _) = self
+            .waiting
+            .drain(..)
+            .chain(self.jobs.try_iter())
+            .partition(removes);
+        self.waiting = others;
+        removals.into()
+    }
+}
+
+/// Throttles a job, and makes it wait while no file can be created.
+struct JobThrottleAndRetry<'a, V, P> {
+    pace: &'a mut P,
+    executor: &'a StateJobExecutor<V>,
+    queue: &'a mut CheckpointJobQueue,
+    is_waiting: bool,
+}
+
+impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
+    fn on_bytes_written(&mut self, bytes: usize) {
+        if std::mem::take(&mut self.is_waiting) {
+            info!("files can be created again; resuming checkpoint writes");
+        }
+        (self.pace)(bytes);
+    }
+
+    fn should_retry_create(&mut self, error: &CheckpointFileError) -> bool {
+        if !std::mem::replace(&mut self.is_waiting, true) {
+            let error = format_error_chain(error);
+            warn!(
+                error,
+                "cannot create a file; checkpoint writes are paused until the disk has free space and inodes"
+            );
+        }
+        let removals = self.queue.take_file_removal_jobs();
+        if removals.is_empty() {
+            std::thread::sleep(CREATE_RETRY_DELAY);
+        }
+        self.queue.removals_done += removals.len();
+        // Give up if even a removal fails.
+        removals
+            .into_iter()
+            .all(|removal| self.executor.run(removal, |_| ()).is_ok())
+    }
+}
+
+fn throttled_job_runner<V: Vfs, P: FnMut(usize) + Send + 'static>(
+    executor: StateJobExecutor<V>,
+    latency: &WalLatency,
+    mut pace: P,
+) -> impl FnMut(StateJob, &mut CheckpointJobQueue) -> Result<StateJobDone, CheckpointFileError>
++ Send
++ use<V, P> {
+    let latency = latency.clone();
+    move |job, queue| {
+        let _io_guard = latency.begin_background_io();
+        let mut progress = JobThrottleAndRetry {
+            pace: &mut pace,
+            executor: &executor,
+            queue,
+            is_waiting: false,
+        };
+        executor.run_with_observer(job, &mut progress)
+    }
+}
+
+fn spawn_job_thread(
+    name: &str,
+    init_thread: fn(),
+    jobs: Receiver<StateJob>,
+    mut run: impl FnMut(StateJob, &mut CheckpointJobQueue) -> Result<StateJobDone, CheckpointFileError>
+    + Send
+    + 'static,
+    done: Arc<CommandQueue>,
+) -> std::io::Result<()> {
+    let run = move || {
+        init_thread();
+        let mut queue = CheckpointJobQueue {
+            jobs,
+            waiting: VecDeque::new(),
+            removals_done: 0,
+        };
+        while let Some(job) = queue.next() {
+            let result = run(job, &mut queue);
+            let failed = result.is_err();
+            let command = match result {
+                Ok(done) => CoreCommand::CheckpointJobDone(done),
+                Err(error) => CoreCommand::DiskFailed(format_error_chain(&error)),
+            };
+            done.send(command);
+            if failed {
+                return;
+            }
+        }
+    };
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(run)
+        .map(drop)
+}

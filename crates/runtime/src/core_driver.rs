@@ -1,0 +1,91 @@
+//! Access to the state machines: through the queue of the core thread, or directly for short work.
+//!
+//! With only the queue, a single put would switch threads twice, and each switch costs about a quarter of a
+//! durable write. So a connection that finds the queue idle and the lock free drives the state machines
+//! itself: it proposes, writes the WAL, applies, and finds the response in its own queue. Commands that
+//! arrive meanwhile are queued, and the core thread takes them as one batch.
+//!
+//! Only the core thread waits for the lock. It alone does what may take long: membership changes, defragmentation,
+//! compaction, inspection. It also does everything while writes to the log are slow
+//! ([`WRITE_MAX`](super::core_thread::WRITE_MAX)) or the process has a single worker, because other connections of a
+//! worker must not wait for its disk write.
+//!
+//! # Invariants
+//!
+//! - A connection's commands run in order: none overtakes a command that is queued or in progress.
+//! - A connection that stops the state machines or gives them an earlier deadline wakes the core thread.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::command::CoreCommand;
+use super::command_queue::CommandQueue;
+use super::core_thread::{CoreThread, StopReason};
+
+/// The state machines and the queue of the core thread.
+pub(super) struct SharedCoreDriver {
+    queue: Arc<CommandQueue>,
+    /// `None` before the core thread starts and after it stops.
+    core: Mutex<Option<CoreThread>>,
+    /// Whether connections may drive the state machines.
+    allows_inline: bool,
+}
+
+impl SharedCoreDriver {
+    /// `workers` is the number of runtime worker threads.
+    pub(super) fn new(queue: Arc<CommandQueue>, workers: usize) -> Self {
+        Self {
+            queue,
+            core: Mutex::new(None),
+            allows_inline: workers > 1,
+        }
+    }
+
+    /// Executes a command on this thread, or returns it if it must go to the core thread.
+    pub(super) fn try_execute_inline(&self, command: CoreCommand) -> Option<CoreCommand> {
+        if !self.allows_inline || !command.can_run_inline() {
+            return Some(command);
+        }
+        // A poisoned lock means a panic, which ends the process.
+        let Ok(mut guard) = self.core.try_lock() else {
+            return Some(command);
+        };
+        let core = guard.as_mut().filter(|core| core.allows_inline_execution());
+        let Some(core) = core.filter(|_| self.queue.is_idle()) else {
+            return Some(command);
+        };
+        let needs_wakeup = core.process_command_inline(command);
+        drop(guard);
+        if needs_wakeup {
+            self.queue.send(CoreCommand::Wake);
+        }
+        None
+    }
+
+    fn lock_core(&self) -> MutexGuard<'_, Option<CoreThread>> {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Drives the state machines until the member stops.
+    pub(super) fn run_core_thread_loop(
+        &self,
+        core: CoreThread,
+        commands: &Receiver<CoreCommand>,
+    ) -> StopReason {
+        let mut sleep = self.lock_core().insert(core).run_first_iteration();
+        while let Some(timeout) = sleep {
+            let first = match commands.recv_timeout(timeout) {
+                Ok(command) => Some(command),
+                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Disconnected) => break,
+            };
+            let mut guard = self.lock_core();
+            let Some(core) = guard.as_mut() else { break };
+            let taken = core.process_queued_commands(first, commands);
+            self.queue.mark_finished(taken);
+            sleep = core.schedule_next_wakeup();
+        }
+        let core = self.lock_core().take();
+        core.map_or(StopReason::Requested, |core| core.shut_down(commands))
+    }
+}

@@ -1,0 +1,59 @@
+//! Frees the space held by retired segments.
+//!
+//! A segment is deleted once no checkpoint lists it and no view reads from it. Normally later writes bring
+//! about both, but a member with a full disk accepts no writes.
+
+use std::time::{Duration, Instant};
+
+use kvorum_member::core;
+use kvorum_mvcc::watch;
+use kvorum_proto::etcdserverpb::AlarmRequest;
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::MemberHandle;
+
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+/// Bounds the wait in case the cluster has no leader.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct RetiredSegmentCleaner {
+    /// Start time and task of the latest cleanup.
+    last: Option<(Instant, JoinHandle<()>)>,
+}
+
+impl RetiredSegmentCleaner {
+    pub(super) fn start_cleanup_if_due(&mut self, member: &MemberHandle) {
+        let is_early = |(started, task): &(Instant, JoinHandle<()>)| {
+            started.elapsed() < CLEANUP_INTERVAL || !task.is_finished()
+        };
+        if !self.last.as_ref().is_some_and(is_early) && member.has_leader() {
+            self.last = Some((
+                Instant::now(),
+                tokio::spawn(release_retired_segments(member.clone())),
+            ));
+        }
+    }
+}
+
+async fn release_retired_segments(member: MemberHandle) {
+    let (sender, retired_count) = oneshot::channel();
+    member.inspect_core(move |core, _| {
+        _ = sender.send(core.applied_state().segment_counts().retired)
+    });
+    if retired_count.await.unwrap_or(0) > 0 {
+        // A checkpoint needs at least one new entry. Listing alarms adds one without changing anything.
+        let (done, is_done) = oneshot::channel();
+        let no_op = Payload::Alarm(AlarmRequest::default());
+        member.propose_internal(no_op, move |_| _ = done.send(()));
+        let _ = timeout(PROPOSAL_TIMEOUT, is_done).await;
+        member.send_core_input(core::CoreInput::Checkpoint);
+    }
+    // Watchers hold the view of the last event, which pins its segments.
+    let view = member.keys_view();
+    let newer = watch::WatchHubInput::Compacted { view };
+    member.watch_handle().send_hub_input(newer, None);
+}

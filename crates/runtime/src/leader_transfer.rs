@@ -1,0 +1,99 @@
+//! Transfers leadership on request or at shutdown, and speeds up the first election.
+//!
+//! Source: etcd v3.7.1 `server/etcdserver/server.go` (`moveLeader`, `TryTransferLeadershipOnShutdown`).
+
+use std::time::{Duration, Instant};
+
+use kvorum_member::core;
+use kvorum_proto::ids::MemberId;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::{MemberHandle, reconfigure};
+
+/// etcd polls once per heartbeat, but a transfer takes only a round trip and a sync.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long to wait for peers before giving up on fast-forwarding the first election.
+/// Source: etcd v3.7.1 `server/etcdserver/server.go`, `adjustTicks`.
+const PEERS_WAIT_MAX: Duration = Duration::from_secs(5);
+const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Transfers leadership to `to` and waits until another member leads. The caller must apply a timeout.
+pub async fn transfer_leadership(member: &MemberHandle, to: MemberId) {
+    let started = Instant::now();
+    let from = member.identity().member;
+    info!("local-member-id" = %from, "current-leader-member-id" = %from, "transferee-member-id" = %to, "leadership transfer starting");
+    member.transfer_leader(to);
+    // There is no notification for leader changes, so poll.
+    while member.is_leader() || !member.has_leader() {
+        sleep(LEADER_POLL_INTERVAL).await;
+    }
+    let took = started.elapsed();
+    info!("local-member-id" = %from, "old-leader-member-id" = %from, "new-leader-member-id" = %member.leader(), took = %format_args!("{took:?}"), "leadership transfer finished");
+}
+
+/// Transfers leadership before shutdown, if this member is the leader.
+pub async fn transfer_leadership_on_shutdown(member: &MemberHandle) {
+    if !member.is_leader() {
+        return info!("skipped leadership transfer; local server is not leader");
+    }
+    let Some(to) = pick_successor(member).await else {
+        return info!("skipped leadership transfer for single voting member cluster");
+    };
+    if timeout(SHUTDOWN_TRANSFER_TIMEOUT, transfer_leadership(member, to))
+        .await
+        .is_err()
+    {
+        warn!("leadership transfer failed");
+    }
+}
+
+/// Returns the connected voter with the most up-to-date log.
+async fn pick_successor(member: &MemberHandle) -> Option<MemberId> {
+    let progress = reconfigure::replication_progress(member).await.ok()?;
+    let local = member.identity().member;
+    let voters = progress
+        .iter()
+        .filter(|peer| !peer.is_learner && peer.member != local);
+    let is_connected = |id| {
+        member
+            .peer_links()
+            .is_some_and(|links| links.is_connected(id))
+    };
+    voters
+        .filter(|peer| is_connected(peer.member))
+        .max_by_key(|peer| peer.matched)
+        .map(|peer| peer.member)
+}
+
+/// Shortens the first election timeout once a quorum is connected.
+pub async fn fast_forward_first_election(member: MemberHandle) {
+    let deadline = Instant::now() + PEERS_WAIT_MAX;
+    while Instant::now() < deadline && !member.has_leader() {
+        let view = member.read_view();
+        let voters: Vec<_> = view
+            .cluster
+            .membership
+            .voters()
+            .map(|voter| voter.id())
+            .collect();
+        let is_connected = |id: &&MemberId| {
+            member
+                .peer_links()
+                .is_some_and(|links| links.is_connected(**id))
+        };
+        let connected = 1 + voters.iter().filter(is_connected).count();
+        if voters.len() > 1 && connected > voters.len() / 2 {
+            info!(
+                connected,
+                voters = voters.len(),
+                "initialized peer connections; fast-forwarding election ticks"
+            );
+            return member.send_core_input(core::CoreInput::AdvanceElection);
+        }
+        sleep(PEER_POLL_INTERVAL).await;
+    }
+}

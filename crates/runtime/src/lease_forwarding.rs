@@ -1,0 +1,128 @@
+//! Forwards lease requests to the leader on behalf of this member's clients.
+//!
+//! Source: etcd v3.7.1 `server/etcdserver/v3_server.go` (`LeaseRenew`, `LeaseTimeToLive`).
+
+use std::time::Duration;
+
+use kvorum_member::apply::RequestError;
+use kvorum_member::core::CoreInput;
+use kvorum_member::lease;
+use kvorum_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
+use kvorum_proto::ids::LeaseId;
+use tokio::time::{sleep, timeout};
+
+use super::{MemberHandle, reconfigure};
+use crate::peer::rpc::{self, LeaseForwardError};
+
+/// Source: as above, `LeaseRenew`.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Renews a lease. Returns its TTL in seconds, or 0 if it does not exist.
+///
+/// # Errors
+/// No leader responded in time.
+pub async fn keep_alive(member: &MemberHandle, id: LeaseId) -> Result<i64, RequestError> {
+    let dialer = member.dialer();
+    let attempts = async {
+        loop {
+            if member.is_leader() {
+                let make_input = |token, id| CoreInput::KeepAlive { token, id };
+                if let lease::LeaseOutput::KeptAlive { ttl_seconds, .. } =
+                    member.send_lease_request_and_wait(id, make_input).await?
+                {
+                    return Ok(ttl_seconds);
+                }
+            }
+            for url in remote_leader_urls(member) {
+                match rpc::forward_keep_alive(&dialer, &url, id, FORWARD_TIMEOUT).await {
+                    Ok(ttl) => return Ok(ttl),
+                    Err(LeaseForwardError::NotFound) => return Ok(0),
+                    Err(LeaseForwardError::Retryable) => {}
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    with_request_timeout(member, attempts).await
+}
+
+/// Returns a lease's remaining TTL, which is -1 if the lease does not exist.
+///
+/// # Errors
+/// No leader responded in time.
+pub async fn time_to_live(
+    member: &MemberHandle,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, RequestError> {
+    let id = LeaseId(request.id);
+    let unknown = LeaseTimeToLiveResponse {
+        id: id.0,
+        ttl: -1,
+        ..LeaseTimeToLiveResponse::default()
+    };
+    let dialer = member.dialer();
+    let attempts = async {
+        loop {
+            if member.is_leader() {
+                return local_time_to_live(member, &request).await;
+            }
+            for url in remote_leader_urls(member) {
+                match rpc::forward_time_to_live(&dialer, &url, request, FORWARD_TIMEOUT).await {
+                    Ok(response) => return Ok(response),
+                    Err(LeaseForwardError::NotFound) => return Ok(unknown),
+                    Err(LeaseForwardError::Retryable) => {}
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    with_request_timeout(member, attempts).await
+}
+
+/// Used if this member became leader while the request was being forwarded.
+async fn local_time_to_live(
+    member: &MemberHandle,
+    request: &LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, RequestError> {
+    let id = LeaseId(request.id);
+    let make_input = |token, id| CoreInput::TimeToLive { token, id };
+    let lease::LeaseOutput::TimeToLive {
+        ttl_seconds,
+        granted_seconds,
+        ..
+    } = member.send_lease_request_and_wait(id, make_input).await?
+    else {
+        return Err(RequestError::LeaderChanged);
+    };
+    let keys = if request.keys {
+        member.lease_keys(id).await
+    } else {
+        Vec::new()
+    };
+    Ok(LeaseTimeToLiveResponse {
+        header: None,
+        id: id.0,
+        ttl: ttl_seconds,
+        granted_ttl: granted_seconds,
+        keys,
+    })
+}
+
+fn remote_leader_urls(member: &MemberHandle) -> Vec<String> {
+    if member.is_leader() {
+        return Vec::new();
+    }
+    reconfigure::leader_urls(member)
+}
+
+async fn with_request_timeout<T>(
+    member: &MemberHandle,
+    future: impl Future<Output = Result<T, RequestError>>,
+) -> Result<T, RequestError> {
+    let limit = member.settings().request_timeout;
+    timeout(limit, future)
+        .await
+        .unwrap_or(Err(RequestError::Timeout))
+}

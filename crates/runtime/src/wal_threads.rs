@@ -1,0 +1,187 @@
+//! The two threads that run WAL jobs.
+//!
+//! The foreground thread runs jobs that clients wait for: group writes and file rotation. The background
+//! thread runs slow ones: zero-filling ahead of the writes and removing old files. A failed job stops the
+//! process and is never retried, because the disk's contents are unknown after a failed sync.
+//!
+//! The core thread may run a foreground job itself ([`WalThreads::run`]). At most one such job is in flight,
+//! so the executor's lock is never contended.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use kvorum_storage::vfs::Vfs;
+use kvorum_storage::wal::{
+    BackgroundExecutor, WalDiskOp, WalError, WalExecutor, WalJob, WalJobLane,
+};
+
+use super::command::CoreCommand;
+use super::command_queue::CommandQueue;
+use super::io_throttle::WalLatency;
+use kvorum_logging::format_error_chain;
+use kvorum_metrics::Metrics;
+
+type ForegroundJobRunner = Arc<Mutex<dyn FnMut(&WalJob) -> Result<(), WalError> + Send>>;
+
+/// Activity and latency of foreground WAL jobs. Clones share their counters.
+#[derive(Clone, Debug, Default)]
+pub(super) struct WalLoad {
+    pending_jobs: Arc<AtomicUsize>,
+    completed_jobs: Arc<AtomicUsize>,
+    latency: WalLatency,
+}
+
+impl WalLoad {
+    /// Whether a job is pending, or has completed since the previous call with the same `last_completed`.
+    pub(super) fn is_busy(&self, last_completed: &mut usize) -> bool {
+        let done = self.completed_jobs.load(Ordering::Relaxed);
+        self.pending_jobs.load(Ordering::Relaxed) > 0
+            || done != std::mem::replace(last_completed, done)
+    }
+
+    pub(super) fn latency(&self) -> &WalLatency {
+        &self.latency
+    }
+}
+
+/// Sends jobs to the thread of their lane.
+pub(super) struct WalThreads {
+    load: WalLoad,
+    executor: ForegroundJobRunner,
+    foreground: Sender<WalJob>,
+    background: Sender<WalJob>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl WalThreads {
+    /// Starts both threads. They report completions as [`CoreCommand::JobDone`] and errors as
+    /// [`CoreCommand::Failed`].
+    pub(super) fn start<V: Vfs>(
+        executor: WalExecutor<V>,
+        background: BackgroundExecutor<V>,
+        done: &Arc<CommandQueue>,
+        metrics: &Arc<Metrics>,
+    ) -> std::io::Result<Self> {
+        let (foreground_jobs, foreground) = channel();
+        let (background_jobs, slow) = channel();
+        let load = WalLoad::default();
+        let executor: ForegroundJobRunner = {
+            let (metrics, load) = (Arc::clone(metrics), load.clone());
+            let mut executor = executor;
+            Arc::new(Mutex::new(move |job: &WalJob| {
+                let result =
+                    run_job_and_record_latency(&mut executor, job, &metrics, &load.latency);
+                load.completed_jobs.fetch_add(1, Ordering::Relaxed);
+                result
+            }))
+        };
+        let timed = {
+            let (executor, load) = (Arc::clone(&executor), load.clone());
+            move |job: &WalJob| {
+                let done = run_foreground_job(&executor, job);
+                load.pending_jobs.fetch_sub(1, Ordering::Relaxed);
+                done
+            }
+        };
+        let slow_run = {
+            let mut background = background;
+            move |job: &WalJob| background.run(job)
+        };
+        let threads = vec![
+            spawn_job_thread("wal", foreground, Arc::clone(done), timed)?,
+            spawn_job_thread("wal-background", slow, Arc::clone(done), slow_run)?,
+        ];
+        Ok(Self {
+            load,
+            executor,
+            foreground: foreground_jobs,
+            background: background_jobs,
+            threads,
+        })
+    }
+
+    /// Queues a job. Send errors are ignored: a thread that has exited has already reported its failure.
+    pub(super) fn submit_job(&self, job: WalJob) {
+        let lane = match job.lane() {
+            WalJobLane::Foreground => {
+                self.load.pending_jobs.fetch_add(1, Ordering::Relaxed);
+                &self.foreground
+            }
+            WalJobLane::Background => &self.background,
+        };
+        let _ = lane.send(job);
+    }
+
+    pub(super) fn wal_load(&self) -> &WalLoad {
+        &self.load
+    }
+
+    /// Runs a foreground job on the calling thread.
+    ///
+    /// # Errors
+    /// On an I/O error, after which the process must stop.
+    pub(super) fn run_job_inline(&self, job: &WalJob) -> Result<(), WalError> {
+        run_foreground_job(&self.executor, job)
+    }
+
+    /// Waits for the threads to finish their queued jobs and exit.
+    pub(super) fn join(self) {
+        drop((self.foreground, self.background));
+        for thread in self.threads {
+            let _ = thread.join();
+        }
+    }
+}
+
+fn spawn_job_thread(
+    name: &str,
+    jobs: Receiver<WalJob>,
+    completions: Arc<CommandQueue>,
+    mut run: impl FnMut(&WalJob) -> Result<(), WalError> + Send + 'static,
+) -> std::io::Result<JoinHandle<()>> {
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(move || {
+            for job in jobs {
+                let command = match run(&job) {
+                    Ok(()) => CoreCommand::WalJobDone(job),
+                    Err(error) => CoreCommand::DiskFailed(format_error_chain(&error)),
+                };
+                let failed = matches!(command, CoreCommand::DiskFailed(_));
+                completions.send(command);
+                if failed {
+                    return;
+                }
+            }
+        })
+}
+
+fn run_foreground_job(executor: &ForegroundJobRunner, job: &WalJob) -> Result<(), WalError> {
+    // A panic in a job ends the process.
+    let mut run = executor.lock().unwrap_or_else(PoisonError::into_inner);
+    run(job)
+}
+
+fn run_job_and_record_latency<V: Vfs>(
+    executor: &mut WalExecutor<V>,
+    job: &WalJob,
+    metrics: &Metrics,
+    latency: &WalLatency,
+) -> Result<(), WalError> {
+    let before = executor.counters().bytes_written;
+    let started = Instant::now();
+    executor.run(job)?;
+    if matches!(job.work, WalDiskOp::Write { .. }) {
+        let bytes = executor.counters().bytes_written - before;
+        let took = started.elapsed();
+        metrics.wal_fsync.observe_duration(took);
+        latency.record_write(took);
+        metrics.wal_write_bytes.add(bytes as f64);
+        // Write and sync are a single call, so all of the time counts as sync time.
+        metrics.wal_write.observe_duration(Duration::ZERO);
+    }
+    Ok(())
+}

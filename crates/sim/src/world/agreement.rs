@@ -1,0 +1,156 @@
+//! Checks during the run that members agree on the log, the state and the leader of each term.
+
+use kvorum_member::apply::StateDigest;
+use kvorum_member::consensus::{Leadership, RaftRole};
+use kvorum_proto::ids::{LogIndex, MemberId, Term};
+use kvorum_proto::raftpb::Entry;
+use std::collections::BTreeMap;
+
+use super::Simulation;
+use super::node::NodeIndex;
+use super::process::MemberProcess;
+
+/// States are compared at log indexes that are multiples of this.
+const COMPARED_ONE_IN: u64 = 64;
+
+/// The first entry, digest and leader observed for each index or term. All members must match them.
+#[derive(Default)]
+pub(super) struct AgreedState {
+    /// Applied entries from index 1 on.
+    entries: Vec<Entry>,
+    digests: BTreeMap<LogIndex, StateDigest>,
+    leaders: BTreeMap<Term, MemberId>,
+    /// The newest published revision when the leader of a term was elected.
+    published: BTreeMap<Term, i64>,
+}
+
+impl Simulation {
+    /// Checks that the entries after `from` and up to `to` match those that other members applied.
+    pub(super) fn check_applied_entries(
+        &mut self,
+        node_index: NodeIndex,
+        from: LogIndex,
+        to: LogIndex,
+    ) {
+        let Some(process) = &self.nodes[node_index].process else {
+            return;
+        };
+        for index in from.0 + 1..=to.0 {
+            // Entries replaced by a snapshot are unavailable.
+            let Some(entry) = process.core.entry(LogIndex(index)) else {
+                continue;
+            };
+            let place_in_log = index as usize - 1;
+            let details = match self.agreed.entries.get(place_in_log) {
+                Some(known) if *known == entry => continue,
+                Some(known) => format!("member {node_index} applied {entry:?}, others {known:?}"),
+                None if place_in_log == self.agreed.entries.len() => {
+                    if self.config.has_users {
+                        self.users.rights.apply_entry(&entry);
+                    }
+                    self.agreed.entries.push(entry);
+                    continue;
+                }
+                None => format!("member {node_index} applied {entry:?} before its predecessor"),
+            };
+            return self.report_violation("members apply the same log", details);
+        }
+        if to.0.is_multiple_of(COMPARED_ONE_IN) {
+            self.compare_states(node_index);
+        }
+    }
+
+    /// Members that applied the same entries are in the same state.
+    pub(super) fn compare_states(&mut self, node_index: NodeIndex) {
+        let Some(process) = &self.nodes[node_index].process else {
+            return;
+        };
+        let apply = process.core.applied_state();
+        let (index, digest) = (apply.applied_index(), apply.digest());
+        let known = *self.agreed.digests.entry(index).or_insert(digest);
+        if known != digest {
+            let details = format!("state differs at index {} on member {node_index}", index.0);
+            return self.report_violation("the same state at each index", details);
+        }
+        self.count_event("states compared");
+    }
+
+    pub(super) fn on_leadership_change(&mut self, node_index: NodeIndex, leadership: &Leadership) {
+        if leadership.role != RaftRole::Leader {
+            return;
+        }
+        self.isolate_election_winner(node_index, leadership.term);
+        self.advance_comeback_on_election(node_index, leadership);
+        let id = self.nodes[node_index].id;
+        let known = self.agreed.leaders.insert(leadership.term, id);
+        match known {
+            Some(known) if known != id => {
+                let details = format!("{:?}: {known} and {id}", leadership.term);
+                self.report_violation("one leader in each term", details);
+            }
+            Some(_) => {}
+            None => {
+                let newest = self.history.published.last_key_value();
+                let newest = newest.map_or(1, |(revision, _)| *revision);
+                self.agreed.published.insert(leadership.term, newest);
+                self.count_event("leaders elected");
+            }
+        }
+    }
+
+    /// Once a leader has applied the entries of earlier terms, it must have every revision published before
+    /// its election.
+    pub(super) fn check_leader_completeness(&mut self, node_index: NodeIndex, term: Term) {
+        let published = self.agreed.published.get(&term).copied().unwrap_or(1);
+        let process = self.nodes[node_index].process.as_ref();
+        let current = process.map_or(0, |process| process.view.keys.current_revision());
+        if current < published {
+            let details = format!(
+                "revision {published} was published, the leader (member {node_index}) has only {current}"
+            );
+            self.report_violation("nothing published is lost", details);
+        }
+    }
+
+    /// Compares raft's configuration with the applied membership on each idle member that is not installing a
+    /// snapshot.
+    pub(super) fn check_idle_memberships(&mut self) {
+        // Raft knows all initial members from the start, but the membership has them only once their entries
+        // are applied. Until then a member waits for its disk and merely looks idle.
+        let founded = LogIndex(self.founders.len() as u64);
+        for node_index in 0..self.nodes.len() {
+            let node = &self.nodes[node_index];
+            let Some(process) = &node.process else {
+                continue;
+            };
+            if process.view.applied < founded {
+                continue;
+            }
+            let now = node.clock.to_local_time(self.now);
+            if process.is_installing_snapshot() || process.core.ready_machines(now).next().is_some()
+            {
+                continue;
+            }
+            if let Err(details) = check_membership_matches_raft(process) {
+                self.report_violation(
+                    "membership is consistent",
+                    format!("member {node_index}: {details}"),
+                );
+            }
+        }
+    }
+}
+
+pub(super) fn check_membership_matches_raft(process: &MemberProcess) -> Result<(), String> {
+    let membership = &process.view.cluster.membership;
+    let state = process.core.conf_state();
+    let voters: Vec<u64> = membership.voters().map(|member| member.id().0).collect();
+    let learners = membership.members().filter(|member| member.is_learner);
+    let learners: Vec<u64> = learners.map(|member| member.id().0).collect();
+    if state.voters == voters && state.learners == learners {
+        return Ok(());
+    }
+    Err(format!(
+        "membership has voters {voters:?} and learners {learners:?}, but raft has {state:?}"
+    ))
+}
