@@ -84,7 +84,7 @@ impl SealedRun {
             RunRecords::Memory(records) => RunIter::from_records(records, start),
             RunRecords::File(segment) => RunIter::File {
                 segment,
-                row: segment.lower_bound(start.into()),
+                row: segment.scan_start(start.into()),
                 read_ahead: ReadAhead::default(),
             },
         }

@@ -107,7 +107,12 @@ impl SegmentMerger {
             visited += self.copy_next_row_if_kept(&mut keep)?;
         }
         if self.source < self.sources.len() {
-            return Ok(SegmentChunk::Chunk(self.out.split().freeze()));
+            // Hold the header back until a change is kept, so that an empty merge creates no file.
+            let ready = self
+                .rows
+                .first_main_revision()
+                .map_or(0, |_| self.out.len());
+            return Ok(SegmentChunk::Chunk(self.out.split_to(ready).freeze()));
         }
         let Some(first_main) = self.rows.first_main_revision() else {
             return Ok(SegmentChunk::Empty);

@@ -235,7 +235,7 @@ impl Segment {
         })
     }
 
-    /// Like [`Segment::at`], but borrows the bytes, which saves a reference count.
+    /// Like [`Segment::read_row`], but borrows the bytes, which saves a reference count.
     ///
     /// # Errors
     ///
@@ -306,22 +306,25 @@ impl Segment {
         Ok((revision, rest))
     }
 
-    /// Iterates over the changes at or after `revision`.
+    /// The row at which a scan from `revision` starts.
     ///
-    /// A corrupt table row could mislead the search into skipping changes. The search would then end next to
-    /// that row, so the preceding change is verified too.
+    /// A corrupt table row could mislead the search into skipping changes. The search would then end just after
+    /// that row, so the scan starts at the preceding row if it is corrupt, and fails there.
+    #[must_use]
+    pub fn scan_start(&self, revision: ChangeRevision) -> usize {
+        let first = self.lower_bound(revision);
+        first
+            .checked_sub(1)
+            .filter(|&row| revision <= self.last && self.borrow_row(row).is_err())
+            .unwrap_or(first)
+    }
+
+    /// Iterates over the changes at or after `revision`.
     pub fn iter_from(
         &self,
         revision: ChangeRevision,
     ) -> impl Iterator<Item = Result<StoredChange, SegmentDamage>> + '_ {
-        let first = self.lower_bound(revision);
-        let before = first.checked_sub(1).filter(|_| revision <= self.last);
-        let misled = before.and_then(|row| self.read_row(row).err());
-        let rows = if misled.is_some() { self.rows } else { first }..self.rows;
-        misled
-            .into_iter()
-            .map(Err)
-            .chain(rows.map(|row| self.read_row(row)))
+        (self.scan_start(revision)..self.rows).map(|row| self.read_row(row))
     }
 
     /// Logical bytes freed by compacting past these revisions.

@@ -334,6 +334,18 @@ fn truncated_or_extended_segment_is_rejected() {
     Segment::open(SegmentId(3), longer.into()).expect_err("trailing bytes must be rejected");
 }
 
+/// Any output would create a file that no manifest lists.
+#[test]
+fn merge_without_live_changes_outputs_nothing() {
+    let mut merge = SegmentMerger::new(SegmentId(4), vec![build_and_open(3, &sample_changes())]);
+    loop {
+        match merge.next_chunk(1, |_| false).unwrap() {
+            SegmentChunk::Chunk(bytes) | SegmentChunk::Last(bytes) => assert_eq!(bytes.len(), 0),
+            SegmentChunk::Empty => break,
+        }
+    }
+}
+
 #[test]
 fn merge_detects_corruption_since_open() {
     let changes = sample_changes();
