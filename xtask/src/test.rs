@@ -28,10 +28,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 struct Stage {
     name: &'static str,
-    action: Action,
+    action: StageAction,
 }
 
-enum Action {
+enum StageAction {
     /// Runs cargo with these arguments and environment variables.
     Cargo(
         &'static [&'static str],
@@ -46,15 +46,15 @@ enum Action {
 const STAGES: &[Stage] = &[
     Stage {
         name: "format",
-        action: Action::Cargo(&["fmt", "--all", "--check"], &[]),
+        action: StageAction::Cargo(&["fmt", "--all", "--check"], &[]),
     },
     Stage {
         name: "tidy",
-        action: Action::Cargo(&["xtask", "tidy"], &[]),
+        action: StageAction::Cargo(&["xtask", "tidy"], &[]),
     },
     Stage {
         name: "clippy",
-        action: Action::Cargo(
+        action: StageAction::Cargo(
             &[
                 "clippy",
                 "--workspace",
@@ -68,7 +68,7 @@ const STAGES: &[Stage] = &[
     },
     Stage {
         name: "docs",
-        action: Action::Cargo(
+        action: StageAction::Cargo(
             &[
                 "doc",
                 "--workspace",
@@ -81,39 +81,39 @@ const STAGES: &[Stage] = &[
     },
     Stage {
         name: "dashboard",
-        action: Action::Cargo(&["xtask", "dashboard"], &[]),
+        action: StageAction::Cargo(&["xtask", "dashboard"], &[]),
     },
     Stage {
         name: "build",
-        action: Action::Build,
+        action: StageAction::Build,
     },
     Stage {
         name: "unit",
-        action: Action::Tests(is_unit_test, &[]),
+        action: StageAction::Tests(is_unit_test, &[]),
     },
     Stage {
         name: "examples",
-        action: Action::Cargo(&["test", "--workspace", "--doc", "--no-fail-fast"], &[]),
+        action: StageAction::Cargo(&["test", "--workspace", "--doc", "--no-fail-fast"], &[]),
     },
     Stage {
         name: "simulation",
-        action: Action::Tests(|test| test.package == SIMULATOR, &[]),
+        action: StageAction::Tests(|test| test.package == SIMULATOR, &[]),
     },
     Stage {
         name: "peers",
-        action: Action::Cargo(&["xtask", "peers"], &[]),
+        action: StageAction::Cargo(&["xtask", "peers"], &[]),
     },
     Stage {
         name: "lint",
-        action: Action::Cargo(&["xtask", "lint"], &[]),
+        action: StageAction::Cargo(&["xtask", "lint"], &[]),
     },
     Stage {
         name: "end-to-end",
-        action: Action::Tests(|test| test.package == END_TO_END, &["--test-threads=2"]),
+        action: StageAction::Tests(|test| test.package == END_TO_END, &["--test-threads=2"]),
     },
     Stage {
         name: "packages",
-        action: Action::Tests(is_package_test, &["--test-threads=2"]),
+        action: StageAction::Tests(is_package_test, &["--test-threads=2"]),
     },
 ];
 
@@ -225,7 +225,7 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
         None => Programs::build().map(|programs| built.get_or_init(|| programs)),
     };
     match &stage.action {
-        Action::Cargo(arguments, environment) => {
+        StageAction::Cargo(arguments, environment) => {
             let mut command = Command::new(env!("CARGO"));
             command
                 .args(*arguments)
@@ -236,12 +236,12 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
             }
             Ok(())
         }
-        Action::Build => {
+        StageAction::Build => {
             programs()?;
             tally.passed += 1;
             Ok(())
         }
-        Action::Tests(wanted, arguments) => {
+        StageAction::Tests(wanted, arguments) => {
             let programs = programs()?;
             for program in programs.tests.iter().filter(|test| wanted(test)) {
                 let TestProgram {

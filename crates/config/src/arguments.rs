@@ -2,7 +2,7 @@
 //!
 //! `-name`, `--name`, `-name=value` and `-name value` are equivalent, except that a boolean flag takes a
 //! value only after `=`. Parsing stops at `--`, at the first non-flag argument and at the first error. Values
-//! may be arbitrary bytes; [`Kind::set`](super::value::Kind::set) requires UTF-8 where needed.
+//! may be arbitrary bytes; [`Kind::set`](super::value::FlagValueType::parse_into) requires UTF-8 where needed.
 //!
 //! Source: go1.24 `flag/flag.go` (`FlagSet.parseOne`).
 

@@ -60,7 +60,7 @@ pub fn supported_cipher_suite_ids(names: &[String]) -> Result<Vec<u16>, String> 
     }
 }
 
-/// Returns the names that [`cipher_suites`] leaves out.
+/// Returns the names that [`supported_cipher_suite_ids`] leaves out.
 #[must_use]
 pub fn weak_cipher_suites(names: &[String]) -> Vec<&'static str> {
     SUITES

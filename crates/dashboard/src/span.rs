@@ -9,12 +9,12 @@ const RESERVED: &[u8] = &[0xff; 16];
 
 /// A half-open range of keys that ends before the reserved ones.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct KeySpan {
+pub(crate) struct KeyInterval {
     pub(crate) start: Bytes,
     pub(crate) end: Bytes,
 }
 
-impl KeySpan {
+impl KeyInterval {
     /// Interprets `key` and `range_end` as in a request or permission.
     pub(crate) fn from_wire(key: &[u8], range_end: &[u8]) -> Self {
         let end: Bytes = match range_end {
@@ -59,16 +59,16 @@ impl KeySpan {
 
 /// A set of keys: ascending, non-empty ranges that neither overlap nor touch.
 #[derive(Clone, Debug)]
-pub(crate) struct KeySpanSet(Vec<KeySpan>);
+pub(crate) struct KeySpanSet(Vec<KeyInterval>);
 
 impl KeySpanSet {
-    pub(crate) fn new(spans: impl IntoIterator<Item = KeySpan>) -> Self {
-        let mut sorted: Vec<KeySpan> = spans
+    pub(crate) fn new(spans: impl IntoIterator<Item = KeyInterval>) -> Self {
+        let mut sorted: Vec<KeyInterval> = spans
             .into_iter()
             .filter(|span| span.start < span.end)
             .collect();
         sorted.sort();
-        let mut merged: Vec<KeySpan> = Vec::new();
+        let mut merged: Vec<KeyInterval> = Vec::new();
         for span in sorted {
             match merged.last_mut() {
                 Some(last) if span.start <= last.end => last.end = span.end.max(last.end.clone()),
@@ -78,7 +78,7 @@ impl KeySpanSet {
         Self(merged)
     }
 
-    pub(crate) fn ranges(&self) -> &[KeySpan] {
+    pub(crate) fn ranges(&self) -> &[KeyInterval] {
         &self.0
     }
 
@@ -88,8 +88,8 @@ impl KeySpanSet {
     }
 
     /// The part of this set inside `bounds`.
-    pub(crate) fn intersect(&self, bounds: &KeySpan) -> Self {
-        Self::new(self.0.iter().map(|span| KeySpan {
+    pub(crate) fn intersect(&self, bounds: &KeyInterval) -> Self {
+        Self::new(self.0.iter().map(|span| KeyInterval {
             start: span.start.clone().max(bounds.start.clone()),
             end: span.end.clone().min(bounds.end.clone()),
         }))
@@ -104,9 +104,9 @@ mod tests {
     fn key_spans_never_include_reserved_keys() {
         let reserved = [0xff; 17];
         let all = KeySpanSet::new([
-            KeySpan::prefix(b""),
-            KeySpan::single_key(&reserved),
-            KeySpan::prefix(&reserved),
+            KeyInterval::prefix(b""),
+            KeyInterval::single_key(&reserved),
+            KeyInterval::prefix(&reserved),
         ]);
         assert!(all.contains(&[0xff; 15]));
         assert!(!all.contains(&[0xff; 16]) && !all.contains(&reserved));
@@ -115,15 +115,18 @@ mod tests {
     #[test]
     fn spans_are_merged_and_clipped() {
         let spans = KeySpanSet::new([
-            KeySpan::single_key(b"x"),
-            KeySpan::prefix(b"b"),
-            KeySpan::prefix(b"a"),
-            KeySpan::single_key(b"aa"),
+            KeyInterval::single_key(b"x"),
+            KeyInterval::prefix(b"b"),
+            KeyInterval::prefix(b"a"),
+            KeyInterval::single_key(b"aa"),
         ]);
-        let clipped = spans.intersect(&KeySpan::starting_at(b"ab"));
+        let clipped = spans.intersect(&KeyInterval::starting_at(b"ab"));
         assert_eq!(
             clipped.ranges(),
-            [KeySpan::from_wire(b"ab", b"c"), KeySpan::single_key(b"x")]
+            [
+                KeyInterval::from_wire(b"ab", b"c"),
+                KeyInterval::single_key(b"x")
+            ]
         );
     }
 }

@@ -16,7 +16,7 @@ use kvorum_transport::{
 use prost::Message;
 use tokio::time::timeout;
 
-use crate::span::{KeySpan, KeySpanSet};
+use crate::span::{KeyInterval, KeySpanSet};
 
 /// How long a read waits for the leader before falling back to local state.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -94,7 +94,7 @@ impl Viewer {
     }
 
     /// The keys in `bounds` that the user may read. Fails if there are none.
-    pub(crate) fn readable_key_spans(&self, bounds: &KeySpan) -> Result<KeySpanSet, Status> {
+    pub(crate) fn readable_key_spans(&self, bounds: &KeyInterval) -> Result<KeySpanSet, Status> {
         self.access()?
             .check_identified()
             .map_err(to_dashboard_status)?;
@@ -162,11 +162,11 @@ pub(crate) fn readable_by(store: &AuthStore, principal: Principal<'_>) -> KeySpa
                 .permissions(&String::from_utf8_lossy(role))
                 .unwrap_or_default()
         })
-        .map(|permission| KeySpan::from_wire(&permission.key, &permission.range_end));
+        .map(|permission| KeyInterval::from_wire(&permission.key, &permission.range_end));
     let access = store.permission_checker(principal);
     KeySpanSet::new(
         granted
-            .chain([KeySpan::prefix(b"")])
+            .chain([KeyInterval::prefix(b"")])
             .filter(|span| access.check_read(&span.start, &span.end).is_ok()),
     )
 }

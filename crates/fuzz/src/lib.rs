@@ -1,6 +1,6 @@
 //! Fuzzes every parser of files or network input.
 //!
-//! A [`Target`] parses bytes and panics if an invariant is broken. No input may cause a panic, an endless
+//! A [`FuzzTarget`] parses bytes and panics if an invariant is broken. No input may cause a panic, an endless
 //! loop or allocations out of proportion to its size, and accepted input must be self-consistent.
 //!
 //! Targets would suit any fuzzing engine, but coverage-guided ones need a nightly compiler. [`Fuzzer`]

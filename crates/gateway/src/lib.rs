@@ -1,6 +1,6 @@
 //! The JSON gateway: the gRPC services as `POST /v3/...`, over HTTP and WebSocket.
 //!
-//! For `POST /v3/kv/put`, [`Gateway`] finds the route (`paths`), derives metadata and deadline from the headers
+//! For `POST /v3/kv/put`, [`JsonGateway`] finds the route (`paths`), derives metadata and deadline from the headers
 //! (`headers`), reads the body within its limits (`requests`), calls the service in process, and turns the reply into a
 //! response (`responses`, or `stream` for streaming methods).
 //!

@@ -209,7 +209,7 @@ impl Core {
         Self::restore_as_single_member(config, recovered, Vec::new(), log, apply, lease)
     }
 
-    /// Restarts as the only member, using the `changes` of a [`Rescue`](crate::rescue::Rescue). Without
+    /// Restarts as the only member, using the `changes` of a [`Rescue`](crate::rescue::ForceNewClusterPlan). Without
     /// changes this is a normal restart.
     ///
     /// # Errors

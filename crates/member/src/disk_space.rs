@@ -2,7 +2,7 @@
 //!
 //! A *reserve* is preallocated in the state directory. It is large enough for a segment merge, a checkpoint
 //! and the next WAL file, so that deletes and compactions can still free space, and it grows with the stored
-//! data. The shell polls the free space and reports it to [`DiskSpace`]:
+//! data. The shell polls the free space and reports it to [`DiskSpaceTracker`]:
 //!
 //! - Below twice [`SpaceRequirements::free`] the disk is *tight*: the member takes a checkpoint and removes WAL files
 //!   kept only for operators. Clients are unaffected.

@@ -60,7 +60,7 @@ impl Quota {
 /// Checks that a request fits in the quota, given the store's logical size. Requests with no cost always fit.
 ///
 /// # Errors
-/// `NoSpace`; the caller then proposes [`alarm`].
+/// `NoSpace`; the caller then proposes [`raise_nospace_request`].
 pub fn check(stored_bytes: u64, quota: Quota, cost_bytes: u64) -> Result<(), RequestError> {
     match quota {
         Quota::Bytes(quota)

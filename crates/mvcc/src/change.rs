@@ -7,7 +7,7 @@ use crate::Revision;
 use crate::size::RECORD_OVERHEAD_BYTES;
 
 /// One change of one key, without the key and the value: enough for every reply that shows no values,
-/// and to find the [`crate::Record`].
+/// and to find the [`crate::KvRecord`].
 ///
 /// Records are located by revision alone, so moving a record does not affect this. The index stores a more
 /// compact form for keys with a single change.

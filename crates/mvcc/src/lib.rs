@@ -4,8 +4,8 @@
 //! [`Store`] is the only writer. It applies a request in a [`WriteTxn`], whose changes share one revision and
 //! yield an [`EventBatch`] for watchers. Readers use an immutable [`View`].
 //!
-//! The state consists of the in-memory key index (key to [`Change`]s) and the record log (revision to
-//! [`Record`], including values). The newest records are in memory, the others in mapped segment files. Both
+//! The state consists of the in-memory key index (key to [`ChangeMeta`]s) and the record log (revision to
+//! [`KvRecord`], including values). The newest records are in memory, the others in mapped segment files. Both
 //! structures are copy-on-write, so a view costs a few reference counts. A record is encoded once; ranges,
 //! events, hashes and snapshots share its bytes.
 //!

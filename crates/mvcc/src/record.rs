@@ -5,7 +5,7 @@
 //! segment, the buffer is a slice of the mapped file.
 //!
 //! A tombstone has two encodings. The database file and the hash use a `KeyValue` with only the key
-//! ([`KvRecord::stored`]). A DELETE event appends the revision ([`KvRecord::encoded`]).
+//! ([`KvRecord::storage_encoding`]). A DELETE event appends the revision ([`KvRecord::encoded`]).
 
 use std::fmt;
 use std::ops::Range;
@@ -298,7 +298,7 @@ impl KvRecord {
         }
     }
 
-    /// [`KvRecord::stored`] as a shared slice of the record's buffer.
+    /// [`KvRecord::storage_encoding`] as a shared slice of the record's buffer.
     pub fn stored_bytes(&self) -> Bytes {
         self.encoded.slice(..self.storage_encoding().len())
     }
@@ -346,7 +346,7 @@ impl fmt::Debug for KvRecord {
 pub(crate) struct RecordSummary<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) is_tombstone: bool,
-    /// [`KvRecord::stored`].
+    /// [`KvRecord::storage_encoding`].
     pub(crate) stored: &'a [u8],
 }
 

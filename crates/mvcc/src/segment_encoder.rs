@@ -127,7 +127,7 @@ impl SegmentEncoder {
     }
 
     /// Processes about `budget_bytes` and returns the next chunk. After [`SegmentChunk::Empty`] there is no
-    /// file, and the caller passes `None` to [`crate::Store::written`].
+    /// file, and the caller passes `None` to [`crate::Store::on_segment_written`].
     ///
     /// # Errors
     ///

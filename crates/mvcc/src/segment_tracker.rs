@@ -15,7 +15,7 @@ use crate::segment_encoder::SegmentEncoder;
 #[derive(Debug)]
 pub enum StoreJob {
     /// Write this file and make it durable, directory entry included; then open it and call
-    /// [`crate::Store::written`]. A crash in between leaves a file that no checkpoint lists.
+    /// [`crate::Store::on_segment_written`]. A crash in between leaves a file that no checkpoint lists.
     Write(SegmentEncoder),
     /// Delete these files. It is not urgent: a file that survives a crash is in no checkpoint.
     Remove(Vec<SegmentId>),

@@ -3,7 +3,7 @@
 //! A view is immutable. It serves every revision from its compacted to its current one, regardless of later
 //! writes and compactions.
 //!
-//! Index metadata ([`Change`]) is in memory, so reading it cannot fail. A [`Record`] may come from a segment;
+//! Index metadata ([`ChangeMeta`]) is in memory, so reading it cannot fail. A [`KvRecord`] may come from a segment;
 //! if that is corrupt, the read fails and the process must stop.
 //!
 //! The `range` module adds range requests to [`View`].
@@ -37,7 +37,7 @@ pub struct DbRecord<'a> {
     pub mod_revision: Revision,
     /// Whether it is a delete.
     pub is_tombstone: bool,
-    /// [`KvRecord::stored`].
+    /// [`KvRecord::storage_encoding`].
     pub pair: &'a [u8],
 }
 
@@ -50,7 +50,7 @@ pub struct DbRecordLength {
     pub pair_bytes: usize,
 }
 
-/// Limits for one [`View::history`] call. A revision is never split, so the last one may exceed them.
+/// Limits for one [`View::history_page`] call. A revision is never split, so the last one may exceed them.
 #[derive(Clone, Copy, Debug)]
 pub struct HistoryPageLimits {
     /// Maximum number of revisions; 0 counts as 1.
@@ -301,8 +301,8 @@ impl View {
         })
     }
 
-    /// Returns the sizes of [`View::stored`]. Skips checksums, so sizes may be wrong for records that
-    /// [`View::stored`] reports as corrupt.
+    /// Returns the sizes of [`View::db_records`]. Skips checksums, so sizes may be wrong for records that
+    /// [`View::db_records`] reports as corrupt.
     pub fn db_record_lengths(&self) -> impl Iterator<Item = Result<DbRecordLength, SegmentDamage>> {
         self.log
             .record_lengths(self.compacted)

@@ -44,8 +44,8 @@ pub(super) struct CheckpointThreads {
 }
 
 impl CheckpointThreads {
-    /// Starts the threads. They report completions as [`CoreCommand::StateDone`] and errors as
-    /// [`CoreCommand::Failed`].
+    /// Starts the threads. They report completions as [`CoreCommand::CheckpointJobDone`] and errors as
+    /// [`CoreCommand::DiskFailed`].
     pub(super) fn start<V: Vfs>(
         executor: StateJobExecutor<V>,
         load: &WalLoad,

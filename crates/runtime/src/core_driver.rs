@@ -7,7 +7,7 @@
 //!
 //! Only the core thread waits for the lock. It alone does what may take long: membership changes, defragmentation,
 //! compaction, inspection. It also does everything while writes to the log are slow
-//! ([`WRITE_MAX`](super::core_thread::WRITE_MAX)) or the process has a single worker, because other connections of a
+//! ([`WRITE_MAX`](super::core_thread::INLINE_WRITE_LATENCY_MAX)) or the process has a single worker, because other connections of a
 //! worker must not wait for its disk write.
 //!
 //! # Invariants

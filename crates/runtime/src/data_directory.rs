@@ -214,7 +214,7 @@ impl DataDirectory {
     /// Converts the directory for the given etcd version. `log` is the WAL directory.
     ///
     /// # Errors
-    /// See [`official::to_etcd`].
+    /// See [`official::migrate_to_etcd`].
     pub fn convert_to_etcd_format(
         self,
         log: &Path,

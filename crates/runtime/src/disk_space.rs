@@ -1,4 +1,4 @@
-//! Monitors free disk space: feeds measurements to [`DiskSpace`], executes its decisions, and logs advice for
+//! Monitors free disk space: feeds measurements to [`DiskSpaceTracker`], executes its decisions, and logs advice for
 //! the operator.
 
 mod recovery;

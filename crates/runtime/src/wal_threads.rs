@@ -4,7 +4,7 @@
 //! thread runs slow ones: zero-filling ahead of the writes and removing old files. A failed job stops the
 //! process and is never retried, because the disk's contents are unknown after a failed sync.
 //!
-//! The core thread may run a foreground job itself ([`WalThreads::run`]). At most one such job is in flight,
+//! The core thread may run a foreground job itself ([`WalThreads::run_job_inline`]). At most one such job is in flight,
 //! so the executor's lock is never contended.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -57,8 +57,8 @@ pub(super) struct WalThreads {
 }
 
 impl WalThreads {
-    /// Starts both threads. They report completions as [`CoreCommand::JobDone`] and errors as
-    /// [`CoreCommand::Failed`].
+    /// Starts both threads. They report completions as [`CoreCommand::WalJobDone`] and errors as
+    /// [`CoreCommand::DiskFailed`].
     pub(super) fn start<V: Vfs>(
         executor: WalExecutor<V>,
         background: BackgroundExecutor<V>,

@@ -39,7 +39,7 @@ use kvorum_transport::{
 
 /// Commands per iteration, so that messages are still delivered under heavy load.
 const BATCH_INPUTS_MAX: usize = 1024;
-/// History read per iteration for lagging watchers; see [`WatchHub::poll`].
+/// History read per iteration for lagging watchers; see [`WatchHub::catch_up`].
 const CATCH_UP_BUDGET: usize = 1000;
 /// How much is enqueued on a stream before its free capacity is checked, which contends with the connection's
 /// thread. Far below the queue's limit, so it never causes a stall.

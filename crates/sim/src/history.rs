@@ -27,14 +27,14 @@ pub struct KeyValuePair {
 
 /// A put or delete of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyChange {
+pub enum RecordedKeyChange {
     /// The pair as written.
     Put(KeyValuePair),
     /// The key that was deleted.
     Delete(Bytes),
 }
 
-impl KeyChange {
+impl RecordedKeyChange {
     /// The key that changed.
     #[must_use]
     pub fn key(&self) -> &Bytes {
@@ -293,7 +293,7 @@ pub enum WatchFilter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchMessage {
     /// Events of one or more revisions.
-    Events(Vec<(i64, KeyChange)>),
+    Events(Vec<(i64, RecordedKeyChange)>),
     /// Revision, key and `prev_kv` of each event in the preceding message.
     PreviousValues(Vec<(i64, Bytes, Option<KeyValuePair>)>),
     /// Everything up to this revision was delivered.
@@ -323,7 +323,7 @@ pub struct RunHistory {
     /// All watchers.
     pub watchers: Vec<WatcherHistory>,
     /// Changes as the member published them, with the time of the first publication.
-    pub published: BTreeMap<i64, (Moment, Vec<KeyChange>)>,
+    pub published: BTreeMap<i64, (Moment, Vec<RecordedKeyChange>)>,
     /// Time and size of each forward clock jump. Leases may expire that much earlier.
     pub clock_jumps: Vec<(Moment, Duration)>,
     /// Samples of each member's retained history, taken at the end of the run.

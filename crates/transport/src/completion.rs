@@ -1,7 +1,7 @@
 //! The per-connection queue through which other threads deliver replies.
 //!
 //! The connection's task drains the queue once per turn. Only the first push after the task goes to sleep
-//! wakes it. A thread with many replies sends them inside [`together`], so that a connection wakes once for
+//! wakes it. A thread with many replies sends them inside [`with_deferred_wakeups`], so that a connection wakes once for
 //! all of them.
 
 use std::cell::RefCell;

@@ -94,7 +94,7 @@ pub enum OutgoingHttpBody {
     WebSocket(WebSocketSession),
 }
 
-/// Serves a connection after [`websocket::accept`](crate::websocket::accept).
+/// Serves a connection after [`websocket::accept`](crate::websocket::accept_upgrade).
 pub struct WebSocketSession {
     pub(super) message_bytes_max: usize,
     pub(super) respond: Box<dyn FnOnce(HttpBody) -> FutureBody + Send>,

@@ -8,13 +8,13 @@
 //! 1. The connection's task reads into a per-thread buffer. `http2` parses frames (`frames`) and headers
 //!    (`hpack`, `head`), looks up the method (`routes`) and reports events to `connection`, which extracts
 //!    the message (`framing`).
-//! 2. [`Service::unary`] gets the message and a [`ReplySink`] and adds a command for the core thread to the [`Turn`].
+//! 2. [`Service::handle_unary`] gets the message and a [`ReplySink`] and adds a command for the core thread to the [`Turn`].
 //!    After the last request of the turn, [`Service::end_turn`] sends all commands.
 //! 3. The core thread answers a batch of requests: each [`ReplySink::send`] adds to the connection's queue
 //!    (`completion`), the first of them wakes its task.
 //! 4. The task takes the whole queue, writes headers, messages and trailers into one outbox, and flushes once.
 //!
-//! A linearizable range differs in step 3: the core thread calls [`ReplySink::run`], and the read runs in
+//! A linearizable range differs in step 3: the core thread calls [`ReplySink::send_deferred`], and the read runs in
 //! step 4. A streaming call sends replies through a [`StreamSink`] and receives requests through a
 //! [`RequestStream`].
 //!

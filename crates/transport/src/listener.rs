@@ -14,7 +14,7 @@ use super::{HttpHandler, ListenerConfig, Service, SocketAddress};
 /// The kernel caps this at `net.core.somaxconn`, the value that Go uses.
 const BACKLOG: u32 = 4096;
 
-/// A bound socket. Connections wait in its backlog until a [`Server`](super::Server) accepts them.
+/// A bound socket. Connections wait in its backlog until a [`Server`](super::TransportServer) accepts them.
 pub struct Listener {
     bound: ListeningSocket,
     pub(super) config: ListenerConfig,

@@ -63,7 +63,7 @@ impl ReplySink {
     }
 
     /// Runs `work` now and replies with its result, or falls back to [`ReplySink::send_deferred`] if the client has too
-    /// many unread replies. Use only for short work, directly in [`Service::unary`](super::Service::unary).
+    /// many unread replies. Use only for short work, directly in [`Service::unary`](super::Service::handle_unary).
     pub fn send_inline_or_defer(
         mut self,
         work: impl FnOnce() -> Result<ReplyBody, Status> + Send + 'static,

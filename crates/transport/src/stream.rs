@@ -1,7 +1,7 @@
 //! Reply queues of streaming calls, with backpressure for slow readers.
 //!
 //! A [`StreamSink`] never rejects a reply. Instead, the service stays within [`StreamSink::capacity`] and then
-//! waits for [`RequestStream::capacity`](super::RequestStream::capacity). So a client that opens a watch and never
+//! waits for [`RequestStream::on_send_capacity`](super::RequestStream::on_send_capacity). So a client that opens a watch and never
 //! reads costs at most [`STREAM_QUEUED_BYTES_MAX`] plus one message.
 
 use std::collections::VecDeque;
@@ -259,7 +259,7 @@ impl StreamSink {
     }
 
     /// Returns the free space in the queue. After the queue has been full,
-    /// [`RequestStream::capacity`](super::RequestStream::capacity) is called when half of it is free.
+    /// [`RequestStream::on_send_capacity`](super::RequestStream::on_send_capacity) is called when half of it is free.
     #[must_use]
     pub fn capacity(&self) -> SendCapacity {
         let mut outbox = self.inner.state.lock();

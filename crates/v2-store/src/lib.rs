@@ -1,9 +1,9 @@
 //! The tree of etcd's v2 API, stored in v3 keys.
 //!
 //! The tree consists of [`V2Node`]s: files and directories. Clients' nodes are below `/1`, users and roles below `/2`.
-//! Every successful [`Write`] takes the next *index* and leaves one [`Event`].
+//! Every successful [`V2Write`] takes the next *index* and leaves one [`V2Event`].
 //!
-//! A [`V2Tree`] reads that state from keys ([`layout`]). A [`Batch`] runs writes on top of it and returns the keys to
+//! A [`V2Tree`] reads that state from keys ([`layout`]). A [`V2WriteBatch`] runs writes on top of it and returns the keys to
 //! change. The server commits them as a v3 transaction; a [`LegacyStore`] applies them to a map in memory.
 //!
 //! Source: etcd v3.4.23, `etcdserver/api/v2store`.

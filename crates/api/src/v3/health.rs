@@ -22,7 +22,7 @@ pub(super) struct GrpcHealthService(Arc<Mutex<GrpcHealthState>>);
 
 #[derive(Default)]
 struct GrpcHealthState {
-    /// The number of [`NotServing`] guards.
+    /// The number of [`NotServingGuard`] guards.
     pauses: usize,
     watchers: HashMap<u64, StreamSink>,
     next_watcher: u64,

@@ -1,6 +1,6 @@
 //! The gRPC services of etcd, version 3.
 //!
-//! A service decodes and validates a request, passes it to the [`Member`] and encodes the result. It makes no
+//! A service decodes and validates a request, passes it to the [`MemberHandle`] and encodes the result. It makes no
 //! replicated decisions and never blocks: responses go through the transport's sinks.
 
 mod access;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::frame::{self, FrameHeader};
+use super::frame::{self, ReceivedFrameHeader};
 use super::hpack::{self, ResponseHeaderDecoder, ResponseStatus};
 use super::writer::FrameWriter;
 
@@ -100,7 +100,7 @@ impl FrameReader {
         outbox: &mut FrameWriter,
         on_event: &mut impl FnMut(ConnectionEvent<'_>, &mut FrameWriter) -> Result<()>,
     ) -> Result<()> {
-        while let Some(header) = FrameHeader::read(&bytes[self.start..self.end]) {
+        while let Some(header) = ReceivedFrameHeader::read(&bytes[self.start..self.end]) {
             ensure!(
                 header.payload_bytes <= frame::PAYLOAD_BYTES_MAX,
                 "frame of {} bytes exceeds the limit of {}",
@@ -120,7 +120,7 @@ impl FrameReader {
 
     fn handle_frame(
         &mut self,
-        header: FrameHeader,
+        header: ReceivedFrameHeader,
         payload: &[u8],
         outbox: &mut FrameWriter,
         on_event: &mut impl FnMut(ConnectionEvent<'_>, &mut FrameWriter) -> Result<()>,
@@ -284,12 +284,12 @@ fn read_u32(payload: &[u8]) -> Result<u32> {
 mod tests {
     use std::net::SocketAddr;
 
-    use super::super::frame::{self, FrameHeader};
+    use super::super::frame::{self, ReceivedFrameHeader};
     use super::super::writer::FrameWriter;
     use super::{ConnectionEvent, FrameReader};
 
     fn write_frame(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Vec<u8>) {
-        let header = FrameHeader {
+        let header = ReceivedFrameHeader {
             payload_bytes: payload.len(),
             kind,
             flags,

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::encoding::{Base64Bytes, LIST_BYTES_MAX, to_base64};
 use super::workers::SCAN_STEP;
-use crate::span::{KeySpan, KeySpanSet};
+use crate::span::{KeyInterval, KeySpanSet};
 use crate::viewer::{Viewer, to_dashboard_status};
 
 const PAGE_CHILDREN_MAX: usize = 200;
@@ -65,7 +65,7 @@ impl KeyListPage {
             "children": self.children,
             "next": next.map(to_base64),
             "total": count_keys(view, spans),
-            "remaining": next.map_or(0, |next| count_keys(view, &spans.intersect(&KeySpan::starting_at(next)))),
+            "remaining": next.map_or(0, |next| count_keys(view, &spans.intersect(&KeyInterval::starting_at(next)))),
         })
     }
 }
@@ -74,9 +74,9 @@ impl KeyListPage {
 pub(crate) fn list_folder(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
-        viewer.readable_key_spans(&KeySpan::prefix(&query.prefix.0))?,
+        viewer.readable_key_spans(&KeyInterval::prefix(&query.prefix.0))?,
     );
-    let rest = spans.intersect(&KeySpan::starting_at(&query.from.0));
+    let rest = spans.intersect(&KeyInterval::starting_at(&query.from.0));
     let mut page = KeyListPage::default();
     for child in folder_children(view, rest, query.prefix.0.len(), &query.separator.0) {
         if page.is_full() {
@@ -86,7 +86,7 @@ pub(crate) fn list_folder(viewer: &Viewer, query: &KeyListQuery) -> Result<Value
             page.push(
                 &child.key,
                 "count",
-                count_keys(view, &spans.intersect(&KeySpan::prefix(&child.key))),
+                count_keys(view, &spans.intersect(&KeyInterval::prefix(&child.key))),
             );
         } else {
             page.push(&child.key, "modified", child.modified);
@@ -99,11 +99,11 @@ pub(crate) fn list_folder(viewer: &Viewer, query: &KeyListQuery) -> Result<Value
 pub(crate) fn search(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
-        viewer.readable_key_spans(&KeySpan::prefix(&query.prefix.0))?,
+        viewer.readable_key_spans(&KeyInterval::prefix(&query.prefix.0))?,
     );
     let (mut page, started) = (KeyListPage::default(), Instant::now());
     for span in spans
-        .intersect(&KeySpan::starting_at(&query.from.0))
+        .intersect(&KeyInterval::starting_at(&query.from.0))
         .ranges()
     {
         for (key, change) in view.live_keys(&span.interval()) {
@@ -123,13 +123,13 @@ pub(crate) fn search(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Sta
 pub(crate) fn largest_folders(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
-        viewer.readable_key_spans(&KeySpan::prefix(b""))?,
+        viewer.readable_key_spans(&KeyInterval::prefix(b""))?,
     );
     let started = Instant::now();
     let folders_in = |prefix: &[u8]| -> Vec<Bytes> {
         folder_children(
             view,
-            spans.intersect(&KeySpan::prefix(prefix)),
+            spans.intersect(&KeyInterval::prefix(prefix)),
             prefix.len(),
             &query.separator.0,
         )
@@ -148,7 +148,7 @@ pub(crate) fn largest_folders(viewer: &Viewer, query: &KeyListQuery) -> Result<V
     }
     let mut sized = Vec::new();
     for folder in folders {
-        let inside = spans.intersect(&KeySpan::prefix(&folder));
+        let inside = spans.intersect(&KeyInterval::prefix(&folder));
         let keys = count_keys(view, &inside);
         sized.push((
             Reverse(keys * mean_pair_bytes(view, &inside)?),
@@ -191,11 +191,11 @@ fn folder_children(
         let position = find_subslice(&key[prefix_bytes..], separator);
         let covered = if let Some(position) = position {
             key.truncate(prefix_bytes + position + separator.len());
-            KeySpan::prefix(&key)
+            KeyInterval::prefix(&key)
         } else {
-            KeySpan::single_key(&key)
+            KeyInterval::single_key(&key)
         };
-        rest = rest.intersect(&KeySpan::starting_at(&covered.end));
+        rest = rest.intersect(&KeyInterval::starting_at(&covered.end));
         Some(KeyTreeChild {
             key,
             is_folder: position.is_some(),

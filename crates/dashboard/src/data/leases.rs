@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::encoding::{Base64Bytes, EXCERPT_BYTES_MAX, format_lease_id, record_to_json, to_base64};
 use super::workers::SerialReadWorker;
-use crate::span::KeySpan;
+use crate::span::KeyInterval;
 use crate::viewer::{LEADER_TIMEOUT, Viewer, to_dashboard_status};
 
 const PAGE_LEASES_MAX: usize = 100;
@@ -61,7 +61,7 @@ pub(crate) async fn list(viewer: &Viewer, query: LeaseQuery) -> Result<Value, St
         found.collect()
     })
     .await?;
-    let readable = viewer.readable_key_spans(&KeySpan::prefix(b"")).ok();
+    let readable = viewer.readable_key_spans(&KeyInterval::prefix(b"")).ok();
     let rows = grants.into_iter().map(|(id, granted, mut keys)| {
         keys.retain(|key| readable.as_ref().is_some_and(|spans| spans.contains(key)));
         json!({
@@ -131,12 +131,12 @@ fn read_lock_queues(
 ) -> Result<Vec<(LeaseId, Value)>, Status> {
     let (view, readable) = (
         &viewer.view.keys,
-        viewer.readable_key_spans(&KeySpan::prefix(b""))?,
+        viewer.readable_key_spans(&KeyInterval::prefix(b""))?,
     );
     // A partially readable queue could show the wrong holder.
     let spans = prefixes
         .iter()
-        .map(|prefix| KeySpan::prefix(prefix))
+        .map(|prefix| KeyInterval::prefix(prefix))
         .filter(|span| readable.intersect(span).ranges().first() == Some(span));
     let mut locks = Vec::new();
     for span in spans.take(LOCKS_MAX) {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::encoding::{Base64Bytes, EXCERPT_BYTES_MAX, LIST_BYTES_MAX, record_to_json};
 use super::workers::SCAN_STEP;
-use crate::span::KeySpan;
+use crate::span::KeyInterval;
 use crate::viewer::{Viewer, to_dashboard_status};
 
 /// Larger values are complete only in a download.
@@ -37,7 +37,7 @@ pub(crate) struct ValueQuery {
 }
 
 pub(crate) fn read_value(viewer: &Viewer, query: &ValueQuery) -> Result<Value, Status> {
-    viewer.readable_key_spans(&KeySpan::single_key(&query.key.0))?;
+    viewer.readable_key_spans(&KeyInterval::single_key(&query.key.0))?;
     let (view, key) = (&viewer.view.keys, &query.key.0);
     // A compaction keeps the value that was current then, although the revision that wrote it can no longer be read.
     let compacted = view.compact_revision();
@@ -57,7 +57,7 @@ pub(crate) fn read_value(viewer: &Viewer, query: &ValueQuery) -> Result<Value, S
 
 /// One page of a key's changes, from a revision backwards.
 pub(crate) fn key_history(viewer: &Viewer, query: &ValueQuery) -> Result<Value, Status> {
-    viewer.readable_key_spans(&KeySpan::single_key(&query.key.0))?;
+    viewer.readable_key_spans(&KeyInterval::single_key(&query.key.0))?;
     let view = &viewer.view.keys;
     let up_to = view
         .resolve_read_revision(query.revision)
@@ -83,7 +83,7 @@ pub(crate) fn key_history(viewer: &Viewer, query: &ValueQuery) -> Result<Value, 
 pub(crate) fn poll_events(viewer: &Viewer, query: &ValueQuery) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
-        viewer.readable_key_spans(&KeySpan::prefix(&query.key.0))?,
+        viewer.readable_key_spans(&KeyInterval::prefix(&query.key.0))?,
     );
     let mut next = if query.revision > 0 {
         query.revision

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio_rustls::TlsConnector;
 
-use crate::requests::{self, EncodedRequest, rpc};
+use crate::requests::{self, RpcUnderTest, rpc};
 
 pub(crate) const OK: &str = "ok";
 pub(crate) const DENIED: &str = "code 7: etcdserver: permission denied";
@@ -111,7 +111,7 @@ impl AuthClient {
         }
     }
 
-    pub(crate) async fn send(&self, request: &EncodedRequest) -> RawGrpcStream {
+    pub(crate) async fn send(&self, request: &RpcUnderTest) -> RawGrpcStream {
         let token = (!self.token.is_empty()).then_some((self.header, self.token.as_str()));
         let stream = self
             .connection
@@ -127,28 +127,28 @@ impl AuthClient {
     }
 
     /// Sends a request without waiting for the response.
-    pub(crate) fn start_call(&self, request: &EncodedRequest) -> RawGrpcStream {
+    pub(crate) fn start_call(&self, request: &RpcUnderTest) -> RawGrpcStream {
         RUNTIME.block_on(self.send(request))
     }
 
     /// Returns the first response. Panics if the call fails.
     #[track_caller]
-    pub(crate) fn expect_response<A: Message + Default>(&self, request: EncodedRequest) -> A {
+    pub(crate) fn expect_response<A: Message + Default>(&self, request: RpcUnderTest) -> A {
         next_response(&mut self.start_call(&request)).expect(&request.description)
     }
 
     #[track_caller]
-    pub(crate) fn assert_ok(&self, request: EncodedRequest) {
+    pub(crate) fn assert_ok(&self, request: RpcUnderTest) {
         assert_eq!(self.call_status(&request), OK, "{}", request.description);
     }
 
     /// Returns [`OK`], the code and text of the error, or the reason why a watcher was refused.
-    pub(crate) fn call_status(&self, request: &EncodedRequest) -> String {
+    pub(crate) fn call_status(&self, request: &RpcUnderTest) -> String {
         read_call_status(request, &mut self.start_call(request))
     }
 }
 
-pub(crate) fn read_call_status(request: &EncodedRequest, stream: &mut RawGrpcStream) -> String {
+pub(crate) fn read_call_status(request: &RpcUnderTest, stream: &mut RawGrpcStream) -> String {
     let refusal = match request.method.ends_with("Watch/Watch") {
         true => {
             next_response(stream).map(|it: WatchResponse| it.canceled.then_some(it.cancel_reason))

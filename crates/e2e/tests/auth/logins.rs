@@ -16,7 +16,7 @@ use crate::requests::*;
 
 on_each_server!(password_change_user_deletion_and_auth_disable_revoke_tokens);
 
-fn status_request() -> EncodedRequest {
+fn status_request() -> RpcUnderTest {
     rpc("Maintenance/Status", ())
 }
 

@@ -155,7 +155,7 @@ fn reset_keys(root: &AuthClient) {
 }
 
 /// Only the last of these requests changes users or members, so tokens stay valid.
-fn requests_for_every_rpc(caller: &str) -> Vec<EncodedRequest> {
+fn requests_for_every_rpc(caller: &str) -> Vec<RpcUnderTest> {
     [
         key_requests(),
         lock_and_election_requests(),
@@ -168,7 +168,7 @@ fn requests_for_every_rpc(caller: &str) -> Vec<EncodedRequest> {
     .collect()
 }
 
-fn key_requests() -> Vec<EncodedRequest> {
+fn key_requests() -> Vec<RpcUnderTest> {
     let mut all = vec![put(""), range("", ""), watch("", "")];
     let in_txn = |operation| rpc("KV/Txn", txn_with_failure_op(operation));
     for (key, end) in [
@@ -226,7 +226,7 @@ fn key_requests() -> Vec<EncodedRequest> {
     all
 }
 
-fn lock_and_election_requests() -> Vec<EncodedRequest> {
+fn lock_and_election_requests() -> Vec<RpcUnderTest> {
     let lease = LEASES[2];
     let leader = Some(election::LeaderKey {
         name: bytes("/app/x"),
@@ -263,7 +263,7 @@ fn lock_and_election_requests() -> Vec<EncodedRequest> {
     ]
 }
 
-fn lease_requests() -> Vec<EncodedRequest> {
+fn lease_requests() -> Vec<RpcUnderTest> {
     let mut all = vec![grant_lease(0, 3600), rpc("Lease/LeaseLeases", ())];
     for id in LEASES.into_iter().chain([404]) {
         all.extend([
@@ -276,7 +276,7 @@ fn lease_requests() -> Vec<EncodedRequest> {
     all
 }
 
-fn cluster_requests() -> Vec<EncodedRequest> {
+fn cluster_requests() -> Vec<RpcUnderTest> {
     // The URL that the member advertises, so it cannot be added again.
     let peer_ur_ls = vec!["http://localhost:2380".to_owned()];
     let disarm = pb::AlarmRequest {
@@ -325,7 +325,7 @@ fn cluster_requests() -> Vec<EncodedRequest> {
     all
 }
 
-fn auth_requests(caller: &str) -> Vec<EncodedRequest> {
+fn auth_requests(caller: &str) -> Vec<RpcUnderTest> {
     let mut all = vec![
         login("reader", PASSWORD),
         add_user("reader", Some(PASSWORD)),

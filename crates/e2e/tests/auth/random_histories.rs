@@ -60,7 +60,7 @@ fn random_changes_to_users_and_roles_match_etcd() {
     });
 }
 
-fn random_auth_request(rng: &mut TestRng) -> EncodedRequest {
+fn random_auth_request(rng: &mut TestRng) -> RpcUnderTest {
     let user = rng.pick(&["ann", "ann", "bob", "Żoë", "", "root"]);
     let role = rng.pick(&["red", "red", "blue", "", "root"]);
     let (key, end) = (

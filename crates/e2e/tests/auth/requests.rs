@@ -10,7 +10,7 @@ use kvorum_proto::v3lockpb::LockRequest;
 use prost::Message;
 
 /// A method and its encoded request.
-pub(crate) struct EncodedRequest {
+pub(crate) struct RpcUnderTest {
     pub(crate) method: String,
     pub(crate) message: Vec<u8>,
     /// For failure messages.
@@ -18,13 +18,13 @@ pub(crate) struct EncodedRequest {
 }
 
 /// `method` is either fully qualified or relative to `etcdserverpb`, like `KV/Put`.
-pub(crate) fn rpc(method: &str, message: impl Message + std::fmt::Debug) -> EncodedRequest {
+pub(crate) fn rpc(method: &str, message: impl Message + std::fmt::Debug) -> RpcUnderTest {
     let package = if method.contains('.') {
         ""
     } else {
         "etcdserverpb."
     };
-    EncodedRequest {
+    RpcUnderTest {
         method: format!("{package}{method}"),
         message: message.encode_to_vec(),
         description: format!("{method} {message:?}"),
@@ -70,15 +70,15 @@ pub(crate) fn txn_with_failure_op(operation: Operation) -> pb::TxnRequest {
     }
 }
 
-pub(crate) fn put(key: &str) -> EncodedRequest {
+pub(crate) fn put(key: &str) -> RpcUnderTest {
     put_with_lease(key, 0)
 }
 
-pub(crate) fn put_with_lease(key: &str, lease: i64) -> EncodedRequest {
+pub(crate) fn put_with_lease(key: &str, lease: i64) -> RpcUnderTest {
     rpc("KV/Put", put_request(key, lease, false))
 }
 
-pub(crate) fn range(key: &str, end: &str) -> EncodedRequest {
+pub(crate) fn range(key: &str, end: &str) -> RpcUnderTest {
     rpc("KV/Range", range_request(key, end))
 }
 
@@ -93,30 +93,30 @@ pub(crate) fn watch_request(key: &str, end: &str) -> pb::WatchRequest {
     }
 }
 
-pub(crate) fn watch(key: &str, end: &str) -> EncodedRequest {
+pub(crate) fn watch(key: &str, end: &str) -> RpcUnderTest {
     rpc("Watch/Watch", watch_request(key, end))
 }
 
-pub(crate) fn grant_lease(id: i64, ttl: i64) -> EncodedRequest {
+pub(crate) fn grant_lease(id: i64, ttl: i64) -> RpcUnderTest {
     rpc("Lease/LeaseGrant", pb::LeaseGrantRequest { id, ttl })
 }
 
-pub(crate) fn revoke_lease(id: i64) -> EncodedRequest {
+pub(crate) fn revoke_lease(id: i64) -> RpcUnderTest {
     rpc("Lease/LeaseRevoke", pb::LeaseRevokeRequest { id })
 }
 
-pub(crate) fn keep_alive(id: i64) -> EncodedRequest {
+pub(crate) fn keep_alive(id: i64) -> RpcUnderTest {
     rpc("Lease/LeaseKeepAlive", pb::LeaseKeepAliveRequest { id })
 }
 
-pub(crate) fn time_to_live(id: i64, keys: bool) -> EncodedRequest {
+pub(crate) fn time_to_live(id: i64, keys: bool) -> RpcUnderTest {
     rpc(
         "Lease/LeaseTimeToLive",
         pb::LeaseTimeToLiveRequest { id, keys },
     )
 }
 
-pub(crate) fn lock(name: &str, lease: i64) -> EncodedRequest {
+pub(crate) fn lock(name: &str, lease: i64) -> RpcUnderTest {
     rpc(
         "v3lockpb.Lock/Lock",
         LockRequest {
@@ -127,11 +127,11 @@ pub(crate) fn lock(name: &str, lease: i64) -> EncodedRequest {
 }
 
 /// A method of the Auth service whose request is only a name, in field 1.
-pub(crate) fn auth_rpc_with_name(method: &str, name: &str) -> EncodedRequest {
+pub(crate) fn auth_rpc_with_name(method: &str, name: &str) -> RpcUnderTest {
     rpc(&format!("Auth/{method}"), name.to_owned())
 }
 
-pub(crate) fn login(name: &str, password: &str) -> EncodedRequest {
+pub(crate) fn login(name: &str, password: &str) -> RpcUnderTest {
     let (name, password) = (name.to_owned(), password.to_owned());
     rpc(
         "Auth/Authenticate",
@@ -139,7 +139,7 @@ pub(crate) fn login(name: &str, password: &str) -> EncodedRequest {
     )
 }
 
-pub(crate) fn add_user(name: &str, password: Option<&str>) -> EncodedRequest {
+pub(crate) fn add_user(name: &str, password: Option<&str>) -> RpcUnderTest {
     let request = pb::AuthUserAddRequest {
         name: name.to_owned(),
         password: password.unwrap_or_default().to_owned(),
@@ -151,7 +151,7 @@ pub(crate) fn add_user(name: &str, password: Option<&str>) -> EncodedRequest {
     rpc("Auth/UserAdd", request)
 }
 
-pub(crate) fn change_password(name: &str, password: &str, hash: &str) -> EncodedRequest {
+pub(crate) fn change_password(name: &str, password: &str, hash: &str) -> RpcUnderTest {
     let [name, password, hashed_password] = [name, password, hash].map(str::to_owned);
     rpc(
         "Auth/UserChangePassword",
@@ -163,7 +163,7 @@ pub(crate) fn change_password(name: &str, password: &str, hash: &str) -> Encoded
     )
 }
 
-pub(crate) fn grant_role(user: &str, role: &str) -> EncodedRequest {
+pub(crate) fn grant_role(user: &str, role: &str) -> RpcUnderTest {
     let (user, role) = (user.to_owned(), role.to_owned());
     rpc(
         "Auth/UserGrantRole",
@@ -171,7 +171,7 @@ pub(crate) fn grant_role(user: &str, role: &str) -> EncodedRequest {
     )
 }
 
-pub(crate) fn revoke_role(user: &str, role: &str) -> EncodedRequest {
+pub(crate) fn revoke_role(user: &str, role: &str) -> RpcUnderTest {
     let (name, role) = (user.to_owned(), role.to_owned());
     rpc(
         "Auth/UserRevokeRole",
@@ -179,7 +179,7 @@ pub(crate) fn revoke_role(user: &str, role: &str) -> EncodedRequest {
     )
 }
 
-pub(crate) fn grant_permission(role: &str, kind: Type, key: &str, end: &str) -> EncodedRequest {
+pub(crate) fn grant_permission(role: &str, kind: Type, key: &str, end: &str) -> RpcUnderTest {
     let perm = Some(Permission {
         perm_type: kind as i32,
         key: bytes(key),
@@ -192,7 +192,7 @@ pub(crate) fn grant_permission(role: &str, kind: Type, key: &str, end: &str) -> 
     )
 }
 
-pub(crate) fn revoke_permission(role: &str, key: &str, end: &str) -> EncodedRequest {
+pub(crate) fn revoke_permission(role: &str, key: &str, end: &str) -> RpcUnderTest {
     let (role, key, range_end) = (role.to_owned(), bytes(key), bytes(end));
     rpc(
         "Auth/RoleRevokePermission",

@@ -30,7 +30,7 @@ pub(super) enum TokenKind {
     Null,
 }
 
-/// A pull parser. After an opening bracket, call [`JsonParser::key`] or [`JsonParser::element`] until it returns `None`.
+/// A pull parser. After an opening bracket, call [`JsonParser::next_key`] or [`JsonParser::next_element`] until it returns `None`.
 pub(super) struct JsonParser<'a> {
     text: &'a [u8],
     offset: usize,

@@ -48,7 +48,7 @@ impl JsonObjectSplitter {
         None
     }
 
-    /// The start of an incomplete object, after [`JsonObjectSplitter::take`] has returned `None`.
+    /// The start of an incomplete object, after [`JsonObjectSplitter::next_object`] has returned `None`.
     pub(crate) fn incomplete_object(&self) -> &[u8] {
         &self.buffer
     }

@@ -58,7 +58,7 @@ pub enum ApplyEffect {
         /// The new version.
         to: Version,
     },
-    /// A compaction took effect. [`super::Input::CompactStep`] removes its records.
+    /// A compaction took effect. [`super::ApplyInput::CompactStep`] removes its records.
     CompactionScheduled {
         /// The compacted revision.
         revision: i64,

@@ -175,7 +175,7 @@ pub(super) fn apply_txn(
 }
 
 /// Serves a read-only transaction from a view, bypassing the log. The request must have passed
-/// [`crate::validate::txn`] and [`crate::validate::txn_route`].
+/// [`crate::check::txn`] and [`crate::check::txn_route`].
 ///
 /// # Errors
 /// If a range asks for a compacted or future revision, or a value is corrupt.

@@ -113,11 +113,11 @@ impl<'a> BackendEncoder<'a> {
         Ok(blob.map(Bytes::from))
     }
 
-    /// Like [`BackendEncoder::blob`], but reuses the allocation of `buffer`.
+    /// Like [`BackendEncoder::next_chunk`], but reuses the allocation of `buffer`.
     ///
     /// # Errors
     ///
-    /// As [`BackendEncoder::blob`].
+    /// As [`BackendEncoder::next_chunk`].
     pub fn next_chunk_with_buffer(
         &mut self,
         bytes: usize,

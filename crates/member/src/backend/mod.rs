@@ -101,7 +101,7 @@ pub enum BackendItem {
     },
 }
 
-/// Like [`Item`], but borrows key records instead of copying them.
+/// Like [`BackendItem`], but borrows key records instead of copying them.
 #[derive(Clone, Debug)]
 pub(crate) enum BorrowedItem<'a> {
     Item(BackendItem),
@@ -112,7 +112,7 @@ pub(crate) enum BorrowedItem<'a> {
     },
 }
 
-/// The size of an [`Item`].
+/// The size of an [`BackendItem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ItemLength {
     Bucket(&'static [u8]),

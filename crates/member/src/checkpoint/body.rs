@@ -1,7 +1,7 @@
 //! The body of a manifest: the store's metadata, all buckets of etcd's database except `key`, and cached
 //! segment hashes.
 //!
-//! The buckets go through [`BackendExport`] and [`Imported`], so anything added to snapshots is checkpointed too.
+//! The buckets go through [`BackendExport`] and [`BackendMetadata`], so anything added to snapshots is checkpointed too.
 //! See `docs/formats/checkpoint.md` for the format.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Cluster membership and versions.
 //!
 //! - [`Membership`]: the current members and the removed IDs. Changes only through the log.
-//! - [`Member`]: one member, and its JSON encoding in log entries.
+//! - [`ClusterMember`]: one member, and its JSON encoding in log entries.
 //! - [`identity`]: how IDs are computed.
 //! - [`Version`]: the cluster version and the rules for downgrades.
 

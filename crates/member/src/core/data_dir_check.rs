@@ -12,7 +12,7 @@ impl Core {
     /// lists this member as unstarted. Returns whether the shell must query the peers. `name` and `urls` are
     /// fallbacks for the replacement instructions.
     ///
-    /// [`CoreInput::PeerRecord`]: super::Input::PeerRecord
+    /// [`CoreInput::PeerRecord`]: super::CoreInput::PeerRecord
     pub fn require_peer_records(&mut self, name: &str, urls: &[String]) -> bool {
         name.clone_into(&mut self.own_name);
         self.own_urls = urls.to_vec();
@@ -22,7 +22,7 @@ impl Core {
     /// Blocks a peer's entries until [`CoreInput::History`] reports that the logs were compared. Returns whether
     /// the shell must compare them.
     ///
-    /// [`CoreInput::History`]: super::Input::History
+    /// [`CoreInput::History`]: super::CoreInput::History
     pub fn require_history_check(&mut self) -> bool {
         self.consensus.require_history_check()
     }

@@ -172,7 +172,7 @@ impl Core {
         }
     }
 
-    /// Whether the lease deadlines have work because time has passed. True once per moment, so that [`Core::run`] ends.
+    /// Whether the lease deadlines have work because time has passed. True once per moment, so that [`Core::run_until_idle`] ends.
     pub(super) fn lease_is_due(&self, now: Moment) -> bool {
         let due = self
             .lease

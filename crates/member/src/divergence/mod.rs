@@ -1,7 +1,7 @@
 //! Finds the log entry at which members diverged, and the member that is wrong.
 //!
 //! Apply records a digest of each entry's result in a [`DigestHistory`]. The [`DivergenceAudit`] compares spans of it with the
-//! peers, bisects a span that differs, and lets the voters decide ([`tally`]). `docs/design/digest.md`
+//! peers, bisects a span that differs, and lets the voters decide ([`tally_votes`]). `docs/design/digest.md`
 //! explains what the digest covers, and why healthy members never differ.
 
 mod audit;

@@ -50,7 +50,7 @@ pub(super) fn reconcile_with_v2_store(database: &Membership, store: &Membership)
 ///
 /// # Errors
 ///
-/// [`StoreError`] if a correction is needed and the snapshot's v2 store is corrupt.
+/// [`V2StoreError`] if a correction is needed and the snapshot's v2 store is corrupt.
 pub fn corrected_members(
     database: &Membership,
     snapshot: &Snapshot,

@@ -78,7 +78,7 @@ fn decode_snap_file(file: Bytes) -> Result<(Arc<LegacyStore>, Membership), SnapF
 ///
 /// # Errors
 ///
-/// [`StoreError`] if the store is damaged.
+/// [`V2StoreError`] if the store is damaged.
 pub fn receive_v2_data(
     state: &mut Apply,
     received: &Snapshot,

@@ -4,7 +4,7 @@
 //! reference count shows that a snapshot shares it, so a batch of writes copies each node at most once.
 //! Copies reuse the memory of retired nodes (see `node_pool`).
 //!
-//! A node's keys ([`Keys`]) are reference-counted separately and copied only when the key set changes. Byte
+//! A node's keys ([`KeyList`]) are reference-counted separately and copied only when the key set changes. Byte
 //! keys are prefix-compressed (see `packed`), and separators are as short as possible.
 //!
 //! Inner nodes store each child's entry count and total weight ([`Weighted`]), so counting any range takes two

@@ -11,7 +11,7 @@
 //! - Most keys have one change, stored inline in the index leaf in 32 bytes.
 //! - A few changes are stored in an immutable array. Up to two plain overwrites follow inline as deltas (a
 //!   [`InlineDeltas`]), so only every third change replaces the array.
-//! - Longer histories use a [`Chunk`] with spare capacity, so most writes to a hot key do not allocate.
+//! - Longer histories use a [`HistoryChunk`] with spare capacity, so most writes to a hot key do not allocate.
 //!
 //! Full chunks of the largest size move into a tree, so writes stay cheap even after a million changes.
 //!

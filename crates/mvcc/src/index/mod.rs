@@ -1,6 +1,6 @@
 //! The key index: every key with its history, in key order.
 //!
-//! A [`History`] holds all changes of a key that the store still keeps. Keys whose newest change is
+//! A [`KeyHistory`] holds all changes of a key that the store still keeps. Keys whose newest change is
 //! not a tombstone are *live* and weigh 1 in the tree, so live keys of an interval are counted
 //! without visiting them.
 

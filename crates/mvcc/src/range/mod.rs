@@ -72,7 +72,7 @@ pub enum RangeError {
 }
 
 impl View {
-    /// Number of pairs of an interval, at a revision as in [`View::readable`].
+    /// Number of pairs of an interval, at a revision as in [`View::resolve_read_revision`].
     ///
     /// # Errors
     ///

@@ -40,7 +40,7 @@ mod cancel_reasons {
 
 /// All watchers of a member. See the module documentation for the design and invariants.
 ///
-/// [`WatchHub::step`] handles an input, [`WatchHub::poll`] does bounded background work,
+/// [`WatchHub::step`] handles an input, [`WatchHub::catch_up`] does bounded background work,
 /// [`WatchHub::take_output`] returns the results, and [`WatchHub::next_deadline`] says when an
 /// [`WatchHubInput::Tick`] is due.
 #[derive(Debug)]

@@ -29,7 +29,7 @@ pub(super) const PAGE_BOUNDS: HistoryPageLimits = HistoryPageLimits {
 
 impl WatchHub {
     /// Delivers the batches that directly follow the live revision. Any other is a duplicate or comes after a
-    /// gap, in which case [`WatchHub::poll`] reads it from the history.
+    /// gap, in which case [`WatchHub::catch_up`] reads it from the history.
     pub(super) fn handle_event_batches(&mut self, batches: &[EventBatch], view: View) {
         self.update_view_if_newer(view);
         for batch in batches {

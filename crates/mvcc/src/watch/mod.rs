@@ -8,7 +8,7 @@
 //! - A **synced** watcher has seen everything up to the live revision and shares the hub's cursor. A new
 //!   revision touches only the watchers that match its keys.
 //! - A watcher is **lagging** if it starts in the past or an event found its stream's window full. It then
-//!   has its own cursor, and [`WatchHub::poll`] serves it from the history until it is synced.
+//!   has its own cursor, and [`WatchHub::catch_up`] serves it from the history until it is synced.
 //!
 //! A slow client therefore costs only its cursors and delays nobody.
 //!

@@ -24,7 +24,7 @@ pub(super) enum LeaderPresence {
 }
 
 impl WatchHub {
-    /// Returns when the next [`super::Input::Tick`] is due, or `None` if no timer is set.
+    /// Returns when the next [`super::WatchHubInput::Tick`] is due, or `None` if no timer is set.
     pub fn next_deadline(&self) -> Option<Moment> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let leader = match self.leader {

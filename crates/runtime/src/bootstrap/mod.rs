@@ -85,7 +85,7 @@ pub struct BootstrappedMember {
     /// When joining, the peers to contact until the membership is known from the log.
     pub initial_peers: BTreeMap<MemberId, Vec<String>>,
     /// This member as configured by its flags, if peers must still confirm that it has not run before. See
-    /// [`Core::begin_first_start_check`].
+    /// [`Core::require_peer_records`].
     pub first_start: Option<ClusterMember>,
     /// Runs latency-critical WAL jobs.
     pub executor: WalExecutor<OsVfs>,

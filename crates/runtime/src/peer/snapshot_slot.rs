@@ -97,7 +97,7 @@ impl SnapshotReceivePermit {
         *self.shared.lock_transfer() = None;
     }
 
-    /// Keeps the slot occupied until [`IncomingSnapshotSlot::done`].
+    /// Keeps the slot occupied until [`IncomingSnapshotSlot::release_after_install`].
     pub(super) fn hold_slot_until_installed(mut self) {
         self.mark_fully_received();
         // Detach the permit so that dropping `self` does not release it.

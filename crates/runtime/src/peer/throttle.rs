@@ -25,7 +25,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Computes the delay before each chunk. Counts as background I/O while it exists.
 pub(super) struct SnapshotThrottle {
     started: Instant,
-    schedule: SendSchedule,
+    schedule: ThrottleSchedule,
     _background_io: BackgroundIoGuard,
 }
 
@@ -34,7 +34,7 @@ impl SnapshotThrottle {
         Self {
             started: Instant::now(),
             _background_io: latency.begin_background_io(),
-            schedule: SendSchedule::new(latency),
+            schedule: ThrottleSchedule::new(latency),
         }
     }
 
@@ -45,13 +45,13 @@ impl SnapshotThrottle {
 }
 
 /// The throttle's logic, with time as an input for testing.
-struct SendSchedule {
+struct ThrottleSchedule {
     pace: IoThrottle,
     bytes_since_adjustment: u64,
     next_send_at: Duration,
 }
 
-impl SendSchedule {
+impl ThrottleSchedule {
     fn new(latency: WalLatency) -> Self {
         Self {
             pace: IoThrottle::with_rate_bounds(latency, BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX),
@@ -91,7 +91,7 @@ mod tests {
         let latency = WalLatency::default();
         (0..100).for_each(|_| latency.record_write(Duration::from_micros(300)));
         let _work = latency.begin_background_io();
-        let mut schedule = SendSchedule::new(latency.clone());
+        let mut schedule = ThrottleSchedule::new(latency.clone());
         let mut now = Duration::ZERO;
         for _ in 0..bytes / CHUNK_BYTES {
             latency.record_write(wal_latency);
@@ -122,7 +122,7 @@ mod tests {
         let latency = WalLatency::default();
         (0..100).for_each(|_| latency.record_write(Duration::from_micros(300)));
         let _work = latency.begin_background_io();
-        let mut schedule = SendSchedule::new(latency.clone());
+        let mut schedule = ThrottleSchedule::new(latency.clone());
         let (mut now, mut group) = (Duration::ZERO, Duration::ZERO);
         for _ in 0..(256 << 20) / CHUNK_BYTES {
             // 200 WAL writes per second.
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn send_burst_after_a_stall_is_limited() {
-        let mut schedule = SendSchedule::new(WalLatency::default());
+        let mut schedule = ThrottleSchedule::new(WalLatency::default());
         let minute = Duration::from_secs(60);
         schedule.delay_before_sending(CHUNK_BYTES, Duration::ZERO);
         let paused: Duration = (0..256)

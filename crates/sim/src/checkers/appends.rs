@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::history::{KeyChange, RunHistory};
+use crate::history::{RecordedKeyChange, RunHistory};
 use crate::workload::appends::KEYS;
 use crate::workload::value_payload;
 
@@ -13,7 +13,7 @@ pub(super) fn check_append_only(history: &RunHistory) -> Result<(), String> {
     let mut lists: BTreeMap<&Bytes, &str> = BTreeMap::new();
     for (revision, (_, changes)) in &history.published {
         for change in changes.iter().filter(|change| is_list_key(change.key())) {
-            let KeyChange::Put(pair) = change else {
+            let RecordedKeyChange::Put(pair) = change else {
                 lists.remove(change.key());
                 continue;
             };

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::lease::LeaseHistoryIndex;
-use crate::history::{ClientRequest, ClientResponse, KeyChange, RequestOutcome, RunHistory};
+use crate::history::{
+    ClientRequest, ClientResponse, RecordedKeyChange, RequestOutcome, RunHistory,
+};
 
 /// The keys attached to each lease, replayed in revision order.
 #[derive(Default)]
@@ -30,14 +32,15 @@ pub(super) fn check_keys_deleted_with_lease(history: &RunHistory) -> Result<(), 
             let key = change.key();
             let before = attached.detach(key);
             match change {
-                KeyChange::Put(pair) if pair.lease != 0 => {
+                RecordedKeyChange::Put(pair) if pair.lease != 0 => {
                     attached
                         .attach(key, pair.lease)
                         .map_err(|details| format!("revision {revision}: {details}"))?;
                 }
-                KeyChange::Put(_) => {}
-                KeyChange::Delete(_) if known.client_may_have_deleted(key, *revision, *at) => {}
-                KeyChange::Delete(_) => ended.extend(before),
+                RecordedKeyChange::Put(_) => {}
+                RecordedKeyChange::Delete(_)
+                    if known.client_may_have_deleted(key, *revision, *at) => {}
+                RecordedKeyChange::Delete(_) => ended.extend(before),
             }
         }
         for lease in ended {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::history::{KeyChange, RunHistory};
+use crate::history::{RecordedKeyChange, RunHistory};
 use crate::workload::counters::{KEYS, parse_counter};
 
 /// Each write adds one to the previous value. A deleted counter restarts at zero.
@@ -15,7 +15,7 @@ pub(super) fn check_increments(history: &RunHistory) -> Result<(), String> {
             .iter()
             .filter(|it| it.key().starts_with(&[KEYS as u8]))
         {
-            let KeyChange::Put(pair) = change else {
+            let RecordedKeyChange::Put(pair) = change else {
                 counters.remove(change.key());
                 continue;
             };

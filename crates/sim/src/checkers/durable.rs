@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::history::{
-    ClientOperation, ClientRequest, ClientResponse, KeyChange, RequestOutcome, RunHistory, TxnWrite,
+    ClientOperation, ClientRequest, ClientResponse, RecordedKeyChange, RequestOutcome, RunHistory,
+    TxnWrite,
 };
 
 /// Revisions are contiguous, starting at 2.
@@ -34,7 +35,7 @@ pub(super) fn check_no_phantom_writes(history: &RunHistory) -> Result<(), String
     let mut used: BTreeMap<&Bytes, i64> = BTreeMap::new();
     for (revision, (_, changes)) in &history.published {
         for change in changes {
-            let KeyChange::Put(pair) = change else {
+            let RecordedKeyChange::Put(pair) = change else {
                 continue;
             };
             let Some(operation) = writers.get(&pair.value) else {
@@ -80,8 +81,8 @@ pub(super) fn check_no_lost_writes(history: &RunHistory) -> Result<(), String> {
         };
         for (key, value) in written_pairs(&operation.request) {
             let is_published = changes.iter().any(|change| match change {
-                KeyChange::Put(pair) => pair.key == *key && pair.value == *value,
-                KeyChange::Delete(_) => false,
+                RecordedKeyChange::Put(pair) => pair.key == *key && pair.value == *value,
+                RecordedKeyChange::Delete(_) => false,
             });
             if !is_published {
                 return Err(format!(
@@ -101,7 +102,9 @@ pub(super) fn check_no_lost_writes(history: &RunHistory) -> Result<(), String> {
         {
             let found = changes
                 .iter()
-                .filter(|change| matches!(change, KeyChange::Delete(key) if keys.contains(key)))
+                .filter(
+                    |change| matches!(change, RecordedKeyChange::Delete(key) if keys.contains(key)),
+                )
                 .count();
             if found as i64 != *deleted || found != changes.len() {
                 return Err(format!(

@@ -1,7 +1,7 @@
 //! Checks that only the oldest candidate of an election acts as its leader.
 
 use super::state::ModelStore;
-use crate::history::{KeyChange, KeySpan, RunHistory};
+use crate::history::{KeySpan, RecordedKeyChange, RunHistory};
 use crate::workload::elections::{CANDIDATES, PROCLAMATION_KEY};
 use crate::workload::value_payload;
 
@@ -14,7 +14,7 @@ pub(super) fn check_oldest_candidate_leads(history: &RunHistory) -> Result<(), S
     let mut state = ModelStore::new(history);
     for (revision, (_, changes)) in &history.published {
         for change in changes {
-            let KeyChange::Put(pair) = change else {
+            let RecordedKeyChange::Put(pair) = change else {
                 continue;
             };
             if pair.key != PROCLAMATION_KEY {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use kvorum_proto::ids::Moment;
 
 use crate::history::{
-    ClientOperation, ClientRequest, ClientResponse, KeyChange, RefusalReason, RequestOutcome,
-    RunHistory, TxnWrite,
+    ClientOperation, ClientRequest, ClientResponse, RecordedKeyChange, RefusalReason,
+    RequestOutcome, RunHistory, TxnWrite,
 };
 
 /// Tolerated drift of the member clock that measures a TTL, in parts per million.
@@ -176,11 +176,11 @@ pub(super) fn check_no_early_expiry(history: &RunHistory) -> Result<(), String> 
     for (revision, (at, changes)) in &history.published {
         for change in changes {
             let key = match change {
-                KeyChange::Put(pair) => {
+                RecordedKeyChange::Put(pair) => {
                     attached.insert(&pair.key, pair.lease);
                     continue;
                 }
-                KeyChange::Delete(key) => key,
+                RecordedKeyChange::Delete(key) => key,
             };
             let lease = attached.remove(key).unwrap_or_default();
             if known.client_may_have_deleted(key, *revision, *at) {

@@ -7,7 +7,7 @@ use kvorum_proto::ids::Moment;
 use super::lease::LeaseHistoryIndex;
 use super::state::ModelStore;
 use crate::history::{
-    ClientRequest, ClientResponse, ExpectedRevision, KeyChange, RequestOutcome, RunHistory,
+    ClientRequest, ClientResponse, ExpectedRevision, RecordedKeyChange, RequestOutcome, RunHistory,
     TxnWrite,
 };
 use crate::workload::locks::{FENCED_KEY, LOCK_KEY};
@@ -19,7 +19,7 @@ pub(super) fn check_fencing_tokens(history: &RunHistory) -> Result<(), String> {
     let mut highest = 0;
     for (revision, (_, changes)) in &history.published {
         for change in changes {
-            let KeyChange::Put(pair) = change else {
+            let RecordedKeyChange::Put(pair) = change else {
                 continue;
             };
             if pair.key != FENCED_KEY {

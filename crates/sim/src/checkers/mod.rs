@@ -1,4 +1,4 @@
-//! Checkers for a recorded [`History`]. They know nothing about the state machines.
+//! Checkers for a recorded [`RunHistory`]. They know nothing about the state machines.
 //!
 //! Revisions put all changes in a total order. A history is linearizable if that order explains every
 //! response and agrees with real time, so no search is needed.

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::history::{KeyChange, KeySpan, KeyValuePair, RunHistory};
+use crate::history::{KeySpan, KeyValuePair, RecordedKeyChange, RunHistory};
 
 /// The store's contents at one revision.
 pub(super) struct ModelStore<'a> {
@@ -33,10 +33,10 @@ impl<'a> ModelStore<'a> {
         for (_, (_, changes)) in self.history.published.range(passed) {
             for change in changes {
                 match change {
-                    KeyChange::Put(pair) => {
+                    RecordedKeyChange::Put(pair) => {
                         self.pairs.insert(pair.key.clone(), pair.clone());
                     }
-                    KeyChange::Delete(key) => {
+                    RecordedKeyChange::Delete(key) => {
                         self.pairs.remove(key);
                     }
                 }

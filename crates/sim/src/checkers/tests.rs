@@ -7,9 +7,9 @@ use kvorum_proto::ids::Moment;
 
 use super::check_history;
 use crate::history::{
-    ClientOperation, ClientRequest, ClientResponse, ClientTxn, ExpectedRevision, KeyChange,
-    KeySpan, KeyValuePair, RequestOutcome, RevisionSample, RunHistory, TxnCondition, TxnWrite,
-    WatchFilter, WatchMessage, WatcherHistory,
+    ClientOperation, ClientRequest, ClientResponse, ClientTxn, ExpectedRevision, KeySpan,
+    KeyValuePair, RecordedKeyChange, RequestOutcome, RevisionSample, RunHistory, TxnCondition,
+    TxnWrite, WatchFilter, WatchMessage, WatcherHistory,
 };
 
 fn at_second(seconds: u64) -> Moment {
@@ -136,8 +136,18 @@ fn valid_history() -> RunHistory {
     let first = pair("a", "1", 2, 2, 1);
     let second = pair("a", "2", 2, 3, 2);
     let mut history = RunHistory::default();
-    publish_revision(&mut history, 2, 1, vec![KeyChange::Put(first.clone())]);
-    publish_revision(&mut history, 3, 5, vec![KeyChange::Put(second.clone())]);
+    publish_revision(
+        &mut history,
+        2,
+        1,
+        vec![RecordedKeyChange::Put(first.clone())],
+    );
+    publish_revision(
+        &mut history,
+        3,
+        5,
+        vec![RecordedKeyChange::Put(second.clone())],
+    );
     history.operations = vec![
         operation(0, 2, put("a", "1"), done_reply(2)),
         read_all_operation(3, 4, 2, vec![first.clone()]),
@@ -149,9 +159,9 @@ fn valid_history() -> RunHistory {
         start_revision: 2,
         filter: WatchFilter::AllEvents,
         messages: vec![
-            WatchMessage::Events(vec![(2, KeyChange::Put(first))]),
+            WatchMessage::Events(vec![(2, RecordedKeyChange::Put(first))]),
             WatchMessage::Progress(2),
-            WatchMessage::Events(vec![(3, KeyChange::Put(second))]),
+            WatchMessage::Events(vec![(3, RecordedKeyChange::Put(second))]),
         ],
     });
     history
@@ -161,7 +171,7 @@ fn publish_revision(
     history: &mut RunHistory,
     revision: i64,
     seconds: u64,
-    changes: Vec<KeyChange>,
+    changes: Vec<RecordedKeyChange>,
 ) {
     history
         .published
@@ -187,7 +197,7 @@ fn assert_violates(break_it: impl FnOnce(&mut RunHistory), property: &str) {
 }
 
 /// Publishes a change that no client requested.
-fn assert_phantom_change_violates(change: KeyChange, property: &str) {
+fn assert_phantom_change_violates(change: RecordedKeyChange, property: &str) {
     assert_violates(|h| publish_revision(h, 4, 9, vec![change]), property);
 }
 
@@ -206,19 +216,22 @@ fn reports_lost_write() {
 
 #[test]
 fn reports_phantom_write() {
-    let change = KeyChange::Put(pair("b", "nobody", 4, 4, 1));
+    let change = RecordedKeyChange::Put(pair("b", "nobody", 4, 4, 1));
     assert_phantom_change_violates(change, "no phantom writes");
 }
 
 #[test]
 fn reports_write_applied_twice() {
-    let change = KeyChange::Put(pair("a", "1", 2, 4, 3));
+    let change = RecordedKeyChange::Put(pair("a", "1", 2, 4, 3));
     assert_phantom_change_violates(change, "no phantom writes");
 }
 
 #[test]
 fn reports_unrequested_delete() {
-    assert_phantom_change_violates(KeyChange::Delete("a".into()), "leases never expire early");
+    assert_phantom_change_violates(
+        RecordedKeyChange::Delete("a".into()),
+        "leases never expire early",
+    );
 }
 
 #[test]
@@ -280,7 +293,12 @@ fn reports_wrongly_evaluated_txn_condition() {
     let request = conditional_put("a", ExpectedRevision::Modified(2), "a", "3");
     assert_violates(
         |h| {
-            publish_revision(h, 4, 9, vec![KeyChange::Put(pair("a", "3", 2, 4, 3))]);
+            publish_revision(
+                h,
+                4,
+                9,
+                vec![RecordedKeyChange::Put(pair("a", "3", 2, 4, 3))],
+            );
             h.operations
                 .push(operation(9, 10, request, successful_txn_reply(4)));
         },
@@ -306,7 +324,7 @@ fn reports_missing_duplicated_or_reordered_watch_events() {
 fn reports_revision_split_across_watch_messages() {
     assert_violates(
         |h| {
-            let other = KeyChange::Put(pair("b", "x", 3, 3, 1));
+            let other = RecordedKeyChange::Put(pair("b", "x", 3, 3, 1));
             h.published.get_mut(&3).unwrap().1.push(other.clone());
             h.watchers[0]
                 .messages
@@ -339,13 +357,13 @@ fn reports_early_lease_expiry() {
             &mut history,
             4,
             11,
-            vec![KeyChange::Put(leased_pair("l", 4))],
+            vec![RecordedKeyChange::Put(leased_pair("l", 4))],
         );
         publish_revision(
             &mut history,
             5,
             seconds,
-            vec![KeyChange::Delete("l".into())],
+            vec![RecordedKeyChange::Delete("l".into())],
         );
         violated_properties(&history)
     };
@@ -355,9 +373,9 @@ fn reports_early_lease_expiry() {
 
 #[test]
 fn reports_keys_that_outlive_their_lease() {
-    let run = |changes: [Vec<KeyChange>; 2]| {
+    let run = |changes: [Vec<RecordedKeyChange>; 2]| {
         let mut history = valid_history();
-        let attached = ["k", "l"].map(|key| KeyChange::Put(leased_pair(key, 4)));
+        let attached = ["k", "l"].map(|key| RecordedKeyChange::Put(leased_pair(key, 4)));
         publish_revision(&mut history, 4, 11, attached.to_vec());
         for (revision, changes) in (5..).zip(changes) {
             if !changes.is_empty() {
@@ -368,7 +386,7 @@ fn reports_keys_that_outlive_their_lease() {
         history.operations.push(revoke);
         violated_properties(&history).contains(&"keys are deleted with their lease")
     };
-    let gone = |key: &'static str| KeyChange::Delete(key.into());
+    let gone = |key: &'static str| RecordedKeyChange::Delete(key.into());
     assert!(!run([vec![gone("k"), gone("l")], vec![]]));
     assert!(run([vec![gone("k")], vec![]]), "one key remains");
     assert!(
@@ -378,7 +396,7 @@ fn reports_keys_that_outlive_their_lease() {
     assert!(run([vec![], vec![]]), "both keys remain");
     let comes_back = [
         vec![gone("k"), gone("l")],
-        vec![KeyChange::Put(leased_pair("l", 6))],
+        vec![RecordedKeyChange::Put(leased_pair("l", 6))],
     ];
     assert!(run(comes_back), "a key is attached after the revoke");
 }
@@ -391,7 +409,7 @@ fn violations_after_two_writes(
     for (revision, (key, value)) in (4..).zip([first, second]) {
         let request = conditional_put("nothing", ExpectedRevision::Created(0), key, value);
         let time = 10 * revision as u64;
-        let change = KeyChange::Put(pair(key, value, 4, revision, revision - 3));
+        let change = RecordedKeyChange::Put(pair(key, value, 4, revision, revision - 3));
         publish_revision(&mut history, revision, time, vec![change]);
         let write = operation(time - 1, time + 1, request, successful_txn_reply(revision));
         history.operations.push(write);
@@ -443,7 +461,12 @@ fn reports_set_element_missing_from_read() {
     let missed = read_all_operation(12, 13, 3, vec![pair("a", "2", 2, 3, 2)]);
     assert_violates(
         |h| {
-            publish_revision(h, 4, 10, vec![KeyChange::Put(pair("s/1", "1.1", 4, 4, 1))]);
+            publish_revision(
+                h,
+                4,
+                10,
+                vec![RecordedKeyChange::Put(pair("s/1", "1.1", 4, 4, 1))],
+            );
             h.operations.extend([added, missed]);
         },
         "sets lose no elements",
@@ -462,7 +485,7 @@ fn reports_lock_with_two_holders() {
                 value: value.into(),
                 lease: 7,
             });
-            let change = KeyChange::Put(pair("m/lock", value, revision, revision, 1));
+            let change = RecordedKeyChange::Put(pair("m/lock", value, revision, revision, 1));
             publish_revision(&mut history, revision, time, vec![change]);
             let write = operation(
                 time,

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::state::ModelStore;
 use crate::history::{
-    ClientRequest, KeyChange, RequestOutcome, RunHistory, WatchFilter, WatchMessage, WatcherHistory,
+    ClientRequest, RecordedKeyChange, RequestOutcome, RunHistory, WatchFilter, WatchMessage,
+    WatcherHistory,
 };
 
 /// Events are ordered, unique, complete, and atomic per revision.
@@ -158,7 +159,7 @@ fn expected_events(
     watched: &WatcherHistory,
     from: i64,
     to: i64,
-) -> Vec<(i64, KeyChange)> {
+) -> Vec<(i64, RecordedKeyChange)> {
     if from > to {
         return Vec::new();
     }
@@ -166,8 +167,8 @@ fn expected_events(
     for (revision, (_, changes)) in history.published.range(from..=to) {
         for change in changes {
             let is_kind = match (watched.filter, change) {
-                (WatchFilter::NoPuts, KeyChange::Put(_))
-                | (WatchFilter::NoDeletes, KeyChange::Delete(_)) => false,
+                (WatchFilter::NoPuts, RecordedKeyChange::Put(_))
+                | (WatchFilter::NoDeletes, RecordedKeyChange::Delete(_)) => false,
                 (WatchFilter::AllEvents | WatchFilter::NoPuts | WatchFilter::NoDeletes, _) => true,
             };
             if is_kind

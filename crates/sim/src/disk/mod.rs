@@ -7,7 +7,7 @@
 //! A crash keeps or loses each unsynced 512-byte sector at random, leaves each file with a length between its
 //! durable and its current one, and keeps a prefix of each directory's unsynced changes.
 //!
-//! Faults are scheduled by call number ([`Disk::calls`]). After a crash, every call fails until
+//! Faults are scheduled by call number ([`Disk::call_count`]). After a crash, every call fails until
 //! [`Disk::restart`].
 
 mod content;

@@ -12,10 +12,10 @@ use kvorum_storage::wal::WalDiskOp;
 
 use super::network::SLOWDOWN_FACTOR;
 use super::node::NodeIndex;
-use super::process::{DiskJob, DiskJobOutput, MemberProcess, ProposalWaiter};
+use super::process::{DiskJob, DiskJobOutput, MemberProcess, SimProposalWaiter};
 use super::transfer::IncomingSnapshot;
 use super::{MemberTask, SimEvent, Simulation, wire};
-use crate::history::{ClientResponse, KeyChange, RefusalReason};
+use crate::history::{ClientResponse, RecordedKeyChange, RefusalReason};
 
 /// The heartbeat interval.
 const TICK: Duration = Duration::from_millis(100);
@@ -198,10 +198,12 @@ impl Simulation {
             return self.count_event("responses after being reported lost");
         }
         match waiter {
-            Some(ProposalWaiter::Client(operation)) => self.respond_to_proposal(operation, result),
-            Some(ProposalWaiter::Operator(change)) => self.on_operator_response(change, result),
-            Some(ProposalWaiter::Alarm(counter)) if result.is_ok() => self.count_fault(counter),
-            Some(ProposalWaiter::Alarm(_) | ProposalWaiter::Administrator) => {}
+            Some(SimProposalWaiter::Client(operation)) => {
+                self.respond_to_proposal(operation, result)
+            }
+            Some(SimProposalWaiter::Operator(change)) => self.on_operator_response(change, result),
+            Some(SimProposalWaiter::Alarm(counter)) if result.is_ok() => self.count_fault(counter),
+            Some(SimProposalWaiter::Alarm(_) | SimProposalWaiter::Administrator) => {}
             None => self.report_violation("one response per request", format!("{id}: {result:?}")),
         }
     }
@@ -213,14 +215,14 @@ impl Simulation {
         };
         for waiter in process.take_unanswered() {
             match waiter {
-                ProposalWaiter::Client(operation) => {
+                SimProposalWaiter::Client(operation) => {
                     self.count_event("responses lost to a snapshot");
                     self.abandon_request(operation);
                 }
-                ProposalWaiter::Operator(change) => {
+                SimProposalWaiter::Operator(change) => {
                     self.on_operator_response(change, Err(RequestError::Timeout));
                 }
-                ProposalWaiter::Alarm(_) | ProposalWaiter::Administrator => {}
+                SimProposalWaiter::Alarm(_) | SimProposalWaiter::Administrator => {}
             }
         }
     }
@@ -264,7 +266,7 @@ impl Simulation {
     }
 
     /// Records a revision's changes, or compares them with those already recorded.
-    fn record_published_revision(&mut self, revision: i64, changes: Vec<KeyChange>) {
+    fn record_published_revision(&mut self, revision: i64, changes: Vec<RecordedKeyChange>) {
         self.check_no_denied_puts_published(&changes);
         match self.history.published.get(&revision) {
             // A compacted revision retains only some of its records.

@@ -3,7 +3,7 @@
 //! Members run the server's own WAL, [`kvorum_member::core::Core`] and watch hub. A seeded scheduler picks
 //! one action at a time: a state machine step, a disk job, a tick, a message, a client request or a fault.
 //!
-//! Client-visible behaviour is recorded in a [`History`] and checked after the run. Internal properties, such
+//! Client-visible behaviour is recorded in a [`RunHistory`] and checked after the run. Internal properties, such
 //! as the WAL opening after a crash, are checked immediately.
 //!
 //! Each process start gets a unique boot number. Events carry it, so that they do not reach a restarted

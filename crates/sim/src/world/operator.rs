@@ -13,7 +13,7 @@ use kvorum_member::core::CoreInput;
 use kvorum_proto::ids::{MemberId, Moment};
 
 use super::node::{NodeIndex, SimNode};
-use super::process::{ProposalWaiter, member_record};
+use super::process::{SimProposalWaiter, member_record};
 use super::{FaultDrill, SimEvent, Simulation, wire};
 use crate::random::SimRng;
 
@@ -208,7 +208,7 @@ impl Simulation {
                 let request = process.next_request_id();
                 process
                     .proposed
-                    .insert(request, ProposalWaiter::Operator(None));
+                    .insert(request, SimProposalWaiter::Operator(None));
                 let data = wire::encode_member_attributes_entry(request.0, id);
                 let proposal = Proposal { id: request, data };
                 process.core.input(CoreInput::Propose(vec![proposal]));
@@ -240,7 +240,7 @@ impl Simulation {
         let wire = change.to_wire(id.0, &cluster.membership);
         process
             .proposed
-            .insert(id, ProposalWaiter::Operator(Some(counter)));
+            .insert(id, SimProposalWaiter::Operator(Some(counter)));
         process.core.input(CoreInput::ProposeConfChange(wire));
         self.log.write_line(self.now, || {
             format!("operator asks member {node_index}: {change:?}")

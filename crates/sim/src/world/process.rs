@@ -41,7 +41,7 @@ pub(super) type OperationId = usize;
 
 /// The party that waits for a proposal's result.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum ProposalWaiter {
+pub(super) enum SimProposalWaiter {
     Client(OperationId),
     /// Counter name of the membership change, or `None` when a member publishes its name.
     Operator(Option<&'static str>),
@@ -77,7 +77,7 @@ pub(super) struct MemberProcess {
     /// The newest revision this process has published.
     pub(super) published: i64,
     /// Requests that wait for their entry to be applied.
-    pub(super) proposed: BTreeMap<RequestId, ProposalWaiter>,
+    pub(super) proposed: BTreeMap<RequestId, SimProposalWaiter>,
     last_request_before_snapshot: RequestId,
     /// Proposals whose responses may be lost because a snapshot replaced their entries.
     pub(super) unanswered: BTreeSet<RequestId>,
@@ -276,7 +276,7 @@ impl MemberProcess {
     }
 
     /// Removes and returns the waiters of proposals made before the last snapshot.
-    pub(super) fn take_unanswered(&mut self) -> Vec<ProposalWaiter> {
+    pub(super) fn take_unanswered(&mut self) -> Vec<SimProposalWaiter> {
         let later = RequestId(self.last_request_before_snapshot.0 + 1);
         let later = self.proposed.split_off(&later);
         let lost = std::mem::replace(&mut self.proposed, later);

@@ -10,7 +10,7 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{AlarmRequest, AlarmType};
 
 use super::node::NodeIndex;
-use super::process::ProposalWaiter;
+use super::process::SimProposalWaiter;
 use super::{SimEvent, Simulation, wire};
 use crate::history::{ClientRequest, KeySpan};
 
@@ -109,7 +109,9 @@ impl Simulation {
         };
         let id = process.next_request_id();
         let data = wire::encode_anonymous_entry(id.0, Payload::Alarm(alarm));
-        process.proposed.insert(id, ProposalWaiter::Alarm(counter));
+        process
+            .proposed
+            .insert(id, SimProposalWaiter::Alarm(counter));
         let proposal = Proposal { id, data };
         process.core.input(CoreInput::Propose(vec![proposal]));
         self.log.write_line(self.now, || {

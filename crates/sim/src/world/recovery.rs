@@ -279,7 +279,8 @@ impl Simulation {
                         pairs,
                     }),
                     Err(details) => {
-                        return self.report_violation("compaction retains later revisions", details);
+                        return self
+                            .report_violation("compaction retains later revisions", details);
                     }
                 }
             }

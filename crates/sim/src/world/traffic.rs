@@ -13,7 +13,7 @@ use kvorum_proto::ids::LeaseId;
 use prost::Message as _;
 
 use super::node::NodeIndex;
-use super::process::{OperationId, ProposalWaiter};
+use super::process::{OperationId, SimProposalWaiter};
 use super::watcher::SimWatchStream;
 use super::{SimEvent, Simulation, client, wire};
 use crate::history::{ClientRequest, ClientResponse, RefusalReason, RequestOutcome};
@@ -192,7 +192,7 @@ impl Simulation {
             Ok(data) => {
                 process
                     .proposed
-                    .insert(id, ProposalWaiter::Client(operation));
+                    .insert(id, SimProposalWaiter::Client(operation));
                 let proposal = Proposal { id, data };
                 process.core.input(CoreInput::Propose(vec![proposal]));
             }

@@ -64,7 +64,7 @@ pub(super) struct SnapshotTransfer {
     /// Identifies the snapshot to the sender's consensus.
     number: SnapshotNumber,
     message: Box<Message>,
-    form: SnapshotFormat,
+    form: SimSnapshotFormat,
     file: SnapshotPayload,
     is_corrupted: bool,
     /// Bytes the receiver has written.
@@ -77,7 +77,7 @@ pub(super) struct SnapshotTransfer {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SnapshotFormat {
+enum SimSnapshotFormat {
     Database,
     Files,
 }
@@ -139,17 +139,17 @@ impl Simulation {
         self.transfers_begun += 1;
         let id = self.transfers_begun;
         let form = match id % 2 {
-            0 => SnapshotFormat::Database,
-            _ => SnapshotFormat::Files,
+            0 => SimSnapshotFormat::Database,
+            _ => SimSnapshotFormat::Files,
         };
-        let is_corrupted = form == SnapshotFormat::Files
+        let is_corrupted = form == SimSnapshotFormat::Files
             && !self.is_recovering
             && self.config.intensity != FaultIntensity::Quiet
             && self.network_rng.chance(1, CORRUPTED_ONE_IN);
         let payload = match form {
-            SnapshotFormat::Database => compute_database_layout(&state)
+            SimSnapshotFormat::Database => compute_database_layout(&state)
                 .map(|layout| SnapshotPayload::Sized { state, layout }),
-            SnapshotFormat::Files => encode_file_stream(&state).map(SnapshotPayload::Encoded),
+            SimSnapshotFormat::Files => encode_file_stream(&state).map(SnapshotPayload::Encoded),
         };
         let mut file = match payload {
             Ok(file) => file,
@@ -163,7 +163,7 @@ impl Simulation {
         }
         let bytes = file.length();
         self.count_event("snapshots sent");
-        if form == SnapshotFormat::Files {
+        if form == SimSnapshotFormat::Files {
             self.count_event("snapshots sent as files");
         }
         let is_concurrent = |it: &SnapshotTransfer| (it.sender, it.to) == (sender, to);
@@ -353,11 +353,11 @@ impl Simulation {
         let is_whole = end == file.len();
         let node = &mut self.nodes[to];
         let written = match form {
-            SnapshotFormat::Database => {
+            SimSnapshotFormat::Database => {
                 write_database_chunk(&node.disk, offset as u64, &file[offset..end])
                     .map_err(|error| ChunkWriteError::Refused(error.to_string()))
             }
-            SnapshotFormat::Files => {
+            SimSnapshotFormat::Files => {
                 let process = node.process.as_mut();
                 let begins = offset == 0;
                 process.map_or(Ok(()), |it| {

@@ -16,10 +16,10 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::RequestId;
 
 use super::node::NodeIndex;
-use super::process::{OperationId, ProposalWaiter};
+use super::process::{OperationId, SimProposalWaiter};
 use super::rights::{self, AuthModelHistory};
 use super::{SimEvent, Simulation, wire};
-use crate::history::KeyChange;
+use crate::history::RecordedKeyChange;
 use crate::random::SimRng;
 
 const PROPERTY: &str = "access matches the permissions at each log index";
@@ -129,7 +129,9 @@ impl Simulation {
                 )
             });
             let data = wire::encode_entry(principal.to_header(id), change);
-            process.proposed.insert(id, ProposalWaiter::Administrator);
+            process
+                .proposed
+                .insert(id, SimProposalWaiter::Administrator);
             process
                 .core
                 .input(CoreInput::Propose(vec![Proposal { id, data }]));
@@ -205,9 +207,9 @@ impl Simulation {
     }
 
     /// No member may show the value of a denied put, whether or not a client waited for it.
-    pub(super) fn check_no_denied_puts_published(&mut self, changes: &[KeyChange]) {
+    pub(super) fn check_no_denied_puts_published(&mut self, changes: &[RecordedKeyChange]) {
         for change in changes {
-            if let KeyChange::Put(pair) = change
+            if let RecordedKeyChange::Put(pair) = change
                 && self.users.rights.denied_values.contains(&pair.value)
             {
                 self.report_violation(PROPERTY, format!("a denied put has written {pair:?}"));

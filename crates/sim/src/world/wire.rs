@@ -23,8 +23,8 @@ use kvorum_proto::mvccpb::{self, KeyValue, event::EventType};
 use prost::Message as _;
 
 use crate::history::{
-    ClientRequest, ClientResponse, ClientTxn, ExpectedRevision, KeyChange, KeySpan, KeyValuePair,
-    RefusalReason, TxnCondition, TxnWrite, WatchFilter,
+    ClientRequest, ClientResponse, ClientTxn, ExpectedRevision, KeySpan, KeyValuePair,
+    RecordedKeyChange, RefusalReason, TxnCondition, TxnWrite, WatchFilter,
 };
 
 /// The election timeout, which determines the minimum lease TTL.
@@ -276,10 +276,10 @@ pub(super) fn pair_from_proto(pair: &KeyValue) -> KeyValuePair {
     }
 }
 
-pub(super) fn changes_in_batch(batch: &EventBatch) -> Vec<KeyChange> {
+pub(super) fn changes_in_batch(batch: &EventBatch) -> Vec<RecordedKeyChange> {
     let change = |event: &KeyEvent| match event.is_delete() {
-        true => KeyChange::Delete(event.record.key_bytes()),
-        false => KeyChange::Put(pair_from_proto(&event.record.to_key_value())),
+        true => RecordedKeyChange::Delete(event.record.key_bytes()),
+        false => RecordedKeyChange::Put(pair_from_proto(&event.record.to_key_value())),
     };
     batch.events.iter().map(change).collect()
 }
@@ -293,13 +293,13 @@ pub(super) fn filters_to_proto(filter: WatchFilter) -> Vec<i32> {
 }
 
 /// Returns the event's revision and change.
-pub(super) fn change_from_event(event: mvccpb::Event) -> (i64, KeyChange) {
+pub(super) fn change_from_event(event: mvccpb::Event) -> (i64, RecordedKeyChange) {
     let is_delete = event.r#type == EventType::Delete as i32;
     let kv = event.kv.unwrap_or_default();
     let change = if is_delete {
-        KeyChange::Delete(kv.key.clone())
+        RecordedKeyChange::Delete(kv.key.clone())
     } else {
-        KeyChange::Put(pair_from_proto(&kv))
+        RecordedKeyChange::Put(pair_from_proto(&kv))
     };
     (kv.mod_revision, change)
 }

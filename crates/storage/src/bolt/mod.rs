@@ -10,7 +10,7 @@
 //!
 //! Files are never modified in place. [`BoltReader`] scans a file in key order, and [`BoltWriter`] writes one
 //! sequentially from sorted pairs. The meta pages come first but describe later pages, so writing takes two
-//! passes: [`LayoutPlanner`] computes the [`Layout`] from the pairs' lengths, and the writer then takes the pairs.
+//! passes: [`LayoutPlanner`] computes the [`FileLayout`] from the pairs' lengths, and the writer then takes the pairs.
 //! The layout also gives the exact file length, which a snapshot must announce up front.
 //!
 //! [`rewrite()`] copies a file with changes. [`schema`] defines etcd's buckets and keys.

@@ -49,9 +49,9 @@ pub const REMOVED: &[u8] = b"removed";
 
 /// Keys of bucket [`META`].
 pub mod meta {
-    /// Log index that the file has applied, a [`super::number`].
+    /// Log index that the file has applied, a [`super::encode_number`].
     pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-    /// Raft term of that index, a [`super::number`]. Missing before 3.5.
+    /// Raft term of that index, a [`super::encode_number`]. Missing before 3.5.
     pub const TERM: &[u8] = b"term";
     /// JSON of the voters and learners at that index. Missing before 3.5.
     pub const CONF_STATE: &[u8] = b"confState";
@@ -75,7 +75,7 @@ pub mod cluster {
 pub mod auth {
     /// [`ON`] or [`OFF`]; missing means off.
     pub const ENABLED: &[u8] = b"authEnabled";
-    /// Revision of users and roles, a [`super::number`].
+    /// Revision of users and roles, a [`super::encode_number`].
     pub const REVISION: &[u8] = b"authRevision";
     /// Value of [`ENABLED`] when authentication is on.
     pub const ON: &[u8] = &[1];
@@ -182,7 +182,7 @@ pub fn encode_number(value: u64) -> [u8; 8] {
     value.to_be_bytes()
 }
 
-/// Decodes what [`number`] encodes.
+/// Decodes what [`encode_number`] encodes.
 ///
 /// # Errors
 ///

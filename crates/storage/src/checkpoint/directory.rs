@@ -83,7 +83,7 @@ impl<V: Vfs> CheckpointDir<V> {
     ///
     /// # Errors
     ///
-    /// As for [`CheckpointDir::manifest`].
+    /// As for [`CheckpointDir::load_manifest`].
     pub fn load_received_manifest(&self) -> Result<Option<Manifest>, CheckpointFileError> {
         self.read_manifest_file(RECEIVED_MANIFEST_NAME)
     }

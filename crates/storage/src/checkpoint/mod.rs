@@ -7,7 +7,7 @@
 //! therefore syncs its segments, syncs the directory and then replaces the manifest. Nothing may rely on it
 //! before that.
 //!
-//! [`Directory`] provides these steps, and the caller must keep the order. The manifest's body is opaque
+//! [`CheckpointDir`] provides these steps, and the caller must keep the order. The manifest's body is opaque
 //! here.
 //!
 //! # Invariants

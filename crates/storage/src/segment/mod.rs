@@ -3,7 +3,7 @@
 //! # Design
 //!
 //! The newest changes are in memory. A full run is *sealed*: written as a segment, synced and mapped, after
-//! which its memory is freed. Segments are never modified, only replaced by a [`Merge`]. They cover disjoint
+//! which its memory is freed. Segments are never modified, only replaced by a [`SegmentMerger`]. They cover disjoint
 //! revision ranges, so a change is found by its [`ChangeRevision`] alone, using interpolation search in the revision
 //! table. No file offsets are stored elsewhere.
 //!
@@ -67,9 +67,6 @@ pub use scrub::SegmentScrubber;
 
 /// Size at which the in-memory run is sealed. The last change may exceed it.
 pub const HISTORY_SEGMENT_BYTES: u64 = 8 << 20;
-
-/// Size limit for a merged segment. Bounds the extra disk space that a merge needs.
-pub const MERGED_BYTES_MAX: u64 = 256 << 20;
 
 /// File name suffix of segments.
 pub const FILE_SUFFIX: &str = ".seg";

@@ -15,10 +15,10 @@ pub enum WalJobLane {
     Background,
 }
 
-/// A disk job. The shell reports completion with [`super::Log::done`], and stops the process on failure.
+/// A disk job. The shell reports completion with [`super::WriteAheadLog::on_job_done`], and stops the process on failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalJob {
-    /// The ID to pass to [`super::Log::done`].
+    /// The ID to pass to [`super::WriteAheadLog::on_job_done`].
     pub id: JobId,
     /// The operation to perform.
     pub work: WalDiskOp,

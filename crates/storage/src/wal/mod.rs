@@ -6,7 +6,7 @@
 //! snapshot marker or a checksum. Each carries the running checksum of all data so far, so lost, moved or
 //! changed records are detected. See `docs/formats/wal.md`.
 //!
-//! [`Log`] does no I/O: it turns appends into [`Job`]s, and completed jobs into [`WalOutput::Persisted`].
+//! [`WriteAheadLog`] does no I/O: it turns appends into [`WalJob`]s, and completed jobs into [`WalOutput::Persisted`].
 //! [`WalExecutor`] and [`BackgroundExecutor`] run the jobs. [`open`] replays the WAL, repairs a torn tail and
 //! rejects corruption.
 //!

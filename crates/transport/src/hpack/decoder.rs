@@ -21,7 +21,7 @@ pub(crate) struct MalformedBlock;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HeaderList {
     pub(crate) list: Vec<HeaderField>,
-    /// Names and values, and [`ENTRY_BYTES`] for each field.
+    /// Names and values, and [`ENTRY_OVERHEAD_BYTES`] for each field.
     pub(crate) bytes: usize,
     /// The size limit was exceeded and `list` is truncated.
     pub(crate) too_large: bool,

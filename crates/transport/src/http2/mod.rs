@@ -1,7 +1,7 @@
 //! A sans-I/O HTTP/2 server, limited to the features that gRPC needs.
 //!
-//! [`Http2Session::next`] turns the client's bytes into events and handles connection-level frames itself.
-//! [`Http2Session::answer`] and related methods append frames to the [`FrameOutbox`], which the socket's owner flushes
+//! [`Http2Session::next_event`] turns the client's bytes into events and handles connection-level frames itself.
+//! [`Http2Session::send_unary_reply`] and related methods append frames to the [`FrameOutbox`], which the socket's owner flushes
 //! once per turn.
 //!
 //! # Resource limits
@@ -78,7 +78,7 @@ const KEEPALIVE_PING: [u8; 8] = [0; 8];
 
 #[derive(Debug)]
 pub(super) enum Http2Event<'a, C> {
-    /// A new request. Accept it with [`Http2Session::accept_stream`] or answer it with [`Http2Session::refuse`].
+    /// A new request. Accept it with [`Http2Session::accept_stream`] or answer it with [`Http2Session::reject_request`].
     Call {
         stream: u32,
         head: Arc<ParsedHeaders>,
