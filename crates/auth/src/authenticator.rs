@@ -17,7 +17,7 @@ use crate::passwords::PasswordHasher;
 use crate::simple::{self, SimpleTokens};
 use crate::user::CallUser;
 
-/// Used if `--auth-token-ttl` is 0.
+/// The lifetime of simple tokens if `--auth-token-ttl` is 0.
 const SIMPLE_TTL_SECONDS_DEFAULT: u64 = 300;
 
 /// How often the JWT key files are read again.
@@ -38,7 +38,7 @@ pub enum TokenProvider {
     Disabled,
     /// Random tokens that members learn from the log.
     Simple(SimpleTokens),
-    /// Signed tokens.
+    /// Signed JSON Web Tokens.
     Jwt(Box<JwtTokens>),
 }
 
@@ -48,7 +48,7 @@ pub struct Authenticator {
     pub tokens: TokenProvider,
     /// Hashes and checks passwords.
     pub passwords: PasswordHasher,
-    /// `--client-cert-auth`.
+    /// Whether a certificate's common name identifies a user (`--client-cert-auth`).
     trusts_certificate_names: bool,
 }
 

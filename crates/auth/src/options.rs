@@ -31,7 +31,7 @@ pub enum AuthConfigError {
 }
 
 pub(crate) enum TokenOptions {
-    /// The flag is empty.
+    /// `--auth-token` is empty, so no tokens are issued.
     Disabled,
     Simple,
     Jwt(JwtOptions),
@@ -55,7 +55,7 @@ pub(crate) fn parse_auth_token_flag(flag: &OsStr) -> Result<TokenOptions, AuthCo
     for part in parts {
         let Some(equals) = part.iter().position(|byte| *byte == b'=') else {
             return invalid(format!(
-                "{:?} is not of the form name=value",
+                "--auth-token option {:?} is not of the form name=value",
                 trimmed_string(part)
             ));
         };
@@ -64,7 +64,7 @@ pub(crate) fn parse_auth_token_flag(flag: &OsStr) -> Result<TokenOptions, AuthCo
             part[equals + 1..].trim_ascii(),
         );
         if options.insert(name.clone(), value).is_some() {
-            return invalid(format!("{name:?} is given twice"));
+            return invalid(format!("--auth-token option {name:?} is given twice"));
         }
     }
     match kind.as_str() {
@@ -83,7 +83,7 @@ fn jwt_options(mut options: BTreeMap<String, &[u8]>) -> Result<JwtOptions, AuthC
         Some(ttl) => GoDuration::parse(&ttl)
             .map(GoDuration::to_duration)
             .ok_or_else(|| {
-                AuthConfigError::Invalid(format!("ttl {ttl:?} is not a duration such as 5m"))
+                AuthConfigError::Invalid(format!("JWT ttl {ttl:?} is not a duration such as 5m"))
             })?,
     };
     let parsed = JwtOptions {

@@ -18,7 +18,7 @@ use tracing::warn;
 
 use crate::random;
 
-/// How long a successful check is remembered.
+/// How long a successful password check is cached.
 const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// At this many users in the table, those without a login in progress are dropped.

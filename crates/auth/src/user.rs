@@ -13,7 +13,7 @@ impl CallUser {
         Self(Some((name, revision)))
     }
 
-    /// The server itself.
+    /// The user for requests that the server itself makes.
     #[must_use]
     pub fn server() -> Self {
         Self::new(Principal::SERVER.name.into(), Principal::SERVER.revision)

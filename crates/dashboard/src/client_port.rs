@@ -22,10 +22,10 @@ use crate::viewer::Viewer;
 /// Enough for two keys of the largest default size in base64.
 const QUERY_BYTES_MAX: usize = 4 << 20;
 
-/// For a whole call, including its body.
+/// Timeout of a dashboard API call, including reading its body.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Path, content type and content.
+/// The dashboard's static files: path, content type and content.
 const FILES: [(&str, &str, &str); 4] = [
     (
         "/dashboard/",
@@ -86,7 +86,7 @@ impl DashboardRouter {
             None => serve_static_file(request),
             Some(_) if request.method != "POST" => http_responses::method_not_allowed("POST"),
             Some(_) if !guard::is_same_origin(request) => {
-                http_responses::error(403, "only the dashboard's own pages may call this")
+                http_responses::error(403, "only the dashboard's own pages may call this API")
             }
             Some(name) => {
                 let result =
@@ -165,7 +165,7 @@ impl DashboardRouter {
             "leases" => leases::list(&viewer, parse_json_body(body)?).await,
             "locks" => leases::list_locks(&viewer, scans, parse_json_body(body)?).await,
             "users" => users::list_users_and_roles(&viewer),
-            _ => Err(Status::new(Code::NotFound, "no such call")),
+            _ => Err(Status::new(Code::NotFound, "unknown dashboard API call")),
         }?;
         reply["revision"] = json!(viewer.view.keys.current_revision());
         reply["isCurrent"] = json!(is_current);

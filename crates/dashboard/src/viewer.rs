@@ -73,12 +73,12 @@ impl Viewer {
         Ok(is_current)
     }
 
-    /// Empty for an anonymous caller.
+    /// The user name, which is empty for an anonymous caller.
     pub(crate) fn name(&self) -> &str {
         self.user.principal().name
     }
 
-    /// The check of `MemberList` and `LeaseTimeToLive`.
+    /// Applies the same access check as `MemberList` and `LeaseTimeToLive`.
     pub(crate) fn check_identified(&self) -> Result<(), Status> {
         if self.member.is_learner() {
             return Err(to_dashboard_status(RequestError::NotSupportedForLearner));

@@ -57,7 +57,7 @@ impl JsonRequestLimits {
     }
 }
 
-/// How the requests arrive.
+/// The protocol over which a call's JSON requests arrive.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestProtocol {
     Http,
@@ -65,7 +65,7 @@ pub(crate) enum RequestProtocol {
     WebSocket,
 }
 
-/// The requests of one call.
+/// Reads the JSON requests of one call.
 pub(crate) struct JsonRequestReader {
     body: HttpBody,
     protocol: RequestProtocol,
@@ -136,7 +136,7 @@ impl JsonRequestReader {
         self.deadline = None;
         self.count += 1;
         if self.protocol == RequestProtocol::Http && self.count > self.limits.values_max {
-            let text = format!("more than {} requests in one body", self.limits.values_max);
+            let text = format!("more than {} requests in one HTTP body", self.limits.values_max);
             return Err(Status::new(Code::ResourceExhausted, text));
         }
         self.limits.check_json_size(text.len())?;

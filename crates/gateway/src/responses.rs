@@ -57,7 +57,7 @@ impl<I: Iterator<Item = Bytes> + Send + 'static> BodyChunkSource for ChunkedRepl
     }
 }
 
-/// One message of a stream.
+/// Encodes one streamed reply as a JSON line.
 pub(crate) fn result_line(message: &'static Message, reply: &[u8]) -> Result<Bytes, Status> {
     let mut line = br#"{"result":"#.to_vec();
     json::encode(message, reply, &mut line).map_err(internal_error)?;

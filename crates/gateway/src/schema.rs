@@ -8,9 +8,9 @@ pub struct Route {
     /// The gRPC path, such as `/etcdserverpb.KV/Put`.
     pub(crate) method: &'static str,
     pub(crate) kind: MethodKind,
-    /// The type of its requests.
+    /// The method's request message type.
     pub request: &'static Message,
-    /// The type of its responses.
+    /// The method's response message type.
     pub response: &'static Message,
 }
 

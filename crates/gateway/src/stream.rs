@@ -51,7 +51,7 @@ type LineResult = Result<Option<Bytes>, Status>;
 struct JsonStreamingCall {
     route: &'static Route,
     call: StreamingCall,
-    /// `None` after the last request.
+    /// Reads the client's requests; `None` after the last one.
     requests: Option<JsonRequestReader>,
     accepts_requests: bool,
     /// This is a watch before its first request. The service would ignore an empty one and stay silent forever.

@@ -52,7 +52,7 @@ async fn compact_and_log(member: &MemberHandle, retention: Retention, revision: 
     let took = GoDuration::from(started.elapsed());
     let retry = GoDuration::from(retention.sample_interval());
     match (retention, outcome) {
-        // `Compacted` means that a client got there first.
+        // `Compacted` means that a client has already compacted to this revision.
         (Retention::Time(period), Ok(()) | Err(RequestError::Compacted { .. })) => info!(
             revision,
             "compact-period" = %GoDuration::from(period),

@@ -30,11 +30,11 @@ use kvorum_metrics::Metrics;
 /// Applies while the WAL is busy and no other checkpoint job is waiting.
 const CHECKPOINT_BYTES_PER_SECOND: u64 = 128 << 20;
 const MERGE_BYTES_PER_SECOND_MAX: u64 = 128 << 20;
-/// Charged for a merge step that only scanned rows.
+/// Minimum bytes charged to the I/O throttle per merge step, even if it only scanned rows.
 const MERGE_STEP_BYTES_MIN: usize = 16 << 10;
 const CREATE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Sends jobs to the thread of their lane.
+/// Routes checkpoint and segment merge jobs to their threads.
 pub(super) struct CheckpointThreads {
     checkpoint_jobs: Sender<StateJob>,
     /// Number of checkpoint jobs queued or running.
@@ -134,12 +134,12 @@ fn spawn_deallocation_thread() -> std::io::Result<Sender<ReplacedRuns>> {
     Ok(free)
 }
 
-/// The jobs of one lane, in order.
+/// The pending jobs of one checkpoint thread, in order.
 struct CheckpointJobQueue {
     jobs: Receiver<StateJob>,
-    /// Jobs dequeued while looking for removals.
+    /// Jobs dequeued early while searching for file removal jobs.
     waiting: VecDeque<StateJob>,
-    /// Removals run out of order during the current job.
+    /// Number of file removal jobs run out of order during the current job.
     removals_done: usize,
 }
 
@@ -190,7 +190,7 @@ impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
             std::thread::sleep(CREATE_RETRY_DELAY);
         }
         self.queue.removals_done += removals.len();
-        // Give up if even a removal fails.
+        // Stop retrying if even deleting files fails.
         removals
             .into_iter()
             .all(|removal| self.executor.run(removal, |_| ()).is_ok())

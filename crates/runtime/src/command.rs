@@ -25,20 +25,20 @@ const INLINE_BYTES_MAX: usize = 96 << 10;
 pub(super) enum CoreCommand {
     /// The commands from one turn of a connection, in order.
     Batch(Vec<CoreCommand>),
-    /// Propose a request.
+    /// Propose a request to the Raft log.
     Propose {
         id: RequestId,
         /// The encoded request.
         data: Bytes,
-        /// Receives the result.
+        /// The waiter that receives the proposal's result.
         pending: PendingProposal,
     },
     /// Change the membership.
     ProposeChange {
         id: RequestId,
-        /// Carries the same `id`.
+        /// The Raft configuration change, which carries the same request `id`.
         change: raftpb::ConfChange,
-        /// Receives the result.
+        /// The waiter that receives the result of the membership change.
         pending: PendingProposal,
     },
     /// A Raft message from a peer.
@@ -69,9 +69,9 @@ pub(super) enum CoreCommand {
     CheckpointJobDone(checkpoint::StateJobDone),
     /// The disk has failed; the process must stop.
     DiskFailed(String),
-    /// Recompute the next deadline.
+    /// Wake the core thread so that it recomputes its next deadline.
     Wake,
-    /// Stop the thread.
+    /// Stop the core thread.
     Stop,
 }
 

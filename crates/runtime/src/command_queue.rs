@@ -21,7 +21,7 @@ pub(super) struct CommandQueue {
 impl CommandQueue {
     /// Starts accepting commands.
     pub(super) fn open(&self, sender: Sender<CoreCommand>) {
-        // Called once.
+        // Cannot fail: the queue is opened only once.
         let _ = self.sender.set(sender);
     }
 

@@ -12,13 +12,13 @@ use kvorum_proto::ids::Moment;
 /// Each removal takes a few microseconds, because it is a random access to the index.
 const SLICE_RECORDS: usize = 100;
 
-/// Shortens the pause after a slice that removed nothing.
+/// Shortens the pause after a compaction step that removed no records.
 const SCAN_PAUSE_DIVISOR: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CompactionPacer {
     records: usize,
-    /// The pause after a slice that removed records.
+    /// The pause after a compaction step that removed records.
     pause: Duration,
     next: Moment,
 }

@@ -53,7 +53,7 @@ pub struct CoreSettings {
     pub tick: Duration,
     /// The request timeout: 5 s plus two election timeouts.
     pub request_timeout: Duration,
-    /// `--election-timeout`.
+    /// The Raft election timeout (`--election-timeout`).
     pub election_timeout: Duration,
     /// Pause between compaction steps (`--compaction-sleep-interval`).
     pub compaction_pause: Duration,
@@ -472,7 +472,7 @@ impl CoreThread {
         )
     }
 
-    /// The delay lets in-flight messages reach the peers.
+    /// Stops a removed member after a delay that lets in-flight messages reach the peers.
     fn schedule_stop_after_removal(&mut self) {
         if self.stop_after_removal_at.is_none() {
             self.stop_after_removal_at = Some(self.clock.now() + REMOVED_STOP_DELAY);
@@ -494,7 +494,7 @@ impl CoreThread {
         }
     }
 
-    /// Skipped during replay, because past memberships need no links.
+    /// Updates the peer links, except during WAL replay: past memberships need no links.
     fn sync_peers_with_membership(&mut self) {
         self.unreachable.clear();
         if !self.membership_changed || self.core.replay_progress().is_some() {

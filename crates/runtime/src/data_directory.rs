@@ -33,16 +33,16 @@ const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 /// Retry interval while another process holds the lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// One warning every ten seconds.
+/// Limits the "directory is locked" warning to one every ten seconds.
 const LOCK_RETRIES_PER_WARNING: u32 = 100;
 
 /// Reasons a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     /// A file system operation failed.
-    #[error("{action} {}: {source}", path.display())]
+    #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// The operation.
+        /// The failed operation, such as "create" or "lock".
         action: &'static str,
         /// The affected file or directory.
         path: PathBuf,
@@ -57,20 +57,20 @@ pub enum DirectoryError {
     Proxy,
     /// The state was written by a newer release.
     #[error(
-        "{} says format {found}, and this release reads formats up to {FORMAT}: the data was \
+        "version file {} says format {found}, and this release reads formats up to {FORMAT}: the data was \
          written by a newer release",
         path.display()
     )]
     NewerFormat {
-        /// The format file.
+        /// Path of the format version file.
         path: PathBuf,
-        /// The version in the file.
+        /// The format version found in the file.
         found: u32,
     },
     /// The format file is damaged.
-    #[error("{} has no valid format version: expected \"{FORMAT_WORD} N\"", path.display())]
+    #[error("file {} has no valid format version: expected \"{FORMAT_WORD} N\"", path.display())]
     UnreadableFormat {
-        /// The format file.
+        /// Path of the format version file.
         path: PathBuf,
     },
 }
@@ -187,7 +187,7 @@ impl DataDirectory {
         })
     }
 
-    /// The member directory.
+    /// Path of the `member` subdirectory.
     #[must_use]
     pub fn member_path(&self) -> &Path {
         &self.member
@@ -342,7 +342,7 @@ fn read_format_version(path: &Path) -> Result<Option<u32>, DirectoryError> {
         .and_then(|text| text.split_once(' '))
         .filter(|(word, _)| *word == FORMAT_WORD)
         .and_then(|(_, number)| number.parse().ok())
-        // The first format is 1.
+        // Format versions start at 1.
         .filter(|found| *found > 0)
         .ok_or_else(|| DirectoryError::UnreadableFormat {
             path: path.to_owned(),

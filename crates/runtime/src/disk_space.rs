@@ -22,7 +22,7 @@ use super::MemberHandle;
 use recovery::NoSpaceRecoveryDriver;
 use segment_cleanup::RetiredSegmentCleaner;
 
-/// Delay after a failed measurement.
+/// Retry delay after failing to read the free disk space.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How often the low disk space warning is repeated.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ pub struct DiskSpaceMonitor {
 
 #[derive(Clone, Debug)]
 struct FreeSpaceSample {
-    /// The disk with less free space.
+    /// The WAL or state directory, whichever has less free disk space.
     path: PathBuf,
     free: FreeSpace,
     needs: SpaceRequirements,

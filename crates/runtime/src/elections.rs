@@ -11,11 +11,11 @@ const LEADER_CHANGES_MAX: usize = 64;
 /// A member became leader.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderChange {
-    /// When this member learned of it.
+    /// When this member learned of the new leader.
     pub at: Instant,
     /// The new leader.
     pub leader: MemberId,
-    /// Its term.
+    /// The new leader's Raft term.
     pub term: Term,
 }
 
@@ -41,7 +41,7 @@ impl ElectionHistory {
         }
     }
 
-    /// `leader` is 0 if the leader was lost.
+    /// Adds a leader change to the history. `leader` is 0 if the leader was lost.
     pub(crate) fn record_leader_change(&mut self, leader: MemberId, term: Term) {
         self.since = Instant::now();
         if leader == MemberId(0) {

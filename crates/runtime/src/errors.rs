@@ -14,7 +14,7 @@ pub fn to_grpc_status(error: RequestError) -> Status {
     Status::new(code, text)
 }
 
-/// Returns only the message, for embedding in a response.
+/// Returns etcd's error message without the gRPC code, for embedding in a response.
 #[must_use]
 pub fn error_message(error: RequestError) -> &'static str {
     grpc_code_and_message(error).1
@@ -54,7 +54,7 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
             "etcdserver: mvcc: required revision is a future revision",
         ),
         // Stored data is corrupt, which is fatal. The panic hook ends the process.
-        E::Damaged(damage) => panic!("the store cannot be read: {damage}"),
+        E::Damaged(damage) => panic!("the key-value store cannot be read: {damage}"),
         E::NoSpace => (
             ResourceExhausted,
             "etcdserver: mvcc: database space exceeded",

@@ -31,13 +31,13 @@ impl DeferredHugePages {
         if anonymous_resident_bytes() <= HUGE_PAGE_THRESHOLD_BYTES {
             return Some(self);
         }
-        // A failure only affects performance.
+        // Failing to enable huge pages only affects performance.
         let _ = disable_transparent_huge_pages(false);
         None
     }
 }
 
-/// Returns 0 if the OS does not report it.
+/// Returns the process's resident anonymous memory, or 0 if the OS does not report it.
 fn anonymous_resident_bytes() -> u64 {
     // The first three fields are the total, resident and file-backed page counts.
     let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Writes count as slowed if they exceed the baseline by this percentage plus [`DELAY_TOLERANCE`].
 const SLOWED_PERCENT: u32 = 50;
-/// Smaller delays are treated as noise.
+/// Increases in WAL latency below this are treated as noise.
 const DELAY_TOLERANCE: Duration = Duration::from_micros(200);
 /// A new sample has weight 1/n in the recent average.
 const RECENT_WINDOW: u32 = 8;
@@ -60,12 +60,12 @@ impl WalLatency {
         self.with_stats(|stats| stats.record_write(took));
     }
 
-    /// Zero before the first write.
+    /// Returns the recent average WAL write latency, or zero before the first write.
     pub(super) fn recent_average(&self) -> Duration {
         self.with_stats(|stats| stats.recent)
     }
 
-    /// Freezes the baseline until the guard is dropped.
+    /// Freezes the WAL latency baseline until the guard is dropped.
     pub(crate) fn begin_background_io(&self) -> BackgroundIoGuard {
         self.with_stats(|stats| stats.active_background_tasks += 1);
         BackgroundIoGuard(self.clone())
@@ -150,7 +150,7 @@ impl IoThrottle {
     }
 }
 
-/// `per_second` must not be 0.
+/// Time to transfer `bytes` at `per_second` bytes per second, which must not be 0.
 pub(super) fn transfer_time(bytes: u64, per_second: u64) -> Duration {
     Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / per_second)
 }

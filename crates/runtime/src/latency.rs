@@ -19,13 +19,13 @@ use kvorum_proto::raftpb::{Message, MessageType};
 pub struct LatencySummary {
     /// The number of samples.
     pub count: u64,
-    /// How many of them exceeded the heartbeat interval.
+    /// The number of samples that exceeded the heartbeat interval.
     pub slow_count: u64,
-    /// The newest sample.
+    /// The most recent latency.
     pub last: f64,
-    /// The shortest sample.
+    /// The lowest latency.
     pub min: f64,
-    /// The longest sample.
+    /// The highest latency.
     pub max: f64,
     sum: f64,
     sum_of_squares: f64,
@@ -84,7 +84,7 @@ impl LatencySummary {
 /// The samples between two calls of [`LeaderLatency::take_window`].
 #[derive(Clone, Debug, Default)]
 pub struct LatencyWindow {
-    /// From append to commit.
+    /// Latency from appending an entry to committing it.
     pub commit: LatencySummary,
     /// Append round trips by follower.
     pub appends: BTreeMap<MemberId, LatencySummary>,
@@ -145,7 +145,7 @@ impl LeaderLatency {
         }
     }
 
-    /// Starts over after a leader change.
+    /// Discards the latency samples after a leader change.
     pub(crate) fn reset(&self, heartbeat_interval: Duration) {
         *self.lock() = LeaderLatencyState {
             heartbeat_interval,

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::{MemberHandle, reconfigure};
 use crate::peer::rpc::{self, LeaseForwardError};
 
-/// Source: as above, `LeaseRenew`.
+/// Delay before retrying a forwarded lease request. Source: as above, `LeaseRenew`.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -110,9 +110,9 @@ pub(super) fn update_operation_counters(
 /// Caches the histograms of requests completed by the core thread.
 #[derive(Default)]
 pub(super) struct RequestHistograms {
-    /// By operation and success.
+    /// Apply duration histograms, keyed by operation and success.
     apply_durations: Vec<(&'static str, bool, Arc<Histogram>)>,
-    /// By kind and success.
+    /// Request duration histograms, keyed by request type and success.
     request_durations: Vec<(&'static str, bool, Arc<Histogram>)>,
 }
 
@@ -260,7 +260,7 @@ pub(super) fn request_type_label(payload: &Payload) -> &'static str {
         Payload::ClusterVersionSet(_) => "ClusterVersionSet",
         Payload::ClusterMemberAttrSet(_) => "ClusterMemberAttrSet",
         Payload::DowngradeInfoSet(_) => "DowngradeInfoSet",
-        // This release proposes nothing else.
+        // This release proposes no other request types.
         _ => "unknown",
     }
 }

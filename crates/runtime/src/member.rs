@@ -37,7 +37,7 @@ pub struct MemberSettings {
     pub strict_reconfig_check: bool,
     /// Maximum number of learners (`--max-learners`).
     pub learners_max: usize,
-    /// `--enable-v2`.
+    /// Whether the v2 API is served (`--enable-v2`).
     pub serves_v2: bool,
     /// Whether peers get the digests of applied entries (`--experimental-kvorum-digest`).
     pub compares_digests: bool,
@@ -55,7 +55,7 @@ struct MemberHandleInner {
     published: Arc<PublishedState>,
     queue: Arc<CommandQueue>,
     driver: Arc<SharedCoreDriver>,
-    /// Set once, before the core thread starts.
+    /// The links to peers. Set once, before the core thread starts.
     links: OnceLock<PeerLinks>,
     settings: MemberSettings,
     request_ids: RequestIdGenerator,

@@ -149,7 +149,7 @@ async fn handle_log_entry_request(member: &MemberHandle, request: &HttpRequest) 
         Some(Some(entry)) => with_cluster_id_header(member.identity(), protobuf_response(&entry)),
         _ => with_cluster_id_header(
             member.identity(),
-            http_responses::error(404, "no such entry in memory"),
+            http_responses::error(404, "the requested log entry is not in memory"),
         ),
     }
 }

@@ -27,7 +27,7 @@ pub struct PublishedState {
     metrics: Arc<Metrics>,
     watch: WatchHandle,
     authenticator: Arc<Authenticator>,
-    /// Replaced after each batch of applied entries.
+    /// The newest read view, replaced after each batch of applied entries.
     view: ArcSwap<ReadView>,
     /// Size of the store as of `view`, for the quota.
     stored_bytes: AtomicU64,
@@ -102,13 +102,13 @@ impl PublishedState {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Identifies callers.
+    /// Returns the authenticator, which maps credentials to users.
     #[must_use]
     pub fn authenticator(&self) -> &Authenticator {
         &self.authenticator
     }
 
-    /// Whether requests need a user.
+    /// Whether authentication is enabled.
     #[must_use]
     pub fn is_auth_enabled(&self) -> bool {
         self.with_read_view(|view| view.cluster.auth.status().enabled)
@@ -166,7 +166,7 @@ impl PublishedState {
         self.leader() != MemberId(0)
     }
 
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.leader() == self.identity.member
@@ -214,7 +214,7 @@ impl PublishedState {
         self.view.store(Arc::new(view));
     }
 
-    /// Replaces term and leader.
+    /// Publishes the current Raft term and leader.
     pub(super) fn set_leadership(&self, leadership: &Leadership) {
         self.term.store(leadership.term.0, Ordering::Relaxed);
         self.leader.store(leadership.leader.0, Ordering::Relaxed);

@@ -92,7 +92,7 @@ impl InstallSnapshot for SnapshotInstaller {
                     Err(error) => break Err(self.handle_receive_error(&error)),
                 },
                 Some(None) => break Ok(()),
-                None => break Err("transfer aborted".to_owned().into()),
+                None => break Err("snapshot transfer aborted".to_owned().into()),
             }
         };
         if let Err(rejection) = result {
@@ -154,7 +154,7 @@ fn fix_stale_membership(state: &mut Apply, message: &raftpb::Message) {
     match official::corrected_members(&state.cluster().membership, snapshot) {
         Ok(None) => {}
         Ok(Some(members)) => {
-            warn!("the leader's database lists wrong members; using those of its snapshot");
+            warn!("the leader's database has a wrong member list; using the one in its Raft snapshot");
             state.set_membership(members);
         }
         Err(error) => warn!(%error, "cannot read the members of the leader's snapshot"),

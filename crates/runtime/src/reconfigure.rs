@@ -45,7 +45,7 @@ pub(crate) type UpdatedMemberList = Vec<etcdserverpb::Member>;
 pub fn validate_and_normalize_urls(urls: &[String]) -> Result<Vec<String>, RequestError> {
     let read = |url: &String| {
         let url = Url::parse_member(url).map_err(|error| {
-            warn!(%error, "rejecting peer URL of a member");
+            warn!(%error, "rejecting membership change: invalid peer URL");
             RequestError::MemberBadUrls
         })?;
         Ok(url.to_string())

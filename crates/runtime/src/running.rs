@@ -41,7 +41,7 @@ impl RequestIdSource {
         Self(RequestIdGenerator::new(member))
     }
 
-    /// The first id of the run.
+    /// The first request ID that this process uses.
     #[must_use]
     pub fn first_request_id(&self) -> kvorum_proto::ids::RequestId {
         self.0.peek_next_id()
@@ -56,7 +56,7 @@ pub struct MemberStartOptions {
     pub watch: watch::WatchHubConfig,
     /// Request and membership settings.
     pub member: MemberSettings,
-    /// Identifies callers.
+    /// Maps callers' credentials to users.
     pub authenticator: Arc<Authenticator>,
     /// Peer link settings.
     pub peers: PeerSettings,
@@ -70,19 +70,19 @@ pub struct MemberStartOptions {
 pub struct PeerSettings {
     /// This member's advertised peer URLs.
     pub urls: Vec<String>,
-    /// Where snapshots are received.
+    /// The directory in which received snapshots are stored.
     pub state_directory: PathBuf,
     /// Opens connections to peers.
     pub dialer: Dialer,
-    /// `--raft-read-timeout`.
+    /// Read timeout of peer connections (`--raft-read-timeout`).
     pub read_timeout: Duration,
-    /// Runs the links' tasks.
+    /// The runtime for the tasks of the peer links.
     pub runtime: tokio::runtime::Handle,
 }
 
 /// A started member and its threads.
 pub struct RunningMember {
-    /// The handle for the services.
+    /// The handle through which services access the member.
     pub member: MemberHandle,
     links: PeerLinks,
     stop_reason: oneshot::Receiver<StopReason>,

@@ -46,7 +46,7 @@ pub(super) fn classify_proposal_timeout(
     }
 }
 
-/// If so, the previous leader had probably already failed.
+/// Whether the request arrived so shortly before an election that the old leader had probably failed.
 fn arrived_shortly_before_election(
     received_at: Instant,
     elected_at: Option<Instant>,

@@ -17,13 +17,13 @@ use tracing::{error, info, warn};
 use super::MemberHandle;
 use crate::peer::{MIN_CLUSTER_VERSION, rpc};
 
-/// Pause while the cluster has no version yet.
+/// Interval between version checks while the cluster has no version yet.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
-/// Pause while the version is expected to change.
+/// Interval between version checks while the version is expected to change.
 const PENDING_PAUSE: Duration = Duration::from_secs(1);
 
-/// Pause otherwise; etcd's `monitorVersionInterval`.
+/// Interval between version checks in a stable cluster; etcd's `monitorVersionInterval`.
 const IDLE_PAUSE: Duration = Duration::from_secs(4);
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use kvorum_transport::{ReplySink, RequestPermit};
 
 /// Receives the result of a proposal.
 pub(super) enum ProposalWaiter {
-    /// A client; the response is encoded for it.
+    /// A gRPC client, which receives the encoded response.
     Client(ReplySink),
     /// A callback within the server.
     Internal(Box<dyn FnOnce(Result<ApplyResponse, RequestError>) + Send>),
@@ -46,7 +46,7 @@ pub type LeaseResult = Result<lease::LeaseOutput, RequestError>;
 pub enum LeaseWaiter {
     /// A client's keep-alive stream.
     Stream {
-        /// The stream.
+        /// The keep-alive stream that receives the result.
         stream: Arc<dyn LeaseResultSink>,
         /// The request's sequence number within the stream.
         number: u64,
@@ -137,7 +137,7 @@ impl<K: Copy + Eq + Hash, W> ExpiringWaiters<K, W> {
         self.without_deadline.remove(&key)
     }
 
-    /// For a waiter whose response is certain to come.
+    /// Exempts a waiter from timing out, because its response is certain to come.
     pub(super) fn cancel_deadline(&mut self, key: K) {
         if let Some(waiter) = self.waiting.remove(&key) {
             self.without_deadline.insert(key, waiter);

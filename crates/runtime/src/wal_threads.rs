@@ -47,7 +47,7 @@ impl WalLoad {
     }
 }
 
-/// Sends jobs to the thread of their lane.
+/// Routes WAL jobs to the foreground or background thread.
 pub(super) struct WalThreads {
     load: WalLoad,
     executor: ForegroundJobRunner,

@@ -48,14 +48,14 @@ const UNCHECKED_BYTES_MAX: usize = 64 << 10;
 const _: () = assert!(UNCHECKED_MESSAGES_MAX <= STREAM_QUEUED_MESSAGES_MAX / 8);
 const _: () = assert!(UNCHECKED_BYTES_MAX <= STREAM_QUEUED_BYTES_MAX / 8);
 
-/// The longest sleep without a deadline.
+/// How long the watch thread sleeps if it has no deadline.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 /// Where the messages of a stream go.
 pub enum WatchDestination {
-    /// To a client.
+    /// Watch responses go to a client's gRPC stream.
     Client(StreamSink),
-    /// To a consumer within the server, without backpressure.
+    /// Watch responses go to a consumer within the server, without backpressure.
     Internal(UnboundedSender<Bytes>),
 }
 
@@ -122,7 +122,7 @@ impl WatchHandle {
         stream
     }
 
-    /// Skips events while no stream is open.
+    /// Forwards core output to the watch thread. Events are skipped while no stream is open.
     pub(super) fn forward_core_output(&self, input: WatchHubInput) {
         let can_skip = matches!(input, WatchHubInput::Events { .. })
             && self.streams.load(Ordering::SeqCst) == 0;
@@ -164,13 +164,13 @@ impl WatchHandle {
         self.send(WatchCommand::CapacityFreed { stream });
     }
 
-    /// Must be called exactly once for each opened stream.
+    /// Closes a watch stream. Must be called exactly once for each opened stream.
     pub fn close_stream(&self, stream: StreamId) {
         self.streams.fetch_sub(1, Ordering::SeqCst);
         self.send(WatchCommand::Close { stream });
     }
 
-    /// Stops the thread.
+    /// Stops the watch thread.
     pub(super) fn stop(&self) {
         self.send(WatchCommand::Stop);
     }
@@ -227,7 +227,7 @@ impl UnstartedWatchThread {
 
 struct WatchStreamState {
     target: WatchDestination,
-    /// The owner of its watchers.
+    /// The user who owns the stream's watchers.
     user: CallUser,
     /// Sizes of the enqueued messages that are not known to have been sent, oldest first.
     queued_sizes: VecDeque<usize>,
@@ -370,7 +370,7 @@ impl WatchThread {
                 WatchHubOutput::Message(message) => {
                     since = self.enqueue_message(&message, since, &mut last)
                 }
-                WatchHubOutput::Damaged(damage) => panic!("the history cannot be read: {damage}"),
+                WatchHubOutput::Damaged(damage) => panic!("the watch event history cannot be read: {damage}"),
                 WatchHubOutput::NoLeader { stream } => {
                     if let Some(WatchStreamState {
                         target: WatchDestination::Client(sink),
@@ -441,7 +441,7 @@ impl WatchThread {
                 // that point.
                 let free = sink.capacity_and_notify_when_half_free();
                 if free.is_exhausted() {
-                    // The transport calls back.
+                    // The transport notifies this thread when the stream has capacity again.
                     return;
                 }
                 STREAM_QUEUED_MESSAGES_MAX - free.messages

@@ -17,7 +17,7 @@ pub(crate) const FILES_RESERVED: u64 = 150;
      recommended above {FILES_RESERVED})"
 )]
 pub(crate) struct OpenFileLimitTooLow {
-    /// Open files allowed.
+    /// The process's open file limit.
     pub limit: u64,
 }
 

@@ -29,15 +29,15 @@ use kvorum_v2::V2Service;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ListenerPurpose {
-    /// gRPC and HTTP.
+    /// The listener serves clients over gRPC and HTTP.
     Clients,
-    /// Only gRPC, because HTTP has separate ports.
+    /// The listener serves only gRPC, because HTTP has separate ports.
     Grpc,
-    /// Only HTTP.
+    /// The listener serves only HTTP.
     Http,
-    /// Health and metrics.
+    /// The listener serves the health and metrics endpoints.
     Metrics,
-    /// The peer protocol.
+    /// The listener serves the peer protocol.
     Peers,
 }
 
@@ -174,7 +174,7 @@ pub(crate) struct ClientFacingServer {
 
 pub(crate) struct ClientPortInfo {
     pub(crate) address: String,
-    /// The protocols, in etcd's words.
+    /// The port's protocols, as named in etcd's log.
     pub(crate) traffic: &'static str,
     pub(crate) is_secure: bool,
     pub(crate) is_plain: bool,
@@ -315,7 +315,7 @@ fn transport_settings(
     }
 }
 
-/// Uses etcd's messages, which tools wait for.
+/// Logs the listening ports with etcd's messages, which tools wait for.
 pub(crate) fn log_listening_ports(config: &Config, identity: MemberIdentity) {
     for url in &config.listen_peer_urls {
         info!(address = url.address(), "serving peer traffic");

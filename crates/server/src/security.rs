@@ -75,7 +75,7 @@ fn ensure_self_signed_certificate(
     CertKeyFiles::ensure_self_signed(&folder, &hosts, config.self_signed_cert_validity)
 }
 
-/// Uses etcd's message and fields.
+/// Logs the TLS settings with etcd's message and fields.
 fn log_tls_settings(
     side: PortRole,
     config: &Config,

@@ -67,7 +67,7 @@ pub(crate) struct StopSignalListener {
 }
 
 impl StopSignalListener {
-    /// Must be called inside a tokio runtime.
+    /// Installs the signal handlers. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// A handler cannot be installed.

@@ -82,7 +82,7 @@ impl Exporter {
         }
     }
 
-    /// Exports until the runtime stops.
+    /// Sends queued spans to the collector until the runtime stops.
     pub(crate) async fn export_loop(self: Arc<Self>) {
         loop {
             if self.lock_queue().spans.len() < BATCH_SPANS_MAX {

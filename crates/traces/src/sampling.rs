@@ -10,7 +10,7 @@ const TRACE_STATE_BYTES_MAX: usize = 512;
 /// The position of a new span in its trace.
 pub(crate) struct TraceContext {
     pub(crate) trace_id: Vec<u8>,
-    /// Empty for the root of a trace.
+    /// The parent span's ID. Empty for the root of a trace.
     pub(crate) parent_id: Vec<u8>,
     pub(crate) trace_state: String,
 }
@@ -50,7 +50,7 @@ fn parse_traceparent(header: &str) -> Option<(u128, u64, bool)> {
         u128::from_str_radix(field, 16).ok().filter(|_| is_hex)
     };
     let (version, trace, parent, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
-    // Later versions may append fields.
+    // Later versions of the `traceparent` format may append fields.
     let has_valid_end = version > 0 || fields.next().is_none();
     (version != 0xff && trace != 0 && parent != 0 && has_valid_end).then_some((
         trace,

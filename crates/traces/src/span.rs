@@ -7,10 +7,10 @@ use crate::exporter::Exporter;
 use crate::otlp::{self, Attribute, OtlpSpan};
 use crate::sampling::TraceContext;
 
-/// Ends and is exported when dropped.
+/// A span in progress, which ends and is exported when dropped.
 pub(crate) struct OpenSpan {
     pub(crate) data: OtlpSpan,
-    /// Durations use the monotonic clock.
+    /// The span's start on the monotonic clock, for measuring durations.
     started: Instant,
     exporter: Arc<Exporter>,
 }

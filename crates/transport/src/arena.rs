@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use bytes::{Bytes, BytesMut};
 
 const BLOCK_BYTES: usize = 16 << 10;
-/// Larger buffers get their own allocation.
+/// Maximum size of an arena buffer. Larger buffers get their own allocation.
 pub(crate) const SMALL_BYTES_MAX: usize = 1 << 10;
 
 thread_local! {

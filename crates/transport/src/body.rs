@@ -272,7 +272,7 @@ impl ReplyBody {
     }
 }
 
-/// `buffer` must be empty.
+/// Writes a message with its gRPC prefix into `buffer`, which must be empty.
 fn write_with_prefix(buffer: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     buffer.put_bytes(0, PREFIX_BYTES);
     write(buffer);

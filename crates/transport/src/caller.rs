@@ -37,9 +37,9 @@ struct RoutedService {
 pub struct CallContext {
     /// The headers that a gRPC client would send, such as a token.
     pub metadata: Metadata,
-    /// When the caller gives up. `None`: never.
+    /// The call's deadline, if any.
     pub deadline: Option<Instant>,
-    /// The client.
+    /// The client on whose behalf the call is made.
     pub peer: Arc<RemoteClient>,
 }
 
@@ -135,7 +135,7 @@ impl InProcessCaller {
     ) -> Result<(usize, Call), Status> {
         let (index, method) = self.0.routes.find(path)?;
         if !is_expected(method.kind) {
-            let text = format!("{path} is a {:?} method", method.kind);
+            let text = format!("wrong kind of gRPC call: {path} is a {:?} method", method.kind);
             return Err(Status::new(Code::Internal, text));
         }
         let call = Call {
@@ -228,7 +228,7 @@ impl Drop for PendingReply {
 /// An event of a streaming call.
 #[derive(Debug)]
 pub enum StreamEvent {
-    /// A reply.
+    /// A reply message from the service.
     Reply(Bytes),
     /// All requests have been passed to the service; more can be sent.
     Ready,
@@ -246,7 +246,7 @@ pub struct StreamingCall {
     /// Requests that wait until the service has finished earlier ones.
     requests: VecDeque<Bytes>,
     half_close: HalfClose,
-    /// An error found here, which ends the call.
+    /// An error detected on the caller's side, which ends the call.
     failure: Option<Status>,
     call_metrics: CallMetrics,
 }

@@ -165,7 +165,7 @@ impl CompletionQueue {
     /// itself and be polled needlessly.
     pub(super) fn drain_and_clear_waker(&self, batch: &mut VecDeque<Completion>) {
         let mut state = self.lock();
-        // Dropped outside the lock.
+        // The waker is dropped outside the lock.
         let _waker = state.waker.take();
         if batch.is_empty() {
             std::mem::swap(&mut state.queue, batch);

@@ -60,7 +60,7 @@ pub struct TransportSettings {
     pub warning_unary_duration: Duration,
     /// If set, gRPC calls are held until the gate opens.
     pub gate: Option<ReadinessGate>,
-    /// Used in log messages.
+    /// Whether the port serves clients or peers, for log messages.
     pub port_role: PortRole,
     /// Call and traffic metrics.
     pub metrics: Arc<Metrics>,
@@ -69,14 +69,14 @@ pub struct TransportSettings {
 /// Whether a port serves clients or peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortRole {
-    /// Clients.
+    /// The port serves clients.
     Client,
-    /// Other members.
+    /// The port serves other members.
     Peer,
 }
 
 impl PortRole {
-    /// The name used in log messages.
+    /// The port role's name in log messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

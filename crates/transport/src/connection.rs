@@ -54,7 +54,7 @@ thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
-/// Shared by all connections of a listener.
+/// The gRPC state shared by all connections of a listener.
 pub(super) struct GrpcContext {
     pub(super) service: Arc<dyn Service>,
     pub(super) routes: Routes,
@@ -77,11 +77,11 @@ pub(super) enum CallState {
 
 enum SocketReadResult {
     Received,
-    /// No data; the waker is registered.
+    /// The socket has no data; the waker is registered.
     Pending,
     /// The socket was not read because of backpressure.
     Paused,
-    /// End of file or an error.
+    /// The socket reached end of file or failed.
     Closed,
 }
 
@@ -170,7 +170,7 @@ impl Http2ServerConnection {
         &mut self.socket
     }
 
-    /// Used by the fuzzer.
+    /// Panics if the HTTP/2 session is inconsistent. Used by the fuzzer.
     pub(super) fn check_invariants(&self) {
         self.http2.check_invariants();
     }

@@ -23,9 +23,9 @@ pub struct OutgoingRequest {
     pub method: &'static str,
     /// Path with its query.
     pub path: String,
-    /// Header lines.
+    /// The request headers, as names and values.
     pub headers: Vec<(&'static str, String)>,
-    /// The body.
+    /// The request body.
     pub body: OutgoingHttpBody,
 }
 
@@ -52,7 +52,7 @@ fn split_host_port(address: &str) -> io::Result<(String, u16)> {
     let invalid = |reason| io::Error::new(io::ErrorKind::InvalidInput, reason);
     let authority = Authority::parse(address).map_err(invalid)?;
     let port = authority.port.and_then(|port| port.parse().ok());
-    let port = port.ok_or_else(|| invalid(format!("no port in {address}")))?;
+    let port = port.ok_or_else(|| invalid(format!("address {address} has no valid port")))?;
     Ok((authority.host.resolvable().to_owned(), port))
 }
 
@@ -60,7 +60,7 @@ async fn connect_tcp(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpS
     let Some(source) = source else {
         return TcpStream::connect(to).await;
     };
-    let mut failure = io::Error::other(format!("no address of the same family as {source}"));
+    let mut failure = io::Error::other(format!("destination has no IP address of the same family as source address {source}"));
     for address in lookup_host(to).await? {
         let socket = match (source, address.ip()) {
             (IpAddr::V4(_), IpAddr::V4(_)) => TcpSocket::new_v4()?,
@@ -68,7 +68,7 @@ async fn connect_tcp(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpS
             _ => continue,
         };
         let bound = socket.bind((source, 0).into());
-        bound.map_err(|error| io::Error::new(error.kind(), format!("bind {source}: {error}")))?;
+        bound.map_err(|error| io::Error::new(error.kind(), format!("cannot bind to source address {source}: {error}")))?;
         match socket.connect(address).await {
             Ok(stream) => return Ok(stream),
             Err(error) => failure = error,

@@ -57,7 +57,7 @@ pub(super) enum ErrorCode {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
-    /// Bytes of the payload.
+    /// Length of the frame's payload in bytes.
     pub(super) length: usize,
     pub(super) kind: u8,
     pub(super) flags: u8,

@@ -15,7 +15,7 @@ const GROWTH_FACTOR: usize = 16;
 pub(super) struct MessageDecoder {
     /// Largest message accepted, in bytes.
     message_bytes_max: usize,
-    /// The call has announced gzip.
+    /// The call's `grpc-encoding` header is gzip.
     uses_gzip: bool,
     /// Received bytes that are not decoded yet.
     buffer: BytesMut,

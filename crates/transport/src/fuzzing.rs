@@ -104,7 +104,7 @@ pub fn fuzz_http2(bytes: &[u8]) -> bool {
         has_answered |= header.kind == frames::DATA;
         rest = &tail[header.length..];
     }
-    assert!(rest.is_empty() && block.is_empty(), "output ends mid-frame");
+    assert!(rest.is_empty() && block.is_empty(), "HTTP/2 output ends mid-frame");
     has_answered
 }
 
@@ -218,7 +218,7 @@ impl HttpHandler for FuzzEchoService {
         Box::pin(async {
             match body.read_to_end(BYTES_MAX).await {
                 Ok(_) => http_responses::ok_text(request.path).into(),
-                Err(_) => http_responses::error(400, "bad body").into(),
+                Err(_) => http_responses::error(400, "cannot read the request body").into(),
             }
         })
     }

@@ -119,7 +119,7 @@ impl Service for GatedService {
     }
 }
 
-/// Discards all requests.
+/// A stream rejected before the member was ready. Discards all requests.
 struct RejectedStream;
 
 impl RequestStream for RejectedStream {

@@ -13,7 +13,7 @@ use super::metadata::{self, MalformedBinaryHeader};
 use super::routes::Routes;
 use super::{Code, GrpcMethod, HttpRequest, HttpResponse, Metadata, Status, http_responses};
 
-/// Digits of a timeout before its unit.
+/// Maximum number of digits in a `grpc-timeout` value.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 const APPLICATION_GRPC: &[u8] = b"application/grpc";
 
@@ -35,7 +35,7 @@ const CONNECTION_SPECIFIC_HEADERS: [&[u8]; 5] = [
 /// The result of parsing a request's headers.
 #[derive(Debug)]
 pub(super) enum ParsedHeaders {
-    /// Invalid HTTP/2.
+    /// The headers violate HTTP/2.
     Malformed,
     TooLarge,
     /// Valid HTTP/2, but not an acceptable gRPC call.
@@ -58,7 +58,7 @@ impl ParsedHeaders {
 pub(super) struct GrpcCallHeaders {
     pub(super) index: usize,
     pub(super) method: GrpcMethod,
-    /// From `grpc-timeout`.
+    /// The call's timeout, from the `grpc-timeout` header.
     pub(super) timeout: Option<Duration>,
     pub(super) metadata: Metadata,
     pub(super) uses_gzip: bool,
@@ -222,7 +222,7 @@ impl RequestHeaders {
             headers: host.into_iter().chain(self.metadata.to_pairs()).collect(),
             // Pages are served over HTTP/2 only with TLS.
             is_secure: true,
-            // The connection fills this in.
+            // The connection fills in the client's details later.
             peer: Arc::default(),
         }
     }

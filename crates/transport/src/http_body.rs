@@ -28,10 +28,10 @@ impl std::fmt::Debug for HttpBody {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadBodyError {
     /// The body exceeds the limit.
-    #[error("body is longer than {0} bytes")]
+    #[error("HTTP body is longer than {0} bytes")]
     TooLong(usize),
     /// The connection failed before the body ended.
-    #[error("body ended early: {0}")]
+    #[error("HTTP body ended early: {0}")]
     Broken(#[from] io::Error),
 }
 

@@ -13,7 +13,7 @@ use super::{HttpBody, OutgoingHttpBody, RemoteClient};
 pub struct HttpRequest {
     /// Method, such as `GET`.
     pub method: String,
-    /// Path, not decoded.
+    /// The request path, still percent-encoded.
     pub path: String,
     /// The raw query string without `?`; may be empty.
     pub query: String,
@@ -21,7 +21,7 @@ pub struct HttpRequest {
     pub headers: Vec<(String, String)>,
     /// Whether the connection uses TLS.
     pub is_secure: bool,
-    /// The client.
+    /// The client that sent the request.
     pub peer: Arc<RemoteClient>,
 }
 
@@ -52,9 +52,9 @@ impl HttpRequest {
 pub struct HttpResponse {
     /// Status code, such as 200.
     pub status: u16,
-    /// Header lines.
+    /// The response headers, as names and values.
     pub headers: Vec<(&'static str, String)>,
-    /// The body.
+    /// The complete response body.
     pub body: Bytes,
 }
 
@@ -66,9 +66,9 @@ pub type HttpResponseFuture = Pin<Box<dyn Future<Output = HttpResponse> + Send>>
 pub struct StreamingHttpResponse {
     /// Status code, such as 200.
     pub status: u16,
-    /// Header lines.
+    /// The response headers, as names and values.
     pub headers: Vec<(&'static str, String)>,
-    /// The body.
+    /// The response body, which may be streamed.
     pub body: OutgoingHttpBody,
 }
 

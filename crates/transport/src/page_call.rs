@@ -26,7 +26,7 @@ use super::{
 /// that clients retry.
 const PAGES_MAX: usize = 1000;
 
-/// Starts the requests of one connection.
+/// Spawns the tasks that serve a connection's non-gRPC requests.
 pub(super) struct PageTaskSpawner {
     handler: Arc<dyn HttpHandler>,
     permits: Arc<Semaphore>,
@@ -160,7 +160,7 @@ impl PageCallState {
         while let Some(data) = poll_fn(|cx| chunks.poll_chunk(cx)).await {
             let (unsent, sent) = oneshot::channel();
             self.notify_connection(PageEvent::Chunk { data, unsent });
-            // The sender is only ever dropped.
+            // Nothing is sent on this channel; dropping the sender is the signal.
             let _ = sent.await;
         }
         self.notify_connection(PageEvent::End);

@@ -12,7 +12,7 @@ const PING_STRIKES_MAX: u32 = 2;
 /// Counts a client's early pings. Any response resets the count, because clients ping after receiving data to
 /// estimate bandwidth.
 pub(super) struct PingRateLimiter {
-    /// Zero disables the limit.
+    /// Minimum interval between client pings. Zero disables the limit.
     min_time: Duration,
     last: Option<Instant>,
     strikes: u32,
@@ -29,7 +29,7 @@ impl PingRateLimiter {
         }
     }
 
-    /// The server wrote headers or data.
+    /// Resets the count of excess pings after the server has written headers or data.
     pub(super) fn reset_strikes(&mut self) {
         self.response_sent = true;
     }

@@ -22,7 +22,7 @@ struct ReplyDestination {
 /// The reply is queued for the connection's task, or the task waiting in
 /// [`InProcessCaller::call`](super::InProcessCaller::call). Sending never blocks and causes at most one wake-up per batch.
 pub struct ReplySink {
-    /// `None` once the call is answered.
+    /// Where to send the reply; `None` once it has been sent.
     destination: Option<ReplyDestination>,
 }
 
@@ -84,7 +84,7 @@ impl ReplySink {
     pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
         let (sender, receiver) = oneshot::channel::<()>();
         self.observe_result(move |_| drop(sender));
-        // Nothing is ever sent.
+        // Nothing is sent on this channel; dropping the sender is the signal.
         async move { _ = receiver.await }
     }
 

@@ -35,7 +35,7 @@ pub struct TransportServer {
     drain_timeout: Duration,
 }
 
-/// Shared by all connections of a listener.
+/// State shared by all connections of a listener.
 struct ListenerContext {
     grpc: Option<Arc<GrpcContext>>,
     /// Used for connections that arrive before the gate opens.
@@ -213,10 +213,10 @@ async fn detect_protocol_and_serve(
             ))
             .await;
         }
-        (DetectedProtocol::Http2, None, _) => reject("gRPC is not served here"),
-        (DetectedProtocol::Http1, _, None) => reject("HTTP/1 is not served here"),
+        (DetectedProtocol::Http2, None, _) => reject("gRPC is not served on this port"),
+        (DetectedProtocol::Http1, _, None) => reject("HTTP/1 is not served on this port"),
         (DetectedProtocol::Tls, ..) => reject("TLS handshake on a port without TLS"),
-        (DetectedProtocol::Unknown, ..) => reject("neither HTTP/1 nor HTTP/2"),
+        (DetectedProtocol::Unknown, ..) => reject("client protocol is neither HTTP/1 nor HTTP/2"),
     }
 }
 

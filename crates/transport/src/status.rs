@@ -41,13 +41,13 @@ impl Status {
         Self::new(Code::Internal, text)
     }
 
-    /// The code.
+    /// The gRPC status code.
     #[must_use]
     pub fn code(&self) -> Code {
         self.code
     }
 
-    /// The text, not encoded.
+    /// The status message, before percent-encoding.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message

@@ -28,14 +28,14 @@ pub const STREAM_REQUESTS_MAX: usize = 128;
 /// Free space in a stream's reply queue. Both fields are 0 when it is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SendCapacity {
-    /// Bytes of encoded messages; one message may overshoot it.
+    /// Free space in the reply queue, in bytes. One message may overshoot it.
     pub bytes: usize,
-    /// Number of messages.
+    /// Number of messages that still fit in the reply queue.
     pub messages: usize,
 }
 
 impl SendCapacity {
-    /// Whether nothing should be sent now.
+    /// Whether the reply queue is full, so the sender should wait.
     #[must_use]
     pub fn is_exhausted(self) -> bool {
         self.bytes == 0 || self.messages == 0

@@ -26,7 +26,7 @@ pub(super) struct Http2StreamingCall {
     decoder: MessageDecoder,
     /// Received bytes not yet returned to the receive window.
     unreleased_bytes: usize,
-    /// The client has sent everything.
+    /// The client has half-closed the stream.
     ended: bool,
     messages: u64,
     half_close_delivered: bool,

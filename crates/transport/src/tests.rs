@@ -241,7 +241,7 @@ fn rejected_requests_release_the_receive_window() {
     block_on_with_timeout(async {
         let server = start_server(|settings| settings.max_request_bytes = 2_000_000);
         let client = server.connect().await;
-        // Together several times the receive window of the connection.
+        // Together, the requests are several times the connection's receive window.
         let large = with_grpc_prefix(&vec![0; 3_000_000]);
         for _ in 0..5 {
             let response = client.call_raw("Echo", &[], large.clone()).await.unwrap();

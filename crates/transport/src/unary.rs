@@ -13,7 +13,7 @@ use kvorum_metrics::CallStartTime;
 
 /// A call whose request is still arriving.
 pub(super) struct UnaryReceivingRequest {
-    /// Always the `Call` variant.
+    /// The request's headers; always the `Call` variant.
     pub(super) head: Arc<ParsedHeaders>,
     pub(super) index: usize,
     pub(super) deadline: Option<Instant>,

@@ -26,7 +26,7 @@ use super::{
     BodyChunkSource, HttpBody, HttpRequest, OutgoingHttpBody, StreamingHttpResponse, http_responses,
 };
 
-/// Longer messages are sent in fragments.
+/// WebSocket messages above this size are sent in fragments.
 const FRAGMENT_BYTES_MAX: usize = 1 << 20;
 
 /// Initial size of the read buffer, which every idle socket keeps.

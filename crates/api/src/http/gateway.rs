@@ -16,13 +16,13 @@ const COMMON_NAME_IGNORED: &str = "CommonName of client sending a request agains
 
 /// A client port with the JSON gateway.
 pub struct GatewayHttpHandler {
-    /// Handles all other requests.
+    /// Handles requests that are not for the JSON gateway.
     pub pages: StatusPagesHandler,
     /// Handles requests under `/v3/`.
     pub gateway: Arc<JsonGateway>,
-    /// Knows whether authentication is on.
+    /// The member, used to check whether authentication is enabled.
     pub member: MemberHandle,
-    /// `--client-cert-auth`.
+    /// Whether client certificates are required (`--client-cert-auth`).
     pub client_cert_auth: bool,
 }
 

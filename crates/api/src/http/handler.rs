@@ -17,9 +17,9 @@ use kvorum_transport::{gzip, http_responses};
 pub enum HttpPortKind {
     /// Everything, behind the host whitelist and with CORS headers: client ports.
     Client,
-    /// Only health and metrics, without those checks: `--listen-metrics-urls`.
+    /// Serves only health and metrics, without access checks (`--listen-metrics-urls`).
     Metrics,
-    /// Only `/version`: `--listen-peer-urls`.
+    /// A peer port, on which this handler serves only `/version` (`--listen-peer-urls`).
     Peers,
 }
 

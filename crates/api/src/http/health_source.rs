@@ -28,9 +28,9 @@ impl ActiveAlarm {
 /// The consistency level of a health probe's read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeConsistency {
-    /// Confirmed by a quorum.
+    /// The read is confirmed by a quorum.
     Linearizable,
-    /// From the state of this member.
+    /// The read uses only this member's local state.
     Serializable,
 }
 

@@ -47,7 +47,7 @@ pub(super) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse 
         "pprof/goroutine" | "pprof/threadcreate" | "pprof/block" | "pprof/mutex"
         | "pprof/trace" | "requests" | "events" => pprof_error_response(
             404,
-            "this page describes Go's runtime and does not exist here; see /debug/pprof/",
+            "this debug page describes Go's runtime and does not exist here; see /debug/pprof/",
         ),
         _ => http_responses::not_found(),
     }
@@ -61,7 +61,7 @@ async fn cpu_profile(query: &str) -> HttpResponse {
         None | Some(Ok(0)) => PROFILE_SECONDS_DEFAULT,
         Some(Ok(seconds @ ..=PROFILE_SECONDS_MAX)) => seconds,
         Some(_) => {
-            let text = format!("seconds must be a whole number from 1 to {PROFILE_SECONDS_MAX}");
+            let text = format!("profile parameter seconds must be a whole number from 1 to {PROFILE_SECONDS_MAX}");
             return pprof_error_response(400, &text);
         }
     };

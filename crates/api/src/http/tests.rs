@@ -9,7 +9,7 @@ use super::{
 use kvorum_metrics::Metrics;
 use kvorum_transport::{HttpHandler, HttpRequest, HttpResponse};
 
-/// Healthy by default.
+/// A mock member that is healthy by default.
 struct FakeMember {
     alarms: Vec<ActiveAlarm>,
     leader: bool,

@@ -13,7 +13,7 @@ use super::{HttpOptions, access};
 pub struct V2HttpHandler {
     /// Handles requests under `/v2/`.
     pub service: Arc<V2Service>,
-    /// Handles all other requests.
+    /// Handles requests outside `/v2/`.
     pub fallback: Arc<dyn HttpHandler>,
     /// Has the host whitelist and the CORS origins.
     pub options: HttpOptions,

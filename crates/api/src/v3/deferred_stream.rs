@@ -13,7 +13,7 @@ pub(super) struct DeferredStream(Arc<Mutex<DeferredStreamState>>);
 
 enum DeferredStreamState {
     Waiting {
-        /// Bounded by the transport, because their credits are held.
+        /// Buffered requests. The transport bounds their number, because their permits are held.
         requests: Vec<(Bytes, RequestPermit)>,
         is_finished: bool,
     },

@@ -78,7 +78,7 @@ fn authorize_range(
 /// Larger responses are encoded while being sent, so a stalled client does not pin a full copy.
 const EAGER_ENCODE_BYTES_MAX: usize = 1 << 20;
 
-/// Four varints with a one-byte tag each.
+/// Maximum size of a response header: four varints with a one-byte tag each.
 const HEADER_BYTES_MAX: usize = 4 * (1 + 10);
 
 fn execute_range(

@@ -167,7 +167,7 @@ struct KeepAliveProcessor {
 struct PendingRenewal {
     id: LeaseId,
     credit: RequestPermit,
-    /// Its position in the stream.
+    /// The request's sequence number within the stream.
     number: u64,
 }
 
@@ -178,7 +178,7 @@ struct KeepAliveQueue {
     in_flight: VecDeque<Option<LeaseResult>>,
     /// Sequence number of the first slot.
     first_in_flight: u64,
-    /// The client will send no more.
+    /// The client has finished sending keep-alive requests.
     finished: bool,
     /// The stream has ended with an error.
     failed: bool,

@@ -123,7 +123,7 @@ macro_rules! methods {
         pub const METHODS: &[GrpcMethod] = &[$($(
             GrpcMethod { path: concat!("/", $service, "/", $method), kind: MethodKind::$kind },
         )*)*];
-        /// Indexed like [`METHODS`].
+        /// The RPC of each method, indexed like [`METHODS`].
         pub(super) const RPCS: &[Rpc] = &[$($($rpc,)*)*];
     };
 }

@@ -42,7 +42,7 @@ pub struct RequestLimits {
     pub request_bytes_max: usize,
     /// Maximum number of operations in a transaction (`--max-txn-ops`).
     pub txn_ops_max: usize,
-    /// Determines the minimum lease TTL.
+    /// The election timeout, which determines the minimum lease TTL.
     pub election_timeout: std::time::Duration,
 }
 
@@ -191,7 +191,7 @@ impl GrpcApi {
             | Rpc::HealthWatch => {
                 reply.send(Err(Status::new(
                     Code::Internal,
-                    "a stream was called as a unary method",
+                    "a streaming gRPC method was called as a unary method",
                 )));
             }
         }
@@ -214,7 +214,7 @@ impl GrpcApi {
             )),
             Rpc::HealthWatch => Box::new(api.health.watch(replies)),
             _ => {
-                let text = "a unary method was called as a stream";
+                let text = "a unary gRPC method was called as a stream";
                 replies.finish(Err(Status::new(Code::Internal, text)));
                 Box::new(IgnoresRequests)
             }

@@ -51,9 +51,9 @@ const SIZED_ITEMS_MAX: usize = 1024;
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Time limit for the whole transfer, which pins data that has since been overwritten and compacted.
 const TRANSFER_MAX: Duration = Duration::from_secs(60 * 60);
-/// Used once the stream has stopped sending notifications.
+/// How often to check for closure once the stream has stopped sending notifications.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Further requests are rejected.
+/// Maximum number of concurrent snapshot streams. Further requests are rejected.
 pub(super) const CONCURRENT_SNAPSHOTS_MAX: usize = 16;
 
 pub(super) struct SnapshotStream {
@@ -139,7 +139,7 @@ impl RequestStream for SnapshotStream {
 #[derive(Debug)]
 enum SnapshotSendError {
     ClientDisconnected,
-    /// The status is sent to the client.
+    /// The transfer failed; this status is sent to the client.
     Failed(Status),
 }
 
@@ -299,7 +299,7 @@ impl Drop for PooledChunkBuffer {
 
 /// Hashes the file on a second thread, because hashing costs as much as everything else combined.
 struct BackgroundHasher {
-    /// Not yet sent to the thread.
+    /// Chunks not yet sent to the hashing thread.
     chunks: Vec<Bytes>,
     sender: SyncSender<Vec<Bytes>>,
     thread: JoinHandle<Sha256Digest>,
@@ -327,7 +327,7 @@ impl BackgroundHasher {
         })
     }
 
-    /// Blocks while the thread is too far behind.
+    /// Adds a chunk to the hash. Blocks while the hashing thread is too far behind.
     fn update(&mut self, chunk: &Bytes) {
         self.chunks.push(chunk.clone());
         if self.chunks.iter().map(Bytes::len).sum::<usize>() >= HASH_BATCH_BYTES {

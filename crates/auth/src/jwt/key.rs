@@ -30,7 +30,7 @@ impl KeyFiles {
             // A file that is being rewritten is empty for a moment.
             Some((_, Ok(content))) if content.is_empty() => Err(AuthConfigError::MissingKey),
             Some((path, content)) => content.map_err(|error| {
-                AuthConfigError::Invalid(format!("cannot read {}: {error}", path.display()))
+                AuthConfigError::Invalid(format!("cannot read JWT key file {}: {error}", path.display()))
             }),
         };
         Ok(Self {
@@ -96,7 +96,7 @@ impl JwtKey {
             "none" => return Err(AuthConfigError::Unsigned),
             _ => {
                 return Err(AuthConfigError::Invalid(format!(
-                    "sign-method is {name:?}; use EdDSA, or RS, PS, ES or HS with 256, 384 or 512"
+                    "unsupported JWT sign-method {name:?}; use EdDSA, or RS, PS, ES or HS with 256, 384 or 512"
                 )));
             }
         };
@@ -114,7 +114,7 @@ impl JwtKey {
                 AsymmetricSigningMethod::Ecdsa(_) | AsymmetricSigningMethod::Ed25519 => "",
             };
             AuthConfigError::Invalid(format!(
-                "{option} is not an unencrypted PEM key for {name}{size}"
+                "JWT {option} is not an unencrypted PEM key for {name}{size}"
             ))
         };
         let private = match without_bom(&files.private) {
@@ -141,7 +141,7 @@ impl JwtKey {
         }
     }
 
-    /// Returns `None` without a private key.
+    /// Signs `message`, or returns `None` without a private key.
     pub(super) fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Secret(key) => Some(hmac::sign(key, message).as_ref().to_vec()),

@@ -7,7 +7,7 @@ use kvorum_proto::ids::LeaseId;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// A list ends once its keys have this size.
+/// A key listing is cut off once its keys total this many bytes.
 pub(super) const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes of a value that are shown in a list.

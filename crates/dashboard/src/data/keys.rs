@@ -30,7 +30,7 @@ const SAMPLED_VALUES_MAX: usize = 16;
 #[serde(default)]
 pub(crate) struct KeyListQuery {
     prefix: Base64Bytes,
-    /// Empty for a flat list.
+    /// The separator that splits keys into folders. Empty for a flat list.
     separator: Base64Bytes,
     from: Base64Bytes,
     contains: Base64Bytes,
@@ -39,7 +39,7 @@ pub(crate) struct KeyListQuery {
 struct KeyTreeChild {
     key: Bytes,
     is_folder: bool,
-    /// For a folder, that of its first key.
+    /// The key's mod revision. A folder uses that of its first key.
     modified: i64,
 }
 
@@ -70,7 +70,7 @@ impl KeyListPage {
     }
 }
 
-/// One page of a folder.
+/// Returns one page of the keys and subfolders in a folder.
 pub(crate) fn list_folder(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,

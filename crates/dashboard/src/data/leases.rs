@@ -124,7 +124,7 @@ fn lock_prefix(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
         .filter(|prefix| lease.0 != 0 && prefix.ends_with(b"/"))
 }
 
-/// Each lock with the lease of its holder.
+/// Returns each lock's queue as JSON, with the lease of its holder.
 fn read_lock_queues(
     viewer: &Viewer,
     prefixes: &BTreeSet<Vec<u8>>,

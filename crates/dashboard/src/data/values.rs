@@ -13,12 +13,12 @@ use super::workers::SCAN_STEP;
 use crate::span::KeyInterval;
 use crate::viewer::{Viewer, to_dashboard_status};
 
-/// Larger values are complete only in a download.
+/// Value previews are truncated to this size; downloads are not.
 const PREVIEW_BYTES_MAX: usize = 64 << 10;
 
 const PAGE_CHANGES_MAX: usize = 50;
 
-/// Per poll. The page polls twice a second.
+/// Maximum number of watch events per poll. The page polls twice a second.
 const WATCH_EVENTS_MAX: usize = 50;
 
 const HISTORY_BATCH: HistoryPageLimits = HistoryPageLimits {
@@ -29,9 +29,9 @@ const HISTORY_BATCH: HistoryPageLimits = HistoryPageLimits {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ValueQuery {
-    /// For a watch, a prefix.
+    /// The key to read, or the prefix to watch.
     key: Base64Bytes,
-    /// 0 means now.
+    /// The requested revision; 0 means the current one.
     revision: i64,
     whole: bool,
 }

@@ -34,7 +34,7 @@ pub(super) struct MemberContactFailure {
 pub(super) struct ClusterObservations {
     pub(super) own: MemberStatusReport,
     pub(super) members: Vec<ObservedMemberStatus>,
-    /// The members with each alarm.
+    /// The members with a CORRUPT alarm.
     pub(super) corrupt: Vec<HexMemberId>,
     pub(super) no_space: Vec<HexMemberId>,
 }

@@ -68,15 +68,15 @@ pub(super) struct LeaderChangeReport {
     pub(super) term: u64,
 }
 
-/// Means over five seconds; `None` without samples.
+/// Mean latencies over five seconds; `None` without samples.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct LatencyReport {
     pub(super) commit: Option<f32>,
     pub(super) followers: Vec<FollowerLatencyReport>,
-    /// A durable write to this member's log.
+    /// Latency of a durable write to this member's WAL.
     pub(super) disk: Option<f32>,
-    /// A probe from this member to the leader.
+    /// Round-trip time of a probe from this member to the leader.
     pub(super) probe: Option<f32>,
 }
 
@@ -91,13 +91,13 @@ pub(super) struct FollowerLatencyReport {
 /// Latencies with their ages, oldest first.
 pub(super) type LatencyHistory = Vec<(f32, LatencyReport)>;
 
-/// Sizes in bytes.
+/// A member's storage usage. Sizes are in bytes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct StorageUsageReport {
     pub(super) size: f64,
     pub(super) in_use: f64,
-    /// 0 for none.
+    /// The storage quota, or 0 if there is none.
     pub(super) quota: f64,
     pub(super) disk_free: f64,
     /// The time until the quota or the disk is full; `None` without steady growth.

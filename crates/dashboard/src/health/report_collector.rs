@@ -40,7 +40,7 @@ pub(super) enum FetchFailureReason {
 pub(super) struct MemberReportResult<T> {
     /// The last report and when it arrived. Official members and those with the dashboard off have none.
     pub(super) report: Option<(Arc<T>, Instant)>,
-    /// Why requests fail, and since when.
+    /// Why fetching the member's report fails, and since when.
     pub(super) failure: Option<(FetchFailureReason, Instant)>,
 }
 

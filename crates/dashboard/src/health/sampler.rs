@@ -18,7 +18,7 @@ const TICKS_PER_SAMPLE: usize = 5;
 const HISTORY_SAMPLES_MAX: usize = 720;
 const HISTORY_BYTES_MAX: usize = 256 << 10;
 
-/// Ten minutes.
+/// Samples needed to forecast storage growth: ten minutes' worth.
 const FORECAST_SAMPLES_MIN: usize = 120;
 
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl Sampler {
         }
     }
 
-    /// The report, except for settings and leases.
+    /// Builds the member's status report, except for settings and leases.
     pub(super) fn status_report(&self, member: &MemberHandle) -> MemberStatusReport {
         let (metrics, view, elections) = (member.metrics(), member.read_view(), member.elections());
         let silences = member
@@ -206,7 +206,7 @@ impl Sampler {
             quota,
             disk_free,
             lasts: self
-                .storage_growth_rate()
+                .sustained_storage_growth_rate()
                 .map(|growth| free.max(0.0) / growth),
             compacted: member.keys_view().compact_revision(),
             compacted_at: metrics.compaction_last.value(),
@@ -214,7 +214,7 @@ impl Sampler {
     }
 
     /// Bytes per second in the slower half of the history, so that one bulk load does not look like a trend.
-    fn storage_growth_rate(&self) -> Option<f64> {
+    fn sustained_storage_growth_rate(&self) -> Option<f64> {
         let count = self.samples.len();
         if count < FORECAST_SAMPLES_MIN {
             return None;
@@ -267,15 +267,15 @@ mod tests {
     #[test]
     fn only_steady_growth_is_forecast() {
         assert_eq!(
-            sampler_with_history(1000, |second| 3 * second).storage_growth_rate(),
+            sampler_with_history(1000, |second| 3 * second).sustained_storage_growth_rate(),
             Some(3.0)
         );
         assert_eq!(
-            sampler_with_history(60, |second| 3 * second).storage_growth_rate(),
+            sampler_with_history(60, |second| 3 * second).sustained_storage_growth_rate(),
             None
         );
         assert_eq!(
-            sampler_with_history(1000, |second| second.min(100)).storage_growth_rate(),
+            sampler_with_history(1000, |second| second.min(100)).sustained_storage_growth_rate(),
             None
         );
     }

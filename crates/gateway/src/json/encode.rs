@@ -41,7 +41,7 @@ pub fn encode(
 pub(crate) struct ChunkedJsonEncoder<I> {
     encoder: ProtobufToJson,
     source: I,
-    /// Taken from `source` and not yet transcoded.
+    /// Protobuf bytes taken from `source` and not yet transcoded.
     input: Bytes,
 }
 
@@ -147,9 +147,9 @@ impl ProtobufToJson {
 /// A message that is being written.
 struct OpenJsonObject {
     fields: &'static [Field],
-    /// The value of [`ProtobufToJson::remaining`] at its end.
+    /// The value of [`ProtobufToJson::remaining`] at which this message ends.
     end: usize,
-    /// `None` until the opening brace is written.
+    /// The field written last, or `None` until the opening brace is written.
     last_field: Option<&'static Field>,
 }
 
@@ -216,7 +216,7 @@ fn write_scalar(kind: Kind, number: u64, content: &[u8], out: &mut Vec<u8>) {
             encode_base64(content, out);
             out.push(b'"');
         }
-        Kind::Message(_) => unreachable!("messages are written from the stack"),
+        Kind::Message(_) => unreachable!("nested messages are not encoded as scalars"),
     }
 }
 

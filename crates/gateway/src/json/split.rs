@@ -7,7 +7,7 @@ use bytes::{Buf as _, BytesMut};
 #[derive(Debug, Default)]
 pub struct JsonObjectSplitter {
     buffer: BytesMut,
-    /// How much of `buffer` the fields below account for.
+    /// Number of bytes of `buffer` that have been scanned.
     scanned: usize,
     depth: usize,
     in_string: bool,

@@ -86,7 +86,7 @@ fn format_initial_cluster(entries: &[&str]) -> Result<String, DiscoveryServiceEr
 }
 
 struct DiscoveryDirectory {
-    /// The service or the proxy.
+    /// The origin to connect to: the discovery service or its proxy.
     server: String,
     /// The HTTP request target: a path, or the absolute URL when using a proxy.
     target: String,

@@ -78,7 +78,7 @@ pub enum MemberStartError {
 
 /// A member's state machines and disk executors, ready to run.
 pub struct BootstrappedMember {
-    /// The state machines.
+    /// The member's state machines, restored or newly created.
     pub core: Core,
     /// Cluster and member ids.
     pub identity: MemberIdentity,

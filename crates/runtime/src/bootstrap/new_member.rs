@@ -52,9 +52,9 @@ pub enum NewMemberError {
     /// The members in the flags do not match those of the running cluster.
     #[error("error validating peerURLs {cluster}: {reason}")]
     MembershipMismatch {
-        /// The running cluster.
+        /// The running cluster's ID and members, formatted as etcd does.
         cluster: String,
-        /// Describes the mismatch.
+        /// How the configured members differ from the running ones.
         reason: String,
     },
     /// This release does not support the running cluster's version.

@@ -69,7 +69,7 @@ pub(super) fn new_lease_deadlines(config: &Config) -> LeaseDeadlines {
     deadlines
 }
 
-/// The election timeout.
+/// Returns the configured Raft election timeout.
 #[must_use]
 pub fn election_timeout(config: &Config) -> Duration {
     Duration::from_millis(config.election_timeout_ms)

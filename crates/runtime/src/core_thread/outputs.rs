@@ -280,7 +280,7 @@ fn lease_response_token(response: &lease::LeaseOutput) -> lease::LeaseRequestTok
         lease::LeaseOutput::KeptAlive { token, .. }
         | lease::LeaseOutput::TimeToLive { token, .. }
         | lease::LeaseOutput::NotPrimary(token) => *token,
-        // The router turns these into proposals and reads.
+        // The router turns these lease outputs into proposals and reads.
         lease::LeaseOutput::Confirm(_)
         | lease::LeaseOutput::Revoke(_)
         | lease::LeaseOutput::CheckpointTtls(_)

@@ -150,7 +150,7 @@ impl DigestAuditor {
                 warn!(
                     index,
                     digests,
-                    "members differ at a log entry and no digest has a majority; comparing hashes"
+                    "members' digests differ at a log entry and no digest has a majority; comparing hashes"
                 );
                 let survey = HashComparison::compare_and_confirm(member, HashTarget::Current).await;
                 let Some(VoteResult::Majority { outvoted }) = survey.map(|it| it.tally) else {
@@ -164,7 +164,7 @@ impl DigestAuditor {
             DisputeOutcome::NoMajority => {
                 error!(
                     index,
-                    digests, "members differ at a log entry and no majority says which is right"
+                    digests, "members' states differ at a log entry and no majority says which is right"
                 );
                 alarm::raise_corrupt_alarm(member, WHOLE_CLUSTER).await
             }

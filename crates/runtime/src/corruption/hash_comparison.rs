@@ -37,7 +37,7 @@ pub(super) enum HashVote {
     Hash(u32),
     /// The peer has a revision that this member lacks although it has applied the whole log.
     RevisionAhead,
-    /// Like `RevisionAhead`, for the compact revision.
+    /// The peer's compact revision is ahead of this member's.
     CompactionAhead,
 }
 
@@ -160,7 +160,7 @@ fn classify_peer_hash(
     }
     if (theirs.compact_revision, theirs.revision) != (ours.compact_revision, ours.revision) {
         return Err(format!(
-            "the peer hashed revisions {} to {}, this member {} to {}",
+            "hashes are not comparable: the peer hashed revisions {} to {}, this member {} to {}",
             theirs.compact_revision, theirs.revision, ours.compact_revision, ours.revision
         ));
     }

@@ -21,7 +21,7 @@ pub(crate) const PATH: &str = "/kvorum/digest";
 /// The HTTP status returned by a member that knows it has diverged.
 pub(crate) const STATUS_DIVERGED: u16 = 409;
 
-/// A hung peer delays each comparison by this much.
+/// Timeout of a digest request. A hung peer delays each comparison by this much.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const RESPONSE_BYTES_MAX: usize = 4096;
@@ -42,7 +42,7 @@ impl DigestClient {
         self.send_digest_request(&link, span)
             .await
             .unwrap_or_else(|error| {
-                debug!(remote_peer_id = %peer, %error, "failed to get a digest");
+                debug!(remote_peer_id = %peer, %error, "failed to get a digest from a peer");
                 None
             })
     }

@@ -148,7 +148,7 @@ impl PeerLink {
         if kind == StreamKind::Messages {
             for (since, message) in std::mem::take(&mut *self.lock_unsent_proposals()) {
                 if since.elapsed() < UNSENT_AGE_MAX {
-                    // These always fit in a new, empty queue.
+                    // The unsent messages always fit in a new, empty queue.
                     let _ = outbox.push(message);
                 }
             }

@@ -16,10 +16,10 @@ use super::wire::{RaftStreamEncoder, StreamKind};
 use kvorum_metrics::Counter;
 use kvorum_transport::BodyChunkSource;
 
-/// Per stream. Source: etcd v3.7.1 `rafthttp/peer.go`, `streamBufSize`.
+/// Maximum number of queued messages per stream. Source: etcd v3.7.1 `rafthttp/peer.go`, `streamBufSize`.
 const QUEUED_MESSAGES_MAX: usize = 4096;
 
-/// Entry bytes per stream.
+/// Maximum bytes of log entries queued per stream.
 const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A body chunk is emitted once it reaches this size.
@@ -119,7 +119,7 @@ fn entry_data_bytes(message: &raftpb::Message) -> usize {
 pub(super) struct OutboundStreamBody {
     outbox: PeerOutbox,
     encoder: RaftStreamEncoder,
-    /// Dequeued but not yet encoded.
+    /// Messages that were dequeued but not yet encoded.
     dequeued: VecDeque<Box<raftpb::Message>>,
     ticks: Interval,
     sent_bytes: Arc<Counter>,

@@ -16,7 +16,7 @@ use super::dialing;
 use super::link::PeerLink;
 use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
 
-/// Source: as above, `pipelineBufSize`.
+/// Maximum number of messages waiting to be posted. Source: as above, `pipelineBufSize`.
 pub(super) const QUEUED_MESSAGES_MAX: usize = 64;
 
 /// Maximum number of concurrent requests.

@@ -14,7 +14,7 @@ use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
 
 pub(super) const PATH: &str = "/raft/probing";
 
-/// Source: as above, `ConnReadTimeout - time.Second`.
+/// Time between probes. Source: as above, `ConnReadTimeout - time.Second`.
 const INTERVAL: Duration = Duration::from_secs(4);
 
 const RESPONSE_BYTES_MAX: usize = 4096;
@@ -62,7 +62,7 @@ async fn measure_round_trip(
     };
     let response = connection.send(request).await?;
     if response.status != 200 {
-        let text = format!("unexpected http status {}", response.status);
+        let text = format!("unexpected http status {} from peer probe", response.status);
         return Err(io::Error::other(text));
     }
     let body = response.body.read_to_end(RESPONSE_BYTES_MAX).await;

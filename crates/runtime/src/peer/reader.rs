@@ -16,7 +16,7 @@ use kvorum_transport::{HttpConnection, IncomingResponse, OutgoingHttpBody, Outgo
 /// Source: etcd v3.7.1 `rafthttp/stream.go`, `streamReader.run` (a constant 100 ms).
 const RETRY_MIN: Duration = Duration::from_millis(100);
 
-/// A request from the peer cuts the delay short.
+/// Maximum delay before reconnecting. A request from the peer cuts it short.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
 const ERROR_BODY_BYTES_MAX: usize = 4096;
@@ -56,7 +56,7 @@ impl PeerStreamError {
     }
 }
 
-/// Runs until the link is stopped.
+/// Reads one stream from the peer and reconnects after errors, until the link is stopped.
 pub(super) async fn read_stream_with_reconnect(link: Arc<PeerLink>, kind: StreamKind) {
     let mut backoff = RETRY_MIN;
     loop {
@@ -137,7 +137,7 @@ async fn open_inbound_stream(
             Err(PeerStreamError::Refused(text))
         }
         status => Err(PeerStreamError::Refused(format!(
-            "unexpected HTTP status {status} when opening the stream"
+            "unexpected HTTP status {status} when opening the Raft stream"
         ))),
     }
 }

@@ -22,7 +22,7 @@ use kvorum_transport::{IncomingResponse, OutgoingHttpBody, OutgoingRequest};
 /// Large enough for a member list or all keys of a lease.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Carries [`PeerMembership::founding_revision`].
+/// The HTTP header that carries [`PeerMembership::founding_revision`].
 pub(crate) const FOUNDING_REVISION_HEADER: &str = "x-kvorum-founding-revision";
 
 pub(super) struct PeerResponse {
@@ -86,7 +86,7 @@ fn parse_cluster_id_header(response: &IncomingResponse) -> Option<ClusterId> {
 
 pub(super) fn unexpected_status_error(response: &PeerResponse) -> io::Error {
     let text = String::from_utf8_lossy(&response.body);
-    io::Error::other(format!("status {}: {}", response.status, text.trim()))
+    io::Error::other(format!("peer returned unexpected HTTP status {}: {}", response.status, text.trim()))
 }
 
 pub(crate) struct PeerMembership {
@@ -120,7 +120,7 @@ pub(crate) async fn fetch_members(
             members: serde_json::from_slice(&response.body)?,
             founding_revision: response.founding_revision,
         }),
-        (200, None) => Err(io::Error::other("response has no cluster ID")),
+        (200, None) => Err(io::Error::other("peer's member list response has no cluster ID")),
         _ => Err(unexpected_status_error(&response)),
     }
 }
@@ -179,7 +179,7 @@ pub(crate) async fn fetch_versions(
     let fields: serde_json::Value = serde_json::from_slice(&response.body)?;
     let version = |name: &str| fields.get(name)?.as_str()?.parse::<Version>().ok();
     let server =
-        version("etcdserver").ok_or_else(|| io::Error::other("response has no server version"));
+        version("etcdserver").ok_or_else(|| io::Error::other("peer's /version response has no server version"));
     Ok(PeerVersions {
         server: server?,
         cluster: version("etcdcluster"),
@@ -188,7 +188,7 @@ pub(crate) async fn fetch_versions(
 
 #[derive(Debug)]
 pub(crate) enum LeaseForwardError {
-    /// The lease does not exist. This is final.
+    /// The lease does not exist, so retrying is pointless.
     NotFound,
     /// Another attempt, possibly on another member, may succeed.
     Retryable,

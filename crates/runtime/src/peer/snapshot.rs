@@ -70,9 +70,9 @@ pub(crate) type SnapshotChunk = Option<Bytes>;
 /// Why a received snapshot was not installed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotRejection {
-    /// The disk has no space for it.
+    /// The disk has no space for the snapshot.
     NoSpace(String),
-    /// Anything else.
+    /// The snapshot was rejected for a reason other than disk space.
     Other(String),
 }
 
@@ -117,7 +117,7 @@ pub(crate) trait InstallSnapshot: Send + Sync + 'static {
     ) -> Result<bool, SnapshotRejection>;
 }
 
-/// The thread inherits the caller's priority.
+/// Runs a closure on a new thread, which inherits the caller's priority.
 fn run_on_new_thread<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,

@@ -53,7 +53,7 @@ impl StreamKind {
         }
     }
 
-    /// The name used in etcd's logs.
+    /// The stream's name in etcd's logs.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Appends => "stream MsgApp v2",
@@ -151,13 +151,13 @@ fn encode_length_prefixed(message: &raftpb::Message, out: &mut BytesMut) {
 /// Unrecoverable stream decoding errors.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum WireError {
-    #[error("frame of {0} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")]
+    #[error("Raft stream frame of {0} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")]
     TooLong(u64),
-    #[error("append of {0} entries exceeds the limit of {ENTRIES_MAX}")]
+    #[error("Raft append of {0} entries exceeds the limit of {ENTRIES_MAX}")]
     TooManyEntries(u64),
-    #[error("unknown frame type {0}")]
+    #[error("unknown frame type {0} in Raft stream")]
     UnknownFrameType(u8),
-    #[error("cannot decode frame: {0}")]
+    #[error("cannot decode Raft stream frame: {0}")]
     Malformed(String),
 }
 
@@ -200,7 +200,7 @@ impl RaftStreamDecoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Returns `None` if more bytes are needed.
+    /// Decodes the next frame, or returns `None` if more bytes are needed.
     ///
     /// # Errors
     /// See [`WireError`]. The stream is unusable afterwards.
@@ -285,7 +285,7 @@ impl RaftStreamDecoder {
     }
 }
 
-/// Returns `None` if the block is incomplete.
+/// Returns the block's end offset, or `None` if the block is incomplete.
 fn length_prefixed_block_end(buffer: &[u8], start: usize) -> Result<Option<usize>, WireError> {
     let Some(length) = read_u64_be(buffer, start) else {
         return Ok(None);

@@ -15,7 +15,7 @@ use crate::MemberHandle;
 use kvorum_transport::http_responses;
 use kvorum_transport::{HttpBody, HttpRequest, HttpResponse, ReadBodyError};
 
-/// Source: as above, `ServeHTTP`.
+/// Maximum size of a forwarded lease request. Source: as above, `ServeHTTP`.
 const LEASE_REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 async fn decode_lease_request<M: prost::Message + Default>(

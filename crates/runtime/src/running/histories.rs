@@ -14,7 +14,7 @@ use tracing::warn;
 use crate::MemberHandle;
 use crate::peer::rpc;
 
-/// After this, the member continues without comparing.
+/// If a peer does not respond within this time, the member continues without comparing logs.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often to check whether replay has produced a membership yet.

@@ -7,13 +7,13 @@ use kvorum_metrics::Metrics;
 use kvorum_transport::CertificateFile;
 use tracing::warn;
 
-/// How often the files are checked for changes.
+/// How often the certificate files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A certificate with fewer days left is logged once a day.
 const EXPIRY_WARNING_DAYS: i64 = 30;
 const DAY_SECONDS: f64 = 86_400.0;
 
-/// Runs for as long as the member does.
+/// Warns about expiring certificates for as long as the member runs.
 pub(crate) async fn monitor_certificate_expiry(
     mut files: Vec<CertificateFile>,
     metrics: Arc<Metrics>,

@@ -18,7 +18,7 @@ use kvorum_transport::{
 };
 
 pub(crate) struct PeerSecurity {
-    /// `None` without an https peer URL.
+    /// TLS for the peer listeners, or `None` without an https peer URL.
     pub(crate) server: Option<Arc<TlsServer>>,
     /// Uses TLS for peers with https URLs.
     pub(crate) dialer: Dialer,
@@ -86,7 +86,7 @@ fn auto_tls_options(config: &Config) -> Result<TransportTlsOptions, TlsError> {
     for (flag, _) in ignored.into_iter().filter(|(_, is_set)| *is_set) {
         warn!(
             flag,
-            "ignored because of --peer-auto-tls, which verifies no certificates"
+            "peer TLS flag ignored because of --peer-auto-tls, which verifies no certificates"
         );
     }
     Ok(TransportTlsOptions {

@@ -204,7 +204,7 @@ impl NonAllocatingGrpcClient {
     }
 }
 
-/// Uses only HPACK literals.
+/// Encodes gRPC request headers using only HPACK literals.
 fn encode_request_headers(path: &str) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in [

@@ -150,7 +150,7 @@ fn count_thread_wakeups(is_counted: impl Fn(&str) -> bool) -> usize {
     sum
 }
 
-/// Runs until the process exits.
+/// A test server that runs until the process exits.
 struct InProcessServer {
     folder: PathBuf,
 }

@@ -10,7 +10,7 @@ use super::{ENTRY_OVERHEAD_BYTES, STRING_PREFIX_BITS, TABLE_BYTES_MAX, huffman};
 /// Maximum continuation bytes of an integer. Every valid length or index fits in 32 bits.
 const INTEGER_BYTES_MAX: u32 = 4;
 
-/// Name and value.
+/// A header's name and value.
 pub(crate) type HeaderField = (Bytes, Bytes);
 
 /// Fatal for the connection, because the two dynamic tables are now out of sync.
@@ -21,7 +21,7 @@ pub(crate) struct MalformedBlock;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HeaderList {
     pub(crate) list: Vec<HeaderField>,
-    /// Names and values, and [`ENTRY_OVERHEAD_BYTES`] for each field.
+    /// Total size of the names and values, plus [`ENTRY_OVERHEAD_BYTES`] per field.
     pub(crate) bytes: usize,
     /// The size limit was exceeded and `list` is truncated.
     pub(crate) too_large: bool,
@@ -33,7 +33,7 @@ pub(crate) struct HeaderList {
 /// [`TABLE_BYTES_MAX`].
 #[derive(Debug)]
 pub(crate) struct HpackDecoder {
-    /// The newest entry first.
+    /// The HPACK dynamic table, newest entry first.
     table: VecDeque<HeaderField>,
     table_bytes: usize,
     table_bytes_max: usize,
@@ -100,7 +100,7 @@ impl HpackDecoder {
         Ok(fields)
     }
 
-    /// `index` starts at 1.
+    /// Looks up a header field by its HPACK index, which starts at 1.
     fn table_entry(&self, index: usize) -> Result<HeaderField, MalformedBlock> {
         let offset = index.checked_sub(1).ok_or(MalformedBlock)?;
         if let Some((name, value)) = STATIC.get(offset) {

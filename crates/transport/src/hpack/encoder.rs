@@ -93,7 +93,7 @@ impl HpackEncoder {
         self.write_indexed_field(2, block);
     }
 
-    /// `message` must be percent-encoded.
+    /// Encodes the trailers of a failed call. `message` must be percent-encoded.
     pub(crate) fn write_error_trailers(&mut self, code: u8, message: &str, block: &mut Vec<u8>) {
         self.write_pending_size_updates(block);
         self.write_grpc_status(code, message, block);

@@ -82,7 +82,7 @@ pub(super) enum Http2Event<'a, C> {
     Call {
         stream: u32,
         head: Arc<ParsedHeaders>,
-        /// The client has sent everything.
+        /// The client has half-closed the stream.
         ended: bool,
     },
     /// Data of an open stream. Release its window after processing it.
@@ -116,7 +116,7 @@ struct PartialHeaderBlock {
     stream: u32,
     ended: bool,
     bytes: Vec<u8>,
-    /// Includes the frame headers.
+    /// Bytes received for the block so far, including frame headers.
     wire_bytes: usize,
 }
 
@@ -270,7 +270,7 @@ impl<C> Http2Session<C> {
             .write(|out| frames::write_goaway(out, last, code, debug));
     }
 
-    /// Used by tests and the fuzzer.
+    /// Panics if the send queue or byte counts are inconsistent. Used by tests and the fuzzer.
     pub(super) fn check_invariants(&self) {
         let waiting: usize = self
             .streams

@@ -10,7 +10,7 @@ use crate::frames::{self, ErrorCode, FrameHeader, HEADER_BYTES, PAYLOAD_BYTES_MA
 /// At this size, replies stay buffered in their streams and the socket is no longer read.
 pub(crate) const OUTBOX_BYTES_MAX: usize = 256 * 1024;
 
-/// Larger buffers are freed instead of reused.
+/// Output buffers above this size are freed instead of reused.
 const OUTBOX_BYTES_KEPT: usize = 4 * OUTBOX_BYTES_MAX;
 
 thread_local! {
@@ -22,7 +22,7 @@ thread_local! {
 #[derive(Debug, Default)]
 pub(crate) struct FrameOutbox {
     bytes: Vec<u8>,
-    /// Bytes at the start that are written already.
+    /// Number of leading bytes already written to the socket.
     sent: usize,
     /// Stream ID and offset of the last frame, if it is a DATA frame that can be extended.
     open_data: Option<(u32, usize)>,

@@ -13,7 +13,7 @@ use super::{
     SHUTDOWN_PING, ShutdownPhase, WINDOW_MAX,
 };
 
-/// Bytes of a priority before a header block.
+/// Size of the optional priority fields in a HEADERS frame.
 const PRIORITY_BYTES: usize = 5;
 
 /// Bytes of a GOAWAY without its debug text.

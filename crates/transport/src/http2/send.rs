@@ -116,7 +116,7 @@ impl<C> Http2Session<C> {
         uses_gzip
     }
 
-    /// The response headers must have been sent.
+    /// Sends a reply, or buffers it under flow control. The response headers must have been sent.
     pub(crate) fn send_or_buffer(&mut self, stream: u32, body: ReplyBody) {
         if self.can_send_now(stream, body.wire_len()) {
             return self.send_now(stream, body);
@@ -200,7 +200,7 @@ impl<C> Http2Session<C> {
         }
     }
 
-    /// False while other streams are queued, for fairness.
+    /// Whether `bytes` can be sent without buffering. False while other streams are queued, for fairness.
     fn can_send_now(&self, stream: u32, bytes: usize) -> bool {
         let window = self.streams.get(stream).map_or(0, |state| {
             if state.buffered_bytes() > 0 {
@@ -215,7 +215,7 @@ impl<C> Http2Session<C> {
             && bytes <= super::OUTBOX_BYTES_MAX
     }
 
-    /// Requires `can_send_now`.
+    /// Writes a reply straight to the outbox. Requires `can_send_now`.
     fn send_now(&mut self, stream: u32, body: ReplyBody) {
         let bytes = body.wire_len() as i64;
         self.send_window -= bytes;

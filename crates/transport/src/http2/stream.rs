@@ -18,7 +18,7 @@ pub(super) struct Http2Stream<C> {
     /// Can be negative after the client lowers its initial window size.
     pub(super) send_window: i64,
     pub(super) receive_window: ReceiveWindow,
-    /// The client has sent everything.
+    /// The client has half-closed the stream.
     pub(super) remote_ended: bool,
     /// The response is complete; the rest of the request is checked and discarded.
     pub(super) local_ended: bool,
@@ -48,7 +48,7 @@ pub(super) struct SendBuffer {
 #[derive(Debug)]
 enum BufferedChunk {
     Encoded(Bytes),
-    /// Encoded only when it can be sent.
+    /// Reply data that is encoded only when it can be sent.
     Lazy(LazyChunks),
 }
 

@@ -24,7 +24,7 @@ pub(super) struct StreamTable<C> {
 }
 
 impl<C> StreamTable<C> {
-    /// Adds a stream.
+    /// Adds a stream, whose ID must be higher than all others in the table.
     ///
     /// # Panics
     /// If `number` is not greater than the IDs of all open streams.
@@ -63,7 +63,7 @@ impl<C> StreamTable<C> {
         self.open == 0
     }
 
-    /// Iterates in ID order.
+    /// Iterates over the open streams in ID order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &Http2Stream<C>)> {
         self.slots
             .iter()

@@ -269,7 +269,7 @@ fn streams_respect_both_windows_and_send_round_robin() {
 fn large_reply_is_encoded_as_the_client_reads() {
     const CHUNK_BYTES: usize = 10_000;
     const CHUNK_COUNT: usize = 100;
-    /// Includes the 5-byte gRPC prefix.
+    /// Total reply size, including the 5-byte gRPC prefix.
     const ALL: usize = 5 + CHUNK_COUNT * CHUNK_BYTES;
     let encoded = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&encoded);
@@ -620,7 +620,7 @@ fn pages_are_sent_within_the_clients_windows() {
         kinds(fixture.take_frames()),
         [(HEADERS, false), (DATA, true)]
     );
-    // Larger than the client's windows.
+    // This response is larger than the client's flow control windows.
     fixture
         .send_from_client(&page_request(3, END_STREAM))
         .unwrap();

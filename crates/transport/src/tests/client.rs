@@ -62,7 +62,7 @@ pub(super) struct TestServer {
     pub(super) server: TransportServer,
 }
 
-/// Listens on a free port.
+/// Starts a test server on a free port.
 pub(super) fn start_server(configure: impl FnOnce(&mut TransportSettings)) -> TestServer {
     start_server_at(SocketAddress::Tcp("127.0.0.1:0".to_owned()), configure)
 }

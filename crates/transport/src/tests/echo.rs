@@ -33,7 +33,7 @@ pub(super) const HERE_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct RecordedCalls {
-    /// Sinks of `Hold`, in order.
+    /// The unanswered calls of the `Hold` method, in arrival order.
     pub(super) held: Mutex<Vec<(Call, ReplySink)>>,
     /// Request permits that `Greedy` holds on to.
     pub(super) credits: Mutex<Vec<RequestPermit>>,

@@ -209,7 +209,7 @@ fn calls_with_any_authority_are_answered() {
             socket.write_all(&client_preface()).await.unwrap();
             for stream in (0..CALLS).map(|number| number * 2 + 1) {
                 let mut headers = encoder.encode_request(&go_client_request(authority), stream);
-                // The body follows.
+                // Clear END_STREAM, because a request body follows.
                 headers[4] &= !END_STREAM;
                 socket.write_all(&headers).await.unwrap();
                 let data = frame(

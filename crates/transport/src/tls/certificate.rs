@@ -11,7 +11,7 @@ use x509_parser::prelude::FromDer as _;
 use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::x509::X509Name;
 
-/// Big-endian, without leading zeros.
+/// A certificate's serial number: big-endian, without leading zeros.
 pub(super) type CertificateSerial = Vec<u8>;
 
 /// The serial number and names of a certificate.

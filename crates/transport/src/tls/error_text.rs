@@ -27,7 +27,7 @@ pub(super) fn handshake_error_text(error: &io::Error) -> String {
         Some(Error::NoApplicationProtocol) => {
             "tls: client requested unsupported application protocols"
         }
-        // From our own verifiers.
+        // `General` errors come from our own certificate verifiers.
         Some(Error::General(text)) => text,
         Some(Error::InvalidCertificate(error)) => return certificate_error_text(error),
         _ if error.kind() == io::ErrorKind::TimedOut => "i/o timeout",

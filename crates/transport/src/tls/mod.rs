@@ -71,9 +71,9 @@ impl TransportTlsOptions {
 /// Paths of a certificate chain and its private key, both in PEM.
 #[derive(Clone, Debug)]
 pub struct CertKeyFiles {
-    /// The certificate.
+    /// Path of the certificate file.
     pub cert: PathBuf,
-    /// The key.
+    /// Path of the private key file.
     pub key: PathBuf,
 }
 
@@ -83,17 +83,17 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error("open {path}: {reason}")]
     Open {
-        /// The file.
+        /// Path of the unreadable file.
         path: PathBuf,
-        /// The cause.
+        /// Why the file cannot be read.
         reason: String,
     },
     /// A file has invalid content.
-    #[error("{path}: {reason}")]
+    #[error("invalid TLS file {path}: {reason}")]
     Content {
-        /// The file.
+        /// Path of the invalid file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file's content.
         reason: String,
     },
     /// The CA bundle is unusable.

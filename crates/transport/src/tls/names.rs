@@ -19,7 +19,7 @@ pub enum AllowedCertNames {
     /// Any name is allowed.
     #[default]
     All,
-    /// The common name must be one of these.
+    /// The certificate's common name must be in this list.
     CommonNames(Vec<String>),
     /// The certificate must be valid for one of these DNS names or IP addresses.
     Hosts(Vec<String>),

@@ -54,7 +54,7 @@ pub(super) fn load_certified_key(
     trust::certified_key(chain, secret, provider).map_err(|error| {
         let reason = match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-                format!("is not the key of {}", cert.display())
+                format!("private key does not match certificate {}", cert.display())
             }
             error => error.to_string(),
         };

@@ -25,14 +25,14 @@ use super::{HANDSHAKE_TIMEOUT, TlsError, TransportTlsOptions};
 /// TLS configuration of a listener.
 #[derive(Debug)]
 pub struct TlsServer {
-    /// Reloaded when the CA bundle changes.
+    /// The rustls configurations, reloaded when the CA bundle changes.
     configs: Reloadable<AlpnServerConfigs>,
     revoked: Option<RevocationList>,
     checks_address: bool,
 }
 
 struct AlpnServerConfigs {
-    /// Agrees on HTTP/2 by ALPN.
+    /// The configuration that negotiates HTTP/2 through ALPN.
     http2: Arc<ServerConfig>,
     /// Ignores ALPN, as Go does for clients that offer HTTP/1 but not HTTP/2.
     http1: Arc<ServerConfig>,
@@ -69,7 +69,7 @@ pub(crate) struct HandshakeFailure {
 }
 
 impl TlsServer {
-    /// Reads the files.
+    /// Loads the TLS files named in `options`.
     ///
     /// # Errors
     /// A file cannot be used, or there is no certificate.

@@ -31,7 +31,7 @@ pub(super) struct LockQueueEntry {
     pub(super) revision: i64,
     /// The store's revision when the key was created or found.
     pub(super) enqueued_at: i64,
-    /// Set if the key already existed.
+    /// The stored key-value pair, if the key already existed.
     pub(super) existing: Option<KeyValue>,
     delete_on_drop: bool,
 }
