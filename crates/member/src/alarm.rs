@@ -20,7 +20,7 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    /// Creates an empty set.
+    /// Creates an empty set of alarms.
     pub fn new() -> Self {
         Self::default()
     }

@@ -35,9 +35,9 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// A nonzero period.
+    /// Keeps the history of this nonzero period.
     Time(Duration),
-    /// A nonzero number of revisions.
+    /// Keeps this nonzero number of revisions.
     Revisions(u64),
 }
 
@@ -70,11 +70,11 @@ pub struct AutoCompaction {
     retention: Retention,
     /// One revision per sampling interval, oldest first.
     sampled_revisions: VecDeque<i64>,
-    /// `None` while a compaction is in flight.
+    /// When to check next whether a compaction is due; `None` while one is in flight.
     next_check: Option<Moment>,
     /// The last revision that was compacted; 0 for none.
     compacted: i64,
-    /// Initially the start time.
+    /// The time of the last compaction; initially the start time.
     last_compaction_at: Moment,
     /// Minimum time from the last compaction to the next.
     delay: Duration,

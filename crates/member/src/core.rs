@@ -82,7 +82,7 @@ const EMPTY_REVISION: i64 = 1;
 /// Identifies one of a member's state machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StateMachineKind {
-    /// Orders requests.
+    /// Orders requests through Raft.
     Consensus,
     /// Writes the WAL.
     Log,
@@ -135,7 +135,7 @@ pub struct Core {
     segment_bytes: u64,
     /// The WAL's last index and buffered bytes at the previous tick, if anything was buffered.
     unflushed_at_last_tick: Option<(LogIndex, usize)>,
-    /// The log is durable up to here.
+    /// The ticket of the last durable WAL append.
     durable: AppendTicket,
     /// Installed snapshots whose files have not replaced the old checkpoint yet.
     adopting: VecDeque<LogIndex>,

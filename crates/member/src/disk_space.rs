@@ -75,7 +75,7 @@ impl FreeSpace {
 /// The disk space that a member requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpaceRequirements {
-    /// The size of the reserve.
+    /// The size of the disk space reserve.
     pub reserve_bytes: u64,
     /// The minimum free space, in addition to the reserve.
     pub free: FreeSpace,
@@ -173,7 +173,7 @@ pub fn check_space_for_snapshot(
 pub enum ReserveAction {
     /// Resize the reserve to this many bytes.
     Reserve(u64),
-    /// Free the reserve.
+    /// Free the reserved disk space.
     Release,
 }
 
@@ -228,7 +228,7 @@ impl DiskSpaceTracker {
             return self.reserve_bytes.take().map(|_| ReserveAction::Release);
         }
         let held = self.reserve_bytes.unwrap_or(0);
-        // Grow only by doubling.
+        // The reserve grows only by doubling.
         let is_enough = self.reserve_bytes.is_some()
             && (needs.reserve_bytes < 2 * held || needs.reserve_bytes == held);
         let with_held = FreeSpace {

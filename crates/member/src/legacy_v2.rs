@@ -23,9 +23,9 @@ pub(crate) fn has_v2_store(cluster: Option<Version>) -> bool {
 pub(crate) enum V2Effect {
     /// A client's write, which changes nothing else.
     Write(V2Write),
-    /// Nodes expire up to this time.
+    /// Removes the v2 nodes that have expired by this time.
     Expire(i64),
-    /// Membership records take this many indexes.
+    /// Skips this many v2 indexes, which etcd spends on membership records.
     Skip(u64),
 }
 

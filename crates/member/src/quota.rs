@@ -138,7 +138,7 @@ pub struct QuotaUsage {
     pub in_use_bytes: u64,
     /// Whether this member has a `NOSPACE` alarm.
     pub has_alarm: bool,
-    /// Whether any member has one.
+    /// Whether any member has a `NOSPACE` alarm.
     pub is_alarm_raised: bool,
     /// Whether the disk of this member is nearly full.
     pub is_disk_short: bool,

@@ -17,9 +17,9 @@ pub struct ReadView {
     pub keys: View,
     /// The last entry applied; 0 before the first.
     pub applied: LogIndex,
-    /// The term of that entry.
+    /// The term of the last applied entry.
     pub term: Term,
-    /// Everything but keys and leases.
+    /// The replicated state other than keys and leases.
     pub cluster: Arc<ClusterState>,
 }
 
@@ -36,7 +36,7 @@ impl ReadView {
 /// The replicated state of the cluster itself: everything but keys and leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterState {
-    /// The members.
+    /// The cluster's members.
     pub membership: Membership,
     /// The active alarms.
     pub alarms: Alarms,

@@ -45,7 +45,7 @@ pub enum RequestError {
         compacted: i64,
     },
     /// The requested revision does not exist yet.
-    #[error("revision {asked} is ahead of {current}")]
+    #[error("requested revision {asked} is ahead of the current revision {current}")]
     FutureRevision {
         /// The revision in the request.
         asked: i64,

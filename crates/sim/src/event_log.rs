@@ -33,13 +33,13 @@ impl EventLog {
         }
     }
 
-    /// Whether lines are kept.
+    /// Whether the event log stores its lines.
     #[must_use]
     pub fn keeps_lines(&self) -> bool {
         self.lines.is_some()
     }
 
-    /// All lines so far.
+    /// All lines logged so far.
     #[must_use]
     pub fn lines(&self) -> &[String] {
         self.lines.as_deref().unwrap_or_default()

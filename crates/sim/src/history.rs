@@ -48,14 +48,14 @@ impl RecordedKeyChange {
 /// A key range in etcd's encoding: an empty end means a single key, a zero byte means no upper bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySpan {
-    /// First key.
+    /// The first key of the range.
     pub start: Bytes,
-    /// Exclusive end.
+    /// The exclusive end of the range.
     pub end: Bytes,
 }
 
 impl KeySpan {
-    /// Exactly one key.
+    /// The range that contains only `key`.
     #[must_use]
     pub fn single_key(key: impl Into<Bytes>) -> Self {
         Self {
@@ -64,7 +64,7 @@ impl KeySpan {
         }
     }
 
-    /// Every key.
+    /// The range that contains every key.
     #[must_use]
     pub fn all() -> Self {
         Self {
@@ -88,7 +88,7 @@ impl KeySpan {
 pub enum ClientRequest {
     /// Write one key.
     Put {
-        /// The key.
+        /// The key to write.
         key: Bytes,
         /// Unique within a run, so that a stored value identifies its request.
         value: Bytes,
@@ -103,7 +103,7 @@ pub enum ClientRequest {
     Range {
         /// The keys to read.
         keys: KeySpan,
-        /// At this revision; 0 means the newest.
+        /// The revision to read at; 0 means the newest.
         revision: i64,
         /// Read the member's local state, which may be stale.
         serializable: bool,
@@ -112,24 +112,24 @@ pub enum ClientRequest {
     },
     /// Create a lease.
     Grant {
-        /// Its id, chosen by the client.
+        /// The lease ID, chosen by the client.
         lease: i64,
         /// Requested TTL.
         ttl_seconds: i64,
     },
     /// Revoke a lease.
     Revoke {
-        /// Its id.
+        /// The ID of the lease to revoke.
         lease: i64,
     },
     /// Renew a lease.
     KeepAlive {
-        /// Its id.
+        /// The ID of the lease to renew.
         lease: i64,
     },
     /// Discard history below a revision.
     Compact {
-        /// The revision.
+        /// The revision to compact to.
         revision: i64,
     },
 }
@@ -137,7 +137,7 @@ pub enum ClientRequest {
 /// Applies all writes if all conditions hold, and otherwise reads the keys of the conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientTxn {
-    /// All of these must hold.
+    /// The conditions that must all hold for the transaction to succeed.
     pub conditions: Vec<TxnCondition>,
     /// Each key appears at most once. A deleted key needs a condition that implies it exists.
     pub writes: Vec<TxnWrite>,
@@ -146,7 +146,7 @@ pub struct ClientTxn {
 /// A condition on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TxnCondition {
-    /// The key.
+    /// The key to compare.
     pub key: Bytes,
     /// The revision the key must have.
     pub expected: ExpectedRevision,
@@ -166,7 +166,7 @@ pub enum ExpectedRevision {
 pub enum TxnWrite {
     /// A put.
     Put {
-        /// The key.
+        /// The key to write.
         key: Bytes,
         /// The value; unique over a run.
         value: Bytes,
@@ -189,7 +189,7 @@ pub enum ClientResponse {
         /// The granted TTL; 0 for other requests.
         ttl_seconds: i64,
     },
-    /// A transaction.
+    /// Response to a transaction.
     Txn {
         /// Revision in the header.
         revision: i64,
@@ -198,11 +198,11 @@ pub enum ClientResponse {
         /// If the transaction failed, the current pair for each condition's key.
         found: Vec<Option<KeyValuePair>>,
     },
-    /// A read.
+    /// Response to a read.
     Pairs {
         /// Revision in the header.
         revision: i64,
-        /// The pairs.
+        /// The key-value pairs that were read.
         pairs: Vec<KeyValuePair>,
         /// Number of keys in the range, ignoring the limit.
         count: i64,
@@ -283,9 +283,9 @@ pub enum WatchFilter {
     /// No filter.
     #[default]
     AllEvents,
-    /// No puts.
+    /// Excludes put events.
     NoPuts,
-    /// No deletes.
+    /// Excludes delete events.
     NoDeletes,
 }
 
@@ -309,9 +309,9 @@ pub struct RevisionSample {
     pub member: u64,
     /// The member's compaction revision.
     pub compacted: i64,
-    /// The revision; not before `compacted`.
+    /// The sampled revision; not before `compacted`.
     pub revision: i64,
-    /// All pairs.
+    /// All key-value pairs at the sampled revision.
     pub pairs: Vec<KeyValuePair>,
 }
 
@@ -320,7 +320,7 @@ pub struct RevisionSample {
 pub struct RunHistory {
     /// All requests, in the order they were sent.
     pub operations: Vec<ClientOperation>,
-    /// All watchers.
+    /// The history of every watcher.
     pub watchers: Vec<WatcherHistory>,
     /// Changes as the member published them, with the time of the first publication.
     pub published: BTreeMap<i64, (Moment, Vec<RecordedKeyChange>)>,

@@ -25,7 +25,7 @@ const USAGE: &str =
   --pairs    print fault counts per workload";
 /// Lines of the event log shown before the end of a failed run.
 const LINES_SHOWN: usize = 400;
-/// Longer lines are truncated.
+/// Printed lines are truncated to this length.
 const LINE_CHARACTERS_MAX: usize = 400;
 /// Runs of the `x` that pads values are shortened to this length.
 const PADDING_SHOWN: usize = 3;
@@ -167,7 +167,7 @@ fn shrink_seed(options: &CliOptions) -> bool {
 
 struct CliOptions {
     task: CliMode,
-    /// Half-open ranges.
+    /// The seeds to run, as half-open ranges.
     seeds: Vec<(u64, u64)>,
     run_options: RunOptions,
     verbose: bool,

@@ -12,9 +12,9 @@ pub const PANIC: &str = "no machine panics";
 /// The result of one run.
 #[derive(Debug)]
 pub struct RunReport {
-    /// The seed.
+    /// The run's random seed.
     pub seed: u64,
-    /// Empty if the run passed.
+    /// The violated properties; empty if the run passed.
     pub violations: Vec<Violation>,
     /// Event counts by name.
     pub counts: EventCounts,

@@ -14,7 +14,7 @@ const RUNS_MAX: usize = 120;
 /// The smallest failing run found.
 #[derive(Debug)]
 pub struct ShrunkRun {
-    /// The options that reproduce it.
+    /// The options that reproduce the failure.
     pub options: RunOptions,
     /// The failing run.
     pub report: RunReport,

@@ -74,7 +74,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// Sets the index.
+    /// Sets the v2 store index that the error reports.
     pub fn with_index(self, index: u64) -> Self {
         Self { index, ..self }
     }

@@ -10,11 +10,11 @@ pub const PREFIX: &[u8] = &[0xff; 16];
 /// How many events are kept.
 pub const HISTORY_EVENTS: u64 = 1000;
 
-/// Holds the current index.
+/// The key that holds the current v2 index.
 pub const INDEX: &[u8] = &reserved_key(b'i');
-/// The prefix of nodes.
+/// The key prefix of v2 nodes.
 pub const NODES: &[u8] = &reserved_key(b'n');
-/// The prefix of events.
+/// The key prefix of v2 events.
 pub const EVENTS: &[u8] = &reserved_key(b'e');
 /// The prefix of members' claims to the next write.
 pub const CLAIMS: &[u8] = &reserved_key(b'c');

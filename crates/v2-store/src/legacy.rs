@@ -53,7 +53,7 @@ impl LegacyStore {
         self.pairs.has_children(path::KEYS) || self.pairs.has_children(path::USERS.as_bytes())
     }
 
-    /// Whether it has any data or events from clients.
+    /// Whether the store has any data or events from clients.
     pub fn was_used(&self) -> bool {
         self.has_data() || !self.pairs.scan(layout::EVENTS.into(), 1).is_empty()
     }

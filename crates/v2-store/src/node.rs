@@ -9,16 +9,16 @@ pub const NANOS_PER_SECOND: i64 = 1_000_000_000;
 /// A file or directory.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct V2Node {
-    /// The index at which it was created.
+    /// The index at which the node was created.
     #[prost(uint64, tag = "1")]
     pub created: u64,
-    /// The index of its last change.
+    /// The index of the node's last change.
     #[prost(uint64, tag = "2")]
     pub modified: u64,
-    /// When it expires; 0 for never.
+    /// When the node expires; 0 for never.
     #[prost(int64, tag = "3")]
     pub expiry: i64,
-    /// Whether it is a directory.
+    /// Whether the node is a directory.
     #[prost(bool, tag = "4")]
     pub is_directory: bool,
     /// `None` for a directory, and in the event of a removal.

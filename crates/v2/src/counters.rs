@@ -6,7 +6,7 @@ use kvorum_metrics::{Counter, Metrics};
 use kvorum_v2_store::Action;
 
 pub(crate) struct OutcomeCounters {
-    /// Includes the failures, as in etcd.
+    /// Counts all operations, including failed ones, as in etcd.
     total: Arc<Counter>,
     failed: Arc<Counter>,
 }

@@ -14,7 +14,7 @@ use crate::clock;
 const PATH_COST_MAX: usize = 4 << 20;
 
 pub(crate) struct KeyRequest {
-    /// Reads use only its path and `is_recursive`.
+    /// The parsed parameters. Reads use only the path and `is_recursive`.
     pub(crate) write: V2Write,
     pub(crate) wait: bool,
     pub(crate) wait_index: u64,

@@ -141,7 +141,7 @@ fn handle_watch(
 }
 
 struct WatchBody {
-    /// `None` after the last event.
+    /// The watch's event source; `None` after the last event.
     subscription: Option<Subscription>,
     is_stream: bool,
     access: KeyAccess,

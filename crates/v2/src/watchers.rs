@@ -19,7 +19,7 @@ const UNREAD_EVENTS_MAX: usize = 1000;
 pub(crate) struct V2WatchFilter {
     pub(crate) path: Bytes,
     pub(crate) is_recursive: bool,
-    /// The first index; 0 for the next change.
+    /// The first event index to deliver; 0 for the next change.
     pub(crate) since: u64,
 }
 

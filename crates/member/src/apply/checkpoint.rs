@@ -60,7 +60,7 @@ impl Apply {
         self.state.cluster_mut().legacy_v2 = store;
     }
 
-    /// The voters and learners.
+    /// The voters and learners, as a Raft configuration.
     pub fn conf_state(&self) -> raftpb::ConfState {
         let metadata = BackendExport::new(self).snapshot_metadata();
         metadata.conf_state.unwrap_or_default()
@@ -89,7 +89,7 @@ impl Apply {
 }
 
 impl BackendExport {
-    /// The state as of the last entry applied.
+    /// Captures the state as of the last applied entry.
     pub fn new(apply: &Apply) -> Self {
         BackendExport::from_view(apply.read_view(), apply.grants())
     }

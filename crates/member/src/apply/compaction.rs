@@ -43,7 +43,7 @@ pub(super) fn apply_compaction(
 /// Tracks the removal of compacted records and the requests that wait for it.
 #[derive(Debug, Default)]
 pub(super) struct PendingCompactions {
-    /// Whether there is anything to remove.
+    /// Whether compacted records are waiting to be removed.
     pub(super) pending: bool,
     /// Physical compactions proposed by this member, in ascending revision order.
     waiting: Vec<(i64, RequestId, ApplyResponse)>,
@@ -55,7 +55,7 @@ impl PendingCompactions {
         self.waiting.push((revision, id, response));
     }
 
-    /// Visits at most `records_max` records.
+    /// Runs one step of the compaction, visiting at most `records_max` records.
     ///
     /// # Errors
     /// If a corrupt segment blocks the compaction.

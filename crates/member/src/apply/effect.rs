@@ -25,14 +25,14 @@ pub enum ApplyEffect {
     Events(EventBatch),
     /// The result of a request that was proposed here.
     Reply {
-        /// The request.
+        /// The ID of the applied request.
         id: RequestId,
-        /// Its result.
+        /// The request's response or error.
         result: Result<ApplyResponse, RequestError>,
     },
     /// A local proposal was applied but its reply is deferred, so it must not time out.
     ReplyDeferred {
-        /// The request.
+        /// The request's ID.
         id: RequestId,
     },
     /// These reads may run on the last published view.
@@ -42,9 +42,9 @@ pub enum ApplyEffect {
     /// A membership change was applied, or rejected if the node ID is 0. Consensus must receive this before
     /// the [`ApplyEffect::Applied`] that covers it.
     ConfChanged {
-        /// The index of its entry.
+        /// The log index of the configuration change.
         index: LogIndex,
-        /// The change.
+        /// The Raft configuration change.
         change: raftpb::ConfChange,
     },
     /// The membership changed in the last published view.
@@ -55,7 +55,7 @@ pub enum ApplyEffect {
     ClusterVersionChanged {
         /// The previous version, if there was one.
         from: Option<Version>,
-        /// The new version.
+        /// The new cluster version.
         to: Version,
     },
     /// A compaction took effect. [`super::ApplyInput::CompactStep`] removes its records.

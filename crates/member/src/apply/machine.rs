@@ -32,9 +32,9 @@ pub enum ApplyInput {
     Committed(Vec<raftpb::Entry>),
     /// These reads may run once `index` is applied.
     ReadAt {
-        /// The reads.
+        /// The tokens of the waiting reads.
         tokens: Vec<ReadToken>,
-        /// Their read index.
+        /// The read index that Raft confirmed for these reads.
         index: LogIndex,
     },
     /// Replaces the state with a newer snapshot from the leader. Pending reads are kept; proposals covered by
@@ -52,7 +52,7 @@ pub enum ApplyInput {
 /// Identifies this member and its proposals. Affects only effects, never the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalIdentity {
-    /// This member.
+    /// The local member's ID.
     pub member: MemberId,
     /// The first request ID since startup. IDs count up from it; the top [`MEMBER_BITS`] bits identify the
     /// member.
@@ -136,7 +136,7 @@ impl Apply {
         }
     }
 
-    /// Handles one input.
+    /// Feeds one input to the apply state machine.
     pub fn input(&mut self, input: ApplyInput) {
         if self.stopped {
             return;
@@ -175,7 +175,7 @@ impl Apply {
         self.state.read_view()
     }
 
-    /// Everything but keys and leases.
+    /// The replicated state other than keys and leases.
     pub fn cluster(&self) -> &ClusterState {
         self.state.cluster()
     }
@@ -303,7 +303,7 @@ impl Apply {
     ) -> Result<(), String> {
         let (index, expected) = (entry.index(), self.state.applied.0 + 1);
         if index != expected {
-            return Err(format!("expected entry {expected}"));
+            return Err(format!("committed entry is out of sequence, expected index {expected}"));
         }
         let is_v2_write = self.state.cluster().legacy_v2.is_some()
             && v2::apply_to_legacy_store(&mut self.state, &entry);
@@ -463,7 +463,7 @@ impl Apply {
                 effects.extend(events.map(ApplyEffect::Events));
                 Ok(txn?.into())
             }
-            _ => Err(NoResponse::fatal(&"not a key-value request")),
+            _ => Err(NoResponse::fatal(&"the key-value handler received another kind of request")),
         }
     }
 }

@@ -38,7 +38,7 @@ pub enum ApplyResponse {
     LeaseGrant {
         /// The store's revision.
         revision: i64,
-        /// The lease.
+        /// The ID of the granted lease.
         id: LeaseId,
         /// The granted TTL.
         ttl_seconds: i64,
@@ -88,7 +88,7 @@ pub enum ApplyResponse {
 /// The result of a request about users or roles.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuthResult {
-    /// The change was made.
+    /// The user or role change succeeded.
     Changed,
     /// Names of users or roles.
     Names(Vec<Bytes>),

@@ -49,7 +49,7 @@ impl ReplicatedState {
         }
     }
 
-    /// Everything but keys and leases.
+    /// The replicated state other than keys and leases.
     pub(super) fn cluster(&self) -> &ClusterState {
         &self.cluster
     }

@@ -38,7 +38,7 @@ impl<B: BufMut> ProtoSink for BufferSink<'_, B> {
 }
 
 impl dyn ProtoSink + '_ {
-    /// Zero is omitted, as in proto3.
+    /// Writes an integer field, omitting zero as proto3 does.
     pub(super) fn write_int_field(&mut self, field: u32, number: i64) {
         if number != 0 {
             self.write_tag(field, WireType::Varint);
@@ -46,14 +46,14 @@ impl dyn ProtoSink + '_ {
         }
     }
 
-    /// Bytes or an encoded message, written even when empty.
+    /// Writes bytes or an encoded message, even when empty.
     pub(super) fn write_bytes_field(&mut self, field: u32, bytes: &[u8]) {
         self.write_tag(field, WireType::LengthDelimited);
         self.write_varint(bytes.len() as u64);
         self.write_raw(bytes);
     }
 
-    /// A message, written even when empty.
+    /// Writes a nested message, even when empty.
     pub(super) fn write_message_field(&mut self, field: u32, write: &dyn Fn(&mut dyn ProtoSink)) {
         let mut length = ByteCounter::default();
         write(&mut length);

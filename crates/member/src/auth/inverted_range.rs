@@ -28,7 +28,7 @@ type RedBlackTree = Option<Box<RedBlackNode>>;
 struct RedBlackNode {
     range: GrantedRange,
     is_red: bool,
-    /// Left, then right.
+    /// The left and right subtrees.
     children: [RedBlackTree; 2],
 }
 

@@ -20,7 +20,7 @@ pub(super) fn insert_sorted(list: &mut Vec<Permission>, new: Permission) {
     sort_like_go(list, None, PartitionHistory::default());
 }
 
-/// How the previous partitioning went.
+/// The outcome of the sort's previous partitioning step.
 #[derive(Clone, Copy, Default)]
 struct PartitionHistory {
     was_unbalanced: bool,

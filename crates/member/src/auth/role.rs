@@ -53,7 +53,7 @@ impl GrantedRange {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct StoredRole {
     permissions: Vec<Permission>,
-    /// Sorted; no two ranges overlap or touch.
+    /// The readable key ranges, sorted; no two overlap or touch.
     readable: Vec<GrantedRange>,
     writable: Vec<GrantedRange>,
 }

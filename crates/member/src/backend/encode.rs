@@ -58,7 +58,7 @@ impl<'a> BackendSizer<'a> {
         Ok(true)
     }
 
-    /// The layout, after the last step.
+    /// Returns the file layout. Call it after the last sizing step.
     ///
     /// # Errors
     ///
@@ -79,7 +79,7 @@ impl fmt::Debug for BackendSizer<'_> {
 /// Buffers one chunk, plus one page per tree level. A page grows to fit its largest pair.
 pub struct BackendEncoder<'a> {
     items: BorrowedItemIter<'a>,
-    /// None once all is written.
+    /// `None` once the whole database is encoded.
     writer: Option<BoltWriter<Vec<u8>>>,
     /// Length of the output prefix that has been returned already. Large values span several chunks.
     returned_bytes: usize,

@@ -36,7 +36,7 @@ pub enum BackendImportError {
     #[error("no bucket {0:?}: this is not the database of an etcd server")]
     NoBucket(String),
     /// A key-value pair is invalid.
-    #[error("pair {number} of bucket {bucket:?}, on the page at offset {offset}: {damage}")]
+    #[error("invalid key-value pair {number} of bucket {bucket:?}, on the page at offset {offset}: {damage}")]
     Pair {
         /// Name of the bucket.
         bucket: String,
@@ -44,7 +44,7 @@ pub enum BackendImportError {
         number: u64,
         /// Byte offset of the page in the file.
         offset: u64,
-        /// The cause.
+        /// Why the pair is invalid.
         damage: InvalidPair,
     },
 }
@@ -62,7 +62,7 @@ pub enum InvalidPair {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     /// A string is not UTF-8 or cannot be parsed.
-    #[error("unreadable value {0:?}")]
+    #[error("cannot parse database value {0:?}")]
     Text(String),
     /// Two parts of a pair, or two pairs, contradict each other.
     #[error("{0}")]
@@ -74,13 +74,13 @@ pub enum InvalidPair {
 pub struct BackendMetadata {
     /// The last log entry that the file contains; 0 in a file whose server never applied one.
     pub applied: LogIndex,
-    /// The term of that entry; 0 before etcd 3.5.
+    /// The term of the last applied entry; 0 before etcd 3.5.
     pub term: Term,
     /// The format of the file, such as `3.7.0`; none before 3.6.
     pub storage_version: Option<String>,
     /// The last scheduled compaction, or -1. Its records may still be in the file.
     pub scheduled_compact: i64,
-    /// The last finished compaction, or -1.
+    /// The revision of the last finished compaction, or -1.
     pub finished_compact: i64,
     /// The leases, in the order of the file.
     pub leases: Vec<leasepb::Lease>,
@@ -274,7 +274,7 @@ pub struct KeyBucketReader<'r, S> {
 }
 
 impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
-    /// Starts at the oldest record.
+    /// Creates a reader positioned at the oldest record.
     ///
     /// # Errors
     ///
@@ -334,11 +334,11 @@ fn decode_record(
     let pair = KeyValue::decode(stored.clone())?;
     // Bucket order is already checked, but a put and a tombstone could still share a revision.
     if last.is_some_and(|last| last >= revision) {
-        return Err(InvalidPair::Contradiction("two changes at one revision"));
+        return Err(InvalidPair::Contradiction("key history has two changes at one revision"));
     }
     let raises_revision = stored.is_empty() && !tombstone;
     if pair.key.is_empty() && !raises_revision {
-        return Err(InvalidPair::Contradiction("record without a key"));
+        return Err(InvalidPair::Contradiction("key-value record has an empty key"));
     }
     if !tombstone && !raises_revision {
         if pair.mod_revision != main {
@@ -348,7 +348,7 @@ fn decode_record(
         }
         if pair.version < 1 || !(0..=main).contains(&pair.create_revision) {
             return Err(InvalidPair::Contradiction(
-                "invalid version or create revision",
+                "key-value record has an invalid version or create revision",
             ));
         }
     }

@@ -56,7 +56,7 @@ pub use v2_store::V2StoreError;
 #[derive(Clone, Debug)]
 pub struct BackendExport {
     view: ReadView,
-    /// In bucket order.
+    /// The leases, in the key order of their bucket.
     leases: Vec<leasepb::Lease>,
     /// The version of the server that will read the file.
     version: Version,
@@ -94,9 +94,9 @@ pub enum BackendItem {
     Bucket(&'static [u8]),
     /// A pair of the current bucket, in key order.
     Pair {
-        /// Never empty.
+        /// The pair's key, which is never empty.
         key: Vec<u8>,
-        /// May be empty.
+        /// The pair's value, which may be empty.
         value: Bytes,
     },
 }
@@ -112,11 +112,11 @@ pub(crate) enum BorrowedItem<'a> {
     },
 }
 
-/// The size of an [`BackendItem`].
+/// The size of a [`BackendItem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ItemLength {
     Bucket(&'static [u8]),
-    /// Lengths in bytes.
+    /// The lengths of a key and its value, in bytes.
     Pair {
         key: usize,
         value: usize,

@@ -93,7 +93,7 @@ impl IntervalSet {
     /// Adds the keys of a delete that has an end. An end at or before the start adds none.
     pub(crate) fn insert_delete(&mut self, delete: &DeleteRangeRequest) {
         let end = if delete.range_end.is_empty() {
-            // The smallest key after a single one.
+            // Appending a zero byte gives the exclusive end of a single-key range.
             [&delete.key[..], &[0]].concat().into()
         } else {
             delete.range_end.clone()

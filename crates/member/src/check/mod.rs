@@ -34,11 +34,11 @@ pub const TXN_DEPTH_MAX: usize = 32;
 /// How a request is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestRoute {
-    /// From the published state, which may be stale.
+    /// Served from the local published state, which may be stale.
     Serializable,
     /// From the published state, once it contains a confirmed read index.
     Linearizable,
-    /// Through the log.
+    /// Proposed to Raft, and served when its entry is applied.
     Propose,
 }
 

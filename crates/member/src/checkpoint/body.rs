@@ -37,7 +37,7 @@ pub enum ManifestBodyError {
     Pair {
         /// Name of the bucket.
         bucket: String,
-        /// The cause.
+        /// Why the pair is invalid.
         damage: InvalidPair,
     },
 }

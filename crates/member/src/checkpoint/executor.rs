@@ -34,7 +34,7 @@ pub enum StateJobDone {
         /// The open segment; `None` if it turned out empty.
         segment: Option<Segment>,
     },
-    /// Segments were removed.
+    /// The job finished deleting segment files.
     Removed,
     /// The manifest of the state at this entry is durable.
     Manifest(LogIndex),

@@ -62,7 +62,7 @@ pub(crate) struct Checkpointer {
     last: LogIndex,
     /// The end of the policy's interval since the last checkpoint started.
     not_before: Option<Moment>,
-    /// Bytes of entries since the last one began.
+    /// Bytes of log entries since the last checkpoint began.
     log_bytes: u64,
     is_requested: bool,
     /// Written segments that still exist.
@@ -91,7 +91,7 @@ impl Checkpointer {
         self.last
     }
 
-    /// Called for entries that are passed to apply.
+    /// Adds entries passed to apply to the byte count since the last checkpoint.
     pub(crate) fn count_entry_bytes(&mut self, entries: &[raftpb::Entry]) {
         let data = entries.iter().filter_map(|entry| entry.data.as_ref());
         self.log_bytes += data.map(|data| data.len() as u64).sum::<u64>();
@@ -136,7 +136,7 @@ impl Checkpointer {
             .insert(segment.id(), ListedSegment::from_segment(segment));
     }
 
-    /// Called before segments are removed.
+    /// Stops tracking segments whose files are about to be deleted.
     pub(crate) fn forget_segments(&mut self, ids: &[SegmentId]) {
         for id in ids {
             self.files.remove(id);

@@ -20,22 +20,22 @@ pub enum OpenError {
     State(#[from] CheckpointFileError),
     /// The manifest has a valid checksum but cannot be decoded.
     #[error(
-        "{file}: {error}; restore this member from its peers or a backup (the file was not modified)"
+        "cannot decode checkpoint manifest {file}: {error}; restore this member from its peers or a backup (the file was not modified)"
     )]
     Body {
-        /// The manifest.
+        /// The path of the manifest.
         file: String,
-        /// The cause.
+        /// Why the manifest cannot be decoded.
         error: ManifestBodyError,
     },
     /// The segments are intact but inconsistent with each other.
     #[error(
-        "{directory}: {error}; restore this member from its peers or a backup (no files were modified)"
+        "inconsistent segment files in {directory}: {error}; restore this member from its peers or a backup (no files were modified)"
     )]
     Store {
         /// The state directory.
         directory: String,
-        /// The cause.
+        /// The inconsistency between the segments.
         error: StoreRestoreError,
     },
     /// Entries are missing between the checkpoint (if any) and the start of the WAL.
@@ -61,7 +61,7 @@ pub enum OpenError {
         directory: String,
         /// The checkpoint's index.
         index: LogIndex,
-        /// Its term.
+        /// The term of the checkpoint's last entry.
         term: u64,
     },
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 /// Source: etcd v3.7.1 server/etcdserver/api/membership/member.go (Member, ConfigChangeContext).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMember {
-    /// Never 0 for an actual member.
+    /// The member ID; never 0 for an actual member.
     #[serde(default)]
     id: u64,
     /// Peer URLs, in the configured order.

@@ -11,7 +11,7 @@ use super::convert::{self, ConvertError};
 /// An initial member of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialMember {
-    /// The member.
+    /// The member's ID.
     pub id: MemberId,
     /// The member as JSON, the context of its configuration change.
     pub context: Bytes,

@@ -20,7 +20,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 const _: () = assert!(
     BATCH_BYTES_MAX < APPLY_CREDIT_BYTES,
-    "a batch fits into the credit"
+    "a batch of committed entries must fit within the apply flow-control limit"
 );
 
 /// The entries between commit and apply.
@@ -87,7 +87,7 @@ impl CommitQueue {
         }
     }
 
-    /// Whether entries wait for credit.
+    /// Whether committed entries are waiting for apply to catch up.
     pub(super) fn is_backed_up(&self) -> bool {
         !self.waiting.is_empty()
     }

@@ -36,18 +36,18 @@ pub enum ConvertError {
     #[error("malformed configuration change in entry {0}")]
     ConfChange(u64),
     /// A message lacks the sender.
-    #[error("message without sender")]
+    #[error("raft message has no sender")]
     Sender,
     /// The number of entries is invalid for the message type.
-    #[error("message type {kind} with {entries} entries")]
+    #[error("raft message of type {kind} has an invalid number of entries: {entries}")]
     EntryCount {
         /// The number of the message type.
         kind: i32,
-        /// How many entries it has.
+        /// The number of entries in the message.
         entries: usize,
     },
     /// Entries are not consecutive, or their terms decrease.
-    #[error("entry with index {found} and term {term} where index {expected} was expected")]
+    #[error("raft entries are out of order: found index {found} with term {term}, expected index {expected}")]
     EntryOrder {
         /// The expected index.
         expected: u64,
@@ -60,7 +60,7 @@ pub enum ConvertError {
     #[error("unexpected, missing or invalid snapshot in raft message")]
     Snapshot,
     /// A snapshot's configuration is invalid or joint.
-    #[error("snapshot with an invalid configuration")]
+    #[error("raft snapshot has an invalid membership configuration")]
     Configuration,
 }
 
@@ -381,7 +381,7 @@ fn message_type_from_wire(number: i32) -> Result<eraftpb::MessageType, ConvertEr
     })
 }
 
-/// Converts only the metadata.
+/// Converts a snapshot's metadata, but not its data.
 fn snapshot_to_wire(snapshot: &eraftpb::Snapshot) -> raftpb::Snapshot {
     let metadata = snapshot.get_metadata();
     raftpb::Snapshot {

@@ -40,7 +40,7 @@ pub struct Consensus {
     reads: PendingReads,
     gates: PendingAppends,
     flow: CommitQueue,
-    /// The last index given to `flow`.
+    /// The last committed index queued for apply.
     delivered: LogIndex,
     leadership: Leadership,
     /// Snapshots waiting for a WAL ticket to become durable, oldest first.

@@ -88,7 +88,7 @@ impl FirstStartGuard {
         records.is_none_or(|records| records.get(&peer) == Some(&StartStatusAtPeer::NotStarted))
     }
 
-    /// `term` is the local term.
+    /// Decides how to handle a peer's message during the first start. `term` is the local term.
     pub(super) fn check_message(
         &mut self,
         message: &eraftpb::Message,

@@ -23,7 +23,7 @@ pub(super) struct MemoryLog {
     trimmed_index: u64,
     trimmed_term: u64,
     entries: VecDeque<Entry>,
-    /// Read by raft-rs only at startup.
+    /// The initial hard state, which raft-rs reads only at startup.
     initial: HardState,
     /// The last applied entry.
     applied: u64,
@@ -133,7 +133,7 @@ impl MemoryLog {
         self.trim(self.trimmed_index + count);
     }
 
-    /// The last dropped index, or 0.
+    /// The index of the last entry trimmed from memory, or 0.
     pub(super) fn trimmed_index(&self) -> u64 {
         self.trimmed_index
     }

@@ -104,7 +104,7 @@ pub const READS_WAITING_MAX: usize = 262_144;
 /// A member's Raft configuration.
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
-    /// This member; never 0.
+    /// The local member's ID; never 0.
     pub member: MemberId,
     /// Seeds the election timeouts, together with member ID and term.
     pub seed: u64,
@@ -191,9 +191,9 @@ pub enum ConsensusInput {
     /// A membership change was applied, or rejected if the node ID is 0. Precedes the `Applied` that covers
     /// it.
     ConfChanged {
-        /// The index of its entry.
+        /// The log index of the configuration change.
         index: LogIndex,
-        /// The change.
+        /// The Raft configuration change.
         change: raftpb::ConfChange,
     },
     /// A peer's message, other than a snapshot.
@@ -203,11 +203,11 @@ pub enum ConsensusInput {
     Snapshot(Box<raftpb::Message>),
     /// A message to this peer was dropped, or its connection is down.
     Unreachable(MemberId),
-    /// The outcome of an [`ConsensusOutput::SendSnapshot`].
+    /// The outcome of a [`ConsensusOutput::SendSnapshot`].
     SnapshotSent {
         /// Identifies the snapshot.
         number: SnapshotNumber,
-        /// Whether the peer received all of it.
+        /// Whether the peer received the whole snapshot.
         received: bool,
     },
     /// This peer has closed all its connections. If it is the leader, it has probably died and a fast
@@ -234,7 +234,7 @@ pub enum HistoryCheck {
     Matches(MemberId),
     /// A peer has a different committed entry at this index.
     Differs(LogIndex),
-    /// All peers were asked.
+    /// The history comparison has queried every peer.
     Compared,
 }
 
@@ -265,7 +265,7 @@ pub enum DataDirMismatch {
     Outdated {
         /// This member has acknowledged at least this index.
         acknowledged: u64,
-        /// The last index in its log.
+        /// The last index in this member's log.
         last: u64,
     },
     /// The state was restored from a snapshot, and the cluster was not.
@@ -292,16 +292,16 @@ pub enum ConsensusOutput {
     /// Append the WAL record for a checkpoint or received snapshot. Shares its ticket sequence with
     /// [`ConsensusOutput::Append`].
     AppendSnapshot {
-        /// Comes back in [`ConsensusInput::Persisted`].
+        /// Identifies the WAL write in [`ConsensusInput::Persisted`].
         ticket: AppendTicket,
-        /// The record, which supersedes all earlier entries.
+        /// The WAL snapshot record, which supersedes all earlier entries.
         snapshot: walpb::Snapshot,
         /// A hard state whose commit index covers the record.
         hard_state: raftpb::HardState,
         /// Whether the snapshot came from the leader. If so, later entries are discarded too.
         received: bool,
     },
-    /// Apply these in order. Never empty.
+    /// Committed entries to apply in order. Never empty.
     Commit(Vec<raftpb::Entry>),
     /// The WAL record of the snapshot at this index is durable: install the snapshot. Later commits continue
     /// from it.
@@ -312,21 +312,21 @@ pub enum ConsensusOutput {
     ReadReady {
         /// The reads, in arrival order.
         tokens: Vec<ReadToken>,
-        /// Their read index.
+        /// The read index that Raft confirmed for these reads.
         index: LogIndex,
     },
     /// The request did not enter the log and never will.
     Refused {
-        /// The request.
+        /// The ID of the rejected proposal.
         id: RequestId,
-        /// The reason.
+        /// Why the proposal was rejected.
         reason: RejectReason,
     },
     /// The read cannot be confirmed.
     ReadRefused {
-        /// The read.
+        /// The token of the refused read.
         token: ReadToken,
-        /// The reason.
+        /// Why the read was refused.
         reason: RejectReason,
     },
     /// Send this message to its recipient.
@@ -378,7 +378,7 @@ pub enum RaftRole {
 pub struct Leadership {
     /// The current term.
     pub term: Term,
-    /// The leader of that term; 0 while unknown.
+    /// The leader of the current term; 0 while unknown.
     pub leader: MemberId,
     /// This member's role.
     pub role: RaftRole,
@@ -398,11 +398,11 @@ pub struct Leadership {
 pub struct PeerProgress {
     /// The member, which may be the leader itself.
     pub member: MemberId,
-    /// Whether it is a learner.
+    /// Whether the member is a learner.
     pub is_learner: bool,
-    /// The last index that it is known to have.
+    /// The last log index that the member is known to have.
     pub matched: LogIndex,
-    /// Whether it responded within the last election timeout.
+    /// Whether the member responded within the last election timeout.
     pub is_active: bool,
 }
 

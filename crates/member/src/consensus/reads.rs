@@ -40,7 +40,7 @@ pub(super) struct PendingReads {
     member: MemberId,
     nonce: u64,
     counter: u64,
-    /// With their arrival tick, oldest first.
+    /// The waiting reads with their arrival ticks, oldest first.
     waiting: VecDeque<(u64, ReadToken)>,
     round: Option<ReadIndexRound>,
 }
@@ -115,7 +115,7 @@ impl PendingReads {
         }
     }
 
-    /// Its reads join the next round.
+    /// Abandons the current read index request. Its reads join the next one.
     pub(super) fn abandon_round(&mut self) {
         self.round = None;
     }

@@ -26,20 +26,20 @@ pub enum CoreInput {
     Read(ReadToken),
     /// An [`CoreOutput::Job`] is done. A failed job is never reported: it stops the process.
     JobDone(JobId),
-    /// An [`CoreOutput::StateJob`] is done.
+    /// A [`CoreOutput::StateJob`] is done.
     StateDone(checkpoint::StateJobDone),
     /// A client renews a lease. Answered by [`CoreOutput::Lease`].
     KeepAlive {
         /// Identifies the response.
         token: lease::LeaseRequestToken,
-        /// The lease.
+        /// The lease to renew.
         id: LeaseId,
     },
     /// A client asks for the remaining TTL of a lease. Answered by [`CoreOutput::Lease`].
     TimeToLive {
         /// Identifies the response.
         token: lease::LeaseRequestToken,
-        /// The lease.
+        /// The lease ID.
         id: LeaseId,
     },
     /// The client has canceled this lease request.
@@ -55,11 +55,11 @@ pub enum CoreInput {
     },
     /// A message to this peer was dropped, or its connection is down. Once per burst is enough.
     Unreachable(MemberId),
-    /// The outcome of an [`CoreOutput::SendSnapshot`].
+    /// The outcome of a [`CoreOutput::SendSnapshot`].
     SnapshotSent {
         /// Identifies the snapshot.
         number: SnapshotNumber,
-        /// Whether the peer has confirmed it.
+        /// Whether the peer confirmed receipt of the snapshot.
         received: bool,
     },
     /// This peer has closed all its connections. If it is the leader, it has probably died.
@@ -96,14 +96,14 @@ pub enum CoreOutput {
     /// The result of a request, at most one per request. A request that was lost with its leader never gets one and
     /// times out. See also [`CoreOutput::AnswersLost`].
     Reply {
-        /// The request.
+        /// The request's ID.
         id: RequestId,
-        /// Its response, or the reason why it has none.
+        /// The request's response or error.
         result: Result<ApplyResponse, RequestError>,
     },
     /// A request has been applied. Its reply will follow, however long that takes.
     Accepted {
-        /// The request.
+        /// The request's ID.
         id: RequestId,
     },
     /// A snapshot was installed and everything committed by then is applied. Proposals made before the last
@@ -114,9 +114,9 @@ pub enum CoreOutput {
     ReadReady(Vec<ReadToken>),
     /// A read that cannot be confirmed.
     ReadRefused {
-        /// The read.
+        /// The token of the refused read.
         token: ReadToken,
-        /// The reason.
+        /// Why the read was refused.
         error: RequestError,
     },
     /// An input for the watch hub, which belongs to the shell.
@@ -127,14 +127,14 @@ pub enum CoreOutput {
     Send(Box<raftpb::Message>),
     /// A message for the peer named in it, to be followed by the state. Answered by [`CoreInput::SnapshotSent`].
     SendSnapshot {
-        /// Identifies the snapshot in the answer.
+        /// Identifies the snapshot in [`CoreInput::SnapshotSent`].
         number: SnapshotNumber,
-        /// The message, with the metadata of the state.
+        /// The Raft message with the snapshot's metadata.
         message: Box<raftpb::Message>,
-        /// The state.
+        /// The replicated state to send.
         state: BackendExport,
     },
-    /// The outcome of an [`CoreInput::Snapshot`].
+    /// The outcome of a [`CoreInput::Snapshot`].
     SnapshotDone {
         /// The index of the snapshot.
         index: LogIndex,
@@ -151,7 +151,7 @@ pub enum CoreOutput {
     Notice(ApplyEffect),
     /// The process must stop.
     Stop {
-        /// The reason, for the log.
+        /// Why the process must stop, as a log message.
         reason: String,
     },
 }

@@ -55,7 +55,7 @@ pub(crate) const CONFIRM_TOKENS: u64 = 1 << 63;
 /// Read tokens from here on fetch the commit index after a snapshot is installed.
 pub(crate) const INSTALLED_TOKENS: u64 = CONFIRM_TOKENS | 1 << 62;
 
-/// An input of the log.
+/// An input to the WAL state machine.
 #[derive(Debug)]
 pub(crate) enum WalInput {
     Append(wal::WalAppend),

@@ -51,13 +51,13 @@ pub enum DisputeOutcome {
 /// An entry for which members have different digests.
 #[derive(Clone, Debug)]
 pub struct DisputedEntry {
-    /// The entry.
+    /// The index of the disputed entry.
     pub index: LogIndex,
     /// The state checksum reported by each member. Copied here because the entry may be evicted from the
     /// histories.
     pub digests: BTreeMap<MemberId, u32>,
     log_sum: u32,
-    /// The end of the round that found it.
+    /// When the audit round that found the dispute ended.
     since: Option<Moment>,
 }
 

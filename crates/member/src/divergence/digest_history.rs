@@ -41,16 +41,16 @@ impl EntrySpan {
 pub struct EntryChecksums {
     /// Identifies the entries. Members that differ here have different logs, so their results cannot be compared.
     pub log: u32,
-    /// Covers the results of the entries.
+    /// A checksum over the results of applying the entries.
     pub state: u32,
 }
 
 /// The digest of a span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanDigest {
-    /// The entries that it covers.
+    /// The log entries that the digest covers.
     pub span: EntrySpan,
-    /// Their sums.
+    /// The checksums of those log entries.
     pub sums: EntryChecksums,
 }
 
@@ -78,7 +78,7 @@ impl DigestHistory {
         }
     }
 
-    /// Adds the sums of the next entry.
+    /// Appends the checksums of the next applied entry.
     pub(crate) fn push(&mut self, entry: EntryChecksums) {
         let before = self.prefix_sum(self.last_index());
         if self.totals.len() == DIGEST_HISTORY_ENTRIES_MAX

@@ -60,11 +60,11 @@ const SPREAD_PER_SECOND_MAX: usize = 750;
 struct LeaseTimer {
     ttl_seconds: i64,
     remaining_seconds: i64,
-    /// [`NEVER`] unless this member is the leader.
+    /// When the lease expires; [`NEVER`] unless this member is the leader.
     expiry: Moment,
     /// When the pending checkpoint clear was last proposed.
     clear_proposed_at: Option<Moment>,
-    /// [`NEVER`] if none is scheduled.
+    /// When the remaining TTL is next checkpointed; [`NEVER`] if not scheduled.
     next_checkpoint: Moment,
     /// This leader has proposed a checkpoint, which may not be applied yet.
     checkpoint_proposed: bool,
@@ -143,7 +143,7 @@ pub struct LeaseDeadlines {
     waiting: BTreeSet<(LeaseId, LeaseRequestToken)>,
     waits_for: BTreeMap<LeaseRequestToken, LeaseId>,
     last_check: Option<Moment>,
-    /// `None` disables checkpoints.
+    /// The interval between checkpoints of remaining TTLs; `None` disables them.
     checkpoint_interval: Option<Duration>,
     checkpoint_schedule: BTreeSet<(Moment, LeaseId)>,
     counts: LeaseCounters,
@@ -179,7 +179,7 @@ impl LeaseDeadlines {
         self.checkpoint_interval = Some(interval);
     }
 
-    /// Handles one input.
+    /// Feeds one input to the lease expiry state machine.
     pub fn input(&mut self, now: Moment, input: LeaseInput) {
         match input {
             LeaseInput::Granted { id, ttl_seconds } => self.on_granted(now, id, ttl_seconds),
@@ -267,7 +267,7 @@ impl LeaseDeadlines {
         let kept = |(end, id): &(Moment, LeaseId)| self.leases[id].expiry == *end;
         assert!(
             self.expiries.iter().all(kept),
-            "expiry index is out of date"
+            "lease expiry index is out of date"
         );
         let mut ended = self.expired.iter().chain(self.in_flight.keys());
         assert!(
@@ -297,7 +297,7 @@ impl LeaseDeadlines {
         };
         assert!(
             self.checkpoint_schedule.iter().all(is_due),
-            "checkpoint schedule is out of date"
+            "lease checkpoint schedule is out of date"
         );
         let idle = self.expired.is_empty() && self.in_flight.is_empty() && self.waiting.is_empty();
         let idle = idle && self.checkpoint_schedule.is_empty();
@@ -437,7 +437,7 @@ impl LeaseDeadlines {
             .push_back(LeaseOutput::Confirm(self.last_round));
     }
 
-    /// Also confirms all earlier rounds.
+    /// Handles a confirmed leadership check, which also confirms all earlier ones.
     fn on_leadership_confirmed(&mut self, now: Moment, round: LeadershipCheckId) {
         while let Some(keep_alive) = self.unconfirmed.pop_front_if(|it| it.round <= round) {
             self.handle_confirmed_keep_alive(now, keep_alive);
@@ -531,7 +531,7 @@ impl LeaseDeadlines {
         self.propose_due_ttl_checkpoints(now);
     }
 
-    /// Does nothing for a lease shorter than the interval.
+    /// Schedules a checkpoint of the remaining TTL, unless the lease is shorter than the interval.
     fn schedule_ttl_checkpoint(&mut self, now: Moment, id: LeaseId) {
         let (Some(interval), Some(lease)) = (self.checkpoint_interval, self.leases.get_mut(&id))
         else {

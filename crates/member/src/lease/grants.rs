@@ -7,7 +7,7 @@ use kvorum_proto::ids::LeaseId;
 
 use super::messages::{LeaseInput, RestoredLease};
 
-/// One lease.
+/// A granted lease and its attached keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredLease {
     /// The granted TTL.

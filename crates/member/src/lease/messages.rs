@@ -13,7 +13,7 @@ pub struct LeadershipCheckId(pub u64);
 /// A lease loaded from a checkpoint or snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoredLease {
-    /// The lease.
+    /// The lease ID.
     pub id: LeaseId,
     /// The granted TTL.
     pub ttl_seconds: i64,
@@ -26,7 +26,7 @@ pub struct RestoredLease {
 pub enum LeaseInput {
     /// A lease was granted.
     Granted {
-        /// The lease.
+        /// The lease ID.
         id: LeaseId,
         /// The granted TTL.
         ttl_seconds: i64,
@@ -35,7 +35,7 @@ pub enum LeaseInput {
     Revoked(LeaseId),
     /// A remaining TTL was checkpointed.
     Checkpointed {
-        /// The lease.
+        /// The lease ID.
         id: LeaseId,
         /// The remaining TTL; 0 clears the checkpoint.
         remaining_seconds: i64,
@@ -51,14 +51,14 @@ pub enum LeaseInput {
     KeepAlive {
         /// Identifies the response.
         token: LeaseRequestToken,
-        /// The lease.
+        /// The lease ID.
         id: LeaseId,
     },
     /// A client requests the remaining TTL.
     TimeToLive {
         /// Identifies the response.
         token: LeaseRequestToken,
-        /// The lease.
+        /// The lease ID.
         id: LeaseId,
     },
     /// A quorum confirmed leadership after the [`LeaseOutput::Confirm`].
@@ -67,7 +67,7 @@ pub enum LeaseInput {
     Unconfirmed(LeadershipCheckId),
     /// The client has canceled its request.
     Cancel(LeaseRequestToken),
-    /// Time has passed.
+    /// Prompts a check of the lease timers.
     Tick,
 }
 
@@ -86,7 +86,7 @@ pub enum LeaseOutput {
     KeptAlive {
         /// The request's token.
         token: LeaseRequestToken,
-        /// The lease.
+        /// The lease ID.
         id: LeaseId,
         /// The new TTL; 0 if the lease does not exist.
         ttl_seconds: i64,
@@ -95,7 +95,7 @@ pub enum LeaseOutput {
     TimeToLive {
         /// The request's token.
         token: LeaseRequestToken,
-        /// The lease.
+        /// The lease ID.
         id: LeaseId,
         /// The remaining TTL, rounded down; 0 if expired, -1 if the lease does not exist.
         ttl_seconds: i64,

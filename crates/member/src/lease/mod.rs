@@ -21,7 +21,7 @@ pub use messages::{LeadershipCheckId, LeaseInput, LeaseOutput, LeaseRequestToken
 
 use std::time::Duration;
 
-/// The maximum TTL.
+/// The maximum TTL of a lease.
 pub const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
 /// The minimum TTL: 1.5 election timeouts, rounded up, so that a lease survives a leader change.

@@ -58,13 +58,13 @@ pub use v2_data::{V2DataPolicy, receive_v2_data};
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
     /// An I/O operation failed.
-    #[error("{operation} {}", file.display())]
+    #[error("cannot {operation} {}", file.display())]
     Disk {
-        /// The operation.
+        /// The file operation that failed.
         operation: &'static str,
         /// The file or directory.
         file: PathBuf,
-        /// The cause.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The disk is too full. Nothing was written.
@@ -82,27 +82,27 @@ pub enum ConversionError {
         free_bytes: u64,
     },
     /// A database is damaged, or not from an official server.
-    #[error("{}: {error}", file.display())]
+    #[error("cannot import etcd database {}: {error}", file.display())]
     Database {
-        /// The database.
+        /// The path of the database.
         file: PathBuf,
-        /// The cause.
+        /// Why the database cannot be imported.
         error: BackendImportError,
     },
     /// The database's key history is inconsistent.
-    #[error("{}: {error}", file.display())]
+    #[error("inconsistent key history in etcd database {}: {error}", file.display())]
     History {
-        /// The database.
+        /// The path of the database.
         file: PathBuf,
-        /// The cause.
+        /// The inconsistency in the key history.
         error: kvorum_mvcc::RecordImportError,
     },
     /// A `.snap` file is damaged.
-    #[error("{}: {damage}", file.display())]
+    #[error("cannot load raft snapshot {}: {damage}", file.display())]
     Snap {
-        /// The file.
+        /// The path of the `.snap` file.
         file: PathBuf,
-        /// The cause.
+        /// Why the file is invalid.
         damage: SnapFileError,
     },
     /// There is v2 data, and the member would not keep it.
@@ -112,22 +112,22 @@ pub enum ConversionError {
         directory: PathBuf,
     },
     /// The data was written by a newer release.
-    #[error("{} is of version {version}, which is newer than this release", file.display())]
+    #[error("database {} has version {version}, which is newer than this release", file.display())]
     Newer {
-        /// The database.
+        /// The path of the database.
         file: PathBuf,
-        /// Its storage version, or that of its cluster.
+        /// The database's storage version or cluster version.
         version: Version,
     },
     /// Database and log do not belong together.
     #[error(
-        "{} ends at index {}, and the log goes from {} to {}: files are missing",
+        "database {} ends at index {}, and the log goes from {} to {}: files are missing",
         file.display(), applied.0, start.0, end.0
     )]
     WalMismatch {
-        /// The database.
+        /// The path of the database.
         file: PathBuf,
-        /// The last entry in it.
+        /// The last entry applied to the database.
         applied: LogIndex,
         /// The index of the WAL's snapshot record.
         start: LogIndex,
@@ -137,17 +137,17 @@ pub enum ConversionError {
     /// A log entry cannot be applied on top of the database.
     #[error("cannot replay the log on top of {}: {reason}", file.display())]
     Entry {
-        /// The database.
+        /// The path of the database.
         file: PathBuf,
-        /// The entry and the cause.
+        /// Which entry failed, and why.
         reason: String,
     },
     /// The state cannot be exported as a database.
-    #[error("{}: {error}", file.display())]
+    #[error("cannot export the state to etcd database {}: {error}", file.display())]
     Encode {
-        /// The database.
+        /// The path of the database.
         file: PathBuf,
-        /// The cause.
+        /// Why the export failed.
         error: crate::backend::BackendError,
     },
     /// Our own state cannot be read or written.
@@ -163,7 +163,7 @@ pub enum ConversionError {
 
 const MEGABYTE: u64 = 1_000_000;
 
-/// Rounded up.
+/// Converts bytes to megabytes, rounding up.
 fn megabytes(bytes: u64) -> u64 {
     bytes.div_ceil(MEGABYTE)
 }

@@ -29,10 +29,10 @@ struct SnapFileEnvelope {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapFileError {
     /// The envelope or the snapshot is invalid protobuf.
-    #[error("offset 0: {0}")]
+    #[error("invalid protobuf in .snap file: {0}")]
     Message(#[from] prost::DecodeError),
     /// The checksum does not match.
-    #[error("offset 0: checksum {found:#010x}, expected {expected:#010x}")]
+    #[error("corrupt .snap file: checksum {found:#010x}, expected {expected:#010x}")]
     Checksum {
         /// The computed checksum.
         found: u32,

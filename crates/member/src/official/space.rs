@@ -54,7 +54,7 @@ pub(super) fn check_space_for_import<V: Vfs, S: ReadAt>(
     check_free_space(vfs, directory, state_bytes.saturating_add(entries_bytes))
 }
 
-/// An upper bound.
+/// Returns an upper bound on the size of the segments that an import writes.
 fn estimate_segment_bytes<S: ReadAt>(database: &BoltReader<S>) -> Result<u64, BackendImportError> {
     let mut changes = match KeyBucketReader::new(database) {
         // The database of a server that never applied anything.

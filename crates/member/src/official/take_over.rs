@@ -50,15 +50,15 @@ pub enum TakeoverOutcome {
 pub struct TakeoverReport {
     /// The original path of the database.
     pub database: PathBuf,
-    /// Its storage or cluster version, if it had one.
+    /// The database's storage or cluster version, if it had one.
     pub version: Option<Version>,
     /// The last entry in the database.
     pub applied: LogIndex,
-    /// Entries of the log that were applied to it.
+    /// The number of WAL entries replayed on top of the database.
     pub replayed: u64,
     /// Number of key records imported.
     pub changes: u64,
-    /// The store revision now.
+    /// The store revision after the takeover.
     pub revision: i64,
     /// Where the official files are kept.
     pub kept: PathBuf,
@@ -225,7 +225,7 @@ pub(super) struct EtcdDatabase<F> {
     reader: BoltReader<F>,
     pub(super) imported: BackendMetadata,
     version: Option<Version>,
-    /// Such releases read the membership from the v2 store.
+    /// Releases before etcd 3.6 read the membership from the v2 store.
     is_before_3_6: bool,
 }
 

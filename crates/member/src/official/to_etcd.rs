@@ -33,11 +33,11 @@ const STEP_BYTES: usize = 1 << 20;
 /// The result of converting a data directory to etcd's format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MigrationReport {
-    /// The database.
+    /// The path of the exported database.
     pub database: PathBuf,
-    /// The last entry in it.
+    /// The last entry applied to the database.
     pub applied: LogIndex,
-    /// The newest store revision in it.
+    /// The newest store revision in the database.
     pub revision: i64,
     /// Where our state is kept.
     pub kept: PathBuf,

@@ -20,9 +20,9 @@ use crate::legacy_v2::{V2Effect, has_v2_store};
 /// What a takeover does with data of the v2 API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum V2DataPolicy {
-    /// Fails if there is any.
+    /// Fails the takeover if there is v2 data.
     Refuse,
-    /// Keeps it for the import (`--enable-v2`).
+    /// Keeps v2 data for the import (`--enable-v2`).
     Keep,
 }
 

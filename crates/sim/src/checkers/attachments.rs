@@ -35,7 +35,7 @@ pub(super) fn check_keys_deleted_with_lease(history: &RunHistory) -> Result<(), 
                 RecordedKeyChange::Put(pair) if pair.lease != 0 => {
                     attached
                         .attach(key, pair.lease)
-                        .map_err(|details| format!("revision {revision}: {details}"))?;
+                        .map_err(|details| format!("invalid lease attachment at revision {revision}: {details}"))?;
                 }
                 RecordedKeyChange::Put(_) => {}
                 RecordedKeyChange::Delete(_)
@@ -46,7 +46,7 @@ pub(super) fn check_keys_deleted_with_lease(history: &RunHistory) -> Result<(), 
         for lease in ended {
             attached
                 .end_lease(lease)
-                .map_err(|details| format!("revision {revision}: {details}"))?;
+                .map_err(|details| format!("keys outlived their lease at revision {revision}: {details}"))?;
         }
     }
     attached.check_revokes(revokes)
@@ -101,7 +101,7 @@ impl<'a> LeaseAttachments<'a> {
         for (revision, leases) in revokes {
             for lease in leases {
                 let ended = self.end_lease(lease);
-                ended.map_err(|details| format!("acknowledged at {revision}: {details}"))?;
+                ended.map_err(|details| format!("keys outlived a lease revoke acknowledged at revision {revision}: {details}"))?;
             }
         }
         Ok(())

@@ -28,7 +28,7 @@ pub(super) fn check_retained_history(history: &RunHistory) -> Result<(), String>
         let expected = state.all_pairs();
         if sample.pairs != expected {
             return Err(format!(
-                "member {} (compacted to {}) has at revision {}: {:?}, expected {expected:?}",
+                "member {} (compacted to {}) has the wrong key-value pairs at revision {}: {:?}, expected {expected:?}",
                 sample.member, sample.compacted, sample.revision, sample.pairs
             ));
         }

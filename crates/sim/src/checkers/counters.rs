@@ -23,7 +23,7 @@ pub(super) fn check_increments(history: &RunHistory) -> Result<(), String> {
             let before = counters.insert(&pair.key, now).unwrap_or_default();
             if now != before + 1 {
                 return Err(format!(
-                    "revision {revision}: {:?} went from {before} to {now}",
+                    "revision {revision}: counter {:?} went from {before} to {now} instead of increasing by one",
                     pair.key
                 ));
             }

@@ -14,7 +14,7 @@ pub(super) fn check_contiguous_revisions(history: &RunHistory) -> Result<(), Str
     for (expected, found) in (2..).zip(history.published.keys()) {
         if *found != expected {
             return Err(format!(
-                "revision {found} was published, expected {expected}"
+                "gap in revisions: revision {found} was published, expected {expected}"
             ));
         }
     }
@@ -40,7 +40,7 @@ pub(super) fn check_no_phantom_writes(history: &RunHistory) -> Result<(), String
             };
             let Some(operation) = writers.get(&pair.value) else {
                 return Err(format!(
-                    "revision {revision}: no client wrote {:?}",
+                    "revision {revision} contains value {:?}, which no client wrote",
                     pair.value
                 ));
             };
@@ -49,13 +49,13 @@ pub(super) fn check_no_phantom_writes(history: &RunHistory) -> Result<(), String
                 .any(|(key, value)| *key == &pair.key && *value == &pair.value);
             if !was_requested {
                 return Err(format!(
-                    "revision {revision}: {:?} under the wrong key",
+                    "revision {revision} stores value {:?} under the wrong key",
                     pair.value
                 ));
             }
             if let Some(first) = used.insert(&pair.value, *revision) {
                 return Err(format!(
-                    "{:?} was written at {first} and at {revision}",
+                    "unique value {:?} was written twice, at revisions {first} and {revision}",
                     pair.value
                 ));
             }
@@ -108,7 +108,7 @@ pub(super) fn check_no_lost_writes(history: &RunHistory) -> Result<(), String> {
                 .count();
             if found as i64 != *deleted || found != changes.len() {
                 return Err(format!(
-                    "{deleted} deletions acknowledged, {found} published: {operation:?}"
+                    "delete response reports {deleted} deleted keys, which does not match its revision ({found} deletions): {operation:?}"
                 ));
             }
         }

@@ -25,7 +25,7 @@ pub(super) fn check_oldest_candidate_leads(history: &RunHistory) -> Result<(), S
             let first = current.iter().min_by_key(|pair| pair.create_revision);
             if first.is_none_or(|first| first.key != value_payload(&pair.value)) {
                 return Err(format!(
-                    "revision {revision}: {:?} proclaimed, but the oldest candidate was {first:?}",
+                    "revision {revision}: candidate {:?} acted as election leader, but the oldest candidate was {first:?}",
                     pair.value
                 ));
             }

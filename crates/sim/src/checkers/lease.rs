@@ -202,7 +202,7 @@ pub(super) fn check_no_early_expiry(history: &RunHistory) -> Result<(), String> 
                     until, operation, ..
                 } = promise;
                 return Err(format!(
-                    "revision {revision} deleted {key:?} with lease {lease} at {at:?}, promised until {until:?} by {operation:?}"
+                    "lease expired early: revision {revision} deleted {key:?} with lease {lease} at {at:?}, promised until {until:?} by {operation:?}"
                 ));
             }
         }

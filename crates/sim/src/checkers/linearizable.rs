@@ -39,13 +39,13 @@ pub(super) fn check_real_time_order(history: &RunHistory) -> Result<(), String> 
         );
         if revision < before && !may_be_stale {
             return Err(format!(
-                "answered with revision {revision} although {before} had been published: {operation:?}"
+                "response revision {revision} is stale, revision {before} was published before the request: {operation:?}"
             ));
         }
         let after = newest_at(returned, true);
         if revision > after {
             return Err(format!(
-                "answered with revision {revision} when {after} was the newest: {operation:?}"
+                "response revision {revision} is ahead of the newest published revision {after}: {operation:?}"
             ));
         }
     }
@@ -91,7 +91,7 @@ pub(super) fn check_read_results(history: &RunHistory) -> Result<(), String> {
         }
         if *count != total as i64 || *pairs != expected {
             return Err(format!(
-                "at revision {revision} expected {expected:?} of {total}: {operation:?}"
+                "wrong read result at revision {revision}, expected pairs {expected:?} and count {total}: {operation:?}"
             ));
         }
     }
@@ -143,7 +143,7 @@ pub(super) fn check_txn_conditions(history: &RunHistory) -> Result<(), String> {
         });
         if held != *succeeded || (!held && *found != actual) {
             return Err(format!(
-                "revision {revision} contains {actual:?}, which contradicts {operation:?}"
+                "revision {revision} contains {actual:?}, which contradicts the result of transaction {operation:?}"
             ));
         }
     }

@@ -32,7 +32,7 @@ pub(super) fn check_fencing_tokens(history: &RunHistory) -> Result<(), String> {
                 .map(|lock| lock.create_revision);
             if held != Some(fence) || fence < highest {
                 return Err(format!(
-                    "revision {revision} was written under fence {fence}, the lock had {held:?}, the highest was {highest}"
+                    "revision {revision} was written with invalid fencing token {fence}: the lock's token was {held:?}, the highest was {highest}"
                 ));
             }
             highest = fence;
@@ -90,7 +90,7 @@ pub(super) fn check_mutual_exclusion(history: &RunHistory) -> Result<(), String>
         let until = promise.map_or(Moment::default(), |promise| promise.valid_until(history));
         if *at < until {
             return Err(format!(
-                "lock with token {fence} was held until {until:?}, but token {next} acquired it at {at:?}"
+                "two lock holders at once: lock with token {fence} was held until {until:?}, but token {next} acquired it at {at:?}"
             ));
         }
     }

@@ -16,7 +16,7 @@ use crate::workload::sets::ELEMENTS;
 struct ElementLifetime {
     add_requested_at: Moment,
     add_acknowledged_at: Moment,
-    /// Earliest possible removal.
+    /// The earliest time at which the element may have been removed.
     until: Option<Moment>,
 }
 
@@ -51,7 +51,7 @@ pub(super) fn check_no_lost_elements(history: &RunHistory) -> Result<(), String>
                 && element.until.is_none_or(|until| until > returned)
                 && keys.contains(key);
             if was_there && pairs.binary_search_by(|pair| pair.key.cmp(key)).is_err() {
-                return Err(format!("{key:?} ({element:?}) is missing: {operation:?}"));
+                return Err(format!("set element {key:?} ({element:?}) is missing from a read: {operation:?}"));
             }
         }
     }

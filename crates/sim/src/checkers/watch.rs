@@ -29,12 +29,12 @@ fn check_watcher_events(history: &RunHistory, watched: &WatcherHistory) -> Resul
             }
         };
         let Some((last, _)) = events.last() else {
-            return Err(format!("a message without events: {watched:?}"));
+            return Err(format!("watcher received an event message with no events: {watched:?}"));
         };
         let expected = expected_events(history, watched, next, *last);
         if *events != expected {
             return Err(format!(
-                "from {next} to {last} expected {expected:?}, got {events:?} (start {}, {:?})",
+                "wrong watch events for revisions {next} to {last}: expected {expected:?}, got {events:?} (start {}, {:?})",
                 watched.start_revision, watched.keys
             ));
         }
@@ -58,7 +58,7 @@ pub(super) fn check_progress_notifications(history: &RunHistory) -> Result<(), S
                     let missing = expected_events(history, watched, next, *revision);
                     if !missing.is_empty() {
                         return Err(format!(
-                            "progress notification {revision} arrived before {missing:?}"
+                            "progress notification for revision {revision} arrived before the earlier events {missing:?}"
                         ));
                     }
                     next = next.max(revision + 1);
@@ -93,7 +93,7 @@ pub(super) fn check_watchers_caught_up(history: &RunHistory) -> Result<(), Strin
         if !missing.is_empty() {
             let keys = &watched.keys;
             return Err(format!(
-                "a watcher of {keys:?} at {next} never saw {missing:?}"
+                "a watcher of {keys:?} stopped at revision {next} and never received the events {missing:?}"
             ));
         }
     }
@@ -119,7 +119,7 @@ pub(super) fn check_cancellations_match_compactions(history: &RunHistory) -> Res
         if let WatchMessage::Compacted(revision) = message
             && !compacted.contains(revision)
         {
-            return Err(format!("no client requested a compaction at {revision}"));
+            return Err(format!("watch was canceled by a compaction at revision {revision} that no client requested"));
         }
     }
     Ok(())

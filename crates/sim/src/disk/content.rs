@@ -64,10 +64,10 @@ impl InodeTable {
         }
     }
 
-    /// Frees files that are neither open nor in `named`.
-    pub(super) fn free_unreferenced(&mut self, snapshot_index: &BTreeSet<u64>) {
+    /// Frees files that are neither open nor linked from a directory.
+    pub(super) fn free_unreferenced(&mut self, linked_inodes: &BTreeSet<u64>) {
         self.inodes
-            .retain(|id, inode| inode.handles > 0 || snapshot_index.contains(id));
+            .retain(|id, inode| inode.handles > 0 || linked_inodes.contains(id));
     }
 
     pub(super) fn flip_bit(&mut self, inode: u64, byte: usize, bit: u8) {

@@ -84,7 +84,7 @@ struct DiskState {
     boot: u64,
     next_handle: u64,
     counts: FaultCounts,
-    /// `None` while tracing is off.
+    /// One line per disk call; `None` while tracing is off.
     trace: Option<Vec<String>>,
 }
 
@@ -286,7 +286,7 @@ impl DiskState {
             .crash(&alive, &mut self.random, &mut self.counts);
     }
 
-    /// Ignores unlinked files, which see few writes.
+    /// Bytes allocated to files. Ignores unlinked files, which see few writes.
     fn used_bytes(&self) -> u64 {
         self.names
             .files()
@@ -416,7 +416,7 @@ impl DiskFile {
     ) -> io::Result<T> {
         self.disk.call_with_faults(operation, &self.path, |state| {
             if state.boot != self.boot {
-                return Err(io::Error::other("this handle belongs to a dead process"));
+                return Err(io::Error::other("this file handle belongs to a dead process"));
             }
             action(state, self)
         })

@@ -12,7 +12,7 @@ use crate::random::SimRng;
 const LISTS: u64 = 2;
 /// A list restarts when it reaches this length.
 const ELEMENTS_MAX: usize = 40;
-/// First letter of the keys.
+/// First letter of the list keys.
 pub(crate) const KEYS: char = 'a';
 
 #[derive(Default)]

@@ -10,7 +10,7 @@ use crate::history::{
 use crate::random::SimRng;
 
 const COUNTERS: u64 = 3;
-/// First letter of the keys.
+/// First letter of the counter keys.
 pub(crate) const KEYS: char = 'c';
 
 #[derive(Default)]

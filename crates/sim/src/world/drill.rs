@@ -49,7 +49,7 @@ impl FaultDrill {
         FaultDrill::Snapshots,
     ];
 
-    /// Its name on the command line.
+    /// The drill's name on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -258,7 +258,7 @@ impl Simulation {
         machine == StateMachineKind::Apply && self.nodes[node_index].stalled_until > self.now
     }
 
-    /// Called for each message before it is sent.
+    /// Called before each peer message is sent, to disrupt elections.
     pub(super) fn inject_election_faults(
         &mut self,
         from: NodeIndex,

@@ -268,7 +268,7 @@ impl Simulation {
         }
     }
 
-    /// Unsynced writes survive in the page cache.
+    /// Kills a member's process. Unsynced writes survive in the page cache.
     pub(super) fn kill_process(&mut self, node_index: NodeIndex) {
         self.nodes[node_index].disk.kill_process();
         self.close_connections(node_index);
@@ -408,7 +408,7 @@ impl Simulation {
             Ok((process, found)) => {
                 self.log.write_line(self.now, || {
                     format!(
-                        "member {node_index}: start {}: {} entries after {}, repaired: {}",
+                        "member {node_index}: boot {} recovered {} WAL entries after checkpoint index {}, torn tail repaired: {}",
                         self.boots, found.entries, found.checkpoint.0, found.repaired
                     )
                 });
@@ -435,7 +435,7 @@ impl Simulation {
     fn on_start_failure(&mut self, node_index: NodeIndex, error: &ProcessStartError) {
         self.log.write_line(self.now, || {
             format!(
-                "member {node_index}: start {} failed: {error:?}",
+                "member {node_index}: boot {} failed: {error:?}",
                 self.boots
             )
         });

@@ -136,7 +136,7 @@ impl Simulation {
                 CoreOutput::Lease(answer) => self.on_lease_output(node_index, &answer),
                 CoreOutput::Leadership(leadership) => {
                     self.log
-                        .write_line(self.now, || format!("member {node_index}: {leadership:?}"));
+                        .write_line(self.now, || format!("member {node_index}: leadership changed to {leadership:?}"));
                     self.on_leadership_change(node_index, &leadership);
                     if leadership.settled {
                         self.check_leader_completeness(node_index, leadership.term);
@@ -155,7 +155,7 @@ impl Simulation {
                     }
                     self.log.write_line(self.now, || {
                         format!(
-                            "member {node_index}: snapshot at {} installed: {installed}",
+                            "member {node_index}: snapshot at index {} installed: {installed}",
                             index.0
                         )
                     });
@@ -204,7 +204,7 @@ impl Simulation {
             Some(SimProposalWaiter::Operator(change)) => self.on_operator_response(change, result),
             Some(SimProposalWaiter::Alarm(counter)) if result.is_ok() => self.count_fault(counter),
             Some(SimProposalWaiter::Alarm(_) | SimProposalWaiter::Administrator) => {}
-            None => self.report_violation("one response per request", format!("{id}: {result:?}")),
+            None => self.report_violation("one response per request", format!("response to request {id}, which is not pending: {result:?}")),
         }
     }
 
@@ -235,7 +235,7 @@ impl Simulation {
         let from = (process.published + 1).max(view.keys.compact_revision());
         if view.keys.current_revision() < process.published {
             let details = format!(
-                "{} after {}",
+                "store revision went back to {} after {} was published",
                 view.keys.current_revision(),
                 process.published
             );
@@ -271,7 +271,7 @@ impl Simulation {
         match self.history.published.get(&revision) {
             // A compacted revision retains only some of its records.
             Some((_, before)) if !changes.iter().all(|change| before.contains(change)) => {
-                let details = format!("revision {revision} was {before:?} and is {changes:?}");
+                let details = format!("published revision {revision} changed from {before:?} to {changes:?}");
                 self.report_violation("published revisions never change", details);
             }
             Some(_) => {}
@@ -288,7 +288,7 @@ impl Simulation {
                 let published = self.history.published.get(&batch.revision);
                 if published.is_none_or(|(_, published)| *published != changes) {
                     let details = format!(
-                        "revision {}: {changes:?} to watchers, {published:?} to readers",
+                        "revision {} is inconsistent: watchers saw {changes:?}, but readers saw {published:?}",
                         batch.revision
                     );
                     return self
@@ -318,7 +318,7 @@ impl Simulation {
                 let refusal = RefusalReason::Other("not primary".to_owned());
                 self.respond_by_token(node_index, token.0, Err(refusal));
             }
-            other => self.report_violation("lease responses match a request", format!("{other:?}")),
+            other => self.report_violation("lease responses match a request", format!("unexpected lease output: {other:?}")),
         }
     }
 
@@ -336,7 +336,7 @@ impl Simulation {
             Some(operation) => self.send_response(operation, result),
             None => self.report_violation(
                 "one response per request",
-                format!("token {token}: {result:?}"),
+                format!("response for request token {token}, which is not pending: {result:?}"),
             ),
         }
     }
@@ -362,7 +362,7 @@ impl Simulation {
         self.start_next_disk_job(node_index, lane);
     }
 
-    /// Does nothing if the lane is busy or empty.
+    /// Starts the lane's next disk job, unless the lane is busy or empty.
     fn start_next_disk_job(&mut self, node_index: NodeIndex, lane: usize) {
         let (low, high) = self.config.job_micros;
         let node = &mut self.nodes[node_index];
@@ -404,8 +404,8 @@ impl Simulation {
         let name = describe_disk_job(&job);
         let result = process.run_job(job);
         self.log.write_line(self.now, || match &result {
-            Ok(_) => format!("member {node_index}: job {name}: done"),
-            Err(error) => format!("member {node_index}: job {name}: {error:?}"),
+            Ok(_) => format!("member {node_index}: disk job finished: {name}"),
+            Err(error) => format!("member {node_index}: disk job failed: {name}: {error:?}"),
         });
         match result {
             Ok(done) => {
@@ -477,15 +477,15 @@ fn describe_disk_job(job: &DiskJob) -> String {
             segment,
             offset,
             bytes,
-        } => format!("write {} bytes to {segment} at {offset}", bytes.len()),
-        WalDiskOp::Rotate { full, next, .. } => format!("end {full}, begin {next}"),
+        } => format!("write {} bytes to WAL file {segment} at offset {offset}", bytes.len()),
+        WalDiskOp::Rotate { full, next, .. } => format!("rotate the WAL from file {full} to {next}"),
         WalDiskOp::ZeroFill {
             segment,
             offset,
             length,
-        } => format!("{length} zeros to {segment} at {offset}"),
-        WalDiskOp::PrepareNextFile { .. } => "prepare the next file".to_owned(),
-        WalDiskOp::Remove { segment } => format!("remove {segment}"),
+        } => format!("write {length} zero bytes to WAL file {segment} at offset {offset}"),
+        WalDiskOp::PrepareNextFile { .. } => "prepare the next WAL file".to_owned(),
+        WalDiskOp::Remove { segment } => format!("remove WAL file {segment}"),
     };
     format!("{} {what}", job.id.0)
 }
@@ -500,7 +500,7 @@ fn describe_checkpoint_job(job: &checkpoint::StateJob) -> String {
         }
         checkpoint::StateJob::Store(StoreJob::Remove(ids))
         | checkpoint::StateJob::Merge(StoreJob::Remove(ids)) => format!("remove segments {ids:?}"),
-        checkpoint::StateJob::Manifest(manifest) => format!("manifest at {}", manifest.index),
+        checkpoint::StateJob::Manifest(manifest) => format!("write the manifest at index {}", manifest.index),
         checkpoint::StateJob::AdoptSnapshot => "adopt the received snapshot".to_owned(),
     }
 }

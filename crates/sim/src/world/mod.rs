@@ -172,7 +172,7 @@ enum SimEvent {
         node_index: NodeIndex,
         length: Duration,
     },
-    /// Ignored unless the member still considers itself the leader.
+    /// Transfers leadership, if the member still considers itself the leader.
     TransferLeadership {
         node_index: NodeIndex,
         to: MemberId,
@@ -360,7 +360,7 @@ impl Simulation {
         };
         world
             .log
-            .write_line(world.now, || format!("seed {seed}, {:?}", world.config));
+            .write_line(world.now, || format!("running seed {seed} with {:?}", world.config));
         world.schedule_initial_events();
         world
     }
@@ -695,7 +695,7 @@ impl Simulation {
         self.nodes[node_index].process.as_mut()
     }
 
-    /// Returns `None` if that process has exited.
+    /// Finds the node that runs this boot; `None` if that process has exited.
     fn node_index_by_boot(&self, boot: u64) -> Option<NodeIndex> {
         let is_it = |process: &MemberProcess| process.boot == boot;
         self.nodes

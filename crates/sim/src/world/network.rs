@@ -35,7 +35,7 @@ impl Simulation {
         self.nodes.iter().position(|node| node.id == id)
     }
 
-    /// Usually short, with a long tail.
+    /// Draws a peer message's latency: usually short, with a long tail.
     pub(super) fn random_peer_latency(&mut self, from: NodeIndex, to: NodeIndex) -> Duration {
         let micros = match self.network_rng.below(40) {
             0 => self
@@ -55,7 +55,7 @@ impl Simulation {
         let Some(to) = self.node_index_by_id(peer) else {
             return self.report_violation(
                 "messages are addressed to known members",
-                format!("{message:?}"),
+                format!("raft message has an unknown recipient: {message:?}"),
             );
         };
         self.count_event("messages between members");

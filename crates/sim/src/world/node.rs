@@ -22,9 +22,9 @@ pub(super) struct SimNode {
     pub(super) clock: DriftingClock,
     /// Whether it joins a cluster that exists, instead of founding one.
     pub(super) joins: bool,
-    /// Whether its first start has been scheduled.
+    /// Whether the member's first start has been scheduled.
     pub(super) is_launched: bool,
-    /// Removed or wiped: it never starts again.
+    /// Whether the member was removed or wiped, and so never starts again.
     pub(super) is_gone: bool,
     pub(super) paused_until: Moment,
     /// Disk and network are slow until this time.

@@ -243,7 +243,7 @@ impl Simulation {
             .insert(id, SimProposalWaiter::Operator(Some(counter)));
         process.core.input(CoreInput::ProposeConfChange(wire));
         self.log.write_line(self.now, || {
-            format!("operator asks member {node_index}: {change:?}")
+            format!("operator asks member {node_index} for membership change {change:?}")
         });
         self.count_fault(counter);
     }
@@ -436,7 +436,7 @@ impl Simulation {
             self.operator.last_change = change;
         }
         self.log
-            .write_line(self.now, || format!("operator receives {result:?}"));
+            .write_line(self.now, || format!("operator receives the membership change result {result:?}"));
         self.count_event(match result {
             Ok(_) => "membership changes made",
             Err(_) => "membership changes refused",

@@ -27,7 +27,7 @@ use crate::history::{KeySpan, KeyValuePair, RequestOutcome, RevisionSample};
 
 /// Exceeds the longest pause, hang, lease TTL and revoke retry combined.
 const SETTLE_TIME: Duration = Duration::from_secs(40);
-/// Enough for a start without faults.
+/// Enough time for a member to restart without faults.
 const RESTART: Duration = Duration::from_secs(8);
 /// How many single bits are flipped in copies of the log.
 const FLIPS: u64 = 3;
@@ -83,7 +83,7 @@ impl Simulation {
         if after.as_ref() != Some(&before) {
             return self.report_violation(
                 "the same state after a restart",
-                format!("{before:?}, then {after:?}"),
+                format!("store revision and hash changed across a restart: {before:?}, then {after:?}"),
             );
         }
         self.check_all_keys_readable();
@@ -159,14 +159,14 @@ impl Simulation {
             match self.check_member_recovered(*node_index, last) {
                 Ok(state) => states.push(state),
                 Err((property, details)) => {
-                    let details = format!("member {node_index}: {details}");
+                    let details = format!("member {node_index} failed the recovery check: {details}");
                     self.report_violation(property, details);
                     return None;
                 }
             }
         }
         if !self.has_leader() {
-            let details = "no leader".to_owned();
+            let details = "the cluster has no leader after faults ended".to_owned();
             self.report_violation("the member recovers when faults end", details);
             return None;
         }
@@ -178,7 +178,7 @@ impl Simulation {
         });
         let memberships: Vec<_> = memberships.collect();
         if memberships.windows(2).any(|two| two[0] != two[1]) {
-            self.report_violation("membership is consistent", format!("{memberships:?}"));
+            self.report_violation("membership is consistent", format!("members disagree on the membership: {memberships:?}"));
             return None;
         }
         for node_index in present {
@@ -186,7 +186,7 @@ impl Simulation {
         }
         let first = states.first().copied();
         if states.iter().any(|state| Some(state) != first.as_ref()) {
-            self.report_violation("the same store on all members", format!("{states:?}"));
+            self.report_violation("the same store on all members", format!("members have different store revisions or hashes: {states:?}"));
             return None;
         }
         first
@@ -200,7 +200,7 @@ impl Simulation {
     ) -> Result<(i64, HashKv), (&'static str, String)> {
         let recovers = |details| ("the member recovers when faults end", details);
         let Some(process) = &self.nodes[node_index].process else {
-            return Err(recovers("process is down".to_owned()));
+            return Err(recovers("the member's process is still down".to_owned()));
         };
         if Some(process.view.applied) < last {
             let status = process.core.status();
@@ -230,7 +230,7 @@ impl Simulation {
         self.run_until(self.now + RESTART);
         let read = &self.history.operations[operation];
         if !matches!(read.outcome, RequestOutcome::Replied(_)) {
-            let details = format!("{read:?}");
+            let details = format!("the final read of all keys failed: {read:?}");
             self.report_violation("everything can be read back", details);
         }
     }
@@ -313,9 +313,9 @@ impl Simulation {
                         );
                         (one == other && format!("{:?}", leases.0) == format!("{:?}", leases.1))
                             .then_some(())
-                            .ok_or_else(|| format!("revision {other} instead of {one}, {leases:?}"))
+                            .ok_or_else(|| format!("restored backup differs: revision {other} (original {one}), original and restored leases {leases:?}"))
                     }
-                    stores => Err(format!("{stores:?}, {members} members")),
+                    stores => Err(format!("unexpected restore result: original and restored hashes {stores:?}, {members} members (expected 1)")),
                 }
             },
         );
@@ -363,7 +363,7 @@ impl Simulation {
             Ok(opened) if opened.recovered.entries == intact.entries => Ok("harmless bit flips"),
             Ok(opened) => {
                 let (left, all) = (opened.recovered.entries.len(), intact.entries.len());
-                Err(format!("{left} of {all} entries are left"))
+                Err(format!("the corrupted WAL opened without an error, with {left} of {all} entries"))
             }
             Err(WalError::Damaged { file: blamed, .. }) if blamed == file => {
                 Ok("corruptions detected")
@@ -373,7 +373,7 @@ impl Simulation {
         match outcome {
             Ok(what) => self.count_event(what),
             Err(details) => {
-                let details = format!("bit {bit} of byte {byte} in {}: {details}", file.display());
+                let details = format!("mishandled flip of bit {bit} of byte {byte} in {}: {details}", file.display());
                 self.report_violation("corruption on disk is detected", details);
             }
         }
@@ -393,7 +393,7 @@ impl Simulation {
         let outcome = match open_state(&disk) {
             Ok(opened) => match state_fingerprint(&opened) {
                 hash if hash.is_ok() && hash == intact => Ok("harmless bit flips"),
-                Ok(hash) => Err(format!("{hash:?} is served, {intact:?} was written")),
+                Ok(hash) => Err(format!("the corrupted checkpoint opened without an error: fingerprint {hash:?}, expected {intact:?}")),
                 Err(error) => check_error_names_file(&error.to_string(), file),
             },
             Err(error) => check_error_names_file(&error.to_string(), file),
@@ -401,7 +401,7 @@ impl Simulation {
         match outcome {
             Ok(what) => self.count_event(what),
             Err(details) => {
-                let details = format!("bit {bit} of byte {byte} in {}: {details}", file.display());
+                let details = format!("mishandled flip of bit {bit} of byte {byte} in {}: {details}", file.display());
                 self.report_violation("corruption on disk is detected", details);
             }
         }

@@ -50,7 +50,7 @@ impl AuthModelHistory {
     /// The rights after the entry at `index`.
     pub(super) fn at_index(&self, index: LogIndex) -> &AuthModel {
         let newest = self.versions.range(..=index).next_back();
-        newest.expect("there is a version at index 0").1
+        newest.expect("the auth model has an initial version at index 0").1
     }
 
     pub(super) fn apply_entry(&mut self, entry: &Entry) {

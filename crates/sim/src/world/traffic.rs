@@ -30,7 +30,7 @@ impl Simulation {
         self.schedule(delay, SimEvent::SendRequest { client });
     }
 
-    /// Usually short, with a long tail.
+    /// Draws a client message's latency: usually short, with a long tail.
     fn random_client_latency(&mut self) -> Duration {
         let micros = match self.traffic_rng.below(20) {
             0 => self.traffic_rng.between(2_000, 200_000),
@@ -60,7 +60,7 @@ impl Simulation {
         process.hub.as_ref().map(|_| process.boot)
     }
 
-    /// The member may be down.
+    /// Picks a random member, which may be down.
     pub(super) fn random_member(&mut self) -> NodeIndex {
         self.traffic_rng.below(self.nodes.len() as u64) as NodeIndex
     }
@@ -73,7 +73,7 @@ impl Simulation {
     ) -> OperationId {
         let operation = self.history.operations.len();
         self.log.write_line(self.now, || {
-            format!("client {client} sends {operation}: {request:?}")
+            format!("client {client} sends request {operation}: {request:?}")
         });
         self.count_event("requests");
         self.history
@@ -206,7 +206,7 @@ impl Simulation {
         };
         let boot = process.boot;
         let Some(operation) = process.pending_by_token.remove(&token) else {
-            return self.report_violation("one response per request", format!("read {token}"));
+            return self.report_violation("one response per request", format!("read {token} was confirmed but is not pending"));
         };
         // In the server, the read runs later in another task, on the view published by then.
         let delay = Duration::from_micros(self.scheduler_rng.between(0, 500));
@@ -295,7 +295,7 @@ impl Simulation {
             return;
         }
         self.log.write_line(now, || {
-            format!("client {client} receives {operation}: {result:?}")
+            format!("client {client} receives the response to request {operation}: {result:?}")
         });
         entry.returned = Some(now);
         entry.outcome = match result {
@@ -326,7 +326,7 @@ impl Simulation {
         let client = self.history.operations[operation].client as usize;
         if self.clients[client].pending_operation == Some(operation) {
             self.log
-                .write_line(self.now, || format!("client {client} abandons {operation}"));
+                .write_line(self.now, || format!("client {client} abandons request {operation}"));
             self.clients[client].pending_operation = None;
             self.clients[client].record_outcome(&self.history.operations[operation]);
             self.clients[client].member = self.random_member();
@@ -461,7 +461,7 @@ impl Simulation {
         }
         self.log.write_line(self.now, || {
             format!(
-                "watch client {client} gets {:?} with {}",
+                "watch client {client} receives a {:?} message with {} events",
                 message.kind, message.events
             )
         });
@@ -513,7 +513,7 @@ impl Simulation {
             if client.stream.take_if(|stream| stream.id == id).is_some() && !asked {
                 return self.report_violation(
                     "only require-leader streams are canceled",
-                    format!("stream {id}"),
+                    format!("watch stream {id} was canceled although it does not require a leader"),
                 );
             }
         }

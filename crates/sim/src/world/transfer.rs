@@ -100,9 +100,9 @@ pub(super) enum IncomingSnapshot {
         /// The writer, if the snapshot is sent as files.
         files: Option<Box<SnapshotStreamDecoder<Disk>>>,
     },
-    /// Complete, but not yet durable.
+    /// The snapshot has fully arrived, but is not yet durable.
     Arrived(ReceivedSnapshot),
-    /// Passed to the core.
+    /// The snapshot was passed to the core for installation.
     Installing,
 }
 
@@ -127,7 +127,7 @@ impl Simulation {
         let Some(to) = self.node_index_by_id(MemberId(message.to())) else {
             return self.report_violation(
                 "messages are addressed to known members",
-                format!("{message:?}"),
+                format!("snapshot has an unknown recipient: {message:?}"),
             );
         };
         let Some(process) = &self.nodes[from].process else {
@@ -171,7 +171,7 @@ impl Simulation {
             self.count_event("concurrent snapshots to the same member");
         }
         self.log.write_line(self.now, || {
-            format!("member {from} sends snapshot {id} at {index} to member {to}, {bytes} bytes")
+            format!("member {from} sends snapshot {id} at index {index} to member {to}, {bytes} bytes")
         });
         let breaks = !self.is_recovering && self.network_rng.chance(1, BREAKS_ONE_IN);
         let transfer = SnapshotTransfer {
@@ -440,11 +440,11 @@ impl Simulation {
         match loaded {
             Ok(None) => self.discard_stale_snapshot(id),
             Ok(Some(_)) if self.transfers[&id].is_corrupted => {
-                let details = format!("member {to} accepted snapshot {id}");
+                let details = format!("member {to} accepted corrupted snapshot {id}");
                 self.report_violation("corrupted snapshots are rejected", details);
             }
             Ok(Some(state)) if digest.is_some_and(|sent| sent != state.digest()) => {
-                let details = format!("member {to} loaded a different state at {snapshot_index:?}");
+                let details = format!("member {to} loaded a state that differs from the sender's snapshot at {snapshot_index:?}");
                 self.report_violation("snapshots match the sender's state", details);
             }
             Ok(Some(state)) => {
@@ -496,7 +496,7 @@ impl Simulation {
                 self.reject_snapshot(id, &error.to_string())
             }
             error if disk_is_healthy => {
-                let details = format!("member {to}: {error}");
+                let details = format!("member {to} cannot load an intact snapshot: {error}");
                 self.report_violation("a snapshot that arrived can be read", details);
             }
             error => self.reject_snapshot(id, &error.to_string()),
@@ -547,7 +547,7 @@ impl Simulation {
         }
     }
 
-    /// Reports the result to the sender.
+    /// Ends a snapshot transfer and reports the result to the sender.
     fn end_transfer(&mut self, id: TransferId, received: bool) {
         let Some(transfer) = self.transfers.remove(&id) else {
             return;

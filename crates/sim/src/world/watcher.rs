@@ -53,7 +53,7 @@ pub(super) struct SimWatcher {
     partial_events: Vec<Event>,
     /// The next expected revision. `None` until the first create response sets it.
     next: Option<i64>,
-    /// Whether the current stream has confirmed it.
+    /// Whether the watcher's creation was confirmed on the current stream.
     created: bool,
 }
 
@@ -136,10 +136,10 @@ impl WatchClient {
             return Err(format!("message for unknown watcher {id}: {message:?}"));
         };
         if !message.fragment && message.events.is_empty() && !watcher.partial_events.is_empty() {
-            return Err(format!("unexpected message between fragments: {message:?}"));
+            return Err(format!("unexpected watch message between fragments: {message:?}"));
         }
         if message.created == watcher.created {
-            return Err(format!("duplicate or missing create response: {message:?}"));
+            return Err(format!("duplicate or missing watch create response: {message:?}"));
         }
         if message.created {
             return watcher

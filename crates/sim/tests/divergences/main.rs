@@ -98,7 +98,7 @@ fn every_divergence_is_detected_at_the_right_entry() {
     }
 }
 
-/// The bug of etcd 3.5.0 to 3.5.2.
+/// Reproduces the data inconsistency bug of etcd 3.5.0 to 3.5.2.
 #[test]
 fn entry_skipped_before_restart_is_detected_at_next_request() {
     let mut cluster = ReplicaSet::new(3, 0, 0);

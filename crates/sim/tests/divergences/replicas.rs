@@ -17,7 +17,7 @@ use kvorum_proto::raftpb::{Entry, EntryType};
 use kvorum_sim::random::SimRng;
 use prost::Message as _;
 
-/// Virtual time between two rounds.
+/// Virtual time between two audit rounds.
 pub(crate) const ROUND: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]

@@ -15,7 +15,7 @@ const DENIED: &str = "Insufficient credentials";
 
 /// A caller's use of one key. A watch checks it again for each event.
 pub(crate) struct KeyAccess {
-    /// `None` for a guest.
+    /// The authenticated user's name; `None` for a guest.
     user: Option<String>,
     /// As in the URL: a trailing slash counts when it is matched against patterns.
     key: Vec<u8>,

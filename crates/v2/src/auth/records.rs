@@ -34,7 +34,7 @@ pub(super) fn enabled_flag_write(enabled: bool) -> V2Write {
     }
 }
 
-/// A JSON file in a directory.
+/// A user or role, stored as a JSON file in a v2 directory.
 pub(super) trait AuthRecord: Serialize + DeserializeOwned {
     const DIRECTORY: &'static str;
 
@@ -87,7 +87,7 @@ impl V2User {
             .any(|role| role == ROOT)
     }
 
-    /// Skips roles that do not exist.
+    /// Loads the user's roles, skipping those that do not exist.
     pub(super) fn load_roles(&self, view: &View) -> Vec<V2Role> {
         strings_or_empty(&self.roles)
             .iter()

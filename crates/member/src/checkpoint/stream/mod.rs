@@ -33,13 +33,13 @@ pub use sending::{SendStep, SnapshotStreamEncoder};
 pub const FORM: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"KVORUMst";
-/// Magic number and format version.
+/// Size of the stream header: magic number and format version.
 const HEADER_BYTES: usize = 12;
-/// Kind, length, checksum.
+/// Size of a chunk header: kind, length and checksum.
 const CHUNK_HEADER_BYTES: usize = 9;
 /// Maximum chunk size, excluding its header.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// Large enough for tens of millions of leases.
+/// Maximum manifest size, enough for tens of millions of leases.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,13 +97,13 @@ pub enum SnapshotStreamError {
     /// A chunk or a manifest is longer than allowed.
     #[error("snapshot part of length {length} exceeds the limit of {limit}")]
     Length {
-        /// Its length.
+        /// The length of the chunk or manifest, in bytes.
         length: usize,
         /// The maximum length.
         limit: usize,
     },
     /// The data was corrupted in transit.
-    #[error("checksum is {actual:#010x}, expected {expected:#010x}")]
+    #[error("checksum is {actual:#010x}, expected {expected:#010x}: snapshot chunk is corrupt")]
     Checksum {
         /// The checksum in the chunk header.
         expected: u32,
@@ -111,11 +111,11 @@ pub enum SnapshotStreamError {
         actual: u32,
     },
     /// A segment arrived intact but is invalid.
-    #[error("segment {number} of the snapshot: {damage}")]
+    #[error("segment {number} of the snapshot is invalid: {damage}")]
     Segment {
-        /// Its zero-based position in the stream.
+        /// The segment's zero-based position in the stream.
         number: u64,
-        /// The cause.
+        /// Why the segment is invalid.
         damage: kvorum_storage::segment::SegmentDamage,
     },
     /// The number of segments does not match the manifest.
@@ -127,11 +127,11 @@ pub enum SnapshotStreamError {
         counted: u64,
     },
     /// The manifest is corrupt.
-    #[error("snapshot manifest, offset {offset}: {damage}")]
+    #[error("snapshot manifest is corrupt at offset {offset}: {damage}")]
     Manifest {
         /// Byte offset in the manifest.
         offset: u64,
-        /// The cause.
+        /// The corruption found in the manifest.
         damage: ManifestDamage,
     },
     /// The manifest's body cannot be decoded.

@@ -40,7 +40,7 @@ pub struct SnapshotStreamDecoder<V: Vfs> {
     segments: Vec<Segment>,
     /// The segment being received, created on the first write.
     file: Option<V::File>,
-    /// Bytes written to it.
+    /// Bytes written to the current segment file.
     offset: u64,
     /// Bytes buffered for the next write.
     unwritten: BytesMut,
@@ -117,7 +117,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         finished
     }
 
-    /// Removes the files.
+    /// Abandons the snapshot and deletes the segment files received so far.
     ///
     /// # Errors
     ///

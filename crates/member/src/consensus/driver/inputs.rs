@@ -70,7 +70,7 @@ impl Consensus {
         match entry {
             Ok(entry) => self.queue_proposal(id, entry),
             Err(error) => {
-                tracing::warn!(%error, "membership change refused");
+                tracing::warn!(%error, "malformed membership change refused");
                 self.reject_proposal(id, RejectReason::Malformed);
             }
         }
@@ -193,7 +193,7 @@ impl Consensus {
         }
         let has_entries = message.msg_type == MessageType::MsgAppend;
         if has_entries && !self.is_peer_history_verified(from) {
-            // The leader sends them again.
+            // The leader will resend the dropped entries.
             return;
         }
         if !self.passes_first_start_check(&message)

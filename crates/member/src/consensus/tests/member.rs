@@ -19,7 +19,7 @@ pub(super) const FOUNDERS: [u64; 3] = [1, 2, 3];
 pub(super) enum PausableComponent {
     /// Inputs are accepted, but `poll` is not called.
     Poll,
-    /// Committed entries wait.
+    /// Committed entries are not applied.
     Apply,
     /// Nothing becomes durable while the cluster settles.
     Disk,
