@@ -28,7 +28,7 @@ pub(super) enum CommandLineError {
     Usage(String),
 }
 
-/// `arguments` excludes the program name.
+/// Parses the flags in `arguments`, which excludes the program name.
 pub(super) fn parse_command_line(
     arguments: &[&OsStr],
     config: &mut Config,

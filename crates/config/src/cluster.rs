@@ -20,16 +20,16 @@ pub type InitialCluster = BTreeMap<String, Vec<Url>>;
 /// An invalid bootstrap configuration. Messages match etcd's where it has one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
-    /// The list contains an invalid URL.
+    /// `--initial-cluster` contains an invalid URL.
     #[error("error setting up initial cluster: {0}")]
     Url(#[from] UrlError),
-    /// The member's own name is not in the list.
+    /// The member's own name is not in `--initial-cluster`.
     #[error("couldn't find local name {0:?} in the initial cluster configuration")]
     NotListed(String),
     /// The list names a peer URL of this member that it does not advertise.
     #[error("--initial-cluster has {listed} but missing from --initial-advertise-peer-urls={own}")]
     NotAdvertised {
-        /// `name=url` of each such URL.
+        /// The listed but unadvertised URLs, as `name=url`.
         listed: String,
         /// The advertised peer URLs.
         own: String,
@@ -37,9 +37,9 @@ pub enum BootstrapError {
     /// The member advertises a peer URL that the list does not name.
     #[error("--initial-advertise-peer-urls has {own} but missing from --initial-cluster={listed}")]
     NotInCluster {
-        /// The missing URLs.
+        /// The advertised URLs that `--initial-cluster` lacks.
         own: String,
-        /// The list.
+        /// The value of `--initial-cluster`.
         listed: String,
     },
     /// Two members share a URL.

@@ -126,7 +126,7 @@ fn fraction_nanos(digits: &str, scale: u64) -> u64 {
 }
 
 impl From<Duration> for GoDuration {
-    /// Saturates at about 292 years.
+    /// Converts a duration, saturating at about 292 years.
     fn from(duration: Duration) -> Self {
         Self(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
     }

@@ -31,7 +31,7 @@ const NON_FLAG_VARIABLES: [&str; 1] = ["ETCD_UNSUPPORTED_ARCH"];
 pub(super) struct ParsedEnvironment {
     /// Names of the flags that were set by their variable.
     pub(super) set: BTreeSet<&'static str>,
-    /// Lines to log.
+    /// Log lines about used and unrecognized variables.
     pub(super) lines: Vec<LogLine>,
     /// The last error about a misspelled variable or an invalid value.
     pub(super) error: Option<String>,

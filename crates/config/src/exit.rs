@@ -20,7 +20,7 @@ pub struct EarlyExit {
     pub stdout: String,
     /// Text for standard error.
     pub stderr: String,
-    /// Lines of the log.
+    /// Log lines to write before exiting.
     pub lines: Vec<LogLine>,
 }
 

@@ -49,7 +49,7 @@ pub(super) enum ConfigFileError {
         expected: &'static str,
         found: String,
     },
-    #[error("configuration file: key {key:?}: {error}")]
+    #[error("configuration file: invalid value for key {key:?}: {error}")]
     InvalidValue { key: String, error: String },
     /// An invalid URL. Like etcd, we print this on standard error instead of logging it.
     #[error("unexpected error setting up {key}: {error}")]
@@ -60,7 +60,7 @@ pub(super) enum ConfigFileError {
 pub(super) struct ParsedConfigFile {
     /// Names of the flags that were set.
     pub(super) set: BTreeSet<&'static str>,
-    /// Lines to log.
+    /// Log lines produced while reading the file.
     pub(super) lines: Vec<LogLine>,
 }
 
@@ -103,7 +103,7 @@ impl ParsedConfigFile {
         // As in etcd, if keys differ only in case, the last in byte order wins.
         let mut entries: Vec<&YamlMapEntry> = entries.iter().collect();
         entries.sort_by_key(|entry| &entry.key);
-        // A null counts as missing.
+        // A key with a null value counts as unset.
         for entry in entries.into_iter().filter(|entry| !entry.value.is_null()) {
             let key = format!("{section}{}", entry.key.to_lowercase());
             let inner = format!("{key}.");

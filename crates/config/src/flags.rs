@@ -21,7 +21,7 @@ use FlagSupport::{NoEffect, Works};
 /// Whether a flag has an effect in Kvorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlagSupport {
-    /// Behaves as in etcd.
+    /// The flag behaves as in etcd.
     Works,
     /// Accepted but ignored, for the given reason.
     NoEffect(&'static str),

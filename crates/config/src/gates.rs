@@ -147,14 +147,14 @@ impl GateEffect {
 /// The state of all gates.
 #[derive(Clone, Debug, Default)]
 pub struct FeatureGates {
-    /// Gates and groups that were set explicitly.
+    /// Feature gates and gate groups that were set explicitly.
     explicit: BTreeMap<&'static str, bool>,
 }
 
 /// An invalid `--feature-gates` value. The messages are etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GateError {
-    /// A name without a value.
+    /// A gate name is not followed by `=true` or `=false`.
     #[error("missing bool value for {0}")]
     NoValue(String),
     /// A value that is not a boolean.
@@ -162,7 +162,7 @@ pub enum GateError {
         "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
     )]
     NotBool {
-        /// The gate.
+        /// The feature gate's name.
         name: String,
         /// The invalid value.
         value: String,
@@ -231,7 +231,7 @@ impl FeatureGates {
             .map(|(name, effect)| (name, effect.reason()))
     }
 
-    /// Includes gates changed through their group.
+    /// The gates that differ from their defaults, including those changed through their group.
     fn non_default_gates(&self) -> impl Iterator<Item = (&'static str, GateEffect)> {
         GATES
             .iter()

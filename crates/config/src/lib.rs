@@ -64,7 +64,7 @@ use kvorum_logging::LogLine;
 /// A valid configuration and the lines to log about it.
 #[derive(Debug)]
 pub struct ParsedConfig {
-    /// The configuration.
+    /// The member's validated configuration.
     pub config: Config,
     /// Lines about the environment. As in etcd, they go to standard error before logging is set up.
     pub early_lines: Vec<LogLine>,
@@ -113,7 +113,7 @@ struct SourceDiagnostics {
     set: BTreeSet<&'static str>,
     early_lines: Vec<LogLine>,
     notices: Vec<LogLine>,
-    /// If set, validation is skipped.
+    /// An error from reading the settings. If set, validation is skipped.
     error: Option<String>,
 }
 

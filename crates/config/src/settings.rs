@@ -53,15 +53,15 @@ pub struct Config {
     pub listen_client_http_urls: Vec<Url>,
     /// Extra listeners for metrics and health; may be empty.
     pub listen_metrics_urls: Vec<Url>,
-    /// Accepted but ignored.
+    /// `--memory-mlock`, which is accepted but ignored.
     pub memory_mlock: bool,
     /// Quota in bytes; zero means [`QUOTA_BYTES_DEFAULT`], negative means none.
     pub quota_backend_bytes: i64,
-    /// Accepted but ignored.
+    /// `--backend-bbolt-freelist-type`, which is accepted but ignored.
     pub backend_bbolt_freelist_type: String,
-    /// Accepted but ignored.
+    /// `--backend-batch-interval`, which is accepted but ignored.
     pub backend_batch_interval: GoDuration,
-    /// Accepted but ignored.
+    /// `--backend-batch-limit`, which is accepted but ignored.
     pub backend_batch_limit: i64,
     /// Maximum operations in each list of a transaction.
     pub max_txn_ops: u64,
@@ -92,9 +92,9 @@ pub struct Config {
     pub initial_advertise_peer_urls: Vec<Url>,
     /// The founding members as `name=url,name=url`.
     pub initial_cluster: String,
-    /// `new` or `existing`.
+    /// `new` to bootstrap a cluster, `existing` to join one.
     pub initial_cluster_state: String,
-    /// Hashed into the member and cluster IDs.
+    /// A token that is hashed into the member and cluster IDs.
     pub initial_cluster_token: String,
     /// Client URLs announced to the cluster.
     pub advertise_client_urls: Vec<Url>,
@@ -106,7 +106,7 @@ pub struct Config {
     pub pre_vote: bool,
     /// Retention of automatic compaction as text; `0` switches it off.
     pub auto_compaction_retention: String,
-    /// `periodic` or `revision`.
+    /// The auto-compaction mode: `periodic` or `revision`.
     pub auto_compaction_mode: String,
     /// Always `write-only`: etcd 3.7 ignores other values.
     pub v2_deprecation: String,
@@ -130,16 +130,16 @@ pub struct Config {
     /// Host headers allowed without TLS; `*` allows all.
     pub host_whitelist: BTreeSet<String>,
 
-    /// `simple` or `jwt` with its options, which include paths.
+    /// The auth token type: `simple`, or `jwt` with its options, which include paths.
     pub auth_token: OsString,
     /// Cost factor of password hashes.
     pub bcrypt_cost: u64,
     /// TTL of a simple token in seconds.
     pub auth_token_ttl_seconds: u64,
 
-    /// Whether profiles are served.
+    /// Whether CPU profiles are served at `/debug/pprof/`.
     pub enable_pprof: bool,
-    /// `basic` or `extensive`.
+    /// The level of detail of the metrics: `basic` or `extensive`.
     pub metrics: String,
     /// Distributed tracing settings.
     pub tracing: TracingConfig,
@@ -169,7 +169,7 @@ pub struct Config {
     pub watch_progress_notify_interval: GoDuration,
     /// Interval between downgrade status checks.
     pub downgrade_check_time: GoDuration,
-    /// An apply that takes longer is logged.
+    /// Requests that take longer than this to apply are logged.
     pub warning_apply_duration: GoDuration,
     /// A unary call that takes longer is logged.
     pub warning_unary_request_duration: GoDuration,
@@ -232,7 +232,7 @@ impl ServerTlsFlags {
 pub struct DiscoveryConfig {
     /// URL of the directory at a v2 discovery service.
     pub url: String,
-    /// HTTP proxy for that service.
+    /// HTTP proxy for the v2 discovery service.
     pub proxy: String,
     /// Domain of the SRV records.
     pub srv: String,
@@ -242,27 +242,27 @@ pub struct DiscoveryConfig {
     pub token: String,
     /// Endpoints of the discovery service.
     pub endpoints: BTreeSet<String>,
-    /// Connect timeout.
+    /// Timeout for connecting to the discovery service.
     pub dial_timeout: GoDuration,
-    /// Request timeout.
+    /// Timeout for requests to the discovery service.
     pub request_timeout: GoDuration,
-    /// Interval between pings.
+    /// Interval between pings to the discovery service.
     pub keepalive_time: GoDuration,
     /// Timeout for a ping's acknowledgment.
     pub keepalive_timeout: GoDuration,
-    /// Whether the service is called without TLS.
+    /// Whether the discovery service is called without TLS.
     pub insecure_transport: bool,
     /// Skips verification of the service's certificate.
     pub insecure_skip_tls_verify: bool,
-    /// Client certificate.
+    /// Client certificate for the discovery service.
     pub cert: OsString,
     /// Private key for `cert`.
     pub key: OsString,
     /// CA bundle for verifying the service's certificate.
     pub cacert: OsString,
-    /// User, or `user:password`.
+    /// User name, or `user:password`, for the discovery service.
     pub user: String,
-    /// Password.
+    /// Password for the discovery service.
     pub password: String,
 }
 
@@ -271,7 +271,7 @@ pub struct DiscoveryConfig {
 pub struct TracingConfig {
     /// Whether traces are sent at all.
     pub enabled: bool,
-    /// Address of the collector.
+    /// Address of the OpenTelemetry collector.
     pub address: String,
     /// Name of the service in the traces.
     pub service_name: String,

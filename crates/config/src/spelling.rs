@@ -9,11 +9,11 @@ pub(super) fn closest_name<'a>(
     known: impl Iterator<Item = &'a str>,
 ) -> Option<&'a str> {
     let written = lowercase_alphanumerics(name);
-    // A third of a name may be wrong.
+    // Suggest a name only if at most a third of the characters differ.
     let allowed = (written.chars().count() / 3).max(1);
     let distance = |known: &str| {
         let known = lowercase_alphanumerics(known);
-        // `data-directory` for `data-dir`.
+        // A spelled-out name, such as `data-directory` for `data-dir`, counts as one edit.
         let is_longer = known.len() >= WORD_LETTERS_MIN && written.starts_with(&known);
         if is_longer {
             1

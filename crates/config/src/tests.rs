@@ -807,7 +807,7 @@ fn unrelated_etcd_variables_only_cause_warnings() {
         ("ETCD_PORT", "tcp://10.0.0.1:2379"),
         ("ETCD_PORT_2379_TCP", "tcp://10.0.0.1:2379"),
         ("ETCD_PORT_2379_TCP_ADDR", "10.0.0.1"),
-        // Defined by container images and scripts.
+        // Container images and scripts define variables like this one.
         ("ETCD_VER", "v3.7.1"),
         ("ETCD_BASE_DIR", "/opt"),
         ("ETCD_CONF_FILE", "/opt/etcd.yaml"),

@@ -20,7 +20,7 @@ use kvorum_logging::{self as log, LogLine};
 
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
-/// In samples per million calls.
+/// Maximum trace sampling rate, in samples per million calls.
 const SAMPLING_RATE_MAX: i64 = 1_000_000;
 /// A larger `--max-request-bytes` logs a warning.
 const REQUEST_BYTES_RECOMMENDED_MAX: u64 = 10 * 1024 * 1024;

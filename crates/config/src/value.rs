@@ -63,7 +63,7 @@ impl FlagValueType {
     pub(super) fn parse_into(&self, config: &mut Config, value: &OsStr) -> Result<(), String> {
         let text = match value.to_str() {
             Some(text) => text,
-            // Paths use the raw bytes.
+            // Paths are parsed from the raw bytes, so they need not be UTF-8.
             None if matches!(self, Self::Path(_) | Self::Paths(_)) => "",
             None => return Err("not valid UTF-8".to_owned()),
         };

@@ -40,7 +40,7 @@ pub(super) enum YamlNode {
     /// A string, number, boolean or null.
     Scalar(Scalar),
     List(Vec<Rc<YamlNode>>),
-    /// Keys are unique.
+    /// A YAML map with unique keys.
     Map(Vec<YamlMapEntry>),
 }
 
@@ -55,7 +55,7 @@ pub(super) struct Scalar {
 #[derive(Clone, Debug)]
 pub(super) struct YamlMapEntry {
     pub(super) key: String,
-    /// Counted from 1.
+    /// The entry's line number, starting at 1.
     pub(super) line: usize,
     pub(super) value: Rc<YamlNode>,
 }
@@ -67,12 +67,12 @@ pub(super) enum ScalarValue<'a> {
     Bool(bool),
     /// A whole number, `1e5` and `2.0` included.
     Integer(i128),
-    /// Anything else.
+    /// A scalar that matches no other type.
     Text(&'a str),
 }
 
 impl YamlNode {
-    /// Returns `None` for a list or map.
+    /// Returns the scalar's typed value, or `None` for a list or map.
     pub(super) fn scalar_value(&self) -> Option<ScalarValue<'_>> {
         match self {
             Self::Scalar(scalar) => Some(scalar.typed_value()),
@@ -80,7 +80,7 @@ impl YamlNode {
         }
     }
 
-    /// Ignores quotes, for settings that cannot be strings.
+    /// Infers a scalar's type even if it is quoted, for settings that cannot be strings.
     pub(super) fn unquoted_value(&self) -> Option<ScalarValue<'_>> {
         match self {
             Self::Scalar(scalar) => Some(Scalar::infer_type(scalar.text.trim())),
@@ -159,7 +159,7 @@ fn parse_yaml_integer(text: &str) -> Option<i128> {
     plain.parse::<f64>().ok()?.to_string().parse().ok()
 }
 
-/// Returns `None` if the file is empty or null.
+/// Parses a YAML file. Returns `None` if it is empty or null.
 pub(super) fn parse_yaml(bytes: &[u8]) -> Result<Option<Rc<YamlNode>>, YamlError> {
     let text = decode_utf8_or_utf16(bytes)?;
     let mut tree = YamlTreeBuilder::default();

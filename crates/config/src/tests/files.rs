@@ -386,7 +386,7 @@ fn invalid_value_errors_name_the_key() {
     );
     assert_file_error(
         "feature-gates: X=true",
-        "configuration file: key \"feature-gates\": unrecognized feature gate: X",
+        "configuration file: invalid value for key \"feature-gates\": unrecognized feature gate: X",
     );
     assert_file_error(
         "discovery-config: {token: x, client: {endpoints: [a, '']}}",
