@@ -35,7 +35,7 @@ impl LogFormat {
         }
     }
 
-    /// The result ends with a newline.
+    /// Encodes a log line, including the trailing newline.
     pub(super) fn encode(self, line: &LogLine, now: SystemTime) -> String {
         let time = format_timestamp(now);
         match self {

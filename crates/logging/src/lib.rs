@@ -68,13 +68,13 @@ pub enum LogError {
     /// A log file cannot be opened.
     #[error("couldn't open sink {path:?}: {source}")]
     File {
-        /// The file.
+        /// The log file's path.
         path: OsString,
-        /// The cause.
+        /// The error from opening the file.
         source: io::Error,
     },
     /// There is no journal on this machine.
-    #[error("failed to connect to the journal: {0}")]
+    #[error("failed to connect to the systemd journal: {0}")]
     Journal(io::Error),
     /// Logging is already initialized.
     #[error("logging is already initialized")]

@@ -137,13 +137,13 @@ impl LogLine {
         self.field(name, values)
     }
 
-    /// The severity.
+    /// The log line's severity.
     #[must_use]
     pub fn level(&self) -> LogLevel {
         self.level
     }
 
-    /// The message.
+    /// The log line's message, without its fields.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message

@@ -6,13 +6,13 @@ use std::ffi::OsString;
 /// Level, format and outputs of the log.
 #[derive(Clone, Debug, Default)]
 pub struct LogSettings {
-    /// Always `zap`.
+    /// The logger type, which is always `zap`.
     pub logger: String,
     /// `default`, `stderr`, `stdout`, `systemd/journal`, or paths of files.
     pub outputs: BTreeSet<OsString>,
     /// Lowest level that is written.
     pub level: String,
-    /// `json` or `console`.
+    /// The log format: `json` or `console`.
     pub format: String,
     /// Whether a log file is rotated.
     pub rotation: bool,

@@ -48,7 +48,7 @@ struct WriterState {
     arrived: Condvar,
     /// Signaled when the queue drains during a flush.
     written: Condvar,
-    /// Locked while a line is written.
+    /// The log destination, locked while a line is written.
     output: Mutex<LogOutput>,
 }
 
@@ -58,7 +58,7 @@ struct LogQueue {
     bytes: usize,
     /// Lines dropped after the last queued entry.
     gap: Option<DroppedLines>,
-    /// Whether the thread has written everything and waits.
+    /// Whether the writer thread has drained the queue and is waiting.
     idle: bool,
     flushing: usize,
     /// When the output last accepted a line.
@@ -195,7 +195,7 @@ impl WriterState {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs until the process exits.
+    /// Writes queued log lines until the process exits.
     fn write_loop(&self) {
         let mut unreported = None;
         loop {
@@ -204,7 +204,7 @@ impl WriterState {
         }
     }
 
-    /// Also records that the previous line has been written.
+    /// Marks the previous log line as written and waits for the next one.
     fn wait_for_next_line(&self) -> Arc<EncodedLogLine> {
         let mut queue = self.lock();
         queue.last_written = Instant::now();

@@ -24,7 +24,7 @@ pub(super) struct LogBackups {
 }
 
 impl LogBackups {
-    /// The current time, in the zone of the names.
+    /// The current time, in the time zone used for backup file names.
     pub(super) fn now(&self) -> NaiveDateTime {
         if self.policy.local_time {
             Local::now().naive_local()

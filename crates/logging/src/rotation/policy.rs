@@ -9,9 +9,9 @@ const FILE_BYTES_DEFAULT: u64 = 100 * MEBIBYTE;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RotationPolicy {
     pub(super) file_bytes_max: u64,
-    /// Zero keeps backups of any age.
+    /// Maximum age of rotated log files in days; zero means unlimited.
     pub(super) age_days_max: u64,
-    /// Zero keeps any number of backups.
+    /// Maximum number of rotated log files; zero means unlimited.
     pub(super) backups_max: u64,
     /// Backups are named in local time instead of UTC.
     pub(super) local_time: bool,
