@@ -11,7 +11,7 @@ use super::value::{Counter, ExponentialBuckets, Gauge, Histogram};
 pub struct MetricFamily<T> {
     labels: &'static [&'static str],
     buckets: Option<ExponentialBuckets>,
-    /// Ascending by label values.
+    /// The family's series, sorted by label values.
     values: RwLock<Vec<LabeledSeries<T>>>,
 }
 
@@ -54,7 +54,7 @@ impl<T: FamilyValue> MetricFamily<T> {
     ) -> Self {
         debug_assert!(
             labels.is_sorted(),
-            "labels are printed in alphabetical order"
+            "metric label names must be sorted"
         );
         Self {
             labels,
@@ -65,7 +65,7 @@ impl<T: FamilyValue> MetricFamily<T> {
 
     /// The value for these label values, in the order of the label names.
     pub fn with_labels(&self, label_values: &[&str]) -> Arc<T> {
-        assert_eq!(label_values.len(), self.labels.len(), "one value per label");
+        assert_eq!(label_values.len(), self.labels.len(), "a metric needs exactly one value per label");
         // The list stays consistent even if the lock is poisoned.
         let values = self.values.read().unwrap_or_else(PoisonError::into_inner);
         if let Ok(index) = binary_search_labels(&values, label_values) {
@@ -73,7 +73,7 @@ impl<T: FamilyValue> MetricFamily<T> {
         }
         drop(values);
         let mut values = self.values.write().unwrap_or_else(PoisonError::into_inner);
-        // Another thread may have inserted it in the meantime.
+        // Another thread may have inserted the series in the meantime.
         let index = binary_search_labels(&values, label_values).unwrap_or_else(|index| {
             let key = label_values
                 .iter()

@@ -45,7 +45,7 @@ struct MethodMetrics {
     handled: [Counter; Code::ALL.len()],
     received: Counter,
     sent: Counter,
-    /// `None` unless `--metrics=extensive`.
+    /// The call latency histogram; `None` unless `--metrics=extensive`.
     handling: Option<Histogram>,
 }
 

@@ -103,7 +103,7 @@ impl Metrics {
             }
         });
         let name = "promhttp_metric_handler_requests_in_flight";
-        // The scrape that reads it is the one in flight.
+        // Always 1: the current scrape is the one in flight.
         writer.add_metric_with(name, "Scrapes in flight.", "gauge", |text| {
             text::write_sample(text, name, &[], 1.0);
         });

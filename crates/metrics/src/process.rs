@@ -7,7 +7,7 @@ use super::text::{PrometheusTextWriter, write_sample};
 /// `USER_HZ`, the unit of times in `/proc`, which is 100 on all supported platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Values that cannot be read are `None`.
+/// Resource usage of this process. Values that cannot be read are `None`.
 #[derive(Debug, Default)]
 struct ProcessStats {
     cpu_seconds: Option<f64>,

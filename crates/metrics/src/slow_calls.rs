@@ -11,19 +11,19 @@ const SLOW_CALLS_MAX: usize = 200;
 /// A slow call, without any of its content.
 #[derive(Clone, Copy, Debug)]
 pub struct SlowCall {
-    /// When it was answered.
+    /// When the call completed.
     pub at: Instant,
     /// The method called.
     pub method: GrpcMethod,
-    /// How long it took.
+    /// How long the call took.
     pub duration: Duration,
     /// The size of the response.
     pub response_bytes: usize,
-    /// Its outcome.
+    /// The call's gRPC status code.
     pub code: Code,
 }
 
-/// A ring of slow calls.
+/// A ring buffer of the most recent slow calls.
 #[derive(Debug, Default)]
 pub struct SlowCalls(Mutex<VecDeque<SlowCall>>);
 
@@ -35,7 +35,7 @@ impl SlowCalls {
         calls.push_front(call);
     }
 
-    /// The calls, newest first.
+    /// The recorded slow calls, newest first.
     #[must_use]
     pub fn list(&self) -> Vec<SlowCall> {
         self.0

@@ -15,10 +15,10 @@ const fn exponential_buckets(first: f64, factor: f64, count: usize) -> Exponenti
     }
 }
 
-/// 1 ms to 8 s.
+/// Histogram buckets from 1 ms to 8 s.
 const BUCKETS_FROM_1_MS: ExponentialBuckets = exponential_buckets(0.001, 2.0, 14);
 
-/// 0.1 ms to 52 s.
+/// Histogram buckets from 0.1 ms to 52 s.
 const BUCKETS_FROM_100_US: ExponentialBuckets = exponential_buckets(0.0001, 2.0, 20);
 
 macro_rules! metrics {

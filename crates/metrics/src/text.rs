@@ -22,7 +22,7 @@ pub(super) trait Metric {
 }
 
 impl PrometheusTextWriter {
-    /// Metrics without samples are omitted.
+    /// Adds a metric to the output, unless it has no samples.
     pub(super) fn add_metric<M: Metric>(&mut self, name: &'static str, help: &str, metric: &M) {
         self.add_metric_with(name, help, M::TYPE, |text| metric.write_samples(name, text));
     }

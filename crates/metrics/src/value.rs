@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// With more threads than this, some share a shard.
+/// Number of shards per metric. With more threads than this, some share a shard.
 const SHARDS: usize = 16;
 
 fn thread_shard_index() -> usize {
@@ -31,12 +31,12 @@ impl Counter {
         self.0.get_or_init(Box::default)
     }
 
-    /// Adds one.
+    /// Adds one to the counter.
     pub fn increment(&self) {
         self.add(1);
     }
 
-    /// Adds `count`.
+    /// Adds `count` to the counter.
     pub fn add(&self, count: u64) {
         self.shards()[thread_shard_index()]
             .0
@@ -61,7 +61,7 @@ impl Counter {
 pub struct Gauge(AtomicU64);
 
 impl Gauge {
-    /// Sets the value.
+    /// Sets the gauge's value.
     pub fn set(&self, value: f64) {
         self.0.store(value.to_bits(), Ordering::Relaxed);
     }
@@ -71,7 +71,7 @@ impl Gauge {
         add_float(&self.0, delta);
     }
 
-    /// The value.
+    /// The gauge's current value.
     #[must_use]
     pub fn value(&self) -> f64 {
         f64::from_bits(self.0.load(Ordering::Relaxed))
@@ -81,9 +81,9 @@ impl Gauge {
 /// Upper bounds of a histogram: `first`, then each `factor` times the one before.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ExponentialBuckets {
-    /// The lowest bound.
+    /// The upper bound of the first bucket.
     pub first: f64,
-    /// What each bound is multiplied by.
+    /// The ratio between consecutive bucket bounds.
     pub factor: f64,
     /// Number of bounds, without the one at infinity.
     pub count: usize,
@@ -143,7 +143,7 @@ impl Histogram {
             .filter_map(|shard| shard.get().map(Box::as_ref))
     }
 
-    /// Counts one value.
+    /// Records a value in the histogram.
     pub fn observe(&self, value: f64) {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         let shard = self.thread_shard();
@@ -151,7 +151,7 @@ impl Histogram {
         add_float(&shard.sum, value);
     }
 
-    /// Counts one duration, in seconds.
+    /// Records a duration in the histogram, in seconds.
     pub fn observe_duration(&self, duration: Duration) {
         self.observe(duration.as_secs_f64());
     }
@@ -171,7 +171,7 @@ impl Histogram {
         bounds.zip(counts).collect()
     }
 
-    /// The sum of all values.
+    /// The sum of all observed values.
     #[must_use]
     pub fn sum(&self) -> f64 {
         let sums = self
