@@ -71,9 +71,9 @@ impl Config {
 /// Whether a call is retried when the server is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
-    /// Always retried, because it is idempotent.
+    /// The call is idempotent, so it can always be retried.
     Repeatable,
-    /// Retried only if no server has processed it.
+    /// The call is retried only if no server has processed it.
     AtMostOnce,
 }
 
@@ -292,7 +292,7 @@ impl Client {
     }
 
     fn is_retryable(&self, retry: RetryPolicy, status: &Status) -> bool {
-        // Another endpoint may belong to a voter.
+        // A learner rejected the call, but another endpoint may belong to a voter.
         if status.message == NOT_FOR_LEARNER && self.pool.len() > 1 {
             return true;
         }

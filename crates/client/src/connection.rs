@@ -26,7 +26,7 @@ use crate::endpoint::{DialAddress, Endpoint};
 use crate::error::{Code, Error, Status};
 use crate::tls::{Tls, TlsOptions};
 
-/// Compression flag and message length.
+/// Size of a gRPC frame header: compression flag and message length.
 const FRAME_HEADER_BYTES: usize = 5;
 /// Flow control window of each stream and of the connection.
 const WINDOW_BYTES: u32 = 4 << 20;
@@ -223,7 +223,7 @@ impl EndpointConnection {
     fn unavailable_status(&self, text: &str) -> Status {
         Status::new(
             Code::UNAVAILABLE,
-            format!("connection to {}: {text}", self.endpoint),
+            format!("error on connection to {}: {text}", self.endpoint),
         )
     }
 

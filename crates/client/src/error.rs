@@ -123,7 +123,7 @@ impl std::error::Error for Status {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Code(pub u32);
 
-/// Indexed by code.
+/// Names of the gRPC status codes, indexed by code.
 const CODE_NAMES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -145,7 +145,7 @@ const CODE_NAMES: [&str; 17] = [
 ];
 
 impl Code {
-    /// Success.
+    /// The call succeeded.
     pub const OK: Code = Code(0);
     /// The caller canceled the call.
     pub const CANCELED: Code = Code(1);
@@ -198,18 +198,18 @@ pub enum Error {
     #[error("etcdclient: no available endpoints")]
     NoEndpoints,
     /// An endpoint cannot be parsed.
-    #[error("endpoint {endpoint:?}: {reason}")]
+    #[error("invalid endpoint {endpoint:?}: {reason}")]
     BadEndpoint {
         /// The endpoint as configured.
         endpoint: String,
-        /// Why it is invalid.
+        /// Why the endpoint is invalid.
         reason: String,
     },
     /// The TLS configuration is invalid: an unusable file, or a certificate without a key.
     #[error("{0}")]
     Tls(String),
     /// An HTTP request failed.
-    #[error("{url}: {reason}")]
+    #[error("failed to fetch {url}: {reason}")]
     Page {
         /// The requested URL.
         url: String,

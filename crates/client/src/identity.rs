@@ -29,7 +29,7 @@ pub enum Credentials {
 }
 
 impl fmt::Debug for Credentials {
-    /// Omits secrets.
+    /// Formats the credentials without the password or token.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Credentials::Password { user, .. } => write!(f, "Password of {user:?}"),
@@ -47,7 +47,7 @@ enum CachedToken {
     Token(HeaderValue),
 }
 
-/// Shared by a client and its clones.
+/// The cached auth token, shared by a client and its clones.
 #[derive(Default)]
 pub(crate) struct TokenCache {
     credentials: Option<Credentials>,
@@ -102,7 +102,7 @@ impl TokenCache {
                     return false;
                 }
                 let mut cached = self.cached.lock().await;
-                // Another task may have refreshed it already.
+                // Another task may have refreshed the token already.
                 let is_current = match &*cached {
                     CachedToken::Token(token) => Some(token) == used,
                     CachedToken::NotNeeded => used.is_none(),

@@ -21,7 +21,7 @@ pub struct PresentedChain<'a> {
     pub leaf: &'a CertificateDer<'a>,
     /// The other certificates, in any order.
     pub intermediates: &'a [CertificateDer<'a>],
-    /// The time of the check.
+    /// The time at which the certificates must be valid.
     pub now: UnixTime,
 }
 

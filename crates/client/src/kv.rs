@@ -28,7 +28,7 @@ const COMPACT: RpcMethod<CompactionRequest, CompactionResponse> =
 /// The `key` and `range_end` fields of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
-    /// First key.
+    /// The first key of the range.
     pub key: Bytes,
     /// Exclusive end. Empty selects only `key`; a single zero byte means unbounded.
     pub range_end: Bytes,
@@ -37,7 +37,7 @@ pub struct KeyRange {
 const UNBOUNDED: &[u8] = &[0];
 
 impl KeyRange {
-    /// One key.
+    /// A range that contains only `key`.
     pub fn single(key: impl Into<Bytes>) -> Self {
         Self {
             key: key.into(),

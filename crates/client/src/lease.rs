@@ -29,7 +29,7 @@ const KEEP_ALIVE: RpcMethod<LeaseKeepAliveRequest, LeaseKeepAliveResponse> = Rpc
     RetryPolicy::Repeatable,
 );
 
-/// Used until the server has reported the real TTL.
+/// The lease TTL to assume until the server has reported the real one.
 const TTL_ASSUMED: Duration = Duration::from_secs(5);
 /// Delay before reopening a broken keep-alive stream.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);

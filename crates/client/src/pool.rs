@@ -16,7 +16,7 @@ use crate::endpoint::Endpoint;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Has at least one endpoint.
+/// Connections to the client's endpoints, of which there is at least one.
 pub(crate) struct ConnectionPool {
     slots: Vec<EndpointSlot>,
     limits: Arc<ConnectionOptions>,
@@ -35,7 +35,7 @@ struct EndpointState {
     connection: Option<EndpointConnection>,
     consecutive_failures: u32,
     backoff_until: Option<Instant>,
-    /// Why the last attempt failed.
+    /// Why the last connection attempt failed.
     reason: String,
 }
 

@@ -32,11 +32,11 @@ const SYSTEM_BUNDLES: [&str; 6] = [
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
-/// Overrides the system CA bundle.
+/// The environment variable that overrides the system CA bundle.
 const BUNDLE_VARIABLE: &str = "SSL_CERT_FILE";
 
 pub(crate) fn tls_file_error(file: &Path, error: &dyn std::fmt::Display) -> Error {
-    Error::Tls(format!("{}: {error}", file.display()))
+    Error::Tls(format!("cannot load TLS file {}: {error}", file.display()))
 }
 
 /// Reads all certificates from a PEM file.

@@ -315,7 +315,7 @@ mod tests {
     fn progress_notification_advances_resume_revision() {
         let mut watcher = test_watcher(5);
         assert_delivers(&mut watcher, watch_response(30, &[], false), Some(&[]), 31);
-        // A stale notification does not move it back.
+        // A stale progress notification does not lower the resume revision.
         assert_delivers(&mut watcher, watch_response(8, &[], false), Some(&[]), 31);
     }
 

@@ -11,12 +11,12 @@ const DNS_PORT: u16 = 53;
 /// Additional name servers are ignored, as in other resolvers.
 const SERVERS_MAX: usize = 3;
 const NDOTS_MAX: usize = 15;
-/// Includes the trailing dot.
+/// Maximum length of a DNS name, including the trailing dot.
 const NAME_BYTES_MAX: usize = 254;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ResolverConfig {
-    /// Never empty.
+    /// The name servers to query. Never empty.
     pub(super) servers: Vec<SocketAddr>,
     /// Search domains, without trailing dots.
     pub(super) search: Vec<String>,

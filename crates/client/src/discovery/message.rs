@@ -18,7 +18,7 @@ const JUMPS_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SrvRecord {
-    /// Lower comes first.
+    /// SRV priority. Records with lower values come first.
     pub(super) priority: u16,
     /// Among records of equal priority, higher weights come first.
     pub(super) weight: u16,
@@ -167,7 +167,7 @@ pub(super) fn parse_name(response: &[u8], start: usize) -> Option<(String, usize
                 text.push('.');
                 at += 1 + usize::from(length);
             }
-            // Compression pointer.
+            // A DNS name compression pointer.
             0xc0.. => {
                 let low = *response.get(at + 1)?;
                 end = end.or(Some(at + 2));
@@ -188,7 +188,7 @@ pub(super) mod tests {
         query: &[u8],
         services: &[(u16, u16, u16, &str)],
     ) -> Vec<u8> {
-        let end = parse_name(query, HEADER_BYTES).expect("valid name").1 + 4;
+        let end = parse_name(query, HEADER_BYTES).expect("the query has a valid DNS name").1 + 4;
         let mut bytes = query[..end].to_vec();
         bytes[2] = 0x81;
         bytes[3] = if services.is_empty() { 0x83 } else { 0x80 };
@@ -210,7 +210,7 @@ pub(super) mod tests {
     }
 
     fn sample_query() -> DnsQuery {
-        DnsQuery::new(1, "_etcd-client._tcp.example.com.", SRV).expect("valid name")
+        DnsQuery::new(1, "_etcd-client._tcp.example.com.", SRV).expect("the sample DNS name is valid")
     }
 
     #[test]
@@ -238,7 +238,7 @@ pub(super) mod tests {
         for length in 0..good.len() {
             assert!(
                 parse_records(&good[..length], SRV, SrvRecord::parse_at).is_err(),
-                "{length} bytes"
+                "a DNS response truncated to {length} bytes must not parse"
             );
         }
         for target in ["a,b", "a=b", "a.b", "a b", "\u{e4}"] {

@@ -11,7 +11,7 @@ use super::*;
 
 #[derive(Clone, Copy)]
 enum ServerBehavior {
-    /// Resolves only this name.
+    /// The mock server resolves only this name.
     Resolves(&'static str),
     /// Like `Resolves`, but UDP responses are truncated.
     ResolvesOverTcp(&'static str),
