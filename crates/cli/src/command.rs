@@ -65,7 +65,7 @@ impl<A> CommandSpec<A> {
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlagType {
-    /// No value, or `=true` or `=false`.
+    /// A boolean flag: given alone, or with `=true` or `=false`.
     Bool,
     /// A UTF-8 string.
     Text,

@@ -10,11 +10,11 @@
 use crate::command::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 use crate::line;
 
-/// The hidden commands, and whether each prints descriptions.
+/// The hidden shell completion commands, and whether each prints descriptions.
 const COMPLETE_COMMANDS: [(&str, bool); 2] = [("__complete", true), ("__completeNoDesc", false)];
-/// Tells the shell to offer files.
+/// Tells the shell to complete file names.
 const FILES: &str = ":0\n";
-/// Tells the shell to offer nothing else.
+/// Tells the shell not to complete file names.
 const NO_FILES: &str = ":4\n";
 
 /// Returns the completion output, or `None` if `words` is not a completion request.

@@ -23,9 +23,9 @@ const SUGGESTION_DISTANCE_MAX: usize = 2;
 /// The selected command and its unparsed arguments.
 pub struct ResolvedCommand<A: 'static> {
     tool: &'static ToolSpec<A>,
-    /// The command.
+    /// The command that the arguments selected.
     pub command: &'static CommandSpec<A>,
-    /// From the root to the command.
+    /// The chain of commands from the root to the selected one.
     pub path: Vec<&'static CommandSpec<A>>,
     rest: Vec<Vec<u8>>,
 }

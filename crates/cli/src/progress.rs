@@ -9,7 +9,7 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 /// Width of the bar between its brackets, in characters.
 const WIDTH: u64 = 40;
 
-/// What a bar counts.
+/// The unit that a progress bar counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProgressUnit {
     /// Bytes, shown with decimal units.
@@ -24,7 +24,7 @@ pub struct ProgressBar {
     is_shown: bool,
     unit: ProgressUnit,
     done: u64,
-    /// 0 if unknown.
+    /// The total amount of work, or 0 if unknown.
     total: u64,
     started: Instant,
     last_drawn: Option<Instant>,
