@@ -55,7 +55,7 @@ fn stderr_is_terminal() -> bool {
     std::io::stderr().is_terminal()
 }
 
-/// Keyed by a substring of the connection error.
+/// Hints for the user, keyed by a substring of the connection error.
 const CONNECTION_ERROR_HINTS: [(&str, &str); 9] = [
     (
         "refused",
@@ -92,7 +92,7 @@ const CONNECTION_ERROR_HINTS: [(&str, &str); 9] = [
     ),
 ];
 
-/// Keyed by the server's exact error message.
+/// Hints for the user, keyed by the server's exact error message.
 const SERVER_ERROR_HINTS: [(&str, &str); 7] = [
     (
         "etcdserver: user name is empty",

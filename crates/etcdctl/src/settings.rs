@@ -153,9 +153,9 @@ fn apply_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), CommandEr
             continue;
         }
         if let Err(error) = line.set_flag(flag, &value) {
-            // Ignoring it could silently select the wrong endpoint or user.
+            // Ignoring a non-UTF-8 variable could silently select the wrong endpoint or user.
             if str::from_utf8(&value).is_err() {
-                return Err(CommandError::error(format!("{name}: {error}")));
+                return Err(CommandError::error(format!("invalid environment variable {name}: {error}")));
             }
             let fields = [
                 ("environment-variable", name.as_str()),
@@ -301,7 +301,7 @@ impl ClientTlsFlags {
         })
     }
 
-    /// Returns `None` if no flag enables TLS.
+    /// Loads the TLS configuration, or returns `None` if no flag enables TLS.
     pub(crate) fn load_tls_config(&self) -> Result<Option<Tls>, CommandError> {
         let options = &self.options;
         if self.insecure && *options == TlsOptions::default() {

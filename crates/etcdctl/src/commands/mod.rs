@@ -132,7 +132,7 @@ pub(crate) static TOOL: ToolSpec<EtcdctlAction> = ToolSpec {
     repeats_errors: false,
 };
 
-/// Listed only by the `options` command.
+/// Global flags, which only the `options` command lists.
 pub(crate) const GLOBAL_FLAGS: &[FlagSpec] = &[
     FlagSpec::text(
         "auth-jwt-token",
@@ -318,7 +318,7 @@ mod tests {
         };
         assert!(refused("gett").is_some_and(|text| text.contains(r"Did you mean this?\n\tget\n")));
         assert!(refused("nonsense").is_some_and(|text| !text.contains("Did you mean")));
-        // Ambiguous prefix.
+        // An ambiguous command prefix is rejected.
         assert!(refused("l").is_some());
         assert!(refused("pu").is_none());
     }

@@ -40,7 +40,7 @@ pub(crate) struct Printer {
     pub(crate) format: OutputFormat,
     /// Print bytes and some IDs in hex.
     pub(crate) hex: bool,
-    /// Omit keys.
+    /// Print values without their keys.
     pub(crate) values_only: bool,
 }
 
@@ -54,7 +54,7 @@ pub(crate) enum PrintableReply {
     /// With the ID of the lease, which the response lacks.
     LeaseRevoke(i64, LeaseRevokeResponse),
     LeaseKeepAlive(LeaseKeepAliveResponse),
-    /// The flag says whether keys were requested.
+    /// A lease's TTL response, and whether its keys were requested.
     LeaseTimeToLive(LeaseTimeToLiveResponse, bool),
     Leases(LeaseLeasesResponse),
     Alarms(AlarmResponse),
@@ -68,16 +68,16 @@ pub(crate) enum PrintableReply {
     Hashes(Vec<(String, HashKvResponse)>),
     /// A header-only response and the message to print. The message is bytes because it may contain a key.
     Confirmation(Vec<u8>, Option<ResponseHeader>),
-    /// With the name of the role.
+    /// A role's name and its permissions.
     Role(String, AuthRoleGetResponse),
     Roles(AuthRoleListResponse),
-    /// With the name of the user.
+    /// A user's name and roles.
     User(String, AuthUserGetResponse),
     Users(AuthUserListResponse),
     AuthStatus(AuthStatusResponse),
-    /// With the name of the action.
+    /// The name of a downgrade action and its response.
     Downgrade(&'static str, DowngradeResponse),
-    /// Old leader, new leader.
+    /// A leadership transfer: the old leader, the new leader and the response.
     LeaderMoved(MemberId, MemberId, MoveLeaderResponse),
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct EndpointHealth {
     pub(crate) healthy: bool,
     /// Formatted response time.
     pub(crate) took: String,
-    /// Empty if healthy.
+    /// Why the endpoint is unhealthy; empty if it is healthy.
     pub(crate) error: String,
 }
 

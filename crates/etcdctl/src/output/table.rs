@@ -38,7 +38,7 @@ const STATUS_COLUMNS: &[&str] = &[
     "DOWNGRADE ENABLED",
 ];
 
-/// Returns `None` if the reply is not a list.
+/// Renders the reply as a table, or returns `None` if it is not a list.
 pub(super) fn render_reply(reply: &PrintableReply) -> Option<String> {
     let (header, rows) = match reply {
         PrintableReply::Members(response) => (MEMBER_COLUMNS, member_rows(response)),

@@ -129,7 +129,7 @@ impl CheckContext {
         Err(CommandError::new(INVALID_INPUT, text))
     }
 
-    /// Returns the revision of the deletion.
+    /// Deletes the keys that the check wrote and returns the resulting revision.
     async fn delete_test_keys(&self) -> Result<i64, kvorum_client::Error> {
         let range = KeyRange::prefix(self.prefix.clone());
         let request = DeleteRangeRequest {
@@ -247,7 +247,7 @@ impl PutGenerator {
 
 #[derive(Default)]
 struct PutStats {
-    /// In seconds.
+    /// Put latencies in seconds.
     latencies: Vec<f64>,
     errors: BTreeMap<String, u64>,
 }
@@ -264,7 +264,7 @@ impl PutStats {
         self.latencies.len() as u64 + self.errors.values().sum::<u64>()
     }
 
-    /// Returns whether there were any errors.
+    /// Prints the put errors and returns whether there were any.
     fn print_errors(&self) -> bool {
         if self.errors.is_empty() {
             return false;

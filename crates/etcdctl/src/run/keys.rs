@@ -70,7 +70,7 @@ pub(super) fn put_request(
     })
 }
 
-/// Returns `None` if stdin is empty or unreadable.
+/// Reads all of stdin. Returns `None` if it is empty or unreadable.
 fn read_stdin() -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     std::io::stdin().lock().read_to_end(&mut bytes).ok()?;
@@ -195,7 +195,7 @@ fn parse_sort_target(text: &str) -> Result<SortTarget, CommandError> {
     }
 }
 
-/// 0 means unbounded.
+/// Reads the minimum and maximum revision flags; 0 means unbounded.
 fn revision_bounds_from_flags(
     line: &ParsedArgs,
     name: &str,

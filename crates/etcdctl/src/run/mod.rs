@@ -164,7 +164,7 @@ fn spawn_user_command(
     variables: Vec<(&str, OsString)>,
 ) -> Result<Child, String> {
     let Some((program, arguments)) = words.split_first() else {
-        return Err("no command".to_owned());
+        return Err("no command to execute was given".to_owned());
     };
     let started = Command::new(input::bytes_to_path(program))
         .args(

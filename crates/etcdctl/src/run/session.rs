@@ -130,7 +130,7 @@ async fn run_command_holding_lock(
 fn send_sigterm(child: &Child) {
     let id = child.id().and_then(|id| i32::try_from(id).ok());
     if let Some(id) = id.and_then(Pid::from_raw) {
-        // It may already have exited.
+        // The child process may already have exited.
         let _ = kill_process(id, rustix::process::Signal::TERM);
     }
 }

@@ -55,7 +55,7 @@ fn invalid_input_error(message: String) -> CommandError {
     CommandError::new(INVALID_INPUT, message)
 }
 
-/// Returns `None` at the empty line that ends the section.
+/// Reads one txn line from stdin; returns `None` at the empty line that ends the section.
 fn read_section_line() -> Result<Option<Vec<u8>>, CommandError> {
     let mut text = Vec::new();
     let read = std::io::stdin().lock().read_until(b'\n', &mut text);
@@ -185,7 +185,7 @@ pub(super) fn split_quoted_words(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {
             _ => Some(end_of_word(rest)),
         };
         let Some(length) = length else {
-            // Whitespace or an unterminated quote.
+            // Skip whitespace or an unterminated quote.
             rest = &rest[1..];
             continue;
         };

@@ -24,7 +24,7 @@ const BAD_COUNT: &str = "bad number of arguments";
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
 const NO_COMMAND: &str = "bad number of arguments (found separator --, but no commands)";
 
-/// Empty if unset.
+/// The watch range from `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`. Unset values are empty.
 struct WatchKeysFromEnv {
     key: Vec<u8>,
     range_end: Vec<u8>,
@@ -292,7 +292,7 @@ async fn spawn_watch_task(
     });
 }
 
-/// Returns `None` after printing a non-fatal error.
+/// Parses an interactive `watch` command. Returns `None` after printing a non-fatal error.
 fn parse_interactive_watch(
     text: &str,
     words: &[Vec<u8>],
@@ -324,7 +324,7 @@ fn parse_interactive_watch(
     }
 }
 
-/// The channel closes at EOF.
+/// Sends each line of stdin to the returned channel, which closes at EOF.
 fn spawn_stdin_line_reader() -> UnboundedReceiver<Result<Vec<u8>, String>> {
     let (sender, receiver) = unbounded_channel();
     std::thread::spawn(move || {

@@ -19,7 +19,7 @@ pub(super) async fn set_auth_enabled(api: &V2HttpClient, enable: bool) -> Result
     Ok(())
 }
 
-/// `kind` is `user` or `role`.
+/// Runs a v2 user or role subcommand. `kind` is `user` or `role`.
 pub(super) async fn run_user_or_role_command(
     api: &V2HttpClient,
     kind: &str,

@@ -74,7 +74,7 @@ fn log_progress(target: &SnapshotDestination, message: &str, fields: &[(&str, &s
     }
 }
 
-/// Returns the storage version.
+/// Downloads a snapshot to `target` and returns its storage version.
 async fn save_to_target(
     client: &Client,
     endpoint: &str,
@@ -122,7 +122,7 @@ async fn save_to_target(
     Ok(version)
 }
 
-/// Returns the snapshot's size in bytes.
+/// Downloads the snapshot, verifies its checksum and returns its size in bytes.
 async fn download_and_verify(
     snapshot: &mut Snapshot,
     output: &mut SnapshotFileWriter,

@@ -30,7 +30,7 @@ pub(super) enum SnapshotDestination {
 }
 
 impl SnapshotDestination {
-    /// Follows symlinks, including dangling ones.
+    /// Determines the snapshot's destination, following symlinks, including dangling ones.
     ///
     /// # Errors
     /// The path is a directory or cannot be resolved.
