@@ -11,7 +11,7 @@ use kvorum_proto::list;
 
 pub(crate) type PeerUrlsByName = BTreeMap<String, Vec<String>>;
 
-/// Returns the URLs sorted.
+/// Parses a list of peer URLs and sorts them.
 pub(crate) fn parse_peer_urls(text: &str) -> Result<Vec<String>, String> {
     let items = list::items(text);
     if items.is_empty() {

@@ -12,7 +12,7 @@ use crate::files::{self, etcd_database_path};
 use crate::log::{self, LogFieldValue};
 
 const LOG_CALLER: &str = "defrag.rs";
-/// Scripts wait for this line.
+/// The final log message of `defrag`. Scripts wait for it.
 const FINISHED: &str = "finished defragmenting directory";
 
 pub(super) fn run_defrag(line: &ParsedArgs) -> Result<(), CommandError> {

@@ -147,7 +147,7 @@ fn detect_storage_version(imported: &BackendMetadata) -> Result<Version, Command
     }
 }
 
-/// Returns the versions to step through.
+/// Returns the storage versions that the migration steps through.
 fn plan_migration(
     current: Version,
     target: Version,
@@ -211,7 +211,7 @@ fn min_version_for_wal(directory: &Path) -> Result<Option<Version>, CommandError
         .max())
 }
 
-/// Versions before 3.5 are not distinguished.
+/// The oldest etcd version that understands a WAL entry. Versions before 3.5 are not distinguished.
 fn min_version_for_entry(entry: &Entry) -> Option<Version> {
     if entry.r#type() != EntryType::EntryNormal {
         return None;

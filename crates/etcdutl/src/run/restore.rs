@@ -138,7 +138,7 @@ fn log_revision_bump(newest: i64, bump: i64) {
     log::info(LOG_CALLER, "marking revision compacted", &fields);
 }
 
-/// Scripts wait for these lines.
+/// Logs an `added member` line per member. Scripts wait for these lines.
 fn log_added_members(members: &[ClusterMember]) {
     let cluster = format!("{:x}", cluster_id(members.iter().map(ClusterMember::id)).0);
     let mut members: Vec<&ClusterMember> = members.iter().collect();
@@ -173,7 +173,7 @@ fn new_cluster_config(
         member.name.clone_from(name);
         if members.insert(name.as_str(), member).is_some() {
             return Err(CommandError::error(format!(
-                "member {name} is listed twice"
+                "member {name} is listed twice in --initial-cluster"
             )));
         }
     }
