@@ -64,7 +64,7 @@ impl TestCa {
 
     fn write_signed_certificate(&self, is_ca: IsCa, name: &str, common_name: &str, hosts: &[&str]) {
         let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
-        let mut params = CertificateParams::new(hosts).expect("valid host names");
+        let mut params = CertificateParams::new(hosts).expect("invalid certificate host name");
         params.is_ca = is_ca;
         params
             .distinguished_name
@@ -161,7 +161,7 @@ impl TestCertificates {
 
     fn write_self_signed_certificate(&self) {
         let hosts = vec!["127.0.0.1".to_owned()];
-        let mut params = CertificateParams::new(hosts).expect("valid host names");
+        let mut params = CertificateParams::new(hosts).expect("invalid certificate host name");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("failed to generate key");
         let certificate = params

@@ -30,13 +30,13 @@ struct TestClusterMember {
     subject: ServerUnderTest,
     binary: PathBuf,
     name: String,
-    /// Address of the host that it runs on.
+    /// Address of the host that the member runs on.
     host: String,
     client_port: u16,
     peer_port: u16,
     /// The member's own peer port, or that of a proxy in front of it.
     advertised_peer_port: u16,
-    /// `http` or `https`.
+    /// The peer URL's scheme: `http` or `https`.
     peer_scheme: &'static str,
     flags: Vec<String>,
     /// Command prefix used to launch the binary, if any.
@@ -50,7 +50,7 @@ pub struct TestCluster {
     etcdctl: PathBuf,
     folder: PathBuf,
     nodes: Vec<TestClusterMember>,
-    /// Includes removed members, so that names are never reused.
+    /// Counts all members ever created, so that names are never reused.
     members_created: usize,
     flags: Vec<String>,
     /// The TLS flags of etcdctl; empty if clients use plaintext.
@@ -108,7 +108,7 @@ impl TestCluster {
         }
     }
 
-    /// Returns the new member's index.
+    /// Adds a member without starting it and returns its index.
     fn allocate_member(&mut self, subject: ServerUnderTest) -> Option<usize> {
         let binary = subject.etcd_binary()?;
         let peer_port = free_port();
@@ -357,7 +357,7 @@ impl TestCluster {
     }
 
     fn lock_member_pids(&self) -> MutexGuard<'_, BTreeMap<usize, u32>> {
-        self.member_pids.lock().expect("mutex poisoned")
+        self.member_pids.lock().expect("member PID mutex is poisoned")
     }
 
     /// Waits until the member logs that it is ready.
@@ -435,7 +435,7 @@ impl TestCluster {
         let mut process = node.process.take().expect("member is not running");
         let ended = process.wait_exit(STOP_LIMIT);
         node.previous_log.extend(process.output_lines());
-        ended.unwrap_or_else(|| panic!("still running:\n{}", node.previous_log.join("\n")))
+        ended.unwrap_or_else(|| panic!("member did not exit in time; its log:\n{}", node.previous_log.join("\n")))
     }
 
     /// Kills a member, restarts it with the same data and waits until it is ready.
@@ -476,7 +476,7 @@ impl Drop for TestCluster {
             self.kill(index);
         }
         if std::thread::panicking() {
-            eprintln!("data: {}\n{}", self.folder.display(), self.log_tails());
+            eprintln!("test failed; cluster data kept in {}\n{}", self.folder.display(), self.log_tails());
         } else {
             let _ = fs::remove_dir_all(&self.folder);
         }

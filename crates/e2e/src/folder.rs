@@ -28,7 +28,7 @@ pub fn fingerprint_directory(folder: &Path) -> DirectoryFingerprint {
         fingerprint.insert(path.to_owned(), (mode, content));
         Ok(())
     })
-    .unwrap_or_else(|error| panic!("cannot read {}: {error}", folder.display()));
+    .unwrap_or_else(|error| panic!("cannot fingerprint directory {}: {error}", folder.display()));
     fingerprint
 }
 
@@ -47,7 +47,7 @@ pub fn copy_recursively(from: &Path, to: &Path) {
             }
         })
     };
-    copy_all().unwrap_or_else(|error: io::Error| panic!("copy {}: {error}", from.display()));
+    copy_all().unwrap_or_else(|error: io::Error| panic!("failed to copy directory {}: {error}", from.display()));
 }
 
 fn create_dir_with_same_mode(from: &Path, to: &Path) -> io::Result<()> {

@@ -19,9 +19,9 @@ use tokio::net::TcpStream;
 
 use crate::machine_time::timeout_ignoring_stalls;
 
-/// Compression flag and message length.
+/// Size of a gRPC frame header: compression flag and message length.
 const FRAME_HEADER_BYTES: usize = 5;
-/// Timeout for each response, in [`StallTolerantStopwatch`](crate::machine_time::StallTolerantStopwatch).
+/// Timeout for each response, not counting stalls of the whole machine.
 pub const LIMIT: Duration = Duration::from_secs(60);
 /// Flow control window of each stream and of the connection, in bytes.
 const WINDOW: u32 = 8 << 20;
@@ -33,7 +33,7 @@ pub enum RawGrpcError {
     Status {
         /// gRPC code.
         code: u32,
-        /// Percent-decoded message.
+        /// The status message, percent-decoded.
         message: String,
     },
     /// The connection or stream broke, or the call timed out.
@@ -72,7 +72,7 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 #[derive(Clone)]
 pub struct RawGrpcConnection {
     sender: SendRequest<Bytes>,
-    /// Scheme, host and port.
+    /// The server's scheme, host and port.
     origin: String,
 }
 
@@ -171,10 +171,10 @@ impl RawGrpcConnection {
         let mut stream = self.start_call(method, &[]).await?;
         stream.send_raw(frame(request), true)?;
         let message = stream.next_bytes().await?;
-        let message = message.ok_or_else(|| RawGrpcError::Transport("no message".to_owned()))?;
+        let message = message.ok_or_else(|| RawGrpcError::Transport("unary response has no message".to_owned()))?;
         match stream.next_bytes().await? {
             None => Ok(message),
-            Some(_) => Err(RawGrpcError::Transport("a second message".to_owned())),
+            Some(_) => Err(RawGrpcError::Transport("unary response has a second message".to_owned())),
         }
     }
 
@@ -342,7 +342,7 @@ impl RawGrpcStream {
                     }
                     None => {
                         let trailers = body.trailers().await?.unwrap_or_default();
-                        let missing = || Err(RawGrpcError::Transport("no grpc-status".to_owned()));
+                        let missing = || Err(RawGrpcError::Transport("response has no grpc-status".to_owned()));
                         self.response_state = RawResponseState::Finished(
                             parse_grpc_status(&trailers).unwrap_or_else(missing),
                         );

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-/// Length of one sleep.
+/// How long the stopwatch sleeps between updates.
 const STEP: Duration = Duration::from_millis(10);
 /// The most that one sleep counts for. Allows for normal scheduling jitter.
 const STEP_MAX: Duration = Duration::from_millis(15);

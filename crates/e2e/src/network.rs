@@ -135,7 +135,7 @@ impl FaultInjectingProxy {
         identify_dialer: impl Fn(SocketAddr, SocketAddr) -> Option<usize> + Send + Sync + 'static,
     ) -> u16 {
         let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0"));
-        let listener = listener.expect("failed to bind");
+        let listener = listener.expect("failed to bind the fault proxy's listener");
         let proxy_address = listener.local_addr().expect("socket is bound");
         let paths = self.paths.subscribe();
         let broken = Arc::clone(&self.broken);
@@ -257,7 +257,7 @@ fn find_dialing_member(
         links.find(|found| found.as_os_str() == link.as_str())
     };
     retry_lookup(|| {
-        let pids = pids.lock().expect("mutex poisoned").clone();
+        let pids = pids.lock().expect("member PID mutex is poisoned").clone();
         let found = pids.iter().find(|(_, pid)| owns(**pid).is_some());
         found.map(|(index, _)| *index)
     })

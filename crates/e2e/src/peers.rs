@@ -17,7 +17,7 @@ pub enum ServerUnderTest {
     Official351,
     /// Official etcd 3.4.23.
     Official3423,
-    /// Kvorum.
+    /// The Kvorum server.
     Kvorum,
 }
 
@@ -173,7 +173,7 @@ fn cargo_build_binary(package: &str, binary: &str) -> PathBuf {
     };
     assert!(
         build.status().expect("failed to run cargo").success(),
-        "{package} does not build"
+        "cargo failed to build package {package}"
     );
     workspace_root().join("target").join(profile).join(binary)
 }

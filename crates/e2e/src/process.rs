@@ -45,7 +45,7 @@ impl BackgroundProcess {
         let (reader, writer) = pipe().expect("failed to create pipe");
         let second = writer.try_clone().expect("failed to clone pipe");
         let child = command.stdin(input).stdout(writer).stderr(second).spawn();
-        let child = child.unwrap_or_else(|error| panic!("start {command:?}: {error}"));
+        let child = child.unwrap_or_else(|error| panic!("failed to start {command:?}: {error}"));
         // Drop the command's copies of the write end, or the reader would never see EOF.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let written = SharedOutput::default();
@@ -78,7 +78,7 @@ impl BackgroundProcess {
         drop(self.child.stdin.take());
     }
 
-    /// The output so far.
+    /// The lines that the process has printed so far.
     pub fn output_lines(&self) -> Vec<String> {
         self.lock_output().lines.clone()
     }
@@ -109,7 +109,7 @@ impl BackgroundProcess {
                 .output
                 .1
                 .wait_timeout_while(written, step, |written| waiting(written))
-                .expect("mutex poisoned");
+                .expect("process output mutex is poisoned");
         }
         written
     }
@@ -121,7 +121,7 @@ impl BackgroundProcess {
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        // It may already have exited.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -148,7 +148,7 @@ impl BackgroundProcess {
     }
 
     fn lock_output(&self) -> MutexGuard<'_, CapturedOutput> {
-        self.output.0.lock().expect("mutex poisoned")
+        self.output.0.lock().expect("process output mutex is poisoned")
     }
 }
 
@@ -193,7 +193,7 @@ pub fn run_to_completion(command: &mut Command, input: &str, limit: Duration) ->
         .stderr(Stdio::piped());
     let mut child = command
         .spawn()
-        .unwrap_or_else(|error| panic!("start {command:?}: {error}"));
+        .unwrap_or_else(|error| panic!("failed to start {command:?}: {error}"));
     if let Some(mut stdin) = child.stdin.take() {
         // The program may close stdin without reading it.
         let _ = stdin.write_all(input.as_bytes());

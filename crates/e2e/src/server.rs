@@ -12,12 +12,12 @@ use crate::machine_time::StallTolerantStopwatch;
 use crate::peers::ServerUnderTest;
 use crate::process::BackgroundProcess;
 
-/// Generous, to allow for a busy machine.
+/// Timeout for server startup; generous, to allow for a busy machine.
 pub(crate) const START_LIMIT: Duration = Duration::from_secs(120);
 /// How long a process may take to exit after a signal.
 const STOP_LIMIT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Below the kernel's ephemeral port range.
+/// Ports for test servers, below the kernel's ephemeral port range.
 const PORTS: std::ops::Range<u32> = 18_000..32_000;
 
 /// A single-member cluster. Dropping it kills the process and, unless the test failed, removes its data.
@@ -78,7 +78,7 @@ impl SingleMemberServer {
     /// Starts the process without waiting for it to become ready.
     ///
     /// # Panics
-    /// If it is already running.
+    /// If the server is already running.
     pub fn launch(&mut self) {
         assert!(self.process.is_none(), "server is already running");
         self.process = Some(BackgroundProcess::spawn(
@@ -133,7 +133,7 @@ impl SingleMemberServer {
         );
         assert!(
             ready.is_some(),
-            "not ready:\n{}",
+            "server did not become ready; its log:\n{}",
             self.log_lines().join("\n")
         );
     }
@@ -148,7 +148,7 @@ impl SingleMemberServer {
             || self.wait_for_log_line("updated storage version", START_LIMIT);
         assert!(
             written,
-            "no storage version:\n{}",
+            "server did not set its storage version in time; its log:\n{}",
             log_tail(&self.log_lines())
         );
     }
@@ -251,12 +251,12 @@ impl SingleMemberServer {
     /// Waits for the process to exit. Returns its exit status and the time waited.
     ///
     /// # Panics
-    /// If it does not exit in time.
+    /// If the server does not exit in time.
     pub fn wait_exit(&mut self) -> (ExitStatus, Duration) {
         let mut process = self.process.take().expect("server is not running");
         let ended = process.wait_exit(STOP_LIMIT);
         self.previous_log.extend(process.output_lines());
-        ended.unwrap_or_else(|| panic!("still running:\n{}", self.previous_log.join("\n")))
+        ended.unwrap_or_else(|| panic!("server did not exit in time; its log:\n{}", self.previous_log.join("\n")))
     }
 
     /// Whether the process has been started and has not exited.
@@ -284,7 +284,7 @@ impl Drop for SingleMemberServer {
         if std::thread::panicking() {
             // Print the log and keep the data for debugging.
             eprintln!(
-                "data: {}\n{}",
+                "test failed; server data kept in {}\n{}",
                 self.folder.display(),
                 log_tail(&self.previous_log)
             );
@@ -347,5 +347,5 @@ pub fn free_port() -> u16 {
             return port;
         }
     }
-    panic!("no free port");
+    panic!("no free port for a test server");
 }

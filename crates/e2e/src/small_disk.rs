@@ -71,7 +71,7 @@ impl SmallDisk {
         };
         let pid = keeper.pid();
         cluster.set_wrapper_command(index, &["nsenter", &format!("--mount=/proc/{pid}/ns/mnt")]);
-        let data = data.strip_prefix("/").expect("an absolute path");
+        let data = data.strip_prefix("/").expect("the data directory path must be absolute");
         Some(Self {
             data: PathBuf::from(format!("/proc/{pid}/root")).join(data),
             _keeper: keeper,
@@ -98,8 +98,8 @@ impl SmallDisk {
     /// If there is not enough free space.
     pub fn add_ballast(&self, bytes: u64) {
         let ballast = self.open_ballast_file();
-        let from = ballast.metadata().expect("failed to stat ballast").len();
-        fallocate(&ballast, FallocateFlags::empty(), from, bytes).expect("failed to grow ballast");
+        let from = ballast.metadata().expect("failed to stat the disk filler file").len();
+        fallocate(&ballast, FallocateFlags::empty(), from, bytes).expect("failed to grow the disk filler file");
     }
 
     /// Frees the space used by the ballast.
@@ -107,7 +107,7 @@ impl SmallDisk {
     /// # Panics
     /// If there is no ballast.
     pub fn remove_ballast(&self) {
-        fs::remove_file(self.data.join(BALLAST)).expect("failed to remove ballast");
+        fs::remove_file(self.data.join(BALLAST)).expect("failed to remove the disk filler file");
     }
 
     /// Keeps the disk full while `meanwhile` runs, consuming any space that is freed.
@@ -130,11 +130,11 @@ impl SmallDisk {
     fn open_ballast_file(&self) -> File {
         let path = self.data.join(BALLAST);
         let opened = OpenOptions::new().create(true).append(true).open(path);
-        opened.expect("failed to open ballast")
+        opened.expect("failed to open the disk filler file")
     }
 }
 
-/// Also sets the flag if the test panics.
+/// Sets a flag when dropped, even if the test panics.
 struct SetFlagOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetFlagOnDrop<'_> {
@@ -146,7 +146,7 @@ impl Drop for SetFlagOnDrop<'_> {
 fn grow_until_disk_full(file: &File) {
     let mut step = STEP_BYTES;
     while step >= STEP_BYTES_MIN {
-        let from = file.metadata().expect("failed to stat ballast").len();
+        let from = file.metadata().expect("failed to stat the disk filler file").len();
         match fallocate(file, FallocateFlags::empty(), from, step) {
             Ok(()) => {}
             Err(Errno::NOSPC) => step /= 2,

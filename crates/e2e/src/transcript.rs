@@ -107,7 +107,7 @@ impl EtcdctlScriptRunner {
             let (major, minor) = release
                 .split_once('.')
                 .expect("release must be MAJOR.MINOR");
-            let least = (major.parse().expect("major"), minor.parse().expect("minor"));
+            let least = (major.parse().expect("invalid major version in script"), minor.parse().expect("invalid minor version in script"));
             if self.release < least {
                 return None;
             }
@@ -118,7 +118,7 @@ impl EtcdctlScriptRunner {
             .strip_prefix("until ")
             .and_then(|text| text.split_once(": "))
         {
-            until = Some(count.parse().expect("invalid line count"));
+            until = Some(count.parse().expect("invalid line count in etcdctl script"));
             text = rest;
         }
         let (text, input) = text.split_once(" <<< ").unwrap_or((text, ""));

@@ -33,7 +33,7 @@ const LEASE: i64 = 0x1234_5678_9abc;
 struct SourceAndRestoreReleases {
     server: ServerUnderTest,
     etcdctl: &'static str,
-    /// Differs from `server` for 3.4, which has no etcdutl.
+    /// The server to restore onto. Differs from `server` for 3.4, which has no etcdutl.
     restore_server: ServerUnderTest,
     restore_tools: &'static str,
 }

@@ -130,7 +130,7 @@ fn offset_in_startup_error(server: &SingleMemberServer) -> usize {
         .expect("a number")
 }
 
-/// Oldest first.
+/// The server's WAL files, oldest first.
 fn wal_files(server: &SingleMemberServer) -> Vec<PathBuf> {
     let list = fs::read_dir(server.data_directory().join("member/wal")).expect("the WAL directory");
     let paths = list.map(|entry| entry.expect("an entry").path());

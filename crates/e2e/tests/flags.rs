@@ -171,7 +171,7 @@ fn physical_compaction_may_exceed_request_timeout(subject: ServerUnderTest) {
         "--compaction-batch-limit=1",
         "--compaction-sleep-interval=700ms",
     ];
-    // 5 s and two election timeouts.
+    // The server's request timeout is 5 s plus two election timeouts.
     let request_timeout = Duration::from_millis(5100);
     let Some(server) = SingleMemberServer::start(subject, &flags) else {
         return;

@@ -229,7 +229,7 @@ fn many_idle_connections_do_not_block_other_clients(subject: ServerUnderTest) {
     drop(guard);
 }
 
-/// Returns the new limit.
+/// Raises the limit on open files and returns the new limit.
 fn raise_open_file_limit() -> u64 {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let raised = Rlimit {

@@ -36,7 +36,7 @@ const EXTRA_ROTATIONS_MAX: u32 = 20;
 const WAL_FILE_BYTES: u64 = 64_000_000;
 /// A WAL file with only zeros beyond this offset contains just its header.
 const HEAD_BYTES: usize = 1024;
-/// Much shorter than a synced 1 MiB write.
+/// A polling interval much shorter than a synced 1 MiB write.
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
 /// A server that makes no progress for this long is considered hung.
 const HANG_TIMEOUT: Duration = Duration::from_secs(240);
@@ -98,7 +98,7 @@ enum WalRotationStage {
     NotStarted,
     /// The last file is full, and there is no next one.
     FullWithoutNext,
-    /// The next file exists but contains only its header.
+    /// The next WAL file exists but contains only its header.
     NextIsEmpty,
     /// The next file is in use already: the kill came too late.
     NextIsUsed,

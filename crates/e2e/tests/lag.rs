@@ -88,7 +88,7 @@ fn writes_are_rejected_while_apply_lags(subject: ServerUnderTest) {
     let Some((cluster, disk)) = start_with_separate_state_disk(subject) else {
         return;
     };
-    // Codes 2, Unknown, and 14, Unavailable.
+    // gRPC code 2 is Unknown, and 14 is Unavailable.
     let failure = |code, message: &str| RawGrpcError::Status {
         code,
         message: message.into(),

@@ -78,7 +78,7 @@ fn check_official_wal_replay(subject: ServerUnderTest, expected: ExpectedReplayR
     let last = load.highest_revision();
     folder::copy_recursively(&ours.data_directory(), &official.data_directory());
     let mut reference = prepare_kvorum_on_copy(&ours);
-    // The original must also recover every write.
+    // The server whose directory was copied must also recover every write.
     ours.restart();
     assert_eq!(
         find_violations(&load.stop_and_collect()),
@@ -115,7 +115,7 @@ fn check_official_wal_replay(subject: ServerUnderTest, expected: ExpectedReplayR
     }
 }
 
-/// Does not start the server.
+/// Creates an unstarted Kvorum server on a copy of `server`'s data directory.
 fn prepare_kvorum_on_copy(server: &SingleMemberServer) -> SingleMemberServer {
     let copy =
         SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");

@@ -360,11 +360,11 @@ fn check_whole_cluster_restore(subjects: [ServerUnderTest; 3], last: LastMemberS
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LastMemberScenario {
-    /// The others have committed a few more writes.
+    /// The other members have committed a few more writes.
     Late,
-    /// The others have compacted their log.
+    /// The other members have compacted their log.
     Compacted,
-    /// Its data directory was not restored.
+    /// The last member's data directory was not restored.
     Empty,
 }
 
@@ -443,7 +443,7 @@ fn member_that_missed_a_restore_keeps_its_data() {
     for member in 1..3 {
         cluster.kill(member);
     }
-    // Its data is intact.
+    // Member 0's data is intact.
     cluster.replace_flags(0, &["--force-new-cluster"]);
     cluster.launch(0);
     cluster.wait_ready(0);

@@ -443,7 +443,7 @@ fn rolling_migration_works_in_both_directions() {
         .expect("the release is installed");
     cluster.launch(0);
     cluster.wait_ready(0);
-    // Seven keys, beginning with revision 2.
+    // Seven puts, starting at revision 2, end at revision 8.
     assert_eq!(cluster.wait_for_equal_hashes().1, 8);
     let members = cluster.etcdctl_ok(&["member", "list"]);
     assert_eq!(members.matches(", started, ").count(), 3, "{members}");
@@ -592,7 +592,7 @@ fn a_damaged_database_is_refused_with_file_and_offset() {
     assert_takeover_fails(&theirs, "member/snap/db: page ");
 }
 
-/// Also checks that the official files are unchanged.
+/// Asserts that the takeover fails with `expected` and leaves etcd's files unchanged.
 fn assert_takeover_fails(theirs: &SingleMemberServer, expected: &str) {
     let ours =
         SingleMemberServer::new_unstarted(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");

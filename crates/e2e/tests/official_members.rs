@@ -20,7 +20,7 @@ use kvorum_proto::raftpb;
 use prost::Message;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Exceeds the number of entries that the leader retains.
+/// More puts than the leader retains in its raft log.
 const PUTS: usize = 40;
 
 #[test]

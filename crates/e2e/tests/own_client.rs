@@ -207,7 +207,7 @@ fn mirror_yields_existing_keys_then_changes(subject: ServerUnderTest) {
     };
     let client = new_client(&[server.endpoint()]);
     block_on(async {
-        // More than a page.
+        // Write more keys than fit in one page.
         for number in 0..1_200 {
             put(&client, &format!("k/{number:04}"))
                 .await

@@ -297,7 +297,7 @@ fn invalid_http2_from_server_is_an_error() {
         vec![0xff; 200],
         (0..=255).collect(),
         SETTINGS.to_vec(),
-        // The maximum frame length.
+        // A frame header that announces the maximum length.
         [&SETTINGS[..], &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]].concat(),
         // HEADERS for an unopened stream, then undecodable HEADERS.
         frame(1, 9, &[0x88]),
@@ -380,7 +380,7 @@ fn invalid_grpc_from_server_is_an_error() {
         ..good.clone()
     };
     let responses = vec![
-        // Success without a message.
+        // A response with status OK but no message.
         good.clone(),
         // Truncated, oversized, compressed and undecodable messages.
         body(frame(0, 10, b"short")),
@@ -388,7 +388,7 @@ fn invalid_grpc_from_server_is_an_error() {
         body(frame(1, 3, b"abc")),
         body(frame(0, 6, &[0xff; 6])),
         body(Bytes::from_static(b"\0\0")),
-        // Missing or invalid status.
+        // Trailers with a missing or invalid `grpc-status`.
         trailers("other", b"0"),
         trailers("grpc-status", b"-1"),
         trailers("grpc-status", b"99999999999999999999"),

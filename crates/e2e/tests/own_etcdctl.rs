@@ -122,7 +122,7 @@ fn assert_same_transcripts(
     );
 }
 
-/// Uses shell completion.
+/// Lists a command's subcommands through shell completion.
 fn list_subcommands(words: &[String]) -> Vec<String> {
     let mut command = Command::new(peers::kvorum_etcdctl_binary());
     command.arg("__complete").args(words).arg("");
@@ -137,7 +137,7 @@ fn all_leaf_commands() -> Vec<String> {
     let mut pending = vec![Vec::new()];
     while let Some(words) = pending.pop() {
         let name = words.join(" ");
-        // Their completions are arguments, not subcommands.
+        // `help` and `completion` complete to arguments, not subcommands.
         let is_leaf = name == "help" || name == "completion";
         let subcommands = if is_leaf {
             Vec::new()

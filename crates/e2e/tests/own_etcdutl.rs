@@ -263,7 +263,7 @@ fn a_damaged_file_is_refused_with_file_and_offset() {
     let _ = fs::remove_dir_all(folder);
 }
 
-/// Scripts wait for these lines.
+/// Scripts wait for the log lines of a restore.
 #[test]
 fn restore_log_matches_official_etcdutl() {
     let Some(tools) = EtcdutlBinaries::new() else {

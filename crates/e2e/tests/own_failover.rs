@@ -122,7 +122,7 @@ fn move_leader_transfers_leadership(subject: ServerUnderTest) {
     let moved = run_etcdctl(&all, &["move-leader", id]);
     assert!(moved.ends_with(&format!(" to {id}\n")), "{moved}");
     assert_ne!(leader_endpoint(&all), before);
-    // The command requires the leader's endpoint.
+    // `move-leader` requires the leader's endpoint.
     let follower = run_to_completion(
         &mut etcdctl_command(&before, &["move-leader", id]),
         "",

@@ -28,7 +28,7 @@ fn etcdctl_command(server: &SingleMemberServer, arguments: &[&str]) -> Command {
     command
 }
 
-/// Returns stdout. Panics if the command fails.
+/// Runs etcdctl and returns its stdout. Panics if it fails.
 fn run_etcdctl(server: &SingleMemberServer, arguments: &[&str]) -> String {
     let outcome = run_to_completion(&mut etcdctl_command(server, arguments), "", TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{arguments:?}: {}", outcome.stderr);

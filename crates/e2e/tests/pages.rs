@@ -136,7 +136,7 @@ fn grpc_health_reports_serving(subject: ServerUnderTest) {
                 .call("grpc.health.v1.Health/Check", &request)
                 .await
         };
-        // 1 is SERVING.
+        // Health status 1 is SERVING.
         assert_eq!(check("").await.expect("a response").status, 1);
         let unknown = RawGrpcError::Status {
             code: 5,

@@ -21,7 +21,7 @@ on_each_server!(
 );
 
 const SIGTERM: i32 = 15;
-/// gRPC code.
+/// The gRPC status code `Unavailable`.
 const UNAVAILABLE: u32 = 14;
 /// Shutdown allows 500 ms for in-flight calls and 1 s to flush the log.
 const STOP_LIMIT: Duration = Duration::from_millis(2500);
@@ -53,7 +53,7 @@ impl KillOnDrop {
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // It may already have exited.
+        // The child process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

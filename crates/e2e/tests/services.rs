@@ -156,7 +156,7 @@ fn health_is_listed_and_watched(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &[]) else {
         return;
     };
-    // 1 is SERVING, 3 is SERVICE_UNKNOWN.
+    // Health status 1 is SERVING, 3 is SERVICE_UNKNOWN.
     block_on(async {
         let connection = RawGrpcConnection::open(server.port())
             .await

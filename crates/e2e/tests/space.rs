@@ -152,7 +152,7 @@ fn exceeded_quota_blocks_puts_until_space_is_reclaimed(subject: ServerUnderTest)
 
         let revision = deleted.header.expect("header").revision;
         compact_and_defragment(&connection, revision).await;
-        // 1 is NOSPACE.
+        // Alarm type 1 is NOSPACE.
         send_alarm_request(&connection, AlarmAction::Deactivate, raised[0], 1).await;
         assert_eq!(members_with_alarms(&connection).await, Vec::<u64>::new());
         put(&connection, 4096)

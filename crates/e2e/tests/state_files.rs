@@ -68,7 +68,7 @@ fn start_with_scrubbed_checkpoint() -> SingleMemberServer {
     server
 }
 
-/// Sorted by name.
+/// The checkpoint files whose names end in `suffix`, sorted by name.
 fn state_files_with_suffix(server: &SingleMemberServer, suffix: &str) -> Vec<PathBuf> {
     let state = server.data_directory().join("member/state");
     let entries = fs::read_dir(state).expect("the state can be listed");
@@ -80,7 +80,7 @@ fn state_files_with_suffix(server: &SingleMemberServer, suffix: &str) -> Vec<Pat
     files
 }
 
-/// Any other segment files are being created or deleted.
+/// The segment files that the manifest lists. Any others are being created or deleted.
 fn segments_in_manifest(server: &SingleMemberServer) -> Vec<PathBuf> {
     let manifest = state_files_with_suffix(server, "manifest").remove(0);
     let bytes = fs::read(&manifest).expect("a manifest").into();
@@ -89,7 +89,7 @@ fn segments_in_manifest(server: &SingleMemberServer) -> Vec<PathBuf> {
     listed.iter().map(path).collect()
 }
 
-/// Returns `false` if the file no longer exists.
+/// Flips one bit in a file. Returns `false` if the file no longer exists.
 fn flip_bit(path: &Path, offset: usize) -> bool {
     let Ok(file) = OpenOptions::new().read(true).write(true).open(path) else {
         return false;

@@ -58,7 +58,7 @@ fn watch_script() -> Vec<WatchScriptStep> {
         ..watch_key("\0")
     };
     vec![
-        // Revisions 2 to 5.
+        // These writes create revisions 2 to 5.
         (WatchScriptAction::Put("a", "1"), &[]),
         (WatchScriptAction::Put("b", "1"), &[]),
         (WatchScriptAction::Put("a", "2"), &[]),
@@ -96,7 +96,7 @@ fn watch_script() -> Vec<WatchScriptStep> {
         (WatchScriptAction::Cancel(0), &[]),
         (WatchScriptAction::Cancel(99), &[]),
         (WatchScriptAction::Put("a", "4"), &[]),
-        // History, `prev_kv` and filters.
+        // Watches that use past revisions, `prev_kv` and filters.
         (
             WatchScriptAction::Create(WatchCreateRequest {
                 prev_kv: true,
@@ -142,7 +142,7 @@ fn watch_script() -> Vec<WatchScriptStep> {
             }),
             &["watch 5 at 8: created"],
         ),
-        // A future start revision.
+        // A watch that starts at a future revision.
         (
             WatchScriptAction::Create(watch_from_revision("f", 11)),
             &["watch 6 at 8: created"],
@@ -153,7 +153,7 @@ fn watch_script() -> Vec<WatchScriptStep> {
             WatchScriptAction::Put("f", "11"),
             &["watch 6 at 11: PUT f=11@11"],
         ),
-        // A transaction is one response.
+        // A transaction's events arrive in one response.
         (
             WatchScriptAction::Create(WatchCreateRequest {
                 watch_id: 20,

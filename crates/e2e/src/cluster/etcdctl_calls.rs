@@ -63,7 +63,7 @@ impl TestCluster {
             let applied = outcome.code == Some(0)
                 || was_lost.get() && !too_early && stderr_has_any(&ALREADY_APPLIED);
             was_lost.set(was_lost.get() || lost);
-            assert!(applied || too_early || lost, "{arguments:?}: {outcome:?}");
+            assert!(applied || too_early || lost, "etcdctl {arguments:?} failed unexpectedly: {outcome:?}");
             applied.then_some(outcome.stdout)
         })
     }
@@ -78,7 +78,7 @@ impl TestCluster {
             let outcome = self.etcdctl(arguments);
             let is_refused = outcome.stderr.contains(text);
             let should_retry = outcome.stderr.contains(UNHEALTHY) || is_transient_failure(&outcome);
-            assert!(is_refused || should_retry, "{arguments:?}: {outcome:?}");
+            assert!(is_refused || should_retry, "etcdctl {arguments:?} was not rejected as expected: {outcome:?}");
             is_refused.then_some(())
         });
     }
@@ -118,7 +118,7 @@ impl TestCluster {
     /// Retries a put until it is acknowledged, since requests can fail during a leader change.
     ///
     /// # Panics
-    /// On timeout.
+    /// If no put is acknowledged in time.
     pub fn put(&self, key: &str, value: &str) {
         self.poll_until("acknowledged put", || {
             let outcome = self.etcdctl(&["put", key, value]);
@@ -142,7 +142,7 @@ impl TestCluster {
             let again = is_repeatable && is_transient_failure(&outcome);
             assert!(
                 outcome.code == Some(0) || again,
-                "{arguments:?}: {}",
+                "etcdctl {arguments:?} failed: {}",
                 outcome.stderr
             );
             (outcome.code == Some(0)).then_some(outcome.stdout)
@@ -184,7 +184,7 @@ impl TestCluster {
     /// Waits until these members agree that one of them is the leader, and returns its index.
     ///
     /// # Panics
-    /// If they do not agree in time.
+    /// If the members do not agree on a leader in time.
     pub fn wait_for_leader_among(&self, indexes: &[usize]) -> usize {
         self.poll_until("a leader", || {
             let statuses: Option<Vec<EndpointStatus>> = indexes
@@ -202,7 +202,7 @@ impl TestCluster {
     /// Transfers leadership to a member, retrying if an election interferes.
     ///
     /// # Panics
-    /// On timeout.
+    /// If the member does not become the leader in time.
     pub fn move_leader_to(&self, index: usize) {
         self.poll_until("leadership transfer", || {
             let leads = self.wait_for_leader() == index;
@@ -217,7 +217,7 @@ impl TestCluster {
     /// Waits until the member responds, and returns its ID in hex.
     ///
     /// # Panics
-    /// On timeout.
+    /// If the member does not report its status in time.
     pub fn member_id_hex(&self, index: usize) -> String {
         let status = self.poll_until("the member's status", || self.endpoint_status(index));
         format!("{:x}", status.member)
@@ -226,7 +226,7 @@ impl TestCluster {
     /// Waits until all running members report the same hash and revision, and returns both.
     ///
     /// # Panics
-    /// If they do not agree in time.
+    /// If the members' hashes do not match in time.
     pub fn wait_for_equal_hashes(&self) -> (u64, i64) {
         self.poll_until("agreement on the hash", || {
             // If a member times out, the next poll retries.

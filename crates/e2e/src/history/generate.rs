@@ -231,7 +231,7 @@ impl RequestGenerator {
         }
     }
 
-    /// Usually below `known`, occasionally out of range.
+    /// Returns a random enum number: usually below `known`, occasionally out of range.
     fn random_enum_value(&mut self, known: u64) -> i32 {
         if self.rng.once_in(60) {
             42

@@ -25,7 +25,7 @@ use responses::read_all_events;
 
 const SHRINK_RUNS_MAX: usize = 60;
 
-/// One request.
+/// One request of a generated history.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "variants are named after their requests")]
 pub enum HistoryRequest {
@@ -99,9 +99,9 @@ impl fmt::Display for ResponseMismatch {
 /// One of the two servers to compare. It always starts with an empty data directory.
 #[derive(Clone, Copy)]
 pub struct ServerToCompare<'a> {
-    /// Which server.
+    /// The server implementation to run.
     pub subject: ServerUnderTest,
-    /// Additional flags.
+    /// Additional server flags.
     pub flags: &'a [&'a str],
 }
 
@@ -184,10 +184,10 @@ async fn compare_on_ports(
     }
     let left = read_all_events(&first)
         .await
-        .context("events of the first server")?;
+        .context("failed to read the events of the first server")?;
     let right = read_all_events(&second)
         .await
-        .context("events of the second server")?;
+        .context("failed to read the events of the second server")?;
     let differs = left
         .iter()
         .zip(&right)

@@ -54,7 +54,7 @@ impl PartialEq for NormalizedResponse {
 impl fmt::Display for NormalizedResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            NormalizedResponse::Message { text, rest, .. } => write!(f, "{text} as {rest:?}"),
+            NormalizedResponse::Message { text, rest, .. } => write!(f, "{text} encoded as {rest:?}"),
             NormalizedResponse::Failure(failure) => write!(f, "{failure}"),
         }
     }
@@ -187,7 +187,7 @@ pub(super) async fn read_all_events(connection: &RawGrpcConnection) -> Result<Ve
         Ok(events) => Ok(events),
         Err(compacted) => read_events_between(connection, compacted, current)
             .await?
-            .map_err(|again| anyhow!("compacted at {compacted}, then at {again}")),
+            .map_err(|again| anyhow!("cannot read events: the compact revision moved from {compacted} to {again}")),
     }
 }
 
@@ -214,7 +214,7 @@ async fn read_events_between(
     // Revision 1 is the empty store and has no event. The event at the compact revision may be gone too.
     let mut reached = start.max(1);
     while reached < end {
-        let response: WatchResponse = stream.next().await?.context("the watch ended")?;
+        let response: WatchResponse = stream.next().await?.context("the watch ended before delivering all events")?;
         if response.canceled {
             return Ok(Err(response.compact_revision));
         }

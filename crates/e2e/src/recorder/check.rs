@@ -15,7 +15,7 @@ pub fn find_violations(evidence: &RecordedHistory) -> Vec<String> {
     let mut found: Vec<String> = evidence
         .errors
         .iter()
-        .map(|text| format!("trouble: {text}"))
+        .map(|text| format!("trouble: the workload failed: {text}"))
         .collect();
     let history = group_by_revision(&evidence.events);
     found.extend(find_event_gaps_and_duplicates(&evidence.events));
@@ -28,7 +28,7 @@ pub fn find_violations(evidence: &RecordedHistory) -> Vec<String> {
     for (worker, operations) in evidence.workers.iter().enumerate() {
         found.extend(
             find_revision_regressions(operations)
-                .map(|text| format!("forward: worker {worker}: {text}")),
+                .map(|text| format!("forward: worker {worker} saw revisions out of order: {text}")),
         );
     }
     found.extend(evidence.all_operations().filter_map(find_stale_response));
@@ -60,9 +60,9 @@ fn find_event_gaps_and_duplicates(events: &[RecordedEvent]) -> Vec<String> {
             keys.clear();
         }
         if *revision != last && *revision != last + 1 {
-            found.push(format!("once: revision {revision} after {last}"));
+            found.push(format!("once: watch events jumped from revision {last} to {revision}"));
         } else if !keys.insert(&change.key) {
-            found.push(format!("once: {} twice at revision {revision}", change.key));
+            found.push(format!("once: the watcher saw key {} twice at revision {revision}", change.key));
         }
         last = *revision;
     }
@@ -77,12 +77,12 @@ fn find_watcher_disagreements(evidence: &RecordedHistory) -> Vec<String> {
         let differ = |(one, two): &(&RecordedEvent, &RecordedEvent)| bare(one) != bare(two);
         if let Some((one, two)) = pairs.clone().find(differ) {
             found.push(format!(
-                "alike: another watcher ({number}) saw {two:?}, the first {one:?}"
+                "alike: watcher {number} saw {two:?}, but the first watcher saw {one:?}"
             ));
         } else if other.len() != evidence.events.len() {
             let (seen, all) = (other.len(), evidence.events.len());
             found.push(format!(
-                "alike: another watcher ({number}) saw {seen} events, the first {all}"
+                "alike: watcher {number} saw {seen} events, but the first watcher saw {all}"
             ));
         }
     }
@@ -215,7 +215,7 @@ fn find_revision_regressions(operations: &[RecordedOperation]) -> impl Iterator<
             _ => return None,
         };
         let wrong = revision < least;
-        let text = format!("revision {revision} after {last}");
+        let text = format!("a response had revision {revision} after one with revision {last}");
         last = revision;
         wrong.then_some(text)
     })

@@ -35,12 +35,12 @@ pub(super) fn find_lease_violations(
     let mut found = Vec::new();
     for (lease, known) in &known {
         if known.alive_after_revoke {
-            found.push(format!("revoked: {lease} was kept alive after its revoke"));
+            found.push(format!("revoked: lease {lease} was renewed after it was revoked"));
         }
         if let Some(at) = known.first_missing_at.filter(|at| *at < known.lives_until) {
             let until = known.lives_until;
             found.push(format!(
-                "early: {lease} was gone at {at:?} and should live until {until:?}"
+                "early: lease {lease} was gone at {at:?} but should have lived until {until:?}"
             ));
         }
     }
@@ -124,7 +124,7 @@ fn check_lease_events(
         if unsent.contains(revision) {
             let Some(lease) = attachments.lease_ended_by(changes) else {
                 found.push(format!(
-                    "sent: no worker sent {changes:?} at revision {revision}"
+                    "sent: the watcher saw {changes:?} at revision {revision}, but no worker wrote that"
                 ));
                 continue;
             };
@@ -134,7 +134,7 @@ fn check_lease_events(
             if !known.revoke_sent && at < known.lives_until {
                 let until = known.lives_until;
                 found.push(format!(
-                    "early: {lease} ended at {at:?} (revision {revision}) and should live until {until:?}"
+                    "early: lease {lease} ended at {at:?} (revision {revision}) but should have lived until {until:?}"
                 ));
             }
         }
@@ -143,7 +143,7 @@ fn check_lease_events(
             let revoked = known.get(&change.lease).and_then(|known| known.revoked_at);
             if ended.contains(&change.lease) || revoked.is_some_and(|at| at < *revision) {
                 found.push(format!(
-                    "revoked: {change:?} at revision {revision}, when the lease had ended"
+                    "revoked: {change:?} was applied at revision {revision}, after its lease had ended"
                 ));
             }
         }
@@ -186,7 +186,7 @@ impl AttachedKeyIndex {
             revokes.pop_first();
             if let Some(keys) = self.keys_by_lease.get(&lease) {
                 found.push(format!(
-                    "revoked: {keys:?} outlive the revoke of {lease} at revision {at}"
+                    "revoked: keys {keys:?} still exist after lease {lease} was revoked at revision {at}"
                 ));
             }
         }
@@ -212,12 +212,12 @@ fn check_final_leases(
         let exists = ending.leases.contains_key(lease);
         if known.granted && !known.revoke_sent && !exists && known.lives_until > ending.at {
             found.push(format!(
-                "leases: {lease} is gone and should live until {:?}",
+                "leases: lease {lease} is gone but should have lived until {:?}",
                 known.lives_until
             ));
         }
         if known.revoked_at.is_some() && exists {
-            found.push(format!("revoked: lease {lease} still exists at the end"));
+            found.push(format!("revoked: lease {lease} was revoked but still exists at the end"));
         }
         let renewed = known.last_possible_renewal.max(ending.last_start);
         let limit = known.lives_until.max(renewed + known.ttl) + LEASE_EXPIRY_GRACE;
@@ -230,19 +230,19 @@ fn check_final_leases(
     }
     for (lease, keys) in &ending.leases {
         if !known.contains_key(lease) {
-            found.push(format!("leases: no worker requested lease {lease}"));
+            found.push(format!("leases: lease {lease} exists, but no worker requested it"));
         }
         let expected = attached.get(lease).cloned().unwrap_or_default();
         if *keys != expected {
             found.push(format!(
-                "attached: lease {lease} has {keys:?} instead of {expected:?}"
+                "attached: lease {lease} has keys {keys:?} instead of {expected:?}"
             ));
         }
     }
     for (lease, keys) in attached {
         if !ending.leases.contains_key(lease) {
             found.push(format!(
-                "attached: {keys:?} are attached to lease {lease}, which does not exist"
+                "attached: keys {keys:?} are attached to lease {lease}, which does not exist"
             ));
         }
     }

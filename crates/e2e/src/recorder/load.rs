@@ -30,20 +30,20 @@ const CLUSTER_WORKERS: u64 = 8;
 const CLUSTER_REQUEST_INTERVAL: Duration = Duration::from_millis(12);
 /// After this timeout a worker switches to another member.
 const CLUSTER_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// gRPC status code.
+/// The gRPC status code `Unavailable`.
 const UNAVAILABLE: u32 = 14;
 /// Timeout for the final read and for each watcher to catch up.
 const END_LIMIT: Duration = Duration::from_secs(120);
 /// Additional workers for medium or large values.
 const LARGE_WORKERS: u64 = 3;
 const RECONNECT_DELAY: Duration = Duration::from_millis(5);
-/// For lease expiry and watcher completion.
+/// How often to poll for lease expiry and watcher completion.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The size of the values written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkloadValueSize {
-    /// A few bytes each.
+    /// Values of a few bytes each.
     Small,
     /// Additional workers write 32 KiB values, so that segment files are created.
     Medium,
@@ -142,7 +142,7 @@ impl SharedWorkloadState {
     }
 
     fn member_address(&self, index: usize) -> SocketAddr {
-        let members = self.members.lock().expect("mutex poisoned");
+        let members = self.members.lock().expect("member address mutex is poisoned");
         members[index % members.len()]
     }
 }
@@ -205,7 +205,7 @@ impl RecordingWorkload {
 
     /// Sets the members for new connections. Existing connections are used until they fail.
     pub fn set_target_members(&self, members: &[SocketAddr]) {
-        *self.shared.members.lock().expect("mutex poisoned") = members.to_vec();
+        *self.shared.members.lock().expect("member address mutex is poisoned") = members.to_vec();
     }
 
     /// Returns the longest interval without an acknowledged write since the last call.
@@ -340,7 +340,7 @@ async fn read_final_state_from(
     }
 }
 
-/// Also returns whether a short lease remains.
+/// Lists each lease with its keys, and returns whether a short lease remains.
 async fn list_leases_with_keys(
     connection: &RawGrpcConnection,
 ) -> Result<(KeysByLease, bool), RawGrpcError> {
@@ -372,7 +372,7 @@ async fn list_leases_with_keys(
     Ok((leases, short_left))
 }
 
-/// Returns `None` once the workload is stopping.
+/// Connects to a member, or returns `None` once the workload is stopping.
 pub(super) async fn connect_to_any_member(
     index: &mut usize,
     shared: &SharedWorkloadState,
@@ -400,7 +400,7 @@ async fn record_all_events(
     let mut events = Vec::new();
     let mut errors = Vec::new();
     let mut index = number;
-    // 1 is the empty store.
+    // An empty store is at revision 1.
     let mut seen = 1;
     while shared.final_revision.load(Ordering::Relaxed) == 0
         || seen < shared.final_revision.load(Ordering::Relaxed)
@@ -464,7 +464,7 @@ async fn record_events_from_member(
         let at = shared.elapsed();
         last_response_at = at;
         if response.canceled {
-            let message = format!("cancelled: {}", response.cancel_reason);
+            let message = format!("the server canceled the watch: {}", response.cancel_reason);
             return Err(RawGrpcError::Status { code: 0, message });
         }
         for event in &response.events {

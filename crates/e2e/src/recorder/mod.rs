@@ -46,7 +46,7 @@ pub const LEASE_EXPIRY_GRACE: Duration = Duration::from_secs(10);
 /// The condition of a compare-and-swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CasCondition {
-    /// The key.
+    /// The key being compared.
     pub key: String,
     /// Expected mod revision; 0 if the key must not exist.
     pub changed_at: i64,
@@ -55,7 +55,7 @@ pub struct CasCondition {
 /// A put or delete of one key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PutOrDelete {
-    /// The key.
+    /// The key that is written or deleted.
     pub key: String,
     /// The new value, or none for a delete.
     pub value: Option<String>,
@@ -116,10 +116,10 @@ pub enum RecordedOperation {
         sent: Duration,
         /// When the response arrived or the request failed.
         completed: Duration,
-        /// The result.
+        /// Whether the keep-alive renewed the lease.
         outcome: KeepAliveOutcome,
     },
-    /// A revoke.
+    /// A lease revocation.
     Revoke {
         /// Lease ID.
         lease: i64,
@@ -131,11 +131,11 @@ pub enum RecordedOperation {
 /// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeepAliveOutcome {
-    /// Renewed with this TTL.
+    /// The lease was renewed with this TTL.
     Alive(Duration),
     /// There is no such lease.
     Gone,
-    /// No response.
+    /// The keep-alive got no response.
     Unknown,
 }
 
@@ -144,7 +144,7 @@ pub enum KeepAliveOutcome {
 pub struct RecordedEvent {
     /// Revision of the change.
     pub revision: i64,
-    /// When it arrived.
+    /// When the event arrived at the watcher.
     pub at: Duration,
     /// What changed. A delete has no lease.
     pub change: PutOrDelete,
@@ -155,7 +155,7 @@ pub struct RecordedEvent {
 pub struct FinalLeaseState {
     /// Each lease and its keys.
     pub leases: BTreeMap<i64, BTreeSet<String>>,
-    /// When they were listed.
+    /// When the leases were listed.
     pub at: Duration,
     /// Upper bound on the time at which the server last became ready.
     pub last_start: Duration,
@@ -170,7 +170,7 @@ pub struct RecordedHistory {
     pub events: Vec<RecordedEvent>,
     /// The events of each other watcher.
     pub other_watchers: Vec<Vec<RecordedEvent>>,
-    /// The leases at the end.
+    /// The leases at the end of the workload.
     pub final_state: FinalLeaseState,
     /// Errors that kept the workload from completing.
     pub errors: Vec<String>,

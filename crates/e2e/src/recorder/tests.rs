@@ -24,7 +24,7 @@ fn leased_change(key: &str, value: &str, lease: i64) -> PutOrDelete {
 }
 
 fn write_op(changes: &[PutOrDelete], revision: i64) -> RecordedOperation {
-    // 0 means that there was no response.
+    // Revision 0 means that the write got no response.
     RecordedOperation::Write {
         condition: None,
         changes: changes.to_vec(),
@@ -401,7 +401,7 @@ fn checker_reports_partially_applied_unacknowledged_txn() {
 }
 
 #[test]
-fn checker_reports_value_that_was_never_written() {
+fn checker_reports_watch_event_with_unwritten_value() {
     assert_violation("sent", |evidence| {
         evidence.events.push(event(5, "a", "invented"));
     });

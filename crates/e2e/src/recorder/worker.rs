@@ -28,7 +28,7 @@ const KEYS: u64 = 6;
 const LEASED_KEYS: u64 = 3;
 /// Marks the keys of short leases.
 const SHORT_KEYS: &str = "/short-";
-/// Per worker.
+/// Maximum number of leases per worker.
 const LEASES_MAX: usize = 4;
 /// Average number of keep-alives before a lease is abandoned, so that short leases span several TTLs.
 const KEEP_ALIVES_PER_END: u64 = 40;
@@ -56,7 +56,7 @@ struct GrantedLease {
 pub(super) struct RecordingWorker {
     id: u64,
     rng: TestRng,
-    /// Only used by workers that write large values.
+    /// The value size. Only used by workers that write large values.
     size: WorkloadValueSize,
     shared: Arc<SharedWorkloadState>,
     operations: Vec<RecordedOperation>,
@@ -440,7 +440,7 @@ impl RecordingWorker {
         });
     }
 
-    /// Sometimes follows up with a keep-alive, which must fail.
+    /// Revokes a lease, and sometimes follows up with a keep-alive, which must fail.
     async fn revoke_lease(
         &mut self,
         connection: &RawGrpcConnection,
@@ -543,7 +543,7 @@ pub(super) fn strip_padding(bytes: &Bytes) -> String {
         {
             value.to_owned()
         }
-        Some((value, _)) => format!("{value}, corrupt padding, {} bytes", bytes.len()),
+        Some((value, _)) => format!("value {value} with corrupt padding ({} bytes)", bytes.len()),
     }
 }
 
@@ -597,7 +597,7 @@ fn compare_and_swap_request(change: &PutOrDelete, changed_at: i64) -> TxnRequest
     }
 }
 
-/// Returns 0 if the key does not exist.
+/// Returns the key's mod revision, or 0 if the key does not exist.
 fn mod_revision_from_failed_cas(response: &TxnResponse) -> i64 {
     let read = response
         .responses

@@ -34,7 +34,7 @@ pub(crate) struct AuthClient {
     connection: RawGrpcConnection,
     /// Metadata key that carries the token.
     pub(crate) header: &'static str,
-    /// Empty for an anonymous client.
+    /// The auth token; empty for an anonymous client.
     pub(crate) token: String,
 }
 

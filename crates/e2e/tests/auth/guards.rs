@@ -89,7 +89,7 @@ fn auth_enable_and_grant_permission_check_preconditions(subject: ServerUnderTest
             rpc("Auth/AuthEnable", ()),
             "code 9: etcdserver: root user does not exist",
         ),
-        // There is no minimum length.
+        // Passwords have no minimum length.
         (add_user("root", Some("x")), OK),
         (
             rpc("Auth/AuthEnable", ()),

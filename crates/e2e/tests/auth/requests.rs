@@ -13,7 +13,7 @@ use prost::Message;
 pub(crate) struct RpcUnderTest {
     pub(crate) method: String,
     pub(crate) message: Vec<u8>,
-    /// For failure messages.
+    /// Describes the request in failure messages.
     pub(crate) description: String,
 }
 

@@ -39,7 +39,7 @@ fn watcher_is_canceled_before_first_forbidden_event() {
         stream.send(&watch_request("other", "")).expect("sent");
         assert_eq!(next_watch_summary(&mut stream), "0 created");
         assert_eq!(next_watch_summary(&mut stream), "1 created");
-        // Invalidates the token, but not the permission.
+        // A password change invalidates the token, but not the permission.
         root.assert_ok(change_password(user, PASSWORD, ""));
         root.assert_ok(put("a"));
         assert_eq!(next_watch_summary(&mut stream), "0 event");
@@ -95,7 +95,7 @@ fn each_lock_waiter_has_its_own_permissions() {
         next_response::<()>(&mut ann),
         Err("code 2: etcdserver: permission denied".to_owned())
     );
-    // Her key must not block the queue.
+    // The rejected waiter's key must not block the queue.
     await_keys(3);
     root.assert_ok(revoke_lease(1));
     assert_eq!(next_response(&mut bob), Ok(()));

@@ -61,7 +61,7 @@ fn cluster_bootstraps_through_discovery_service(subject: ServerUnderTest) {
     for member in 0..2 {
         cluster.wait_ready(member);
     }
-    // One too many.
+    // The third member exceeds the cluster size.
     cluster.launch(2);
     assert!(cluster.wait_for_log_line(2, "discovery: cluster is full", TIMEOUT));
     cluster.kill(2);

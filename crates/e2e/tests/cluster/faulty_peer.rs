@@ -54,10 +54,10 @@ fn nth_invalid_frame(state: &FakePeerState, index: usize) -> Vec<u8> {
         .each_ref()
         .map(|id| id.load(Ordering::Relaxed));
     match index % 7 {
-        // Oversized.
+        // Frames with an oversized length prefix.
         0 => u64::MAX.to_be_bytes().to_vec(),
         1 => [(1_u64 << 40).to_be_bytes().as_slice(), b"abc"].concat(),
-        // Invalid protobuf.
+        // A frame with invalid protobuf.
         2 => [5_u64.to_be_bytes().as_slice(), b"\xff\xff\xff\xff\xff"].concat(),
         // Wrong sender, unknown sender, wrong recipient.
         3 => encode_raft_frame(HEARTBEAT, 1, first, second),

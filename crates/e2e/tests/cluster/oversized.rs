@@ -167,7 +167,7 @@ fn post_truncated_message(port: u16, headers: &[(&str, &str)], announced: &str) 
     read_http_response(&mut stream)
 }
 
-/// Expects etcd's error messages.
+/// Asserts that oversized peer requests are rejected with etcd's error messages.
 fn check_oversized_posts_are_rejected(
     cluster: &TestCluster,
     subject: ServerUnderTest,

@@ -55,7 +55,7 @@ pub(crate) fn read_http_response(stream: &mut TcpStream) -> (u16, String) {
     (status.unwrap_or(0), body.trim().to_owned())
 }
 
-/// Returns both IDs in hex, as in peer headers.
+/// Returns the cluster ID and member ID in hex, as in peer headers.
 pub(crate) fn cluster_and_member_id(cluster: &TestCluster, member: usize) -> (String, String) {
     let output = cluster.etcdctl_ok_on(member, &["endpoint", "status", "-w", "json"]);
     let parsed: serde_json::Value = serde_json::from_str(&output).expect("JSON");
@@ -178,7 +178,7 @@ fn invalid_peer_requests_get_etcd_error_messages(subject: ServerUnderTest) {
         400,
         "error unmarshalling raft message",
     );
-    // A message to member 1.
+    // An encoded raft message addressed to member 1.
     let stray = [0x08, 0x08, 0x10, 0x01, 0x18, 0x02];
     check(
         "POST",
@@ -333,7 +333,7 @@ fn only_one_snapshot_is_received_at_a_time() {
     let refusal = String::from_utf8_lossy(&refusal[..length]);
     assert!(refusal.starts_with("HTTP/1.1 500 "), "{refusal}");
     wait_for("inflights_total", 1);
-    // An aborted transfer frees the slot.
+    // Aborting a snapshot transfer frees its slot.
     drop((first, second));
     wait_for("failures", 1);
     wait_for("inflights_total", 0);

@@ -305,7 +305,7 @@ fn peer_auto_tls_generates_and_keeps_certificates(subject: ServerUnderTest) {
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o600);
-    // A restart reuses the files.
+    // A restart reuses the generated certificate files.
     cluster.restart(1);
     put_through_each_member(&cluster, "stay");
     for (path, bytes) in files {
@@ -371,7 +371,7 @@ fn revoked_peer_certificate_is_rejected(subject: ServerUnderTest) {
     authority.write_revocation_list("revoked.crl", &["n2"]);
     let number = format!("transport: certificate serial {:x} revoked", 202);
     restart_and_expect_rejection(&mut cluster, 2, &[], &number);
-    // It rejoins with a new certificate.
+    // The revoked member rejoins with a new certificate.
     authority.issue_certificate("n2", "n2", &["127.0.0.1"]);
     restart_and_expect_rejoin(&mut cluster, 2, &[]);
     // With a malformed CRL, official members reject every peer; ours keep the previous CRL.
@@ -408,7 +408,7 @@ fn peer_with_disallowed_cn_or_hostname_is_rejected(subject: ServerUnderTest) {
         authority.issue_certificate("n2", bad_name, bad_hosts);
         let text = "client certificate authentication failed";
         restart_and_expect_rejection(&mut cluster, 2, &[], text);
-        // Connections to it fail too.
+        // Connections to the rejected member fail too.
         assert_eq!(cluster.endpoint_status(2).map_or(0, |it| it.leader), 0);
         authority.issue_certificate("n2", "n2", &hosts);
         restart_and_expect_rejoin(&mut cluster, 2, &[]);

@@ -90,7 +90,7 @@ fn forced_new_cluster_keeps_data_and_accepts_members(subject: ServerUnderTest) {
     assert!(output.contains("attached keys([leased])"), "{output}");
     cluster.etcdctl_ok(&["put", "alone", "v"]);
 
-    // The new membership persists without the flag.
+    // The new membership persists without `--force-new-cluster`.
     cluster.replace_flags(0, &[]);
     cluster.restart(0);
     assert_eq!(member_count(&cluster), 1);
@@ -159,7 +159,7 @@ fn force_new_cluster_is_crash_safe() {
         let count = cluster.etcdctl_ok(&["get", "k", "--prefix", "--keys-only"]);
         assert_eq!(count.split_whitespace().count(), 20, "{line}");
         cluster.etcdctl_ok(&["put", "alone", line]);
-        // Leaving the flag set loses no data.
+        // Leaving `--force-new-cluster` set loses no data.
         cluster.kill(0);
         cluster.launch(0);
         cluster.wait_ready(0);

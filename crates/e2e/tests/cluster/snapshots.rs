@@ -133,7 +133,7 @@ fn start_stalled_snapshot(cluster: &TestCluster, from: usize, to: usize, term: u
     stream
 }
 
-/// Summed over all senders.
+/// The number of snapshots that the member has received from all senders.
 fn received_snapshot_count(cluster: &TestCluster, member: usize) -> f64 {
     let page = http::get(cluster.client_port(member), "/metrics").expect("an HTTP response");
     let samples = http::parse_metric_samples(&page.body);
@@ -172,7 +172,7 @@ fn stalled_snapshot_does_not_block_the_next() {
     }
 }
 
-/// `direction` is `send` or `receive`.
+/// The number of snapshot transfers in progress. `direction` is `send` or `receive`.
 fn snapshots_in_flight(cluster: &TestCluster, member: usize, direction: &str) -> f64 {
     let page = http::get(cluster.client_port(member), "/metrics").expect("an HTTP response");
     let name = format!("etcd_network_snapshot_{direction}_inflights_total");
@@ -251,7 +251,7 @@ fn snapshots_interoperate_with_official_members() {
     else {
         return;
     };
-    // From Kvorum to the official member, then in reverse.
+    // Send a snapshot from Kvorum to the official member, then in reverse.
     for (round, (leader, follower)) in [(1, 0), (0, 2)].into_iter().enumerate() {
         cluster.move_leader_to(leader);
         check_snapshot_catch_up(&mut cluster, follower, round);

@@ -10,7 +10,7 @@ use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
 use crate::fault_repetitions;
 use crate::trial::ClusterUnderLoad;
 
-/// Successive offsets from real time.
+/// Successive offsets of the faked clock from real time.
 const JUMPS: [&str; 3] = ["+400d", "-400d", "+0"];
 
 /// Kvorum only: official etcd does not use libc, so libfaketime cannot affect it.

@@ -9,7 +9,7 @@ use crate::{fault_repetitions, servers_under_test};
 
 /// Makes the member need more disk space soon.
 const FREQUENT_CHECKPOINTS: [&str; 1] = ["--snapshot-count=100"];
-/// Enough for the WAL, the reserve and the workload.
+/// A disk size that fits the WAL, the reserve and the workload.
 const DISK_BYTES: u64 = 512 << 20;
 
 #[test]
@@ -26,7 +26,7 @@ fn full_disk_stops_only_the_affected_member() {
         cluster.launch_all();
         let mut trial = ClusterUnderLoad::from_running_cluster("full disk", subject, cluster);
         for next in (0..fault_repetitions()).flat_map(|_| [2, 1]) {
-            // Once as leader and once as follower.
+            // Fill member 2's disk once while it leads and once while it follows.
             trial.move_leader(&[0, 1, 2], next);
             let id = trial.cluster.member_id_hex(2);
             let (status, after) = disk.keep_full(|| trial.cluster.wait_exit(2));

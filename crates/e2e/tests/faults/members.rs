@@ -24,7 +24,7 @@ fn a_wiped_member_is_replaced() {
             .expect("the binary is installed");
         trial.cluster.launch(member);
         trial.cluster.wait_ready(member);
-        trial.refresh_client_endpoints();
+        trial.retarget_clients_and_measure_baseline();
         trial.heal_and_wait_for_leader();
         trial.assert_available("member replaced", &[]);
         trial.stop_and_check_history();
@@ -53,7 +53,7 @@ fn cluster_grows_and_shrinks_under_load() {
                     let id = trial.cluster.member_id_hex(member);
                     trial.cluster.change_membership(&["member", "promote", &id]);
                 }
-                trial.refresh_client_endpoints();
+                trial.retarget_clients_and_measure_baseline();
                 trial.heal_and_wait_for_leader();
                 let size = trial.cluster.size();
                 if size % 2 == 1 {
@@ -66,7 +66,7 @@ fn cluster_grows_and_shrinks_under_load() {
                 trial.cluster.change_membership(&["member", "remove", &id]);
                 trial.cluster.wait_exit(leader);
                 trial.cluster.forget_member(leader);
-                trial.refresh_client_endpoints();
+                trial.retarget_clients_and_measure_baseline();
                 trial.heal_and_wait_for_leader();
             }
             trial.assert_available("3 members again", &[]);

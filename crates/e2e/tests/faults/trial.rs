@@ -32,7 +32,7 @@ pub(crate) struct ClusterUnderLoad {
     name: &'static str,
     subject: ServerUnderTest,
     go_client: Option<BackgroundProcess>,
-    /// Accumulated over all runs of the Go client.
+    /// The output of all runs of the Go client.
     go_client_output: Vec<String>,
     go_client_errors: Vec<String>,
     /// Requests per second without a fault.
@@ -44,7 +44,7 @@ pub(crate) struct ClusterUnderLoad {
 /// The index of a faulty member, and how the fault appears to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultyMember {
-    /// Killed or paused.
+    /// The member was killed or paused.
     Unresponsive(usize),
     /// Reachable by clients, but cut off from the majority.
     Partitioned(usize),
@@ -125,7 +125,7 @@ impl ClusterUnderLoad {
     }
 
     /// Points the clients at the running members after a membership change.
-    pub(crate) fn refresh_client_endpoints(&mut self) {
+    pub(crate) fn retarget_clients_and_measure_baseline(&mut self) {
         self.load
             .set_target_members(&running_client_addresses(&self.cluster));
         self.stop_go_client();
@@ -196,7 +196,7 @@ impl ClusterUnderLoad {
         best
     }
 
-    /// In requests per second.
+    /// Measures the workload's throughput in requests per second.
     fn measure_request_rate(&self) -> f64 {
         let (from, before) = (Instant::now(), self.load.completed_requests());
         self.wait_for_requests(REQUESTS_PER_FAULT);

@@ -263,7 +263,7 @@ impl StreamingResponse {
         }
     }
 
-    /// `name` is in lower case.
+    /// Returns a response header. `name` must be in lower case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(String::as_str)
     }

@@ -31,7 +31,7 @@ fn patroni_replaces_its_leader_while_a_member_is_down() {
     let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 3], &[]) else {
         return;
     };
-    // The source tree may be unreadable for that user.
+    // The source tree may be unreadable for the user `nobody`.
     folder::copy_recursively(&packages, &cluster.folder().join("packages"));
     let postgresql = postgresql.canonicalize().unwrap();
     let mut nodes = ["one", "two"].map(|name| PatroniNode::start(name, &cluster, &postgresql));
@@ -160,7 +160,7 @@ impl Drop for PatroniNode {
             .lines()
             .next()
             .and_then(|line| line.parse::<i32>().ok());
-        // The file has a negative number during initdb.
+        // The PID file holds a negative number during initdb.
         if let Some(postmaster) = pid.and_then(|pid| Pid::from_raw(pid.abs())) {
             // An immediate shutdown, which also ends the child processes.
             let _ = kill_process(postmaster, Signal::QUIT);

@@ -111,7 +111,7 @@ fn snapshots_end_with_their_checksum(subject: ServerUnderTest) {
 #[test]
 fn websocket_closes_after_unary_response_or_error() {
     let setup = GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]);
-    // Its reply takes several frames.
+    // A value so large that the response takes several frames.
     let value = "AAAA".repeat(400_000);
     let put = json!({ "key": "YQ==", "value": value }).to_string();
     for (path, request, field, expected) in [

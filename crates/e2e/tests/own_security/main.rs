@@ -29,7 +29,7 @@ on_each_server!(
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Removed on drop.
+/// A temporary directory, removed on drop.
 struct TempDir(PathBuf);
 
 impl Drop for TempDir {
@@ -42,7 +42,7 @@ fn new_temp_dir() -> TempDir {
     TempDir(create_temp_dir())
 }
 
-/// The server requires client certificates.
+/// Starts a server that requires client certificates.
 fn start_tls_server(
     subject: ServerUnderTest,
     certificates: &TestCertificates,

@@ -180,7 +180,7 @@ fn systemd_is_notified_only_when_ready(subject: ServerUnderTest) {
     first.kill();
     let length = socket.recv(&mut message).expect("a message");
     assert_eq!(message[..length].trim_ascii_end(), b"READY=1");
-    // It accepts writes as soon as it reports readiness.
+    // The server accepts writes as soon as it reports readiness.
     block_on(async {
         let connection = RawGrpcConnection::open(port)
             .await

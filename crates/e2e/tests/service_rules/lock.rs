@@ -38,7 +38,7 @@ async fn lock(
     connection.call(LOCK, &lock_request(name, lease)).await
 }
 
-/// The revision of the unlock.
+/// Releases the lock and returns the resulting revision.
 async fn unlock(connection: &RawGrpcConnection, key: &'static str) -> Result<i64, RawGrpcError> {
     let key = Bytes::from_static(key.as_bytes());
     let response: UnlockResponse = connection.call(UNLOCK, &UnlockRequest { key }).await?;
@@ -150,7 +150,7 @@ fn canceled_lock_call_leaves_no_key(subject: ServerUnderTest) {
         enqueue_lock_waiter(&connection, 2).await.reset();
         wait_for_key_event(&connection, EventType::Delete, "job/2").await;
 
-        // The same happens when the connection closes.
+        // A waiter's key is also deleted when its connection closes.
         let other = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

@@ -35,14 +35,14 @@ fn grpc_error<T>(code: u32, message: &str) -> Result<T, RawGrpcError> {
     Err(RawGrpcError::Status { code, message })
 }
 
-/// The TTL outlasts any test.
+/// Grants a lease whose TTL outlasts any test.
 async fn grant_lease(connection: &RawGrpcConnection, id: i64) {
     let grant = LeaseGrantRequest { ttl: 1000, id };
     let granted = connection.call("etcdserverpb.Lease/LeaseGrant", &grant);
     let _: LeaseGrantResponse = granted.await.expect("grant");
 }
 
-/// Returns the resulting revision.
+/// Revokes a lease and returns the resulting revision.
 async fn revoke_lease(connection: &RawGrpcConnection, id: i64) -> i64 {
     let revoke = LeaseRevokeRequest { id };
     let revoked = connection.call("etcdserverpb.Lease/LeaseRevoke", &revoke);
@@ -50,7 +50,7 @@ async fn revoke_lease(connection: &RawGrpcConnection, id: i64) -> i64 {
     revoked.header.expect("header").revision
 }
 
-/// The revision of the put.
+/// Puts a key and returns the resulting revision.
 async fn put(
     connection: &RawGrpcConnection,
     key: impl Into<Bytes>,
@@ -106,7 +106,7 @@ async fn has_no_response_yet(connection: &RawGrpcConnection, stream: &mut RawGrp
     next.await.is_err()
 }
 
-/// Past events count too.
+/// Waits for an event of this kind on `key`. Past events count too.
 async fn wait_for_key_event(
     connection: &RawGrpcConnection,
     kind: EventType,

@@ -252,7 +252,7 @@ fn unsupported_range_stream_options_are_rejected(subject: ServerUnderTest) {
 
 /// HTTP/2 flow control window of a slow reader, in bytes.
 const SMALL_WINDOW: u32 = 65_535;
-/// A single value exceeds the window.
+/// A value size that exceeds the slow reader's flow control window.
 const LARGE_BYTES: usize = 128 << 10;
 
 async fn start_slow_reader(server: &SingleMemberServer) -> (RawGrpcConnection, RawGrpcStream) {
@@ -302,7 +302,7 @@ fn range_stream_reads_a_single_revision(subject: ServerUnderTest) {
     });
 }
 
-/// Excludes mapped files.
+/// The server's memory use, excluding mapped files.
 fn anonymous_memory_bytes(server: &SingleMemberServer) -> usize {
     let status = fs::read_to_string(format!("/proc/{}/status", server.pid()))
         .expect("the process is running");

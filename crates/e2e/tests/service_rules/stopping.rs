@@ -22,7 +22,7 @@ on_each_server!(open_streams_do_not_delay_shutdown);
 /// Shutdown deadline for Kvorum. Official etcd drains connections and may take longer.
 const STOP_LIMIT: Duration = Duration::from_millis(1500);
 
-/// Returns the final status.
+/// Reads the stream to its end and returns the final status.
 async fn drain_stream(stream: &mut RawGrpcStream) -> Result<(), RawGrpcError> {
     while stream.next_bytes().await?.is_some() {}
     Ok(())

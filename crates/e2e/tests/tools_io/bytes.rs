@@ -20,7 +20,7 @@ on_each_server!(
     watch_lock_elect_and_mirror_accept_binary_keys
 );
 
-/// Writes, each with its standard input.
+/// etcdctl write commands, each with its standard input.
 const WRITES: &[(&[&[u8]], &[u8])] = &[
     (&[b"put", b"\xef\xbf\xbd", b"bystander"], b""),
     (&[b"put", b"binary", b"\xff\xfe\x01"], b""),
@@ -224,7 +224,7 @@ fn non_utf8_names_are_rejected() {
         get.env("ETCDCTL_ENDPOINTS", OsStr::from_bytes(b"caf\xe9")),
         b"",
     );
-    let expected = "Error: ETCDCTL_ENDPOINTS: not valid UTF-8\n";
+    let expected = "Error: invalid environment variable ETCDCTL_ENDPOINTS: not valid UTF-8\n";
     assert_eq!(
         (output.status.code(), lossy_string(&output.stderr)),
         (Some(1), expected.to_owned())

@@ -48,7 +48,7 @@ fn run_with_input(command: &mut Command, input: &[u8]) -> Output {
     output
 }
 
-/// Returns stdout. Panics if the command fails.
+/// Runs etcdctl and returns its stdout. Panics if it fails.
 #[track_caller]
 fn run_etcdctl(endpoint: &str, words: &[&[u8]]) -> Vec<u8> {
     let output = run_with_input(&mut etcdctl_command(endpoint, words), b"");
@@ -60,7 +60,7 @@ fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Removed on drop.
+/// A temporary directory, removed on drop.
 struct ScratchDir(PathBuf);
 
 impl ScratchDir {

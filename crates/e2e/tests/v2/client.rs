@@ -30,7 +30,7 @@ pub(crate) fn start_kvorum_v2() -> (SingleMemberServer, V2Client) {
     start_v2_server(ServerUnderTest::Kvorum).expect("Kvorum is built")
 }
 
-/// Panics if the command fails.
+/// Runs a v3 etcdctl command. Panics if it fails.
 pub(crate) fn run_v3_etcdctl(server: &SingleMemberServer, line: &str) {
     let mut command = Command::new(kvorum_etcdctl_binary());
     command.env_clear().args([

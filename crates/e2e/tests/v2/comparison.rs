@@ -55,7 +55,7 @@ fn random_v2_responses_match_etcd() {
         official,
         (0..2000).map(|_| random_request(&mut rng)),
     );
-    // Overflows the history.
+    // These writes overflow the v2 event history.
     assert_same_responses(client, official, vec!["PUT /v2/keys/n"; 1000]);
     server.restart();
     let index: u64 = client.send("GET /v2/keys/n").headers["x-etcd-index"]

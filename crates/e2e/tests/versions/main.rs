@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The value that the corruption tests modify.
 const GENUINE: &str = "genuine-value";
 
-/// The member must be a stopped Kvorum member.
+/// Converts a stopped Kvorum member's data directory to etcd's format.
 fn migrate_to_official_format(cluster: &TestCluster, member: usize, version: &str) {
     let mut command = Command::new(peers::kvorum_etcdutl_binary());
     command.args(["migrate", "--to-etcd", version, "--data-dir"]);
@@ -67,7 +67,7 @@ fn wait_for_alarms(cluster: &TestCluster) -> Vec<String> {
     })
 }
 
-/// On a busy machine, the response may be lost.
+/// Retries etcdctl until it succeeds, because a busy machine may lose the response.
 fn retry_etcdctl(cluster: &TestCluster, member: usize, arguments: &[&str]) {
     cluster.poll_until(&arguments.join(" "), || {
         (cluster.etcdctl_on(member, arguments).code == Some(0)).then_some(())

@@ -11,7 +11,7 @@ use crate::{
     migrate_to_official_format, retry_etcdctl,
 };
 
-/// Target rate. A busy machine may not reach it.
+/// Target write rate. A busy machine may not reach it.
 const WRITES_PER_SECOND: u64 = 500;
 
 /// Entries between two truncations of the in-memory raft log.

@@ -31,7 +31,7 @@ async fn exercise_keys(client: &mut Client) -> Result<(), Error> {
         .await?;
     println!(
         "put over {}",
-        put.prev_key().expect("asked for").value_str()?
+        put.prev_key().expect("the put requested the previous value").value_str()?
     );
     client.put("rust/b", "drei", None).await?;
     let got = client
@@ -75,7 +75,7 @@ async fn exercise_watch(client: &mut Client) -> Result<(), Error> {
             .await?
             .expect("the server keeps the stream open");
         for event in message.events() {
-            let pair = event.kv().expect("an event has a pair");
+            let pair = event.kv().expect("every watch event has a key-value pair");
             let kind = match event.event_type() {
                 EventType::Put => "PUT",
                 EventType::Delete => "DELETE",
@@ -103,13 +103,13 @@ async fn exercise_lease(client: &mut Client) -> Result<(), Error> {
         answers
             .message()
             .await?
-            .expect("one answer per request")
+            .expect("every keep-alive gets a response")
             .ttl()
     );
     client.lease_revoke(lease).await?;
     println!("left {}", client.get("rust/leased", None).await?.count());
     let missing = tokio::time::timeout(Duration::from_secs(5), client.lease_revoke(lease));
-    match missing.await.expect("answered within 5 s") {
+    match missing.await.expect("lease revoke timed out after 5 s") {
         Err(Error::GRpcStatus(status)) => println!("{:?}: {}", status.code(), status.message()),
         other => println!("unexpected: {other:?}"),
     }
