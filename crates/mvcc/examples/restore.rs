@@ -26,7 +26,7 @@ const BATCH: usize = 100;
 
 fn main() {
     let argument = std::env::args().nth(1);
-    let keys: u64 = argument.map_or(1_000_000, |text| text.parse().expect("a number of keys"));
+    let keys: u64 = argument.map_or(1_000_000, |text| text.parse().expect("the argument must be a number of keys"));
     let mut store = Store::new();
     store.set_segment_bytes(HISTORY_SEGMENT_BYTES);
     let mut segments: Vec<Segment> = Vec::new();
@@ -38,7 +38,7 @@ fn main() {
     let files: u64 = segments.iter().map(Segment::file_bytes).sum();
     let grown = anonymous_rss_bytes() - files as i64;
     let overhead = grown / keys as i64 - 64;
-    println!("with the active run: {grown} bytes, {overhead} per key on top of its 64 bytes");
+    println!("memory use including the active run: {grown} bytes, {overhead} per key on top of its 64 bytes");
     measure_range_reads(&store);
 
     let image = store.checkpoint_image();
@@ -56,7 +56,7 @@ fn main() {
         image.segments.len()
     );
     let overhead = index / keys as i64 - 64;
-    println!("index: {index} bytes, {overhead} per key on top of its 64 bytes");
+    println!("index memory use: {index} bytes, {overhead} per key on top of its 64 bytes");
     measure_range_reads(&store);
     drop(old);
 }
@@ -125,17 +125,17 @@ fn measure_range_reads(store: &Store) {
             .collect();
         times.sort();
         let (took, pairs, bytes) = times[times.len() / 2];
-        println!("list of {pairs} (keys only: {keys_only}): {took:.2?}, {bytes} bytes");
+        println!("listed {pairs} pairs (keys only: {keys_only}): {took:.2?}, {bytes} bytes");
     }
     let count = view.count(&Interval::all(), 0);
-    println!("count: {count:?}");
+    println!("total key count: {count:?}");
 }
 
 /// CPU time, unlike wall time, does not depend on other load on the machine.
 fn thread_cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("requires Linux");
     let nanoseconds = text.split(' ').next().map(str::parse);
-    Duration::from_nanos(nanoseconds.expect("a field").expect("a number"))
+    Duration::from_nanos(nanoseconds.expect("schedstat is not empty").expect("CPU time is a number"))
 }
 
 fn anonymous_rss_bytes() -> i64 {
@@ -144,5 +144,5 @@ fn anonymous_rss_bytes() -> i64 {
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:"));
     let number = line.and_then(|line| line.split_whitespace().next());
-    number.map_or(0, |kib| kib.parse::<i64>().expect("a number") * 1024)
+    number.map_or(0, |kib| kib.parse::<i64>().expect("RssAnon is a number") * 1024)
 }

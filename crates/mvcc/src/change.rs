@@ -15,7 +15,7 @@ use crate::size::RECORD_OVERHEAD_BYTES;
 pub struct ChangeMeta {
     main: i64,
     create_revision: i64,
-    /// 0 marks a tombstone.
+    /// The key's version after this change; 0 marks a tombstone.
     version: i64,
     lease: LeaseId,
     sub: u32,

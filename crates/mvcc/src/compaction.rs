@@ -32,7 +32,7 @@ pub struct CompactionStepResult {
     pub removed: u64,
     /// The compaction that this step completed, if any.
     pub finished: Option<FinishedCompaction>,
-    /// Whether there is more to do.
+    /// Whether more compaction steps are needed.
     pub pending: bool,
 }
 
@@ -41,7 +41,7 @@ pub struct CompactionStepResult {
 pub struct FinishedCompaction {
     /// The compacted revision.
     pub revision: i64,
-    /// Records removed in all its steps.
+    /// Total records removed by the compaction.
     pub removed: u64,
     /// Hash of the history at `revision`, computed with the previous compacted revision.
     pub hash: HashKv,

@@ -35,9 +35,9 @@ pub const HASHES_KEPT_MAX: usize = 10;
 /// A hash of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
-    /// CRC-32C.
+    /// CRC-32C of the hashed records.
     pub hash: u32,
-    /// The last revision covered.
+    /// The last revision that the hash covers.
     pub revision: i64,
     /// The compacted revision used for the hash; -1 if never compacted.
     pub compact_revision: i64,
@@ -173,7 +173,7 @@ pub(crate) fn hash_remaining_records(
 /// A segment's contribution to HashKV, independent of the records around it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SegmentHash {
-    /// CRC-32C.
+    /// CRC-32C of the segment's hashed records.
     hash: u32,
     /// Number of bytes hashed.
     bytes: u64,

@@ -41,7 +41,7 @@ pub struct StoreImage {
 /// A segment's contribution to a compaction hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CachedSegmentHash {
-    /// The segment.
+    /// The segment that was hashed.
     pub segment: SegmentId,
     /// CRC-32C of the hashed bytes.
     pub hash: u32,
@@ -77,7 +77,7 @@ pub enum StoreRestoreError {
     /// The segments overlap, or go beyond the revision of the image.
     #[error("segment {segment} overlaps the previous segment or is newer than the checkpoint")]
     OutOfOrder {
-        /// The first such segment.
+        /// The first segment that is out of order.
         segment: SegmentId,
     },
     /// The size of the live data differs from the size in the image.
@@ -224,7 +224,7 @@ struct KeyHistoryRebuilder {
     key: Vec<u8>,
     /// The changes of `key`, each with the index of its segment.
     changes: Vec<(ChangeMeta, usize)>,
-    /// For each segment.
+    /// The live data size of each segment.
     live: Vec<LiveDataSize>,
     in_use_bytes: u64,
     lingering_tombstone_bytes: u64,

@@ -15,7 +15,7 @@ use crate::{KvRecord, Revision};
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RecordImportError {
     /// The records are not in revision order.
-    #[error("records are out of order: revision {found} comes after {last}")]
+    #[error("etcd database records are out of order: revision {found} comes after {last}")]
     OutOfOrder {
         /// The record's revision.
         found: Revision,
@@ -23,11 +23,11 @@ pub enum RecordImportError {
         last: Revision,
     },
     /// The value is not a valid `KeyValue` for its revision.
-    #[error("record {at} is malformed: {reason}")]
+    #[error("etcd database record at revision {at} is malformed: {reason}")]
     Malformed {
         /// The record's revision.
         at: Revision,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         reason: &'static str,
     },
     /// A segment written earlier in the import is corrupt.
@@ -65,9 +65,9 @@ impl Store {
             _ if pair.key.is_empty() => return Err(malformed("key is empty")),
             true => KvRecord::tombstone(&pair.key, at, &mut self.record_arena),
             false if pair.mod_revision != at.main => {
-                return Err(malformed("mod_revision does not match"));
+                return Err(malformed("mod_revision does not match the record's revision"));
             }
-            false if pair.version <= 0 => return Err(malformed("version is not positive")),
+            false if pair.version <= 0 => return Err(malformed("key version is not positive")),
             false => record_from_key_value(&pair, at, &mut self.record_arena),
         };
         if at.main > self.view.current {

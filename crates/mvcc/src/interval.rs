@@ -21,14 +21,14 @@ pub enum IntervalEnd {
 /// A key or a half-open range of keys, in byte order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Interval {
-    /// First key.
+    /// The first key of the interval.
     pub start: Bytes,
-    /// Upper bound.
+    /// The interval's upper bound.
     pub end: IntervalEnd,
 }
 
 impl Interval {
-    /// One key.
+    /// An interval that contains only `key`.
     pub fn single(key: Bytes) -> Self {
         Interval {
             start: key,

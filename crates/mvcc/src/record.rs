@@ -51,7 +51,7 @@ pub struct KvRecord {
 struct DecodedFields {
     create_revision: i64,
     mod_revision: i64,
-    /// 0 marks a tombstone.
+    /// The key's version; 0 marks a tombstone.
     version: i64,
     /// Position of the value in the encoded record.
     value: Range<usize>,
@@ -226,7 +226,7 @@ impl KvRecord {
         fields.expect("record was validated when it was created")
     }
 
-    /// The key.
+    /// The key that was changed.
     pub fn key(&self) -> &[u8] {
         &self.encoded[self.key_byte_range()]
     }
@@ -346,7 +346,7 @@ impl fmt::Debug for KvRecord {
 pub(crate) struct RecordSummary<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) is_tombstone: bool,
-    /// [`KvRecord::storage_encoding`].
+    /// The record as etcd stores it; see [`KvRecord::storage_encoding`].
     pub(crate) stored: &'a [u8],
 }
 

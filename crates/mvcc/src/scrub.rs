@@ -18,14 +18,14 @@ pub struct StoreScrubber {
 /// The result of one scrub step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubProgress {
-    /// Bytes that were checked.
+    /// Segment bytes verified in this step.
     pub bytes: usize,
     /// Whether this step completed a pass over all segments.
     pub pass_complete: bool,
 }
 
 impl StoreScrubber {
-    /// Verifies about `budget_bytes` more.
+    /// Verifies the checksums of about `budget_bytes` more segment data.
     ///
     /// # Errors
     ///

@@ -31,7 +31,7 @@ enum SegmentSource {
         next: Revision,
         builder: Option<Box<SegmentBuilder>>,
     },
-    /// Several existing segments.
+    /// Merges the live records of several existing segments.
     Merge(Box<LiveRecordMerge>),
     /// An existing segment under a new ID.
     File {

@@ -25,7 +25,7 @@ pub enum StoreJob {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LiveDataSize {
     pub(crate) changes: u64,
-    /// Stored bytes.
+    /// Stored size of the live changes.
     pub(crate) bytes: u64,
 }
 
@@ -44,7 +44,7 @@ impl LiveDataSize {
 #[derive(Debug)]
 pub(crate) struct RunningMerge {
     pub(crate) id: SegmentId,
-    /// The segments that it replaces, in order.
+    /// The segments that the merge replaces, in order.
     pub(crate) sources: Vec<SegmentId>,
 }
 
@@ -61,9 +61,9 @@ pub(crate) struct SegmentTracker {
     pub(crate) seal_bytes: Option<u64>,
     /// Encoded bytes in the active run.
     pub(crate) active_bytes: u64,
-    /// For the active run.
+    /// The live data size of the active run.
     pub(crate) active_live: LiveDataSize,
-    /// For each sealed run.
+    /// The live data size of each sealed run.
     pub(crate) live: BTreeMap<SegmentId, LiveDataSize>,
     /// Each segment's contribution to the last compaction hash. Dropped when one of its records dies.
     cached_hashes: BTreeMap<SegmentId, SegmentHash>,

@@ -42,7 +42,7 @@ pub const MERGE_BYTES_MAX: u64 = 8 * HISTORY_SEGMENT_BYTES;
 pub struct SegmentCounts {
     /// Segment files that hold the history.
     pub segments: usize,
-    /// Stored bytes of the records in them.
+    /// Stored bytes of all records in the segments.
     pub stored_bytes: u64,
     /// Stored bytes of the live records.
     pub live_bytes: u64,

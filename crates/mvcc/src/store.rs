@@ -78,7 +78,7 @@ impl Store {
         self.counts = before;
     }
 
-    /// The result may be a tombstone.
+    /// Returns the key's newest change, which may be a tombstone.
     pub(crate) fn newest_change(&self, key: &[u8]) -> Option<ChangeMeta> {
         self.view.index.history(key).map(KeyHistory::newest)
     }

@@ -35,18 +35,18 @@ pub struct View {
 pub struct DbRecord<'a> {
     /// The revision of the change.
     pub mod_revision: Revision,
-    /// Whether it is a delete.
+    /// Whether the record is a delete.
     pub is_tombstone: bool,
-    /// [`KvRecord::storage_encoding`].
+    /// The `KeyValue` as etcd stores it; see [`KvRecord::storage_encoding`].
     pub pair: &'a [u8],
 }
 
 /// The size of a [`DbRecord`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DbRecordLength {
-    /// Whether it is a delete.
+    /// Whether the record is a delete.
     pub is_tombstone: bool,
-    /// Length of its pair, in bytes.
+    /// Length of the encoded `KeyValue`, in bytes.
     pub pair_bytes: usize,
 }
 
@@ -62,7 +62,7 @@ pub struct HistoryPageLimits {
 /// The events of consecutive revisions.
 #[derive(Clone, Debug)]
 pub struct HistoryPage {
-    /// Whole revisions, ascending.
+    /// One event batch per complete revision, in ascending order.
     pub batches: Vec<EventBatch>,
     /// The first revision not covered by this page. Above the current revision at the end of the history.
     pub next_revision: i64,

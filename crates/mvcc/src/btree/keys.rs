@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 /// A strictly ascending list of keys.
 pub(crate) trait KeyList: Clone + Debug + Default {
-    /// The lookup type.
+    /// The key type that lookups take.
     type Key: Ord + ?Sized;
     /// A key borrowed from the list.
     type Ref<'a>: Copy + Debug

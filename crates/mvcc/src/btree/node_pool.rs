@@ -97,7 +97,7 @@ impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
                 self.0.get_or_insert_default().track_replaced(replaced);
             }
         }
-        Arc::get_mut(node).expect("a copy is not shared yet")
+        Arc::get_mut(node).expect("a newly copied node is not shared yet")
     }
 
     fn copy_node(&mut self, node: &BTreeNode<Ks, V>, additional: usize) -> Arc<BTreeNode<Ks, V>> {

@@ -47,7 +47,7 @@ impl<'a> KeyRef<'a> {
         [self.prefix, self.suffix]
     }
 
-    /// Length in bytes.
+    /// The key's length in bytes.
     #[expect(clippy::len_without_is_empty, reason = "no key in the store is empty")]
     pub fn len(&self) -> usize {
         self.prefix.len() + self.suffix.len()

@@ -52,7 +52,7 @@ pub(crate) enum KeyHistory {
         lease: LeaseId,
         /// `main` minus the create revision; 0 for a tombstone.
         revisions_since_create: u32,
-        /// 0 marks a tombstone.
+        /// The key's version; 0 marks a tombstone.
         version: u32,
         stored_bytes: u32,
         sub: u16,
@@ -85,7 +85,7 @@ impl Weighted for HistoryChunk {
 pub(crate) struct InlineDeltas {
     /// Each revision minus the previous one.
     revision_deltas: [u32; INLINE_DELTAS_MAX],
-    /// 0 marks an unused slot.
+    /// The stored size of each change; 0 marks an unused slot.
     stored_bytes: [u16; INLINE_DELTAS_MAX],
 }
 
@@ -461,7 +461,7 @@ impl KeyHistory {
         let revision = |change: &ChangeMeta| change.mod_revision();
         assert!(
             changes.is_sorted_by(|a, b| revision(a) < revision(b)),
-            "changes ascend"
+            "a key's changes must be in revision order"
         );
         match self {
             KeyHistory::Inline { .. } => {}
@@ -487,7 +487,7 @@ impl KeyHistory {
                     "the tree of older chunks must not be empty"
                 );
                 for (tree_key, chunk) in chunks.iter_ascending(Bound::Unbounded) {
-                    assert!(chunk.slots.len() > 0, "no chunk is empty");
+                    assert!(chunk.slots.len() > 0, "history chunks must not be empty");
                     let oldest = chunk.buffer.oldest(chunk.slots);
                     let is_key_valid = *tree_key <= revision(&oldest);
                     assert!(

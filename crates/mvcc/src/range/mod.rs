@@ -144,7 +144,7 @@ fn evaluate_range(
 }
 
 struct FetchedPairs {
-    /// Empty if the byte limit was exceeded.
+    /// The fetched records; empty if the byte limit was exceeded.
     records: SmallList<KvRecord>,
     /// Number of pairs fetched before applying the limit.
     fetched: usize,
@@ -203,7 +203,7 @@ struct RangePlan<'a> {
     target: SortTarget,
     descending: bool,
     filtered: bool,
-    /// `usize::MAX` for no limit.
+    /// Maximum number of pairs to return; `usize::MAX` for no limit.
     limit: usize,
     /// Maximum number of pairs to fetch; `usize::MAX` for all.
     fetch_max: usize,

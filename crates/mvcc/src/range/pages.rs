@@ -33,7 +33,7 @@ pub enum RangeStreamError {
     Read(#[from] StoreReadError),
 }
 
-/// One message of the stream.
+/// One response of a RangeStream call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangePage {
     /// The chunk. `more` and `count` are set in the last one only.
@@ -49,7 +49,7 @@ pub struct RangePageIter {
     revision: i64,
     interval: Interval,
     unread_interval: Option<Interval>,
-    /// `usize::MAX` for no limit.
+    /// Number of pairs the request's limit still allows; `usize::MAX` for no limit.
     remaining_limit: usize,
     chunk_keys: usize,
     chunk_bytes_target: usize,

@@ -52,7 +52,7 @@ impl RecordLog {
         let revision = record.mod_revision();
         assert!(
             self.last_revision().is_none_or(|last| last < revision),
-            "revisions ascend"
+            "records must be appended in revision order"
         );
         self.active.insert(
             &revision,
@@ -139,7 +139,7 @@ impl RecordLog {
         active.or_else(|| self.sealed.last().map(|sealed| sealed.last))
     }
 
-    /// Returns `None` for the active run.
+    /// The segment that holds revision `at`, or `None` if it is in the active run.
     pub(crate) fn segment_containing(&self, at: Revision) -> Option<SegmentId> {
         self.sealed
             .get(self.run_index_for(at))
@@ -201,7 +201,7 @@ impl RecordLog {
         sealed.chain(active)
     }
 
-    /// Returns `sealed.len()` for the active run.
+    /// The index of the run that holds `at`; `sealed.len()` means the active run.
     fn run_index_for(&self, at: Revision) -> usize {
         self.sealed.partition_point(|sealed| sealed.last < at)
     }

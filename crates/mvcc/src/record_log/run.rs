@@ -41,9 +41,9 @@ pub(crate) struct SealedRun {
 /// The records of one run, wherever they are stored. A clone costs a few reference counts.
 #[derive(Clone, Debug)]
 pub(crate) enum RunRecords {
-    /// In memory, until the segment file is written.
+    /// The records stay in memory until the segment file is written.
     Memory(InMemoryRecords),
-    /// In a segment file.
+    /// The records are in a segment file.
     File(Arc<Segment>),
 }
 
@@ -66,7 +66,7 @@ impl SealedRun {
         }
     }
 
-    /// `at` must come from the index.
+    /// Reads the record at `at`, which must be a revision from the key index.
     pub(super) fn read(&self, at: Revision) -> Result<KvRecord, SegmentDamage> {
         match &self.records {
             RunRecords::Memory(records) => Ok(read(records, at)),
@@ -110,7 +110,7 @@ impl SealedRun {
     }
 }
 
-/// `at` must come from the index.
+/// Reads the record at `at`, which must be a revision from the key index.
 pub(super) fn read(records: &InMemoryRecords, at: Revision) -> KvRecord {
     let logged = records.get(&at);
     let logged = logged.expect("every indexed change has a record");
@@ -166,7 +166,7 @@ pub(crate) fn to_segment_entry(logged: &RecordLogEntry) -> SegmentEntry<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChecksumMode {
     Verify,
-    /// For callers that detect corruption in a later pass.
+    /// Skips checksum verification, for callers that detect corruption in a later pass.
     Skip,
 }
 

@@ -11,7 +11,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 
 use crate::{KeyEvent, KvRecord};
 
-/// Field numbers.
+/// Protobuf field numbers.
 mod field {
     /// `WatchResponse.events`
     pub(super) const EVENTS: u32 = 11;

@@ -20,9 +20,9 @@ pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Settings of the watch hub.
 #[derive(Clone, Debug)]
 pub struct WatchHubConfig {
-    /// The cluster, for the headers.
+    /// The cluster ID for response headers.
     pub cluster: ClusterId,
-    /// This member, for the headers.
+    /// This member's ID for response headers.
     pub member: MemberId,
     /// Size at which responses to watchers with `fragment` are split: the maximum request size plus
     /// [`super::FRAGMENT_OVERHEAD_BYTES`].
@@ -52,14 +52,14 @@ pub enum WatchHubInput {
     },
     /// The stream was closed. The caller discards any messages still queued for it.
     StreamClosed {
-        /// The stream.
+        /// The affected watch stream.
         stream: StreamId,
     },
-    /// A request to watch.
+    /// A client asked to create a watcher.
     Create {
-        /// The stream.
+        /// The stream that the request arrived on.
         stream: StreamId,
-        /// The request.
+        /// The client's create request.
         request: WatchCreateRequest,
         /// The store at the time of the request. A watch without a start revision begins after it.
         view: View,
@@ -68,7 +68,7 @@ pub enum WatchHubInput {
     },
     /// A request to end a watch.
     Cancel {
-        /// The stream.
+        /// The stream that the request arrived on.
         stream: StreamId,
         /// The watcher's ID. Unknown IDs are ignored.
         watch_id: i64,
@@ -76,12 +76,12 @@ pub enum WatchHubInput {
     /// A progress request. Ignored unless all watchers of the stream are synced and none starts in the
     /// future.
     Progress {
-        /// The stream.
+        /// The affected watch stream.
         stream: StreamId,
     },
     /// Messages were sent, which frees part of the stream's window.
     WindowFreed {
-        /// The stream.
+        /// The affected watch stream.
         stream: StreamId,
         /// The amount sent since the last report.
         sent: MessagesAndBytes,
@@ -91,22 +91,22 @@ pub enum WatchHubInput {
     Events {
         /// The changes, revisions ascending.
         batches: Vec<EventBatch>,
-        /// The store after them, or later.
+        /// A view of the store that includes at least these changes.
         view: View,
     },
     /// The store was compacted, or advanced without reporting its events.
     Compacted {
-        /// The store after it.
+        /// A view of the store after the compaction.
         view: View,
     },
     /// The term changed, or the member gained or lost its leader.
     Leadership {
-        /// The term, for the headers.
+        /// The Raft term for response headers.
         term: Term,
         /// Whether there is a leader.
         has_leader: bool,
     },
-    /// Time passed.
+    /// Advances the hub's clock so that due timers fire.
     Tick,
 }
 
@@ -117,7 +117,7 @@ pub enum WatchHubOutput {
     Message(EncodedWatchResponse),
     /// The hub has dropped the stream. The call must end with `etcdserver: no leader`.
     NoLeader {
-        /// The stream.
+        /// The affected watch stream.
         stream: StreamId,
     },
     /// A segment is corrupt. The hub has stopped, and the process must stop too.
@@ -127,7 +127,7 @@ pub enum WatchHubOutput {
 /// An encoded `WatchResponse`: `head`, then `body`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedWatchResponse {
-    /// The destination.
+    /// The stream to send the response on.
     pub stream: StreamId,
     /// The kind of response, for metrics.
     pub kind: WatchResponseKind,
@@ -135,7 +135,7 @@ pub struct EncodedWatchResponse {
     pub head: Bytes,
     /// Large events, shared with other watchers' responses. Empty if they are in `head`.
     pub body: Bytes,
-    /// How many events it carries.
+    /// Number of events in the response.
     pub events: usize,
 }
 
@@ -151,7 +151,7 @@ impl EncodedWatchResponse {
 pub enum WatchResponseKind {
     /// The response to a create or cancel request.
     Control,
-    /// Events.
+    /// A response that carries events.
     Events,
     /// Cancels a watcher whose next revision was compacted.
     Compacted,
@@ -162,11 +162,11 @@ pub enum WatchResponseKind {
 /// Watch statistics for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchHubStats {
-    /// Open streams.
+    /// Number of open watch streams.
     pub streams: usize,
-    /// Watchers.
+    /// Number of watchers on all streams.
     pub watchers: usize,
-    /// Watchers that are behind.
+    /// Number of watchers that are still catching up.
     pub slow_watchers: usize,
     /// Events in messages that have not been taken from the hub yet.
     pub pending_events: usize,

@@ -13,7 +13,7 @@ use super::slab::{Slab, SlabKey};
 /// The end of a range. The derived order matches key order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum UpperBound {
-    /// Exclusive.
+    /// The range ends just before this key.
     Before(Bytes),
     Unbounded,
 }
@@ -35,7 +35,7 @@ struct TreapNode<T> {
     end: UpperBound,
     /// The largest `end` in the subtree of this node.
     end_max: UpperBound,
-    /// At least that of both children.
+    /// The treap priority, which is at least that of both children.
     priority: u64,
     left: NodeLink<T>,
     right: NodeLink<T>,
@@ -228,7 +228,7 @@ impl<T: Copy> IntervalTree<T> {
             .fold(&node.end, Ord::max)
     }
 
-    /// Returns the number of ranges.
+    /// Panics if the tree is inconsistent. Returns the number of ranges.
     pub(super) fn check_invariants(&self) -> usize {
         let mut seen = Vec::new();
         self.check_subtree(self.root, u64::MAX, &mut seen);

@@ -130,7 +130,7 @@ impl WatchHub {
                 Some(at) => {
                     assert!(
                         self.timers.contains(&(at, slot)),
-                        "the timer of a stream is set"
+                        "stream's progress timer is missing from the timer set"
                     );
                     timers += 1;
                 }
@@ -140,6 +140,6 @@ impl WatchHub {
                 ),
             }
         }
-        assert_eq!(timers, self.timers.len(), "a timer has a stream");
+        assert_eq!(timers, self.timers.len(), "every progress timer must belong to a stream");
     }
 }

@@ -22,9 +22,9 @@ impl fmt::Display for StreamId {
 /// A number of messages and bytes: a stream's window, or the used or freed part of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessagesAndBytes {
-    /// Messages.
+    /// Number of watch responses.
     pub messages: usize,
-    /// Bytes, excluding framing.
+    /// Total size of the responses, excluding framing.
     pub bytes: usize,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum WatcherCursor {
 #[derive(Debug)]
 pub(super) struct WatcherState {
     pub(super) stream: SlabKey<HubStream>,
-    /// Unique within the stream.
+    /// The watch ID, unique within the stream.
     pub(super) id: i64,
     pub(super) target: SlabKey<WatchTarget>,
     pub(super) selection: EventFilter,
@@ -70,16 +70,16 @@ impl WatcherState {
 pub(super) struct HubStream {
     pub(super) id: StreamId,
     pub(super) requires_leader: bool,
-    /// By watch ID.
+    /// The stream's watchers by watch ID.
     pub(super) watchers: BTreeMap<i64, SlabKey<WatcherState>>,
     /// Where the search for an unused watch ID starts.
     pub(super) next_watch_id: i64,
-    /// Ordered by cursor.
+    /// The watchers that are behind, ordered by their next revision.
     pub(super) lagging: BTreeSet<(i64, SlabKey<WatcherState>)>,
     /// Time of the next progress notification. Mirrored in the hub's timers.
     pub(super) progress_at: Option<Moment>,
     window: MessagesAndBytes,
-    /// Queued, but not yet reported as sent.
+    /// Responses that are queued but not yet reported as sent.
     unsent: MessagesAndBytes,
     window_open: bool,
 }

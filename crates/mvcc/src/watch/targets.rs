@@ -91,11 +91,11 @@ pub(super) struct WatchTarget {
     pub(super) interval: Interval,
     /// Lagging watchers are listed in their stream instead, so a stalled stream adds no cost per event.
     pub(super) synced: BTreeSet<SlabKey<WatcherState>>,
-    /// Includes lagging watchers. Never zero.
+    /// Number of watchers, including lagging ones. Never zero.
     pub(super) watcher_count: usize,
 }
 
-/// All targets.
+/// All watched keys and ranges.
 ///
 /// A target exists and is indexed exactly as long as it has a watcher.
 #[derive(Debug)]

@@ -22,7 +22,7 @@ use crate::Interval;
 struct ClientSideWatcher {
     request: WatchCreateRequest,
     interval: Interval,
-    /// The next revision it may be sent.
+    /// The next revision that the watcher may receive.
     next: i64,
     /// The events of that revision sent so far, while the last message was a fragment.
     fragments: usize,
