@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile};
 
-/// File name in the state directory.
+/// Name of the disk reserve file in the state directory.
 pub const RESERVE_NAME: &str = "reserve";
 
 /// The reserve file in one directory.

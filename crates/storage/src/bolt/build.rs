@@ -36,7 +36,7 @@ const _: () = assert!((VALUE_BYTES_MAX as u64) < ELEMENT_START_MAX);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BytesOrLength<'a> {
     length: usize,
-    /// Empty while sizing.
+    /// The content; empty in the first pass, which only computes sizes.
     bytes: &'a [u8],
 }
 
@@ -98,14 +98,14 @@ impl PageBuilder {
         HEADER_BYTES as u64 + self.body_bytes
     }
 
-    /// Includes overflow pages.
+    /// Number of pages needed, including overflow pages.
     pub(super) fn page_count(&self) -> u64 {
         self.unpadded_len().div_ceil(PAGE_BYTES as u64)
     }
 
     fn first_key(&self) -> BytesOrLength<'_> {
         let length = self.elements.first().map_or(0, |first| first.key_length);
-        // While sizing there are no bytes.
+        // The sizing pass stores lengths only, so `data` may be empty.
         let bytes = self.data.get(..length).unwrap_or_default();
         BytesOrLength { length, bytes }
     }
@@ -238,7 +238,7 @@ impl TreeLevel {
 /// An append-only tree under construction.
 #[derive(Debug, Default)]
 struct TreeBuilder {
-    /// From the leaves upwards.
+    /// The tree's levels, from the leaves upwards.
     levels: Vec<TreeLevel>,
 }
 
@@ -336,7 +336,7 @@ impl<O: PageSink> BoltFileBuilder<O> {
         }
     }
 
-    /// Also ends the previous bucket.
+    /// Ends the previous bucket and starts a new one.
     pub(super) fn begin_bucket(&mut self, name: &[u8]) -> Result<(), BoltWriteError> {
         check_key_length(name.len())?;
         if let Some((before, _)) = &self.bucket

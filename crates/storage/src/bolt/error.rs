@@ -8,9 +8,9 @@ use super::{KEY_BYTES_MAX, PageId, VALUE_BYTES_MAX};
 #[derive(Debug, thiserror::Error)]
 pub enum BoltReadError {
     /// An I/O error.
-    #[error("reading {length} bytes at offset {offset} failed")]
+    #[error("reading {length} bytes at offset {offset} of the database file failed")]
     Disk {
-        /// File offset.
+        /// The file offset of the failed read.
         offset: u64,
         /// Number of bytes requested.
         length: usize,
@@ -18,15 +18,15 @@ pub enum BoltReadError {
         source: io::Error,
     },
     /// Both meta pages are invalid: this is not a bbolt file, or its start is corrupt.
-    #[error("no valid meta page (page 0: {first}; page 1: {second})")]
+    #[error("database file has no valid meta page (page 0: {first}; page 1: {second})")]
     NoMeta {
-        /// What is wrong with the first.
+        /// What is wrong with meta page 0.
         first: MetaDamage,
-        /// What is wrong with the second.
+        /// What is wrong with meta page 1.
         second: MetaDamage,
     },
     /// The file ends before its last page.
-    #[error("file is truncated: {file_bytes} bytes, expected {needed_bytes}")]
+    #[error("database file is truncated: {file_bytes} bytes, expected {needed_bytes}")]
     Truncated {
         /// Length of the file.
         file_bytes: u64,
@@ -34,13 +34,13 @@ pub enum BoltReadError {
         needed_bytes: u64,
     },
     /// A page is corrupt.
-    #[error("page {page} at offset {offset}: {damage}")]
+    #[error("corrupt database page {page} at offset {offset}: {damage}")]
     Damaged {
         /// The page; for an inline bucket, the page that contains it.
         page: PageId,
         /// The page's file offset.
         offset: u64,
-        /// What is wrong there.
+        /// What is wrong with the page.
         damage: PageDamage,
     },
 }
@@ -52,13 +52,13 @@ pub enum MetaDamage {
     #[error("missing")]
     Missing,
     /// The magic number is not bbolt's.
-    #[error("wrong magic number {0:#010x}")]
+    #[error("wrong bbolt magic number {0:#010x}")]
     Magic(u32),
     /// The format version is not supported.
-    #[error("unknown version {0}")]
+    #[error("unknown bbolt format version {0}")]
     Version(u32),
     /// The checksum does not match.
-    #[error("wrong checksum")]
+    #[error("meta page checksum mismatch")]
     Checksum,
     /// The page size is not a supported power of two, or does not match the meta page's offset.
     #[error("invalid page size {0}")]
@@ -69,7 +69,7 @@ pub enum MetaDamage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PageDamage {
     /// A child pointer is out of range.
-    #[error("points to page {0}, which is outside of the file")]
+    #[error("child pointer refers to page {0}, which is outside of the file")]
     Pointer(PageId),
     /// The header has the wrong page ID.
     #[error("header has wrong page ID {0}")]
@@ -90,16 +90,16 @@ pub enum PageDamage {
     #[error("key of element {0} is out of order")]
     Key(usize),
     /// A nested bucket, which etcd never creates, or a plain pair in the root tree.
-    #[error("element {0} is of the wrong kind")]
+    #[error("element {0} is an unexpected nested bucket or a key outside any bucket")]
     ElementKind(usize),
     /// A bucket has no header, or an oversized inline page.
     #[error("element {0} is not a valid bucket")]
     Bucket(usize),
     /// A page is its own ancestor, or part of one.
-    #[error("points to page {0}, which forms a cycle")]
+    #[error("child pointer refers to page {0}, which forms a cycle")]
     Cycle(PageId),
     /// The tree is deeper than any valid one.
-    #[error("too many levels of pages")]
+    #[error("tree has too many levels of pages")]
     Depth,
 }
 
@@ -107,7 +107,7 @@ pub enum PageDamage {
 #[derive(Debug, thiserror::Error)]
 pub enum BoltWriteError {
     /// An I/O error.
-    #[error("writing to the output failed")]
+    #[error("writing the database file failed")]
     Output(#[source] io::Error),
     /// A key or bucket name is empty or too long.
     #[error("key length is {0} bytes, must be 1 to {KEY_BYTES_MAX}")]

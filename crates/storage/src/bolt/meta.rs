@@ -65,7 +65,7 @@ impl MetaPage {
         })
     }
 
-    /// Pads to a full page.
+    /// Encodes the meta page, padded to the full page size.
     pub(super) fn encode(&self, id: PageId) -> Vec<u8> {
         let mut page = Vec::with_capacity(self.page_bytes as usize);
         let header = PageHeader {

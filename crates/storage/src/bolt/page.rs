@@ -28,9 +28,9 @@ pub(super) const BUCKET_FLAG: u32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PageKind {
-    /// Keys and child page IDs.
+    /// A page of keys and child page IDs.
     Branch,
-    /// Keys and values.
+    /// A page of keys and values.
     Leaf,
 }
 
@@ -82,12 +82,12 @@ impl PageHeader {
 pub(super) struct ValidatedPage {
     kind: PageKind,
     count: usize,
-    /// The whole run, header included.
+    /// The page with its header and overflow pages.
     bytes: Vec<u8>,
 }
 
 struct ElementOffsets {
-    /// 0 for branch elements.
+    /// The flags of a leaf element; 0 for branch elements.
     flags: u32,
     key: usize,
     value: usize,
@@ -141,7 +141,7 @@ impl ValidatedPage {
         self.count
     }
 
-    /// Includes overflow pages.
+    /// The page's size in bytes, including overflow pages.
     pub(super) fn byte_len(&self) -> u64 {
         self.bytes.len() as u64
     }

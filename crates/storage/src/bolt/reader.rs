@@ -14,7 +14,7 @@ use super::page::{
 
 /// Random-access bytes: a file or a slice.
 pub trait ReadAt {
-    /// Length in bytes.
+    /// The source's total length in bytes.
     ///
     /// # Errors
     ///
@@ -79,7 +79,7 @@ enum BucketRoot {
 }
 
 impl Bucket {
-    /// Its name, never empty.
+    /// The bucket's name, never empty.
     #[must_use]
     pub fn name(&self) -> &[u8] {
         &self.name

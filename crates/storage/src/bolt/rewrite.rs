@@ -21,10 +21,10 @@ type BucketChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 /// Reasons a rewrite fails.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
-    /// The original cannot be read.
+    /// The source file cannot be read.
     #[error(transparent)]
     Read(#[from] BoltReadError),
-    /// The copy cannot be written.
+    /// The patched copy cannot be written.
     #[error(transparent)]
     Write(#[from] BoltWriteError),
 }

@@ -92,7 +92,7 @@ pub enum SchemaError {
     )]
     Revision,
     /// Not a number of eight bytes.
-    #[error("invalid integer: {0} bytes instead of 8")]
+    #[error("invalid integer in the database file: {0} bytes instead of 8")]
     Number(usize),
     /// Not a hexadecimal member ID.
     #[error("invalid hexadecimal member ID")]

@@ -23,27 +23,27 @@ pub enum CheckpointFileError {
     },
     /// The manifest is corrupt.
     #[error(
-        "{}: damaged at offset {offset}: {damage}; \
+        "{}: manifest is damaged at offset {offset}: {damage}; \
          restore this member from its peers or a backup (the file was not modified)", file.display()
     )]
     Manifest {
-        /// The manifest.
+        /// The manifest's path.
         file: PathBuf,
-        /// File offset.
+        /// The file offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of corruption.
         damage: ManifestDamage,
     },
     /// A segment is corrupt.
     #[error(
-        "{}: damaged at offset {}: {}; \
+        "{}: segment is damaged at offset {}: {}; \
          restore this member from its peers or a backup (the file was not modified)",
         file.display(), damage.offset, damage.fault
     )]
     Segment {
         /// The segment's file.
         file: PathBuf,
-        /// What is wrong.
+        /// The location and kind of the corruption.
         damage: segment::SegmentDamage,
     },
     /// A segment is valid but does not match its manifest entry.
@@ -77,16 +77,16 @@ impl CheckpointFileError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestDamage {
     /// The file is truncated or has trailing bytes.
-    #[error("file size of {length} bytes does not match its header")]
+    #[error("manifest size of {length} bytes does not match its header")]
     Length {
         /// Length of the file, in bytes.
         length: u64,
     },
     /// The magic number is wrong.
-    #[error("not a manifest")]
+    #[error("not a manifest (wrong magic number)")]
     Magic,
     /// The format is newer than this release supports.
-    #[error("format version {found} is newer than the supported version {known}")]
+    #[error("manifest format version {found} is newer than the supported version {known}")]
     Newer {
         /// Version in the file.
         found: u32,
@@ -94,14 +94,14 @@ pub enum ManifestDamage {
         known: u32,
     },
     /// A part does not match its checksum.
-    #[error("checksum is {actual:#010x}, expected {expected:#010x}")]
+    #[error("manifest checksum is {actual:#010x}, expected {expected:#010x}")]
     Checksum {
-        /// Checksum in the file.
+        /// The checksum stored in the file.
         expected: u32,
-        /// Checksum of the bytes.
+        /// The checksum computed from the data.
         actual: u32,
     },
     /// The listed segments overlap or are out of order.
-    #[error("the listed segments are out of order")]
+    #[error("the segments listed in the manifest are out of order")]
     Order,
 }

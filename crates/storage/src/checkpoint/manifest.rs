@@ -7,11 +7,11 @@ use super::ManifestDamage;
 use crate::segment::{ChangeRevision, Segment, SegmentId};
 
 const MAGIC: [u8; 8] = *b"KVORUMmf";
-/// The version written, and the newest supported.
+/// The manifest format version that is written, and the newest that can be read.
 const VERSION: u32 = 1;
 /// Magic, version, number of segments, index, term, next segment, length of the body.
 const HEAD_BYTES: usize = 48;
-/// ID, length, checksum, first revision, last revision.
+/// Size of a segment entry: ID, length, checksum, first revision, last revision.
 const SEGMENT_ENTRY_BYTES: usize = 44;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -20,7 +20,7 @@ const CHECKSUM_BYTES: usize = 4;
 pub struct Manifest {
     /// The last applied log entry.
     pub index: LogIndex,
-    /// The term of that entry.
+    /// The term of the last applied log entry.
     pub term: Term,
     /// The next unused segment ID.
     pub next_segment: SegmentId,
@@ -35,13 +35,13 @@ pub struct Manifest {
 pub struct ListedSegment {
     /// Segment ID.
     pub id: SegmentId,
-    /// Length of its file.
+    /// Length of the segment file.
     pub file_bytes: u64,
-    /// Checksum of its tables.
+    /// Checksum of the segment's tables.
     pub checksum: u32,
-    /// The first revision.
+    /// The segment's first revision.
     pub first: ChangeRevision,
-    /// The last revision.
+    /// The segment's last revision.
     pub last: ChangeRevision,
 }
 

@@ -8,9 +8,9 @@ use super::SegmentId;
 pub struct SegmentDamage {
     /// The damaged segment.
     pub segment: SegmentId,
-    /// File offset.
+    /// The file offset of the corruption.
     pub offset: u64,
-    /// What is wrong there.
+    /// The kind of corruption.
     pub fault: SegmentDamageKind,
 }
 
@@ -18,7 +18,7 @@ pub struct SegmentDamage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SegmentDamageKind {
     /// The file is shorter than header plus trailer.
-    #[error("file is truncated at {length} bytes")]
+    #[error("segment file is truncated at {length} bytes")]
     Truncated {
         /// Length of the file, in bytes.
         length: u64,
@@ -37,19 +37,19 @@ pub enum SegmentDamageKind {
     /// The ID in the header does not match the file name.
     #[error("header has wrong segment ID {found}")]
     Id {
-        /// Segment in the file.
+        /// The segment ID in the header.
         found: SegmentId,
     },
     /// Header, tables or trailer do not match their checksum.
-    #[error("checksum of the tables is {actual:#010x}, expected {expected:#010x}")]
+    #[error("checksum of the segment's tables is {actual:#010x}, expected {expected:#010x}")]
     TableChecksum {
-        /// Checksum in the file.
+        /// The checksum stored in the file.
         expected: u32,
-        /// Checksum of the bytes.
+        /// The checksum computed from the data.
         actual: u32,
     },
     /// The trailer's offsets do not match the file.
-    #[error("invalid table offsets in trailer")]
+    #[error("invalid table offsets in the segment trailer")]
     Layout,
     /// The revision table is not in order.
     #[error("revision table is out of order")]
@@ -58,23 +58,23 @@ pub enum SegmentDamageKind {
     #[error("malformed key table")]
     KeyTable,
     /// A change does not match its checksum.
-    #[error("checksum of the change at {main}.{sub} is {actual:#010x}, expected {expected:#010x}")]
+    #[error("checksum of the change at revision {main}.{sub} is {actual:#010x}, expected {expected:#010x}")]
     Checksum {
         /// Store revision of the change.
         main: i64,
-        /// Sub revision.
+        /// Sub revision of the change.
         sub: i64,
-        /// Checksum in the file.
+        /// The checksum stored in the file.
         expected: u32,
-        /// Checksum of the bytes.
+        /// The checksum computed from the data.
         actual: u32,
     },
     /// A change cannot be read although its checksum is right.
-    #[error("malformed change at {main}.{sub}")]
+    #[error("malformed change at revision {main}.{sub}")]
     Frame {
         /// Store revision of the change.
         main: i64,
-        /// Sub revision.
+        /// Sub revision of the change.
         sub: i64,
     },
 }

@@ -9,9 +9,9 @@ use super::{ChangeRevision, SegmentId};
 pub(super) const MAGIC: [u8; 8] = *b"KVORUMsg";
 /// Last bytes of every segment file.
 pub(super) const END_MAGIC: [u8; 8] = *b"gsMUROVK";
-/// The version written, and the newest supported.
+/// The segment format version that is written, and the newest that can be read.
 pub(super) const VERSION: u32 = 1;
-/// Magic, version, four zero bytes, segment ID.
+/// Size of the header: magic, version, four zero bytes, segment ID.
 pub(super) const HEADER_BYTES: usize = 24;
 /// Changes, offset of the revision table, offset of the key table, stored bytes, checksum, magic.
 pub(super) const TRAILER_BYTES: usize = 44;
@@ -32,7 +32,7 @@ pub(super) fn encode_header(id: SegmentId) -> [u8; HEADER_BYTES] {
     header
 }
 
-/// One per block, plus the grand total.
+/// A segment stores one running total per block of rows, plus the grand total.
 pub(super) fn running_total_count(rows: usize) -> usize {
     rows.div_ceil(ROWS_PER_SUM) + 1
 }
@@ -100,7 +100,7 @@ impl RevisionTableWriter {
         Some(i64::from_le_bytes(*bytes))
     }
 
-    /// Revision table and sums.
+    /// Returns the encoded revision table and its running totals.
     fn finish(mut self) -> (Vec<u8>, Vec<u8>) {
         self.sums.put_u64_le(self.frees_bytes);
         (self.rows, self.sums)

@@ -131,7 +131,7 @@ impl SegmentMerger {
         self.finish()
     }
 
-    /// Returns the cost in bytes.
+    /// Returns the bytes to charge against the step's budget.
     fn copy_next_row_if_kept(
         &mut self,
         keep: &mut impl FnMut(ChangeRevision) -> bool,

@@ -109,9 +109,9 @@ impl fmt::Display for SegmentId {
 /// A change to be stored.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentEntry<'a> {
-    /// Must be greater than the previous entry's.
+    /// The change's revision, which must be greater than the previous entry's.
     pub revision: ChangeRevision,
-    /// Must equal the key in `encoded`.
+    /// The changed key, which must equal the key in `encoded`.
     pub key: &'a [u8],
     /// The revision at which the key was last created; 0 for a tombstone.
     pub create_revision: i64,

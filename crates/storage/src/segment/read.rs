@@ -436,7 +436,7 @@ impl Segment {
         self.rows_offset
     }
 
-    /// Checksum and content, unverified.
+    /// Returns a row's checksum and content without verifying them.
     pub(super) fn raw_frame(&self, row: usize) -> Result<&[u8], SegmentDamage> {
         let start = self.frame_offset(row);
         let end = if row + 1 == self.rows {

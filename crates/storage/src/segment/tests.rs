@@ -397,7 +397,7 @@ fn corruption_errors_report_file_and_offset() {
     assert!(
         error
             .to_string()
-            .contains("checksum of the change at 2.0 is")
+            .contains("checksum of the change at revision 2.0 is")
     );
 }
 

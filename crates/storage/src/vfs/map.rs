@@ -22,7 +22,7 @@ pub struct MappedFile {
 }
 
 impl MappedFile {
-    /// The bytes.
+    /// The file's contents.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes

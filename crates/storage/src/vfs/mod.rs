@@ -121,7 +121,7 @@ pub trait Vfs: Clone + Send + 'static {
 ///
 /// As for [`Vfs`]. After a failed write or sync the contents are undefined; do not retry.
 pub trait VfsFile: Send + 'static {
-    /// Length in bytes.
+    /// The file's length in bytes.
     fn length(&self) -> io::Result<u64>;
     /// Reads up to `buffer.len()` bytes; fewer only at the end of the file, 0 beyond it.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;

@@ -231,7 +231,7 @@ fn try_lock(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Elsewhere etcd takes `flock`.
+/// On other platforms etcd locks files with `flock`.
 #[cfg(not(target_os = "linux"))]
 fn try_lock(file: &File) -> io::Result<bool> {
     try_flock(file)
@@ -300,7 +300,7 @@ mod tests {
     use super::*;
     use crate::vfs::{DIRECTORY_MODE, FILE_MODE};
 
-    /// Removed on drop.
+    /// A temporary directory that is removed on drop.
     struct TestDir(PathBuf);
 
     impl TestDir {

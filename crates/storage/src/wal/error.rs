@@ -55,20 +55,20 @@ pub enum WalError {
         directory: PathBuf,
         /// Name of the last file before the gap.
         before: String,
-        /// Name of the first file after it.
+        /// Name of the first file after the gap.
         after: String,
     },
     /// A file is corrupt. Nothing was changed on disk.
     #[error(
-        "{}: damaged at offset {offset}: {damage}; \
+        "{}: write-ahead log is damaged at offset {offset}: {damage}; \
          restore this member from its peers or a backup (the file was not modified)", file.display()
     )]
     Damaged {
         /// The damaged file.
         file: PathBuf,
-        /// File offset.
+        /// The file offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of corruption.
         damage: WalDamage,
     },
 }
@@ -77,7 +77,7 @@ pub enum WalError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalDamage {
     /// The length field is invalid.
-    #[error("invalid frame length field {0:#018x}")]
+    #[error("invalid WAL frame length field {0:#018x}")]
     Length(u64),
     /// The frame extends past the end of the file.
     #[error("unexpected end of file: frame of {frame} bytes, {left} bytes left")]
@@ -88,10 +88,10 @@ pub enum WalDamage {
         left: u64,
     },
     /// The padding after a record is not zero.
-    #[error("frame padding is not zero")]
+    #[error("WAL frame padding is not zero")]
     Padding,
     /// The frame does not contain a valid record.
-    #[error("malformed record")]
+    #[error("malformed WAL record")]
     Record,
     /// The record type is unknown.
     #[error("unexpected block type {0}")]
@@ -105,18 +105,18 @@ pub enum WalDamage {
         found: u32,
     },
     /// The record's data does not decode as its type.
-    #[error("the {0} record cannot be decoded")]
+    #[error("the {0} record in the WAL cannot be decoded")]
     Message(&'static str),
     /// The file does not begin with a checksum and a metadata record.
-    #[error("the file does not begin with a checksum and a metadata record")]
+    #[error("the WAL file does not begin with a checksum and a metadata record")]
     Head,
     /// Nonzero bytes follow the end of the log.
     #[error("unexpected data after the end of the log")]
     AfterEnd,
     /// The damage looks like a torn tail, but records written later follow it.
-    #[error("{cause}, and later records follow at offset {behind}")]
+    #[error("{cause}; not a torn tail, because later records follow at offset {behind}")]
     FollowedByRecords {
-        /// What is wrong.
+        /// The damage that resembled a torn tail.
         cause: Box<WalDamage>,
         /// Offset of the first later record.
         behind: u64,
@@ -129,7 +129,7 @@ pub enum WalDamage {
     IndexGap {
         /// The last index before the gap.
         expected_after: LogIndex,
-        /// The index found after it.
+        /// The first index after the gap.
         found: LogIndex,
     },
     /// The record conflicts with earlier ones in a way that Raft cannot produce.

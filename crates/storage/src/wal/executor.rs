@@ -96,7 +96,7 @@ impl<V: Vfs> WalExecutor<V> {
         bytes: &[u8],
     ) -> Result<(), WalError> {
         let (name, file) = &mut self.current;
-        assert_eq!(*name, segment, "groups go to the current file");
+        assert_eq!(*name, segment, "writes must go to the current WAL file");
         file.write_through(offset, bytes).map_err(|source| {
             WalError::from_io(
                 &self.directory.join(name.to_string()),
@@ -116,7 +116,7 @@ impl<V: Vfs> WalExecutor<V> {
         file.set_length(used).map_err(|source| {
             WalError::from_io(
                 &self.directory.join(name.to_string()),
-                "truncating a full file",
+                "truncating a full WAL file",
                 source,
             )
         })
@@ -134,12 +134,12 @@ impl<V: Vfs> WalExecutor<V> {
         let final_path = self.directory.join(next.to_string());
         let spare_exists = prepared
             && self.vfs.exists(&temp_path).map_err(|source| {
-                WalError::from_io(&temp_path, "looking for the next file", source)
+                WalError::from_io(&temp_path, "looking for the next WAL file", source)
             })?;
         let mut file = if spare_exists {
             self.vfs
                 .open(&temp_path, OpenMode::ReadWrite)
-                .map_err(|source| WalError::from_io(&temp_path, "opening the next file", source))?
+                .map_err(|source| WalError::from_io(&temp_path, "opening the next WAL file", source))?
         } else {
             create_preallocated_file(&self.vfs, &temp_path, self.segment_bytes)?
         };
@@ -149,18 +149,18 @@ impl<V: Vfs> WalExecutor<V> {
             Err(source) => {
                 return Err(WalError::from_io(
                     &temp_path,
-                    "locking the next file",
+                    "locking the next WAL file",
                     source,
                 ));
             }
         }
         file.write_through(0, head).map_err(|source| {
-            WalError::from_io(&temp_path, "writing the next file's header", source)
+            WalError::from_io(&temp_path, "writing the next WAL file's header", source)
         })?;
         self.vfs
             .rename(&temp_path, &final_path)
             .and_then(|()| self.vfs.sync_directory(&self.directory))
-            .map_err(|source| WalError::from_io(&final_path, "renaming the next file", source))?;
+            .map_err(|source| WalError::from_io(&final_path, "renaming the next WAL file", source))?;
         self.current = (next, file);
         self.counts.bytes_written += head.len() as u64;
         self.counts.rotations += 1;
@@ -222,7 +222,7 @@ impl<V: Vfs> BackgroundExecutor<V> {
         length: u64,
     ) -> Result<(), WalError> {
         let path = self.directory.join(segment.to_string());
-        let failed = |source| WalError::from_io(&path, "filling a file with zeros", source);
+        let failed = |source| WalError::from_io(&path, "filling a WAL file with zeros", source);
         let file = match &mut self.filling {
             Some((open, file)) if *open == segment => file,
             filling => {
@@ -248,7 +248,7 @@ impl<V: Vfs> BackgroundExecutor<V> {
         };
         write_zeros(&mut file, 0, zeros)
             .and_then(|()| file.sync())
-            .map_err(|source| WalError::from_io(&path, "preparing the next file", source))
+            .map_err(|source| WalError::from_io(&path, "preparing the next WAL file", source))
     }
 
     fn remove_file(&mut self, segment: WalFileName) -> Result<(), WalError> {
@@ -257,7 +257,7 @@ impl<V: Vfs> BackgroundExecutor<V> {
         self.vfs
             .remove(&path)
             .and_then(|()| self.vfs.sync_directory(&self.directory))
-            .map_err(|source| WalError::from_io(&path, "removing an old file", source))
+            .map_err(|source| WalError::from_io(&path, "removing an old WAL file", source))
     }
 }
 
@@ -288,7 +288,7 @@ pub(super) fn create_preallocated_file<V: Vfs>(
         preallocate_if_possible(&mut file, segment_bytes)?;
         Ok(file)
     };
-    create().map_err(|source| WalError::from_io(path, "preparing the next file", source))
+    create().map_err(|source| WalError::from_io(path, "preparing the next WAL file", source))
 }
 
 /// Stops silently on a full disk, since the unwritten part reads as zeros anyway.

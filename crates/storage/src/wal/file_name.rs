@@ -14,7 +14,7 @@ pub(super) const BROKEN_SUFFIX: &str = ".broken";
 /// Source: etcd v3.7.1, `server/storage/wal/util.go`, `walName`, `parseWALName`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WalFileName {
-    /// Consecutive, starting at 0.
+    /// The file's sequence number. Files are numbered consecutively from 0.
     pub sequence: u64,
     /// The log's next index when the file was created; 0 for the first file.
     pub first_index: LogIndex,
@@ -52,14 +52,14 @@ impl fmt::Display for WalFileName {
 /// still being prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WalTempName {
-    /// `0.tmp`
+    /// The temporary file `0.tmp`.
     Zero,
-    /// `1.tmp`
+    /// The temporary file `1.tmp`.
     One,
 }
 
 impl WalTempName {
-    /// Both names.
+    /// Both temporary file names.
     pub const ALL: [Self; 2] = [Self::Zero, Self::One];
 
     /// The file name.
@@ -71,7 +71,7 @@ impl WalTempName {
         }
     }
 
-    /// The other one.
+    /// Returns the other of the two temporary names.
     #[must_use]
     pub fn other(self) -> Self {
         match self {

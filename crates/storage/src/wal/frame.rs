@@ -49,9 +49,9 @@ impl WalRecordType {
 /// Identifies the member and cluster that a WAL belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalMetadata {
-    /// The member that writes it.
+    /// The member that writes the WAL.
     pub node: MemberId,
-    /// The cluster it belongs to.
+    /// The cluster that the member belongs to.
     pub cluster: ClusterId,
 }
 
@@ -232,7 +232,7 @@ pub(super) fn frame_len_for_record(size: usize) -> usize {
 pub(super) struct RawWalRecord<'a> {
     pub(super) kind: WalRecordType,
     pub(super) crc: u32,
-    /// Empty in checksum records only.
+    /// The record's payload; empty only in checksum records.
     pub(super) data: &'a [u8],
 }
 

@@ -34,7 +34,7 @@ impl WalJob {
         matches!(&self.work, WalDiskOp::Write { bytes, .. } if bytes.len() <= SMALL_WRITE_BYTES)
     }
 
-    /// Which executor runs it.
+    /// Whether the foreground or the background executor runs this job.
     #[must_use]
     pub fn lane(&self) -> WalJobLane {
         match self.work {
@@ -51,18 +51,18 @@ impl WalJob {
 pub enum WalDiskOp {
     /// Write one group and make it durable.
     Write {
-        /// The current file.
+        /// The WAL file to write to.
         segment: WalFileName,
-        /// Where the group begins.
+        /// The file offset to write at.
         offset: u64,
-        /// The group.
+        /// The group's encoded records.
         bytes: Vec<u8>,
     },
     /// Truncate the current file and start the next.
     Rotate {
         /// The file that is full.
         full: WalFileName,
-        /// The length to truncate it to.
+        /// The length to truncate the full file to.
         used: u64,
         /// The name of the next file.
         next: WalFileName,
@@ -70,12 +70,12 @@ pub enum WalDiskOp {
         head: Vec<u8>,
         /// The next file's temporary name.
         spare: WalTempName,
-        /// Whether [`WalDiskOp::PrepareNextFile`] has already created it.
+        /// Whether [`WalDiskOp::PrepareNextFile`] has already created the next file.
         prepared: bool,
     },
     /// Fill the current file with zeros ahead of the groups.
     ZeroFill {
-        /// The current file.
+        /// The WAL file to fill with zeros.
         segment: WalFileName,
         /// Where the zeros begin; nothing else is written there before this job is done.
         offset: u64,
@@ -84,14 +84,14 @@ pub enum WalDiskOp {
     },
     /// Create and preallocate the next file.
     PrepareNextFile {
-        /// Its temporary name.
+        /// The next file's temporary name.
         spare: WalTempName,
         /// How many bytes are filled with zeros.
         zeros: u64,
     },
     /// Durably remove the oldest file.
     Remove {
-        /// That file.
+        /// The WAL file to remove.
         segment: WalFileName,
     },
 }

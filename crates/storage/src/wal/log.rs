@@ -58,7 +58,7 @@ pub struct AppendTicket(pub u64);
 /// Entries and a hard state to append to the WAL.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WalAppend {
-    /// Reported in [`WalOutput::Persisted`].
+    /// Identifies this append in [`WalOutput::Persisted`].
     pub ticket: AppendTicket,
     /// The hard state, if it changed.
     pub hard_state: Option<HardState>,
@@ -128,13 +128,13 @@ pub struct WriteAheadLog {
     group_ticket: Option<AppendTicket>,
     group_must_sync: bool,
     last_ticket: Option<AppendTicket>,
-    /// Moving average.
+    /// Moving average of recent group sizes.
     average_group_bytes: usize,
     /// An empty buffer for the next group.
     spare_buffer: Vec<u8>,
 
     foreground: Option<InFlightForegroundJob>,
-    /// Runs after the write in flight.
+    /// A file rotation that starts once the write in flight completes.
     pending_rotation: Option<WalDiskOp>,
     /// A sealed group that is waiting for an overlapping zero-fill.
     sealed: Option<(WalDiskOp, Option<AppendTicket>)>,
@@ -301,7 +301,7 @@ impl WriteAheadLog {
                 self.report_persisted(None);
             }
             (_, Some((id, _))) if *id == job => self.on_background_job_done(),
-            _ => panic!("job {} is not in flight", job.0),
+            _ => panic!("completed WAL job {} is not in flight", job.0),
         }
         self.schedule_jobs();
     }
@@ -354,12 +354,12 @@ impl WriteAheadLog {
     ///
     /// If one is violated.
     pub fn check_invariants(&self) {
-        assert!(!self.segments.is_empty(), "there is a current file");
+        assert!(!self.segments.is_empty(), "the WAL must have a current file");
         assert!(
             self.filled >= self.offset,
             "filled range must cover the sealed data"
         );
-        assert!(self.offset.is_multiple_of(8), "groups are whole frames");
+        assert!(self.offset.is_multiple_of(8), "the WAL offset must be frame-aligned");
         let mut files = self.segments.iter().zip(self.segments.iter().skip(1));
         assert!(
             files.all(|(a, b)| a.sequence + 1 == b.sequence),
@@ -367,12 +367,12 @@ impl WriteAheadLog {
         );
         assert!(
             self.group_ticket <= self.last_ticket,
-            "the group holds the newest tickets"
+            "the group's ticket must not exceed the last ticket"
         );
     }
 
     fn advance_last_ticket(&mut self, ticket: AppendTicket) {
-        assert!(self.last_ticket < Some(ticket), "tickets ascend");
+        assert!(self.last_ticket < Some(ticket), "WAL append tickets must increase");
         self.last_ticket = Some(ticket);
     }
 

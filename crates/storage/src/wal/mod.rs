@@ -112,7 +112,7 @@ impl WalOptions {
 /// The Raft state recovered from a WAL.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecoveredRaftState {
-    /// The member and cluster.
+    /// The member and cluster IDs recorded in the WAL.
     pub metadata: WalMetadata,
     /// The last hard state; all zero in a new log.
     pub hard_state: HardState,
@@ -127,7 +127,7 @@ pub struct RecoveredRaftState {
 pub struct TornTailRepair {
     /// The truncated file.
     pub file: PathBuf,
-    /// Its new length.
+    /// The file's length after truncation.
     pub offset: u64,
     /// Bytes removed, excluding trailing zeros.
     pub bytes_cut: u64,
@@ -143,7 +143,7 @@ pub struct OpenWal<V: Vfs> {
     pub recovered: RecoveredRaftState,
     /// Set if a torn tail was truncated, so that the caller can log it.
     pub repair: Option<TornTailRepair>,
-    /// The state machine.
+    /// The WAL state machine, which turns appends into disk jobs.
     pub log: WriteAheadLog,
     /// Runs foreground jobs and holds the file lock.
     pub executor: WalExecutor<V>,
@@ -205,12 +205,12 @@ pub fn create<V: Vfs>(
     let crc = head.crc();
     let head = head.take_bytes();
     file.write_through(0, &head)
-        .map_err(|source| WalError::from_io(&new, "writing the first file's header", source))?;
+        .map_err(|source| WalError::from_io(&new, "writing the first WAL file's header", source))?;
     let final_path = directory.join(WalFileName::FIRST.to_string());
     vfs.rename(&new, &final_path)
         .and_then(|()| vfs.sync_directory(directory))
         .and_then(|()| sync_parent(vfs, directory))
-        .map_err(|source| WalError::from_io(&final_path, "renaming the first file", source))?;
+        .map_err(|source| WalError::from_io(&final_path, "renaming the first WAL file", source))?;
 
     let recovered = RecoveredRaftState {
         metadata,
@@ -372,7 +372,7 @@ fn assemble_open_wal<V: Vfs>(
     }
 }
 
-/// Oldest first, and never empty.
+/// Lists the WAL files, oldest first. The result is never empty.
 fn list_wal_files(vfs: &impl Vfs, directory: &Path) -> Result<Vec<WalFileName>, WalError> {
     let missing = || WalError::Missing {
         directory: directory.to_owned(),
@@ -492,7 +492,7 @@ fn read_file(vfs: &impl Vfs, path: &Path, bytes: &mut Vec<u8>) -> Result<(), Wal
     read().map_err(|source| WalError::from_io(path, "reading the log", source))
 }
 
-/// These are left over from an unfinished rotation.
+/// Removes temporary files left by an unfinished rotation.
 fn remove_temp_files(vfs: &impl Vfs, directory: &Path) -> Result<(), WalError> {
     for spare in WalTempName::ALL {
         let path = directory.join(spare.name());

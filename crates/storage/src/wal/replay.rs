@@ -42,7 +42,7 @@ pub(super) struct WalTail {
     pub(super) crc: u32,
     /// Whether groups in this file begin with a checksum record.
     pub(super) has_group_markers: bool,
-    /// 0 in a file without group markers.
+    /// Where the last group begins; 0 in a file without group markers.
     pub(super) last_group_offset: usize,
     /// Set if a torn tail follows `offset`.
     pub(super) torn: Option<WalDamage>,
@@ -63,7 +63,7 @@ pub(super) struct WalReplayer {
     /// Consecutive entries. A jump in the index restarts the list, and `finish` checks that a snapshot covers
     /// the gap.
     entries: Vec<Entry>,
-    /// For the error message.
+    /// Only used to report missing entries in an error.
     last_index_before_gap: u64,
 }
 
@@ -270,7 +270,7 @@ impl WalReplayer {
 
     fn apply_hard_state(&mut self, state: HardState) -> Result<(), WalDamage> {
         if state.term.unwrap_or(0) < self.state.term.unwrap_or(0) {
-            return Err(WalDamage::Contradiction("term decreased"));
+            return Err(WalDamage::Contradiction("Raft term decreased"));
         }
         if state.commit.unwrap_or(0) < self.commit_index() {
             return Err(WalDamage::Contradiction("commit index decreased"));

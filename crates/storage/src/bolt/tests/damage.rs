@@ -37,75 +37,75 @@ fn corrupt_leaf_errors_report_page_and_offset() {
         2,
         0,
         &[3],
-        "page 2 at offset 8192: header has wrong page ID 3",
+        "corrupt database page 2 at offset 8192: header has wrong page ID 3",
     );
-    let kind = "page 2 at offset 8192: wrong kind of page, flags 0x10";
+    let kind = "corrupt database page 2 at offset 8192: wrong kind of page, flags 0x10";
     assert_error_after_overwrite(2, 8, &[0x10], kind);
-    let count = "page 2 at offset 8192: invalid element count 0";
+    let count = "corrupt database page 2 at offset 8192: invalid element count 0";
     assert_error_after_overwrite(2, 10, &[0, 0], count);
-    let count = "page 2 at offset 8192: invalid element count 65535";
+    let count = "corrupt database page 2 at offset 8192: invalid element count 65535";
     assert_error_after_overwrite(2, 10, &[255, 255], count);
-    let overflow = "page 2 at offset 8192: 5 overflow pages extend past the end of the file";
+    let overflow = "corrupt database page 2 at offset 8192: 5 overflow pages extend past the end of the file";
     assert_error_after_overwrite(2, 12, &[5], overflow);
-    let long = "page 2 at offset 8192: 4294967295 overflow pages extend past the end of the file";
+    let long = "corrupt database page 2 at offset 8192: 4294967295 overflow pages extend past the end of the file";
     assert_error_after_overwrite(2, 12, &[255; 4], long);
     // Offset, key length and value length of the first pair.
-    let element = "page 2 at offset 8192: element 0 is out of bounds or overlaps another";
+    let element = "corrupt database page 2 at offset 8192: element 0 is out of bounds or overlaps another";
     assert_error_after_overwrite(2, 16 + 4, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 4, &[31], element);
     assert_error_after_overwrite(2, 16 + 8, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 12, &[255; 4], element);
-    let overlap = "page 2 at offset 8192: element 1 is out of bounds or overlaps another";
+    let overlap = "corrupt database page 2 at offset 8192: element 1 is out of bounds or overlaps another";
     assert_error_after_overwrite(2, 16 + 12, &[0xdd, 5], overlap);
     assert_error_after_overwrite(
         2,
         16 + 8,
         &[0],
-        "page 2 at offset 8192: key of element 0 is out of order",
+        "corrupt database page 2 at offset 8192: key of element 0 is out of order",
     );
     assert_error_after_overwrite(
         2,
         48,
         &[1],
-        "page 2 at offset 8192: key of element 1 is out of order",
+        "corrupt database page 2 at offset 8192: key of element 1 is out of order",
     );
-    let twice = "page 2 at offset 8192: key of element 1 is out of order";
+    let twice = "corrupt database page 2 at offset 8192: key of element 1 is out of order";
     assert_error_after_overwrite(2, 48 + 1508 + 7, &[0], twice);
-    let nested = "page 2 at offset 8192: element 0 is of the wrong kind";
+    let nested = "corrupt database page 2 at offset 8192: element 0 is an unexpected nested bucket or a key outside any bucket";
     assert_error_after_overwrite(2, 16, &[1], nested);
 }
 
 #[test]
 fn bad_branch_pointers_are_reported() {
     let at = 16 + 16 + 8;
-    let outside = "page 5 at offset 20480: points to page 7, which is outside of the file";
+    let outside = "corrupt database page 5 at offset 20480: child pointer refers to page 7, which is outside of the file";
     assert_error_after_overwrite(5, at, &[7], outside);
-    let meta = "page 5 at offset 20480: points to page 1, which is outside of the file";
+    let meta = "corrupt database page 5 at offset 20480: child pointer refers to page 1, which is outside of the file";
     assert_error_after_overwrite(5, at, &[1], meta);
-    let cycle = "page 5 at offset 20480: points to page 5, which forms a cycle";
+    let cycle = "corrupt database page 5 at offset 20480: child pointer refers to page 5, which forms a cycle";
     assert_error_after_overwrite(5, at, &[5], cycle);
     // The same child twice: its keys are below the second element's key.
     assert_error_after_overwrite(
         5,
         at,
         &[2],
-        "page 2 at offset 8192: key of element 0 is out of order",
+        "corrupt database page 2 at offset 8192: key of element 0 is out of order",
     );
     // A child out of order: its keys reach the next element's key.
     assert_error_after_overwrite(
         5,
         at - 16,
         &[3],
-        "page 3 at offset 12288: key of element 1 is out of order",
+        "corrupt database page 3 at offset 12288: key of element 1 is out of order",
     );
     assert_error_after_overwrite(
         5,
         10,
         &[0],
-        "page 5 at offset 20480: invalid element count 0",
+        "corrupt database page 5 at offset 20480: invalid element count 0",
     );
     // A leaf whose overflow pages would include its parent.
-    let into = "page 5 at offset 20480: points to page 4, which forms a cycle";
+    let into = "corrupt database page 5 at offset 20480: child pointer refers to page 4, which forms a cycle";
     assert_error_after_overwrite(4, 12, &[2], into);
 }
 
@@ -115,21 +115,21 @@ fn corrupt_bucket_entries_are_reported() {
         6,
         16,
         &[0],
-        "page 6 at offset 24576: element 0 is of the wrong kind",
+        "corrupt database page 6 at offset 24576: element 0 is an unexpected nested bucket or a key outside any bucket",
     );
     assert_error_after_overwrite(
         6,
         16 + 12,
         &[15],
-        "page 6 at offset 24576: element 0 is not a valid bucket",
+        "corrupt database page 6 at offset 24576: element 0 is not a valid bucket",
     );
     let root = 16 + 2 * 16 + 6;
-    let outside = "page 6 at offset 24576: points to page 7, which is outside of the file";
+    let outside = "corrupt database page 6 at offset 24576: child pointer refers to page 7, which is outside of the file";
     assert_error_after_overwrite(6, root, &[7], outside);
     let inline = root + 16 + 6 + 16;
-    let kind = "page 6 at offset 24576: wrong kind of page, flags 0x1";
+    let kind = "corrupt database page 6 at offset 24576: wrong kind of page, flags 0x1";
     assert_error_after_overwrite(6, inline + 8, &[1, 0, 0, 0], kind);
-    let element = "page 6 at offset 24576: element 1 is out of bounds or overlaps another";
+    let element = "corrupt database page 6 at offset 24576: element 1 is out of bounds or overlaps another";
     assert_error_after_overwrite(6, inline + 16 + 16 + 12, &[2], element);
 }
 
@@ -142,32 +142,32 @@ fn corrupt_meta_pages_are_reported() {
         let error = BoltReader::open(&file[..]).map(drop).expect_err("damaged");
         assert_eq!(error.to_string(), expected);
     };
-    let none = "no valid meta page (page 0: missing; page 1: missing)";
+    let none = "database file has no valid meta page (page 0: missing; page 1: missing)";
     check(&|file| file.clear(), none);
     check(&|file| file.truncate(META_PAGE_BYTES - 1), none);
-    let magic = "no valid meta page (page 0: wrong magic number 0x00000000; page 1: missing)";
+    let magic = "database file has no valid meta page (page 0: wrong bbolt magic number 0x00000000; page 1: missing)";
     check(&|file| file.fill(0), magic);
     let both = |file: &mut Vec<u8>, at: usize, byte: u8| {
         file[at] = byte;
         file[PAGE_BYTES + at] = byte;
     };
-    let version = "no valid meta page (page 0: unknown version 3; page 1: missing)";
+    let version = "database file has no valid meta page (page 0: unknown bbolt format version 3; page 1: missing)";
     check(&|file| both(file, 20, 3), version);
-    let checksum = "no valid meta page (page 0: wrong checksum; page 1: missing)";
+    let checksum = "database file has no valid meta page (page 0: meta page checksum mismatch; page 1: missing)";
     check(&|file| both(file, 50, 3), checksum);
-    let cut = "file is truncated: 28671 bytes, expected 28672";
+    let cut = "database file is truncated: 28671 bytes, expected 28672";
     check(&|file| file.truncate(7 * PAGE_BYTES - 1), cut);
-    let size = "no valid meta page (page 0: invalid page size 5000; page 1: missing)";
+    let size = "database file has no valid meta page (page 0: invalid page size 5000; page 1: missing)";
     let uneven = |file: &mut Vec<u8>| {
         replace_meta(file, 5000, 7, 2);
         file[PAGE_BYTES + 16] = 0;
     };
     check(&uneven, size);
-    let endless = format!("file is truncated: 28672 bytes, expected {}", u64::MAX);
+    let endless = format!("database file is truncated: 28672 bytes, expected {}", u64::MAX);
     check(&|file| replace_meta(file, 4096, u64::MAX, 2), &endless);
     let mut file = sample_file();
     replace_meta(&mut file, 4096, 7, 7);
-    let outside = "page 0 at offset 0: points to page 7, which is outside of the file";
+    let outside = "corrupt database page 0 at offset 0: child pointer refers to page 7, which is outside of the file";
     assert_eq!(read_file(&file).unwrap_err().to_string(), outside);
 }
 
@@ -207,7 +207,7 @@ fn oversized_keys_are_rejected() {
     let text = read_file(&file).unwrap_err().to_string();
     assert_eq!(
         text,
-        "page 2 at offset 8192: key of element 0 is out of order"
+        "corrupt database page 2 at offset 8192: key of element 0 is out of order"
     );
 }
 
@@ -222,7 +222,7 @@ fn oversized_inline_buckets_are_rejected() {
     let pages = (file.len() / PAGE_BYTES) as u64;
     replace_meta(&mut file, 4096, pages, 2);
     let text = read_file(&file).unwrap_err().to_string();
-    let expected = "page 2 at offset 8192: element 0 is not a valid bucket";
+    let expected = "corrupt database page 2 at offset 8192: element 0 is not a valid bucket";
     assert_eq!(text, expected);
 }
 
@@ -247,7 +247,7 @@ fn excessively_deep_trees_are_rejected() {
     }
     replace_meta(&mut file, 4096, PAGES, 2);
     let text = read_file(&file).unwrap_err().to_string();
-    assert_eq!(text, "page 65 at offset 266240: too many levels of pages");
+    assert_eq!(text, "corrupt database page 65 at offset 266240: tree has too many levels of pages");
 }
 
 #[test]

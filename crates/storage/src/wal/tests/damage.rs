@@ -428,7 +428,7 @@ fn records_violating_raft_invariants_are_rejected() {
                 ..HardState::default()
             });
         },
-        contradiction("term decreased"),
+        contradiction("Raft term decreased"),
     );
 }
 
