@@ -4,7 +4,7 @@
 //! and YAML blocks keep newlines. None of these can be part of an address or a cipher suite name, so they are
 //! stripped. The caller validates the items.
 
-/// Includes the typographic quotes that editors substitute.
+/// Quote characters to trim, including the typographic ones that editors substitute.
 const QUOTES: [char; 8] = ['"', '\'', '`', '“', '”', '„', '‘', '’'];
 /// Zero-width characters found in pasted text: byte-order mark, zero-width space, joiners and direction
 /// marks.

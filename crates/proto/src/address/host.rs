@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::punycode;
 
-/// Excludes a trailing dot.
+/// Maximum length of a host name, excluding a trailing dot.
 const NAME_LENGTH_MAX: usize = 253;
 const LABEL_LENGTH_MAX: usize = 63;
 /// Characters that Go rejects in a host. They are reported first, to match its errors.
@@ -155,7 +155,7 @@ pub(super) fn percent_decode(text: &str, is_allowed: fn(u8) -> bool) -> Result<S
         rest = &after[2..];
     }
     bytes.extend(rest.as_bytes());
-    String::from_utf8(bytes).map_err(|_| format!("{text:?} is not UTF-8"))
+    String::from_utf8(bytes).map_err(|_| format!("percent-decoded host {text:?} is not UTF-8"))
 }
 
 fn percent_encode_non_ascii(text: &str) -> String {
@@ -306,7 +306,7 @@ mod tests {
             (".a", r#"invalid host name ".a""#),
             ("-a.b", r#"invalid host name "-a.b""#),
             ("a-.b", r#"invalid host name "a-.b""#),
-            ("a%FF", r#""a%FF" is not UTF-8"#),
+            ("a%FF", r#"percent-decoded host "a%FF" is not UTF-8"#),
         ] {
             assert_eq!(Host::parse(text).unwrap_err(), error, "{text:?}");
         }

@@ -63,7 +63,7 @@ pub struct Url {
     after_scheme: String,
     /// In resolver form; empty means all local addresses. For Unix sockets, the first part of the file name.
     host: String,
-    /// Digits, or empty.
+    /// The port's digits; empty if the URL has no port.
     port: String,
     /// The address to bind or dial.
     address: String,
@@ -74,9 +74,9 @@ pub struct Url {
 pub enum UrlError {
     /// The URL or its host is malformed.
     Syntax {
-        /// The text as it was given.
+        /// The URL as it was given.
         url: String,
-        /// What is wrong with it.
+        /// What is wrong with the URL.
         reason: String,
     },
     /// The scheme is missing or unsupported.
