@@ -198,7 +198,7 @@ pub(crate) fn read_metric(endpoint: &ServerEndpoint, name: &str) -> Result<Optio
             number
                 .trim()
                 .parse()
-                .with_context(|| format!("metric {name}"))
+                .with_context(|| format!("cannot parse the value of metric {name}"))
         })
         .transpose()
 }
@@ -211,7 +211,7 @@ pub(crate) fn member_add(endpoint: &ServerEndpoint, peer_url: &str) -> Result<u6
     };
     let path = "/etcdserverpb.Cluster/MemberAdd";
     let response: MemberAddResponse = call_unary(endpoint, path, &request, CALL_TIMEOUT)?;
-    Ok(response.member.context("no member was added")?.id)
+    Ok(response.member.context("MemberAdd response contains no member")?.id)
 }
 
 pub(crate) fn member_remove(endpoint: &ServerEndpoint, id: u64) -> Result<()> {

@@ -300,12 +300,12 @@ impl ExpireArguments {
         self.servers.resolve_target()
     }
 
-    /// Counted from the first grant.
+    /// Time from the first lease grant until the leases expire.
     pub(crate) fn time_until_expiry(&self) -> Result<Duration> {
         Ok(Duration::try_from_secs_f64(self.lead)?)
     }
 
-    /// Applies to each of the two phases.
+    /// The warm-up and measurement time of each of the two phases.
     pub(crate) fn durations(&self) -> Result<RunDurations> {
         Ok(RunDurations {
             warm_up: Duration::from_secs(1),
@@ -443,14 +443,14 @@ impl ComparisonOptions {
 }
 
 impl Suite {
-    /// As on the command line.
+    /// The suite's name on the command line.
     pub(crate) fn name(self) -> String {
         value_name(self)
     }
 }
 
 impl SuiteSize {
-    /// As on the command line.
+    /// The size's name on the command line.
     pub(crate) fn name(self) -> String {
         value_name(self)
     }

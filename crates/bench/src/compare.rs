@@ -35,10 +35,10 @@ pub(crate) fn run_comparison(
     plan: &ComparisonPlan,
     groups: &[ScenarioGroup],
 ) -> Result<BenchmarkResults> {
-    ensure!(plan.rounds > 0, "at least one round is needed");
+    ensure!(plan.rounds > 0, "--rounds must be at least 1");
     ensure!(
         (1..=2).contains(&plan.sides.len()),
-        "expected one or two servers, got {}",
+        "expected one or two servers to compare, got {}",
         plan.sides.len()
     );
     let sides = plan.sides.iter().map(|(binary, name)| {

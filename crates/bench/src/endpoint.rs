@@ -13,14 +13,14 @@ pub(crate) struct ServerEndpoint {
     pub(crate) address: SocketAddr,
     /// Host and port as given, sent as `:authority`.
     pub(crate) authority: String,
-    /// `None` for plaintext.
+    /// TLS settings; `None` for plaintext.
     tls: Option<Tls>,
     /// The authentication token, if any.
     pub(crate) token: Option<String>,
 }
 
 impl From<SocketAddr> for ServerEndpoint {
-    /// Plaintext and unauthenticated.
+    /// Creates a plaintext endpoint without credentials.
     fn from(address: SocketAddr) -> Self {
         Self {
             address,
@@ -49,15 +49,15 @@ impl ServerEndpoint {
         };
         let authority = rest.trim_end_matches('/');
         let parsed = Authority::parse(authority);
-        let parsed = parsed.map_err(|reason| anyhow!("endpoint {text}: {reason}"))?;
+        let parsed = parsed.map_err(|reason| anyhow!("invalid endpoint {text}: {reason}"))?;
         let port = parsed.port.and_then(|port| port.parse::<u16>().ok());
         let port = port.with_context(|| format!("endpoint {text} has no port"))?;
         let mut addresses = (parsed.host.resolvable(), port)
             .to_socket_addrs()
-            .with_context(|| format!("endpoint {text}"))?;
+            .with_context(|| format!("cannot resolve endpoint {text}"))?;
         let address = addresses.next();
         Ok(Self {
-            address: address.with_context(|| format!("{text} has no address"))?,
+            address: address.with_context(|| format!("endpoint {text} resolves to no address"))?,
             authority: authority.to_owned(),
             tls,
             token: None,

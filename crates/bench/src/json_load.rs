@@ -156,7 +156,7 @@ impl JsonWorkload {
         let is_complete = body.matches('}').count() == 2 + self.pairs;
         ensure!(
             is_complete && body.len() > self.pairs * self.pair_bytes_min,
-            "expected {} pairs, got {body:.200}",
+            "expected {} key-value pairs in the JSON response, got {body:.200}",
             self.pairs
         );
         Ok(())

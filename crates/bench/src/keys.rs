@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Prefix of all benchmark keys.
 pub(crate) const PREFIX: &str = "/bench/";
 
-/// Digits after the prefix.
+/// Number of digits in a key, after the prefix.
 pub(crate) const DIGITS: usize = 12;
 
 /// Length of a key without padding.
@@ -59,7 +59,7 @@ pub(crate) fn range_end() -> Vec<u8> {
     end
 }
 
-/// Printable and random, so that it compresses poorly.
+/// Values are printable and random, so that they compress poorly.
 fn random_value(bytes: usize) -> Vec<u8> {
     let mut rng = XorshiftRng::new(1);
     (0..bytes).map(|_| b' ' + rng.below(94) as u8).collect()

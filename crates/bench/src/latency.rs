@@ -90,7 +90,7 @@ fn bucket_index(nanoseconds: u64) -> usize {
     doubling as usize * BUCKETS + (nanoseconds >> doubling) as usize
 }
 
-/// Inclusive, in nanoseconds.
+/// The largest latency in a bucket, in nanoseconds.
 fn bucket_upper_bound(bucket: usize) -> u64 {
     if bucket < 2 * BUCKETS {
         return bucket as u64;

@@ -74,7 +74,7 @@ pub(crate) struct LoadConfig {
     /// Percentage of reads in a mixed load.
     pub(crate) read_percent: u64,
     pub(crate) serializable: bool,
-    /// Total across all streams.
+    /// Total number of watchers on all streams.
     pub(crate) watchers: usize,
     /// Number of watch streams for `PutWatched`.
     pub(crate) watch_streams: usize,
@@ -175,7 +175,7 @@ impl LoadConfig {
                 LoadKind::Put => JsonWorkload::put(self.keys),
                 LoadKind::Range => JsonWorkload::range(self.keys),
                 LoadKind::List => JsonWorkload::list(self.keys),
-                other => bail!("{other:?} has no JSON form"),
+                other => bail!("the {other:?} load does not support the JSON gateway"),
             };
             return Ok(vec![Box::new(json_load::connect_job(
                 workload,
@@ -271,7 +271,7 @@ impl LoadConfig {
                 Box::new(KeepAliveWorkload::with_new_leases(endpoint, self.leases)?)
             }
             LoadKind::Stm => Box::new(StmWorkload::new(keys, seed)),
-            LoadKind::Connect => bail!("this load sends no requests"),
+            LoadKind::Connect => bail!("the connect load sends no requests"),
         })
     }
 }

@@ -114,7 +114,7 @@ fn run_single_load(kind: LoadKind, args: &LoadArguments) -> Result<()> {
     let load = args.to_load_config(kind)?;
     let target = args.resolve_target()?;
     if load.needs_preloaded_keys() && !args.no_fill {
-        load::preload_keys(load.keys, load.keys.count, &target).context("preload keys")?;
+        load::preload_keys(load.keys, load.keys.count, &target).context("cannot preload keys")?;
     }
     let run = measure::measure_load(&load, &target, args.durations()?)?;
     if args.json {
@@ -153,7 +153,7 @@ fn run_expire_command(args: &ExpireArguments) -> Result<()> {
     }
     for seconds in outcome.figures.values() {
         print(&format!(
-            "all {leases} keys gone {seconds:.2} s after the last lease ended\n"
+            "all {leases} keys gone {seconds:.2} s after the last lease expired\n"
         ))?;
     }
     Ok(())
@@ -232,7 +232,7 @@ fn raise_open_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    // If this fails, connecting reports the error later.
+    // If the file limit cannot be raised, opening connections reports the error later.
     let _ = setrlimit(Resource::Nofile, limit);
 }
 

@@ -73,13 +73,13 @@ pub(crate) struct TimeSlice {
 /// Resource usage summed over all server processes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ServerUsage {
-    /// Per operation, in microseconds.
+    /// Server CPU time per operation, in microseconds.
     pub(crate) cpu_us: f64,
     /// The part of `cpu_us` spent in the kernel.
     pub(crate) cpu_system_us: f64,
-    /// Cores kept busy.
+    /// Average number of cores that the servers kept busy.
     pub(crate) cores: f64,
-    /// Sampled at the end of the run.
+    /// Server memory usage at the end of the run.
     pub(crate) memory: MemoryUsage,
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn measure_load_during<T: Send>(
         from,
         until: from + times.window,
     };
-    let panicked = |_| anyhow::anyhow!("a thread panicked");
+    let panicked = |_| anyhow::anyhow!("a benchmark thread panicked");
     let (tally, samples, other) = std::thread::scope(|scope| {
         let progress = &progress;
         let other = scope.spawn(move || background(window));

@@ -23,7 +23,7 @@ pub(crate) struct BenchmarkResults {
     /// The Git commit of the working directory.
     pub(crate) commit: String,
     pub(crate) machine: MachineInfo,
-    /// One or two; the first is A.
+    /// The one or two servers being compared; the first is A.
     pub(crate) sides: Vec<ComparedServer>,
     /// Extra flags passed to all servers.
     pub(crate) flags: Vec<String>,
@@ -68,9 +68,9 @@ pub(crate) struct FigureInfo {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RoundRecord {
     pub(crate) scenario: String,
-    /// `a` or `b`.
+    /// The server that was measured: `a` or `b`.
     pub(crate) side: char,
-    /// Starts at 1.
+    /// The round number, starting at 1.
     pub(crate) round: usize,
     pub(crate) outcome: RoundOutcome,
 }
@@ -91,7 +91,7 @@ pub(crate) struct RoundOutcome {
 /// A run under one condition, such as "quiet" or "compaction".
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PhaseResult {
-    /// Empty if the scenario has only one phase.
+    /// The phase's name; empty if the scenario has only one phase.
     pub(crate) name: String,
     pub(crate) run: RunResult,
 }
@@ -131,7 +131,7 @@ impl BenchmarkResults {
     /// If `parts` is empty, or they differ in servers, flags, commit or machine.
     pub(crate) fn merge(parts: Vec<Self>) -> Result<Self> {
         let mut parts = parts.into_iter();
-        let mut all = parts.next().context("nothing to join")?;
+        let mut all = parts.next().context("no result files to join")?;
         for part in parts {
             let same = part.sides == all.sides && part.flags == all.flags;
             ensure!(
@@ -159,12 +159,12 @@ impl BenchmarkResults {
         Ok(all)
     }
 
-    /// `a`, and `b` if there are two.
+    /// The servers' letters: `a`, and `b` if two were compared.
     pub(crate) fn side_letters(&self) -> &'static [char] {
         &['a', 'b'][..self.sides.len().min(2)]
     }
 
-    /// In order of first appearance.
+    /// The scenario's phase names, in order of first appearance.
     pub(crate) fn phase_names(&self, scenario: &str) -> Vec<&str> {
         let mut names = Vec::new();
         let turns = self.turns.iter().filter(|turn| turn.scenario == scenario);

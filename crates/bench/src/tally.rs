@@ -22,7 +22,7 @@ impl MeasurementWindow {
 /// Statistics of one thread, or of all after merging.
 #[derive(Clone, Default)]
 pub(crate) struct RunStats {
-    /// Successful operations only.
+    /// Latencies of successful operations only.
     pub(crate) latencies: LatencyHistogram,
     /// How many calls failed, by gRPC code.
     pub(crate) refused: BTreeMap<u32, u64>,

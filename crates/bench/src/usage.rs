@@ -16,7 +16,7 @@ pub(crate) struct CpuTime {
 }
 
 impl CpuTime {
-    /// Returns the sum over `pids`.
+    /// Returns the total CPU time of the given processes.
     pub(crate) fn for_processes(pids: &[u32]) -> Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
@@ -33,8 +33,8 @@ impl CpuTime {
 
     fn read_proc_stat(process: &str) -> Result<Self> {
         let path = format!("/proc/{process}/stat");
-        let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-        Self::parse(&text, rustix::param::clock_ticks_per_second()).with_context(|| path)
+        let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+        Self::parse(&text, rustix::param::clock_ticks_per_second()).with_context(|| format!("cannot parse {path}"))
     }
 
     fn parse(text: &str, ticks_per_second: u64) -> Option<Self> {
@@ -73,7 +73,7 @@ impl ThreadCpuTimes {
         let mut times = Self::default();
         for pid in pids {
             let folder = format!("/proc/{pid}/task");
-            let threads = fs::read_dir(&folder).with_context(|| format!("read {folder}"))?;
+            let threads = fs::read_dir(&folder).with_context(|| format!("cannot read {folder}"))?;
             times.0.extend(threads.flatten().filter_map(|thread| {
                 let number = thread.file_name().to_str()?.parse().ok()?;
                 // The thread may have just exited.
@@ -109,13 +109,13 @@ pub(crate) struct MemoryUsage {
 }
 
 impl MemoryUsage {
-    /// Returns the sum over `pids`.
+    /// Returns the total memory usage of the given processes.
     pub(crate) fn for_processes(pids: &[u32]) -> Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
             let read = |name: &str| {
                 let path = format!("/proc/{pid}/{name}");
-                fs::read_to_string(&path).with_context(|| format!("read {path}"))
+                fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
             };
             let one = Self::parse(&read("status")?, &read("smaps_rollup").unwrap_or_default());
             sum.resident_bytes += one.resident_bytes;

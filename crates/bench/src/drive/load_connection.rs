@@ -131,7 +131,7 @@ impl LoadConnection {
                     in_order.then_some(stream)
                 }
                 ConnectionEvent::End { stream, end } if end.code != 0 => {
-                    ensure!(!in_order, "the stream {end}");
+                    ensure!(!in_order, "the workload's gRPC stream {end}");
                     waiting.remove(stream)?;
                     record_failed_call(state, wanted, end);
                     None

@@ -41,9 +41,9 @@ pub(crate) enum RequestPacing {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum StopCondition {
-    /// At the end of a window.
+    /// Stops at the end of the measurement window.
     Time(MeasurementWindow),
-    /// After this many requests, all of which must succeed.
+    /// Stops after this many requests, all of which must succeed.
     Count(u64),
 }
 
@@ -80,7 +80,7 @@ impl LoadDriver {
 
     /// Also records latencies per time slice of this length.
     pub(crate) fn set_slice_length(&mut self, length: Duration) -> Result<()> {
-        ensure!(!length.is_zero(), "slice length must be positive");
+        ensure!(!length.is_zero(), "time slice length must be positive");
         self.slice = Some(length);
         Ok(())
     }
@@ -135,7 +135,7 @@ impl LoadDriver {
             let tally = &state.tally;
             ensure!(
                 tally.latencies.sample_count() == count,
-                "{} of {count} requests succeeded; refused: {:?}",
+                "only {} of {count} requests succeeded; server error: {:?}",
                 tally.latencies.sample_count(),
                 tally.refusal
             );

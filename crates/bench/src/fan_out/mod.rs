@@ -26,7 +26,7 @@ pub(crate) struct WatchFanOut {
     rounds: Vec<Vec<u64>>,
     writer: GrpcConnection,
     put: PutWorkload,
-    /// Watchers of all streams.
+    /// Total number of watchers on all streams.
     watchers: usize,
 }
 
@@ -135,7 +135,7 @@ impl WatchFanOut {
             );
             ensure!(
                 *last + 1 == round.number,
-                "watcher {} got the event of put {} after that of put {last}",
+                "events out of order: watcher {} got the event of put {} after that of put {last}",
                 response.watch,
                 round.number
             );
@@ -156,7 +156,7 @@ impl WatchFanOut {
                 put.check_response(0, message)?;
                 Ok(())
             }
-            ConnectionEvent::End { end, .. } if end.code != 0 => bail!("a put {end}"),
+            ConnectionEvent::End { end, .. } if end.code != 0 => bail!("put failed: the call {end}"),
             ConnectionEvent::End { .. } => {
                 round.put_answered = true;
                 Ok(())

@@ -20,7 +20,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Start key and exclusive end.
 pub(super) type WatchedRange = (Vec<u8>, Vec<u8>);
 
-/// All keys of all loads.
+/// The key range that covers all benchmark keys.
 pub(super) fn all_keys() -> WatchedRange {
     (keys::PREFIX.as_bytes().to_vec(), keys::range_end())
 }
@@ -121,7 +121,7 @@ impl WatchConnection {
         self.created
     }
 
-    /// Queues as many as flow control allows.
+    /// Queues as many watch create requests as flow control allows.
     fn queue_create_requests(&mut self, request: &[u8]) {
         while self.requested < self.wanted && self.connection.outbox.can_send(request.len()) {
             self.connection.outbox.send_stream_message(request);
@@ -164,7 +164,7 @@ impl WatchResponseSummary {
         const EVENTS: u64 = 11;
         let message = match event {
             ConnectionEvent::Message { message, .. } => message,
-            ConnectionEvent::End { end, .. } => bail!("a watch stream {end}"),
+            ConnectionEvent::End { end, .. } => bail!("watch stream unexpectedly {end}"),
             ConnectionEvent::GoAway { .. } => bail!("the server sent GOAWAY"),
         };
         let mut response = Self::default();
@@ -180,7 +180,7 @@ impl WatchResponseSummary {
         }
         ensure!(
             !response.canceled,
-            "watcher {} was cancelled",
+            "watcher {} was cancelled by the server",
             response.watch
         );
         Ok(response)

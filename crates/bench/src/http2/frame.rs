@@ -22,15 +22,15 @@ pub(super) const WINDOW_UPDATE: u8 = 8;
 /// Error code of a graceful reset.
 pub(super) const NO_ERROR: u32 = 0;
 
-/// On SETTINGS and PING.
+/// Flag that acknowledges a SETTINGS or PING frame.
 pub(super) const ACK: u8 = 1;
-/// On DATA and HEADERS.
+/// Flag on the last DATA or HEADERS frame of a stream.
 pub(super) const END_STREAM: u8 = 1;
-/// On HEADERS: no CONTINUATION follows.
+/// Flag on a HEADERS frame that no CONTINUATION follows.
 pub(super) const END_HEADERS: u8 = 4;
-/// On DATA and HEADERS.
+/// Flag on a DATA or HEADERS frame that has padding.
 pub(super) const PADDED: u8 = 8;
-/// On HEADERS.
+/// Flag on a HEADERS frame that has priority fields.
 pub(super) const PRIORITY: u8 = 32;
 
 pub(super) const SETTING_HEADER_TABLE_SIZE: u16 = 1;
@@ -43,7 +43,7 @@ pub(super) struct ReceivedFrameHeader {
     pub(super) payload_bytes: usize,
     pub(super) kind: u8,
     pub(super) flags: u8,
-    /// 0: the connection itself.
+    /// The stream ID; 0 means the connection itself.
     pub(super) stream: u32,
 }
 

@@ -84,7 +84,7 @@ const STATIC_NAMES: &[&str] = &[
     "www-authenticate",
 ];
 
-/// `:status: 200`.
+/// The static table index of `:status: 200`.
 const STATIC_STATUS_OK: usize = 8;
 /// The indexes of all `:status` entries.
 const STATIC_STATUS: std::ops::RangeInclusive<usize> = 8..=14;
@@ -193,7 +193,7 @@ impl RequestHeaderEncoder {
         }
     }
 
-    /// Oldest first.
+    /// The encoded table indexes of the headers that all requests share, oldest first.
     fn shared_header_indexes(&self) -> impl Iterator<Item = u8> {
         let newest = NEWEST + self.added.len() - 1;
         (newest..newest + self.shared.len())
@@ -295,7 +295,7 @@ impl DynamicTableEntry {
 
 /// Blocks must be decoded in order, because each may change the dynamic table.
 pub(super) struct ResponseHeaderDecoder {
-    /// Newest first.
+    /// The HPACK dynamic table, newest entry first.
     table: VecDeque<DynamicTableEntry>,
     table_bytes: usize,
     table_bytes_max: usize,
@@ -344,10 +344,10 @@ impl ResponseHeaderDecoder {
             let entry = self
                 .table
                 .get(place)
-                .context("header index is out of range")?;
+                .context("HPACK header index is out of range")?;
             return head.apply_header(entry.name, &entry.value);
         }
-        ensure!(index > 0, "header index 0 is invalid");
+        ensure!(index > 0, "HPACK header index 0 is invalid");
         if STATIC_STATUS.contains(&index) {
             head.http_error = index != STATIC_STATUS_OK;
         }
@@ -363,7 +363,7 @@ impl ResponseHeaderDecoder {
             let entry = self
                 .table
                 .get(place)
-                .context("header index is out of range")?;
+                .context("HPACK header index is out of range")?;
             (entry.name, entry.name_bytes)
         } else {
             let name = STATIC_NAMES[index - 1];
@@ -394,7 +394,7 @@ impl ResponseHeaderDecoder {
 
 /// Reads an HPACK integer with a prefix of `prefix_bits` bits.
 fn read_integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
-    /// Enough for any valid response.
+    /// No integer in a valid response has more continuation bytes.
     const CONTINUATION_BYTES_MAX: u32 = 4;
     let cut = "header block has a truncated integer";
     let (first, after) = rest.split_first().context(cut)?;

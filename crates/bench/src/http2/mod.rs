@@ -41,11 +41,11 @@ impl GrpcConnection {
     pub(crate) fn open(endpoint: &ServerEndpoint, paths: &[&str]) -> Result<Self> {
         let address = endpoint.address;
         let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)
-            .with_context(|| format!("connect to {address}"))?;
+            .with_context(|| format!("cannot connect to {address}"))?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         let wire = MaybeTlsSocket::open(socket, endpoint.new_tls_session()?)
-            .with_context(|| format!("connect to {address}"))?;
+            .with_context(|| format!("cannot connect to {address}"))?;
         let mut connection = Self {
             wire,
             inbox: reader::FrameReader::default(),
@@ -57,7 +57,7 @@ impl GrpcConnection {
                 .receive_events(|event, _| {
                     anyhow::bail!("received {event:?} before any call was made")
                 })
-                .with_context(|| format!("HTTP/2 handshake with {address}"))?;
+                .with_context(|| format!("HTTP/2 handshake with {address} failed"))?;
         }
         connection.flush()?;
         connection.wire.socket.set_nonblocking(true)?;
@@ -76,7 +76,7 @@ impl GrpcConnection {
             response = Some(message.to_vec());
             Ok(())
         })?;
-        response.with_context(|| format!("{path}: response has no message"))
+        response.with_context(|| format!("gRPC response from {path} has no message"))
     }
 
     /// Makes one blocking call on a new connection. `timeout` applies to each message.
@@ -111,16 +111,16 @@ impl GrpcConnection {
             connection.flush()?;
             ensure!(
                 end.is_some() || last_message_at.elapsed() < timeout,
-                "{path}: no response within {timeout:?}"
+                "gRPC call {path} got no response within {timeout:?}"
             );
         }
         match end {
-            Some(end) if end.code != 0 => bail!("{path}: code {}: {}", end.code, end.text),
+            Some(end) if end.code != 0 => bail!("gRPC call {path} failed with code {}: {}", end.code, end.text),
             _ => Ok(()),
         }
     }
 
-    /// For the poller.
+    /// The underlying socket, for registering with the poller.
     pub(crate) fn socket(&self) -> &TcpStream {
         &self.wire.socket
     }
@@ -162,7 +162,7 @@ impl GrpcConnection {
                 {
                     return Ok(());
                 }
-                Err(error) => return Err(error).context("read from the server"),
+                Err(error) => return Err(error).context("cannot read from the server"),
             }
             self.inbox.process_frames(&mut self.outbox, &mut on_event)?;
             if !self.wire.has_buffered_plaintext() {

@@ -15,7 +15,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// The gRPC message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
 
-/// Guards against a corrupt length prefix.
+/// Maximum gRPC message size, which guards against a corrupt length prefix.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Debug)]
@@ -103,7 +103,7 @@ impl FrameReader {
         while let Some(header) = ReceivedFrameHeader::read(&bytes[self.start..self.end]) {
             ensure!(
                 header.payload_bytes <= frame::PAYLOAD_BYTES_MAX,
-                "frame of {} bytes exceeds the limit of {}",
+                "HTTP/2 frame of {} bytes exceeds the limit of {}",
                 header.payload_bytes,
                 frame::PAYLOAD_BYTES_MAX
             );
@@ -212,7 +212,7 @@ impl FrameReader {
             !self.partial.contains_key(&stream),
             "call ended in the middle of a message"
         );
-        let code = head.grpc_status.context("trailers without grpc-status")?;
+        let code = head.grpc_status.context("response trailers have no grpc-status")?;
         let end = CallStatus {
             code,
             text: head.grpc_message,
@@ -268,7 +268,7 @@ fn prefixed_message_length(bytes: &[u8]) -> Result<Option<usize>> {
     let length = u32::from_be_bytes(*length) as usize;
     ensure!(
         length <= MESSAGE_BYTES_MAX,
-        "message of {length} bytes exceeds the limit of {MESSAGE_BYTES_MAX}"
+        "gRPC message of {length} bytes exceeds the limit of {MESSAGE_BYTES_MAX}"
     );
     Ok(Some(length + PREFIX_BYTES))
 }
@@ -276,7 +276,7 @@ fn prefixed_message_length(bytes: &[u8]) -> Result<Option<usize>> {
 fn read_u32(payload: &[u8]) -> Result<u32> {
     let bytes = payload
         .first_chunk()
-        .context("frame payload is too short")?;
+        .context("HTTP/2 frame payload is too short")?;
     Ok(u32::from_be_bytes(*bytes))
 }
 

@@ -23,7 +23,7 @@ impl MaybeTlsSocket {
             return Ok(Self { socket, tls: None });
         };
         while session.is_handshaking() {
-            session.complete_io(&mut socket).context("TLS handshake")?;
+            session.complete_io(&mut socket).context("TLS handshake failed")?;
         }
         ensure!(
             session.alpn_protocol() == Some(b"h2"),
@@ -41,7 +41,7 @@ impl MaybeTlsSocket {
         })
     }
 
-    /// Such data does not make the socket readable.
+    /// Whether decrypted data is waiting to be read. The poller does not report it.
     pub(super) fn has_buffered_plaintext(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.unread_bytes > 0)
     }

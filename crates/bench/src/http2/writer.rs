@@ -38,7 +38,7 @@ struct BlockedMessage {
     stream: u32,
     /// The stream's remaining send window.
     window: i64,
-    /// Includes the gRPC prefix.
+    /// The encoded message, including the gRPC prefix.
     message: Vec<u8>,
     sent: usize,
 }

@@ -9,7 +9,7 @@ use crate::results::{BenchmarkResults, ScenarioInfo};
 const GIBIBYTE: f64 = (1_u64 << 30) as f64;
 const MEGABYTE: f64 = 1e6;
 
-/// Links to charts in the same directory.
+/// Renders the Markdown report, which links to charts in the same directory.
 pub(crate) fn render_report(results: &BenchmarkResults) -> String {
     let mut page = MarkdownBuilder(String::new());
     write_introduction(results, &mut page);
@@ -407,7 +407,7 @@ pub(crate) fn format_run_summary(run: &RunResult) -> String {
         page.add_line(&format!("  {name:<6} {value:>12.1}"));
     }
     for (code, count) in &run.refused {
-        page.add_line(&format!("refused with code {code}: {count}"));
+        page.add_line(&format!("requests refused with code {code}: {count}"));
     }
     if let Some(text) = &run.refusal {
         page.add_line(&format!("server error: {text}"));

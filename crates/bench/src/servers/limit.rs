@@ -16,7 +16,7 @@ const CGROUP_LAYOUTS: [(&str, &str, &str); 2] = [
     ),
 ];
 
-/// Removed on drop if its processes have exited.
+/// A memory-limited cgroup, removed on drop if its processes have exited.
 pub(super) struct MemoryCgroup(PathBuf);
 
 impl MemoryCgroup {
@@ -30,9 +30,9 @@ impl MemoryCgroup {
             .find(|(home, sign, _)| Path::new(home).join(sign).exists());
         let (home, _, limit) = home.context("no memory cgroup controller found")?;
         let group = Self(Path::new(home).join(name));
-        fs::create_dir(&group.0).with_context(|| format!("create {}", group.0.display()))?;
+        fs::create_dir(&group.0).with_context(|| format!("cannot create {}", group.0.display()))?;
         fs::write(group.0.join(limit), bytes.to_string())
-            .with_context(|| format!("set the memory limit of {}", group.0.display()))?;
+            .with_context(|| format!("cannot set the memory limit of {}", group.0.display()))?;
         Ok(group)
     }
 

@@ -33,7 +33,7 @@ pub(super) struct ServerProcess {
 impl ServerProcess {
     pub(super) fn new(parent: &Path, name: &str, tls: Option<&Tls>) -> Result<Self> {
         let folder = parent.join(name);
-        fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
+        fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         Ok(Self {
             name: name.to_owned(),
             folder,
@@ -95,7 +95,7 @@ impl ServerProcess {
             .stdout(log.try_clone()?)
             .stderr(log);
         let process = command.spawn();
-        let process = process.with_context(|| format!("start {}", setup.binary.display()))?;
+        let process = process.with_context(|| format!("cannot start {}", setup.binary.display()))?;
         self.process = Some(process);
         Ok(())
     }

@@ -43,14 +43,14 @@ pub(crate) struct LocalClusterConfig {
     pub(crate) has_tls: bool,
 }
 
-/// Dropping it kills the members and removes their data.
+/// A cluster of local processes. Dropping it kills the members and removes their data.
 pub(crate) struct LocalCluster {
     setup: LocalClusterConfig,
     folder: PathBuf,
     members: Vec<ServerProcess>,
     group: Option<MemoryCgroup>,
     tls: Option<Tls>,
-    /// Used to generate unique names.
+    /// Counter for generating unique member names.
     members_created: usize,
 }
 
@@ -62,7 +62,7 @@ impl LocalCluster {
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("kvorum-bench-{}-{number}", std::process::id());
         let folder = setup.parent.join(&name);
-        fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
+        fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let group = setup.memory_bytes;
         let group = group.map(|bytes| MemoryCgroup::new(&name, bytes));
         let mut servers = Self {
@@ -147,7 +147,7 @@ impl LocalCluster {
             }
             std::thread::sleep(POLL);
         }
-        bail!("no leader within {ELECTION_TIMEOUT:?}")
+        bail!("the cluster elected no leader within {ELECTION_TIMEOUT:?}")
     }
 
     pub(crate) fn find_follower(&self) -> Result<usize> {
@@ -211,7 +211,7 @@ impl LocalCluster {
             }
             ensure!(
                 started.elapsed() < CATCH_UP_TIMEOUT,
-                "the new member does not catch up: applied {applied} of {committed}"
+                "the new member did not catch up in time: applied index {applied}, commit index {committed}"
             );
             std::thread::sleep(POLL);
         }
@@ -245,7 +245,7 @@ pub(crate) fn version_output(binary: &Path) -> Result<Vec<String>> {
     let output = Command::new(binary)
         .arg("--version")
         .output()
-        .with_context(|| format!("run {}", binary.display()))?;
+        .with_context(|| format!("cannot run {}", binary.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     Ok(text.lines().map(str::to_owned).collect())
 }

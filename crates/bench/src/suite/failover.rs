@@ -171,7 +171,7 @@ impl RecoveryProbe {
                 self.connections
                     .iter()
                     .any(|lane| lane.connection.is_some()),
-                "all connections broke"
+                "lost the connections to all surviving members"
             );
         }
     }

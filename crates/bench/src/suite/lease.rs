@@ -46,7 +46,7 @@ pub(super) fn mass_expiry_scenario(size: SuiteSize) -> ScenarioSpec {
         .single_round()
 }
 
-/// Counted from the first grant.
+/// Time from the first lease grant until the leases expire.
 fn time_until_expiry(size: SuiteSize) -> Duration {
     size.pick(
         Duration::from_secs(10),

@@ -228,7 +228,7 @@ impl ScenarioSpec {
 }
 
 impl ScenarioContext<'_> {
-    /// Fails if any call fails.
+    /// Measures a load, and returns an error if any of its calls fails.
     pub(crate) fn measure_load(
         &self,
         load: &LoadConfig,
@@ -240,7 +240,7 @@ impl ScenarioContext<'_> {
 
 pub(crate) fn ensure_no_failed_calls(run: RunResult) -> Result<RunResult> {
     if !run.refused.is_empty() {
-        bail!("calls failed: {:?} {:?}", run.refused, run.refusal);
+        bail!("calls failed (count by gRPC code: {:?}); server error: {:?}", run.refused, run.refusal);
     }
     Ok(run)
 }

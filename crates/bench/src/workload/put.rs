@@ -1,4 +1,4 @@
-//! Puts.
+//! The put workload.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ pub(crate) struct PutWorkload {
 
 enum KeyOrder {
     Random(XorshiftRng),
-    /// A counter shared by all connections.
+    /// Keys in ascending order, from a counter shared by all connections.
     Ascending(Arc<AtomicU64>),
     /// One put in ten creates key `new`, which then advances by `step`.
     Growing {

@@ -56,7 +56,7 @@ impl BenchWorkload for PointReadWorkload {
         let found = RangeResponseSummary::parse(response)?;
         ensure!(
             found.listed == 1 && found.count == 1,
-            "expected one key, got {} with count {}",
+            "wrong range response: expected one key, got {} with count {}",
             found.listed,
             found.count
         );
@@ -64,7 +64,7 @@ impl BenchWorkload for PointReadWorkload {
         let expected_key = self.expected.with_key_number(number);
         ensure!(
             key == expected_key && value_bytes == self.keys.value_bytes,
-            "expected key {} with a value of {} bytes, got {} with {value_bytes}",
+            "wrong range response: expected key {} with a value of {} bytes, got {} with {value_bytes}",
             String::from_utf8_lossy(expected_key),
             self.keys.value_bytes,
             String::from_utf8_lossy(key)

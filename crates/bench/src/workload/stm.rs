@@ -130,7 +130,7 @@ impl BenchWorkload for StmWorkload {
                     attempt.revision = value.as_number();
                 }
             }
-            ensure!(attempt.revision > 0, "key {} does not exist", attempt.key);
+            ensure!(attempt.revision > 0, "STM read failed: key number {} does not exist", attempt.key);
             return Ok(OperationProgress::Continue);
         }
         attempt.revision = 0;
