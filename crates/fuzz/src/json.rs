@@ -45,7 +45,7 @@ pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
         return false;
     };
     let sample = &SAMPLES[usize::from(*selector) % SAMPLES.len()];
-    let message = Route::find(sample.path).expect("a known path").request;
+    let message = Route::find(sample.path).expect("every sample path has a gateway route").request;
     let objects = split_json_objects(body);
     let reference = Deserializer::from_slice(body).into_iter::<Value>().next();
     let bytes = match decode(message, body) {
@@ -61,21 +61,21 @@ pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
     };
     assert!(
         (sample.is_message)(&bytes),
-        "services can decode the result"
+        "accepted JSON must convert to valid protobuf"
     );
     let first = objects.first().map_or(&[][..], Vec::as_slice);
     assert_eq!(
         decode(message, first).as_ref(),
         Ok(&bytes),
-        "a stream sees the same request"
+        "streamed and unary JSON must decode to the same request"
     );
     let mut text = Vec::new();
-    encode(message, &bytes, &mut text).expect("the result can be encoded");
+    encode(message, &bytes, &mut text).expect("a decoded request must encode back to JSON");
     serde_json::from_slice::<Value>(&text).expect("the encoder writes JSON");
     assert_eq!(
         decode(message, &text),
         Ok(bytes),
-        "a round trip changes nothing"
+        "the request must survive a JSON round trip"
     );
     true
 }

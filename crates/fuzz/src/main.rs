@@ -26,7 +26,7 @@ fn main() -> ExitCode {
                 ExitCode::SUCCESS
             }
             Err(error) => {
-                eprintln!("{path}: {error}");
+                eprintln!("cannot read input file {path}: {error}");
                 ExitCode::FAILURE
             }
         };
