@@ -252,15 +252,15 @@ pub(crate) fn violations() -> Result<Vec<String>> {
         .args(["metadata", "--format-version=1", "--no-deps"])
         .current_dir(root())
         .output()
-        .context("run cargo metadata")?;
+        .context("cannot run cargo metadata")?;
     ensure!(output.status.success(), "cargo metadata failed");
     let metadata: Value = serde_json::from_slice(&output.stdout)?;
     let packages = metadata["packages"]
         .as_array()
-        .context("cargo metadata without packages")?;
+        .context("cargo metadata output has no packages")?;
     let mut lines = Vec::new();
     for package in packages {
-        let name = package["name"].as_str().context("package without a name")?;
+        let name = package["name"].as_str().context("a package in cargo metadata has no name")?;
         let Some((_, internal)) = ALLOWED.iter().find(|(known, _)| *known == name) else {
             lines.push(format!(
                 "{name}: missing from the dependency allowlist (xtask/src/arrows.rs)"
@@ -278,7 +278,7 @@ pub(crate) fn violations() -> Result<Vec<String>> {
             }
             let target = dependency["name"]
                 .as_str()
-                .context("dependency without a name")?;
+                .context("a dependency in cargo metadata has no name")?;
             let is_internal = ALLOWED.iter().any(|(known, _)| *known == target);
             if is_internal && !internal.contains(&target) {
                 lines.push(format!(
@@ -287,7 +287,7 @@ pub(crate) fn violations() -> Result<Vec<String>> {
             }
             if !is_internal && external.is_some_and(|list| !list.contains(&target)) {
                 lines.push(format!(
-                    "{name} -> {target}: not on the allow-list of a pure crate"
+                    "{name} -> {target}: this external dependency is not allowed in a pure crate"
                 ));
             }
         }

@@ -32,7 +32,7 @@ pub(crate) fn rows_not_run(ran: &BTreeSet<String>) -> Result<Vec<String>> {
 }
 
 fn read_file(path: &str) -> Result<String> {
-    std::fs::read_to_string(root().join(path)).with_context(|| format!("read {path}"))
+    std::fs::read_to_string(root().join(path)).with_context(|| format!("cannot read {path}"))
 }
 
 fn match_rows_with_tests(page: &str, list: &str) -> Vec<String> {
@@ -44,7 +44,7 @@ fn match_rows_with_tests(page: &str, list: &str) -> Vec<String> {
         let problem = match (cells.next(), tests.remove(subject)) {
             (Some("state" | "missing"), _) | (Some("same" | "different"), Some(_)) => continue,
             (Some("same" | "different"), None) => format!("no test in {TESTS_FILE}"),
-            _ => "unknown state".to_owned(),
+            _ => "unknown value in the state column".to_owned(),
         };
         findings.push(format!("COMPAT.md: {subject}: {problem}"));
     }
@@ -107,7 +107,7 @@ mod tests {
             match_rows_with_tests(page, list),
             [
                 "COMPAT.md: b: no test in xtask/compat-tests.txt",
-                "COMPAT.md: d: unknown state",
+                "COMPAT.md: d: unknown value in the state column",
                 "xtask/compat-tests.txt: e: no row in COMPAT.md",
             ]
         );

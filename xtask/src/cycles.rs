@@ -23,7 +23,7 @@ pub(crate) fn violations(sources: &[Source]) -> Result<Vec<String>> {
     }
     let mut found = Vec::new();
     for (directory, files) in crates {
-        let imports = imports(&files).with_context(|| format!("in {directory}"))?;
+        let imports = imports(&files).with_context(|| format!("cannot parse the imports in {directory}"))?;
         found.extend(cycles(&imports).iter().map(|cycle| {
             let modules = cycle.join(", ");
             format!("{directory}: the modules {modules} form an import cycle")

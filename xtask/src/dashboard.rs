@@ -13,8 +13,8 @@ pub(crate) fn check() -> Result<()> {
             .current_dir(root().join("crates/dashboard/web"))
             .args(arguments.split(' '))
             .status()
-            .context("start npm")?;
-        ensure!(status.success(), "npm {arguments}: {status}");
+            .context("cannot start npm")?;
+        ensure!(status.success(), "npm {arguments} failed: {status}");
     }
     Ok(())
 }

@@ -42,12 +42,12 @@ pub(crate) fn apt_install(packages: &[&str]) -> Result<()> {
     let names = packages.join(" ");
     ensure!(
         is_on_path("apt-get"),
-        "{names} missing, and there is no apt-get to install it"
+        "cannot install missing packages {names}: apt-get not found"
     );
     let user = output(Command::new("id").arg("-u"))?;
     ensure!(
         user.trim() == "0",
-        "{names} missing, and only root can install it"
+        "cannot install missing packages {names}: not running as root"
     );
     let mut install = Command::new("apt-get");
     install.env("DEBIAN_FRONTEND", "noninteractive");

@@ -1,6 +1,6 @@
 //! `cargo xtask`: code generation, checks, test runs and packaging, for developers and CI.
 
-// This is a command line tool.
+// Printing to stdout is expected of a command line tool.
 #![allow(clippy::print_stdout)]
 
 mod arrows;

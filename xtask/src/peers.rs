@@ -171,7 +171,7 @@ pub(crate) fn set_up() -> Result<()> {
             }
         }
     }
-    fs::write(peers_directory().join("skipped.tsv"), skipped).context("write skipped.tsv")
+    fs::write(peers_directory().join("skipped.tsv"), skipped).context("cannot write skipped.tsv")
 }
 
 impl Peer {
@@ -202,7 +202,7 @@ fn append_source(path: &Path, stamp: &mut Vec<u8>) -> Result<()> {
             .try_for_each(|entry| append_source(entry, stamp));
     }
     stamp.extend(format!("{}\n", path.display()).bytes());
-    stamp.extend(fs::read(path).with_context(|| format!("read {}", path.display()))?);
+    stamp.extend(fs::read(path).with_context(|| format!("cannot read {}", path.display()))?);
     Ok(())
 }
 
@@ -254,7 +254,7 @@ pub(crate) fn go() -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// `go1.26.8` is (1, 26).
+/// Parses a version such as `go1.26.8` into (1, 26).
 fn parse_go_version(text: &str) -> Option<(u32, u32)> {
     let mut numbers = text.trim().strip_prefix("go")?.split('.');
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))

@@ -43,7 +43,7 @@ type Files = BTreeMap<PathBuf, Vec<u8>>;
 /// A patch that introduces a bug.
 struct Bug {
     name: &'static str,
-    /// Relative to `crates`.
+    /// The file to patch, relative to `crates`.
     file: &'static str,
     /// The drill that triggers the bug. Selecting it makes detection about five times as likely as with random drills.
     drill: Option<&'static str>,
@@ -76,7 +76,7 @@ pub(crate) fn run(name: &str) -> Result<()> {
         let rows: Vec<Result<_>> = thread::scope(|scope| {
             let spawn = |(number, bug)| scope.spawn(move || detect_bug(bug, number));
             let threads: Vec<_> = batch.iter().copied().map(spawn).collect();
-            let joined = threads.into_iter().map(|it| it.join().expect("no panic"));
+            let joined = threads.into_iter().map(|it| it.join().expect("bug detection thread panicked"));
             joined.collect()
         });
         for row in rows {
@@ -126,7 +126,7 @@ fn read_sources() -> Result<Files> {
         read_directory(&Path::new("crates").join(name), &mut files)?;
     }
     for file in ["Cargo.lock", "Cargo.toml", "rust-toolchain.toml"] {
-        let text = fs::read(root().join(file)).with_context(|| format!("read {file}"))?;
+        let text = fs::read(root().join(file)).with_context(|| format!("cannot read {file}"))?;
         files.insert(file.into(), text);
     }
     let members = (
@@ -144,7 +144,7 @@ fn read_sources() -> Result<Files> {
 fn read_directory(relative: &Path, files: &mut Files) -> Result<()> {
     let directory = root().join(relative);
     let entries = fs::read_dir(&directory);
-    for entry in entries.with_context(|| format!("read {}", directory.display()))? {
+    for entry in entries.with_context(|| format!("cannot read {}", directory.display()))? {
         let entry = entry?;
         let relative = relative.join(entry.file_name());
         if entry.file_type()?.is_dir() {
@@ -188,7 +188,7 @@ fn sync_tree(files: &Files, tree: &Path) -> Result<()> {
         }
         let parent = path.parent().context("path has no parent")?;
         fs::create_dir_all(parent)?;
-        fs::write(&path, bytes).with_context(|| format!("write {}", path.display()))?;
+        fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
 }
@@ -216,10 +216,10 @@ fn build_simulator(tree: &Path) -> Result<()> {
         .env("RUSTFLAGS", "-Awarnings")
         .current_dir(tree)
         .output()
-        .context("build the planted simulator")?;
+        .context("cannot build the simulator with planted bugs")?;
     ensure!(
         output.status.success(),
-        "the planted copy does not build:\n{}",
+        "the source tree with planted bugs does not build:\n{}",
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(())
@@ -237,7 +237,7 @@ fn failing_seeds(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, 
         .env("PLANTED", bug.to_string())
         .stderr(Stdio::null())
         .output()
-        .context("run the planted simulator")?;
+        .context("cannot run the simulator with planted bugs")?;
     let mut found: Vec<(u64, String)> = Vec::new();
     for line in String::from_utf8_lossy(&output.stdout).lines() {
         let Some((seed, message)) = line

@@ -12,7 +12,7 @@ use crate::root;
 
 /// The executables produced by a workspace build.
 pub(crate) struct Programs {
-    /// Sorted by package.
+    /// The test executables, sorted by package.
     pub(crate) tests: Vec<TestProgram>,
     binaries: Vec<(String, PathBuf)>,
 }
@@ -51,7 +51,7 @@ impl Programs {
             .stdin(Stdio::null())
             .stderr(Stdio::inherit())
             .output()
-            .context("start cargo")?;
+            .context("cannot start cargo")?;
         ensure!(output.status.success(), "the workspace does not build");
         let mut programs = Self {
             tests: Vec::new(),
@@ -60,7 +60,7 @@ impl Programs {
         for line in output.stdout.split(|byte| *byte == b'\n') {
             if !line.is_empty() {
                 programs.record_artifact(
-                    &serde_json::from_slice(line).context("read cargo's messages")?,
+                    &serde_json::from_slice(line).context("cannot read cargo's messages")?,
                 )?;
             }
         }
@@ -100,7 +100,7 @@ impl Programs {
 fn json_string(value: &Value) -> Result<String> {
     Ok(value
         .as_str()
-        .with_context(|| format!("expected a string, got {value}"))?
+        .with_context(|| format!("expected a string in cargo's JSON output, got {value}"))?
         .to_owned())
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     }
     build_simulator()?;
     let failed = read_results(spawn_simulator(&arguments)?, |line| println!("{line}"))?;
-    ensure!(failed == 0, "{failed} seeds failed");
+    ensure!(failed == 0, "{failed} simulation seeds failed");
     Ok(())
 }
 
@@ -81,7 +81,7 @@ fn run_for(duration: Duration, first: u64, jobs: u64, arguments: &[&str]) -> Res
         "{} seeds starting at {first}, {failed} failed",
         next - first
     );
-    ensure!(failed == 0, "{failed} seeds failed");
+    ensure!(failed == 0, "{failed} simulation seeds failed");
     Ok(())
 }
 
@@ -152,7 +152,7 @@ fn build_simulator() -> Result<()> {
         .args(["build", "--quiet", "--release", "--package=kvorum-sim"])
         .current_dir(root())
         .status()
-        .context("build the simulator")?;
+        .context("cannot build the simulator")?;
     ensure!(status.success(), "the simulator does not build");
     Ok(())
 }
@@ -162,7 +162,7 @@ fn spawn_simulator(arguments: &[&str]) -> Result<Child> {
         .args(arguments)
         .stdout(Stdio::piped())
         .spawn()
-        .context("start the simulator")
+        .context("cannot start the simulator")
 }
 
 /// Prints failing seeds with the commit and passes other lines to `on_line`. Returns the number of failed seeds.

@@ -9,7 +9,7 @@ use crate::root;
 
 /// One file of the project.
 pub(crate) struct Source {
-    /// Relative to the workspace root.
+    /// The file's path relative to the workspace root.
     pub(crate) path: String,
     pub(crate) text: String,
 }
@@ -20,7 +20,7 @@ pub(crate) fn files(suffix: &str) -> Result<Vec<Source>> {
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(root())
         .output()
-        .context("run git ls-files")?;
+        .context("cannot run git ls-files")?;
     ensure!(listing.status.success(), "git ls-files failed");
     let mut sources = Vec::new();
     for path in String::from_utf8(listing.stdout)?

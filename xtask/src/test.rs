@@ -183,7 +183,7 @@ pub(crate) fn run(only: &[&str]) -> Result<()> {
     {
         let known: Vec<&str> = STAGES.iter().map(|stage| stage.name).collect();
         bail!(
-            "unknown stage {unknown}; expected one of {}",
+            "unknown test stage {unknown}; expected one of {}",
             known.join(", ")
         );
     }
@@ -214,8 +214,8 @@ pub(crate) fn run(only: &[&str]) -> Result<()> {
         println!("failed: {failure}");
     }
     println!("{} passed, {} failed", tally.passed, tally.failed);
-    ensure!(tally.failed == 0, "{} failed", tally.failed);
-    ensure!(tally.passed > 0, "nothing ran");
+    ensure!(tally.failed == 0, "{} tests or checks failed", tally.failed);
+    ensure!(tally.passed > 0, "no tests ran");
     Ok(())
 }
 
@@ -267,8 +267,8 @@ fn run_program(name: &str, mut command: Command, tally: &mut Tally) -> Result<bo
         .stdout(Stdio::piped())
         .process_group(0)
         .spawn()
-        .with_context(|| format!("start {name}"))?;
-    let lines = BufReader::new(child.stdout.take().context("no output")?).lines();
+        .with_context(|| format!("cannot start {name}"))?;
+    let lines = BufReader::new(child.stdout.take().context("test program has no stdout")?).lines();
     let watchdog = thread::spawn(move || wait_with_timeout(&mut child));
     let (mut failures, mut functions) = (0, 0);
     let mut failed_tests = FailedTests::default();
@@ -297,7 +297,7 @@ fn run_program(name: &str, mut command: Command, tally: &mut Tally) -> Result<bo
     } = watchdog
         .join()
         .map_err(|_| anyhow!("the watchdog thread for {name} panicked"))?
-        .with_context(|| format!("wait for {name}"))?;
+        .with_context(|| format!("cannot wait for {name}"))?;
     tally.passed += functions;
     tally.failed += failures;
     if !succeeded && failures == 0 {

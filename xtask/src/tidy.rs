@@ -43,7 +43,7 @@ pub(crate) fn run() -> Result<()> {
         eprintln!("tidy: {finding}");
     }
     if !findings.is_empty() {
-        bail!("{} findings", findings.len());
+        bail!("tidy found {} problems", findings.len());
     }
     Ok(())
 }
@@ -52,7 +52,7 @@ fn check_file(source: &Source, findings: &mut Vec<String>) {
     let lines = source.text.lines().count();
     if lines > FILE_LINES_MAX && !LONG_FILES.contains(&source.path.as_str()) {
         findings.push(format!(
-            "{}: {lines} lines, the limit is {FILE_LINES_MAX}",
+            "{}: file is too long: {lines} lines, the limit is {FILE_LINES_MAX}",
             source.path
         ));
     }
@@ -88,7 +88,7 @@ fn check_architecture_length() -> Result<Option<String>> {
         0 => Some("ARCHITECTURE.md is missing".to_owned()),
         1..=LINES_MAX => None,
         _ => Some(format!(
-            "ARCHITECTURE.md: {lines} lines, the limit is {LINES_MAX}"
+            "ARCHITECTURE.md is too long: {lines} lines, the limit is {LINES_MAX}"
         )),
     })
 }

@@ -45,7 +45,7 @@ fn generate(tree: &Path) -> Result<()> {
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<_, _>>()?;
     files.sort();
-    let descriptors = protox::compile(&files, [&protos]).context("compile proto/*.proto")?;
+    let descriptors = protox::compile(&files, [&protos]).context("cannot compile proto/*.proto")?;
     let (types, gateway) = (tree.join(TYPES), tree.join(GATEWAY));
     fs::create_dir_all(&types)?;
     fs::create_dir_all(&gateway)?;
@@ -60,5 +60,5 @@ fn generate(tree: &Path) -> Result<()> {
         .bytes(["."])
         .out_dir(types)
         .compile_fds(descriptors)
-        .context("generate Rust from proto/*.proto")
+        .context("cannot generate Rust from proto/*.proto")
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::api::{self, Route};
 
-/// The names and contents of the files.
+/// Returns the file name and content of each OpenAPI document.
 pub(super) fn documents(routes: &[Route]) -> Result<Vec<(String, Value)>> {
     let file = |route: &Route| route.method.parent_file();
     let groups = routes.chunk_by(|a, b| file(a) == file(b));

@@ -84,7 +84,7 @@ pub(super) fn write_tar<W: Write>(
         let (kind, bytes) = match entry.content {
             Content::File(source) => {
                 let bytes =
-                    fs::read(&source).with_context(|| format!("read {}", source.display()))?;
+                    fs::read(&source).with_context(|| format!("cannot read {}", source.display()))?;
                 (EntryType::Regular, bytes)
             }
             Content::Bytes(bytes) => (EntryType::Regular, bytes),

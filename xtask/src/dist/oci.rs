@@ -20,7 +20,7 @@ const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 
 pub(super) struct Image {
-    /// `REPOSITORY:TAG`.
+    /// The image name as `REPOSITORY:TAG`.
     pub(super) name: String,
     /// The image configuration without `rootfs`.
     pub(super) config: Value,
@@ -58,20 +58,20 @@ pub(super) fn merge(inputs: &[PathBuf], output: &Path) -> Result<()> {
     let mut annotations = None;
     for input in inputs {
         let name = input.display();
-        let layout = Layout::read(input).with_context(|| format!("read {name}"))?;
+        let layout = Layout::read(input).with_context(|| format!("cannot read {name}"))?;
         let (descriptor, names) = layout
             .single_image()
-            .with_context(|| format!("read {name}"))?;
+            .with_context(|| format!("cannot read {name}"))?;
         let tag = &names[TAG_ANNOTATION];
         let expected = &annotations.get_or_insert_with(|| names.clone())[TAG_ANNOTATION];
         ensure!(
             tag == expected,
-            "{name} is tagged {tag}, expected {expected}"
+            "image {name} is tagged {tag}, expected {expected}"
         );
         let platform = &descriptor["platform"];
         ensure!(
             manifests.iter().all(|other| other["platform"] != *platform),
-            "{name} is a second image for {}",
+            "cannot merge {name}: there is already an image for {}",
             platform["architecture"]
         );
         manifests.push(descriptor);
@@ -106,7 +106,7 @@ impl Layout {
                 if let Some(digest) = name.strip_prefix("blobs/sha256/") {
                     ensure!(
                         sha256_hex(&bytes) == digest,
-                        "a blob does not match its digest"
+                        "an image blob does not match its digest"
                     );
                 }
                 layout.files.insert(name, bytes);
@@ -138,8 +138,8 @@ impl Layout {
         let bytes = self
             .files
             .get(path)
-            .with_context(|| format!("{path} is missing"))?;
-        serde_json::from_slice(bytes).with_context(|| format!("parse {path}"))
+            .with_context(|| format!("{path} is missing from the image archive"))?;
+        serde_json::from_slice(bytes).with_context(|| format!("cannot parse {path}"))
     }
 
     fn add_json(&mut self, path: &str, value: &Value) {

@@ -15,7 +15,7 @@ pub(super) struct Options {
     pub(super) output: PathBuf,
     /// Revision of the .deb and .rpm: the 1 in `0.1.0-1`.
     pub(super) revision: u32,
-    /// Trades size for compression speed.
+    /// Compresses faster at the cost of larger artifacts.
     pub(super) fast: bool,
     /// Image archives to merge instead of building anything.
     pub(super) merge: Vec<PathBuf>,

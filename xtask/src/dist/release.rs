@@ -39,7 +39,7 @@ impl Release {
             let value = version.lines().find_map(|line| line.strip_prefix(prefix));
             value
                 .map(str::to_owned)
-                .with_context(|| format!("`etcd --version` lacks {prefix:?}"))
+                .with_context(|| format!("`etcd --version` printed no line starting with {prefix:?}"))
         };
         field(&format!("Kvorum Version: {VERSION}"))?;
         Ok(Self {

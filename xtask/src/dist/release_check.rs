@@ -43,7 +43,7 @@ fn check_install(arguments: &[&str], binaries: &[&str]) -> Result<()> {
             version
                 .to_lowercase()
                 .starts_with(&format!("{name} version: ")),
-            "unexpected output from {name}: {version}"
+            "unexpected version output from {name}: {version}"
         );
         print!("{version}");
     }
@@ -75,7 +75,7 @@ pub(crate) fn reproducible(dist_flags: &[&str]) -> Result<()> {
         .collect();
     ensure!(
         different.is_empty(),
-        "these artifacts differ:\n{}",
+        "the build is not reproducible; these artifacts differ:\n{}",
         different.join("\n")
     );
     Ok(())

@@ -97,7 +97,7 @@ impl DependencyGraph {
                 let field = |key| {
                     package[key]
                         .as_str()
-                        .with_context(|| format!("{name} has no {key}"))
+                        .with_context(|| format!("npm package {name} has no {key:?} field"))
                 };
                 self.add_component(PRODUCT, "npm", name, field("version")?, field("license")?);
             }

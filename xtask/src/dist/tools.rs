@@ -140,6 +140,6 @@ fn cached(
     build_cached(&directory, inputs.as_bytes(), |directory| {
         install(directory, packages)
     })
-    .with_context(|| format!("install {inputs}"))?;
+    .with_context(|| format!("cannot install {inputs}"))?;
     Ok(directory)
 }
