@@ -247,7 +247,7 @@ const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
 ];
 
 /// Returns one message per forbidden dependency.
-pub(crate) fn violations() -> Result<Vec<String>> {
+pub(crate) fn forbidden_dependencies() -> Result<Vec<String>> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version=1", "--no-deps"])
         .current_dir(root())
@@ -260,7 +260,9 @@ pub(crate) fn violations() -> Result<Vec<String>> {
         .context("cargo metadata output has no packages")?;
     let mut lines = Vec::new();
     for package in packages {
-        let name = package["name"].as_str().context("a package in cargo metadata has no name")?;
+        let name = package["name"]
+            .as_str()
+            .context("a package in cargo metadata has no name")?;
         let Some((_, internal)) = ALLOWED.iter().find(|(known, _)| *known == name) else {
             lines.push(format!(
                 "{name}: missing from the dependency allowlist (xtask/src/arrows.rs)"

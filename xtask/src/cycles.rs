@@ -13,7 +13,7 @@ use crate::source::Source;
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns one message per import cycle.
-pub(crate) fn violations(sources: &[Source]) -> Result<Vec<String>> {
+pub(crate) fn import_cycle_violations(sources: &[Source]) -> Result<Vec<String>> {
     let mut crates: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for source in sources {
         if let Some((directory, file)) = source.path.split_once("/src/") {
@@ -23,7 +23,8 @@ pub(crate) fn violations(sources: &[Source]) -> Result<Vec<String>> {
     }
     let mut found = Vec::new();
     for (directory, files) in crates {
-        let imports = imports(&files).with_context(|| format!("cannot parse the imports in {directory}"))?;
+        let imports =
+            imports(&files).with_context(|| format!("cannot parse the imports in {directory}"))?;
         found.extend(cycles(&imports).iter().map(|cycle| {
             let modules = cycle.join(", ");
             format!("{directory}: the modules {modules} form an import cycle")
@@ -48,7 +49,7 @@ fn imports(files: &[(&str, &str)]) -> Result<Imports> {
         .iter()
         .filter(|(module_path, _)| module_path.is_empty())
     {
-        roots.extend(paths(text)?);
+        roots.extend(mentioned_paths(text)?);
     }
     // Items that the crate root imports can be used by their own name.
     let defining_module = |name: &str| {
@@ -62,7 +63,7 @@ fn imports(files: &[(&str, &str)]) -> Result<Imports> {
         .iter()
         .filter(|(module_path, _)| !module_path.is_empty())
     {
-        for path in paths(text)? {
+        for path in mentioned_paths(text)? {
             let Some(name) = top_level_name(module_path, &path) else {
                 continue;
             };
@@ -103,18 +104,18 @@ fn top_level_name<'a>(module_path: &[&str], path: &'a [String]) -> Option<&'a st
 }
 
 /// Returns all paths that a file mentions outside its tests.
-fn paths(text: &str) -> Result<Vec<Vec<String>>> {
-    let mut paths = Paths::default();
+fn mentioned_paths(text: &str) -> Result<Vec<Vec<String>>> {
+    let mut paths = PathCollector::default();
     paths.visit_file(&syn::parse_file(text)?);
     Ok(paths.found)
 }
 
 #[derive(Default)]
-struct Paths {
+struct PathCollector {
     found: Vec<Vec<String>>,
 }
 
-impl Paths {
+impl PathCollector {
     fn add_tree(&mut self, before: &[String], tree: &syn::UseTree) {
         let with = |name: &syn::Ident| [before, &[name.to_string()]].concat();
         match tree {
@@ -132,7 +133,7 @@ impl Paths {
     }
 }
 
-impl<'ast> Visit<'ast> for Paths {
+impl<'ast> Visit<'ast> for PathCollector {
     fn visit_item_mod(&mut self, module: &'ast syn::ItemMod) {
         if module.ident != "tests" {
             visit::visit_item_mod(self, module);
@@ -191,7 +192,7 @@ fn reachable(imports: &Imports, module: &str) -> BTreeSet<String> {
 mod tests {
     use super::*;
 
-    fn found(files: &[(&str, &str)]) -> Vec<Vec<String>> {
+    fn cycles_in_files(files: &[(&str, &str)]) -> Vec<Vec<String>> {
         cycles(&imports(files).expect("code that can be parsed"))
     }
 
@@ -210,7 +211,7 @@ mod tests {
                 ("a/inner.rs", "use crate::b::B;"),
                 ("b.rs", back),
             ];
-            assert_eq!(found(&files), [["a", "b"]], "{back}");
+            assert_eq!(cycles_in_files(&files), [["a", "b"]], "{back}");
         }
     }
 
@@ -227,7 +228,7 @@ mod tests {
             ("b.rs", "#[cfg(test)] mod tests { use crate::a::A; }"),
             ("b/tests.rs", "use crate::a::A;"),
         ];
-        assert!(found(&files).is_empty());
+        assert!(cycles_in_files(&files).is_empty());
     }
 
     #[test]
@@ -238,7 +239,7 @@ mod tests {
         };
         let there = || source("crates/x/src/a.rs", "use crate::b::B;");
         let back = |text| source("crates/x/src/b.rs", text);
-        let found = |sources: &[Source]| violations(sources).expect("valid code");
+        let found = |sources: &[Source]| import_cycle_violations(sources).expect("valid code");
         assert_eq!(
             found(&[there(), back("use super::a::A;")]),
             ["crates/x: the modules a, b form an import cycle"]

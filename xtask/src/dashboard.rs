@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{installer, root};
 
-pub(crate) fn check() -> Result<()> {
+pub(crate) fn run_npm_checks() -> Result<()> {
     installer::ensure_command("npm", &["nodejs", "npm"])?;
     for arguments in ["ci --ignore-scripts --no-audit", "run check"] {
         let status = Command::new("npm")

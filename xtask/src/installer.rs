@@ -103,7 +103,7 @@ pub(crate) fn create_venv(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn pip(environment: &Path, verb: &str) -> Command {
+pub(crate) fn pip_command(environment: &Path, verb: &str) -> Command {
     let mut command = Command::new(environment.join("bin/python"));
     command.args(["-m", "pip", "--quiet", "--disable-pip-version-check", verb]);
     command

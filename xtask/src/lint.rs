@@ -21,7 +21,7 @@ pub(crate) fn run() -> Result<()> {
     run_verbose(tool("ruff").args(["format", "--diff"]).args(&python))?;
     run_verbose(tool("mypy").args(&python))?;
 
-    let go = peers::go()?;
+    let go = peers::find_or_install_go()?;
     let go_root = output(Command::new(&go).args(["env", "GOROOT"]))?;
     let mut gofmt = Command::new(format!("{}/bin/gofmt", go_root.trim()));
     let unformatted = output(
@@ -41,7 +41,7 @@ pub(crate) fn run() -> Result<()> {
 }
 
 fn source_paths(suffix: &str) -> Result<Vec<String>> {
-    Ok(source::files(suffix)?
+    Ok(source::read_project_files(suffix)?
         .into_iter()
         .map(|file| file.path)
         .collect())

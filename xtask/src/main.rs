@@ -56,13 +56,15 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let outcome = match arguments.as_slice() {
-        ["codegen"] => codegen::write(),
-        ["codegen", "--check"] => codegen::check(),
-        ["dashboard"] => dashboard::check(),
+        ["codegen"] => codegen::write_generated_files(),
+        ["codegen", "--check"] => codegen::check_up_to_date(),
+        ["dashboard"] => dashboard::run_npm_checks(),
         ["dist", options @ ..] => dist::run(options),
         ["package-tools"] => dist::tools::install_for_tests(),
         ["release-check", "install", flags @ ..] => dist::release_check::cargo_install(flags),
-        ["release-check", "reproducible", flags @ ..] => dist::release_check::reproducible(flags),
+        ["release-check", "reproducible", flags @ ..] => {
+            dist::release_check::check_reproducible(flags)
+        }
         ["tidy"] => tidy::run(),
         ["lint"] => lint::run(),
         ["peers"] => peers::set_up(),

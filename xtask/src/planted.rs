@@ -76,7 +76,9 @@ pub(crate) fn run(name: &str) -> Result<()> {
         let rows: Vec<Result<_>> = thread::scope(|scope| {
             let spawn = |(number, bug)| scope.spawn(move || detect_bug(bug, number));
             let threads: Vec<_> = batch.iter().copied().map(spawn).collect();
-            let joined = threads.into_iter().map(|it| it.join().expect("bug detection thread panicked"));
+            let joined = threads
+                .into_iter()
+                .map(|it| it.join().expect("bug detection thread panicked"));
             joined.collect()
         });
         for row in rows {

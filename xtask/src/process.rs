@@ -17,7 +17,9 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
 /// Runs a command and returns its stdout. On failure, the error includes the end of stderr.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let output = command.output().with_context(|| format!("cannot start {name}"))?;
+    let output = command
+        .output()
+        .with_context(|| format!("cannot start {name}"))?;
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         let tail: Vec<&str> = stderr.lines().rev().take(3).collect();
@@ -33,7 +35,9 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
 /// Runs a command with its output on the terminal.
 pub(crate) fn run_verbose(command: &mut Command) -> Result<()> {
     let name = command.get_program().display().to_string();
-    let status = command.status().with_context(|| format!("cannot start {name}"))?;
+    let status = command
+        .status()
+        .with_context(|| format!("cannot start {name}"))?;
     ensure!(status.success(), "command {name} failed: {status}");
     Ok(())
 }

@@ -90,7 +90,7 @@ impl Programs {
     }
 
     /// Variables that tell the end-to-end tests which binaries to run.
-    pub(crate) fn environment(&self) -> impl Iterator<Item = (String, &PathBuf)> {
+    pub(crate) fn binary_path_variables(&self) -> impl Iterator<Item = (String, &PathBuf)> {
         self.binaries
             .iter()
             .map(|(name, path)| (format!("KVORUM_{}", name.to_uppercase()), path))

@@ -167,7 +167,7 @@ fn spawn_simulator(arguments: &[&str]) -> Result<Child> {
 
 /// Prints failing seeds with the commit and passes other lines to `on_line`. Returns the number of failed seeds.
 fn read_results(mut child: Child, mut on_line: impl FnMut(&str)) -> Result<u64> {
-    let commit = commit();
+    let commit = current_git_commit();
     let mut failed = BTreeSet::new();
     let output = child.stdout.take().context("simulator has no stdout")?;
     for line in BufReader::new(output).lines() {
@@ -190,7 +190,7 @@ fn read_results(mut child: Child, mut on_line: impl FnMut(&str)) -> Result<u64> 
     Ok(failed.len() as u64)
 }
 
-fn commit() -> String {
+fn current_git_commit() -> String {
     let output = Command::new("git")
         .args(["describe", "--always", "--dirty"])
         .current_dir(root())

@@ -15,7 +15,7 @@ pub(crate) struct Source {
 }
 
 /// Reads all text files that end in `suffix` and are not ignored by git.
-pub(crate) fn files(suffix: &str) -> Result<Vec<Source>> {
+pub(crate) fn read_project_files(suffix: &str) -> Result<Vec<Source>> {
     let listing = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(root())

@@ -251,7 +251,9 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
                 let started = Instant::now();
                 println!("-- {name} --");
                 let mut command = program.command();
-                command.args(*arguments).envs(programs.environment());
+                command
+                    .args(*arguments)
+                    .envs(programs.binary_path_variables());
                 run_program(&name, command, tally)?;
                 println!("-- {name}: {:.0} s --", started.elapsed().as_secs_f64());
             }

@@ -30,13 +30,13 @@ const GENERIC_MODULE_NAMES: &[&str] = &["util", "utils", "common", "helpers", "m
 
 /// Checks the whole project and prints every violation.
 pub(crate) fn run() -> Result<()> {
-    codegen::check()?;
-    let mut findings = arrows::violations()?;
-    let sources = source::files(".rs")?;
+    codegen::check_up_to_date()?;
+    let mut findings = arrows::forbidden_dependencies()?;
+    let sources = source::read_project_files(".rs")?;
     for source in &sources {
         check_file(source, &mut findings);
     }
-    findings.extend(cycles::violations(&sources)?);
+    findings.extend(cycles::import_cycle_violations(&sources)?);
     findings.extend(compat::rows_without_a_test(&sources)?);
     findings.extend(check_architecture_length()?);
     for finding in &findings {

@@ -211,7 +211,10 @@ pub(crate) fn member_add(endpoint: &ServerEndpoint, peer_url: &str) -> Result<u6
     };
     let path = "/etcdserverpb.Cluster/MemberAdd";
     let response: MemberAddResponse = call_unary(endpoint, path, &request, CALL_TIMEOUT)?;
-    Ok(response.member.context("MemberAdd response contains no member")?.id)
+    Ok(response
+        .member
+        .context("MemberAdd response contains no member")?
+        .id)
 }
 
 pub(crate) fn member_remove(endpoint: &ServerEndpoint, id: u64) -> Result<()> {

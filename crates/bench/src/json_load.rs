@@ -147,7 +147,7 @@ impl JsonWorkload {
     }
 
     fn random_request(&self, rng: &mut XorshiftRng) -> &str {
-        &self.requests[rng.below(self.requests.len() as u64) as usize]
+        &self.requests[rng.next_below(self.requests.len() as u64) as usize]
     }
 
     /// Counts objects instead of parsing, which would cost more than the server spends.

@@ -62,7 +62,9 @@ pub(crate) fn range_end() -> Vec<u8> {
 /// Values are printable and random, so that they compress poorly.
 fn random_value(bytes: usize) -> Vec<u8> {
     let mut rng = XorshiftRng::new(1);
-    (0..bytes).map(|_| b' ' + rng.below(94) as u8).collect()
+    (0..bytes)
+        .map(|_| b' ' + rng.next_below(94) as u8)
+        .collect()
 }
 
 /// An encoded message whose key number can be patched in place.
@@ -107,7 +109,7 @@ impl XorshiftRng {
     }
 
     /// A number below `end`, which must not be 0.
-    pub(crate) fn below(&mut self, end: u64) -> u64 {
+    pub(crate) fn next_below(&mut self, end: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -145,7 +147,7 @@ mod tests {
         let mut rng = XorshiftRng::new(7);
         let mut seen = [0; 10];
         for _ in 0..1000 {
-            seen[rng.below(10) as usize] += 1;
+            seen[rng.next_below(10) as usize] += 1;
         }
         assert!(seen.iter().all(|count| *count > 50), "{seen:?}");
     }

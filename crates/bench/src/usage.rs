@@ -34,7 +34,8 @@ impl CpuTime {
     fn read_proc_stat(process: &str) -> Result<Self> {
         let path = format!("/proc/{process}/stat");
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-        Self::parse(&text, rustix::param::clock_ticks_per_second()).with_context(|| format!("cannot parse {path}"))
+        Self::parse(&text, rustix::param::clock_ticks_per_second())
+            .with_context(|| format!("cannot parse {path}"))
     }
 
     fn parse(text: &str, ticks_per_second: u64) -> Option<Self> {

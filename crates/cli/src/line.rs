@@ -290,7 +290,7 @@ impl ParsedArgs {
                 }
                 [b'-', b'-', flag @ ..] => line.parse_long_flag(flag, &mut words)?,
                 [b'-', letters @ ..] if !letters.is_empty() => {
-                    line.parse_short_flags(letters, &mut words)?
+                    line.parse_short_flags(letters, &mut words)?;
                 }
                 _ => line.arguments.push(word.clone()),
             }

@@ -166,10 +166,10 @@ impl Namespace {
             match &mut operation.response {
                 Some(Response::ResponseRange(range)) => self.strip_prefix_from_range(range),
                 Some(Response::ResponsePut(put)) => {
-                    self.strip_prefix_from_keys(put.prev_kv.as_mut())
+                    self.strip_prefix_from_keys(put.prev_kv.as_mut());
                 }
                 Some(Response::ResponseDeleteRange(delete)) => {
-                    self.strip_prefix_from_keys(&mut delete.prev_kvs)
+                    self.strip_prefix_from_keys(&mut delete.prev_kvs);
                 }
                 Some(Response::ResponseTxn(txn)) => self.strip_prefix_from_txn(txn),
                 None => {}

@@ -204,7 +204,7 @@ fn set_flag_from_yaml(
             *field(config) = expect_integer(key, "a non-negative integer", node)?;
         }
         FlagValueType::Uint32(field) => {
-            *field(config) = expect_integer(key, "an unsigned 32-bit integer", node)?
+            *field(config) = expect_integer(key, "an unsigned 32-bit integer", node)?;
         }
         FlagValueType::Int(field) => *field(config) = expect_integer(key, "an integer", node)?,
         FlagValueType::Duration(field) => {
@@ -213,7 +213,7 @@ fn set_flag_from_yaml(
         }
         // Choices are validated later, to produce etcd's error message for files.
         FlagValueType::Text(field) | FlagValueType::Choice(_, field) => {
-            *field(config) = text()?.to_owned()
+            *field(config) = text()?.to_owned();
         }
         FlagValueType::EnforcedChoice(_) => {
             text()?;

@@ -85,7 +85,7 @@ impl FlagValueType {
                 *field(config) = parse_go_bool(word).ok_or_else(|| SYNTAX.to_owned())?;
             }
             Self::Uint(field) => {
-                *field(config) = parse_go_uint(word).map_err(IntegerError::flag_error_text)?
+                *field(config) = parse_go_uint(word).map_err(IntegerError::flag_error_text)?;
             }
             Self::Uint32(field) => {
                 let number = parse_go_uint(word)
@@ -94,7 +94,7 @@ impl FlagValueType {
                     number.map_err(|error| error.strconv_error_text("ParseUint", text))?;
             }
             Self::Int(field) => {
-                *field(config) = parse_go_int(word).map_err(IntegerError::flag_error_text)?
+                *field(config) = parse_go_int(word).map_err(IntegerError::flag_error_text)?;
             }
             Self::Duration(field) => {
                 *field(config) = GoDuration::parse(word).ok_or_else(|| SYNTAX.to_owned())?;

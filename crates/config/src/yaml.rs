@@ -332,12 +332,12 @@ impl YamlTreeBuilder {
                 },
             ),
             (YamlNode::Map(entries), Some((YamlMapKey::Merge, line))) => {
-                apply_merge_key(entries, &node, line)?
+                apply_merge_key(entries, &node, line)?;
             }
             (YamlNode::Map(_), None) if is_merge => open.key = Some((YamlMapKey::Merge, line)),
             (YamlNode::Map(_), None) => match &*node {
                 YamlNode::Scalar(scalar) => {
-                    open.key = Some((YamlMapKey::Name(scalar.text.clone()), line))
+                    open.key = Some((YamlMapKey::Name(scalar.text.clone()), line));
                 }
                 _ => return Err(syntax_error(line, "a list or map cannot be a key")),
             },

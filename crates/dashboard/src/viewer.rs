@@ -60,7 +60,7 @@ impl Viewer {
 
     /// Switches to the latest view. Returns whether a quorum has confirmed that it is current.
     pub(crate) async fn refresh_view(&mut self) -> Result<bool, Status> {
-        self.access()?
+        self.permission_checker()?
             .check_identified()
             .map_err(to_dashboard_status)?;
         let is_current = self.member.has_leader()
@@ -83,19 +83,21 @@ impl Viewer {
         if self.member.is_learner() {
             return Err(to_dashboard_status(RequestError::NotSupportedForLearner));
         }
-        self.access()?
+        self.permission_checker()?
             .check_identified()
             .map_err(to_dashboard_status)
     }
 
     pub(crate) fn check_root(&self) -> Result<(), Status> {
         self.check_identified()?;
-        self.access()?.check_root().map_err(to_dashboard_status)
+        self.permission_checker()?
+            .check_root()
+            .map_err(to_dashboard_status)
     }
 
     /// The keys in `bounds` that the user may read. Fails if there are none.
     pub(crate) fn readable_key_spans(&self, bounds: &KeyInterval) -> Result<KeySpanSet, Status> {
-        self.access()?
+        self.permission_checker()?
             .check_identified()
             .map_err(to_dashboard_status)?;
         let spans = readable_by(&self.view.cluster.auth, self.user.principal()).intersect(bounds);
@@ -135,7 +137,7 @@ impl Viewer {
         Ok(user)
     }
 
-    fn access(&self) -> Result<PermissionChecker<'_>, Status> {
+    fn permission_checker(&self) -> Result<PermissionChecker<'_>, Status> {
         if !self.is_serving {
             return Err(Status::new(
                 Code::Unavailable,

@@ -357,7 +357,9 @@ impl TestCluster {
     }
 
     fn lock_member_pids(&self) -> MutexGuard<'_, BTreeMap<usize, u32>> {
-        self.member_pids.lock().expect("member PID mutex is poisoned")
+        self.member_pids
+            .lock()
+            .expect("member PID mutex is poisoned")
     }
 
     /// Waits until the member logs that it is ready.
@@ -435,7 +437,12 @@ impl TestCluster {
         let mut process = node.process.take().expect("member is not running");
         let ended = process.wait_exit(STOP_LIMIT);
         node.previous_log.extend(process.output_lines());
-        ended.unwrap_or_else(|| panic!("member did not exit in time; its log:\n{}", node.previous_log.join("\n")))
+        ended.unwrap_or_else(|| {
+            panic!(
+                "member did not exit in time; its log:\n{}",
+                node.previous_log.join("\n")
+            )
+        })
     }
 
     /// Kills a member, restarts it with the same data and waits until it is ready.
@@ -476,7 +483,11 @@ impl Drop for TestCluster {
             self.kill(index);
         }
         if std::thread::panicking() {
-            eprintln!("test failed; cluster data kept in {}\n{}", self.folder.display(), self.log_tails());
+            eprintln!(
+                "test failed; cluster data kept in {}\n{}",
+                self.folder.display(),
+                self.log_tails()
+            );
         } else {
             let _ = fs::remove_dir_all(&self.folder);
         }

@@ -47,7 +47,9 @@ pub fn copy_recursively(from: &Path, to: &Path) {
             }
         })
     };
-    copy_all().unwrap_or_else(|error: io::Error| panic!("failed to copy directory {}: {error}", from.display()));
+    copy_all().unwrap_or_else(|error: io::Error| {
+        panic!("failed to copy directory {}: {error}", from.display())
+    });
 }
 
 fn create_dir_with_same_mode(from: &Path, to: &Path) -> io::Result<()> {

@@ -171,10 +171,13 @@ impl RawGrpcConnection {
         let mut stream = self.start_call(method, &[]).await?;
         stream.send_raw(frame(request), true)?;
         let message = stream.next_bytes().await?;
-        let message = message.ok_or_else(|| RawGrpcError::Transport("unary response has no message".to_owned()))?;
+        let message = message
+            .ok_or_else(|| RawGrpcError::Transport("unary response has no message".to_owned()))?;
         match stream.next_bytes().await? {
             None => Ok(message),
-            Some(_) => Err(RawGrpcError::Transport("unary response has a second message".to_owned())),
+            Some(_) => Err(RawGrpcError::Transport(
+                "unary response has a second message".to_owned(),
+            )),
         }
     }
 
@@ -342,7 +345,11 @@ impl RawGrpcStream {
                     }
                     None => {
                         let trailers = body.trailers().await?.unwrap_or_default();
-                        let missing = || Err(RawGrpcError::Transport("response has no grpc-status".to_owned()));
+                        let missing = || {
+                            Err(RawGrpcError::Transport(
+                                "response has no grpc-status".to_owned(),
+                            ))
+                        };
                         self.response_state = RawResponseState::Finished(
                             parse_grpc_status(&trailers).unwrap_or_else(missing),
                         );

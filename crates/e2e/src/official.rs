@@ -171,7 +171,8 @@ pub fn append_torn_wal_record(log: &Path) {
         .write(true)
         .open(log)
         .expect("failed to open WAL file");
-    file.seek(SeekFrom::Start(end)).expect("failed to seek in WAL file");
+    file.seek(SeekFrom::Start(end))
+        .expect("failed to seek in WAL file");
     let mut torn = RECORD_BYTES.to_le_bytes().to_vec();
     torn.extend_from_slice(&HEAD);
     torn.resize(8 + WRITTEN_BYTES, 0xa5);

@@ -148,7 +148,10 @@ impl BackgroundProcess {
     }
 
     fn lock_output(&self) -> MutexGuard<'_, CapturedOutput> {
-        self.output.0.lock().expect("process output mutex is poisoned")
+        self.output
+            .0
+            .lock()
+            .expect("process output mutex is poisoned")
     }
 }
 

@@ -256,7 +256,12 @@ impl SingleMemberServer {
         let mut process = self.process.take().expect("server is not running");
         let ended = process.wait_exit(STOP_LIMIT);
         self.previous_log.extend(process.output_lines());
-        ended.unwrap_or_else(|| panic!("server did not exit in time; its log:\n{}", self.previous_log.join("\n")))
+        ended.unwrap_or_else(|| {
+            panic!(
+                "server did not exit in time; its log:\n{}",
+                self.previous_log.join("\n")
+            )
+        })
     }
 
     /// Whether the process has been started and has not exited.

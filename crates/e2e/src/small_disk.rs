@@ -71,7 +71,9 @@ impl SmallDisk {
         };
         let pid = keeper.pid();
         cluster.set_wrapper_command(index, &["nsenter", &format!("--mount=/proc/{pid}/ns/mnt")]);
-        let data = data.strip_prefix("/").expect("the data directory path must be absolute");
+        let data = data
+            .strip_prefix("/")
+            .expect("the data directory path must be absolute");
         Some(Self {
             data: PathBuf::from(format!("/proc/{pid}/root")).join(data),
             _keeper: keeper,
@@ -98,8 +100,12 @@ impl SmallDisk {
     /// If there is not enough free space.
     pub fn add_ballast(&self, bytes: u64) {
         let ballast = self.open_ballast_file();
-        let from = ballast.metadata().expect("failed to stat the disk filler file").len();
-        fallocate(&ballast, FallocateFlags::empty(), from, bytes).expect("failed to grow the disk filler file");
+        let from = ballast
+            .metadata()
+            .expect("failed to stat the disk filler file")
+            .len();
+        fallocate(&ballast, FallocateFlags::empty(), from, bytes)
+            .expect("failed to grow the disk filler file");
     }
 
     /// Frees the space used by the ballast.
@@ -146,7 +152,10 @@ impl Drop for SetFlagOnDrop<'_> {
 fn grow_until_disk_full(file: &File) {
     let mut step = STEP_BYTES;
     while step >= STEP_BYTES_MIN {
-        let from = file.metadata().expect("failed to stat the disk filler file").len();
+        let from = file
+            .metadata()
+            .expect("failed to stat the disk filler file")
+            .len();
         match fallocate(file, FallocateFlags::empty(), from, step) {
             Ok(()) => {}
             Err(Errno::NOSPC) => step /= 2,

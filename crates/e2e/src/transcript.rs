@@ -107,7 +107,10 @@ impl EtcdctlScriptRunner {
             let (major, minor) = release
                 .split_once('.')
                 .expect("release must be MAJOR.MINOR");
-            let least = (major.parse().expect("invalid major version in script"), minor.parse().expect("invalid minor version in script"));
+            let least = (
+                major.parse().expect("invalid major version in script"),
+                minor.parse().expect("invalid minor version in script"),
+            );
             if self.release < least {
                 return None;
             }

@@ -155,7 +155,9 @@ fn apply_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), CommandEr
         if let Err(error) = line.set_flag(flag, &value) {
             // Ignoring a non-UTF-8 variable could silently select the wrong endpoint or user.
             if str::from_utf8(&value).is_err() {
-                return Err(CommandError::error(format!("invalid environment variable {name}: {error}")));
+                return Err(CommandError::error(format!(
+                    "invalid environment variable {name}: {error}"
+                )));
             }
             let fields = [
                 ("environment-variable", name.as_str()),

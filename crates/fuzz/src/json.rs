@@ -45,7 +45,9 @@ pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
         return false;
     };
     let sample = &SAMPLES[usize::from(*selector) % SAMPLES.len()];
-    let message = Route::find(sample.path).expect("every sample path has a gateway route").request;
+    let message = Route::find(sample.path)
+        .expect("every sample path has a gateway route")
+        .request;
     let objects = split_json_objects(body);
     let reference = Deserializer::from_slice(body).into_iter::<Value>().next();
     let bytes = match decode(message, body) {

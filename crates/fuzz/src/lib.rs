@@ -43,16 +43,16 @@ impl Fuzzer {
 
     /// The next input.
     pub fn next_input(&mut self) -> Vec<u8> {
-        if self.random.below(RANDOM_INPUT_ONE_IN) == 0 {
-            let length = self.random.below(RANDOM_INPUT_BYTES_MAX);
-            return (0..length).map(|_| self.random.byte()).collect();
+        if self.random.next_below(RANDOM_INPUT_ONE_IN) == 0 {
+            let length = self.random.next_below(RANDOM_INPUT_BYTES_MAX);
+            return (0..length).map(|_| self.random.next_byte()).collect();
         }
-        let seed = self.random.below(self.seeds.len() as u64) as usize;
+        let seed = self.random.next_below(self.seeds.len() as u64) as usize;
         let mut file = self.seeds[seed].clone();
-        for _ in 0..=self.random.below(EDITS_MAX) {
+        for _ in 0..=self.random.next_below(EDITS_MAX) {
             self.mutate_input(&mut file);
         }
-        if self.random.below(2) == 0 {
+        if self.random.next_below(2) == 0 {
             self.target.repair_checksums(&mut file);
         }
         file
@@ -63,10 +63,10 @@ impl Fuzzer {
             return;
         }
         let length = file.len() as u64;
-        let at = self.random.below(length) as usize;
-        match self.random.below(6) {
-            0 => file[at] ^= 1 << self.random.below(8),
-            1 => file[at] = self.random.byte(),
+        let at = self.random.next_below(length) as usize;
+        match self.random.next_below(6) {
+            0 => file[at] ^= 1 << self.random.next_below(8),
+            1 => file[at] = self.random.next_byte(),
             2 => file.truncate(at),
             // Boundary values.
             3 => {
@@ -78,14 +78,14 @@ impl Fuzzer {
                 file[at..at + count].copy_from_slice(&bytes[..count]);
             }
             4 => {
-                let count = (self.random.below(64) as usize).min(file.len() - at);
+                let count = (self.random.next_below(64) as usize).min(file.len() - at);
                 let chunk = file[at..at + count].to_vec();
-                let to = self.random.below(length - count as u64 + 1) as usize;
+                let to = self.random.next_below(length - count as u64 + 1) as usize;
                 file[to..to + count].copy_from_slice(&chunk);
             }
             _ => {
-                let count = self.random.below(64);
-                let more: Vec<u8> = (0..count).map(|_| self.random.byte()).collect();
+                let count = self.random.next_below(64);
+                let more: Vec<u8> = (0..count).map(|_| self.random.next_byte()).collect();
                 file.splice(at..at, more);
             }
         }

@@ -20,17 +20,17 @@ impl FuzzRng {
     }
 
     /// A number below `bound`; 0 for a bound of 0.
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub fn next_below(&mut self, bound: u64) -> u64 {
         (self.next_u64() >> 11) % bound.max(1)
     }
 
     /// Returns a random byte.
-    pub fn byte(&mut self) -> u8 {
+    pub fn next_byte(&mut self) -> u8 {
         (self.next_u64() >> 56) as u8
     }
 
     /// Returns a random item. `items` must not be empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
-        &items[self.below(items.len() as u64) as usize]
+        &items[self.next_below(items.len() as u64) as usize]
     }
 }

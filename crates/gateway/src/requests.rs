@@ -136,7 +136,10 @@ impl JsonRequestReader {
         self.deadline = None;
         self.count += 1;
         if self.protocol == RequestProtocol::Http && self.count > self.limits.values_max {
-            let text = format!("more than {} requests in one HTTP body", self.limits.values_max);
+            let text = format!(
+                "more than {} requests in one HTTP body",
+                self.limits.values_max
+            );
             return Err(Status::new(Code::ResourceExhausted, text));
         }
         self.limits.check_json_size(text.len())?;

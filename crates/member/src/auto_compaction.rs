@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //!
-//! - At most one compaction is in flight: there is no deadline from the [`AutoCompaction::step`] that returns
+//! - At most one compaction is in flight: there is no deadline from the [`AutoCompaction::poll_revision_to_compact`] that returns
 //!   it until [`AutoCompaction::on_compaction_finished`].
 //! - No revision is compacted twice, and none that was current less than a period ago.
 //!
@@ -100,7 +100,7 @@ impl AutoCompaction {
         machine
     }
 
-    /// When to call [`step`](Self::step); `None` while a compaction is in flight.
+    /// When to call [`poll_revision_to_compact`](Self::poll_revision_to_compact); `None` while a compaction is in flight.
     #[must_use]
     pub fn deadline(&self) -> Option<Moment> {
         self.next_check
@@ -110,7 +110,12 @@ impl AutoCompaction {
     /// [`Self::on_compaction_finished`].
     ///
     /// `revision` is the current one. Nothing happens before the deadline.
-    pub fn step(&mut self, now: Moment, revision: i64, is_leader: bool) -> Option<i64> {
+    pub fn poll_revision_to_compact(
+        &mut self,
+        now: Moment,
+        revision: i64,
+        is_leader: bool,
+    ) -> Option<i64> {
         if self.next_check.is_none_or(|next| now < next) {
             return None;
         }
@@ -191,7 +196,9 @@ mod tests {
             .filter(|next| *next <= at_second(seconds))
         {
             let time = now.0.as_secs();
-            if let Some(target) = machine.step(now, revision(now), is_leader_at(time)) {
+            if let Some(target) =
+                machine.poll_revision_to_compact(now, revision(now), is_leader_at(time))
+            {
                 assert_eq!(
                     machine.deadline(),
                     None,
@@ -296,7 +303,7 @@ mod tests {
             let mut requested = Vec::new();
             for _ in 0..100 {
                 let now = machine.deadline().expect("no compaction is in flight");
-                if let Some(revision) = machine.step(now, 10, true) {
+                if let Some(revision) = machine.poll_revision_to_compact(now, 10, true) {
                     requested.push(revision);
                     machine.on_compaction_finished(now, revision, true, 10);
                 }
@@ -314,6 +321,6 @@ mod tests {
         let mut machine =
             AutoCompaction::new(Retention::Time(Duration::from_nanos(1)), at_second(0), 7);
         let now = machine.deadline().expect("no compaction is in flight");
-        assert_eq!(machine.step(now, 9, true), Some(7));
+        assert_eq!(machine.poll_revision_to_compact(now, 9, true), Some(7));
     }
 }

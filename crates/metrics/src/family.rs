@@ -52,10 +52,7 @@ impl<T: FamilyValue> MetricFamily<T> {
         labels: &'static [&'static str],
         buckets: Option<ExponentialBuckets>,
     ) -> Self {
-        debug_assert!(
-            labels.is_sorted(),
-            "metric label names must be sorted"
-        );
+        debug_assert!(labels.is_sorted(), "metric label names must be sorted");
         Self {
             labels,
             buckets,
@@ -65,7 +62,11 @@ impl<T: FamilyValue> MetricFamily<T> {
 
     /// The value for these label values, in the order of the label names.
     pub fn with_labels(&self, label_values: &[&str]) -> Arc<T> {
-        assert_eq!(label_values.len(), self.labels.len(), "a metric needs exactly one value per label");
+        assert_eq!(
+            label_values.len(),
+            self.labels.len(),
+            "a metric needs exactly one value per label"
+        );
         // The list stays consistent even if the lock is poisoned.
         let values = self.values.read().unwrap_or_else(PoisonError::into_inner);
         if let Ok(index) = binary_search_labels(&values, label_values) {

@@ -26,7 +26,9 @@ const BATCH: usize = 100;
 
 fn main() {
     let argument = std::env::args().nth(1);
-    let keys: u64 = argument.map_or(1_000_000, |text| text.parse().expect("the argument must be a number of keys"));
+    let keys: u64 = argument.map_or(1_000_000, |text| {
+        text.parse().expect("the argument must be a number of keys")
+    });
     let mut store = Store::new();
     store.set_segment_bytes(HISTORY_SEGMENT_BYTES);
     let mut segments: Vec<Segment> = Vec::new();
@@ -38,7 +40,9 @@ fn main() {
     let files: u64 = segments.iter().map(Segment::file_bytes).sum();
     let grown = anonymous_rss_bytes() - files as i64;
     let overhead = grown / keys as i64 - 64;
-    println!("memory use including the active run: {grown} bytes, {overhead} per key on top of its 64 bytes");
+    println!(
+        "memory use including the active run: {grown} bytes, {overhead} per key on top of its 64 bytes"
+    );
     measure_range_reads(&store);
 
     let image = store.checkpoint_image();
@@ -135,7 +139,11 @@ fn measure_range_reads(store: &Store) {
 fn thread_cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("requires Linux");
     let nanoseconds = text.split(' ').next().map(str::parse);
-    Duration::from_nanos(nanoseconds.expect("schedstat is not empty").expect("CPU time is a number"))
+    Duration::from_nanos(
+        nanoseconds
+            .expect("schedstat is not empty")
+            .expect("CPU time is a number"),
+    )
 }
 
 fn anonymous_rss_bytes() -> i64 {
@@ -144,5 +152,7 @@ fn anonymous_rss_bytes() -> i64 {
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:"));
     let number = line.and_then(|line| line.split_whitespace().next());
-    number.map_or(0, |kib| kib.parse::<i64>().expect("RssAnon is a number") * 1024)
+    number.map_or(0, |kib| {
+        kib.parse::<i64>().expect("RssAnon is a number") * 1024
+    })
 }

@@ -65,7 +65,9 @@ impl Store {
             _ if pair.key.is_empty() => return Err(malformed("key is empty")),
             true => KvRecord::tombstone(&pair.key, at, &mut self.record_arena),
             false if pair.mod_revision != at.main => {
-                return Err(malformed("mod_revision does not match the record's revision"));
+                return Err(malformed(
+                    "mod_revision does not match the record's revision",
+                ));
             }
             false if pair.version <= 0 => return Err(malformed("key version is not positive")),
             false => record_from_key_value(&pair, at, &mut self.record_arena),

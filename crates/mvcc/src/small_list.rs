@@ -21,7 +21,7 @@ impl<T> SmallList<T> {
     pub fn push(&mut self, item: T) {
         match &mut self.0 {
             SmallListRepr::Many(items) if items.capacity() == 0 => {
-                self.0 = SmallListRepr::One(item)
+                self.0 = SmallListRepr::One(item);
             }
             SmallListRepr::Many(items) => items.push(item),
             SmallListRepr::One(_) => {

@@ -25,7 +25,8 @@ pub async fn run_auto_compaction(member: MemberHandle, retention: Retention) {
             return;
         };
         sleep(clock.duration_until(deadline)).await;
-        let target = machine.step(clock.now(), revision(&member), member.is_leader());
+        let target =
+            machine.poll_revision_to_compact(clock.now(), revision(&member), member.is_leader());
         if let Some(target) = target {
             let succeeded = compact_and_log(&member, retention, target).await;
             machine.on_compaction_finished(clock.now(), target, succeeded, revision(&member));

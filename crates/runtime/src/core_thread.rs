@@ -313,7 +313,7 @@ impl CoreThread {
                 waiter();
             }
             CoreCommand::CheckpointJobDone(done) => {
-                self.core.input(core::CoreInput::StateDone(done))
+                self.core.input(core::CoreInput::StateDone(done));
             }
             CoreCommand::WalJobDone(job) => self.on_wal_job_done(job),
             CoreCommand::DiskFailed(reason) => self.stop_with_fatal_error(reason),

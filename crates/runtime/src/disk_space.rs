@@ -80,8 +80,8 @@ impl DiskSpaceMonitor {
     fn measure_free_space(&self, stored_bytes: u64) -> io::Result<FreeSpaceSample> {
         let disk = |path: &Path| -> io::Result<(FreeSpace, FreeSpace)> {
             let (space, inodes) = (
-                OsVfs::default().space(path)?,
-                OsVfs::default().inodes(path)?,
+                OsVfs::default().disk_space(path)?,
+                OsVfs::default().inode_counts(path)?,
             );
             let free = FreeSpace {
                 bytes: space.free_bytes,

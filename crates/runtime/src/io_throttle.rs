@@ -78,7 +78,7 @@ pub(crate) struct BackgroundIoGuard(WalLatency);
 impl Drop for BackgroundIoGuard {
     fn drop(&mut self) {
         self.0.with_stats(|stats| {
-            stats.active_background_tasks = stats.active_background_tasks.saturating_sub(1)
+            stats.active_background_tasks = stats.active_background_tasks.saturating_sub(1);
         });
     }
 }

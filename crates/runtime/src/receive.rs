@@ -154,7 +154,9 @@ fn fix_stale_membership(state: &mut Apply, message: &raftpb::Message) {
     match official::corrected_members(&state.cluster().membership, snapshot) {
         Ok(None) => {}
         Ok(Some(members)) => {
-            warn!("the leader's database has a wrong member list; using the one in its Raft snapshot");
+            warn!(
+                "the leader's database has a wrong member list; using the one in its Raft snapshot"
+            );
             state.set_membership(members);
         }
         Err(error) => warn!(%error, "cannot read the members of the leader's snapshot"),

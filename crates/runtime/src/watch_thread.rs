@@ -328,7 +328,9 @@ impl WatchThread {
                 user,
                 credit,
             } => {
-                let denied = self.check_new_watcher(stream, &request, user).err();
+                let denied = self
+                    .authorize_watcher_and_record_user(stream, &request, user)
+                    .err();
                 self.step_hub(
                     now,
                     WatchHubInput::Create {
@@ -368,9 +370,11 @@ impl WatchThread {
         while let Some(output) = self.hub.take_output() {
             match output {
                 WatchHubOutput::Message(message) => {
-                    since = self.enqueue_message(&message, since, &mut last)
+                    since = self.enqueue_message(&message, since, &mut last);
                 }
-                WatchHubOutput::Damaged(damage) => panic!("the watch event history cannot be read: {damage}"),
+                WatchHubOutput::Damaged(damage) => {
+                    panic!("the watch event history cannot be read: {damage}")
+                }
                 WatchHubOutput::NoLeader { stream } => {
                     if let Some(WatchStreamState {
                         target: WatchDestination::Client(sink),
@@ -402,7 +406,7 @@ impl WatchThread {
         let bytes = message.encoded_len();
         match &stream.target {
             WatchDestination::Client(sink) => {
-                sink.send(LastMessageCache::get_or_encode(cache, message))
+                sink.send(LastMessageCache::get_or_encode(cache, message));
             }
             WatchDestination::Internal(sender) => {
                 let mut whole = Vec::with_capacity(bytes);

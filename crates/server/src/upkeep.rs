@@ -15,7 +15,10 @@ pub(crate) fn spawn_monitors(config: &Config, member: &MemberHandle) {
     }
     let interval = config.corrupt_check_time.to_duration();
     if !interval.is_zero() {
-        tokio::spawn(corruption::check_periodically(member.clone(), interval));
+        tokio::spawn(corruption::run_periodic_corruption_checks(
+            member.clone(),
+            interval,
+        ));
     }
     if config.feature_gates.enabled(FeatureGate::CompactHashCheck) {
         let interval = config.compact_hash_check_time.to_duration();
@@ -42,7 +45,7 @@ pub(crate) async fn run_startup_defrag_and_corruption_check(
         .feature_gates
         .enabled(FeatureGate::InitialCorruptCheck)
     {
-        corruption::check_at_start(member).await?;
+        corruption::run_initial_corruption_check(member).await?;
     }
     Ok(())
 }

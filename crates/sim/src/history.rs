@@ -66,7 +66,7 @@ impl KeySpan {
 
     /// The range that contains every key.
     #[must_use]
-    pub fn all() -> Self {
+    pub fn all_keys() -> Self {
         Self {
             start: Bytes::from_static(&[0]),
             end: Bytes::from_static(&[0]),

@@ -18,7 +18,7 @@ impl SimRng {
 
     /// Derives an independent generator for the named purpose.
     #[must_use]
-    pub fn split(&self, purpose: &str) -> Self {
+    pub fn derive_rng(&self, purpose: &str) -> Self {
         let mut state = self.state ^ 0x9e37_79b9_7f4a_7c15;
         for byte in purpose.bytes() {
             state = (state ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
@@ -90,14 +90,14 @@ mod tests {
     #[test]
     fn split_generators_are_independent() {
         let root = SimRng::new(1);
-        let mut disk = root.split("disk");
-        let mut network = root.split("network");
+        let mut disk = root.derive_rng("disk");
+        let mut network = root.derive_rng("network");
         let untouched = network.clone().next_u64();
         disk.next_u64();
         assert_eq!(network.next_u64(), untouched);
         assert_ne!(
-            root.split("disk").next_u64(),
-            root.split("network").next_u64()
+            root.derive_rng("disk").next_u64(),
+            root.derive_rng("network").next_u64()
         );
     }
 }

@@ -87,7 +87,7 @@ impl InProcessCaller {
         let sink = ReplySink::new(STREAM, Arc::clone(&reply.completions), deadline, true);
         let service = &*self.0.service;
         run_turn(service, |turn| {
-            service.handle_unary(turn, call, message, sink)
+            service.handle_unary(turn, call, message, sink);
         });
         let result = tokio::select! {
             biased;
@@ -135,7 +135,10 @@ impl InProcessCaller {
     ) -> Result<(usize, Call), Status> {
         let (index, method) = self.0.routes.find(path)?;
         if !is_expected(method.kind) {
-            let text = format!("wrong kind of gRPC call: {path} is a {:?} method", method.kind);
+            let text = format!(
+                "wrong kind of gRPC call: {path} is a {:?} method",
+                method.kind
+            );
             return Err(Status::new(Code::Internal, text));
         }
         let call = Call {

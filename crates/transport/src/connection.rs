@@ -143,7 +143,7 @@ impl Http2ServerConnection {
         let shared = Arc::clone(&connection.shared);
         let rest = &first[PREFACE.len().min(first.len())..];
         run_turn(&*shared.service, |turn| {
-            connection.receive_bytes(turn, rest)
+            connection.receive_bytes(turn, rest);
         });
         connection
     }
@@ -344,7 +344,7 @@ impl Http2ServerConnection {
             PageEvent::Consumed(bytes) => self.http2.release_window(stream, bytes),
             PageEvent::Whole(response) => drop(self.http2.send_page(stream, response)),
             PageEvent::Head { status, headers } => {
-                self.http2.send_page_headers(stream, status, &headers)
+                self.http2.send_page_headers(stream, status, &headers);
             }
             PageEvent::Chunk { data, unsent } => {
                 self.http2
@@ -628,7 +628,7 @@ impl Http2ServerConnection {
         }
         let shared = Arc::clone(&self.shared);
         run_turn(&*shared.service, |turn| {
-            self.fail_expired_calls(turn, Instant::now())
+            self.fail_expired_calls(turn, Instant::now());
         });
         true
     }
@@ -645,7 +645,7 @@ impl Http2ServerConnection {
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                     let shared = Arc::clone(&self.shared);
                     run_turn(&*shared.service, |turn| {
-                        self.receive_bytes(turn, buffer.filled())
+                        self.receive_bytes(turn, buffer.filled());
                     });
                     SocketReadResult::Received
                 }

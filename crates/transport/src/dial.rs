@@ -60,7 +60,9 @@ async fn connect_tcp(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpS
     let Some(source) = source else {
         return TcpStream::connect(to).await;
     };
-    let mut failure = io::Error::other(format!("destination has no IP address of the same family as source address {source}"));
+    let mut failure = io::Error::other(format!(
+        "destination has no IP address of the same family as source address {source}"
+    ));
     for address in lookup_host(to).await? {
         let socket = match (source, address.ip()) {
             (IpAddr::V4(_), IpAddr::V4(_)) => TcpSocket::new_v4()?,
@@ -68,7 +70,12 @@ async fn connect_tcp(to: (&str, u16), source: Option<IpAddr>) -> io::Result<TcpS
             _ => continue,
         };
         let bound = socket.bind((source, 0).into());
-        bound.map_err(|error| io::Error::new(error.kind(), format!("cannot bind to source address {source}: {error}")))?;
+        bound.map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("cannot bind to source address {source}: {error}"),
+            )
+        })?;
         match socket.connect(address).await {
             Ok(stream) => return Ok(stream),
             Err(error) => failure = error,

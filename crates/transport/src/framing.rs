@@ -33,7 +33,7 @@ impl MessageDecoder {
     /// Fast path: returns the message if `data` is exactly one uncompressed message.
     pub(super) fn decode_single_message(data: &[u8], message_bytes_max: usize) -> Option<Bytes> {
         let (prefix, message) = data.split_first_chunk::<PREFIX_BYTES>()?;
-        let length = check_prefix(*prefix, message_bytes_max, false).ok()?;
+        let length = parse_message_length(*prefix, message_bytes_max, false).ok()?;
         (length == message.len()).then(|| arena::copy(message))
     }
 
@@ -50,7 +50,7 @@ impl MessageDecoder {
         let Some((prefix, _)) = data.split_first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
-        let length = check_prefix(*prefix, self.message_bytes_max, self.uses_gzip)?;
+        let length = parse_message_length(*prefix, self.message_bytes_max, self.uses_gzip)?;
         let is_compressed = prefix[0] != 0;
         if data.len() - PREFIX_BYTES < length {
             let whole = PREFIX_BYTES + length;
@@ -78,7 +78,7 @@ impl MessageDecoder {
 
 /// Validates a prefix and returns the message length.
 /// Source: grpc-go `rpc_util.go`, `recvMsg` and `checkRecvPayload`.
-fn check_prefix(
+fn parse_message_length(
     prefix: [u8; PREFIX_BYTES],
     message_bytes_max: usize,
     uses_gzip: bool,

@@ -104,7 +104,10 @@ pub fn fuzz_http2(bytes: &[u8]) -> bool {
         has_answered |= header.kind == frames::DATA;
         rest = &tail[header.length..];
     }
-    assert!(rest.is_empty() && block.is_empty(), "HTTP/2 output ends mid-frame");
+    assert!(
+        rest.is_empty() && block.is_empty(),
+        "HTTP/2 output ends mid-frame"
+    );
     has_answered
 }
 

@@ -96,7 +96,7 @@ impl Service for GatedService {
                 return reply.send(Err(not_ready_error()));
             }
             run_turn(&*service, |turn| {
-                service.handle_unary(turn, call, message, reply)
+                service.handle_unary(turn, call, message, reply);
             });
         });
     }

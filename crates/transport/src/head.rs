@@ -103,7 +103,7 @@ pub(super) fn parse_headers(fields: HeaderList, routes: &Routes, has_pages: bool
         let found = routes.find(&String::from_utf8_lossy(&parts.path));
         let (index, method) = found.map_err(HeaderRejection::from_status)?;
         Ok(GrpcCallHeaders {
-            uses_gzip: check_encoding(&parts.metadata)?,
+            uses_gzip: parse_gzip_encoding_header(&parts.metadata)?,
             index,
             method,
             timeout,
@@ -292,7 +292,7 @@ pub(super) fn deadline_from_timeout(timeout: Option<Duration>) -> Result<Option<
 ///
 /// # Errors
 /// The call uses an unsupported compression.
-fn check_encoding(metadata: &Metadata) -> Result<bool, HeaderRejection> {
+fn parse_gzip_encoding_header(metadata: &Metadata) -> Result<bool, HeaderRejection> {
     let encoding = metadata.get_bytes("grpc-encoding").unwrap_or_default();
     if matches!(encoding, b"" | b"identity" | b"gzip") {
         return Ok(encoding == b"gzip");
@@ -393,8 +393,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::{
-        Code, HeaderRejection, Metadata, RequestHeaders, Status, check_encoding, parse_timeout,
-        percent_encode, percent_encode_truncated, validate_grpc_headers,
+        Code, HeaderRejection, Metadata, RequestHeaders, Status, parse_gzip_encoding_header,
+        parse_timeout, percent_encode, percent_encode_truncated, validate_grpc_headers,
     };
     use crate::hpack::HeaderList;
 
@@ -524,7 +524,7 @@ mod tests {
             let expected = expected
                 .map(|text| HeaderRejection::from_status(Status::new(Code::Unimplemented, text)));
             assert_eq!(
-                check_encoding(&Metadata::from_pairs(&pairs)).err(),
+                parse_gzip_encoding_header(&Metadata::from_pairs(&pairs)).err(),
                 expected
             );
         }

@@ -128,8 +128,12 @@ fn bind_tcp(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
         .iter()
         .find(|found| found.is_ipv4())
         .or(resolved.first());
-    let chosen = *chosen
-        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "listen host does not resolve to an IP address"))?;
+    let chosen = *chosen.ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            "listen host does not resolve to an IP address",
+        )
+    })?;
     if chosen.ip().is_unspecified() {
         let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, chosen.port()));
         match bind_and_listen(both, reuse_port) {

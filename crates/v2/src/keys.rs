@@ -40,7 +40,9 @@ pub(crate) async fn handle_request(
             .await
             .map_err(internal_key_error)?;
     }
-    let access = KeyAccess::check(&state.member, http, key, request.write.is_recursive).await?;
+    let access =
+        KeyAccess::authenticate_and_authorize(&state.member, http, key, request.write.is_recursive)
+            .await?;
     if request.wait {
         handle_watch(state, request, access)
     } else if is_read {

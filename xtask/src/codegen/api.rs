@@ -21,7 +21,7 @@ pub(super) fn routes(pool: &DescriptorPool) -> Vec<Route> {
     let mut routes = Vec::new();
     for service in pool.services() {
         for method in service.methods() {
-            let text = comment(&method.parent_file(), method.path());
+            let text = leading_comment(&method.parent_file(), method.path());
             let mut parts = text.split(PATH_PREFIX).map(|part| part.trim().to_owned());
             let summary = parts.next().unwrap_or_default();
             let paths: Vec<String> = parts.collect();
@@ -38,7 +38,7 @@ pub(super) fn routes(pool: &DescriptorPool) -> Vec<Route> {
 }
 
 /// All messages that occur in the requests and responses of `routes`, sorted by name.
-pub(super) fn messages(routes: &[Route]) -> Vec<MessageDescriptor> {
+pub(super) fn messages_used_by(routes: &[Route]) -> Vec<MessageDescriptor> {
     let ends = |route: &Route| [route.method.input(), route.method.output()];
     let mut pending: Vec<_> = routes.iter().flat_map(ends).collect();
     let mut found = BTreeMap::new();
@@ -58,7 +58,7 @@ pub(super) fn messages(routes: &[Route]) -> Vec<MessageDescriptor> {
 }
 
 /// The comment above the item at `path`, in one line.
-pub(super) fn comment(file: &FileDescriptor, path: &[i32]) -> String {
+pub(super) fn leading_comment(file: &FileDescriptor, path: &[i32]) -> String {
     let info = &file.file_descriptor_proto().source_code_info;
     let mut locations = info.iter().flat_map(|info| &info.location);
     let location = locations.find(|location| location.path == path);

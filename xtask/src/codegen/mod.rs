@@ -19,12 +19,12 @@ const TYPES: &str = "crates/proto/src/generated";
 const GATEWAY: &str = "crates/gateway/src/generated";
 
 /// Writes the generated files into the source tree.
-pub(crate) fn write() -> Result<()> {
+pub(crate) fn write_generated_files() -> Result<()> {
     generate(&root())
 }
 
 /// Fails when the committed files are not what the generator writes.
-pub(crate) fn check() -> Result<()> {
+pub(crate) fn check_up_to_date() -> Result<()> {
     let fresh = root().join("target/codegen-check");
     generate(&fresh)?;
     for folder in [TYPES, GATEWAY] {

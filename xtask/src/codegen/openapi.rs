@@ -55,8 +55,8 @@ fn operation(route: &Route, index: usize) -> Value {
         id += &(index + 1).to_string();
     }
     let (result, error) = (
-        reference(method.output().full_name()),
-        reference("rpc.Status"),
+        schema_reference(method.output().full_name()),
+        schema_reference("rpc.Status"),
     );
     let responses = if method.is_server_streaming() {
         let line = json!({ "type": "object", "properties": { "result": result, "error": error } });
@@ -70,7 +70,7 @@ fn operation(route: &Route, index: usize) -> Value {
             "default": { "description": "An error.", "schema": error },
         })
     };
-    let request = reference(method.input().full_name());
+    let request = schema_reference(method.input().full_name());
     json!({
         "operationId": id,
         "summary": route.summary,
@@ -91,12 +91,14 @@ fn definitions(routes: &[Route]) -> Result<Value> {
             },
         },
     });
-    for message in api::messages(routes) {
+    for message in api::messages_used_by(routes) {
         let file = message.parent_file();
         let mut properties = json!({});
         for field in message.fields() {
-            properties[field.name()] =
-                describe(property(&field)?, api::comment(&file, field.path()));
+            properties[field.name()] = with_description(
+                field_schema(&field)?,
+                api::leading_comment(&file, field.path()),
+            );
             if let Kind::Enum(inner) = field.kind() {
                 let names: Vec<_> = inner
                     .values()
@@ -108,12 +110,12 @@ fn definitions(routes: &[Route]) -> Result<Value> {
         }
         let schema = json!({ "type": "object", "properties": properties });
         definitions[definition_name(message.full_name())] =
-            describe(schema, api::comment(&file, message.path()));
+            with_description(schema, api::leading_comment(&file, message.path()));
     }
     Ok(definitions)
 }
 
-fn property(field: &FieldDescriptor) -> Result<Value> {
+fn field_schema(field: &FieldDescriptor) -> Result<Value> {
     let schema = match field.kind() {
         Kind::Bool => json!({ "type": "boolean" }),
         Kind::Int64 => json!({ "type": "string", "format": "int64" }),
@@ -121,8 +123,8 @@ fn property(field: &FieldDescriptor) -> Result<Value> {
         Kind::Uint32 => json!({ "type": "integer", "format": "int64" }),
         Kind::String => json!({ "type": "string" }),
         Kind::Bytes => json!({ "type": "string", "format": "byte" }),
-        Kind::Enum(inner) => reference(inner.full_name()),
-        Kind::Message(inner) => reference(inner.full_name()),
+        Kind::Enum(inner) => schema_reference(inner.full_name()),
+        Kind::Message(inner) => schema_reference(inner.full_name()),
         other => bail!("{}: no OpenAPI type for {other:?}", field.full_name()),
     };
     Ok(if field.is_list() {
@@ -132,7 +134,7 @@ fn property(field: &FieldDescriptor) -> Result<Value> {
     })
 }
 
-fn describe(mut schema: Value, description: String) -> Value {
+fn with_description(mut schema: Value, description: String) -> Value {
     // A reference may not have siblings.
     if !description.is_empty() && schema.get("$ref").is_none() {
         schema["description"] = description.into();
@@ -140,7 +142,7 @@ fn describe(mut schema: Value, description: String) -> Value {
     schema
 }
 
-fn reference(full_name: &str) -> Value {
+fn schema_reference(full_name: &str) -> Value {
     json!({ "$ref": format!("#/definitions/{}", definition_name(full_name)) })
 }
 

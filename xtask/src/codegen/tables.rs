@@ -28,7 +28,7 @@ pub(super) fn render(routes: &[Route]) -> Result<String> {
         }
     }
     out += "];\n";
-    for message in api::messages(routes) {
+    for message in api::messages_used_by(routes) {
         ensure!(
             message.fields().len() <= 64 && message.oneofs().len() <= 1,
             "{}: the gateway supports at most 64 fields and one oneof",

@@ -83,8 +83,8 @@ pub(super) fn write_tar<W: Write>(
         let mut header = Header::new_gnu();
         let (kind, bytes) = match entry.content {
             Content::File(source) => {
-                let bytes =
-                    fs::read(&source).with_context(|| format!("cannot read {}", source.display()))?;
+                let bytes = fs::read(&source)
+                    .with_context(|| format!("cannot read {}", source.display()))?;
                 (EntryType::Regular, bytes)
             }
             Content::Bytes(bytes) => (EntryType::Regular, bytes),

@@ -57,7 +57,7 @@ pub(super) fn build(target: &str) -> Result<PathBuf> {
 pub(super) fn strip(release: &Release, built: &Path) -> Result<()> {
     for name in BINARIES {
         let binary = built.join(name);
-        let debug = release.platform_artifact(&format!("-{name}.debug"));
+        let debug = release.platform_artifact_path(&format!("-{name}.debug"));
         run(Command::new("objcopy")
             .arg("--only-keep-debug")
             .args((!release.options.fast).then_some("--compress-debug-sections"))
@@ -68,14 +68,14 @@ pub(super) fn strip(release: &Release, built: &Path) -> Result<()> {
                 "--remove-section=.comment",
                 "--add-gnu-debuglink",
             ])
-            .args([&debug, &binary, &release.staged(name)]))?;
+            .args([&debug, &binary, &release.staged_path(name)]))?;
     }
     Ok(())
 }
 
 /// Returns the oldest glibc version that can run the staged binaries, or `None` if they are static.
 pub(super) fn required_glibc(release: &Release) -> Result<Option<String>> {
-    let binaries = BINARIES.map(|name| release.staged(name));
+    let binaries = BINARIES.map(|name| release.staged_path(name));
     let headers = output(
         Command::new("objdump")
             .arg("--private-headers")
@@ -95,7 +95,7 @@ pub(super) fn shared_libraries(release: &Release) -> Result<BTreeSet<String>> {
             let listing = output(
                 Command::new("ldd")
                     .env_remove("LD_LIBRARY_PATH")
-                    .arg(release.staged(name)),
+                    .arg(release.staged_path(name)),
             )?;
             let paths = listing
                 .split_whitespace()

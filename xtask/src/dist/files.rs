@@ -84,7 +84,7 @@ pub(super) fn list(release: &Release, format: Format) -> impl Iterator<Item = Pa
                 .find(|(formats, _)| formats.contains(&format))?;
             let source = match origin {
                 Repository(path) => root().join(path),
-                Staged(name) => release.staged(name),
+                Staged(name) => release.staged_path(name),
             };
             Some(PackageFile {
                 source,

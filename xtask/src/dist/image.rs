@@ -21,7 +21,7 @@ const REPOSITORY: &str = "localhost/kvorum/etcd";
 pub(super) fn write_images(release: &Release) -> Result<()> {
     let debian = tools::image_packages()?;
     let minimal = minimal_file_system(release, &debian)?;
-    let with_shell = [minimal.clone(), busybox(&debian)?].concat();
+    let with_shell = [minimal.clone(), busybox_entries(&debian)?].concat();
     for (variant, entries) in [("", minimal), ("-shell", with_shell)] {
         // kubeadm parses the tag as the etcd version.
         let tag = format!("v{}-kvorum{VERSION}{variant}", release.etcd_version);
@@ -31,7 +31,7 @@ pub(super) fn write_images(release: &Release) -> Result<()> {
             layer: archive::write_tar(Vec::new(), entries, release.timestamp)?,
         };
         image.write(
-            &release.artifact(&format!("-image{variant}.tar")),
+            &release.artifact_path(&format!("-image{variant}.tar")),
             release.timestamp,
         )?;
     }
@@ -97,7 +97,7 @@ fn ca_bundle(debian: &Path) -> Result<String> {
     Ok(certificates.into_iter().collect())
 }
 
-fn busybox(debian: &Path) -> Result<Vec<Entry>> {
+fn busybox_entries(debian: &Path) -> Result<Vec<Entry>> {
     let candidates = ["bin/busybox", "usr/bin/busybox"].map(|path| debian.join(path));
     let binary = candidates
         .iter()

@@ -20,7 +20,7 @@ pub(super) const PAGES: [(&str, &str); 3] = [
 
 pub(super) fn render(release: &Release, name: &str, summary: &str) -> Result<String> {
     let mut page = ManPage {
-        binary: release.staged(name),
+        binary: release.staged_path(name),
         roff: Roff::new(),
     };
     let date = release.timestamp.date_naive().to_string();
@@ -35,7 +35,7 @@ pub(super) fn render(release: &Release, name: &str, summary: &str) -> Result<Str
     );
     // Hyphenation and justification would mangle flags and URLs.
     page.roff.control("nh", []).control("ad", ["l"]);
-    page.heading("Name")
+    page.add_heading("Name")
         .text([roman(format!("{name} - {summary}"))]);
     if name == "etcd" {
         page.add_server_help()?;
@@ -44,7 +44,8 @@ pub(super) fn render(release: &Release, name: &str, summary: &str) -> Result<Str
     }
     let others = PAGES.iter().filter(|(other, _)| *other != name);
     let others: Vec<_> = others.map(|(other, _)| format!("{other}(1)")).collect();
-    page.heading("See also").text([roman(others.join(", "))]);
+    page.add_heading("See also")
+        .text([roman(others.join(", "))]);
     Ok(page.roff.render())
 }
 
@@ -64,20 +65,20 @@ impl ManPage {
     fn add_server_help(&mut self) -> Result<()> {
         for section in self.read_help(&["--help"])? {
             match section.title.as_str() {
-                "Usage" => self.heading("Synopsis"),
-                title => self.heading(title),
+                "Usage" => self.add_heading("Synopsis"),
+                title => self.add_heading(title),
             };
             self.add_definitions(&section.lines);
         }
-        self.heading("Commands");
+        self.add_heading("Commands");
         self.add_command(&["gateway"], "Runs a TCP proxy")?;
         self.add_command(&["grpc-proxy"], "Runs a gRPC proxy")
     }
 
     fn add_tool_help(&mut self, name: &str) -> Result<()> {
-        self.heading("Synopsis")
+        self.add_heading("Synopsis")
             .text([bold(name), roman(" command [flags]")]);
-        self.heading("Options");
+        self.add_heading("Options");
         let help = self.read_help(&["--help"])?;
         match help.iter().find(|section| section.title == "Flags") {
             Some(flags) => self.add_definitions(&flags.lines),
@@ -87,7 +88,7 @@ impl ManPage {
                 }
             }
         }
-        self.heading("Commands");
+        self.add_heading("Commands");
         self.add_subcommands(&[], &help)
     }
 
@@ -166,7 +167,7 @@ impl ManPage {
         }
     }
 
-    fn heading(&mut self, title: &str) -> &mut Roff {
+    fn add_heading(&mut self, title: &str) -> &mut Roff {
         self.roff.control("SH", [title.to_uppercase().as_str()])
     }
 

@@ -53,11 +53,11 @@ fn write_artifacts(options: &Options) -> Result<()> {
     write_chart(&release)?;
     fs::copy(
         root().join("deploy/kubernetes/kvorum.yaml"),
-        release.artifact("-kubernetes.yaml"),
+        release.artifact_path("-kubernetes.yaml"),
     )?;
     fs::copy(
-        release.staged("sbom.cdx.json"),
-        release.platform_artifact(".cdx.json"),
+        release.staged_path("sbom.cdx.json"),
+        release.platform_artifact_path(".cdx.json"),
     )?;
     Ok(())
 }
@@ -67,7 +67,7 @@ fn write_tarball(release: &Release) -> Result<()> {
     let directory = format!("etcd-v{}-linux-{}", release.etcd_version, release.arch);
     let entries = files::list(release, Format::Tarball)
         .map(|file| Entry::file(format!("{directory}/{}", file.path), file.source, file.mode));
-    let path = release.platform_artifact(".tar.gz");
+    let path = release.platform_artifact_path(".tar.gz");
     archive::write_tar_gz(
         &path,
         entries.collect(),
@@ -78,11 +78,13 @@ fn write_tarball(release: &Release) -> Result<()> {
 
 /// Writes the same layout as `helm package`, with reproducible timestamps.
 fn write_chart(release: &Release) -> Result<()> {
-    let entries = source::files("")?.into_iter().filter_map(|file| {
-        let path = file.path.strip_prefix("deploy/helm/")?;
-        Some(Entry::bytes(path, file.text))
-    });
-    let path = release.artifact(".tgz");
+    let entries = source::read_project_files("")?
+        .into_iter()
+        .filter_map(|file| {
+            let path = file.path.strip_prefix("deploy/helm/")?;
+            Some(Entry::bytes(path, file.text))
+        });
+    let path = release.artifact_path(".tgz");
     archive::write_tar_gz(
         &path,
         entries.collect(),

@@ -25,12 +25,15 @@ pub(super) fn write_packages(release: &Release) -> Result<()> {
             (Some(version), Format::Deb) => (format!("libc6 (>= {version})"), "libgcc-s1"),
             (Some(version), _) => (format!("glibc >= {version}"), "libgcc_s.so.1()(64bit)"),
         };
-        let config = release.staged("nfpm.yaml");
+        let config = release.staged_path("nfpm.yaml");
         fs::write(
             &config,
-            format!("{template}contents: {}\n", contents(release, format)),
+            format!(
+                "{template}contents: {}\n",
+                package_contents(release, format)
+            ),
         )?;
-        run(Command::new(tools::nfpm()?)
+        run(Command::new(tools::ensure_nfpm()?)
             .current_dir(root())
             .args(["package", "--packager", packager, "--config"])
             .arg(config)
@@ -50,7 +53,7 @@ pub(super) fn write_packages(release: &Release) -> Result<()> {
     Ok(())
 }
 
-fn contents(release: &Release, format: Format) -> Value {
+fn package_contents(release: &Release, format: Format) -> Value {
     let files = files::list(release, format).map(|file| {
         json!({
             "src": file.source,

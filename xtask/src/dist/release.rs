@@ -37,9 +37,9 @@ impl Release {
         )?;
         let field = |prefix: &str| {
             let value = version.lines().find_map(|line| line.strip_prefix(prefix));
-            value
-                .map(str::to_owned)
-                .with_context(|| format!("`etcd --version` printed no line starting with {prefix:?}"))
+            value.map(str::to_owned).with_context(|| {
+                format!("`etcd --version` printed no line starting with {prefix:?}")
+            })
         };
         field(&format!("Kvorum Version: {VERSION}"))?;
         Ok(Self {
@@ -54,20 +54,20 @@ impl Release {
     }
 
     /// Path of a file in the staging directory.
-    pub(super) fn staged(&self, name: &str) -> PathBuf {
+    pub(super) fn staged_path(&self, name: &str) -> PathBuf {
         self.staging.path().join(name)
     }
 
     /// Output path `kvorum-VERSION` + `suffix`.
-    pub(super) fn artifact(&self, suffix: &str) -> PathBuf {
+    pub(super) fn artifact_path(&self, suffix: &str) -> PathBuf {
         self.options
             .output
             .join(format!("kvorum-{VERSION}{suffix}"))
     }
 
     /// Output path `kvorum-VERSION-linux-ARCH` + `suffix`.
-    pub(super) fn platform_artifact(&self, suffix: &str) -> PathBuf {
-        self.artifact(&format!("-linux-{}{suffix}", self.arch))
+    pub(super) fn platform_artifact_path(&self, suffix: &str) -> PathBuf {
+        self.artifact_path(&format!("-linux-{}{suffix}", self.arch))
     }
 
     pub(super) fn timestamp_rfc3339(&self) -> String {

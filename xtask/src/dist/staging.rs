@@ -15,9 +15,12 @@ use crate::process::output;
 use crate::root;
 
 pub(super) fn populate(release: &Release, built: &Path) -> Result<()> {
-    let stage = |name: &str, text: &str| fs::write(release.staged(name), text);
+    let stage = |name: &str, text: &str| fs::write(release.staged_path(name), text);
     let stage_gzipped = |name: &str, text: &str| {
-        let mut encoder = GzEncoder::new(File::create(release.staged(name))?, Compression::best());
+        let mut encoder = GzEncoder::new(
+            File::create(release.staged_path(name))?,
+            Compression::best(),
+        );
         encoder.write_all(text.as_bytes())?;
         encoder.try_finish()
     };
@@ -31,7 +34,7 @@ pub(super) fn populate(release: &Release, built: &Path) -> Result<()> {
     for tool in ["etcdctl", "etcdutl"] {
         for shell in ["bash", "zsh", "fish"] {
             let script = output(
-                Command::new(release.staged(tool))
+                Command::new(release.staged_path(tool))
                     .env_clear()
                     .args(["completion", shell]),
             )?;

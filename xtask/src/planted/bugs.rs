@@ -33,7 +33,7 @@ pub(super) const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a leader counts its own copy before it is synced",
-        file: "member/src/consensus/driver/turn.rs",
+        file: "member/src/consensus/driver/ready.rs",
         drill: None,
         change: (
             "if self.gates.is_empty() {\n            self.node.on_persist_ready(batch);",
@@ -42,11 +42,11 @@ pub(super) const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a follower acknowledges before its sync",
-        file: "member/src/consensus/driver/turn.rs",
+        file: "member/src/consensus/driver/ready.rs",
         drill: None,
         change: (
-            "    !matches!(\n        message.msg_type,",
-            "    !BUG && !matches!(\n        message.msg_type,",
+            "!matches!(\n        message.msg_type,",
+            "!BUG && !matches!(\n        message.msg_type,",
         ),
     },
     Bug {
@@ -64,7 +64,7 @@ pub(super) const BUGS: &[Bug] = &[
         drill: None,
         change: (
             "if let Err(reason) = self.reads.push(self.now, token) {",
-            "if BUG && self.is_leading() { let index = LogIndex(self.node.raft.raft_log.committed); self.outputs.push_back(Output::ReadReady { tokens: vec![token], index }); } else if let Err(reason) = self.reads.push(self.now, token) {",
+            "if BUG && self.is_leader() { let index = LogIndex(self.node.raft.raft_log.committed); self.outputs.push_back(ConsensusOutput::ReadReady { tokens: vec![token], index }); } else if let Err(reason) = self.reads.push(self.now, token) {",
         ),
     },
     Bug {
@@ -99,17 +99,17 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/consensus/driver/inputs.rs",
         drill: Some("snapshots"),
         change: (
-            "if index <= self.configured {",
-            "if !BUG && index <= self.configured {",
+            "if index <= self.conf_snapshot_index {",
+            "if !BUG && index <= self.conf_snapshot_index {",
         ),
     },
     Bug {
         name: "entries covered by a snapshot are applied again",
-        file: "member/src/consensus/driver/turn.rs",
+        file: "member/src/consensus/driver/ready.rs",
         drill: Some("snapshots"),
         change: (
-            "        self.flow.clear();\n",
-            "        if !BUG {\n            self.flow.clear();\n        }\n",
+            "self.flow.clear();",
+            "if !BUG {\n            self.flow.clear();\n        }",
         ),
     },
     Bug {
@@ -118,7 +118,7 @@ pub(super) const BUGS: &[Bug] = &[
         drill: None,
         change: (
             "self.state = new.state;",
-            "self.state = new.state;\n        if BUG {\n            self.state.grants = crate::lease::Grants::new();\n        }",
+            "self.state = new.state;\n        if BUG {\n            self.state.grants = crate::lease::LeaseTable::new();\n        }",
         ),
     },
     Bug {
@@ -126,8 +126,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/apply/machine.rs",
         drill: None,
         change: (
-            "            Effect::Lease(leases),\n",
-            "            if BUG { Effect::RosterChanged } else { Effect::Lease(leases) },\n",
+            "ApplyEffect::Lease(leases),",
+            "if BUG { ApplyEffect::MembershipChanged } else { ApplyEffect::Lease(leases) },",
         ),
     },
     Bug {
@@ -135,8 +135,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/apply/machine.rs",
         drill: None,
         change: (
-            "Payload::Put(request) => {\n",
-            "Payload::Put(mut request) => {\n                if BUG && waits && request.lease != 0 {\n                    request.lease = 0;\n                }\n",
+            "Payload::Put(request) => {",
+            "Payload::Put(mut request) => {\n                if BUG && needs_reply && request.lease != 0 {\n                    request.lease = 0;\n                }",
         ),
     },
     Bug {
@@ -150,11 +150,11 @@ pub(super) const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a deposed leader's revoke is forwarded",
-        file: "member/src/consensus/driver/turn.rs",
+        file: "member/src/consensus/driver/ready.rs",
         drill: Some("links"),
         change: (
-            "if held.only_in.is_some() && held.only_in != leads_in {",
-            "if !BUG && held.only_in.is_some() && held.only_in != leads_in {",
+            "if proposal.required_term.is_some() && proposal.required_term != leader_term {",
+            "if !BUG && proposal.required_term.is_some() && proposal.required_term != leader_term {",
         ),
     },
     Bug {
@@ -162,8 +162,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/lease/deadlines.rs",
         drill: None,
         change: (
-            "self.outputs.push_back(Output::Confirm(self.last_round));",
-            "if BUG { self.confirmed(now, self.last_round); } else { self.outputs.push_back(Output::Confirm(self.last_round)); }",
+            "self.outputs\n            .push_back(LeaseOutput::Confirm(self.last_round));",
+            "if BUG { self.on_leadership_confirmed(now, self.last_round); } else { self.outputs.push_back(LeaseOutput::Confirm(self.last_round)); }",
         ),
     },
     Bug {
@@ -171,8 +171,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/lease/deadlines.rs",
         drill: None,
         change: (
-            "(now + rest + self.election_timeout, *id)",
-            "(now + if BUG { rest.min(self.election_timeout) } else { rest + self.election_timeout }, *id)",
+            "(now + remaining + self.election_timeout, *id)",
+            "(now + if BUG { remaining.min(self.election_timeout) } else { remaining + self.election_timeout }, *id)",
         ),
     },
     Bug {
@@ -180,8 +180,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/wal/log.rs",
         drill: Some("snapshots"),
         change: (
-            "self.record(|group| group.snapshot(snapshot));",
-            "if BUG && let Some(state) = hard_state.clone() {\n            self.state(state);\n        }\n        self.record(|group| group.snapshot(snapshot));",
+            "self.add_record_to_group(|group| group.write_snapshot(snapshot));",
+            "if BUG && let Some(state) = hard_state.clone() {\n            self.append_hard_state(state);\n        }\n        self.add_record_to_group(|group| group.write_snapshot(snapshot));",
         ),
     },
     Bug {
@@ -198,8 +198,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/wal/log.rs",
         drill: None,
         change: (
-            "self.foreground = Some(Flight::Write { id, ticket });",
-            "let ticket = if BUG { self.persisted(ticket); None } else { ticket };\n            self.foreground = Some(Flight::Write { id, ticket });",
+            "self.foreground = Some(InFlightForegroundJob::Write { id, ticket });",
+            "let ticket = if BUG { self.report_persisted(ticket); None } else { ticket };\n            self.foreground = Some(InFlightForegroundJob::Write { id, ticket });",
         ),
     },
     Bug {
@@ -207,8 +207,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/wal/replay.rs",
         drill: None,
         change: (
-            "Some(torn.map_err(|damage| Found { offset, damage })?)",
-            "{ if BUG { self.entries.pop(); } Some(torn.map_err(|damage| Found { offset, damage })?) }",
+            "Some(torn.map_err(|damage| DamageAtOffset { offset, damage })?)",
+            "{ if BUG { self.entries.pop(); } Some(torn.map_err(|damage| DamageAtOffset { offset, damage })?) }",
         ),
     },
     Bug {
@@ -216,8 +216,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/wal/executor.rs",
         drill: None,
         change: (
-            ".rename(&made, &named)\n            .and_then(|()| self.vfs.sync_directory(&self.directory))",
-            ".rename(&made, &named)\n            .and_then(|()| if BUG { Ok(()) } else { self.vfs.sync_directory(&self.directory) })",
+            ".rename(&temp_path, &final_path)\n            .and_then(|()| self.vfs.sync_directory(&self.directory))",
+            ".rename(&temp_path, &final_path)\n            .and_then(|()| if BUG { Ok(()) } else { self.vfs.sync_directory(&self.directory) })",
         ),
     },
     Bug {
@@ -225,8 +225,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/wal/mod.rs",
         drill: None,
         change: (
-            "file.write_through(tail.group as u64, &bytes[tail.group..tail.offset])",
-            "(if BUG { file.write_at(tail.offset as u64, &[]) } else { file.write_through(tail.group as u64, &bytes[tail.group..tail.offset]) })",
+            "file.write_through(\n        tail.last_group_offset as u64,\n        &bytes[tail.last_group_offset..tail.offset],\n    )",
+            "(if BUG { file.write_at(tail.offset as u64, &[]) } else { file.write_through(tail.last_group_offset as u64, &bytes[tail.last_group_offset..tail.offset]) })",
         ),
     },
     Bug {
@@ -243,8 +243,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/lease/deadlines.rs",
         drill: Some("snapshots"),
         change: (
-            "if lease.end <= now {\n            return;",
-            "if !BUG && lease.end <= now {\n            return;",
+            "if lease.expiry <= now {\n            return;",
+            "if !BUG && lease.expiry <= now {\n            return;",
         ),
     },
     Bug {
@@ -252,8 +252,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/watch/hub.rs",
         drill: None,
         change: (
-            "asked => (asked, asked)",
-            "asked => (asked + i64::from(BUG), asked)",
+            "requested => (requested, requested)",
+            "requested => (requested + i64::from(BUG), requested)",
         ),
     },
     Bug {
@@ -261,8 +261,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/watch/live.rs",
         drill: None,
         change: (
-            "self.show_target(matched[0].0, &mut page, &places, &mut left_behind)?;",
-            "if BUG { for place in &places { self.show_target(matched[0].0, &mut page, &[*place], &mut left_behind)?; } } else { self.show_target(matched[0].0, &mut page, &places, &mut left_behind)?; }",
+            "self.deliver_to_target(matched[0].0, &mut page, &event_indices, &mut blocked)?;",
+            "if BUG { for index in &event_indices { self.deliver_to_target(matched[0].0, &mut page, &[*index], &mut blocked)?; } } else { self.deliver_to_target(matched[0].0, &mut page, &event_indices, &mut blocked)?; }",
         ),
     },
     Bug {
@@ -270,8 +270,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/compaction.rs",
         drill: None,
         change: (
-            "let itself = record.is_tombstone() && at.main < compacted;",
-            "let itself = (BUG || record.is_tombstone()) && at.main < compacted;",
+            "let inclusive = record.is_tombstone() && at.main < compacted;",
+            "let inclusive = (BUG || record.is_tombstone()) && at.main < compacted;",
         ),
     },
     Bug {
@@ -288,8 +288,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/core.rs",
         drill: None,
         change: (
-            "Input::Propose(proposals) => consensus::Input::Propose(proposals),",
-            "Input::Propose(proposals) => consensus::Input::Propose(if BUG { [proposals.clone(), proposals].concat() } else { proposals }),",
+            "CoreInput::Propose(proposals) => consensus::ConsensusInput::Propose(proposals),",
+            "CoreInput::Propose(proposals) => consensus::CoreInput::Propose(if BUG { [proposals.clone(), proposals].concat() } else { proposals }),",
         ),
     },
     Bug {
@@ -297,8 +297,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/checkpoint/directory.rs",
         drill: None,
         change: (
-            "file.sync().map_err(|error| failed(&name, \"syncing\", error))",
-            "if BUG {\n            return Ok(());\n        }\n        file.sync().map_err(|error| failed(&name, \"syncing\", error))",
+            "file.sync()\n            .map_err(|error| disk_error(&name, \"syncing\", error))",
+            "if BUG {\n            return Ok(());\n        }\n        file.sync().map_err(|error| disk_error(&name, \"syncing\", error))",
         ),
     },
     Bug {
@@ -306,8 +306,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "storage/src/checkpoint/directory.rs",
         drill: None,
         change: (
-            "            .map_err(|error| failed(&next, \"renaming\", error))?;\n        self.sync_names()",
-            "            .map_err(|error| failed(&next, \"renaming\", error))?;\n        if BUG {\n            return Ok(());\n        }\n        self.sync_names()",
+            ".map_err(|error| disk_error(&temp_name, \"renaming\", error))?;\n        self.sync_directory()",
+            ".map_err(|error| disk_error(&temp_name, \"renaming\", error))?;\n        if BUG {\n            return Ok(());\n        }\n        self.sync_directory()",
         ),
     },
     Bug {
@@ -315,8 +315,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/checkpoint/machine.rs",
         drill: None,
         change: (
-            "let listed: Vec<Listed> = listed.collect::<Option<_>>()?;",
-            "let listed: Vec<Listed> = if BUG { listed.flatten().collect() } else { listed.collect::<Option<_>>()? };",
+            "let listed: Vec<ListedSegment> = listed.collect::<Option<_>>()?;",
+            "let listed: Vec<ListedSegment> = if BUG { listed.flatten().collect() } else { listed.collect::<Option<_>>()? };",
         ),
     },
     Bug {
@@ -324,8 +324,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/checkpoint/seal.rs",
         drill: None,
         change: (
-            "index: apply.applied(),",
-            "index: kvorum_proto::ids::LogIndex(apply.applied().0 + u64::from(BUG)),",
+            "index: apply.applied_index(),",
+            "index: kvorum_proto::ids::LogIndex(apply.applied_index().0 + u64::from(BUG)),",
         ),
     },
     Bug {
@@ -333,13 +333,13 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/backend/mod.rs",
         drill: None,
         change: (
-            "bucket(schema::LEASE, self.leases.iter().map(lease))",
-            "bucket(schema::LEASE, self.leases.iter().filter(|_| !BUG).map(lease))",
+            "bucket_items(schema::LEASE, self.leases.iter().map(lease_item))",
+            "bucket_items(schema::LEASE, self.leases.iter().filter(|_| !BUG).map(lease_item))",
         ),
     },
     Bug {
         name: "a segment merge drops tombstones that older files need",
-        file: "mvcc/src/segment_image.rs",
+        file: "mvcc/src/segment_encoder.rs",
         drill: None,
         change: (
             "let is_needed = row.version == 0 && !self.is_oldest;",
@@ -348,20 +348,20 @@ pub(super) const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a segment merge omits the newest records",
-        file: "mvcc/src/segment_image.rs",
+        file: "mvcc/src/segment_encoder.rs",
         drill: None,
         change: (
-            "self.looked = true;",
-            "self.looked = true;\n                if BUG && let Some(last) = self.kept.last_mut() {\n                    *last = 0;\n                }",
+            "self.marking_done = true;",
+            "self.marking_done = true;\n                if BUG && let Some(last) = self.kept.last_mut() {\n                    *last = 0;\n                }",
         ),
     },
     Bug {
         name: "an entry of a former term is committed by counting",
-        file: "member/src/consensus/driver/turn.rs",
+        file: "member/src/consensus/driver/ready.rs",
         drill: Some("comebacks"),
         change: (
-            "        let mut ready = self.node.ready();\n",
-            "        if BUG && self.is_leading() {\n            let index = self.node.raft.mut_prs().maximal_committed_index().0;\n            let log = &mut self.node.raft.raft_log;\n            if index > log.committed && index <= log.persisted {\n                log.commit_to(index);\n            }\n        }\n        let mut ready = self.node.ready();\n",
+            "let mut ready = self.node.ready();",
+            "if BUG && self.is_leader() {\n            let index = self.node.raft.mut_prs().maximal_committed_index().0;\n            let log = &mut self.node.raft.raft_log;\n            if index > log.committed && index <= log.persisted {\n                log.commit_to(index);\n            }\n        }\n        let mut ready = self.node.ready();",
         ),
     },
     Bug {
@@ -369,8 +369,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/consensus/bootstrap.rs",
         drill: None,
         change: (
-            "    convert::check_order(trimmed.0, trimmed.1, &entries)?;\n",
-            "    let mut entries = entries;\n    if BUG {\n        entries.truncate(hard_state.commit().saturating_sub(trimmed.0) as usize);\n    }\n    convert::check_order(trimmed.0, trimmed.1, &entries)?;\n",
+            "convert::check_entry_order(trimmed.0, trimmed.1, &entries)?;",
+            "let mut entries = entries;\n    if BUG {\n        entries.truncate(hard_state.commit().saturating_sub(trimmed.0) as usize);\n    }\n    convert::check_entry_order(trimmed.0, trimmed.1, &entries)?;",
         ),
     },
     Bug {
@@ -387,8 +387,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/watch/catch_up.rs",
         drill: None,
         change: (
-            "None => match self.read_page(first) {",
-            "None => match self.read_page(first + i64::from(BUG && first < self.live)) {",
+            "None => match self.read_history_page(first) {",
+            "None => match self.read_history_page(first + i64::from(BUG && first < self.live_revision)) {",
         ),
     },
     Bug {
@@ -396,8 +396,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "mvcc/src/watch/progress.rs",
         drill: None,
         change: (
-            "&& stream.behind.is_empty()",
-            "&& (BUG || stream.behind.is_empty())",
+            "&& stream.lagging.is_empty()",
+            "&& (BUG || stream.lagging.is_empty())",
         ),
     },
     Bug {
@@ -405,8 +405,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/lease/grants.rs",
         drill: None,
         change: (
-            "        self.detach(key);\n        if let Some(grant)",
-            "        if !BUG {\n            self.detach(key);\n        }\n        if let Some(grant)",
+            "self.detach(key);\n        if let Some(grant)",
+            "if !BUG {\n            self.detach(key);\n        }\n        if let Some(grant)",
         ),
     },
     Bug {
@@ -414,8 +414,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/apply/digest.rs",
         drill: None,
         change: (
-            "            for key in grant.keys() {\n",
-            "            let mut keys: Vec<_> = grant.keys().collect();\n            if BUG {\n                keys.sort_by_key(|key| key.as_ptr() as usize);\n            }\n            for key in keys {\n",
+            "for key in grant.keys() {",
+            "let mut keys: Vec<_> = grant.keys().collect();\n            if BUG {\n                keys.sort_by_key(|key| key.as_ptr() as usize);\n            }\n            for key in keys {",
         ),
     },
     Bug {
@@ -424,16 +424,16 @@ pub(super) const BUGS: &[Bug] = &[
         drill: None,
         change: (
             "let mut state = log;",
-            "let mut state = if BUG { mix(log, effects.len() as u64) } else { log };",
+            "let mut state = if BUG { mix_hash(log, effects.len() as u64) } else { log };",
         ),
     },
     Bug {
         name: "a segment merge attributes changes to the wrong file",
-        file: "mvcc/src/segment_image.rs",
+        file: "mvcc/src/segment_encoder.rs",
         drill: None,
         change: (
-            "        let first_rows = first_rows.collect();\n",
-            "        let mut first_rows: Vec<usize> = first_rows.collect();\n        if BUG {\n            first_rows.reverse();\n        }\n",
+            "let first_rows = first_rows.collect();",
+            "let mut first_rows: Vec<usize> = first_rows.collect();\n        if BUG {\n            first_rows.reverse();\n        }",
         ),
     },
     Bug {
@@ -441,8 +441,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/apply/txn.rs",
         drill: None,
         change: (
-            "number(pair.map(Change::create_revision), given)",
-            "number(pair.map(|pair| if BUG { pair.mod_revision().main } else { pair.create_revision() }), given)",
+            "number(pair.map(ChangeMeta::create_revision), operand)",
+            "number(pair.map(|pair| if BUG { pair.mod_revision().main } else { pair.create_revision() }), operand)",
         ),
     },
 ];

@@ -10,7 +10,7 @@ use anyhow::Result;
 
 use crate::sandbox::System;
 
-fn check(system: System, text: &str) -> Result<()> {
+fn run_and_verify_transcript(system: System, text: &str) -> Result<()> {
     let Some(artifacts) = artifacts::build_or_skip()? else {
         return Ok(());
     };
@@ -22,42 +22,42 @@ fn check(system: System, text: &str) -> Result<()> {
 #[test]
 fn install_page_works_as_written() -> Result<()> {
     let page = include_str!("../../../docs/manual/install.md");
-    check(System::FreshDebian, &transcript::console_blocks(page))
+    run_and_verify_transcript(System::FreshDebian, &transcript::console_blocks(page))
 }
 
 #[test]
 fn tarball_binaries_serve_and_back_up() -> Result<()> {
-    check(System::Host, include_str!("transcripts/tarball.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/tarball.txt"))
 }
 
 #[test]
 fn man_pages_and_completions_cover_the_commands() -> Result<()> {
-    check(System::Host, include_str!("transcripts/documentation.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/documentation.txt"))
 }
 
 #[test]
 fn packaging_twice_gives_identical_checksums() -> Result<()> {
-    check(System::Host, include_str!("transcripts/reproducible.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/reproducible.txt"))
 }
 
 #[test]
 fn sbom_is_valid_and_lists_only_shipped_dependencies() -> Result<()> {
-    check(System::Host, include_str!("transcripts/sbom.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/sbom.txt"))
 }
 
 #[test]
 fn deb_passes_lintian() -> Result<()> {
-    check(System::Host, include_str!("transcripts/lintian.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/lintian.txt"))
 }
 
 #[test]
 fn deb_keeps_data_through_upgrade_removal_and_purge() -> Result<()> {
-    check(System::FreshDebian, include_str!("transcripts/deb.txt"))
+    run_and_verify_transcript(System::FreshDebian, include_str!("transcripts/deb.txt"))
 }
 
 #[test]
 fn data_from_debian_etcd_survives_purging_it() -> Result<()> {
-    check(
+    run_and_verify_transcript(
         System::FreshDebian,
         include_str!("transcripts/takeover.txt"),
     )
@@ -65,30 +65,30 @@ fn data_from_debian_etcd_survives_purging_it() -> Result<()> {
 
 #[test]
 fn rpm_keeps_data_through_upgrade_and_removal() -> Result<()> {
-    check(System::FreshDebian, include_str!("transcripts/rpm.txt"))
+    run_and_verify_transcript(System::FreshDebian, include_str!("transcripts/rpm.txt"))
 }
 
 #[test]
 fn image_runs_unprivileged_on_a_read_only_root() -> Result<()> {
-    check(System::Host, include_str!("transcripts/image.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/image.txt"))
 }
 
 #[test]
 fn shell_image_runs_scripts() -> Result<()> {
-    check(System::Host, include_str!("transcripts/image-shell.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/image-shell.txt"))
 }
 
 #[test]
 fn merge_combines_architectures_and_rejects_mismatches() -> Result<()> {
-    check(System::Host, include_str!("transcripts/merge.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/merge.txt"))
 }
 
 #[test]
 fn manifests_match_the_chart_and_start_a_tls_cluster() -> Result<()> {
-    check(System::Host, include_str!("transcripts/manifests.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/manifests.txt"))
 }
 
 #[test]
 fn chart_values_configure_the_cluster() -> Result<()> {
-    check(System::Host, include_str!("transcripts/chart.txt"))
+    run_and_verify_transcript(System::Host, include_str!("transcripts/chart.txt"))
 }

@@ -61,7 +61,9 @@ async fn cpu_profile(query: &str) -> HttpResponse {
         None | Some(Ok(0)) => PROFILE_SECONDS_DEFAULT,
         Some(Ok(seconds @ ..=PROFILE_SECONDS_MAX)) => seconds,
         Some(_) => {
-            let text = format!("profile parameter seconds must be a whole number from 1 to {PROFILE_SECONDS_MAX}");
+            let text = format!(
+                "profile parameter seconds must be a whole number from 1 to {PROFILE_SECONDS_MAX}"
+            );
             return pprof_error_response(400, &text);
         }
     };

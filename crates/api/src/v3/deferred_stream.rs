@@ -31,7 +31,7 @@ impl DeferredStream {
         api.runtime.spawn(async move {
             match task.member.wait_for_read_index().await {
                 Ok(()) => task.member.run_in_new_turn(|turn| {
-                    waiting.open_and_replay_requests(&task, turn, call, replies)
+                    waiting.open_and_replay_requests(&task, turn, call, replies);
                 }),
                 Err(error) => replies.finish(Err(to_grpc_status(error))),
             }

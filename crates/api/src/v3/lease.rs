@@ -266,7 +266,7 @@ impl KeepAliveProcessor {
                     .cluster()
                     .auth
                     .permission_checker(user.principal());
-                access.check_lease(renewal.id, core.applied_state().grants())
+                access.check_lease_access(renewal.id, core.applied_state().grants())
             });
             match allowed {
                 Ok(()) => shared

@@ -39,7 +39,7 @@ pub(super) fn alarm(
     }
     match check::alarm(&request) {
         Ok(()) => {
-            access::authorize_and_propose(api, turn, call, (&Payload::Alarm(request), None), reply)
+            access::authorize_and_propose(api, turn, call, (&Payload::Alarm(request), None), reply);
         }
         Err(error) => reply.send(Err(to_status(error))),
     }

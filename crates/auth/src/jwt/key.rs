@@ -30,7 +30,10 @@ impl KeyFiles {
             // A file that is being rewritten is empty for a moment.
             Some((_, Ok(content))) if content.is_empty() => Err(AuthConfigError::MissingKey),
             Some((path, content)) => content.map_err(|error| {
-                AuthConfigError::Invalid(format!("cannot read JWT key file {}: {error}", path.display()))
+                AuthConfigError::Invalid(format!(
+                    "cannot read JWT key file {}: {error}",
+                    path.display()
+                ))
             }),
         };
         Ok(Self {

@@ -156,7 +156,9 @@ impl WatchFanOut {
                 put.check_response(0, message)?;
                 Ok(())
             }
-            ConnectionEvent::End { end, .. } if end.code != 0 => bail!("put failed: the call {end}"),
+            ConnectionEvent::End { end, .. } if end.code != 0 => {
+                bail!("put failed: the call {end}")
+            }
             ConnectionEvent::End { .. } => {
                 round.put_answered = true;
                 Ok(())

@@ -330,7 +330,7 @@ impl ResponseHeaderDecoder {
                     "header table size {size} exceeds {TABLE_BYTES} bytes"
                 );
                 self.table_bytes_max = size;
-                self.evict();
+                self.evict_excess_entries();
             } else {
                 let entry = self.decode_literal(&mut rest, 4)?;
                 head.apply_header(entry.name, &entry.value)?;
@@ -380,10 +380,10 @@ impl ResponseHeaderDecoder {
     fn insert_entry(&mut self, entry: DynamicTableEntry) {
         self.table_bytes += entry.size_bytes();
         self.table.push_front(entry);
-        self.evict();
+        self.evict_excess_entries();
     }
 
-    fn evict(&mut self) {
+    fn evict_excess_entries(&mut self) {
         while self.table_bytes > self.table_bytes_max
             && let Some(oldest) = self.table.pop_back()
         {

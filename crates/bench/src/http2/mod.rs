@@ -115,7 +115,11 @@ impl GrpcConnection {
             );
         }
         match end {
-            Some(end) if end.code != 0 => bail!("gRPC call {path} failed with code {}: {}", end.code, end.text),
+            Some(end) if end.code != 0 => bail!(
+                "gRPC call {path} failed with code {}: {}",
+                end.code,
+                end.text
+            ),
             _ => Ok(()),
         }
     }

@@ -212,7 +212,9 @@ impl FrameReader {
             !self.partial.contains_key(&stream),
             "call ended in the middle of a message"
         );
-        let code = head.grpc_status.context("response trailers have no grpc-status")?;
+        let code = head
+            .grpc_status
+            .context("response trailers have no grpc-status")?;
         let end = CallStatus {
             code,
             text: head.grpc_message,

@@ -23,7 +23,9 @@ impl MaybeTlsSocket {
             return Ok(Self { socket, tls: None });
         };
         while session.is_handshaking() {
-            session.complete_io(&mut socket).context("TLS handshake failed")?;
+            session
+                .complete_io(&mut socket)
+                .context("TLS handshake failed")?;
         }
         ensure!(
             session.alpn_protocol() == Some(b"h2"),

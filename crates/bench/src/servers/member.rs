@@ -95,7 +95,8 @@ impl ServerProcess {
             .stdout(log.try_clone()?)
             .stderr(log);
         let process = command.spawn();
-        let process = process.with_context(|| format!("cannot start {}", setup.binary.display()))?;
+        let process =
+            process.with_context(|| format!("cannot start {}", setup.binary.display()))?;
         self.process = Some(process);
         Ok(())
     }

@@ -240,7 +240,11 @@ impl ScenarioContext<'_> {
 
 pub(crate) fn ensure_no_failed_calls(run: RunResult) -> Result<RunResult> {
     if !run.refused.is_empty() {
-        bail!("calls failed (count by gRPC code: {:?}); server error: {:?}", run.refused, run.refusal);
+        bail!(
+            "calls failed (count by gRPC code: {:?}); server error: {:?}",
+            run.refused,
+            run.refusal
+        );
     }
     Ok(run)
 }

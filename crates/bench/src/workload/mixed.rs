@@ -40,7 +40,7 @@ impl BenchWorkload for MixedWorkload {
     }
 
     fn next_request(&mut self) -> EncodedRequest<'_> {
-        let (path, inner) = if self.rng.below(100) < self.read_percent {
+        let (path, inner) = if self.rng.next_below(100) < self.read_percent {
             (RANGE, self.range.next_request())
         } else {
             (PUT, self.put.next_request())

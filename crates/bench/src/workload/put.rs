@@ -75,14 +75,14 @@ impl BenchWorkload for PutWorkload {
 
     fn next_request(&mut self) -> EncodedRequest<'_> {
         let number = match &mut self.order {
-            KeyOrder::Random(rng) => rng.below(self.keys),
+            KeyOrder::Random(rng) => rng.next_below(self.keys),
             KeyOrder::Ascending(put_count) => put_count.fetch_add(1, Ordering::Relaxed) % self.keys,
             KeyOrder::Growing { rng, new, step } => {
-                if rng.below(10) == 0 {
+                if rng.next_below(10) == 0 {
                     *new += *step;
                     *new - *step
                 } else {
-                    rng.below(self.keys)
+                    rng.next_below(self.keys)
                 }
             }
         };

@@ -44,7 +44,7 @@ impl BenchWorkload for PointReadWorkload {
     }
 
     fn next_request(&mut self) -> EncodedRequest<'_> {
-        let number = self.rng.below(self.keys.count);
+        let number = self.rng.next_below(self.keys.count);
         EncodedRequest {
             path: 0,
             number,

@@ -110,7 +110,7 @@ impl BenchWorkload for StmWorkload {
             self.open.len() - 1
         });
         self.open[index] = StmAttempt {
-            key: self.rng.below(self.keys.count),
+            key: self.rng.next_below(self.keys.count),
             revision: 0,
         };
         self.encode_request(index)
@@ -130,7 +130,11 @@ impl BenchWorkload for StmWorkload {
                     attempt.revision = value.as_number();
                 }
             }
-            ensure!(attempt.revision > 0, "STM read failed: key number {} does not exist", attempt.key);
+            ensure!(
+                attempt.revision > 0,
+                "STM read failed: key number {} does not exist",
+                attempt.key
+            );
             return Ok(OperationProgress::Continue);
         }
         attempt.revision = 0;

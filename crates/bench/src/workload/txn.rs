@@ -55,7 +55,7 @@ impl BenchWorkload for CompareAndPutWorkload {
     }
 
     fn next_request(&mut self) -> EncodedRequest<'_> {
-        let number = self.rng.below(self.keys);
+        let number = self.rng.next_below(self.keys);
         EncodedRequest {
             path: 0,
             number,

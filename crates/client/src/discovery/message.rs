@@ -188,7 +188,10 @@ pub(super) mod tests {
         query: &[u8],
         services: &[(u16, u16, u16, &str)],
     ) -> Vec<u8> {
-        let end = parse_name(query, HEADER_BYTES).expect("the query has a valid DNS name").1 + 4;
+        let end = parse_name(query, HEADER_BYTES)
+            .expect("the query has a valid DNS name")
+            .1
+            + 4;
         let mut bytes = query[..end].to_vec();
         bytes[2] = 0x81;
         bytes[3] = if services.is_empty() { 0x83 } else { 0x80 };
@@ -210,7 +213,8 @@ pub(super) mod tests {
     }
 
     fn sample_query() -> DnsQuery {
-        DnsQuery::new(1, "_etcd-client._tcp.example.com.", SRV).expect("the sample DNS name is valid")
+        DnsQuery::new(1, "_etcd-client._tcp.example.com.", SRV)
+            .expect("the sample DNS name is valid")
     }
 
     #[test]

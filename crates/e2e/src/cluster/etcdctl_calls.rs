@@ -63,7 +63,10 @@ impl TestCluster {
             let applied = outcome.code == Some(0)
                 || was_lost.get() && !too_early && stderr_has_any(&ALREADY_APPLIED);
             was_lost.set(was_lost.get() || lost);
-            assert!(applied || too_early || lost, "etcdctl {arguments:?} failed unexpectedly: {outcome:?}");
+            assert!(
+                applied || too_early || lost,
+                "etcdctl {arguments:?} failed unexpectedly: {outcome:?}"
+            );
             applied.then_some(outcome.stdout)
         })
     }
@@ -78,7 +81,10 @@ impl TestCluster {
             let outcome = self.etcdctl(arguments);
             let is_refused = outcome.stderr.contains(text);
             let should_retry = outcome.stderr.contains(UNHEALTHY) || is_transient_failure(&outcome);
-            assert!(is_refused || should_retry, "etcdctl {arguments:?} was not rejected as expected: {outcome:?}");
+            assert!(
+                is_refused || should_retry,
+                "etcdctl {arguments:?} was not rejected as expected: {outcome:?}"
+            );
             is_refused.then_some(())
         });
     }

@@ -54,7 +54,9 @@ impl PartialEq for NormalizedResponse {
 impl fmt::Display for NormalizedResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            NormalizedResponse::Message { text, rest, .. } => write!(f, "{text} encoded as {rest:?}"),
+            NormalizedResponse::Message { text, rest, .. } => {
+                write!(f, "{text} encoded as {rest:?}")
+            }
             NormalizedResponse::Failure(failure) => write!(f, "{failure}"),
         }
     }
@@ -187,7 +189,11 @@ pub(super) async fn read_all_events(connection: &RawGrpcConnection) -> Result<Ve
         Ok(events) => Ok(events),
         Err(compacted) => read_events_between(connection, compacted, current)
             .await?
-            .map_err(|again| anyhow!("cannot read events: the compact revision moved from {compacted} to {again}")),
+            .map_err(|again| {
+                anyhow!(
+                    "cannot read events: the compact revision moved from {compacted} to {again}"
+                )
+            }),
     }
 }
 
@@ -214,7 +220,10 @@ async fn read_events_between(
     // Revision 1 is the empty store and has no event. The event at the compact revision may be gone too.
     let mut reached = start.max(1);
     while reached < end {
-        let response: WatchResponse = stream.next().await?.context("the watch ended before delivering all events")?;
+        let response: WatchResponse = stream
+            .next()
+            .await?
+            .context("the watch ended before delivering all events")?;
         if response.canceled {
             return Ok(Err(response.compact_revision));
         }

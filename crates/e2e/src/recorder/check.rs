@@ -26,10 +26,10 @@ pub fn find_violations(evidence: &RecordedHistory) -> Vec<String> {
         evidence, &history, &unsent,
     ));
     for (worker, operations) in evidence.workers.iter().enumerate() {
-        found.extend(
-            find_revision_regressions(operations)
-                .map(|text| format!("forward: worker {worker} saw revisions out of order: {text}")),
-        );
+        found
+            .extend(find_revision_regressions(operations).map(|text| {
+                format!("forward: worker {worker} saw revisions out of order: {text}")
+            }));
     }
     found.extend(evidence.all_operations().filter_map(find_stale_response));
     found.extend(find_reads_contradicting_history(evidence));
@@ -60,9 +60,14 @@ fn find_event_gaps_and_duplicates(events: &[RecordedEvent]) -> Vec<String> {
             keys.clear();
         }
         if *revision != last && *revision != last + 1 {
-            found.push(format!("once: watch events jumped from revision {last} to {revision}"));
+            found.push(format!(
+                "once: watch events jumped from revision {last} to {revision}"
+            ));
         } else if !keys.insert(&change.key) {
-            found.push(format!("once: the watcher saw key {} twice at revision {revision}", change.key));
+            found.push(format!(
+                "once: the watcher saw key {} twice at revision {revision}",
+                change.key
+            ));
         }
         last = *revision;
     }

@@ -35,7 +35,9 @@ pub(super) fn find_lease_violations(
     let mut found = Vec::new();
     for (lease, known) in &known {
         if known.alive_after_revoke {
-            found.push(format!("revoked: lease {lease} was renewed after it was revoked"));
+            found.push(format!(
+                "revoked: lease {lease} was renewed after it was revoked"
+            ));
         }
         if let Some(at) = known.first_missing_at.filter(|at| *at < known.lives_until) {
             let until = known.lives_until;
@@ -74,7 +76,7 @@ fn summarize_leases(evidence: &RecordedHistory) -> BTreeMap<i64, ObservedLease> 
                         known.alive_after_revoke = true;
                     }
                     KeepAliveOutcome::Alive(ttl) => {
-                        known.lives_until = known.lives_until.max(*sent + *ttl)
+                        known.lives_until = known.lives_until.max(*sent + *ttl);
                     }
                     KeepAliveOutcome::Gone if !known.revoke_sent => {
                         known.first_missing_at.get_or_insert(*got);
@@ -217,7 +219,9 @@ fn check_final_leases(
             ));
         }
         if known.revoked_at.is_some() && exists {
-            found.push(format!("revoked: lease {lease} was revoked but still exists at the end"));
+            found.push(format!(
+                "revoked: lease {lease} was revoked but still exists at the end"
+            ));
         }
         let renewed = known.last_possible_renewal.max(ending.last_start);
         let limit = known.lives_until.max(renewed + known.ttl) + LEASE_EXPIRY_GRACE;
@@ -230,7 +234,9 @@ fn check_final_leases(
     }
     for (lease, keys) in &ending.leases {
         if !known.contains_key(lease) {
-            found.push(format!("leases: lease {lease} exists, but no worker requested it"));
+            found.push(format!(
+                "leases: lease {lease} exists, but no worker requested it"
+            ));
         }
         let expected = attached.get(lease).cloned().unwrap_or_default();
         if *keys != expected {

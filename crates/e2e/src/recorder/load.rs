@@ -142,7 +142,10 @@ impl SharedWorkloadState {
     }
 
     fn member_address(&self, index: usize) -> SocketAddr {
-        let members = self.members.lock().expect("member address mutex is poisoned");
+        let members = self
+            .members
+            .lock()
+            .expect("member address mutex is poisoned");
         members[index % members.len()]
     }
 }
@@ -205,7 +208,11 @@ impl RecordingWorkload {
 
     /// Sets the members for new connections. Existing connections are used until they fail.
     pub fn set_target_members(&self, members: &[SocketAddr]) {
-        *self.shared.members.lock().expect("member address mutex is poisoned") = members.to_vec();
+        *self
+            .shared
+            .members
+            .lock()
+            .expect("member address mutex is poisoned") = members.to_vec();
     }
 
     /// Returns the longest interval without an acknowledged write since the last call.

@@ -45,7 +45,7 @@ fn read_op(revision: i64, state: &[(&str, &str)]) -> RecordedOperation {
 fn sent_after_revision(mut operation: RecordedOperation, known: i64) -> RecordedOperation {
     match &mut operation {
         RecordedOperation::Write { floor, .. } | RecordedOperation::FailedCas { floor, .. } => {
-            *floor = known
+            *floor = known;
         }
         RecordedOperation::Read { floor, .. } => *floor = Some(known),
         _ => {}

@@ -133,7 +133,7 @@ fn grpc_proxy_rejects_certificate_with_common_name() {
 fn cache_and_shared_watches_follow_permissions() {
     let (server, _proxy, port) = start_server_and_proxy("grpc-proxy");
     let as_root = |words, expected| {
-        assert_etcdctl_prints(server.port(), &format!("--user=root:r {words}"), expected)
+        assert_etcdctl_prints(server.port(), &format!("--user=root:r {words}"), expected);
     };
     for words in [
         "user add root:r",

@@ -114,7 +114,7 @@ fn assert_ended_by_shutdown(kind: &str, result: &Result<(), RawGrpcError>) {
             assert_eq!(message, "etcdserver: server stopped", "{kind}");
         }
         Err(RawGrpcError::Transport(text)) => {
-            assert_ne!(text, "timed out waiting for a response", "{kind}")
+            assert_ne!(text, "timed out waiting for a response", "{kind}");
         }
         other => panic!("{kind}: {other:?}"),
     }

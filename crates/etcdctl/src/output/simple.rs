@@ -55,7 +55,7 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Vec<u8>
             );
         }
         PrintableReply::LeaseTimeToLive(response, keys) => {
-            write_time_to_live(&mut out, response, *keys)
+            write_time_to_live(&mut out, response, *keys);
         }
         PrintableReply::Leases(response) => {
             line!(out, "found {} leases", response.leases.len());

@@ -24,7 +24,8 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
     let version: Version = version
         .map_err(|_| CommandError::bad_arguments(format!("invalid etcd version: \"{text}\"")))?;
     if !(OLDEST..=SERVER_VERSION.without_patch()).contains(&version.without_patch()) {
-        let text = format!("--to-etcd version {text} not supported. Minimal \"3.4\", maximal \"3.7\"");
+        let text =
+            format!("--to-etcd version {text} not supported. Minimal \"3.4\", maximal \"3.7\"");
         return Err(CommandError::bad_arguments(text));
     }
     let directory = &line.path_flag("data-dir");

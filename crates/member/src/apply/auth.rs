@@ -86,7 +86,11 @@ fn apply_change(
         Payload::AuthRoleDelete(request) => store.delete_role(&request.role)?,
         Payload::AuthRoleGrantPermission(request) => store.grant_permission(&request)?,
         Payload::AuthRoleRevokePermission(request) => store.revoke_permission(&request)?,
-        _ => return Err(NoResponse::fatal(&"the auth handler received a request that is not about users or roles")),
+        _ => {
+            return Err(NoResponse::fatal(
+                &"the auth handler received a request that is not about users or roles",
+            ));
+        }
     }
     Ok(None)
 }

@@ -154,7 +154,7 @@ impl Apply {
             ApplyInput::CompactStep { records_max } => {
                 match self.compactions.compact_step(&mut self.state, records_max) {
                     Ok(effects) => self.effects.extend(effects),
-                    Err(damage) => self.stop(damage.to_string()),
+                    Err(damage) => self.stop_with_fatal_error(damage.to_string()),
                 }
             }
             ApplyInput::Defragment => {
@@ -228,7 +228,7 @@ impl Apply {
     fn install_snapshot(&mut self, new: Self) {
         if new.state.applied <= self.state.applied {
             let (new, old) = (new.state.applied.0, self.state.applied.0);
-            self.stop(format!(
+            self.stop_with_fatal_error(format!(
                 "snapshot index {new} is not above applied index {old}"
             ));
             return;
@@ -258,7 +258,7 @@ impl Apply {
             .push_back(ApplyEffect::Applied(self.state.applied));
     }
 
-    fn stop(&mut self, reason: String) {
+    fn stop_with_fatal_error(&mut self, reason: String) {
         self.stopped = true;
         self.effects.push_back(ApplyEffect::Stop(reason));
     }
@@ -281,7 +281,7 @@ impl Apply {
         self.effects
             .push_back(ApplyEffect::Applied(self.state.applied));
         if let Some(reason) = fatal_error {
-            self.stop(reason);
+            self.stop_with_fatal_error(reason);
         }
     }
 
@@ -303,7 +303,9 @@ impl Apply {
     ) -> Result<(), String> {
         let (index, expected) = (entry.index(), self.state.applied.0 + 1);
         if index != expected {
-            return Err(format!("committed entry is out of sequence, expected index {expected}"));
+            return Err(format!(
+                "committed entry is out of sequence, expected index {expected}"
+            ));
         }
         let is_v2_write = self.state.cluster().legacy_v2.is_some()
             && v2::apply_to_legacy_store(&mut self.state, &entry);
@@ -463,7 +465,9 @@ impl Apply {
                 effects.extend(events.map(ApplyEffect::Events));
                 Ok(txn?.into())
             }
-            _ => Err(NoResponse::fatal(&"the key-value handler received another kind of request")),
+            _ => Err(NoResponse::fatal(
+                &"the key-value handler received another kind of request",
+            )),
         }
     }
 }

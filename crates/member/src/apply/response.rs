@@ -282,12 +282,12 @@ impl TxnOpResult {
         match self {
             Self::Range(Some(range)) => {
                 out.write_message_field(1, &|out| {
-                    range.encode_fields(&revision_header(range.revision), out)
+                    range.encode_fields(&revision_header(range.revision), out);
                 });
             }
             Self::Put(put) => {
                 out.write_message_field(2, &|out| {
-                    put.encode_fields(&revision_header(put.revision), out)
+                    put.encode_fields(&revision_header(put.revision), out);
                 });
             }
             Self::DeleteRange(delete) => {
@@ -296,7 +296,7 @@ impl TxnOpResult {
                 });
             }
             Self::Txn(txn) => out.write_message_field(4, &|out| {
-                txn.encode_fields(&revision_header(txn.revision), out)
+                txn.encode_fields(&revision_header(txn.revision), out);
             }),
             Self::Range(None) | Self::Empty => {}
         }

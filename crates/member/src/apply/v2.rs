@@ -85,8 +85,11 @@ pub(super) fn apply_v2_request(
         .and_then(|rest| rest.strip_suffix(ATTRIBUTES));
     match (request.method.as_str(), member) {
         ("PUT", Some(id)) => {
-            let member_id = u64::from_str_radix(id, 16)
-                .map_err(|error| NoResponse::fatal(&format_args!("invalid member ID {id:?} in v2 request: {error}")))?;
+            let member_id = u64::from_str_radix(id, 16).map_err(|error| {
+                NoResponse::fatal(&format_args!(
+                    "invalid member ID {id:?} in v2 request: {error}"
+                ))
+            })?;
             let published: MemberAttributesJson =
                 serde_json::from_str(&request.val).map_err(|error| NoResponse::fatal(&error))?;
             let attributes = Attributes {

@@ -112,7 +112,7 @@ impl PermissionChecker<'_> {
     }
 
     /// Requires WRITE on each key of a lease, or the root role: a lease controls the lifetime of its keys.
-    pub fn check_lease(self, id: LeaseId, grants: &LeaseTable) -> CheckResult {
+    pub fn check_lease_access(self, id: LeaseId, grants: &LeaseTable) -> CheckResult {
         let grant = grants.lease(id);
         grant.map_or(Ok(()), |grant| {
             self.check_each_key(AccessKind::Write, grant.keys())
@@ -131,7 +131,7 @@ impl PermissionChecker<'_> {
             Payload::DeleteRange(delete) => self.check_delete(delete),
             Payload::Txn(txn) => self.check_txn(txn, grants),
             Payload::LeaseRevoke(revoke) => grants.map_or(Ok(()), |grants| {
-                self.check_lease(LeaseId(revoke.id), grants)
+                self.check_lease_access(LeaseId(revoke.id), grants)
             }),
             Payload::AuthUserGet(get) if get.name == self.principal.name => Ok(()),
             Payload::AuthRoleGet(get) if has_role(&get.role) => Ok(()),
@@ -183,7 +183,7 @@ impl PermissionChecker<'_> {
     fn check_put(self, put: &PutRequest, grants: Option<&LeaseTable>) -> CheckResult {
         self.check_range(AccessKind::Write, &put.key, &[])?;
         if let Some(grants) = grants {
-            self.check_lease(LeaseId(put.lease), grants)?;
+            self.check_lease_access(LeaseId(put.lease), grants)?;
         }
         if put.prev_kv {
             self.check_read(&put.key, &[])?;

@@ -146,7 +146,7 @@ impl<'a> BackendEncoder<'a> {
                 }
                 Some(BorrowedItem::Item(BackendItem::Bucket(name))) => writer.begin_bucket(name)?,
                 Some(BorrowedItem::Item(BackendItem::Pair { key, value })) => {
-                    writer.add_pair(&key, &value)?
+                    writer.add_pair(&key, &value)?;
                 }
                 None => {
                     if let Some(writer) = self.writer.take() {

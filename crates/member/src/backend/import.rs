@@ -36,7 +36,9 @@ pub enum BackendImportError {
     #[error("no bucket {0:?}: this is not the database of an etcd server")]
     NoBucket(String),
     /// A key-value pair is invalid.
-    #[error("invalid key-value pair {number} of bucket {bucket:?}, on the page at offset {offset}: {damage}")]
+    #[error(
+        "invalid key-value pair {number} of bucket {bucket:?}, on the page at offset {offset}: {damage}"
+    )]
     Pair {
         /// Name of the bucket.
         bucket: String,
@@ -334,11 +336,15 @@ fn decode_record(
     let pair = KeyValue::decode(stored.clone())?;
     // Bucket order is already checked, but a put and a tombstone could still share a revision.
     if last.is_some_and(|last| last >= revision) {
-        return Err(InvalidPair::Contradiction("key history has two changes at one revision"));
+        return Err(InvalidPair::Contradiction(
+            "key history has two changes at one revision",
+        ));
     }
     let raises_revision = stored.is_empty() && !tombstone;
     if pair.key.is_empty() && !raises_revision {
-        return Err(InvalidPair::Contradiction("key-value record has an empty key"));
+        return Err(InvalidPair::Contradiction(
+            "key-value record has an empty key",
+        ));
     }
     if !tombstone && !raises_revision {
         if pair.mod_revision != main {

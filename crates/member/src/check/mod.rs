@@ -115,7 +115,7 @@ fn check_txn_at_depth(
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
             Some(Request::RequestTxn(request)) => {
-                check_txn_at_depth(request, ops_max - longest, depth + 1)?
+                check_txn_at_depth(request, ops_max - longest, depth + 1)?;
             }
             None => return Err(RequestError::KeyNotFound),
         }

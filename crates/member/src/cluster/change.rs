@@ -29,7 +29,9 @@ pub enum InvalidConfChange {
     #[error("context of a configuration change is not a member: {0}")]
     Context(#[from] serde_json::Error),
     /// The context and the change have different member IDs.
-    #[error("configuration change for member {change} has a different member ID in its context: {context}")]
+    #[error(
+        "configuration change for member {change} has a different member ID in its context: {context}"
+    )]
     IdMismatch {
         /// The member named by the change.
         change: MemberId,

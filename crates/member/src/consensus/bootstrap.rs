@@ -42,8 +42,8 @@ pub enum RaftRestoreError {
     Raft(String),
 }
 
-/// The first entries and hard state of a new cluster: one committed configuration change per member, at term
-/// 1. They are sorted by ID so that all members write the same log.
+/// The first entries and hard state of a new cluster: one committed configuration change per member,
+/// at term 1. They are sorted by ID so that all members write the same log.
 /// Source: raft 3.6 `bootstrap.go`, `RawNode.Bootstrap`.
 pub fn initial_entries(members: &[InitialMember]) -> (Vec<raftpb::Entry>, raftpb::HardState) {
     let mut members: Vec<&InitialMember> = members.iter().collect();

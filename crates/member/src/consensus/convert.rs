@@ -47,7 +47,9 @@ pub enum ConvertError {
         entries: usize,
     },
     /// Entries are not consecutive, or their terms decrease.
-    #[error("raft entries are out of order: found index {found} with term {term}, expected index {expected}")]
+    #[error(
+        "raft entries are out of order: found index {found} with term {term}, expected index {expected}"
+    )]
     EntryOrder {
         /// The expected index.
         expected: u64,

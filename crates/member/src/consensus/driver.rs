@@ -304,13 +304,13 @@ impl Consensus {
             ConsensusInput::Applied(index) => self.on_applied(index),
             ConsensusInput::Checkpointed(snapshot) => self.checkpointed = Some(snapshot),
             ConsensusInput::ConfChanged { index, change } => {
-                self.on_conf_change_applied(index, &change)
+                self.on_conf_change_applied(index, &change);
             }
             ConsensusInput::Message(message) => self.on_peer_message(*message),
             ConsensusInput::Snapshot(message) => self.on_snapshot_message(&message),
             ConsensusInput::Unreachable(peer) => self.node.report_unreachable(peer.0),
             ConsensusInput::SnapshotSent { number, received } => {
-                self.on_snapshot_sent(number, received)
+                self.on_snapshot_sent(number, received);
             }
             ConsensusInput::PeerDisconnected(peer) => self.on_peer_disconnected(peer),
             ConsensusInput::AdvanceElection => self.fast_forward_election_timer(),

@@ -89,7 +89,7 @@ impl FirstStartGuard {
     }
 
     /// Decides how to handle a peer's message during the first start. `term` is the local term.
-    pub(super) fn check_message(
+    pub(super) fn screen_peer_message(
         &mut self,
         message: &eraftpb::Message,
         term: u64,

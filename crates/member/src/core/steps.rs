@@ -32,7 +32,7 @@ impl Core {
             self.router.route_consensus(output, &mut deliveries);
         }
         for delivery in deliveries.drain(..) {
-            self.deliver(delivery);
+            self.dispatch_routed_output(delivery);
         }
         self.deliveries.put_back(deliveries);
     }
@@ -73,7 +73,7 @@ impl Core {
     pub(super) fn route_wal_outputs(&mut self) {
         while let Some(output) = self.log.take_output() {
             let delivery = self.router.route_log(output);
-            self.deliver(delivery);
+            self.dispatch_routed_output(delivery);
         }
     }
 
@@ -125,7 +125,7 @@ impl Core {
                 _ => {}
             }
             if let Some(delivery) = self.router.route_apply(effect, replayed) {
-                self.deliver(delivery);
+                self.dispatch_routed_output(delivery);
             }
         }
         self.deliver_events(&mut batches);
@@ -137,7 +137,7 @@ impl Core {
     fn deliver_events(&mut self, batches: &mut Vec<EventBatch>) {
         if !batches.is_empty() {
             let delivery = self.router.route_events(std::mem::take(batches));
-            self.deliver(delivery);
+            self.dispatch_routed_output(delivery);
         }
     }
 
@@ -168,7 +168,7 @@ impl Core {
         }
         while let Some(output) = self.lease.take_output() {
             let delivery = self.router.route_lease(output);
-            self.deliver(delivery);
+            self.dispatch_routed_output(delivery);
         }
     }
 
@@ -223,7 +223,7 @@ impl Core {
         });
     }
 
-    fn deliver(&mut self, delivery: RoutedOutput) {
+    fn dispatch_routed_output(&mut self, delivery: RoutedOutput) {
         let queues = &mut self.queues;
         match delivery {
             RoutedOutput::Consensus(consensus::ConsensusInput::Persisted(ticket)) => {

@@ -216,7 +216,7 @@ impl CoreFixture {
     fn handle_output(&mut self, output: CoreOutput) {
         match output {
             CoreOutput::Job(job) if job.lane() == WalJobLane::Foreground => {
-                self.jobs.push_back(job)
+                self.jobs.push_back(job);
             }
             CoreOutput::Job(job) => {
                 self.background.run(&job).expect("the disk works");

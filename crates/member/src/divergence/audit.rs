@@ -228,7 +228,7 @@ impl DivergenceAudit {
 
     /// Drops a dispute about a state that a snapshot has replaced.
     fn reset_after_snapshot(&mut self, history: &DigestHistory) {
-        if std::mem::replace(&mut self.origin, history.origin()) != history.origin() {
+        if std::mem::replace(&mut self.origin, history.origin_index()) != history.origin_index() {
             self.dispute = None;
         }
     }

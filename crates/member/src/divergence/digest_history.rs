@@ -108,7 +108,7 @@ impl DigestHistory {
         Some(SpanDigest { span, sums })
     }
 
-    pub(super) fn origin(&self) -> LogIndex {
+    pub(super) fn origin_index(&self) -> LogIndex {
         self.origin
     }
 

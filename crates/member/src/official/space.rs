@@ -20,7 +20,7 @@ pub(super) fn check_free_space<V: Vfs>(
     directory: &Path,
     files_bytes: u64,
 ) -> Result<(), ConversionError> {
-    let disk = vfs.space(directory);
+    let disk = vfs.disk_space(directory);
     let disk = disk.map_err(ConversionError::wrap_io_error(
         directory,
         "read free disk space of",

@@ -47,7 +47,7 @@ pub(crate) trait KeyList: Clone + Debug + Default {
 
     /// Returns a key greater than all in this list and at most the first of `right`. Neither list may be
     /// empty.
-    fn separator(&self, right: &Self) -> Self::Owned;
+    fn separator_before(&self, right: &Self) -> Self::Owned;
 
     fn count_before(&self, cut: KeyBoundary<'_, Self::Key>) -> usize {
         match cut {
@@ -138,7 +138,7 @@ impl<K: Ord + Copy + Debug> KeyList for Vec<K> {
         self[at]
     }
 
-    fn separator(&self, right: &Self) -> K {
+    fn separator_before(&self, right: &Self) -> K {
         right[0]
     }
 }

@@ -76,7 +76,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BulkLoader<Ks, V> {
         let mut values = std::mem::take(&mut self.values);
         values.shrink_to_fit();
         let before = self.previous_leaf_keys.replace(Arc::clone(&keys));
-        let separator = before.map(|before| before.separator(&keys));
+        let separator = before.map(|before| before.separator_before(&keys));
         let sum = count_and_weigh(&values);
         let node = BTreeNode::Leaf(Leaf { keys, values });
         self.leaves.push(new_subtree(separator, node, sum));

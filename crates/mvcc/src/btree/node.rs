@@ -360,7 +360,10 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
 fn assert_sorted_within<Ks: KeyList>(keys: &Ks, low: Option<&Ks::Key>, high: Option<&Ks::Key>) {
     let owned: Vec<Ks::Owned> = (0..keys.len()).map(|at| keys.owned_key_at(at)).collect();
     let keys = || owned.iter().map(|key| key.borrow());
-    assert!(keys().is_sorted_by(|a, b| a < b), "node keys must be strictly ascending");
+    assert!(
+        keys().is_sorted_by(|a, b| a < b),
+        "node keys must be strictly ascending"
+    );
     let inside =
         |key: &Ks::Key| low.is_none_or(|low| low <= key) && high.is_none_or(|high| key < high);
     assert!(keys().all(inside), "keys lie between their separators");
@@ -405,7 +408,7 @@ impl<Ks: KeyList, V: Clone + Weighted> Leaf<Ks, V> {
         let keys = left.split_off(at, initial_leaf_capacity::<V>());
         let values = split_off_with_capacity(&mut self.values, at, initial_leaf_capacity::<V>());
         let sum = count_and_weigh(&values);
-        let separator = left.separator(&keys);
+        let separator = left.separator_before(&keys);
         let right = BTreeNode::Leaf(Leaf {
             keys: Arc::new(keys),
             values,
@@ -431,7 +434,11 @@ impl<Ks: KeyList, V: Clone + Weighted> InnerNode<Ks, V> {
         high: Option<&Ks::Key>,
     ) -> (usize, CountAndWeight) {
         let (count, separators) = (self.children.len(), self.separators.len());
-        assert_eq!(separators + 1, count, "inner node has the wrong number of separators");
+        assert_eq!(
+            separators + 1,
+            count,
+            "inner node has the wrong number of separators"
+        );
         assert!(
             (1..=CHILDREN_MAX).contains(&count),
             "inner node is empty or overfull"

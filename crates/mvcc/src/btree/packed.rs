@@ -250,7 +250,7 @@ impl KeyList for PackedKeys {
         self.key_at(at).parts().concat()
     }
 
-    fn separator(&self, right: &Self) -> Vec<u8> {
+    fn separator_before(&self, right: &Self) -> Vec<u8> {
         let (last, mut first) = (self.owned_key_at(self.len() - 1), right.owned_key_at(0));
         // The shortest separator is the common prefix plus one byte.
         first.truncate(common_prefix_len(&last, &first) + 1);
@@ -323,7 +323,7 @@ mod tests {
             let above = model.split_off(at);
             assert_matches_model(&packed, &model, &above[0]);
             assert_matches_model(&right, &above, &model[0]);
-            let separator = packed.separator(&right);
+            let separator = packed.separator_before(&right);
             prop_assert!(model.last() < Some(&separator) && separator <= above[0]);
             packed.append(&right);
             let mut scratch = PackedKeys::default();

@@ -122,14 +122,14 @@ impl WatchHub {
                 self.handle_create_request(stream, request, &view, denied);
             }
             WatchHubInput::Cancel { stream, watch_id } => {
-                self.handle_cancel_request(stream, watch_id)
+                self.handle_cancel_request(stream, watch_id);
             }
             WatchHubInput::Progress { stream } => self.handle_progress_request(stream),
             WatchHubInput::WindowFreed { stream, sent } => self.free_stream_window(stream, sent),
             WatchHubInput::Events { batches, view } => self.handle_event_batches(&batches, view),
             WatchHubInput::Compacted { view } => self.update_view_if_newer(view),
             WatchHubInput::Leadership { term, has_leader } => {
-                self.handle_leader_change(term, has_leader)
+                self.handle_leader_change(term, has_leader);
             }
             WatchHubInput::Tick => self.fire_due_timers(),
         }
@@ -241,7 +241,7 @@ impl WatchHub {
             0 => (current + 1, current),
             requested => (requested, requested),
         };
-        let target = self.targets.acquire(interval);
+        let target = self.targets.acquire_for_watcher(interval);
         let watcher = self.watchers.insert(WatcherState {
             stream,
             id,
@@ -307,7 +307,7 @@ impl WatchHub {
         self.set_cursor(slot, i64::MAX);
         let watcher = self.watchers.remove(slot);
         self.targets[watcher.target].synced.remove(&slot);
-        self.targets.release(watcher.target);
+        self.targets.release_for_watcher(watcher.target);
         self.streams[watcher.stream].watchers.remove(&watcher.id);
     }
 

@@ -185,7 +185,7 @@ impl<T: Copy> IntervalTree<T> {
         let (left, right) = (self.nodes[at].left, self.nodes[at].right);
         match compare_to_node(start, end, &self.nodes[at]) {
             Ordering::Less => {
-                self.nodes[at].left = self.remove_from_subtree(left, start, end, removed)
+                self.nodes[at].left = self.remove_from_subtree(left, start, end, removed);
             }
             Ordering::Greater => {
                 self.nodes[at].right = self.remove_from_subtree(right, start, end, removed);

@@ -30,7 +30,7 @@ impl WatchHub {
             let synced = self.targets[watcher.target].synced.contains(&slot);
             match watcher.position {
                 WatcherCursor::Synced => {
-                    assert!(synced, "synced watcher is missing from its target")
+                    assert!(synced, "synced watcher is missing from its target");
                 }
                 WatcherCursor::Lagging(next) => {
                     let behind = &self.streams[watcher.stream].lagging;
@@ -140,6 +140,10 @@ impl WatchHub {
                 ),
             }
         }
-        assert_eq!(timers, self.timers.len(), "every progress timer must belong to a stream");
+        assert_eq!(
+            timers,
+            self.timers.len(),
+            "every progress timer must belong to a stream"
+        );
     }
 }

@@ -113,7 +113,7 @@ impl WatchTargets {
     }
 
     /// Increments the watcher count of the interval's target, creating the target if needed.
-    pub(super) fn acquire(&mut self, interval: Interval) -> SlabKey<WatchTarget> {
+    pub(super) fn acquire_for_watcher(&mut self, interval: Interval) -> SlabKey<WatchTarget> {
         let slot = self.index.get_exact(&interval).unwrap_or_else(|| {
             let target = WatchTarget {
                 interval: interval.clone(),
@@ -129,7 +129,7 @@ impl WatchTargets {
     }
 
     /// Decrements the watcher count, and removes the target at zero.
-    pub(super) fn release(&mut self, slot: SlabKey<WatchTarget>) {
+    pub(super) fn release_for_watcher(&mut self, slot: SlabKey<WatchTarget>) {
         let target = &mut self.all[slot];
         target.watcher_count -= 1;
         if target.watcher_count == 0 {

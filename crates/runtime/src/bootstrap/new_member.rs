@@ -172,7 +172,7 @@ fn new_founding_member(name: &str, urls: &[Url], token: &str) -> ClusterMember {
 
 /// For a member whose log shows no activity yet, checks that no peer lists it as started. See
 /// `consensus::first_start` for how unresponsive peers are handled.
-pub(super) async fn check_first_start(
+pub(super) async fn check_no_peer_lists_member_as_started(
     config: &Config,
     dialer: &Dialer,
     identity: MemberIdentity,

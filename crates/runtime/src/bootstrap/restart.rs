@@ -79,7 +79,8 @@ pub(super) fn restart_from_wal(
     let unfinished = recovered.entries.is_empty() && recovered.hard_state.term() == 0;
     if is_freshly_restored(&apply, &recovered) && !config.force_new_cluster {
         let members: Vec<_> = apply.cluster().membership.members().cloned().collect();
-        let check = new_member::check_first_start(config, dialer, identity, &members);
+        let check =
+            new_member::check_no_peer_lists_member_as_started(config, dialer, identity, &members);
         runtime.block_on(check)?;
     }
     let changes = if config.force_new_cluster && !unfinished {

@@ -51,7 +51,7 @@ impl CoreThread {
                 core::CoreOutput::StateJob(job) => self.checkpoint_threads.submit_job(job),
                 core::CoreOutput::Publish(view) => self.published.publish_view(view),
                 core::CoreOutput::Reply { id, result } => {
-                    self.complete_proposal(id, result, started, elapsed)
+                    self.complete_proposal(id, result, started, elapsed);
                 }
                 core::CoreOutput::Accepted { id } => self.waiters.cancel_deadline(id),
                 core::CoreOutput::AnswersLost => self.fail_proposals_predating_snapshot(),
@@ -69,7 +69,7 @@ impl CoreThread {
                     }
                 }
                 core::CoreOutput::Watch(input) => {
-                    self.published.watch_handle().forward_core_output(input)
+                    self.published.watch_handle().forward_core_output(input);
                 }
                 core::CoreOutput::Lease(response) => {
                     if let Some(waiter) = self.leases.remove(&lease_response_token(&response)) {
@@ -91,7 +91,7 @@ impl CoreThread {
                 core::CoreOutput::Leadership(leadership) => self.on_leadership_change(leadership),
                 core::CoreOutput::Notice(effect) => self.handle_apply_effect(&effect),
                 core::CoreOutput::Stop { reason } if reason == core::MEMBER_REMOVED => {
-                    self.schedule_stop_after_removal()
+                    self.schedule_stop_after_removal();
                 }
                 core::CoreOutput::Stop { reason } => self.stop_with_fatal_error(reason),
             }
@@ -212,7 +212,7 @@ impl CoreThread {
                 );
             }
             ApplyEffect::ClusterVersionChanged { from, to } => {
-                cluster_log::log_cluster_version_change(*from, *to)
+                cluster_log::log_cluster_version_change(*from, *to);
             }
             ApplyEffect::Checkpointed(_) => self.last_checkpoint_at = self.clock.now(),
             ApplyEffect::Removed => self.stop = Some(StopReason::Removed),

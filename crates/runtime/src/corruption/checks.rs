@@ -29,7 +29,9 @@ pub struct DataInconsistencyError(MemberId);
 ///
 /// # Errors
 /// The member must not serve clients.
-pub async fn check_at_start(member: &MemberHandle) -> Result<(), DataInconsistencyError> {
+pub async fn run_initial_corruption_check(
+    member: &MemberHandle,
+) -> Result<(), DataInconsistencyError> {
     let local = member.identity().member;
     let timeout = GoDuration::from(member.settings().request_timeout);
     info!(local_member_id = %local, %timeout, "starting initial corruption check");
@@ -63,7 +65,7 @@ pub async fn check_at_start(member: &MemberHandle) -> Result<(), DataInconsisten
 }
 
 /// Compares the current data of all members at this interval, while this member leads (`--corrupt-check-time`).
-pub async fn check_periodically(member: MemberHandle, interval: Duration) {
+pub async fn run_periodic_corruption_checks(member: MemberHandle, interval: Duration) {
     let local = member.identity().member;
     info!(local_member_id = %local, interval = %GoDuration::from(interval), "enabled corruption checking");
     while member.wait_for_interval_as_leader(interval).await {

@@ -164,7 +164,8 @@ impl DigestAuditor {
             DisputeOutcome::NoMajority => {
                 error!(
                     index,
-                    digests, "members' states differ at a log entry and no majority says which is right"
+                    digests,
+                    "members' states differ at a log entry and no majority says which is right"
                 );
                 alarm::raise_corrupt_alarm(member, WHOLE_CLUSTER).await
             }

@@ -9,7 +9,7 @@ mod digest;
 mod hash_comparison;
 
 pub use checks::{
-    DataInconsistencyError, check_at_start, check_compaction_hashes_periodically,
-    check_periodically,
+    DataInconsistencyError, check_compaction_hashes_periodically, run_initial_corruption_check,
+    run_periodic_corruption_checks,
 };
 pub use digest::compare_digests;

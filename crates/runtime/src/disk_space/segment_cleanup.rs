@@ -42,7 +42,7 @@ impl RetiredSegmentCleaner {
 async fn release_retired_segments(member: MemberHandle) {
     let (sender, retired_count) = oneshot::channel();
     member.inspect_core(move |core, _| {
-        _ = sender.send(core.applied_state().segment_counts().retired)
+        _ = sender.send(core.applied_state().segment_counts().retired);
     });
     if retired_count.await.unwrap_or(0) > 0 {
         // A checkpoint needs at least one new entry. Listing alarms adds one without changing anything.

@@ -38,7 +38,7 @@ impl MemberHandle {
             None => RequestToPropose::Unencoded(payload.clone()),
         };
         let waiter = ProposalWaiter::Client(reply);
-        self.check_quota_and_add_proposal(
+        self.add_proposal_or_raise_quota_alarm(
             pending_commands_mut(turn),
             principal,
             request,
@@ -76,7 +76,13 @@ impl MemberHandle {
 
     fn propose_now(&self, principal: Principal<'_>, payload: Payload, waiter: ProposalWaiter) {
         let (mut commands, request) = (Vec::new(), RequestToPropose::Unencoded(payload));
-        self.check_quota_and_add_proposal(&mut commands, principal, request, usize::MAX, waiter);
+        self.add_proposal_or_raise_quota_alarm(
+            &mut commands,
+            principal,
+            request,
+            usize::MAX,
+            waiter,
+        );
         for command in commands {
             self.0.queue.send(command);
         }
@@ -84,7 +90,7 @@ impl MemberHandle {
 
     /// Adds the proposal of a request to `commands`. If it exceeds the quota or `bytes_max`, `waiter` gets the error. An
     /// exceeded quota also adds the `NOSPACE` alarm, after the proposals that were accepted before it.
-    fn check_quota_and_add_proposal(
+    fn add_proposal_or_raise_quota_alarm(
         &self,
         commands: &mut Vec<CoreCommand>,
         principal: Principal<'_>,

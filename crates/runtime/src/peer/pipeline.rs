@@ -101,13 +101,13 @@ async fn post_raft_message(
     let (status, text) = timeout(RESPONSE_TIMEOUT, exchange)
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    check_post_response(link, status, &text)?;
+    handle_post_response(link, status, &text)?;
     link.sent_bytes.add(length);
     Ok(connection)
 }
 
 /// Checks that the peer accepted a posted message or snapshot.
-pub(super) fn check_post_response(link: &PeerLink, status: u16, text: &[u8]) -> io::Result<()> {
+pub(super) fn handle_post_response(link: &PeerLink, status: u16, text: &[u8]) -> io::Result<()> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim();
     match status {

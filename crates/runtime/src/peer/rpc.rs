@@ -86,7 +86,11 @@ fn parse_cluster_id_header(response: &IncomingResponse) -> Option<ClusterId> {
 
 pub(super) fn unexpected_status_error(response: &PeerResponse) -> io::Error {
     let text = String::from_utf8_lossy(&response.body);
-    io::Error::other(format!("peer returned unexpected HTTP status {}: {}", response.status, text.trim()))
+    io::Error::other(format!(
+        "peer returned unexpected HTTP status {}: {}",
+        response.status,
+        text.trim()
+    ))
 }
 
 pub(crate) struct PeerMembership {
@@ -120,7 +124,9 @@ pub(crate) async fn fetch_members(
             members: serde_json::from_slice(&response.body)?,
             founding_revision: response.founding_revision,
         }),
-        (200, None) => Err(io::Error::other("peer's member list response has no cluster ID")),
+        (200, None) => Err(io::Error::other(
+            "peer's member list response has no cluster ID",
+        )),
         _ => Err(unexpected_status_error(&response)),
     }
 }
@@ -178,8 +184,8 @@ pub(crate) async fn fetch_versions(
     }
     let fields: serde_json::Value = serde_json::from_slice(&response.body)?;
     let version = |name: &str| fields.get(name)?.as_str()?.parse::<Version>().ok();
-    let server =
-        version("etcdserver").ok_or_else(|| io::Error::other("peer's /version response has no server version"));
+    let server = version("etcdserver")
+        .ok_or_else(|| io::Error::other("peer's /version response has no server version"));
     Ok(PeerVersions {
         server: server?,
         cluster: version("etcdcluster"),

@@ -61,13 +61,19 @@ pub(super) async fn handle_digest_request(
         return rejection;
     }
     let Some((scheme, span)) = digests::parse_query(&request.query) else {
-        return http_responses::error(400, "digest query parameters scheme, from and to must be numbers");
+        return http_responses::error(
+            400,
+            "digest query parameters scheme, from and to must be numbers",
+        );
     };
     if scheme != u64::from(DIGEST_SCHEME) || !member.settings().compares_digests {
         return http_responses::error(404, "digest scheme is unsupported or digests are disabled");
     }
     if member.has_diverged() {
-        return http_responses::error(digests::STATUS_DIVERGED, "this member has diverged from the majority");
+        return http_responses::error(
+            digests::STATUS_DIVERGED,
+            "this member has diverged from the majority",
+        );
     }
     let digest = member.query_core(move |core| core.applied_state().digest_history().digest(span));
     match digest.await.flatten() {

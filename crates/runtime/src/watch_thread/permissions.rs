@@ -13,7 +13,7 @@ use crate::errors::cancel_reason;
 
 impl WatchThread {
     /// Records the stream's user if it may watch these keys. Otherwise returns the reason for the client.
-    pub(super) fn check_new_watcher(
+    pub(super) fn authorize_watcher_and_record_user(
         &mut self,
         stream: StreamId,
         request: &WatchCreateRequest,

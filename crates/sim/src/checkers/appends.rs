@@ -22,7 +22,9 @@ pub(super) fn check_append_only(history: &RunHistory) -> Result<(), String> {
             let added = now.strip_prefix(before).unwrap_or(now);
             let added = added.strip_prefix(',').unwrap_or(added);
             if added.is_empty() || added.contains(',') {
-                return Err(format!("revision {revision} did not append exactly one list element: {before:?} became {now:?}"));
+                return Err(format!(
+                    "revision {revision} did not append exactly one list element: {before:?} became {now:?}"
+                ));
             }
         }
     }

@@ -26,16 +26,16 @@ pub(super) fn check_keys_deleted_with_lease(history: &RunHistory) -> Result<(), 
     for (revision, (at, changes)) in &history.published {
         // Check the revokes acknowledged at earlier revisions first.
         let later = revokes.split_off(revision);
-        attached.check_revokes(std::mem::replace(&mut revokes, later))?;
+        attached.end_revoked_leases(std::mem::replace(&mut revokes, later))?;
         let mut ended = BTreeSet::new();
         for change in changes {
             let key = change.key();
             let before = attached.detach(key);
             match change {
                 RecordedKeyChange::Put(pair) if pair.lease != 0 => {
-                    attached
-                        .attach(key, pair.lease)
-                        .map_err(|details| format!("invalid lease attachment at revision {revision}: {details}"))?;
+                    attached.attach(key, pair.lease).map_err(|details| {
+                        format!("invalid lease attachment at revision {revision}: {details}")
+                    })?;
                 }
                 RecordedKeyChange::Put(_) => {}
                 RecordedKeyChange::Delete(_)
@@ -44,12 +44,12 @@ pub(super) fn check_keys_deleted_with_lease(history: &RunHistory) -> Result<(), 
             }
         }
         for lease in ended {
-            attached
-                .end_lease(lease)
-                .map_err(|details| format!("keys outlived their lease at revision {revision}: {details}"))?;
+            attached.end_lease(lease).map_err(|details| {
+                format!("keys outlived their lease at revision {revision}: {details}")
+            })?;
         }
     }
-    attached.check_revokes(revokes)
+    attached.end_revoked_leases(revokes)
 }
 
 /// Returns the revoked leases, keyed by the revision in the response.
@@ -97,7 +97,7 @@ impl<'a> LeaseAttachments<'a> {
         }
     }
 
-    fn check_revokes(&mut self, revokes: BTreeMap<i64, Vec<i64>>) -> Result<(), String> {
+    fn end_revoked_leases(&mut self, revokes: BTreeMap<i64, Vec<i64>>) -> Result<(), String> {
         for (revision, leases) in revokes {
             for lease in leases {
                 let ended = self.end_lease(lease);

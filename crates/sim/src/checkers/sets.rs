@@ -51,7 +51,9 @@ pub(super) fn check_no_lost_elements(history: &RunHistory) -> Result<(), String>
                 && element.until.is_none_or(|until| until > returned)
                 && keys.contains(key);
             if was_there && pairs.binary_search_by(|pair| pair.key.cmp(key)).is_err() {
-                return Err(format!("set element {key:?} ({element:?}) is missing from a read: {operation:?}"));
+                return Err(format!(
+                    "set element {key:?} ({element:?}) is missing from a read: {operation:?}"
+                ));
             }
         }
     }

@@ -99,7 +99,7 @@ fn read_all_operation(
     pairs: Vec<KeyValuePair>,
 ) -> ClientOperation {
     let request = ClientRequest::Range {
-        keys: KeySpan::all(),
+        keys: KeySpan::all_keys(),
         revision: 0,
         serializable: false,
         limit: 0,
@@ -155,7 +155,7 @@ fn valid_history() -> RunHistory {
         read_all_operation(7, 8, 3, vec![second.clone()]),
     ];
     history.watchers.push(WatcherHistory {
-        keys: Some(KeySpan::all()),
+        keys: Some(KeySpan::all_keys()),
         start_revision: 2,
         filter: WatchFilter::AllEvents,
         messages: vec![
@@ -514,7 +514,7 @@ fn reports_compaction_that_removes_too_much() {
     assert_violates(
         |h| {
             h.revision_samples
-                .push(kept(vec![pair("a", "1", 2, 2, 1)], 2))
+                .push(kept(vec![pair("a", "1", 2, 2, 1)], 2));
         },
         property,
     );

@@ -29,7 +29,9 @@ fn check_watcher_events(history: &RunHistory, watched: &WatcherHistory) -> Resul
             }
         };
         let Some((last, _)) = events.last() else {
-            return Err(format!("watcher received an event message with no events: {watched:?}"));
+            return Err(format!(
+                "watcher received an event message with no events: {watched:?}"
+            ));
         };
         let expected = expected_events(history, watched, next, *last);
         if *events != expected {
@@ -119,7 +121,9 @@ pub(super) fn check_cancellations_match_compactions(history: &RunHistory) -> Res
         if let WatchMessage::Compacted(revision) = message
             && !compacted.contains(revision)
         {
-            return Err(format!("watch was canceled by a compaction at revision {revision} that no client requested"));
+            return Err(format!(
+                "watch was canceled by a compaction at revision {revision} that no client requested"
+            ));
         }
     }
     Ok(())

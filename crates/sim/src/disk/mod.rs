@@ -416,7 +416,9 @@ impl DiskFile {
     ) -> io::Result<T> {
         self.disk.call_with_faults(operation, &self.path, |state| {
             if state.boot != self.boot {
-                return Err(io::Error::other("this file handle belongs to a dead process"));
+                return Err(io::Error::other(
+                    "this file handle belongs to a dead process",
+                ));
             }
             action(state, self)
         })

@@ -157,7 +157,7 @@ fn random_key(random: &mut SimRng) -> Bytes {
 
 pub(crate) fn random_key_range(random: &mut SimRng) -> KeySpan {
     match random.below(5) {
-        0 => KeySpan::all(),
+        0 => KeySpan::all_keys(),
         1 => super::prefix_range("k"),
         2 => KeySpan {
             start: "l".into(),

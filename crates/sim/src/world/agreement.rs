@@ -43,7 +43,9 @@ impl Simulation {
             let place_in_log = index as usize - 1;
             let details = match self.agreed.entries.get(place_in_log) {
                 Some(known) if *known == entry => continue,
-                Some(known) => format!("member {node_index} applied {entry:?}, but other members applied {known:?}"),
+                Some(known) => format!(
+                    "member {node_index} applied {entry:?}, but other members applied {known:?}"
+                ),
                 None if place_in_log == self.agreed.entries.len() => {
                     if self.config.has_users {
                         self.users.rights.apply_entry(&entry);
@@ -85,7 +87,10 @@ impl Simulation {
         let known = self.agreed.leaders.insert(leadership.term, id);
         match known {
             Some(known) if known != id => {
-                let details = format!("two leaders in {:?}: members {known} and {id}", leadership.term);
+                let details = format!(
+                    "two leaders in {:?}: members {known} and {id}",
+                    leadership.term
+                );
                 self.report_violation("one leader in each term", details);
             }
             Some(_) => {}

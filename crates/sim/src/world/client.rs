@@ -55,7 +55,7 @@ impl SimClient {
 /// The request that reads everything as of a revision; 0 means the newest.
 pub(super) fn read_all(revision: i64) -> ClientRequest {
     ClientRequest::Range {
-        keys: KeySpan::all(),
+        keys: KeySpan::all_keys(),
         revision,
         serializable: false,
         limit: 0,

@@ -134,10 +134,10 @@ impl Simulation {
             ComebackStage::Reconnected(_) | ComebackStage::Replicating(..)
                 if node_index != first =>
             {
-                self.drill_state.comeback = None
+                self.drill_state.comeback = None;
             }
             ComebackStage::Overwritten(others) if node_index != others.second => {
-                self.drill_state.comeback = None
+                self.drill_state.comeback = None;
             }
             _ => {}
         }

@@ -33,7 +33,9 @@ impl Simulation {
             if let Some(digest) = trail.digest(EntrySpan::single(index))
                 && *self.digests.first_seen.entry(index).or_insert(digest.sums) != digest.sums
             {
-                let details = format!("member {node_index} has a different digest than other members for log entry {index}");
+                let details = format!(
+                    "member {node_index} has a different digest than other members for log entry {index}"
+                );
                 return self.report_violation(NO_FALSE_ALARM, details);
             }
         }
@@ -62,12 +64,17 @@ impl Simulation {
                     .on_response(trail, peer, DigestResponse::Digest(digest))
                     .is_some()
             {
-                let details = format!("member {node_index} has a different digest than peer {peer} for log entries {span:?}");
+                let details = format!(
+                    "member {node_index} has a different digest than peer {peer} for log entries {span:?}"
+                );
                 return self.report_violation(NO_FALSE_ALARM, details);
             }
         }
         if let Some(finding) = audit.end_round(trail, membership, self.now) {
-            self.report_violation(NO_FALSE_ALARM, format!("member {node_index} falsely reported a divergence: {finding:?}"));
+            self.report_violation(
+                NO_FALSE_ALARM,
+                format!("member {node_index} falsely reported a divergence: {finding:?}"),
+            );
         } else if audit.verified_index() > verified {
             self.count_event("digest audits passed");
         }

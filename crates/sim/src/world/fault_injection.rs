@@ -434,10 +434,7 @@ impl Simulation {
     /// Retries after an injected disk fault. Any other startup error is a violation.
     fn on_start_failure(&mut self, node_index: NodeIndex, error: &ProcessStartError) {
         self.log.write_line(self.now, || {
-            format!(
-                "member {node_index}: boot {} failed: {error:?}",
-                self.boots
-            )
+            format!("member {node_index}: boot {} failed: {error:?}", self.boots)
         });
         self.count_event("starts that failed");
         let is_the_disks_fault = match error {

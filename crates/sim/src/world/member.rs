@@ -135,8 +135,9 @@ impl Simulation {
                 CoreOutput::Watch(input) => self.send_to_watch_hub(node_index, input),
                 CoreOutput::Lease(answer) => self.on_lease_output(node_index, &answer),
                 CoreOutput::Leadership(leadership) => {
-                    self.log
-                        .write_line(self.now, || format!("member {node_index}: leadership changed to {leadership:?}"));
+                    self.log.write_line(self.now, || {
+                        format!("member {node_index}: leadership changed to {leadership:?}")
+                    });
                     self.on_leadership_change(node_index, &leadership);
                     if leadership.settled {
                         self.check_leader_completeness(node_index, leadership.term);
@@ -174,10 +175,10 @@ impl Simulation {
                     self.send_snapshot(node_index, number, message, state);
                 }
                 CoreOutput::Stop { reason } if reason == REMOVED => {
-                    self.stop_removed_member(node_index)
+                    self.stop_removed_member(node_index);
                 }
                 CoreOutput::Stop { reason } => {
-                    self.report_violation("members do not stop unexpectedly", reason)
+                    self.report_violation("members do not stop unexpectedly", reason);
                 }
             }
         }
@@ -199,12 +200,15 @@ impl Simulation {
         }
         match waiter {
             Some(SimProposalWaiter::Client(operation)) => {
-                self.respond_to_proposal(operation, result)
+                self.respond_to_proposal(operation, result);
             }
             Some(SimProposalWaiter::Operator(change)) => self.on_operator_response(change, result),
             Some(SimProposalWaiter::Alarm(counter)) if result.is_ok() => self.count_fault(counter),
             Some(SimProposalWaiter::Alarm(_) | SimProposalWaiter::Administrator) => {}
-            None => self.report_violation("one response per request", format!("response to request {id}, which is not pending: {result:?}")),
+            None => self.report_violation(
+                "one response per request",
+                format!("response to request {id}, which is not pending: {result:?}"),
+            ),
         }
     }
 
@@ -271,7 +275,8 @@ impl Simulation {
         match self.history.published.get(&revision) {
             // A compacted revision retains only some of its records.
             Some((_, before)) if !changes.iter().all(|change| before.contains(change)) => {
-                let details = format!("published revision {revision} changed from {before:?} to {changes:?}");
+                let details =
+                    format!("published revision {revision} changed from {before:?} to {changes:?}");
                 self.report_violation("published revisions never change", details);
             }
             Some(_) => {}
@@ -318,7 +323,10 @@ impl Simulation {
                 let refusal = RefusalReason::Other("not primary".to_owned());
                 self.respond_by_token(node_index, token.0, Err(refusal));
             }
-            other => self.report_violation("lease responses match a request", format!("unexpected lease output: {other:?}")),
+            other => self.report_violation(
+                "lease responses match a request",
+                format!("unexpected lease output: {other:?}"),
+            ),
         }
     }
 
@@ -448,7 +456,7 @@ impl Simulation {
                     self.report_violation("the history can be read", damage.to_string());
                 }
                 Some(watch::WatchHubOutput::NoLeader { stream }) => {
-                    self.cancel_leaderless_stream(stream)
+                    self.cancel_leaderless_stream(stream);
                 }
                 None => return,
             }
@@ -477,8 +485,13 @@ fn describe_disk_job(job: &DiskJob) -> String {
             segment,
             offset,
             bytes,
-        } => format!("write {} bytes to WAL file {segment} at offset {offset}", bytes.len()),
-        WalDiskOp::Rotate { full, next, .. } => format!("rotate the WAL from file {full} to {next}"),
+        } => format!(
+            "write {} bytes to WAL file {segment} at offset {offset}",
+            bytes.len()
+        ),
+        WalDiskOp::Rotate { full, next, .. } => {
+            format!("rotate the WAL from file {full} to {next}")
+        }
         WalDiskOp::ZeroFill {
             segment,
             offset,
@@ -500,7 +513,9 @@ fn describe_checkpoint_job(job: &checkpoint::StateJob) -> String {
         }
         checkpoint::StateJob::Store(StoreJob::Remove(ids))
         | checkpoint::StateJob::Merge(StoreJob::Remove(ids)) => format!("remove segments {ids:?}"),
-        checkpoint::StateJob::Manifest(manifest) => format!("write the manifest at index {}", manifest.index),
+        checkpoint::StateJob::Manifest(manifest) => {
+            format!("write the manifest at index {}", manifest.index)
+        }
         checkpoint::StateJob::AdoptSnapshot => "adopt the received snapshot".to_owned(),
     }
 }

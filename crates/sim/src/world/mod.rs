@@ -268,7 +268,7 @@ impl Simulation {
     #[must_use]
     pub fn new(seed: u64, options: &RunOptions, keeps_lines: bool) -> Self {
         let root = SimRng::new(seed);
-        let config = RunConfig::generate(&mut root.split("mix"), options);
+        let config = RunConfig::generate(&mut root.derive_rng("mix"), options);
         let mut world = Self::with_config(seed, seed, config, keeps_lines);
         world.schedule_next_fault();
         world
@@ -299,7 +299,7 @@ impl Simulation {
         let crash_seed = SimRng::new(crash_seed);
         let node = |id: &MemberId| SimNode::new(*id, &root, &crash_seed, false);
         let nodes = founders.iter().map(node).collect();
-        let mut traffic = root.split("traffic");
+        let mut traffic = root.derive_rng("traffic");
         let mut history = RunHistory::default();
         let watch_clients = (0..config.watch_clients)
             .map(|_| {
@@ -327,13 +327,13 @@ impl Simulation {
             founders,
             cuts: BTreeMap::new(),
             lags: BTreeMap::new(),
-            drill_state: DrillState::new(root.split("drill")),
+            drill_state: DrillState::new(root.derive_rng("drill")),
             transfers: BTreeMap::new(),
             transfers_begun: 0,
             agreed: AgreedState::default(),
             digests: DigestChecker::default(),
             operator: OperatorState::default(),
-            users: AuthAdministrator::new(root.split("users")),
+            users: AuthAdministrator::new(root.derive_rng("users")),
             disturbances: 0,
             boots: 0,
             streams: 0,
@@ -343,10 +343,10 @@ impl Simulation {
             jobs: 0,
             disk_work: (0, 0),
             hanging_job: None,
-            scheduler_rng: root.split("schedule"),
+            scheduler_rng: root.derive_rng("schedule"),
             traffic_rng: traffic,
-            fault_rng: root.split("weather"),
-            network_rng: root.split("network"),
+            fault_rng: root.derive_rng("weather"),
+            network_rng: root.derive_rng("network"),
             log: EventLog::new(keeps_lines),
             history,
             counts: EventCounts::new(),
@@ -358,9 +358,9 @@ impl Simulation {
             violations: Vec::new(),
             config,
         };
-        world
-            .log
-            .write_line(world.now, || format!("running seed {seed} with {:?}", world.config));
+        world.log.write_line(world.now, || {
+            format!("running seed {seed} with {:?}", world.config)
+        });
         world.schedule_initial_events();
         world
     }
@@ -610,15 +610,15 @@ impl Simulation {
             } => self.handle_request(boot, operation, forwarded),
             SimEvent::Read { boot, operation } => self.execute_read(boot, operation),
             SimEvent::ResponseArrives { operation, result } => {
-                self.deliver_response(operation, result)
+                self.deliver_response(operation, result);
             }
             SimEvent::RequestTimeout { operation } => self.abandon_request(operation),
             SimEvent::StepWatchClient { client } => self.step_watch_client(client),
             SimEvent::WatchRequestArrives { boot, request } => {
-                self.deliver_watch_request(boot, request)
+                self.deliver_watch_request(boot, request);
             }
             SimEvent::WatchMessageArrives { client, message } => {
-                self.deliver_watch_message(client, &message)
+                self.deliver_watch_message(client, &message);
             }
             SimEvent::InjectFault => self.inject_random_fault(),
             SimEvent::Drill => self.run_drill_step(),
@@ -655,15 +655,15 @@ impl Simulation {
             SimEvent::Kill { node_index } => self.kill_with_reason(node_index, "killed"),
             SimEvent::Deliver { to, message } => self.deliver_peer_message(to, message),
             SimEvent::Unreachable { boot, peer } => {
-                self.send_to_core(boot, CoreInput::Unreachable(peer))
+                self.send_to_core(boot, CoreInput::Unreachable(peer));
             }
             SimEvent::Closed { boot, peer } => {
-                self.send_to_core(boot, CoreInput::PeerDisconnected(peer))
+                self.send_to_core(boot, CoreInput::PeerDisconnected(peer));
             }
             SimEvent::SnapshotChunk { transfer } => self.send_next_chunk(transfer),
             SimEvent::LoadSnapshot { transfer } => self.load_received_snapshot(transfer),
             SimEvent::TransferTimeout { boot, transfer } => {
-                self.check_transfer_timeout(boot, transfer)
+                self.abort_transfer_if_stalled(boot, transfer);
             }
             SimEvent::TransferBroken { boot, transfer } => self.on_transfer_broken(boot, transfer),
             SimEvent::SnapshotSent {

@@ -40,10 +40,10 @@ pub(super) struct SimNode {
 impl SimNode {
     /// `crash_random` decides which unsynced bytes survive a power loss.
     pub(super) fn new(id: MemberId, random: &SimRng, crash_random: &SimRng, joins: bool) -> Self {
-        let mut random = random.split(&format!("member {}", id.0));
+        let mut random = random.derive_rng(&format!("member {}", id.0));
         Self {
             id,
-            disk: Disk::new(crash_random.split(&format!("disk of member {}", id.0))),
+            disk: Disk::new(crash_random.derive_rng(&format!("disk of member {}", id.0))),
             process: None,
             clock: DriftingClock::random(&mut random),
             joins,
@@ -97,13 +97,13 @@ impl DriftingClock {
     }
 
     /// Converts simulation time to this clock's time.
-    pub(super) fn to_local_time(&self, now: Moment) -> Moment {
+    pub(super) fn to_local_time(self, now: Moment) -> Moment {
         let nanos = now.0.as_nanos() * u128::from(self.rate_ppm) / MILLION;
         Moment(self.offset + Duration::from_nanos(nanos as u64))
     }
 
     /// Returns the simulation time by which this clock reaches `local`.
-    pub(super) fn to_simulation_time(&self, local: Moment) -> Moment {
+    pub(super) fn to_simulation_time(self, local: Moment) -> Moment {
         let nanos = local.0.saturating_sub(self.offset).as_nanos() * MILLION;
         let nanos = nanos.div_ceil(u128::from(self.rate_ppm)) + 1;
         Moment(Duration::from_nanos(

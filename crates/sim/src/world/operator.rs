@@ -435,8 +435,9 @@ impl Simulation {
         if change.is_some() && result.is_ok() {
             self.operator.last_change = change;
         }
-        self.log
-            .write_line(self.now, || format!("operator receives the membership change result {result:?}"));
+        self.log.write_line(self.now, || {
+            format!("operator receives the membership change result {result:?}")
+        });
         self.count_event(match result {
             Ok(_) => "membership changes made",
             Err(_) => "membership changes refused",

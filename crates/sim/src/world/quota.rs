@@ -27,7 +27,11 @@ pub(super) enum QuotaRecoveryStep {
 
 impl Simulation {
     /// Returns whether the request fits in the member's quota, and raises the alarm if not.
-    pub(super) fn check_quota(&mut self, node_index: NodeIndex, payload: &Payload) -> bool {
+    pub(super) fn admit_or_raise_quota_alarm(
+        &mut self,
+        node_index: NodeIndex,
+        payload: &Payload,
+    ) -> bool {
         let (Some(bytes), Some(process)) =
             (self.config.quota_bytes, &self.nodes[node_index].process)
         else {
@@ -68,7 +72,11 @@ impl Simulation {
         };
         self.quota_recovery = match self.quota_recovery {
             QuotaRecoveryStep::Delete => {
-                self.send_request(admin_client, boot, ClientRequest::Delete(KeySpan::all()));
+                self.send_request(
+                    admin_client,
+                    boot,
+                    ClientRequest::Delete(KeySpan::all_keys()),
+                );
                 QuotaRecoveryStep::Compact
             }
             QuotaRecoveryStep::Compact => {

@@ -83,7 +83,9 @@ impl Simulation {
         if after.as_ref() != Some(&before) {
             return self.report_violation(
                 "the same state after a restart",
-                format!("store revision and hash changed across a restart: {before:?}, then {after:?}"),
+                format!(
+                    "store revision and hash changed across a restart: {before:?}, then {after:?}"
+                ),
             );
         }
         self.check_all_keys_readable();
@@ -159,7 +161,8 @@ impl Simulation {
             match self.check_member_recovered(*node_index, last) {
                 Ok(state) => states.push(state),
                 Err((property, details)) => {
-                    let details = format!("member {node_index} failed the recovery check: {details}");
+                    let details =
+                        format!("member {node_index} failed the recovery check: {details}");
                     self.report_violation(property, details);
                     return None;
                 }
@@ -178,7 +181,10 @@ impl Simulation {
         });
         let memberships: Vec<_> = memberships.collect();
         if memberships.windows(2).any(|two| two[0] != two[1]) {
-            self.report_violation("membership is consistent", format!("members disagree on the membership: {memberships:?}"));
+            self.report_violation(
+                "membership is consistent",
+                format!("members disagree on the membership: {memberships:?}"),
+            );
             return None;
         }
         for node_index in present {
@@ -186,7 +192,10 @@ impl Simulation {
         }
         let first = states.first().copied();
         if states.iter().any(|state| Some(state) != first.as_ref()) {
-            self.report_violation("the same store on all members", format!("members have different store revisions or hashes: {states:?}"));
+            self.report_violation(
+                "the same store on all members",
+                format!("members have different store revisions or hashes: {states:?}"),
+            );
             return None;
         }
         first
@@ -299,7 +308,7 @@ impl Simulation {
         };
         let apply = process.core.applied_state();
         let view = apply.read_view().keys;
-        let same = backup::backup_and_restore(apply, self.fault_rng.split("backup")).and_then(
+        let same = backup::backup_and_restore(apply, self.fault_rng.derive_rng("backup")).and_then(
             |restored| {
                 let restored_view = restored.read_view();
                 let leases = (apply.grants(), restored.grants());
@@ -363,7 +372,9 @@ impl Simulation {
             Ok(opened) if opened.recovered.entries == intact.entries => Ok("harmless bit flips"),
             Ok(opened) => {
                 let (left, all) = (opened.recovered.entries.len(), intact.entries.len());
-                Err(format!("the corrupted WAL opened without an error, with {left} of {all} entries"))
+                Err(format!(
+                    "the corrupted WAL opened without an error, with {left} of {all} entries"
+                ))
             }
             Err(WalError::Damaged { file: blamed, .. }) if blamed == file => {
                 Ok("corruptions detected")
@@ -373,7 +384,10 @@ impl Simulation {
         match outcome {
             Ok(what) => self.count_event(what),
             Err(details) => {
-                let details = format!("mishandled flip of bit {bit} of byte {byte} in {}: {details}", file.display());
+                let details = format!(
+                    "mishandled flip of bit {bit} of byte {byte} in {}: {details}",
+                    file.display()
+                );
                 self.report_violation("corruption on disk is detected", details);
             }
         }
@@ -393,7 +407,9 @@ impl Simulation {
         let outcome = match open_state(&disk) {
             Ok(opened) => match state_fingerprint(&opened) {
                 hash if hash.is_ok() && hash == intact => Ok("harmless bit flips"),
-                Ok(hash) => Err(format!("the corrupted checkpoint opened without an error: fingerprint {hash:?}, expected {intact:?}")),
+                Ok(hash) => Err(format!(
+                    "the corrupted checkpoint opened without an error: fingerprint {hash:?}, expected {intact:?}"
+                )),
                 Err(error) => check_error_names_file(&error.to_string(), file),
             },
             Err(error) => check_error_names_file(&error.to_string(), file),
@@ -401,7 +417,10 @@ impl Simulation {
         match outcome {
             Ok(what) => self.count_event(what),
             Err(details) => {
-                let details = format!("mishandled flip of bit {bit} of byte {byte} in {}: {details}", file.display());
+                let details = format!(
+                    "mishandled flip of bit {bit} of byte {byte} in {}: {details}",
+                    file.display()
+                );
                 self.report_violation("corruption on disk is detected", details);
             }
         }
@@ -431,7 +450,7 @@ impl Simulation {
 
 /// All pairs of a revision, as a client would read them.
 fn pairs_at(view: &View, revision: i64) -> Result<Vec<KeyValuePair>, String> {
-    let request = wire::range_request(&KeySpan::all(), revision, true, 0);
+    let request = wire::range_request(&KeySpan::all_keys(), revision, true, 0);
     let reply = view.range(&request).map_err(|error| error.to_string())?;
     let header = ResponseHeader::default().encode_to_vec();
     let bytes = reply.encode(Some(&header));

@@ -50,7 +50,9 @@ impl AuthModelHistory {
     /// The rights after the entry at `index`.
     pub(super) fn at_index(&self, index: LogIndex) -> &AuthModel {
         let newest = self.versions.range(..=index).next_back();
-        newest.expect("the auth model has an initial version at index 0").1
+        newest
+            .expect("the auth model has an initial version at index 0")
+            .1
     }
 
     pub(super) fn apply_entry(&mut self, entry: &Entry) {
@@ -63,13 +65,13 @@ impl AuthModelHistory {
         let index = LogIndex(entry.index());
         match payload {
             Payload::Put(put) => {
-                self.record_write_verdict(index, &header, &Request::RequestPut(put))
+                self.record_write_verdict(index, &header, &Request::RequestPut(put));
             }
             Payload::DeleteRange(it) => {
                 self.record_write_verdict(index, &header, &Request::RequestDeleteRange(it));
             }
             Payload::Txn(txn) => {
-                self.record_write_verdict(index, &header, &Request::RequestTxn(txn))
+                self.record_write_verdict(index, &header, &Request::RequestTxn(txn));
             }
             change => {
                 let mut rights = self.at_index(index).clone();
@@ -106,7 +108,7 @@ fn collect_required_permissions<'a>(
     match request {
         Request::RequestRange(it) => needs.push((Type::Read, key_span(&it.key, &it.range_end))),
         Request::RequestDeleteRange(it) => {
-            needs.push((Type::Write, key_span(&it.key, &it.range_end)))
+            needs.push((Type::Write, key_span(&it.key, &it.range_end)));
         }
         Request::RequestPut(put) => {
             needs.push((Type::Write, KeySpan::single_key(put.key.clone())));

@@ -163,7 +163,7 @@ impl RunConfig {
             max_wals: *random.pick(&[0, 1, 5]),
         };
         let value_bytes = *random.pick(&[(8, 24), (8, 200), (100, 1500)]);
-        let mut files = random.split("state");
+        let mut files = random.derive_rng("state");
         let state = CheckpointConfig {
             policy: CheckpointPolicy {
                 entries_min: *files.pick(&[3, 30, 300]),
@@ -177,14 +177,14 @@ impl RunConfig {
             FaultIntensity::Rough => ((500, 8_000), (10, 3_000), (50, 5_000), (8, 4 << 10)),
             FaultIntensity::Hostile => ((20, 2_000), (1, 1_000), (50, 40_000), (2, 700)),
         };
-        let mut paces = random.split("paces");
+        let mut paces = random.derive_rng("paces");
         let (compact_step, compact_pause_micros) =
             *paces.pick(&[(1_000, 0), (1_000, 0), (20, 5_000), (3, 20_000)]);
         if members > 1 && intensity == FaultIntensity::Hostile {
             // An election takes a second or two.
             fault_gap_millis = (200, 4_000);
         }
-        let drawn = *random.split("drill").pick(&FaultDrill::ALL);
+        let drawn = *random.derive_rng("drill").pick(&FaultDrill::ALL);
         let is_drilled = members > 1 && intensity != FaultIntensity::Quiet && !options.no_drill;
         let drill = is_drilled.then_some(options.drill.unwrap_or(drawn));
         let (snapshot_counts, catch_ups): (&[u64], &[u64]) = match drill {
@@ -194,14 +194,16 @@ impl RunConfig {
         let append_bytes_max = match drill {
             // One entry per message, so that old entries replicate without the new term's first entry.
             Some(FaultDrill::Comebacks) => 0,
-            _ => *random
-                .split("appends")
-                .pick(&[0, 500, MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX]),
+            _ => {
+                *random
+                    .derive_rng("appends")
+                    .pick(&[0, 500, MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX])
+            }
         };
         let is_membership = matches!(drill, Some(FaultDrill::Membership | FaultDrill::Snapshots));
         let clients = (random.between(2, 6) as u32).saturating_sub(options.removed_clients);
-        let workloads = pick_workloads(&mut random.split("workloads"), clients.max(1));
-        let mut quota = random.split("quota");
+        let workloads = pick_workloads(&mut random.derive_rng("workloads"), clients.max(1));
+        let mut quota = random.derive_rng("quota");
         let quota_bytes = quota
             .chance(1, 6)
             .then(|| STORE_BASE_BYTES + quota.between(10_000, 60_000));
@@ -211,10 +213,10 @@ impl RunConfig {
             has_operator: members > 1
                 && (random.chance(2, 3) || is_membership)
                 && !options.no_operator,
-            has_users: random.split("users").chance(1, 6),
+            has_users: random.derive_rng("users").chance(1, 6),
             snapshot_count: *random.pick(snapshot_counts),
             catch_up_entries: *random.pick(catch_ups),
-            catch_up_bytes_max: *random.split("catch up").pick(&[
+            catch_up_bytes_max: *random.derive_rng("catch up").pick(&[
                 0,
                 2_000,
                 CATCH_UP_BYTES_MAX,

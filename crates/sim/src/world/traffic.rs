@@ -160,7 +160,7 @@ impl Simulation {
                 );
             }
             None => {
-                self.send_response(operation, Err(RefusalReason::Other("no leader".to_owned())))
+                self.send_response(operation, Err(RefusalReason::Other("no leader".to_owned())));
             }
         }
     }
@@ -174,7 +174,7 @@ impl Simulation {
         let physical = self.traffic_rng.chance(1, 2);
         let proposal = wire::proposal_payload(request, physical);
         if let Ok(payload) = &proposal
-            && !self.check_quota(node_index, payload)
+            && !self.admit_or_raise_quota_alarm(node_index, payload)
         {
             let refusal = wire::refusal_reason(&RequestError::NoSpace);
             return self.send_response(operation, Err(refusal));
@@ -206,7 +206,10 @@ impl Simulation {
         };
         let boot = process.boot;
         let Some(operation) = process.pending_by_token.remove(&token) else {
-            return self.report_violation("one response per request", format!("read {token} was confirmed but is not pending"));
+            return self.report_violation(
+                "one response per request",
+                format!("read {token} was confirmed but is not pending"),
+            );
         };
         // In the server, the read runs later in another task, on the view published by then.
         let delay = Duration::from_micros(self.scheduler_rng.between(0, 500));
@@ -325,8 +328,9 @@ impl Simulation {
     pub(super) fn abandon_request(&mut self, operation: OperationId) {
         let client = self.history.operations[operation].client as usize;
         if self.clients[client].pending_operation == Some(operation) {
-            self.log
-                .write_line(self.now, || format!("client {client} abandons request {operation}"));
+            self.log.write_line(self.now, || {
+                format!("client {client} abandons request {operation}")
+            });
             self.clients[client].pending_operation = None;
             self.clients[client].record_outcome(&self.history.operations[operation]);
             self.clients[client].member = self.random_member();

@@ -171,7 +171,9 @@ impl Simulation {
             self.count_event("concurrent snapshots to the same member");
         }
         self.log.write_line(self.now, || {
-            format!("member {from} sends snapshot {id} at index {index} to member {to}, {bytes} bytes")
+            format!(
+                "member {from} sends snapshot {id} at index {index} to member {to}, {bytes} bytes"
+            )
         });
         let breaks = !self.is_recovering && self.network_rng.chance(1, BREAKS_ONE_IN);
         let transfer = SnapshotTransfer {
@@ -444,7 +446,9 @@ impl Simulation {
                 self.report_violation("corrupted snapshots are rejected", details);
             }
             Ok(Some(state)) if digest.is_some_and(|sent| sent != state.digest()) => {
-                let details = format!("member {to} loaded a state that differs from the sender's snapshot at {snapshot_index:?}");
+                let details = format!(
+                    "member {to} loaded a state that differs from the sender's snapshot at {snapshot_index:?}"
+                );
                 self.report_violation("snapshots match the sender's state", details);
             }
             Ok(Some(state)) => {
@@ -493,7 +497,7 @@ impl Simulation {
                 self.reject_snapshot(id, &error.to_string());
             }
             ReceiveError::Stream(SnapshotStreamError::Write(_)) => {
-                self.reject_snapshot(id, &error.to_string())
+                self.reject_snapshot(id, &error.to_string());
             }
             error if disk_is_healthy => {
                 let details = format!("member {to} cannot load an intact snapshot: {error}");
@@ -589,7 +593,7 @@ impl Simulation {
         }
     }
 
-    pub(super) fn check_transfer_timeout(&mut self, boot: u64, id: TransferId) {
+    pub(super) fn abort_transfer_if_stalled(&mut self, boot: u64, id: TransferId) {
         let process = self.process_by_boot(boot);
         let Some(IncomingSnapshot::Streaming {
             transfer,

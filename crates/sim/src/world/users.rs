@@ -177,7 +177,9 @@ impl Simulation {
         let rights = self.users.rights.at_index(view.applied);
         let keys = rights::key_span(&range.key, &range.range_end);
         if verdict.is_ok() != rights.allows(&principal.to_header(RequestId(0)), Type::Read, &keys) {
-            let details = format!("member {node_index}: wrong permission decision for {principal:?} reading {keys:?}: {verdict:?}");
+            let details = format!(
+                "member {node_index}: wrong permission decision for {principal:?} reading {keys:?}: {verdict:?}"
+            );
             self.report_violation(PROPERTY, details);
         } else if verdict.is_err() {
             self.count_event("reads denied");
@@ -202,7 +204,12 @@ impl Simulation {
             Err(_) => return,
         }
         if self.users.rights.verdicts.remove(&id) == Some(result.is_err()) {
-            self.report_violation(PROPERTY, format!("request {id} ended with {result:?}, which contradicts the permission model"));
+            self.report_violation(
+                PROPERTY,
+                format!(
+                    "request {id} ended with {result:?}, which contradicts the permission model"
+                ),
+            );
         }
     }
 

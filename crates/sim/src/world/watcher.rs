@@ -136,10 +136,14 @@ impl WatchClient {
             return Err(format!("message for unknown watcher {id}: {message:?}"));
         };
         if !message.fragment && message.events.is_empty() && !watcher.partial_events.is_empty() {
-            return Err(format!("unexpected watch message between fragments: {message:?}"));
+            return Err(format!(
+                "unexpected watch message between fragments: {message:?}"
+            ));
         }
         if message.created == watcher.created {
-            return Err(format!("duplicate or missing watch create response: {message:?}"));
+            return Err(format!(
+                "duplicate or missing watch create response: {message:?}"
+            ));
         }
         if message.created {
             return watcher
@@ -166,7 +170,7 @@ impl WatchClient {
 fn random_watch_range(random: &mut SimRng) -> KeySpan {
     let letter = random.between(u64::from(b'a'), u64::from(b's')) as u8;
     let end = match random.below(4) {
-        0 => return KeySpan::all(),
+        0 => return KeySpan::all_keys(),
         1 => return random_key_range(random),
         2 => 0,
         _ => letter + 1,

@@ -42,7 +42,7 @@ impl<V: Vfs> CheckpointDir<V> {
     ///
     /// [`CheckpointFileError`] on an I/O error.
     pub fn disk_space(&self) -> Result<DiskSpace, CheckpointFileError> {
-        let space = self.vfs.space(&self.path);
+        let space = self.vfs.disk_space(&self.path);
         space.map_err(|error| disk_error(&self.path, "reading free disk space", error))
     }
 

@@ -58,7 +58,9 @@ pub enum SegmentDamageKind {
     #[error("malformed key table")]
     KeyTable,
     /// A change does not match its checksum.
-    #[error("checksum of the change at revision {main}.{sub} is {actual:#010x}, expected {expected:#010x}")]
+    #[error(
+        "checksum of the change at revision {main}.{sub} is {actual:#010x}, expected {expected:#010x}"
+    )]
     Checksum {
         /// Store revision of the change.
         main: i64,

@@ -338,11 +338,10 @@ fn truncated_or_extended_segment_is_rejected() {
 #[test]
 fn merge_without_live_changes_outputs_nothing() {
     let mut merge = SegmentMerger::new(SegmentId(4), vec![build_and_open(3, &sample_changes())]);
-    loop {
-        match merge.next_chunk(1, |_| false).unwrap() {
-            SegmentChunk::Chunk(bytes) | SegmentChunk::Last(bytes) => assert_eq!(bytes.len(), 0),
-            SegmentChunk::Empty => break,
-        }
+    while let SegmentChunk::Chunk(bytes) | SegmentChunk::Last(bytes) =
+        merge.next_chunk(1, |_| false).unwrap()
+    {
+        assert_eq!(bytes.len(), 0);
     }
 }
 

@@ -101,7 +101,7 @@ pub trait Vfs: Clone + Send + 'static {
     /// Makes a directory's entries durable.
     fn sync_directory(&self, directory: &Path) -> io::Result<()>;
     /// Returns the space on the directory's file system. Unlimited by default.
-    fn space(&self, directory: &Path) -> io::Result<DiskSpace> {
+    fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
         let _ = directory;
         Ok(DiskSpace {
             free_bytes: u64::MAX,
@@ -109,7 +109,7 @@ pub trait Vfs: Clone + Send + 'static {
         })
     }
     /// Returns the inode counts of the directory's file system.
-    fn inodes(&self, directory: &Path) -> io::Result<InodeCounts> {
+    fn inode_counts(&self, directory: &Path) -> io::Result<InodeCounts> {
         let _ = directory;
         Ok(InodeCounts::UNBOUNDED)
     }

@@ -106,7 +106,7 @@ impl Vfs for OsVfs {
         }
     }
 
-    fn space(&self, directory: &Path) -> io::Result<DiskSpace> {
+    fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
         let disk = rustix::fs::statvfs(directory)?;
         Ok(DiskSpace {
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
@@ -114,7 +114,7 @@ impl Vfs for OsVfs {
         })
     }
 
-    fn inodes(&self, directory: &Path) -> io::Result<InodeCounts> {
+    fn inode_counts(&self, directory: &Path) -> io::Result<InodeCounts> {
         let disk = rustix::fs::statvfs(directory)?;
         // File systems with dynamic inodes report zero.
         if disk.f_files == 0 {
@@ -493,7 +493,7 @@ mod tests {
         assert!(dir.0.join("volume/wal").is_dir());
         let again = disk.create_directory(&link, DIRECTORY_MODE);
         assert_eq!(again.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
-        let inodes = disk.inodes(&link).unwrap();
+        let inodes = disk.inode_counts(&link).unwrap();
         assert!(inodes.free <= inodes.total && inodes.total > 0);
     }
 

@@ -139,7 +139,9 @@ impl<V: Vfs> WalExecutor<V> {
         let mut file = if spare_exists {
             self.vfs
                 .open(&temp_path, OpenMode::ReadWrite)
-                .map_err(|source| WalError::from_io(&temp_path, "opening the next WAL file", source))?
+                .map_err(|source| {
+                    WalError::from_io(&temp_path, "opening the next WAL file", source)
+                })?
         } else {
             create_preallocated_file(&self.vfs, &temp_path, self.segment_bytes)?
         };
@@ -160,7 +162,9 @@ impl<V: Vfs> WalExecutor<V> {
         self.vfs
             .rename(&temp_path, &final_path)
             .and_then(|()| self.vfs.sync_directory(&self.directory))
-            .map_err(|source| WalError::from_io(&final_path, "renaming the next WAL file", source))?;
+            .map_err(|source| {
+                WalError::from_io(&final_path, "renaming the next WAL file", source)
+            })?;
         self.current = (next, file);
         self.counts.bytes_written += head.len() as u64;
         self.counts.rotations += 1;

@@ -354,12 +354,18 @@ impl WriteAheadLog {
     ///
     /// If one is violated.
     pub fn check_invariants(&self) {
-        assert!(!self.segments.is_empty(), "the WAL must have a current file");
+        assert!(
+            !self.segments.is_empty(),
+            "the WAL must have a current file"
+        );
         assert!(
             self.filled >= self.offset,
             "filled range must cover the sealed data"
         );
-        assert!(self.offset.is_multiple_of(8), "the WAL offset must be frame-aligned");
+        assert!(
+            self.offset.is_multiple_of(8),
+            "the WAL offset must be frame-aligned"
+        );
         let mut files = self.segments.iter().zip(self.segments.iter().skip(1));
         assert!(
             files.all(|(a, b)| a.sequence + 1 == b.sequence),
@@ -372,7 +378,10 @@ impl WriteAheadLog {
     }
 
     fn advance_last_ticket(&mut self, ticket: AppendTicket) {
-        assert!(self.last_ticket < Some(ticket), "WAL append tickets must increase");
+        assert!(
+            self.last_ticket < Some(ticket),
+            "WAL append tickets must increase"
+        );
         self.last_ticket = Some(ticket);
     }
 
@@ -577,7 +586,7 @@ impl WriteAheadLog {
         match &work {
             WalDiskOp::ZeroFill { offset, length, .. } => self.filled = offset + length,
             WalDiskOp::PrepareNextFile { spare, .. } => {
-                self.next_file = NextFileState::Preparing(*spare)
+                self.next_file = NextFileState::Preparing(*spare);
             }
             WalDiskOp::Write { .. } | WalDiskOp::Rotate { .. } | WalDiskOp::Remove { .. } => {}
         }
@@ -588,7 +597,7 @@ impl WriteAheadLog {
     fn on_background_job_done(&mut self) {
         match self.background.take() {
             Some((_, WalDiskOp::PrepareNextFile { spare, .. })) => {
-                self.next_file = NextFileState::Ready(spare)
+                self.next_file = NextFileState::Ready(spare);
             }
             Some((_, WalDiskOp::Remove { segment })) => {
                 let removed = self.segments.pop_front();

@@ -91,7 +91,7 @@ impl WalOptions {
     fn adjust_for_disk_size(self, vfs: &impl Vfs, directory: &Path) -> Self {
         // Assume a large disk if its size is unknown.
         let total_bytes = vfs
-            .space(directory)
+            .disk_space(directory)
             .map_or(u64::MAX, |disk| disk.total_bytes);
         let part = (total_bytes / WAL_FILE_DISK_DIVISOR).max(WAL_FILE_BYTES_MIN);
         if part >= self.file_bytes {

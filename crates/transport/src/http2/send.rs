@@ -106,10 +106,10 @@ impl<C> Http2Session<C> {
         let uses_gzip = state.uses_gzip;
         match (std::mem::replace(&mut state.headers_sent, true), uses_gzip) {
             (false, false) => {
-                self.write_header_block(stream, false, HpackEncoder::write_grpc_headers)
+                self.write_header_block(stream, false, HpackEncoder::write_grpc_headers);
             }
             (false, true) => {
-                self.write_header_block(stream, false, HpackEncoder::write_grpc_gzip_headers)
+                self.write_header_block(stream, false, HpackEncoder::write_grpc_gzip_headers);
             }
             (true, _) => {}
         }

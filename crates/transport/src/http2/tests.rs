@@ -437,7 +437,7 @@ fn window_updates_are_sent_as_data_is_consumed() {
     let result = loop {
         match fixture.http2.next_event(&mut bytes, &fixture.routes) {
             Ok(Some(Http2Event::Call { stream, ended, .. })) => {
-                fixture.http2.accept_stream(stream, ended, ())
+                fixture.http2.accept_stream(stream, ended, ());
             }
             Ok(Some(_)) => {}
             other => break other,

@@ -84,7 +84,7 @@ impl Service for EchoService {
                 let length: usize = std::str::from_utf8(&message).unwrap().parse().unwrap();
                 reply.send_deferred(move || {
                     Ok(ReplyBody::encode(length, |buffer| {
-                        buffer.put_bytes(7, length)
+                        buffer.put_bytes(7, length);
                     }))
                 });
             }

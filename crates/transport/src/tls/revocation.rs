@@ -54,7 +54,7 @@ impl RevocationList {
     ///
     /// # Errors
     /// etcd's text for a revoked certificate.
-    pub(super) fn check_new_connection(
+    pub(super) fn check_and_monitor_connection(
         &self,
         serials: Vec<CertificateSerial>,
         address: &str,

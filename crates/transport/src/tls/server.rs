@@ -203,7 +203,7 @@ impl TlsServer {
             let serials = certificates.iter().map(|it| it.serial.clone());
             let revoked = self.revoked.as_ref();
             revoked
-                .map(|list| list.check_new_connection(serials.collect(), address))
+                .map(|list| list.check_and_monitor_connection(serials.collect(), address))
                 .transpose()
         };
         let checked = checked.await;

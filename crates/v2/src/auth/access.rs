@@ -24,7 +24,7 @@ pub(crate) struct KeyAccess {
 }
 
 impl KeyAccess {
-    pub(crate) async fn check(
+    pub(crate) async fn authenticate_and_authorize(
         member: &MemberHandle,
         request: &HttpRequest,
         key: &[u8],

@@ -222,7 +222,7 @@ impl Consensus {
         let Some(first) = &mut self.first_start else {
             return true;
         };
-        match first.check_message(message, self.node.raft.term) {
+        match first.screen_peer_message(message, self.node.raft.term) {
             MessageVerdict::Accept => true,
             MessageVerdict::Drop => false,
             MessageVerdict::RequestWholeLog => {
@@ -326,7 +326,7 @@ impl Consensus {
                 }
             }
             HistoryCheck::Differs(index) => {
-                self.halt(DataDirMismatch::OtherHistory { index: index.0 })
+                self.halt(DataDirMismatch::OtherHistory { index: index.0 });
             }
             HistoryCheck::Compared => self.verified_peers = None,
         }
@@ -436,7 +436,7 @@ impl Consensus {
                 }
             }
             Ok(_) => {
-                tracing::warn!(%from, "snapshot from peer refused: wrong recipient, or startup checks not passed")
+                tracing::warn!(%from, "snapshot from peer refused: wrong recipient, or startup checks not passed");
             }
             Err(error) => tracing::warn!(%from, %error, "snapshot from peer refused"),
         }

@@ -141,7 +141,8 @@ fn run_member_command(
     let mut print_line = |line: String| writeln!(text, "{line}").unwrap();
     match command.verb {
         "tick" => {
-            (0..command.numeric_argument_or_one(1)).for_each(|_| member.input(ConsensusInput::Tick))
+            (0..command.numeric_argument_or_one(1))
+                .for_each(|_| member.input(ConsensusInput::Tick));
         }
         "sync" => member.sync(),
         "pause" => member.pause(command.parse_component()),

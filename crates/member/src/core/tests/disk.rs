@@ -148,7 +148,7 @@ impl Vfs for MemoryDisk {
         Ok(())
     }
 
-    fn space(&self, _: &Path) -> io::Result<DiskSpace> {
+    fn disk_space(&self, _: &Path) -> io::Result<DiskSpace> {
         let files = lock_mutex(&self.files);
         let used: usize = files
             .values()
@@ -163,7 +163,7 @@ impl Vfs for MemoryDisk {
 }
 
 impl MemoryFile {
-    fn check_full_disk_fault(&self) -> io::Result<()> {
+    fn trigger_full_disk_fault_if_due(&self) -> io::Result<()> {
         let mut left = lock_mutex(&self.syncs_left);
         match *left {
             Some(0) => {
@@ -196,7 +196,7 @@ impl VfsFile for MemoryFile {
     }
 
     fn write_through(&mut self, offset: u64, new: &[u8]) -> io::Result<()> {
-        self.check_full_disk_fault()?;
+        self.trigger_full_disk_fault_if_due()?;
         let mut bytes = lock_mutex(&self.contents);
         write_at_offset(&mut bytes.cached, offset, new);
         write_at_offset(&mut bytes.durable, offset, new);
@@ -213,7 +213,7 @@ impl VfsFile for MemoryFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.check_full_disk_fault()?;
+        self.trigger_full_disk_fault_if_due()?;
         let mut bytes = lock_mutex(&self.contents);
         bytes.durable = bytes.cached.clone();
         Ok(())

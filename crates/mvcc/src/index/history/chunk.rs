@@ -51,7 +51,10 @@ impl SlotRange {
     }
 
     pub(super) fn without_first(self, count: usize) -> Self {
-        assert!(count < self.len(), "a history chunk must keep at least one change");
+        assert!(
+            count < self.len(),
+            "a history chunk must keep at least one change"
+        );
         let from = self.from + count as u8;
         SlotRange { from, ..self }
     }

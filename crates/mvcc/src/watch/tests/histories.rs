@@ -112,7 +112,7 @@ impl WatchModelChecker {
                 self.world.step(WatchHubInput::Progress { stream });
             }
             HubAction::Read { stream, messages } => {
-                self.consume_messages(self.stream_ids[stream as usize], messages)
+                self.consume_messages(self.stream_ids[stream as usize], messages);
             }
             HubAction::Change {
                 changes,
@@ -296,7 +296,7 @@ impl WatchModelChecker {
         connection.unread.bytes += bytes;
         match kind {
             WatchResponseKind::Control if response.created => {
-                self.check_create_response(&mut connection, response)
+                self.check_create_response(&mut connection, response);
             }
             WatchResponseKind::Control => {
                 assert!(response.canceled && response.events.is_empty());

@@ -70,7 +70,7 @@ pub(super) fn action_strategy() -> impl Strategy<Value = HubAction> {
         3 => stream.clone().prop_map(|stream| HubAction::Progress { stream }),
         6 => (stream, 1..8_usize).prop_map(|(stream, messages)| HubAction::Read { stream, messages }),
         12 => (vec(write_op_strategy(), 1..4), prop_oneof![9 => Just(true), 1 => Just(false)])
-            .prop_map(|(changes, notify_hub)| HubAction::Change { changes, notify_hub: notify_hub }),
+            .prop_map(|(changes, notify_hub)| HubAction::Change { changes, notify_hub }),
         1 => (0..8_i64).prop_map(|back| HubAction::Compact { back }),
         5 => (1..6_usize).prop_map(|budget| HubAction::Poll { budget }),
         2 => (1..150_u64).prop_map(|seconds| HubAction::Time { seconds }),

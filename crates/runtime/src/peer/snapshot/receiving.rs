@@ -290,7 +290,7 @@ async fn write_body_to_file(
     let mut file = File::create(path).map_err(text)?;
     file.write_all(&first).map_err(text)?;
     while let Some(chunk) = read_chunk_with_timeout(&mut body).await? {
-        let disk = OsVfs::default().space(directory).map_err(text)?;
+        let disk = OsVfs::default().disk_space(directory).map_err(text)?;
         disk_space::check_space_for_snapshot(disk, chunk.len() as u64)
             .map_err(|error| SnapshotRejection::NoSpace(error.to_string()))?;
         // Blocking is acceptable: these are small page-cache writes, and the sender is throttled.

@@ -210,7 +210,7 @@ async fn post_snapshot(
         let text = String::from_utf8_lossy(&text);
         return Err(io::Error::new(io::ErrorKind::StorageFull, text.trim()));
     }
-    pipeline::check_post_response(link, status, &text)?;
+    pipeline::handle_post_response(link, status, &text)?;
     let bytes = encoded.await.map_err(io::Error::other)??;
     link.sent_bytes.add(bytes);
     Ok((format, bytes))

@@ -45,17 +45,20 @@ fn corrupt_leaf_errors_report_page_and_offset() {
     assert_error_after_overwrite(2, 10, &[0, 0], count);
     let count = "corrupt database page 2 at offset 8192: invalid element count 65535";
     assert_error_after_overwrite(2, 10, &[255, 255], count);
-    let overflow = "corrupt database page 2 at offset 8192: 5 overflow pages extend past the end of the file";
+    let overflow =
+        "corrupt database page 2 at offset 8192: 5 overflow pages extend past the end of the file";
     assert_error_after_overwrite(2, 12, &[5], overflow);
     let long = "corrupt database page 2 at offset 8192: 4294967295 overflow pages extend past the end of the file";
     assert_error_after_overwrite(2, 12, &[255; 4], long);
     // Offset, key length and value length of the first pair.
-    let element = "corrupt database page 2 at offset 8192: element 0 is out of bounds or overlaps another";
+    let element =
+        "corrupt database page 2 at offset 8192: element 0 is out of bounds or overlaps another";
     assert_error_after_overwrite(2, 16 + 4, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 4, &[31], element);
     assert_error_after_overwrite(2, 16 + 8, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 12, &[255; 4], element);
-    let overlap = "corrupt database page 2 at offset 8192: element 1 is out of bounds or overlaps another";
+    let overlap =
+        "corrupt database page 2 at offset 8192: element 1 is out of bounds or overlaps another";
     assert_error_after_overwrite(2, 16 + 12, &[0xdd, 5], overlap);
     assert_error_after_overwrite(
         2,
@@ -129,7 +132,8 @@ fn corrupt_bucket_entries_are_reported() {
     let inline = root + 16 + 6 + 16;
     let kind = "corrupt database page 6 at offset 24576: wrong kind of page, flags 0x1";
     assert_error_after_overwrite(6, inline + 8, &[1, 0, 0, 0], kind);
-    let element = "corrupt database page 6 at offset 24576: element 1 is out of bounds or overlaps another";
+    let element =
+        "corrupt database page 6 at offset 24576: element 1 is out of bounds or overlaps another";
     assert_error_after_overwrite(6, inline + 16 + 16 + 12, &[2], element);
 }
 
@@ -157,13 +161,17 @@ fn corrupt_meta_pages_are_reported() {
     check(&|file| both(file, 50, 3), checksum);
     let cut = "database file is truncated: 28671 bytes, expected 28672";
     check(&|file| file.truncate(7 * PAGE_BYTES - 1), cut);
-    let size = "database file has no valid meta page (page 0: invalid page size 5000; page 1: missing)";
+    let size =
+        "database file has no valid meta page (page 0: invalid page size 5000; page 1: missing)";
     let uneven = |file: &mut Vec<u8>| {
         replace_meta(file, 5000, 7, 2);
         file[PAGE_BYTES + 16] = 0;
     };
     check(&uneven, size);
-    let endless = format!("database file is truncated: 28672 bytes, expected {}", u64::MAX);
+    let endless = format!(
+        "database file is truncated: 28672 bytes, expected {}",
+        u64::MAX
+    );
     check(&|file| replace_meta(file, 4096, u64::MAX, 2), &endless);
     let mut file = sample_file();
     replace_meta(&mut file, 4096, 7, 7);
@@ -247,7 +255,10 @@ fn excessively_deep_trees_are_rejected() {
     }
     replace_meta(&mut file, 4096, PAGES, 2);
     let text = read_file(&file).unwrap_err().to_string();
-    assert_eq!(text, "corrupt database page 65 at offset 266240: tree has too many levels of pages");
+    assert_eq!(
+        text,
+        "corrupt database page 65 at offset 266240: tree has too many levels of pages"
+    );
 }
 
 #[test]
