@@ -166,6 +166,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-cli",
             "kvorum-client",
             "kvorum-proto",
+            "kvorum-storage",
             "kvorum-transport",
         ],
     ),
