@@ -149,6 +149,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("kvorum-client", &["kvorum-proto"]),
+    ("kvorum-examples", &["kvorum-client"]),
     ("kvorum-cli", &[]),
     (
         "kvorum-proxy",

@@ -32,12 +32,15 @@ pub(crate) fn run() -> Result<()> {
     )?;
     ensure!(unformatted.is_empty(), "run gofmt -w on:\n{unformatted}");
     // Same options as the build, to reuse its cache.
-    run_verbose(
-        Command::new(go)
-            .current_dir(root().join("crates/e2e/clients/go"))
-            .envs([("GOTOOLCHAIN", "local"), ("CGO_ENABLED", "0")])
-            .args(["vet", "-trimpath", "./..."]),
-    )
+    for module in ["crates/e2e/clients/go", "examples/go"] {
+        run_verbose(
+            Command::new(&go)
+                .current_dir(root().join(module))
+                .envs([("GOTOOLCHAIN", "local"), ("CGO_ENABLED", "0")])
+                .args(["vet", "-trimpath", "./..."]),
+        )?;
+    }
+    Ok(())
 }
 
 fn source_paths(suffix: &str) -> Result<Vec<String>> {

@@ -132,7 +132,7 @@ fn read_sources() -> Result<Files> {
         files.insert(file.into(), text);
     }
     let members = (
-        r#"members = ["crates/*", "xtask"]"#,
+        r#"members = ["crates/*", "examples/rust", "xtask"]"#,
         r#"members = ["crates/*"]"#,
     );
     replace_once(&mut files, Path::new("Cargo.toml"), members)?;
