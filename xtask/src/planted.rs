@@ -54,13 +54,9 @@ struct Bug {
 /// Tests each bug whose name contains `name`, and prints the results as a Markdown table.
 pub(crate) fn run(name: &str) -> Result<()> {
     let tree = root().join("target/planted/tree");
-    let mut files = read_sources()?;
-    for (number, bug) in (1..).zip(bugs::BUGS) {
-        plant_bug(&mut files, bug, number)?;
-    }
-    sync_tree(&files, &tree)?;
+    sync_tree(&sources_with_bugs()?, &tree)?;
     build_simulator(&tree)?;
-    let baseline = failing_seeds(0, BASELINE_SEEDS, None)?;
+    let baseline = first_failing_seeds(0, BASELINE_SEEDS, None)?;
     ensure!(
         baseline.is_empty(),
         "simulation fails with all bugs disabled: {baseline:?}"
@@ -91,9 +87,18 @@ pub(crate) fn run(name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Applies all patches in memory. `tidy` calls this too, to catch patches that no longer match the code.
+pub(crate) fn sources_with_bugs() -> Result<Files> {
+    let mut files = read_sources()?;
+    for (number, bug) in (1..).zip(bugs::BUGS) {
+        plant_bug(&mut files, bug, number)?;
+    }
+    Ok(files)
+}
+
 /// Returns the bug's table row and whether it was detected.
 fn detect_bug(bug: &Bug, number: u32) -> Result<(String, bool)> {
-    let found = failing_seeds(number, SEEDS_MAX, bug.drill)?;
+    let found = first_failing_seeds(number, SEEDS_MAX, bug.drill)?;
     let checker_failures: Vec<_> = found
         .iter()
         .filter(|(_, violated)| violated != PANIC)
@@ -232,7 +237,7 @@ fn target_directory() -> PathBuf {
 }
 
 /// Returns the failing seeds (counted from 1) with the first property each violated. Stops after two checker failures.
-fn failing_seeds(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, String)>> {
+fn first_failing_seeds(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<(u64, String)>> {
     let output = Command::new(target_directory().join("debug/sim"))
         .args(["--find", "2", "--seeds", &format!("0..{seeds}")])
         .args(drill.iter().flat_map(|drill| ["--drill", drill]))

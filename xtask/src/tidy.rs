@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 
 use crate::source::{self, Source};
-use crate::{arrows, codegen, compat, cycles};
+use crate::{arrows, codegen, compat, cycles, planted};
 
 /// Maximum length of a source file, including tests. [`LONG_FILES`] lists the exceptions.
 const FILE_LINES_MAX: usize = 1_000;
@@ -31,6 +31,7 @@ const GENERIC_MODULE_NAMES: &[&str] = &["util", "utils", "common", "helpers", "m
 /// Checks the whole project and prints every violation.
 pub(crate) fn run() -> Result<()> {
     codegen::check_up_to_date()?;
+    planted::sources_with_bugs()?;
     let mut findings = arrows::forbidden_dependencies()?;
     let sources = source::read_project_files(".rs")?;
     for source in &sources {

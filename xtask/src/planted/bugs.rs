@@ -145,7 +145,7 @@ pub(super) const BUGS: &[Bug] = &[
         drill: None,
         change: (
             "            (entry.index, entry.term) = (0, 0);\n",
-            "            (entry.index, entry.term) = (0, 0);\n            if BUG {\n                self.hold(RequestId(0), entry.clone());\n            }\n",
+            "            (entry.index, entry.term) = (0, 0);\n            if BUG {\n                self.queue_proposal(RequestId(0), entry.clone());\n            }\n",
         ),
     },
     Bug {
@@ -378,8 +378,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/checkpoint/seal.rs",
         drill: None,
         change: (
-            "kvorum_proto::ids::LogIndex(apply.applied().0 + ",
-            "kvorum_proto::ids::LogIndex(apply.applied().0 - u64::from(BUG && apply.applied().0 > 1) + ",
+            "kvorum_proto::ids::LogIndex(apply.applied_index().0 + ",
+            "kvorum_proto::ids::LogIndex(apply.applied_index().0 - u64::from(BUG && apply.applied_index().0 > 1) + ",
         ),
     },
     Bug {
