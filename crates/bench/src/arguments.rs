@@ -66,6 +66,9 @@ pub(crate) enum BenchCommand {
     Table {
         /// Raw results file from `suite` or `compare`
         results: PathBuf,
+        /// Instead of a full report, write a summary into the "Results" section of this Markdown page
+        #[arg(long)]
+        into: Option<PathBuf>,
     },
 }
 

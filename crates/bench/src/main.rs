@@ -102,7 +102,14 @@ fn run_command(command: BenchCommand) -> Result<()> {
             };
             write_results_and_report(&joined, &args.out)
         }
-        BenchCommand::Table { results } => write_report(
+        BenchCommand::Table {
+            results,
+            into: Some(page),
+        } => write_summary(&read_results(&results)?, &page),
+        BenchCommand::Table {
+            results,
+            into: None,
+        } => write_report(
             &read_results(&results)?,
             results.parent().unwrap_or(Path::new("")),
         ),
@@ -206,6 +213,19 @@ fn write_results_and_report(results: &BenchmarkResults, folder: &Path) -> Result
 fn write_report(results: &BenchmarkResults, folder: &Path) -> Result<()> {
     let page = folder.join(format!("{}.md", results.name));
     fs::write(&page, page::markdown(results)).with_context(|| page.display().to_string())?;
+    write_charts(results, folder)
+}
+
+fn write_summary(results: &BenchmarkResults, path: &Path) -> Result<()> {
+    let old =
+        fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let new = page::replace_results_section(&old, results)
+        .with_context(|| format!("{} has no \"## Results\" heading", path.display()))?;
+    fs::write(path, new).with_context(|| format!("cannot write {}", path.display()))?;
+    write_charts(results, path.parent().unwrap_or(Path::new("")))
+}
+
+fn write_charts(results: &BenchmarkResults, folder: &Path) -> Result<()> {
     for chart in page::charts(results) {
         let path = folder.join(&chart.file);
         fs::write(&path, chart.svg).with_context(|| path.display().to_string())?;

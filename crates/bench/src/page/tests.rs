@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use super::{charts, markdown};
+use super::{charts, markdown, replace_results_section};
 use crate::latency::Percentiles;
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure::{CpuSteal, RunResult, ServerUsage, TimeSlice};
@@ -228,22 +228,31 @@ fn charts_are_named_after_the_results() {
 }
 
 #[test]
-fn committed_reports_match_their_raw_results() {
+fn summary_replaces_only_the_results_section() {
+    let results = sample_results();
+    let page =
+        replace_results_section("Intro\n## Results\nstale\n## Method\nText\n", &results).unwrap();
+    assert!(page.starts_with("Intro\n## Results\n"), "{page}");
+    assert!(page.ends_with("\n## Method\nText\n"), "{page}");
+    assert!(
+        page.contains("| what put does |") && !page.contains("stale"),
+        "{page}"
+    );
+    assert_eq!(replace_results_section("Intro\n", &results), None);
+}
+
+#[test]
+fn benchmark_page_matches_its_raw_results() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/benchmarks");
-    for file in fs::read_dir(&folder).unwrap() {
-        let raw = file.unwrap().path();
-        if raw.extension().is_none_or(|end| end != "json") {
-            continue;
-        }
-        let results: BenchmarkResults = serde_json::from_slice(&fs::read(&raw).unwrap()).unwrap();
-        let stem = raw.file_stem().unwrap().to_string_lossy().into_owned();
-        assert_eq!(results.name, stem, "the name must match the file name");
-        let hint = format!("run: bench table {}", raw.display());
-        let written = fs::read_to_string(raw.with_extension("md")).unwrap();
-        assert!(markdown(&results) == written, "{hint}");
-        for chart in charts(&results) {
-            let written = fs::read_to_string(folder.join(&chart.file)).unwrap();
-            assert!(chart.svg == written, "{hint}");
-        }
+    let read = |file: &str| fs::read_to_string(folder.join(file)).unwrap();
+    let results: BenchmarkResults = serde_json::from_str(&read("results.json")).unwrap();
+    let hint = "run: bench table results.json --into README.md";
+    let page = read("README.md");
+    assert!(
+        replace_results_section(&page, &results) == Some(page),
+        "{hint}"
+    );
+    for chart in charts(&results) {
+        assert!(chart.svg == read(&chart.file), "{hint}");
     }
 }
