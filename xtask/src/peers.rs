@@ -158,10 +158,12 @@ const PEERS: [Peer; 17] = [
 /// Installs missing or outdated peers, and records the unavailable ones.
 ///
 /// # Errors
-/// `target/peers` cannot be written, or `openssl` or `xz` is missing and cannot be installed.
+/// `target/peers` cannot be written, or a required system tool is missing and cannot be installed.
 pub(crate) fn set_up() -> Result<()> {
     fs::create_dir_all(peers_directory())?;
     ensure_command("openssl", &["openssl"])?;
+    ensure_command("curl", &["curl"])?;
+    ensure_command("ip", &["iproute2"])?;
     ensure_command("xz", &["xz-utils"])?;
     let mut skipped = String::new();
     for peer in &PEERS {
