@@ -154,6 +154,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-proxy",
         &[
+            "kvorum-api",
+            "kvorum-config",
+            "kvorum-runtime",
             "kvorum-cli",
             "kvorum-client",
             "kvorum-metrics",
