@@ -18,7 +18,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::time::ASN1Time;
 
-use crate::judged::{Finding, PresentedChain};
+use crate::verifier_override::{PresentedChain, VerificationResult};
 use crate::x509_v1::{is_v1, is_version_error};
 
 /// Maximum number of intermediate certificates in a chain.
@@ -70,8 +70,8 @@ impl Authorities {
         &self,
         chain: &PresentedChain<'_>,
         purpose: Purpose,
-        result: Finding,
-    ) -> Finding {
+        result: VerificationResult,
+    ) -> VerificationResult {
         use CertificateError::{InvalidPurposeContext, UnknownIssuer};
         let may_differ = match &result {
             Ok(()) => self.has_pinned_issuer(chain),
@@ -94,8 +94,8 @@ impl Authorities {
         &self,
         chain: &PresentedChain<'_>,
         purpose: Purpose,
-        result: Finding,
-    ) -> Finding {
+        result: VerificationResult,
+    ) -> VerificationResult {
         if !is_ca_leaf_error(&result) {
             return result;
         }
@@ -117,7 +117,7 @@ impl Authorities {
         })
     }
 
-    fn verify(&self, chain: &PresentedChain<'_>, purpose: Purpose) -> Finding {
+    fn verify(&self, chain: &PresentedChain<'_>, purpose: Purpose) -> VerificationResult {
         let mut search = ChainSearch {
             authorities: self,
             purpose,
@@ -147,7 +147,7 @@ impl Authorities {
 }
 
 /// Whether `webpki` rejected a leaf because it is a CA certificate. Its validity period has been checked by then.
-pub(crate) fn is_ca_leaf_error(result: &Finding) -> bool {
+pub(crate) fn is_ca_leaf_error(result: &VerificationResult) -> bool {
     let Err(Error::InvalidCertificate(CertificateError::Other(other))) = result else {
         return false;
     };
@@ -283,7 +283,7 @@ mod tests {
     use rustls::{CertificateError, Error, OtherError};
 
     use super::{Authorities, Purpose};
-    use crate::judged::{Finding, PresentedChain};
+    use crate::verifier_override::{PresentedChain, VerificationResult};
 
     type Issuer = CertifiedIssuer<'static, KeyPair>;
 
@@ -308,7 +308,11 @@ mod tests {
     }
 
     /// Verifies a chain that `webpki` has rejected, as of September 2026.
-    fn verify_ca_leaf_chain(root: &Issuer, chain: &[&Issuer], purpose: Purpose) -> Finding {
+    fn verify_ca_leaf_chain(
+        root: &Issuer,
+        chain: &[&Issuer],
+        purpose: Purpose,
+    ) -> VerificationResult {
         let algorithms = default_provider().signature_verification_algorithms;
         let authorities = Authorities::new(vec![root.der().clone()], algorithms);
         let chain: Vec<CertificateDer<'_>> = chain.iter().map(|it| it.der().clone()).collect();

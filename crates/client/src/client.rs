@@ -160,7 +160,7 @@ impl Client {
     /// Returns a clone that also retries writes when the server is unavailable. Use it only for idempotent
     /// writes, such as mirroring keys.
     #[must_use]
-    pub fn with_repeated_writes(&self) -> Self {
+    pub fn with_write_retries(&self) -> Self {
         Self {
             retries_writes: true,
             ..self.clone()
@@ -172,13 +172,22 @@ impl Client {
     /// # Errors
     /// The server rejects the request, for example because the password is wrong.
     pub async fn authenticate(&self) -> Result<(), Error> {
-        match self.timeout {
-            None => self.auth_token().await.map(drop).map_err(Error::from),
-            Some(limit) => match timeout(limit, self.auth_token()).await {
-                Ok(token) => token.map(drop).map_err(Error::from),
-                Err(_) => Err(self.deadline_error(AUTHENTICATE.path, None)),
-            },
-        }
+        let fetch = async { Ok(self.auth_token().await.map(drop)?) };
+        self.within_timeout(&AUTHENTICATE, fetch).await
+    }
+
+    /// Applies the client's timeout, if it has one, to `call`.
+    pub(crate) async fn within_timeout<Q, A, T>(
+        &self,
+        method: &RpcMethod<Q, A>,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let Some(limit) = self.timeout else {
+            return call.await;
+        };
+        timeout(limit, call)
+            .await
+            .unwrap_or_else(|_| Err(self.deadline_error(method.path, None)))
     }
 
     /// Calls any unary method by its path, such as `/grpc.health.v1.Health/Check`. Like a write, the request is sent
@@ -211,7 +220,9 @@ impl Client {
             return Ok(attempts.await?);
         };
         match timeout(limit, attempts).await {
-            Ok(Err(status)) if status.code == Code::DEADLINE_EXCEEDED && !status.is_known() => {
+            Ok(Err(status))
+                if status.code == Code::DEADLINE_EXCEEDED && !status.is_etcd_error() =>
+            {
                 Err(self.deadline_error(method.path, reason))
             }
             Ok(response) => Ok(response?),
@@ -349,7 +360,11 @@ impl Client {
         last: bool,
     ) -> Result<GrpcCall, Error> {
         let token = self.auth_token().await?;
-        let headers = self.request_headers(token.as_ref());
+        let mut headers = self.request_headers(token.as_ref());
+        if !last {
+            // The server would end a watch or keep-alive stream when the timeout expires.
+            headers.remove("grpc-timeout");
+        }
         let mut reason = None;
         loop {
             let pooled = self.pool.get_connection(&mut reason).await;

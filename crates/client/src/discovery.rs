@@ -37,7 +37,7 @@ pub async fn discover(domain: &str, suffix: &str) -> Result<Vec<String>, Error> 
 ///
 /// # Errors
 /// [`Error::Discovery`] if there are no records or no name server responds.
-pub async fn look_up_service(name: &str) -> Result<Vec<(String, u16)>, Error> {
+pub async fn look_up_srv(name: &str) -> Result<Vec<(String, u16)>, Error> {
     let services = look_up_srv_records(&ResolverConfig::from_system(), name).await;
     let services = services.map_err(Error::Discovery)?.into_iter();
     Ok(services.map(|it| (it.target, it.port)).collect())
@@ -49,7 +49,7 @@ pub async fn look_up_service(name: &str) -> Result<Vec<(String, u16)>, Error> {
 /// [`Error::Discovery`] if there are no records or no name server responds.
 ///
 /// Source: Go `net`, `Resolver.LookupAddr`.
-pub async fn look_up_address(address: IpAddr) -> Result<Vec<String>, Error> {
+pub async fn reverse_lookup(address: IpAddr) -> Result<Vec<String>, Error> {
     let hosts = std::fs::read_to_string(HOSTS_FILE).unwrap_or_default();
     let local = names_in_hosts_file(&hosts, address);
     if !local.is_empty() {

@@ -103,14 +103,14 @@ impl Status {
     }
 
     /// Whether this is one of etcd's well-known errors, which are printed without the code.
-    pub fn is_known(&self) -> bool {
+    pub fn is_etcd_error(&self) -> bool {
         ETCD_ERROR_MESSAGES.contains(&self.message.as_str())
     }
 }
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_known() {
+        if self.is_etcd_error() {
             return f.write_str(&self.message);
         }
         write!(f, "rpc error: code = {} desc = {}", self.code, self.message)
@@ -243,7 +243,7 @@ impl Error {
     }
 
     /// Whether this is a gRPC status with exactly this message.
-    pub fn says(&self, text: &str) -> bool {
+    pub fn has_status_message(&self, text: &str) -> bool {
         self.status().is_some_and(|status| status.message == text)
     }
 }

@@ -10,7 +10,7 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::ids::LeaseId;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::client::{Client, RetryPolicy, RpcMethod};
+use crate::client::{Client, RetryPolicy, RpcMethod, TOKEN_REFRESHES_MAX};
 use crate::connection::GrpcCall;
 use crate::error::{Code, Error, Status};
 
@@ -83,11 +83,18 @@ impl Client {
     /// Renews a lease once.
     ///
     /// # Errors
-    /// "requested lease not found" if the lease no longer exists, or any other server error.
+    /// "requested lease not found" if the lease no longer exists, any other server error, or
+    /// [`Error::DeadlineExceeded`].
     pub async fn lease_keep_alive_once(
         &self,
         lease: LeaseId,
     ) -> Result<LeaseKeepAliveResponse, Error> {
+        self.within_timeout(&KEEP_ALIVE, self.renew_with_retries(lease))
+            .await
+    }
+
+    async fn renew_with_retries(&self, lease: LeaseId) -> Result<LeaseKeepAliveResponse, Error> {
+        let mut refreshes = 0;
         loop {
             let mut stream = self
                 .open_bidi_stream(&KEEP_ALIVE, &LeaseKeepAliveRequest { id: lease.0 })
@@ -106,10 +113,13 @@ impl Client {
                 Err(failure) => {
                     let status = failure.into_status();
                     let used = stream.token.as_ref();
-                    if status.code != Code::UNAVAILABLE
-                        && !self.should_retry_with_new_token(used, &status).await
-                    {
-                        return Err(status.into());
+                    if status.code != Code::UNAVAILABLE {
+                        refreshes += 1;
+                        if refreshes > TOKEN_REFRESHES_MAX
+                            || !self.should_retry_with_new_token(used, &status).await
+                        {
+                            return Err(status.into());
+                        }
                     }
                     tokio::time::sleep(RECONNECT_DELAY).await;
                 }

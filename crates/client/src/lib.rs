@@ -12,7 +12,8 @@
 //! - [`Session`], [`Mutex`] and [`Election`] interoperate with the recipes of etcd's own client.
 //! - [`Mirror`] copies keys and follows updates, [`Namespace`] confines a client to a prefix, and
 //!   [`discover`] finds endpoints in DNS.
-//! - Requests and responses are the unwrapped [`kvorum_proto`] messages.
+//! - [`FluentClient`] builds requests from plain arguments; [`Client`] takes [`kvorum_proto`] messages. Both
+//!   return those messages as responses.
 //! - Every future may be dropped at any time.
 //!
 //! The client supports TCP and unix sockets, plaintext and [`Tls`], and authentication with [`Credentials`].
@@ -28,11 +29,12 @@ mod auth;
 pub mod chain;
 mod client;
 mod connection;
+mod deprecated;
 mod discovery;
 mod endpoint;
 mod error;
+mod fluent;
 mod identity;
-pub mod judged;
 mod kv;
 mod lease;
 mod maintenance;
@@ -46,23 +48,30 @@ mod snapshot;
 mod tls;
 pub mod trust;
 mod txn;
+pub mod verifier_override;
 mod watch;
 mod x509_v1;
 
 pub use client::{Client, Config};
-pub use discovery::{discover, look_up_address, look_up_service};
+#[expect(deprecated, reason = "released programs use these names")]
+pub use deprecated::{Observer, judged, look_up_address, look_up_service};
+pub use discovery::{discover, look_up_srv, reverse_lookup};
 pub use endpoint::Endpoint;
 pub use error::{Code, Error, Status};
+pub use fluent::{DeleteBuilder, FluentClient, GetBuilder, PutBuilder, TxnBuilder, WatchBuilder};
 pub use identity::Credentials;
 pub use kv::{KeyRange, prefix_end};
 pub use kvorum_proto::authpb::permission::Type as PermissionType;
 pub use kvorum_proto::etcdserverpb::compare::CompareResult;
 pub use kvorum_proto::etcdserverpb::downgrade_request::DowngradeAction;
+pub use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+pub use kvorum_proto::ids::LeaseId;
+pub use kvorum_proto::mvccpb::event::EventType;
 pub use lease::LeaseKeeper;
 pub use mirror::Mirror;
 pub use namespace::{Namespace, NamespaceWatcher};
 pub use page::fetch_page;
-pub use recipes::{Election, Mutex, Observer, Session};
+pub use recipes::{Election, ElectionObserver, Mutex, Session};
 pub use relay::RelayedCall;
 pub use snapshot::Snapshot;
 pub use tls::{Tls, TlsOptions};

@@ -41,7 +41,7 @@ impl Session {
     /// The server rejects the request.
     pub async fn open(client: &Client, ttl_seconds: i64) -> Result<Self, Error> {
         // Recipes only write the session's own key, and those writes are idempotent.
-        let client = &client.with_repeated_writes();
+        let client = &client.with_write_retries();
         let lease = LeaseId(client.lease_grant(ttl_seconds).await?.id);
         let mut keeper = client.lease_keep_alive(lease);
         // The task exits when the lease is lost, which `expired` waits for.
@@ -58,8 +58,12 @@ impl Session {
         self.lease
     }
 
-    /// Waits until the lease is lost. Cancel safe.
+    /// Waits until the lease is lost, or returns at once if it already is. Cancel safe.
     pub async fn expired(&mut self) {
+        // A join handle panics if it is polled after it has returned.
+        if self.keep_alive_task.is_finished() {
+            return;
+        }
         // An aborted task no longer renews the lease either.
         let _ = (&mut self.keep_alive_task).await;
     }
@@ -95,16 +99,17 @@ pub struct Mutex {
     client: Client,
     key: Bytes,
     header: ResponseHeader,
+    create_revision: i64,
 }
 
 impl Mutex {
     /// Acquires the lock `name`. If the future is dropped while waiting, the session stays queued until it
-    /// ends; use [`Mutex::lock_or`] to cancel cleanly.
+    /// ends; use [`Mutex::lock_or_cancel`] to cancel cleanly.
     ///
     /// # Errors
     /// [`Error::SessionExpired`], or a server error.
     pub async fn lock(session: &Session, name: &str) -> Result<Self, Error> {
-        match Self::lock_or(session, name, std::future::pending::<Infallible>()).await? {
+        match Self::lock_or_cancel(session, name, std::future::pending::<Infallible>()).await? {
             Ok(mutex) => Ok(mutex),
             Err(never) => match never {},
         }
@@ -114,19 +119,19 @@ impl Mutex {
     ///
     /// # Errors
     /// See [`Mutex::lock`].
-    pub async fn lock_or<S>(
+    pub async fn lock_or_cancel<S>(
         session: &Session,
         name: &str,
         stop: impl Future<Output = S>,
     ) -> Result<Result<Self, S>, Error> {
-        Self::lock_bytes_or(session, name.as_bytes(), stop).await
+        Self::lock_bytes_or_cancel(session, name.as_bytes(), stop).await
     }
 
-    /// Like [`Mutex::lock_or`], for names that need not be UTF-8.
+    /// Like [`Mutex::lock_or_cancel`], for names that need not be UTF-8.
     ///
     /// # Errors
     /// See [`Mutex::lock`].
-    pub async fn lock_bytes_or<S>(
+    pub async fn lock_bytes_or_cancel<S>(
         session: &Session,
         name: &[u8],
         stop: impl Future<Output = S>,
@@ -142,10 +147,11 @@ impl Mutex {
             }
         };
         match queued {
-            Ok(header) => Ok(Ok(Self {
+            Ok((header, create_revision)) => Ok(Ok(Self {
                 client: client.clone(),
                 key,
                 header,
+                create_revision,
             })),
             Err(error) => {
                 let _ = client.delete(&delete_request(&key)).await;
@@ -154,11 +160,12 @@ impl Mutex {
         }
     }
 
+    /// Returns the confirming header and the key's create revision.
     async fn enqueue_and_wait(
         session: &Session,
         name: &[u8],
         key: &Bytes,
-    ) -> Result<ResponseHeader, Error> {
+    ) -> Result<(ResponseHeader, i64), Error> {
         let client = &session.client;
         let prefix = queue_prefix(name);
         let (response, own_revision) = create_queue_key(
@@ -177,14 +184,14 @@ impl Mutex {
             });
         let header = response.header.unwrap_or_default();
         if owner.is_none_or(|owner| owner.create_revision == own_revision) {
-            return Ok(header);
+            return Ok((header, own_revision));
         }
         wait_for_predecessors(client, &prefix, own_revision).await?;
         let own = client.range(&get_request(key)).await?;
         if own.kvs.is_empty() {
             return Err(Error::SessionExpired);
         }
-        Ok(own.header.unwrap_or_default())
+        Ok((own.header.unwrap_or_default(), own_revision))
     }
 
     /// The key that exists while the lock is held. Empty if it is not UTF-8; see [`Mutex::key_bytes`].
@@ -200,6 +207,12 @@ impl Mutex {
     /// The header of the response that confirmed the acquisition.
     pub fn header(&self) -> &ResponseHeader {
         &self.header
+    }
+
+    /// A number that is greater for each later holder of this lock. A resource that remembers the greatest token
+    /// can reject a former holder that has not noticed the loss of its lease.
+    pub fn fencing_token(&self) -> i64 {
+        self.create_revision
     }
 
     /// Releases the lock.
@@ -230,6 +243,9 @@ pub struct Election {
 impl Election {
     /// Waits until this session wins the election `name`, publishing `value`. If the future is dropped while
     /// waiting, the session remains a candidate until it ends.
+    ///
+    /// As in etcd's client, this also returns if the session expired while it waited. [`Election::proclaim`]
+    /// confirms the leadership.
     ///
     /// # Errors
     /// [`Error::NotLeader`] if the session's key was deleted, or a server error.
@@ -321,7 +337,7 @@ impl Election {
 }
 
 /// Observes an election's leader and its value.
-pub struct Observer {
+pub struct ElectionObserver {
     client: Client,
     prefix: Bytes,
     /// Watches the current leader's key.
@@ -329,13 +345,13 @@ pub struct Observer {
     pending: Vec<RangeResponse>,
 }
 
-impl Observer {
+impl ElectionObserver {
     /// An observer of the election `name`.
     pub fn new(client: &Client, name: &str) -> Self {
         Self::of_bytes(client, name.as_bytes())
     }
 
-    /// Like [`Observer::new`], for names that need not be UTF-8.
+    /// Like [`ElectionObserver::new`], for names that need not be UTF-8.
     pub fn of_bytes(client: &Client, name: &[u8]) -> Self {
         Self {
             client: client.clone(),

@@ -54,7 +54,7 @@ impl Tls {
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::Tls(error.to_string()))?;
         let verifier = if options.skip_verify {
-            trust::any_server(provider)
+            trust::accept_any_server_verifier(provider)
         } else {
             trust::server_verifier(options.ca_file.as_deref(), provider)?
         };

@@ -18,7 +18,7 @@ use rustls::{
 
 use crate::chain::{Authorities, Purpose, is_ca_leaf_error};
 use crate::error::Error;
-use crate::judged::{self, Finding, PresentedChain};
+use crate::verifier_override::{self, PresentedChain, VerificationResult};
 use crate::x509_v1;
 
 /// System CA bundles, in Go's search order.
@@ -81,7 +81,7 @@ pub fn certified_key(
 ///
 /// # Errors
 /// See [`certificates`].
-pub fn trusted(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub fn load_trusted_roots(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Error> {
     if let Some(file) = file {
         return certificates(file);
     }
@@ -94,7 +94,7 @@ pub fn trusted(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Erro
 }
 
 /// Builds a server verifier that trusts `ca_file`, or else the system's roots. It also accepts a leaf that is
-/// itself in the file; see [`is_named`].
+/// itself in the file; see [`is_pinned_ca_leaf`].
 ///
 /// # Errors
 /// [`Error::Tls`]: the file cannot be used.
@@ -102,7 +102,7 @@ pub fn server_verifier(
     ca_file: Option<&Path>,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, Error> {
-    let trusted = trusted(ca_file)?;
+    let trusted = load_trusted_roots(ca_file)?;
     let mut roots = RootCertStore::empty();
     // Old bundles may contain unparsable certificates, which are skipped.
     let (usable, _) = roots.add_parsable_certificates(trusted.clone());
@@ -112,9 +112,10 @@ pub fn server_verifier(
                 "no usable certificate in the CA file".to_owned(),
             )),
             // The system has no root certificates.
-            None => Ok(judged::server(any_server(provider), |_, _, _| {
-                Err(CertificateError::UnknownIssuer.into())
-            })),
+            None => Ok(verifier_override::wrap_server(
+                accept_any_server_verifier(provider),
+                |_, _, _| Err(CertificateError::UnknownIssuer.into()),
+            )),
         };
     }
     let algorithms = provider.signature_verification_algorithms;
@@ -123,30 +124,53 @@ pub fn server_verifier(
         .map_err(|error| Error::Tls(error.to_string()))?;
     let pinned = ca_file.map(|_| trusted.clone()).unwrap_or_default();
     let authorities = Authorities::new(trusted, algorithms);
-    let judge = move |chain: &PresentedChain<'_>, name: &ServerName<'_>, result: Finding| {
-        if !is_named(&pinned, chain.leaf, &result) {
-            authorities.verify_like_go(chain, Purpose::Server, result)?;
-        }
-        verify_server_name(&ParsedCertificate::try_from(chain.leaf)?, name)
-    };
-    Ok(judged::server_chain(by_issuer, judge))
+    let judge =
+        move |chain: &PresentedChain<'_>, name: &ServerName<'_>, result: VerificationResult| {
+            if !is_pinned_ca_leaf(&pinned, chain.leaf, &result) {
+                authorities.verify_like_go(chain, Purpose::Server, result)?;
+            }
+            verify_server_name(&ParsedCertificate::try_from(chain.leaf)?, name)
+        };
+    Ok(verifier_override::wrap_server_chain(by_issuer, judge))
 }
 
 /// Whether the certificate is in `pinned` and was rejected only for being a CA. Putting a leaf in the CA file
 /// means trusting it, even if it has `CA:TRUE`.
 #[must_use]
-pub fn is_named(
+pub fn is_pinned_ca_leaf(
     pinned: &[CertificateDer<'_>],
     certificate: &CertificateDer<'_>,
-    result: &Finding,
+    result: &VerificationResult,
 ) -> bool {
     is_ca_leaf_error(result) && pinned.contains(certificate)
 }
 
 /// Returns a verifier that accepts any certificate. The connection is encrypted but not authenticated.
 #[must_use]
-pub fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
+pub fn accept_any_server_verifier(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     Arc::new(AcceptAnyServerCert(provider))
+}
+
+/// Former name of [`accept_any_server_verifier`].
+#[deprecated(note = "renamed to `accept_any_server_verifier`")]
+pub fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
+    accept_any_server_verifier(provider)
+}
+
+/// Former name of [`load_trusted_roots`].
+#[deprecated(note = "renamed to `load_trusted_roots`")]
+pub fn trusted(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Error> {
+    load_trusted_roots(file)
+}
+
+/// Former name of [`is_pinned_ca_leaf`].
+#[deprecated(note = "renamed to `is_pinned_ca_leaf`")]
+pub fn is_named(
+    pinned: &[CertificateDer<'_>],
+    certificate: &CertificateDer<'_>,
+    result: &VerificationResult,
+) -> bool {
+    is_pinned_ca_leaf(pinned, certificate, result)
 }
 
 /// Accepts any certificate, but still verifies that the server holds its private key.

@@ -111,7 +111,7 @@ fn a_lock_has_one_owner(subject: ServerUnderTest) {
         let held = Mutex::lock(&first, "m").await.expect("the lock");
         // A canceled waiter leaves no key behind.
         let stop = put(&client, "other");
-        let given_up = Mutex::lock_or(&second, "m", stop)
+        let given_up = Mutex::lock_or_cancel(&second, "m", stop)
             .await
             .expect("a response");
         assert!(given_up.is_err());
@@ -134,7 +134,7 @@ fn an_election_has_one_leader(subject: ServerUnderTest) {
             .await
             .expect("the campaign succeeds");
         leader.proclaim("uno").await.expect("proclaim succeeds");
-        let mut observer = kvorum_client::Observer::new(&client, "e");
+        let mut observer = kvorum_client::ElectionObserver::new(&client, "e");
         let observed = observer.next().await.expect("a leader");
         assert_eq!(observed.kvs[0].value, "uno");
         let (closed, next) = tokio::join!(first.close(), Election::campaign(&second, "e", "two"));
@@ -258,7 +258,7 @@ fn writes_are_retried_only_on_opt_in(subject: ServerUnderTest) {
         let response = client.range(&range_request("k")).await.expect("a range");
         assert_eq!(response.kvs[0].version, written);
         server.restart();
-        let repeated = put(&client.with_repeated_writes(), "k").await;
+        let repeated = put(&client.with_write_retries(), "k").await;
         repeated.expect("the put is retried");
     });
 }

@@ -61,7 +61,7 @@ impl Exporter {
         Ok(Self {
             client: client
                 .with_timeout(EXPORT_TIMEOUT)
-                .with_repeated_writes()
+                .with_write_retries()
                 .into(),
             resource: Resource { attributes },
             queue: Mutex::default(),

@@ -338,7 +338,7 @@ fn auto_tls_creates_a_certificate(subject: ServerUnderTest) {
         .with_safe_default_protocol_versions()
         .expect("versions")
         .dangerous()
-        .with_custom_certificate_verifier(trust::any_server(provider))
+        .with_custom_certificate_verifier(trust::accept_any_server_verifier(provider))
         .with_no_client_auth();
     let stream = block_on(connect_tls(config, server.port())).expect("a handshake");
     let presented = stream.get_ref().1.peer_certificates();

@@ -349,7 +349,10 @@ fn start_with_auth(subject: ServerUnderTest) -> Option<(SingleMemberServer, Clie
             .put(&put_request("k"))
             .await
             .expect_err("anonymous writes are rejected");
-        assert!(refused.says("etcdserver: user name is empty"), "{refused}");
+        assert!(
+            refused.has_status_message("etcdserver: user name is empty"),
+            "{refused}"
+        );
     });
     let mut config = Config::new([server.endpoint()]);
     config.credentials = Some(Credentials::Password {
@@ -437,7 +440,7 @@ fn wrong_password_fails_without_retry(subject: ServerUnderTest) {
                 .await
                 .expect_err("the password is wrong"),
         ] {
-            assert!(refused.says(text), "{refused}");
+            assert!(refused.has_status_message(text), "{refused}");
         }
     });
 }

@@ -57,7 +57,7 @@ pub(super) async fn auth_enable(mut line: ParsedArgs) -> Result<(), CommandError
         .connect_with_timeout()
         .await?;
     if let Err(error) = client.auth_enable().await {
-        if !error.says(NO_ROOT_ROLE) {
+        if !error.has_status_message(NO_ROOT_ROLE) {
             return Err(from_client_error(error));
         }
         client.role_add(ROOT).await.map_err(from_client_error)?;

@@ -68,7 +68,7 @@ pub(super) async fn make_mirror(mut line: ParsedArgs) -> Result<(), CommandError
         false => prefix.clone(),
     };
     let writer = MirrorWriter {
-        destination: dest_client.with_repeated_writes(),
+        destination: dest_client.with_write_retries(),
         prefix: prefix.clone().into(),
         dest_prefix: dest_prefix.into(),
         max_operations,

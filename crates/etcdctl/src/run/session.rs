@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
-use kvorum_client::{Client, Election, Mutex, Observer, Session};
+use kvorum_client::{Client, Election, ElectionObserver, Mutex, Session};
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::{Pid, kill_process};
 use tokio::process::Child;
@@ -67,7 +67,7 @@ pub(super) async fn lock(mut line: ParsedArgs) -> Result<(), CommandError> {
         .await
         .map_err(from_client_error)?;
     let mut stop = ShutdownSignal::new()?;
-    let Ok(mutex) = Mutex::lock_bytes_or(&session, &name, stop.wait_for_signal())
+    let Ok(mutex) = Mutex::lock_bytes_or_cancel(&session, &name, stop.wait_for_signal())
         .await
         .map_err(from_client_error)?
     else {
@@ -166,7 +166,7 @@ async fn observe_election(
     client: &Client,
     name: &[u8],
 ) -> Result<(), CommandError> {
-    let mut observer = Observer::of_bytes(client, name);
+    let mut observer = ElectionObserver::of_bytes(client, name);
     let mut stop = ShutdownSignal::new()?;
     loop {
         let seen = tokio::select! {

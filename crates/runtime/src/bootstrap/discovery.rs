@@ -14,7 +14,7 @@ use std::ffi::OsString;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
-use kvorum_client::{Client, Credentials, KeyRange, Tls, TlsOptions, look_up_service};
+use kvorum_client::{Client, Credentials, KeyRange, Tls, TlsOptions, look_up_srv};
 use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use kvorum_proto::ids::MemberId;
@@ -84,7 +84,7 @@ pub(super) async fn discover_via_srv(config: &Config) -> Result<String, Discover
         let DiscoveryConfig { srv, srv_name, .. } = &config.discovery;
         let dash = if srv_name.is_empty() { "" } else { "-" };
         let service = format!("{service}{dash}{srv_name}");
-        let records = match look_up_service(&format!("_{service}._tcp.{srv}")).await {
+        let records = match look_up_srv(&format!("_{service}._tcp.{srv}")).await {
             Ok(records) => records,
             Err(error) => {
                 failures.push(format!(
@@ -258,7 +258,9 @@ impl DiscoveryRegistry {
         let mut pause = Duration::from_secs(1);
         loop {
             match call().await {
-                Err(DiscoveryServiceError::Client(error)) if !error.says(WRONG_PASSWORD) => {
+                Err(DiscoveryServiceError::Client(error))
+                    if !error.has_status_message(WRONG_PASSWORD) =>
+                {
                     let reason = match &error {
                         kvorum_client::Error::DeadlineExceeded { reason, .. } => reason.as_deref(),
                         _ => None,

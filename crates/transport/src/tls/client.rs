@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use kvorum_client::{judged, trust};
+use kvorum_client::{trust, verifier_override};
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{ResolvesClientCert, Resumption};
@@ -106,14 +106,14 @@ fn server_cert_verifier(
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
     if options.skips_server_verification {
-        return Ok(trust::any_server(provider));
+        return Ok(trust::accept_any_server_verifier(provider));
     }
     let by_issuer = trust::server_verifier(options.ca_file.as_deref(), provider)?;
     Ok(match &options.allowed {
         AllowedCertNames::All => by_issuer,
         allowed => {
             let allowed = allowed.clone();
-            judged::server(by_issuer, move |certificate, _, found| {
+            verifier_override::wrap_server(by_issuer, move |certificate, _, found| {
                 found?;
                 allowed.check(certificate)
             })

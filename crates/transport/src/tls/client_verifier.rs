@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_client::chain::{Authorities, Purpose};
-use kvorum_client::judged::{self, Finding, PresentedChain};
 use kvorum_client::trust;
+use kvorum_client::verifier_override::{self, PresentedChain, VerificationResult};
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::server::WebPkiClientVerifier;
@@ -24,7 +24,7 @@ pub(super) fn client_cert_verifier(
     allowed: AllowedCertNames,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let trusted = trust::trusted(ca_file)?;
+    let trusted = trust::load_trusted_roots(ca_file)?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted.clone());
     let algorithms = provider.signature_verification_algorithms;
@@ -33,11 +33,11 @@ pub(super) fn client_cert_verifier(
         .map_err(|_| TlsError::NoAuthority)?;
     let named = ca_file.map(|_| trusted.clone()).unwrap_or_default();
     let authorities = Authorities::new(trusted, algorithms);
-    let verify = move |chain: &PresentedChain<'_>, result: Finding| {
-        if !trust::is_named(&named, chain.leaf, &result) {
+    let verify = move |chain: &PresentedChain<'_>, result: VerificationResult| {
+        if !trust::is_pinned_ca_leaf(&named, chain.leaf, &result) {
             authorities.verify_like_go(chain, Purpose::Client, result)?;
         }
         allowed.check(chain.leaf)
     };
-    Ok(judged::caller_chain(by_issuer, verify))
+    Ok(verifier_override::wrap_client_chain(by_issuer, verify))
 }

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use kvorum_client::look_up_address;
+use kvorum_client::reverse_lookup;
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
@@ -92,7 +92,7 @@ pub(super) async fn check_san_matches_address(
 /// Tries a reverse lookup first, then forward lookups. Wildcard names can match only in the reverse lookup.
 async fn any_host_resolves_to(hosts: &[String], address: IpAddr) -> Result<bool, String> {
     let mut failure = None;
-    match look_up_address(address).await {
+    match reverse_lookup(address).await {
         Ok(names) => {
             let matches_host = |name: &String| {
                 hosts.iter().any(|host| match host.strip_prefix('*') {

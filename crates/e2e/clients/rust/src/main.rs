@@ -2,6 +2,7 @@
 //! comes back.
 
 mod failover;
+mod tasks;
 
 use std::time::Duration;
 

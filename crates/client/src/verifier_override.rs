@@ -12,7 +12,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use crate::x509_v1;
 
 /// The result of verifying a certificate.
-pub type Finding = Result<(), Error>;
+pub type VerificationResult = Result<(), Error>;
 
 /// The certificates that a client or server has presented.
 #[derive(Clone, Copy, Debug)]
@@ -27,36 +27,48 @@ pub struct PresentedChain<'a> {
 
 /// Wraps a server certificate verifier. `judge` receives the certificate, the expected name and the result of
 /// `verifier`, and returns the final result.
-pub fn server(
+pub fn wrap_server(
     verifier: Arc<dyn ServerCertVerifier>,
-    judge: impl Fn(&CertificateDer<'_>, &ServerName<'_>, Finding) -> Finding + Send + Sync + 'static,
+    judge: impl Fn(&CertificateDer<'_>, &ServerName<'_>, VerificationResult) -> VerificationResult
+    + Send
+    + Sync
+    + 'static,
 ) -> Arc<dyn ServerCertVerifier> {
-    server_chain(verifier, move |chain, name, result| {
+    wrap_server_chain(verifier, move |chain, name, result| {
         judge(chain.leaf, name, result)
     })
 }
 
 /// Wraps a client certificate verifier. `judge` receives the certificate and the result of `verifier`, and
 /// returns the final result.
-pub fn caller(
+pub fn wrap_client(
     verifier: Arc<dyn ClientCertVerifier>,
-    judge: impl Fn(&CertificateDer<'_>, Finding) -> Finding + Send + Sync + 'static,
+    judge: impl Fn(&CertificateDer<'_>, VerificationResult) -> VerificationResult
+    + Send
+    + Sync
+    + 'static,
 ) -> Arc<dyn ClientCertVerifier> {
-    caller_chain(verifier, move |chain, result| judge(chain.leaf, result))
+    wrap_client_chain(verifier, move |chain, result| judge(chain.leaf, result))
 }
 
-/// Like [`server`], with the whole chain for `judge`.
-pub fn server_chain(
+/// Like [`wrap_server`], with the whole chain for `judge`.
+pub fn wrap_server_chain(
     verifier: Arc<dyn ServerCertVerifier>,
-    judge: impl Fn(&PresentedChain<'_>, &ServerName<'_>, Finding) -> Finding + Send + Sync + 'static,
+    judge: impl Fn(&PresentedChain<'_>, &ServerName<'_>, VerificationResult) -> VerificationResult
+    + Send
+    + Sync
+    + 'static,
 ) -> Arc<dyn ServerCertVerifier> {
     Arc::new(OverridingVerifier { verifier, judge })
 }
 
-/// Like [`caller`], with the whole chain for `judge`.
-pub fn caller_chain(
+/// Like [`wrap_client`], with the whole chain for `judge`.
+pub fn wrap_client_chain(
     verifier: Arc<dyn ClientCertVerifier>,
-    judge: impl Fn(&PresentedChain<'_>, Finding) -> Finding + Send + Sync + 'static,
+    judge: impl Fn(&PresentedChain<'_>, VerificationResult) -> VerificationResult
+    + Send
+    + Sync
+    + 'static,
 ) -> Arc<dyn ClientCertVerifier> {
     Arc::new(OverridingVerifier { verifier, judge })
 }
@@ -76,7 +88,9 @@ impl<V: fmt::Debug + ?Sized, J> fmt::Debug for OverridingVerifier<V, J> {
 
 impl<J> ServerCertVerifier for OverridingVerifier<dyn ServerCertVerifier, J>
 where
-    J: Fn(&PresentedChain<'_>, &ServerName<'_>, Finding) -> Finding + Send + Sync,
+    J: Fn(&PresentedChain<'_>, &ServerName<'_>, VerificationResult) -> VerificationResult
+        + Send
+        + Sync,
 {
     fn verify_server_cert(
         &self,
@@ -127,7 +141,7 @@ where
 
 impl<J> ClientCertVerifier for OverridingVerifier<dyn ClientCertVerifier, J>
 where
-    J: Fn(&PresentedChain<'_>, Finding) -> Finding + Send + Sync,
+    J: Fn(&PresentedChain<'_>, VerificationResult) -> VerificationResult + Send + Sync,
 {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.verifier.root_hint_subjects()

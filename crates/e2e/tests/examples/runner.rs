@@ -1,0 +1,158 @@
+//! Runs example programs against a three-member cluster, and injects faults.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use kvorum_client::{FluentClient, LeaseId};
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::block_on;
+use kvorum_e2e::peers::ServerUnderTest;
+use kvorum_e2e::process::BackgroundProcess;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// In seconds. A slow machine may let such a lease expire at any time, so assertions must allow for that.
+pub(crate) const SHORT_TTL: u32 = 2;
+/// In seconds. Such a lease ends only when the test revokes it.
+pub(crate) const LONG_TTL: u32 = 3600;
+
+static RUST_EXAMPLES: LazyLock<PathBuf> = LazyLock::new(|| {
+    // `cargo xtask test` sets the variable after it has built everything.
+    if std::env::var_os("KVORUM_ETCD").is_none() {
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo.args(["build", "--quiet", "-p", "kvorum-examples", "--examples"]);
+        cargo.args((!cfg!(debug_assertions)).then_some("--release"));
+        assert!(cargo.status().expect("cargo starts").success());
+    }
+    let test = std::env::current_exe().expect("the test's path");
+    test.with_file_name("../examples")
+});
+
+pub(crate) enum Language {
+    Rust,
+    /// With the path of any Go example.
+    Go(PathBuf),
+    /// With the path of the interpreter.
+    Python(PathBuf),
+}
+
+pub(crate) struct ExampleRunner {
+    pub(crate) cluster: TestCluster,
+    /// Includes killed members.
+    endpoints: Vec<String>,
+    language: Language,
+}
+
+impl ExampleRunner {
+    pub(crate) fn start(language: Language) -> Option<Self> {
+        let cluster = TestCluster::start(&[ServerUnderTest::Kvorum; 3], &[])?;
+        // Clients try the first endpoint first, so its failure affects them most.
+        cluster.move_leader_to(0);
+        Some(Self {
+            endpoints: cluster.endpoints(),
+            cluster,
+            language,
+        })
+    }
+
+    pub(crate) fn spawn(&self, command_line: &str, lease_ttl_seconds: u32) -> RunningExample {
+        let mut words = command_line.split(' ');
+        let name = words.next().expect("a program name");
+        let mut command = match &self.language {
+            Language::Rust => Command::new(RUST_EXAMPLES.join(name)),
+            Language::Go(sibling) => Command::new(sibling.with_file_name(name)),
+            Language::Python(interpreter) => {
+                let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/python");
+                let mut command = Command::new(interpreter);
+                command.arg("-uB").arg(scripts.join(format!("{name}.py")));
+                command
+            }
+        };
+        command
+            .args(words)
+            .env("ETCD_ENDPOINTS", self.endpoints.join(","))
+            .env("LEASE_TTL", lease_ttl_seconds.to_string());
+        RunningExample {
+            process: BackgroundProcess::spawn_with_input(&mut command),
+            next_line: 0,
+        }
+    }
+
+    pub(crate) fn kill_leader(&mut self) {
+        self.cluster.kill(0);
+        self.cluster.wait_for_leader();
+    }
+
+    /// Returns a client for use within one `block_on`.
+    pub(crate) fn client(&self) -> FluentClient {
+        let client = FluentClient::new(self.cluster.endpoints()).expect("valid endpoints");
+        client.with_write_retries().with_timeout(TIMEOUT)
+    }
+
+    pub(crate) fn wait_for_key_count(&self, prefix: &str, count: i64) {
+        self.cluster
+            .poll_until(&format!("{count} keys under {prefix}"), || {
+                let response = block_on(self.client().get(prefix).prefix().into_future()).ok()?;
+                (response.count == count).then_some(())
+            });
+    }
+
+    /// Revokes the lease of the `rank`th oldest key under `prefix`, counting from 0, unless it has expired.
+    pub(crate) fn revoke_lease(&self, prefix: &str, rank: usize) {
+        let client = self.client();
+        block_on(async {
+            let mut kvs = client.get(prefix).prefix().await.expect("a range").kvs;
+            kvs.sort_by_key(|kv| kv.create_revision);
+            if let Some(kv) = kvs.get(rank)
+                && let Err(error) = client.lease_revoke(LeaseId(kv.lease)).await
+            {
+                assert_eq!(error.to_string(), "etcdserver: requested lease not found");
+            }
+        });
+    }
+}
+
+pub(crate) struct RunningExample {
+    pub(crate) process: BackgroundProcess,
+    next_line: usize,
+}
+
+impl RunningExample {
+    /// Waits for `text` on a line after the previous match, and returns the rest of that line.
+    #[track_caller]
+    pub(crate) fn expect(&mut self, text: &str) -> String {
+        let found = self
+            .process
+            .wait_for_output_line(text, self.next_line, TIMEOUT);
+        let lines = self.process.output_lines();
+        let Some(index) = found else {
+            panic!("no {text:?} from line {} on: {lines:?}", self.next_line);
+        };
+        self.next_line = index + 1;
+        lines[index].split_once(text).expect("a match").1.to_owned()
+    }
+
+    #[track_caller]
+    pub(crate) fn expect_number_after(&mut self, text: &str) -> u64 {
+        let rest = self.expect(text);
+        let word = rest.split(' ').next().unwrap_or_default();
+        word.parse().expect("a number")
+    }
+
+    #[track_caller]
+    pub(crate) fn expect_exit(&mut self, code: i32) {
+        let exit = self.process.wait_exit(TIMEOUT);
+        let actual = exit.and_then(|(status, _)| status.code());
+        assert_eq!(actual, Some(code), "{:?}", self.process.output_lines());
+    }
+
+    /// Returns the rest of each line so far that begins with `prefix`.
+    pub(crate) fn printed(&self, prefix: &str) -> Vec<String> {
+        let lines = self.process.output_lines();
+        lines
+            .iter()
+            .filter_map(|line| Some(line.strip_prefix(prefix)?.to_owned()))
+            .collect()
+    }
+}
