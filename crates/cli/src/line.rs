@@ -228,6 +228,12 @@ fn usage_error<A>(tool: &'static ToolSpec<A>, error: &str, after: &str) -> Comma
 }
 
 impl<A> ResolvedCommand<A> {
+    /// The first argument after the command that is neither a flag nor a flag's value.
+    pub fn first_positional(&self) -> Option<&[u8]> {
+        first_positional_index(&self.rest, &accepted_flags(&self.path))
+            .map(|at| self.rest[at].as_slice())
+    }
+
     /// The text that `--help` shows.
     pub fn help_text(&self) -> String {
         usage::render_help(self.tool, &self.path)

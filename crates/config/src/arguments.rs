@@ -11,6 +11,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
 use super::flags::{self, ServerFlag};
+use super::retired;
 use super::settings::Config;
 
 #[derive(Debug)]
@@ -61,8 +62,13 @@ pub(super) fn parse_command_line(
             (Some(flag), _) => flag,
             (None, "help" | "h") => return Err(CommandLineError::HelpRequested),
             (None, _) => {
+                let hint = retired::replacement_hint(
+                    &name,
+                    value.and_then(OsStr::to_str).unwrap_or("true"),
+                );
+                let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
                 return Err(CommandLineError::Usage(format!(
-                    "flag provided but not defined: -{name}"
+                    "flag provided but not defined: -{name}{hint}"
                 )));
             }
         };

@@ -27,6 +27,7 @@ mod exit;
 mod file;
 pub mod flags;
 mod gates;
+mod go_runtime;
 mod help;
 mod literal;
 mod retired;
@@ -98,11 +99,12 @@ fn parse_with_default_host(
     {
         config.config_file = path.to_owned();
     }
-    let sources = if config.config_file.is_empty() {
+    let mut sources = if config.config_file.is_empty() {
         read_environment(variables, set, &mut config)
     } else {
         read_file(&mut config)
     }?;
+    config.worker_threads_max = go_runtime::read_variables(variables, &mut sources.notices);
     validate_and_derive(config, sources, arguments, host)
 }
 

@@ -5,6 +5,8 @@
 //!
 //! Source: `server/embed/config.go`, `server/etcdmain/config.go` of 3.4 to 3.6.
 
+use super::flags;
+
 /// Removed flags, which were also configuration file keys.
 pub(super) const FLAGS: [&str; 47] = [
     "addr",
@@ -76,4 +78,27 @@ pub(super) fn rejection_reason(key: &str, value: &str) -> Option<&'static str> {
         ("ca-file" | "peer-ca-file", _) => Some("use trusted-ca-file and client-cert-auth"),
         _ => None,
     }
+}
+
+/// Says what to write instead of an unknown command-line flag, if an older release had it.
+pub(super) fn replacement_hint(name: &str, value: &str) -> Option<String> {
+    let gate = |gate| format!("feature-gates={gate}={value}");
+    let replacement = match name.strip_prefix("experimental-").unwrap_or(name) {
+        "compact-hash-check-enabled" => gate("CompactHashCheck"),
+        "enable-lease-checkpoint" => gate("LeaseCheckpoint"),
+        "enable-lease-checkpoint-persist" => gate("LeaseCheckpointPersist"),
+        "initial-corrupt-check" => gate("InitialCorruptCheck"),
+        "stop-grpc-service-on-defrag" => gate("StopGRPCServiceOnDefrag"),
+        "txn-mode-write-with-shared-buffer" => gate("TxnModeWriteWithSharedBuffer"),
+        "debug" => "log-level".to_owned(),
+        "log-output" => "log-outputs".to_owned(),
+        "snapshot-catch-up-entries" => "snapshot-catchup-entries".to_owned(),
+        stable if flags::find(stable).is_some() => stable.to_owned(),
+        _ => {
+            let reason =
+                rejection_reason(name, value).unwrap_or("etcd 3.7 no longer has this flag");
+            return FLAGS.contains(&name).then(|| reason.to_owned());
+        }
+    };
+    Some(format!("use --{replacement}"))
 }

@@ -188,6 +188,8 @@ pub struct Config {
     pub version: bool,
     /// What to do when discovery says that the cluster is full.
     pub discovery_fallback: String,
+    /// `GOMAXPROCS`; see [`worker_threads`](Self::worker_threads).
+    pub worker_threads_max: Option<std::num::NonZeroUsize>,
 }
 
 /// TLS flags for either client or peer connections.

@@ -204,7 +204,17 @@ pub(super) fn deprecated_and_ignored_flag_warnings(
     lines
 }
 
+fn available_cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 impl Config {
+    /// The number of threads that serve connections: one per core, unless `GOMAXPROCS` is lower.
+    #[must_use]
+    pub fn worker_threads(&self) -> usize {
+        available_cores().min(self.worker_threads_max.map_or(usize::MAX, usize::from))
+    }
+
     /// The source address of connections to peers under the feature gate `SetMemberLocalAddr`: the first advertised peer
     /// IP address that is neither loopback nor unspecified.
     ///
@@ -223,7 +233,6 @@ impl Config {
     /// blank.
     #[must_use]
     pub fn startup_log_line(&self, member_initialized: bool) -> LogLine {
-        let cpus = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
         let line = LogLine::info("starting an etcd server")
             .field("etcd-version", version::ETCD)
             .field("kvorum-version", version::KVORUM)
@@ -231,8 +240,8 @@ impl Config {
             .field("go-version", version::GO)
             .field("go-os", version::go_os())
             .field("go-arch", version::go_arch())
-            .field("max-cpu-set", cpus)
-            .field("max-cpu-available", cpus)
+            .field("max-cpu-set", self.worker_threads())
+            .field("max-cpu-available", available_cores())
             .field("member-initialized", member_initialized);
         let line = self.add_member_log_fields(line);
         let line = self.add_cluster_log_fields(line, member_initialized);

@@ -41,6 +41,7 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
         return v2::run_v2_command(arguments);
     }
     let resolved = line::resolve_command(&commands::TOOL, arguments)?;
+    reject_moved_command(resolved.command.name, resolved.first_positional())?;
     let line = resolved.parse_args()?;
     let Some(action) = resolved.command.action.filter(|_| !line.bool_flag("help")) else {
         print_text(&resolved.help_text());
@@ -55,4 +56,16 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
     // Don't wait for a thread that may be blocked reading stdin.
     runtime.shutdown_background();
     result
+}
+
+/// For these commands etcdctl 3.7 prints its help and exits with 0, which a script takes for a successful restore or check.
+fn reject_moved_command(command: &str, subcommand: Option<&[u8]>) -> Result<(), CommandError> {
+    let moved = match (command, subcommand) {
+        ("snapshot", Some(b"restore")) => "snapshot restore",
+        ("snapshot", Some(b"status")) => "snapshot status",
+        _ => return Ok(()),
+    };
+    Err(CommandError::error(format!(
+        "`etcdctl {moved}` was removed in etcd 3.6; use `etcdutl {moved}`"
+    )))
 }

@@ -71,6 +71,7 @@ fn run_member(
     let client_security = ClientSecurity::from_config(config)?;
     let connections_max = limits::client_connections_max(limits::raise_open_file_limit())?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(config.worker_threads())
         .enable_all()
         .build()?;
     runtime.spawn(memory_purge::run_memory_maintenance(deferred_huge_pages));

@@ -2,6 +2,7 @@
 
 mod discovery;
 mod disk_space;
+mod drop_in;
 mod failover;
 mod faulty_peer;
 mod membership;

@@ -91,7 +91,7 @@ impl Shell {
             let lines = bash.output_lines();
             match end {
                 Some(end) if step.accepts(&lines[start..end], lines[end].ends_with(" 0")) => {
-                    start = end + 1
+                    start = end + 1;
                 }
                 _ => panic!(
                     "$ {}\n--- expected\n{}\n--- actual\n{}\n--- logs\n{}",

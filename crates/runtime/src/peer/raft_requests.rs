@@ -239,7 +239,15 @@ fn handle_stream_request(links: &PeerLinks, request: &HttpRequest) -> StreamingH
         warn!("remote-peer-id-from" = %from, "failed to find remote peer in cluster");
         return refuse(http_responses::error(404, "error sender not found"));
     };
-    if request.header("x-raft-to") != Some(local.identity.member.to_string().as_str()) {
+    let to = request.header("x-raft-to").unwrap_or_default();
+    if to != local.identity.member.to_string() {
+        // Bitnami's start script waits for this message.
+        warn!(
+            "local-member-id" = %local.identity.member,
+            "remote-peer-id-header" = to,
+            "remote-peer-id-from" = %from,
+            "ignored streaming request; ID mismatch"
+        );
         return refuse(http_responses::error(412, "to field mismatch"));
     }
     StreamingHttpResponse {
