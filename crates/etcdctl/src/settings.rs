@@ -233,21 +233,31 @@ async fn resolve_endpoints(line: &ParsedArgs) -> Result<Vec<String>, CommandErro
     let domain = line.string_flag("discovery-srv");
     if !domain.is_empty() {
         let service = line.string_flag("discovery-srv-name");
-        let found = discover(&domain, &service)
-            .await
-            .map_err(from_client_error)?;
-        let (used, ignored): (Vec<String>, Vec<String>) = found.into_iter().partition(|endpoint| {
-            is_discovered_endpoint_allowed(endpoint, line.bool_flag("insecure-discovery"))
-        });
-        for endpoint in ignored {
-            let endpoint = go::quote(endpoint.as_bytes());
-            eprintln!("ignoring discovered insecure endpoint {endpoint}");
-        }
+        let used =
+            discover_allowed_endpoints(&domain, &service, line.bool_flag("insecure-discovery"))
+                .await
+                .map_err(from_client_error)?;
         if !used.is_empty() {
             return Ok(used);
         }
     }
     Ok(configured_endpoints(line))
+}
+
+/// Looks up SRV records. Unless `insecure` is set, skips plaintext endpoints with a warning.
+pub(crate) async fn discover_allowed_endpoints(
+    domain: &str,
+    service: &str,
+    insecure: bool,
+) -> Result<Vec<String>, Error> {
+    let found = discover(domain, service).await?.into_iter();
+    let (used, ignored): (Vec<String>, _) =
+        found.partition(|endpoint| is_discovered_endpoint_allowed(endpoint, insecure));
+    for endpoint in ignored {
+        let endpoint = go::quote(endpoint.as_bytes());
+        eprintln!("ignoring discovered insecure endpoint {endpoint}");
+    }
+    Ok(used)
 }
 
 /// Returns `--endpoints` without stray quotes and whitespace.

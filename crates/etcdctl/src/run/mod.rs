@@ -27,7 +27,7 @@ use kvorum_cli::{CommandError, completion, go, input, print_stderr, print_text, 
 use kvorum_client::DowngradeAction;
 
 /// The etcd version that this tool is compatible with.
-const VERSION: &str = "3.7.1";
+pub(crate) const VERSION: &str = "3.7.1";
 const API_VERSION: &str = "3.7";
 
 pub(crate) async fn dispatch_command(

@@ -1,143 +1,131 @@
 //! HTTP requests to the v2 API, with failover.
 
-use std::fmt::Display;
-use std::io;
 use std::time::Duration;
+use std::{fmt, io};
 
-use kvorum_cli::failure::{BAD_CONNECTION, ERROR};
-use kvorum_cli::{CommandError, ParsedArgs, input, json, print_stderr, print_text};
+use kvorum_cli::failure::BAD_CONNECTION;
+use kvorum_cli::{CommandError, ParsedArgs, go, json, print_stderr};
 use kvorum_proto::address::Url;
 use kvorum_transport::{
     CertKeyFiles, HttpConnection, OutgoingHttpBody, OutgoingRequest, SocketAddress, TlsClient,
     TransportTlsOptions,
 };
 use serde_json::Value;
+use tokio::time::timeout;
+
+use super::settings;
+use super::text::{json_array_items, json_str, json_strings, plain_error, prefixed_error};
 
 pub(super) const SERVER_ERROR: u8 = 4;
+pub(super) const MEMBERS: &str = "/v2/members";
 
 pub(super) struct V2HttpClient {
     pub(super) endpoints: Vec<String>,
     tls: TlsClient,
-    authorization: Option<String>,
+    /// The name that certificates must have, if it is not the endpoint's host.
+    server_name: Option<String>,
+    /// User name and password.
+    pub(super) login: Option<(String, String)>,
     line: ParsedArgs,
 }
 
 pub(super) struct V2JsonResponse {
     pub(super) status: u16,
     pub(super) index: u64,
+    /// Null if the body is empty, or is an error page.
     pub(super) body: Value,
 }
 
+/// Reasons a request got no usable response.
+pub(super) enum SendError {
+    /// `--total-timeout` has passed.
+    DeadlineExceeded,
+    /// The error of each endpoint that was tried.
+    Unavailable(Vec<EndpointError>),
+}
+
+pub(super) struct EndpointError {
+    pub(super) message: String,
+    stage: RequestStage,
+}
+
+/// How far a failed request got.
+#[derive(Clone, Copy, PartialEq)]
+enum RequestStage {
+    Dialing,
+    Handshake,
+    Sent,
+}
+
 impl V2HttpClient {
+    /// Asks the cluster for its client URLs, unless `--no-sync` is set.
     pub(super) async fn connect(line: &ParsedArgs) -> Result<Self, CommandError> {
-        let setting = |name: &str| {
-            let variable =
-                std::env::var(format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_")));
-            [line.string_flag(name), variable.unwrap_or_default()]
-                .into_iter()
-                .find(|value| !value.is_empty())
-        };
-        let given = ["endpoints", "endpoint", "peers"]
-            .into_iter()
-            .find_map(setting);
-        let given =
-            kvorum_proto::list::items(given.as_deref().unwrap_or("127.0.0.1:2379,127.0.0.1:4001"));
-        let endpoints = given
-            .into_iter()
-            .map(|url| {
-                if url.contains("://") {
-                    url.to_owned()
-                } else {
-                    format!("http://{url}")
-                }
-            })
-            .collect();
-        let pair = match (setting("cert-file"), setting("key-file")) {
-            (Some(cert), Some(key)) => Some(CertKeyFiles {
-                cert: cert.into(),
-                key: key.into(),
-            }),
-            (None, None) => None,
-            _ => {
-                return Err(plain_error(
-                    "--cert-file and --key-file must both be present",
-                ));
-            }
-        };
-        let tls = TlsClient::new(TransportTlsOptions {
-            pair,
-            ca_file: setting("ca-file").map(Into::into),
-            ..TransportTlsOptions::default()
-        });
-        let mut api = Self {
-            endpoints,
-            tls,
-            authorization: None,
-            line: line.clone(),
-        };
-        if let Some(user) = setting("username") {
-            let (user, password) = split_or_prompt_password(&user, "Password: ").await?;
-            api.authorization = Some(format!(
-                "Basic {}",
-                json::base64(format!("{user}:{password}").as_bytes()).trim_matches('"')
-            ));
-        }
+        let mut api = Self::with_given_endpoints(line).await?;
         if !line.bool_flag("no-sync") {
-            let list = api
-                .send_with_failover(&api.endpoints, "GET", "/v2/members", "")
-                .await
-                .map_err(|failure| CommandError {
-                    code: BAD_CONNECTION,
-                    ..failure
-                })?;
-            let urls: Vec<_> = json_array_items(&list.body["members"])
-                .flat_map(|member| json_strings(&member["clientURLs"]))
-                .map(str::to_owned)
-                .collect();
-            if !urls.is_empty() {
-                api.endpoints = urls;
-            }
+            api.sync_endpoints().await?;
         }
+        api.debug_endpoints();
         Ok(api)
+    }
+
+    pub(super) async fn with_given_endpoints(line: &ParsedArgs) -> Result<Self, CommandError> {
+        let endpoints = settings::resolve_endpoints(line).await?;
+        let options = settings::tls_options(line)?;
+        let pair = options
+            .cert_file
+            .zip(options.key_file)
+            .map(|(cert, key)| CertKeyFiles { cert, key });
+        Ok(Self {
+            endpoints,
+            tls: TlsClient::new(TransportTlsOptions {
+                pair,
+                ca_file: options.ca_file,
+                ..TransportTlsOptions::default()
+            }),
+            server_name: options.server_name,
+            login: settings::login(line).await?,
+            line: line.clone(),
+        })
+    }
+
+    pub(super) fn debug_endpoints(&self) {
+        self.debug(format_args!(
+            "Cluster-Endpoints: {}",
+            self.endpoints.join(", ")
+        ));
     }
 
     /// Tries the endpoints in order. A write that may have arrived is not repeated.
     pub(super) async fn send_with_failover(
         &self,
-        endpoints: &[String],
         method: &'static str,
         path: &str,
         body: &str,
-    ) -> Result<V2JsonResponse, CommandError> {
-        let limit = if path.contains("?wait=true") {
-            Duration::MAX
-        } else {
-            self.timeout_from_flag("total-timeout")
-        };
-        let mut message = "client: etcd cluster is unavailable or misconfigured".to_owned();
-        for (number, endpoint) in endpoints.iter().enumerate() {
-            if self.line.bool_flag("debug") {
-                print_stderr(&format!("{method} {endpoint}{path}"));
-            }
-            let cause = match self.dial(endpoint).await {
-                Ok(connection) => {
-                    match tokio::time::timeout(
-                        limit,
-                        self.send_http_request(connection, method, path, body),
-                    )
-                    .await
-                    .unwrap_or_else(|late| Err(late.into()))
-                    {
-                        Ok(response) => return Ok(response),
-                        Err(cause) if method == "GET" => cause,
-                        Err(cause) => return Err(prefixed_error(SERVER_ERROR, cause)),
-                    }
+    ) -> Result<V2JsonResponse, SendError> {
+        let attempts = async {
+            let mut errors = Vec::new();
+            for endpoint in &self.endpoints {
+                self.debug(format_args!(
+                    "cURL Command: curl -X {method} {}{path}{}",
+                    endpoint.trim_end_matches('/'),
+                    curl_data_option(method, path, body)
+                ));
+                let error = match self.send_to(endpoint, method, path, body).await {
+                    Ok(response) if response.status < 500 => return Ok(response),
+                    Ok(response) => response.to_endpoint_error(endpoint),
+                    Err(error) => error,
+                };
+                let may_be_applied = method != "GET" && error.stage == RequestStage::Sent;
+                errors.push(error);
+                if may_be_applied {
+                    break;
                 }
-                Err(cause) => cause,
-            };
-            message += &format!("; error #{number}: {endpoint}: {cause}");
-        }
-        Err(prefixed_error(SERVER_ERROR, message))
+            }
+            Err(SendError::Unavailable(errors))
+        };
+        timeout(self.time_limit("total-timeout", path), attempts)
+            .await
+            .map_err(|_| SendError::DeadlineExceeded)?
     }
 
     /// A request about members, users or roles.
@@ -149,9 +137,9 @@ impl V2HttpClient {
     ) -> Result<Value, CommandError> {
         let body = body.map(|body| body.to_string()).unwrap_or_default();
         let response = self
-            .send_with_failover(&self.endpoints, method, path, &body)
+            .send_with_failover(method, path, &body)
             .await
-            .map_err(|it| plain_error(it.text))?;
+            .map_err(plain_error)?;
         if response.status < 300 {
             Ok(response.body)
         } else {
@@ -159,56 +147,46 @@ impl V2HttpClient {
         }
     }
 
-    fn timeout_from_flag(&self, flag: &str) -> Duration {
-        Some(self.line.duration_flag(flag))
-            .filter(|limit| !limit.is_zero())
-            .unwrap_or(Duration::MAX)
-    }
-
-    async fn dial(&self, endpoint: &str) -> io::Result<HttpConnection> {
-        let url = Url::parse(endpoint.trim_end_matches('/'))
-            .map_err(|error| io::Error::other(error.to_string()))?;
-        let address = if url.is_unix() {
-            SocketAddress::Unix(url.address().into())
-        } else {
-            SocketAddress::Tcp(url.address())
-        };
-        HttpConnection::open(
-            &address,
-            None,
-            &url.address(),
-            self.timeout_from_flag("timeout"),
-            url.is_tls().then_some((&self.tls, url.host())),
-        )
-        .await
-    }
-
-    async fn send_http_request(
+    pub(super) async fn send_to(
         &self,
-        mut connection: HttpConnection,
+        endpoint: &str,
         method: &'static str,
         path: &str,
         body: &str,
-    ) -> io::Result<V2JsonResponse> {
+    ) -> Result<V2JsonResponse, EndpointError> {
         let form = if path.starts_with("/v2/keys") {
             "x-www-form-urlencoded"
         } else {
             "json"
         };
         let mut headers = vec![("Content-Type", format!("application/{form}"))];
-        headers.extend(
-            self.authorization
-                .clone()
-                .map(|value| ("Authorization", value)),
-        );
-        let response = connection
-            .send(OutgoingRequest {
-                method,
-                path: path.to_owned(),
-                headers,
-                body: OutgoingHttpBody::Whole(body.to_owned().into()),
-            })
-            .await?;
+        if let Some((user, password)) = &self.login {
+            let encoded = json::base64(format!("{user}:{password}").as_bytes());
+            headers.push((
+                "Authorization",
+                format!("Basic {}", encoded.trim_matches('"')),
+            ));
+        }
+        let request = OutgoingRequest {
+            method,
+            path: path.to_owned(),
+            headers,
+            body: OutgoingHttpBody::Whole(body.to_owned().into()),
+        };
+        let late = |stage: RequestStage| {
+            stage.error(format!(
+                "client: endpoint {endpoint} exceeded header timeout"
+            ))
+        };
+        let connecting = timeout(self.timeout_from_flag("timeout"), self.dial(endpoint));
+        let mut connection = connecting
+            .await
+            .map_err(|_| late(RequestStage::Handshake))??;
+        let sent = RequestStage::Sent;
+        let response = timeout(self.time_limit("timeout", path), connection.send(request)).await;
+        let response = response
+            .map_err(|_| late(sent))?
+            .map_err(|error| sent.error(error))?;
         let index = response
             .header("x-etcd-index")
             .and_then(|index| index.parse().ok())
@@ -217,16 +195,97 @@ impl V2HttpClient {
             .body
             .read_to_end(usize::MAX)
             .await
-            .map_err(io::Error::other)?;
+            .map_err(|error| sent.error(error))?;
         let body = match serde_json::from_slice(&bytes) {
             Err(_) if bytes.is_empty() || response.status >= 300 => Value::Null,
-            parsed => parsed?,
+            parsed => parsed.map_err(|error| sent.error(error))?,
         };
         Ok(V2JsonResponse {
             status: response.status,
             index,
             body,
         })
+    }
+
+    /// Zero means no timeout.
+    pub(super) fn timeout_from_flag(&self, flag: &str) -> Duration {
+        Some(self.line.duration_flag(flag))
+            .filter(|limit| !limit.is_zero())
+            .unwrap_or(Duration::MAX)
+    }
+
+    /// Watches have no time limit.
+    fn time_limit(&self, flag: &str, path: &str) -> Duration {
+        if path.contains("&wait=true") {
+            Duration::MAX
+        } else {
+            self.timeout_from_flag(flag)
+        }
+    }
+
+    /// Errors other than an unreachable cluster are left for the command's own request to report.
+    async fn sync_endpoints(&mut self) -> Result<(), CommandError> {
+        self.debug(format_args!(
+            "start to sync cluster using endpoints({})",
+            self.endpoints.join(",")
+        ));
+        match self.send_with_failover("GET", MEMBERS, "").await {
+            Ok(list) => {
+                let members = json_array_items(&list.body["members"]);
+                let urls: Vec<_> = members
+                    .flat_map(|member| json_strings(&member["clientURLs"]))
+                    .map(str::to_owned)
+                    .collect();
+                if !urls.is_empty() {
+                    self.endpoints = urls;
+                }
+            }
+            Err(SendError::Unavailable(errors))
+                if errors
+                    .iter()
+                    .any(|error| error.stage != RequestStage::Dialing) => {}
+            Err(error) => return Err(error.with_exit_code(BAD_CONNECTION)),
+        }
+        self.debug(format_args!(
+            "got endpoints({}) after sync",
+            self.endpoints.join(",")
+        ));
+        Ok(())
+    }
+
+    async fn dial(&self, endpoint: &str) -> Result<HttpConnection, EndpointError> {
+        let url = Url::parse(endpoint.trim_end_matches('/'))
+            .map_err(|error| RequestStage::Dialing.error(error))?;
+        let host = url.address();
+        let (network, address) = if url.is_unix() {
+            ("unix", SocketAddress::Unix(host.clone().into()))
+        } else {
+            ("tcp", SocketAddress::Tcp(host.clone()))
+        };
+        let tls = url
+            .is_tls()
+            .then_some((&self.tls, self.server_name.as_deref().unwrap_or(url.host())));
+        HttpConnection::open(&address, None, &host, Duration::MAX, tls)
+            .await
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidData
+                | io::ErrorKind::UnexpectedEof
+                | io::ErrorKind::Other
+                    if url.is_tls() =>
+                {
+                    RequestStage::Handshake.error(format!("tls: {error}"))
+                }
+                _ => RequestStage::Dialing.error(format!(
+                    "dial {network} {host}: connect: {}",
+                    go::format_os_error(&error)
+                )),
+            })
+    }
+
+    fn debug(&self, message: fmt::Arguments<'_>) {
+        if self.line.bool_flag("debug") {
+            print_stderr(&message.to_string());
+        }
     }
 }
 
@@ -239,77 +298,76 @@ impl V2JsonResponse {
                 json_str(&self.body["cause"]),
                 self.body["index"]
             ),
-            None if message.is_empty() => format!(
-                "unexpected status code {}; is the server running with --enable-v2?",
-                self.status
-            ),
+            None if message.is_empty() => format!("unexpected status code {}", self.status),
             None => message.to_owned(),
+        }
+    }
+
+    /// etcdctl 3.4 blames every internal error on a missing leader, which would hide causes such as a full quota.
+    fn to_endpoint_error(&self, endpoint: &str) -> EndpointError {
+        let cause = self.error_message();
+        RequestStage::Sent.error(
+            if self.status == 503 || cause.contains("timed out") || cause.contains("no leader") {
+                format!("client: etcd member {endpoint} has no leader")
+            } else {
+                format!("client: etcd member {endpoint} returns server error [{cause}]")
+            },
+        )
+    }
+}
+
+impl SendError {
+    /// Lists the endpoints' errors a second time, as etcdctl 3.4 does.
+    pub(super) fn with_exit_code(&self, code: u8) -> CommandError {
+        match self {
+            Self::DeadlineExceeded => prefixed_error(code, self),
+            Self::Unavailable(errors) => {
+                prefixed_error(code, format!("{self}\n{}", numbered_lines(errors).concat()))
+            }
         }
     }
 }
 
-/// Splits `user:password`, or asks for the password.
-pub(super) async fn split_or_prompt_password<'a>(
-    user: &'a str,
-    prompt: &str,
-) -> Result<(&'a str, String), CommandError> {
-    Ok(match user.split_once(':') {
-        Some((user, password)) => (user, password.to_owned()),
-        None => (
-            user,
-            crate::password::prompt_password(prompt)
-                .await
-                .map_err(plain_error)?,
-        ),
-    })
+impl fmt::Display for SendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DeadlineExceeded => f.write_str("context deadline exceeded"),
+            Self::Unavailable(errors) => write!(
+                f,
+                "client: etcd cluster is unavailable or misconfigured; {}",
+                numbered_lines(errors).join("; ")
+            ),
+        }
+    }
 }
 
-/// Returns exactly `N` arguments, or fails with `usage`.
-pub(super) fn exact_arguments<const N: usize>(
-    line: &ParsedArgs,
-    usage: &str,
-) -> Result<[String; N], CommandError> {
-    let words: Result<Vec<_>, _> = line
-        .arguments
-        .iter()
-        .map(|word| input::require_utf8("argument", word))
-        .collect();
-    words?.try_into().map_err(|_| plain_error(usage))
+impl RequestStage {
+    fn error(self, message: impl fmt::Display) -> EndpointError {
+        EndpointError {
+            message: message.to_string(),
+            stage: self,
+        }
+    }
 }
 
-pub(super) fn percent_encode(bytes: &[u8]) -> String {
-    bytes
+fn numbered_lines(errors: &[EndpointError]) -> Vec<String> {
+    errors
         .iter()
-        .map(|&byte| {
-            if byte.is_ascii_alphanumeric() {
-                char::from(byte).to_string()
-            } else {
-                format!("%{byte:02X}")
-            }
-        })
+        .enumerate()
+        .map(|(number, error)| format!("error #{number}: {}\n", error.message))
         .collect()
 }
 
-pub(super) fn prefixed_error(code: u8, message: impl Display) -> CommandError {
-    CommandError::verbatim(code, format!("Error:  {message}"))
-}
-
-pub(super) fn plain_error(message: impl Display) -> CommandError {
-    CommandError::verbatim(ERROR, message.to_string())
-}
-
-pub(super) fn print_line(line: impl Display) {
-    print_text(&format!("{line}\n"));
-}
-
-pub(super) fn json_str(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-pub(super) fn json_array_items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
-pub(super) fn json_strings(value: &Value) -> Vec<&str> {
-    json_array_items(value).map(json_str).collect()
+/// The `-d` option that sends `body`, with any password masked.
+fn curl_data_option(method: &str, path: &str, body: &str) -> String {
+    let has_form = matches!(method, "PUT" | "POST") && path.starts_with("/v2/keys");
+    let shown = match serde_json::from_str::<Value>(body) {
+        Ok(mut user) if user["password"].is_string() => {
+            user["password"] = "***".into();
+            user.to_string()
+        }
+        _ if body.is_empty() && !has_form => return String::new(),
+        _ => body.to_owned(),
+    };
+    format!(" -d {}", go::quote(shown.as_bytes()))
 }

@@ -1,24 +1,14 @@
 //! Commands and flags of v2 mode.
 
-use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
+use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
 
-pub(super) static TOOL: ToolSpec<()> = ToolSpec {
-    root: CommandSpec {
-        persistent: GLOBAL,
-        ..define_command(
-            "etcdctl",
-            "etcdctl",
-            "A client for the v2 API",
-            &[],
-            COMMANDS,
-        )
-    },
-    groups: &[],
-    help_footer: "",
-    shows_description: true,
-    lists_global_flags: true,
-    repeats_errors: false,
-};
+pub(super) static ROOT: CommandSpec<()> = define_command(
+    "etcdctl",
+    "etcdctl",
+    "A client for the v2 API",
+    GLOBAL,
+    COMMANDS,
+);
 
 const fn define_command(
     name: &'static str,
@@ -39,7 +29,7 @@ const fn define_command(
 }
 
 const GLOBAL: &[FlagSpec] = &[
-    FlagSpec::switch("debug", "Print each request's URL"),
+    FlagSpec::switch("debug", "Print each request as a curl command"),
     FlagSpec::switch("no-sync", "Use only the given endpoints"),
     FlagSpec::text(
         "output",
@@ -47,22 +37,38 @@ const GLOBAL: &[FlagSpec] = &[
         "Output format: simple, extended or json",
     )
     .short('o'),
+    FlagSpec::text(
+        "discovery-srv",
+        "",
+        "Domain whose SRV records list the endpoints",
+    )
+    .short('D'),
+    FlagSpec::switch(
+        "insecure-discovery",
+        "Accept plaintext endpoints from SRV records",
+    ),
     FlagSpec::text("endpoints", "", "Comma-separated client URLs"),
     FlagSpec::text("endpoint", "", "Same as --endpoints"),
     FlagSpec::text("peers", "", "Same as --endpoints").short('C'),
-    FlagSpec::text("ca-file", "", "CA bundle to verify servers"),
-    FlagSpec::text("cert-file", "", "Client certificate"),
-    FlagSpec::text("key-file", "", "Client private key"),
+    FlagSpec::bytes("ca-file", "", "CA bundle to verify servers"),
+    FlagSpec::bytes("cert-file", "", "Client certificate"),
+    FlagSpec::bytes("key-file", "", "Client private key"),
     FlagSpec::text("username", "", "user[:password]")
         .short('u')
         .secret(),
-    FlagSpec::new("timeout", FlagType::Duration, "2s", "Connection timeout"),
+    FlagSpec::new(
+        "timeout",
+        FlagType::Duration,
+        "2s",
+        "Time to wait for each endpoint",
+    ),
     FlagSpec::new(
         "total-timeout",
         FlagType::Duration,
         "5s",
         "Request timeout (not applied to watches)",
     ),
+    FlagSpec::switch("version", "Print the version").short('v'),
 ];
 
 const TTL: FlagSpec = FlagSpec::int("ttl", "0", "Time to live in seconds");
@@ -88,6 +94,26 @@ const COMMANDS: &[CommandSpec<()>] = &[
             define_command("disable", "disable", "Disable authentication", &[], &[]),
             define_command("enable", "enable", "Enable authentication", &[], &[]),
         ],
+    ),
+    define_command(
+        "backup",
+        "backup",
+        "Back up a data directory of etcd 3.4 or 3.5",
+        &[
+            FlagSpec::bytes("data-dir", "", "Data directory to read"),
+            FlagSpec::bytes("wal-dir", "", "WAL directory to read, if it is separate"),
+            FlagSpec::bytes("backup-dir", "", "Data directory to create"),
+            FlagSpec::bytes(
+                "backup-wal-dir",
+                "",
+                "WAL directory to create, if it is separate",
+            ),
+            FlagSpec::switch(
+                "with-v3",
+                "Include v3 data; waits until the server has stopped",
+            ),
+        ],
+        &[],
     ),
     define_command(
         "cluster-health",

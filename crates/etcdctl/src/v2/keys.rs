@@ -1,6 +1,7 @@
 //! Commands on keys and directories.
 
-use std::io::Read as _;
+use std::collections::BTreeMap;
+use std::io::{IsTerminal as _, Read as _};
 
 use kvorum_cli::failure::ERROR;
 use kvorum_cli::json::{self, ObjectBuilder};
@@ -8,14 +9,17 @@ use kvorum_cli::line::FlagValue;
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr};
 use serde_json::Value;
 
-use super::api::{
-    SERVER_ERROR, V2HttpClient, V2JsonResponse, json_array_items, json_str, percent_encode,
-    plain_error, prefixed_error, print_line,
+use super::api::{SERVER_ERROR, SendError, V2HttpClient, V2JsonResponse};
+use super::text::{
+    canonical_path, encode_form_value, encode_path, json_array_items, json_str, plain_error,
+    prefixed_error, print_line,
 };
 
+const NOT_A_V2_SERVER: &str =
+    "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint";
+
 /// Flags and the query parameters that they set.
-const PARAMETERS: [(&str, &str); 9] = [
-    ("ttl", "ttl"),
+const PARAMETERS: [(&str, &str); 8] = [
     ("sort", "sorted"),
     ("quorum", "quorum"),
     ("recursive", "recursive"),
@@ -48,14 +52,19 @@ pub(super) async fn run_key_command(
         "updatedir" => ("PUT", "dir=true&prevExist=true"),
         "rm" => ("DELETE", ""),
         "rmdir" => ("DELETE", "dir=true"),
-        _ => ("GET", ""),
+        _ => ("GET", "quorum=false&recursive=false&sorted=false"),
     };
-    let body = if matches!(verb, "mk" | "set" | "update") {
-        format!("value={}", percent_encode(&value_from_args_or_stdin(line)?))
-    } else {
-        String::new()
-    };
-    let response = send_key_request(api, line, method, query, &body).await?;
+    let mut form = Vec::new();
+    if line.is_flag_set("ttl") && line.int_flag("ttl") > 0 {
+        form.push(format!("ttl={}", line.int_flag("ttl")));
+    }
+    if matches!(verb, "mk" | "set" | "update") {
+        form.push(format!(
+            "value={}",
+            encode_form_value(&value_from_args_or_stdin(line)?)
+        ));
+    }
+    let response = send_key_request(api, line, method, query, &form.join("&")).await?;
     let node = &response.body["node"];
     match (
         verb,
@@ -94,40 +103,60 @@ async fn send_key_request(
     query: &str,
     body: &str,
 ) -> Result<V2JsonResponse, CommandError> {
-    let mut names = Vec::new();
-    for name in line
-        .arguments
-        .iter()
-        .take(1)
-        .flat_map(|key| key.split(|&byte| byte == b'/'))
-    {
-        match name {
-            b"" | b"." => {}
-            b".." => drop(names.pop()),
-            _ => names.push(percent_encode(name)),
+    let sent = api
+        .send_with_failover(method, &path_and_query(line, query), body)
+        .await;
+    let response = sent.map_err(|error| match &error {
+        // etcdctl 3.4 reports only one attempt to create a key.
+        SendError::Unavailable(errors)
+            if errors.len() == 1 && query.contains("prevExist=false") =>
+        {
+            prefixed_error(SERVER_ERROR, &errors[0].message)
         }
+        _ => error.with_exit_code(SERVER_ERROR),
+    })?;
+    if response.status < 300 {
+        return Ok(response);
     }
-    let mut path = format!("/v2/keys/{}?{query}", names.join("/"));
+    let message = match response.body {
+        Value::Null if std::io::stderr().is_terminal() => {
+            format!("{NOT_A_V2_SERVER}\nCheck that the server runs with --enable-v2.")
+        }
+        Value::Null => NOT_A_V2_SERVER.to_owned(),
+        _ => response.error_message(),
+    };
+    Err(prefixed_error(SERVER_ERROR, message))
+}
+
+/// Flags override the parameters in `defaults`.
+fn path_and_query(line: &ParsedArgs, defaults: &str) -> String {
+    let defaults = defaults.split('&').filter_map(|pair| pair.split_once('='));
+    let mut query: BTreeMap<_, _> = defaults
+        .map(|(name, value)| (name, value.to_owned()))
+        .collect();
     for (flag, parameter) in PARAMETERS
         .into_iter()
         .filter(|(flag, _)| line.is_flag_set(flag))
     {
         let value = match line.flag_value(flag) {
-            FlagValue::Bool(value) => value.to_string(),
-            FlagValue::Int(value) if value != 0 => value.to_string(),
-            FlagValue::Bytes(value) if !value.is_empty() => percent_encode(&value),
+            FlagValue::Bool(true) => true.to_string(),
+            FlagValue::Int(value) if value != 0 => value.cast_unsigned().to_string(),
+            FlagValue::Bytes(value) if !value.is_empty() => encode_form_value(&value),
             _ => continue,
         };
-        path += &format!("&{parameter}={value}");
+        query.insert(parameter, value);
     }
-    let response = api
-        .send_with_failover(&api.endpoints, method, &path, body)
-        .await?;
-    if response.status < 300 {
-        Ok(response)
-    } else {
-        Err(prefixed_error(SERVER_ERROR, response.error_message()))
-    }
+    let key = canonical_path(line.arguments.first().map_or(b"/", Vec::as_slice));
+    let query: Vec<_> = query
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    let separator = if query.is_empty() { "" } else { "?" };
+    format!(
+        "/v2/keys{}{separator}{}",
+        encode_path(&key),
+        query.join("&")
+    )
 }
 
 async fn watch_key(
@@ -135,16 +164,17 @@ async fn watch_key(
     line: &ParsedArgs,
     executes: bool,
 ) -> Result<(), CommandError> {
-    tokio::spawn(async {
-        if tokio::signal::ctrl_c().await.is_ok() {
-            std::process::exit(0);
-        }
-    });
     let mut after = u64::try_from(line.int_flag("after-index")).unwrap_or(0);
     loop {
         let next = if after == 0 { 0 } else { after + 1 };
-        let response =
-            send_key_request(api, line, "GET", &format!("wait=true&waitIndex={next}"), "").await?;
+        let response = send_key_request(
+            api,
+            line,
+            "GET",
+            &format!("recursive=false&wait=true&waitIndex={next}"),
+            "",
+        )
+        .await?;
         let (node, action) = (&response.body["node"], json_str(&response.body["action"]));
         // An empty response means that the server ended the long poll.
         let Some(index) = node["modifiedIndex"].as_u64() else {

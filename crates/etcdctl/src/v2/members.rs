@@ -2,104 +2,156 @@
 
 use std::time::Duration;
 
-use kvorum_cli::{CommandError, ParsedArgs};
+use kvorum_cli::{CommandError, ParsedArgs, print_stderr};
+use kvorum_client::{Client, Config, Credentials, Tls};
+use kvorum_proto::address::Url;
+use kvorum_proto::etcdserverpb::Member;
 use serde_json::{Value, json};
 
-use super::api::{
-    SERVER_ERROR, V2HttpClient, exact_arguments, json_array_items, json_str, json_strings,
-    percent_encode, plain_error, prefixed_error, print_line,
+use super::api::{MEMBERS, SERVER_ERROR, SendError, V2HttpClient};
+use super::settings;
+use super::text::{
+    encode_path, exact_arguments, json_array_items, json_str, json_strings, plain_error,
+    prefixed_error, print_line,
 };
 
-const MEMBERS: &str = "/v2/members";
 const UNHEALTHY: u8 = 5;
 
-pub(super) async fn run_member_command(
-    api: &V2HttpClient,
-    verb: &str,
-    line: &ParsedArgs,
-) -> Result<(), CommandError> {
-    let list = api.admin_request("GET", MEMBERS, None).await?;
-    let mut members = json_array_items(&list["members"]);
+pub(super) async fn run_member_command(verb: &str, line: &ParsedArgs) -> Result<(), CommandError> {
     match verb {
-        "add" => {
-            let [name, url] = exact_arguments(line, "Provide a name and a single member peerURL")?;
-            let mut added = api
-                .admin_request("POST", MEMBERS, Some(json!({"peerURLs": [url]})))
-                .await?;
-            print_line(format!(
-                "Added member named {name} with ID {} to cluster\n",
-                json_str(&added["id"])
-            ));
-            added["name"] = json!(name);
-            let mut all: Vec<_> = members.chain([&added]).collect();
-            all.sort_by_key(|member| u64::from_str_radix(json_str(&member["id"]), 16).ok());
-            let cluster: Vec<_> = all
+        "add" => add_member(line).await,
+        "remove" => remove_member(line).await,
+        "update" => update_member(line).await,
+        _ => list_members(line).await,
+    }
+}
+
+async fn add_member(line: &ParsedArgs) -> Result<(), CommandError> {
+    let [name, url] = exact_arguments(line, "Provide a name and a single member peerURL")?;
+    let api = V2HttpClient::connect(line).await?;
+    let added = api
+        .admin_request("POST", MEMBERS, Some(peer_urls_body(&[&url])?))
+        .await?;
+    print_line(format!(
+        "Added member named {name} with ID {} to cluster\n",
+        json_str(&added["id"])
+    ));
+    let list = api.admin_request("GET", MEMBERS, None).await?;
+    let mut cluster = Vec::new();
+    for member in json_array_items(&list["members"]) {
+        let name = if member["id"] == added["id"] {
+            &name
+        } else {
+            json_str(&member["name"])
+        };
+        cluster.extend(
+            json_strings(&member["peerURLs"])
                 .iter()
-                .flat_map(|member| {
-                    json_array_items(&member["peerURLs"])
-                        .map(move |url| format!("{}={}", json_str(&member["name"]), json_str(url)))
-                })
-                .collect();
-            print_line(format!(
-                "ETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER={:?}",
-                cluster.join(",")
-            ));
-            print_line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
-        }
-        "remove" => {
-            let [id] = exact_arguments(line, "Provide a single member ID")?;
-            if !members.any(|member| member["id"] == id) {
-                return Err(plain_error(format!(
-                    "Couldn't find a member in the cluster with an ID of {id}."
-                )));
-            }
-            api.admin_request("DELETE", &format!("{MEMBERS}/{id}"), None)
-                .await?;
-            print_line(format!("Removed member {id} from cluster"));
-        }
-        "update" => {
-            let [id, urls] =
-                exact_arguments(line, "Provide an ID and a list of comma separated peerURL")?;
-            let urls: Vec<_> = urls.split(',').collect();
-            api.admin_request(
-                "PUT",
-                &format!("{MEMBERS}/{}", percent_encode(id.as_bytes())),
-                Some(json!({"peerURLs": urls})),
-            )
-            .await?;
-            print_line(format!("Updated member with ID {id} in cluster"));
-        }
-        _ => {
-            exact_arguments::<0>(line, "No arguments accepted")?;
-            let leader = api.admin_request("GET", "/v2/members/leader", None).await?;
-            for member in members {
-                let id = json_str(&member["id"]);
-                let [peers, clients] =
-                    ["peerURLs", "clientURLs"].map(|name| json_strings(&member[name]).join(","));
-                print_line(match json_str(&member["name"]) {
-                    "" => format!("{id}[unstarted]: peerURLs={peers}"),
-                    name => format!(
-                        "{id}: name={name} peerURLs={peers} clientURLs={clients} isLeader={}",
-                        leader["id"] == id
-                    ),
-                });
-            }
-        }
+                .map(|url| format!("{name}={url}")),
+        );
+    }
+    print_line(format!(
+        "ETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER={:?}",
+        cluster.join(",")
+    ));
+    print_line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
+    Ok(())
+}
+
+async fn remove_member(line: &ParsedArgs) -> Result<(), CommandError> {
+    let [id] = exact_arguments(line, "Provide a single member ID")?;
+    let api = V2HttpClient::connect(line).await?;
+    let list = api
+        .admin_request("GET", MEMBERS, None)
+        .await
+        .map_err(with_prefix(
+            "Error while verifying ID against known members:",
+        ))?;
+    let find_by =
+        |field: &str| json_array_items(&list["members"]).find(|member| member[field] == id);
+    if let Some(member) = find_by("name") {
+        print_stderr(&format!(
+            "Found a member named {id}; if this is correct, please use its ID, eg:"
+        ));
+        print_stderr(&format!(
+            "\tetcdctl member remove {}",
+            json_str(&member["id"])
+        ));
+    }
+    if find_by("id").is_none() {
+        return Err(plain_error(format!(
+            "Couldn't find a member in the cluster with an ID of {id}."
+        )));
+    }
+    api.admin_request("DELETE", &format!("{MEMBERS}/{id}"), None)
+        .await
+        .map_err(with_prefix(&format!(
+            "Received an error trying to remove member {id}:"
+        )))?;
+    print_line(format!("Removed member {id} from cluster"));
+    Ok(())
+}
+
+async fn update_member(line: &ParsedArgs) -> Result<(), CommandError> {
+    let usage = "Provide an ID and a list of comma separated peerURL (0xabcd http://example.com,http://example1.com)";
+    let [id, urls] = exact_arguments(line, usage)?;
+    let api = V2HttpClient::connect(line).await?;
+    let body = peer_urls_body(&urls.split(',').collect::<Vec<_>>())?;
+    api.admin_request(
+        "PUT",
+        &format!("{MEMBERS}/{}", encode_path(id.as_bytes())),
+        Some(body),
+    )
+    .await?;
+    print_line(format!("Updated member with ID {id} in cluster"));
+    Ok(())
+}
+
+async fn list_members(line: &ParsedArgs) -> Result<(), CommandError> {
+    exact_arguments::<0>(line, "No arguments accepted")?;
+    let api = V2HttpClient::connect(line).await?;
+    let list = api.admin_request("GET", MEMBERS, None).await?;
+    let leader = api
+        .admin_request("GET", "/v2/members/leader", None)
+        .await
+        .map_err(with_prefix("Failed to get leader: "))?;
+    for member in json_array_items(&list["members"]) {
+        let id = json_str(&member["id"]);
+        let [peers, clients] =
+            ["peerURLs", "clientURLs"].map(|name| json_strings(&member[name]).join(","));
+        print_line(match json_str(&member["name"]) {
+            "" => format!("{id}[unstarted]: peerURLs={peers}"),
+            name => format!(
+                "{id}: name={name} peerURLs={peers} clientURLs={clients} isLeader={}",
+                leader["id"] == id
+            ),
+        });
     }
     Ok(())
 }
 
-pub(super) async fn run_cluster_health(
-    api: &V2HttpClient,
-    line: &ParsedArgs,
-) -> Result<(), CommandError> {
-    let list = api
-        .admin_request("GET", MEMBERS, None)
-        .await
-        .map_err(|failure| {
-            print_line("cluster may be unhealthy: failed to list members");
-            prefixed_error(SERVER_ERROR, failure.text)
-        })?;
+fn peer_urls_body(urls: &[&str]) -> Result<Value, CommandError> {
+    for url in urls {
+        Url::parse(url).map_err(plain_error)?;
+    }
+    Ok(json!({"peerURLs": urls}))
+}
+
+fn with_prefix(prefix: &str) -> impl FnOnce(CommandError) -> CommandError {
+    move |error| plain_error(format!("{prefix} {}", error.text))
+}
+
+pub(super) async fn run_cluster_health(line: &ParsedArgs) -> Result<(), CommandError> {
+    let api = &V2HttpClient::with_given_endpoints(line).await?;
+    api.debug_endpoints();
+    let list = match api.send_with_failover("GET", MEMBERS, "").await {
+        Ok(response) if response.status == 200 => Ok(response.body),
+        Ok(response) if response.status == 404 => list_members_through_v3(api, line).await,
+        Ok(response) => Err(prefixed_error(SERVER_ERROR, response.error_message())),
+        Err(error) => Err(error.with_exit_code(SERVER_ERROR)),
+    };
+    let list =
+        list.inspect_err(|_| print_line("cluster may be unhealthy: failed to list members"))?;
     loop {
         let mut verdicts = Vec::new();
         for member in json_array_items(&list["members"]) {
@@ -121,14 +173,43 @@ pub(super) async fn run_cluster_health(
     }
 }
 
+/// Returns the IDs and client URLs in the format of the v2 API.
+async fn list_members_through_v3(
+    api: &V2HttpClient,
+    line: &ParsedArgs,
+) -> Result<Value, CommandError> {
+    let failed = |error| prefixed_error(SERVER_ERROR, error);
+    let mut config = Config::new(&api.endpoints);
+    config.dial_timeout = config.dial_timeout.max(line.duration_flag("timeout"));
+    config.credentials = api
+        .login
+        .clone()
+        .map(|(user, password)| Credentials::Password { user, password });
+    if api
+        .endpoints
+        .iter()
+        .any(|url| Url::parse(url.trim_end_matches('/')).is_ok_and(|url| url.is_tls()))
+    {
+        config.tls = Some(Tls::new(&settings::tls_options(line)?).map_err(failed)?);
+    }
+    let client = Client::new(&config).map_err(failed)?;
+    let list = tokio::time::timeout(
+        api.timeout_from_flag("total-timeout"),
+        client.member_list(false),
+    )
+    .await;
+    let list = list
+        .map_err(|_| SendError::DeadlineExceeded.with_exit_code(SERVER_ERROR))?
+        .map_err(failed)?;
+    let to_json = |member: &Member| json!({"id": format!("{:x}", member.id), "clientURLs": member.client_ur_ls});
+    Ok(json!({"members": list.members.iter().map(to_json).collect::<Value>()}))
+}
+
 /// Returns whether the member is healthy.
 async fn print_member_health(api: &V2HttpClient, member: &Value) -> bool {
     let (id, urls) = (json_str(&member["id"]), json_strings(&member["clientURLs"]));
     for &url in &urls {
-        match api
-            .send_with_failover(&[url.to_owned()], "GET", "/health", "")
-            .await
-        {
+        match api.send_to(url, "GET", "/health", "").await {
             Ok(response) => {
                 let is_healthy = response.body["health"] == "true";
                 let word = if is_healthy { "healthy" } else { "unhealthy" };
@@ -138,8 +219,8 @@ async fn print_member_health(api: &V2HttpClient, member: &Value) -> bool {
                 return is_healthy;
             }
             Err(failure) => print_line(format!(
-                "failed to check the health of member {id} on {url}:{}",
-                failure.message()
+                "failed to check the health of member {id} on {url}: Get \"{url}/health\": {}",
+                failure.message
             )),
         }
     }

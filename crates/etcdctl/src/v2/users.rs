@@ -3,12 +3,15 @@
 use kvorum_cli::{CommandError, ParsedArgs};
 use serde_json::{Value, json};
 
-use super::api::{
-    V2HttpClient, exact_arguments, json_array_items, json_str, json_strings, percent_encode,
+use super::api::V2HttpClient;
+use super::text::{
+    canonical_path, encode_path, exact_arguments, json_array_items, json_str, json_strings,
     plain_error, print_line, split_or_prompt_password,
 };
 
-pub(super) async fn set_auth_enabled(api: &V2HttpClient, enable: bool) -> Result<(), CommandError> {
+pub(super) async fn set_auth_enabled(enable: bool, line: &ParsedArgs) -> Result<(), CommandError> {
+    exact_arguments::<0>(line, "No arguments accepted")?;
+    let api = connect(line).await?;
     let (method, state) = if enable {
         ("PUT", "Enabled")
     } else {
@@ -21,13 +24,14 @@ pub(super) async fn set_auth_enabled(api: &V2HttpClient, enable: bool) -> Result
 
 /// Runs a v2 user or role subcommand. `kind` is `user` or `role`.
 pub(super) async fn run_user_or_role_command(
-    api: &V2HttpClient,
     kind: &str,
     verb: &str,
     line: &ParsedArgs,
 ) -> Result<(), CommandError> {
     if verb == "list" {
-        let list = api
+        exact_arguments::<0>(line, "No arguments accepted")?;
+        let list = connect(line)
+            .await?
             .admin_request("GET", &format!("/v2/auth/{kind}s"), None)
             .await?;
         json_array_items(&list[format!("{kind}s")])
@@ -55,7 +59,12 @@ pub(super) async fn run_user_or_role_command(
         _ => json!({kind: name}),
     };
     let name = json_str(&body[kind]).to_owned();
-    let path = format!("/v2/auth/{kind}s/{}", percent_encode(name.as_bytes()));
+    let path = format!("/v2/auth/{kind}s/{}", encode_path(name.as_bytes()));
+    let api = connect(line).await?;
+    let before = match (kind, verb) {
+        ("role", "grant" | "revoke") => Some(api.admin_request("GET", &path, None).await?),
+        _ => None,
+    };
     if (kind, verb) == ("role", "add") && api.admin_request("GET", &path, None).await.is_ok() {
         return Err(plain_error(format!("Role {name} already exists")));
     }
@@ -68,26 +77,11 @@ pub(super) async fn run_user_or_role_command(
         .admin_request(method, &path, (method == "PUT").then_some(body))
         .await?;
     print_line(match verb {
-        "get" if kind == "user" => {
-            let roles: Vec<_> = json_array_items(&response["roles"])
-                .map(|role| json_str(&role["role"]))
-                .collect();
-            // etcdctl 3.4 puts extra spaces before the roles.
-            let padding = " ".repeat(roles.len());
-            format!("User: {name}\nRoles: {padding}{}", roles.join(" "))
-        }
-        "get" => {
-            let paths = |access: &str| {
-                json_strings(&response["permissions"]["kv"][access])
-                    .into_iter()
-                    .flat_map(|path| ["\n\t", path])
-                    .collect::<String>()
-            };
-            format!(
-                "Role: {name}\nKV Read:{}\nKV Write:{}",
-                paths("read"),
-                paths("write")
-            )
+        "get" if kind == "user" => describe_user(&name, &response),
+        "get" => describe_role(&name, &response),
+        // etcdctl 3.4 omits the line break.
+        "revoke" if before.as_ref() == Some(&response) => {
+            format!("Role unchanged; already revokedRole {name} updated")
         }
         "add" => format!("{title} {name} created"),
         "remove" => format!("{title} {name} removed"),
@@ -97,14 +91,46 @@ pub(super) async fn run_user_or_role_command(
     Ok(())
 }
 
+/// For these commands, etcdctl 3.4 prints the endpoints twice.
+async fn connect(line: &ParsedArgs) -> Result<V2HttpClient, CommandError> {
+    V2HttpClient::connect(line)
+        .await
+        .inspect(V2HttpClient::debug_endpoints)
+}
+
+fn describe_user(name: &str, response: &Value) -> String {
+    let roles: Vec<_> = json_array_items(&response["roles"])
+        .map(|role| json_str(&role["role"]))
+        .collect();
+    // etcdctl 3.4 puts extra spaces before the roles.
+    let padding = " ".repeat(roles.len());
+    format!("User: {name}\nRoles: {padding}{}", roles.join(" "))
+}
+
+fn describe_role(name: &str, response: &Value) -> String {
+    let paths = |access: &str| {
+        json_strings(&response["permissions"]["kv"][access])
+            .into_iter()
+            .flat_map(|path| ["\n\t", path])
+            .collect::<String>()
+    };
+    format!(
+        "Role: {name}\nKV Read:{}\nKV Write:{}",
+        paths("read"),
+        paths("write")
+    )
+}
+
 fn permissions_from_flags(line: &ParsedArgs) -> Result<Value, CommandError> {
     let path = line.string_flag("path");
     if path.is_empty() {
         return Err(plain_error("No path specified; please use `--path`"));
     }
-    if !path.starts_with('/') {
+    let canonical = canonical_path(path.as_bytes());
+    let canonical = String::from_utf8_lossy(&canonical);
+    if path != canonical {
         return Err(plain_error(format!(
-            "Not canonical path; please use `--path=/{path}`"
+            "Not canonical path; please use `--path={canonical}`"
         )));
     }
     match (

@@ -1,0 +1,214 @@
+//! `backup`: copies a data directory of etcd 3.4 or 3.5 under a new identity, to be started with `--force-new-cluster`.
+//!
+//! Log entries that do not belong in the copy become empty entries. etcdctl removes them and renumbers the rest, after which
+//! the index in a copied database no longer matches the log.
+//!
+//! Source: etcd v3.4, `etcdctl/ctlv2/command/backup_command.go`.
+
+use std::fmt::Display;
+use std::fs::{self, DirBuilder, File};
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{self, BufWriter, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use kvorum_cli::{ParsedArgs, input, print_stderr};
+use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::etcdserverpb::{InternalRaftRequest, Request};
+use kvorum_proto::ids::{ClusterId, MemberId};
+use kvorum_proto::raftpb::{Entry, EntryType, HardState};
+use kvorum_storage::bolt::{self, BoltReader, BoltWriter, LayoutPlanner, Patch, schema};
+use kvorum_storage::vfs::{DIRECTORY_MODE, FILE_MODE, OpenMode, OsVfs, Vfs as _};
+use kvorum_storage::wal::{
+    self, AppendTicket, RecoveredRaftState, WalAppend, WalJobLane, WalMetadata, WalOutput,
+};
+use prost::Message as _;
+
+type BackupResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+pub(super) fn run_backup(line: &ParsedArgs) -> BackupResult {
+    let [source, target] =
+        ["data-dir", "backup-dir"].map(|flag| line.path_flag(flag).join("member"));
+    let [source_wal, target_wal] =
+        [("wal-dir", &source), ("backup-wal-dir", &target)].map(|(flag, member)| {
+            if line.bytes_flag(flag).is_empty() {
+                member.join("wal")
+            } else {
+                line.path_flag(flag)
+            }
+        });
+    if source.join("state").exists() {
+        let advice = "use `ETCDCTL_API=3 etcdctl snapshot save`, which includes the v2 data";
+        return Err(format!(
+            "{} belongs to Kvorum; {advice}",
+            input::display_path(&source)
+        )
+        .into());
+    }
+    let (source_snap, target_snap) = (source.join("snap"), target.join("snap"));
+    for directory in [&target_snap, &target_wal] {
+        if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
+            return Err(format!("expected {} to be empty", input::display_path(directory)).into());
+        }
+    }
+    let (with_v3, source_db, target_db) = (
+        line.bool_flag("with-v3"),
+        source_snap.join("db"),
+        target_snap.join("db"),
+    );
+    let _lock = with_v3
+        .then(|| lock_database(&source_db))
+        .transpose()
+        .map_err(cannot("lock", &source_db))?;
+    let mut log = wal::read(&OsVfs::default(), &source_wal)?;
+    for entry in &mut log.entries {
+        if !belongs_in_backup(entry, with_v3) {
+            *entry = Entry {
+                term: entry.term,
+                index: entry.index,
+                ..Entry::default()
+            };
+        }
+    }
+
+    DirBuilder::new()
+        .recursive(true)
+        .mode(DIRECTORY_MODE)
+        .create(&target_snap)
+        .map_err(cannot("create", &target_snap))?;
+    if log.snapshot.index() > 0 {
+        let name = format!(
+            "{:016x}-{:016x}.snap",
+            log.snapshot.term(),
+            log.snapshot.index()
+        );
+        let (from, to) = (source_snap.join(&name), target_snap.join(&name));
+        fs::copy(&from, &to)
+            .and_then(|_| sync(&to))
+            .map_err(cannot("copy", &from))?;
+    }
+    write_database(
+        &target_db,
+        with_v3.then_some(&source_db),
+        log.hard_state.commit(),
+    )
+    .map_err(cannot("write", &target_db))?;
+    for directory in [&target_snap, &target, &target.join("..")] {
+        sync(directory).map_err(cannot("sync", directory))?;
+    }
+    write_wal(&target_wal, log)
+}
+
+/// Waits until no server has the database open.
+fn lock_database(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    if file.try_lock_shared().is_err() {
+        print_stderr(&format!(
+            "waiting to acquire lock on {}",
+            input::display_path(path)
+        ));
+        file.lock_shared()?;
+    }
+    Ok(file)
+}
+
+/// Entries about the old cluster's members never do.
+fn belongs_in_backup(entry: &Entry, with_v3: bool) -> bool {
+    if entry.r#type() != EntryType::EntryNormal {
+        return false;
+    }
+    let is_about_member = |request: Request| request.path.starts_with("/0/members/");
+    match InternalRaftRequest::decode(entry.data()).map(|request| request.payload) {
+        Ok(Some(Payload::V2(request))) => !is_about_member(request),
+        Ok(Some(Payload::ClusterMemberAttrSet(_))) => false,
+        Ok(_) => with_v3,
+        Err(_) => !Request::decode(entry.data()).is_ok_and(is_about_member),
+    }
+}
+
+/// Copies `source` without its members. Without a source, writes a database that has only the applied index.
+fn write_database(target: &Path, source: Option<&Path>, applied: u64) -> BackupResult {
+    let file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(FILE_MODE)
+        .open(target)?;
+    let mut output = BufWriter::new(&file);
+    if let Some(source) = source {
+        let mut patch = Patch::new();
+        for bucket in [schema::MEMBERS, schema::MEMBERS_REMOVED, schema::CLUSTER] {
+            patch.clear_bucket(bucket);
+        }
+        let reader = BoltReader::open(OsVfs::default().open(source, OpenMode::Read)?)?;
+        bolt::rewrite(&reader, &patch, &mut output)?;
+    } else {
+        let (key, value) = (
+            schema::meta::CONSISTENT_INDEX,
+            schema::encode_number(applied),
+        );
+        let mut planner = LayoutPlanner::new();
+        for bucket in schema::BUCKETS {
+            planner.begin_bucket(bucket)?;
+            if bucket == schema::META {
+                planner.add_pair(key.len(), value.len())?;
+            }
+        }
+        let mut writer = BoltWriter::new(&mut output, planner.finish()?)?;
+        for bucket in schema::BUCKETS {
+            writer.begin_bucket(bucket)?;
+            if bucket == schema::META {
+                writer.add_pair(key, &value)?;
+            }
+        }
+        writer.finish()?;
+    }
+    output.flush()?;
+    Ok(file.sync_all()?)
+}
+
+/// New IDs keep the copy from joining the old cluster.
+fn write_wal(directory: &Path, log: RecoveredRaftState) -> BackupResult {
+    let random_id = || RandomState::new().hash_one(()).max(1);
+    let identity = WalMetadata {
+        node: MemberId(random_id()),
+        cluster: ClusterId(random_id()),
+    };
+    let mut copy = wal::create(
+        &OsVfs::default(),
+        directory,
+        identity,
+        wal::WalOptions::default(),
+    )?;
+    if log.snapshot.index() > 0 {
+        let at_snapshot = HardState {
+            commit: log.snapshot.index,
+            ..log.hard_state
+        };
+        copy.log
+            .append_snapshot(AppendTicket(1), &log.snapshot, Some(at_snapshot));
+    }
+    copy.log.append(WalAppend {
+        ticket: AppendTicket(2),
+        hard_state: Some(log.hard_state),
+        entries: log.entries,
+        must_sync: true,
+    });
+    while let Some(output) = copy.log.take_output() {
+        if let WalOutput::Job(job) = output {
+            match job.lane() {
+                WalJobLane::Foreground => copy.executor.run(&job)?,
+                WalJobLane::Background => copy.background.run(&job)?,
+            }
+            copy.log.on_job_done(job.id);
+        }
+    }
+    Ok(())
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+fn cannot<E: Display>(action: &str, path: &Path) -> impl FnOnce(E) -> String {
+    move |error| format!("cannot {action} {}: {error}", input::display_path(path))
+}

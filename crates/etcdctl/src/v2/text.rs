@@ -1,0 +1,97 @@
+//! Text in and out: arguments, URL encoding, JSON fields and error messages.
+
+use std::fmt::Display;
+
+use kvorum_cli::failure::ERROR;
+use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
+use serde_json::Value;
+
+/// Splits `user:password`, or asks for the password.
+pub(super) async fn split_or_prompt_password<'a>(
+    user: &'a str,
+    prompt: &str,
+) -> Result<(&'a str, String), CommandError> {
+    Ok(match user.split_once(':') {
+        Some((user, password)) => (user, password.to_owned()),
+        None => (
+            user,
+            crate::password::prompt_password(prompt)
+                .await
+                .map_err(plain_error)?,
+        ),
+    })
+}
+
+/// Returns exactly `N` arguments, or fails with `usage`.
+pub(super) fn exact_arguments<const N: usize>(
+    line: &ParsedArgs,
+    usage: &str,
+) -> Result<[String; N], CommandError> {
+    let words: Result<Vec<_>, _> = line
+        .arguments
+        .iter()
+        .map(|word| input::require_utf8("argument", word))
+        .collect();
+    words?.try_into().map_err(|_| plain_error(usage))
+}
+
+/// Makes a path absolute and resolves `.`, `..` and `//`. A trailing slash stays, because it affects permissions.
+pub(super) fn canonical_path(path: &[u8]) -> Vec<u8> {
+    let mut names = Vec::new();
+    for name in path.split(|&byte| byte == b'/') {
+        match name {
+            b"" | b"." => {}
+            b".." => drop(names.pop()),
+            _ => names.push(name),
+        }
+    }
+    if path.ends_with(b"/") {
+        names.push(b"");
+    }
+    [b"/", &names.join(&b'/')[..]].concat()
+}
+
+pub(super) fn encode_path(path: &[u8]) -> String {
+    percent_encode(path, b"-_.~$&+,/:;=@")
+}
+
+pub(super) fn encode_form_value(value: &[u8]) -> String {
+    percent_encode(value, b"-_.~ ").replace(' ', "+")
+}
+
+fn percent_encode(bytes: &[u8], unescaped: &[u8]) -> String {
+    bytes
+        .iter()
+        .map(|&byte| {
+            if byte.is_ascii_alphanumeric() || unescaped.contains(&byte) {
+                char::from(byte).to_string()
+            } else {
+                format!("%{byte:02X}")
+            }
+        })
+        .collect()
+}
+
+pub(super) fn prefixed_error(code: u8, message: impl Display) -> CommandError {
+    CommandError::verbatim(code, format!("Error:  {message}"))
+}
+
+pub(super) fn plain_error(message: impl Display) -> CommandError {
+    CommandError::verbatim(ERROR, message.to_string())
+}
+
+pub(super) fn print_line(line: impl Display) {
+    print_text(&format!("{line}\n"));
+}
+
+pub(super) fn json_str(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(super) fn json_array_items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+pub(super) fn json_strings(value: &Value) -> Vec<&str> {
+    json_array_items(value).map(json_str).collect()
+}
