@@ -3,12 +3,14 @@
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use kvorum_e2e::certificates::TestCa;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
@@ -110,6 +112,57 @@ fn error_hints_appear_only_on_terminal() {
             .stderr
             .ends_with("\nError: context deadline exceeded\n")
     );
+}
+
+/// Hints are chosen by the TLS library's error texts, which change between its releases.
+#[test]
+fn tls_errors_get_specific_hints() {
+    let folder = create_temp_dir();
+    TestCa::new(&folder, "ca").issue_certificate("server", "server", &["127.0.0.1"]);
+    let [cert, key, ca] = [
+        ("cert-file", "server.pem"),
+        ("key-file", "server.key"),
+        ("cacert", "ca.pem"),
+    ]
+    .map(|(flag, file)| format!("--{flag}={}", folder.join(file).display()));
+    let server =
+        SingleMemberServer::start_with_tls(ServerUnderTest::Kvorum, &[&cert, &key]).unwrap();
+    let plaintext = TcpListener::bind("127.0.0.1:0").unwrap();
+    let cases = [
+        (
+            format!("https://localhost:{}", server.port()),
+            "does not match the endpoint's host name",
+        ),
+        (
+            format!("https://{}", plaintext.local_addr().unwrap()),
+            "does not use TLS",
+        ),
+    ];
+    thread::spawn(move || {
+        for mut stream in plaintext.incoming().flatten() {
+            let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+            let _ = stream.read_to_end(&mut Vec::new());
+        }
+    });
+    for (endpoint, hint) in cases {
+        // A busy machine may need more time for the handshake.
+        let is_shown = ["500ms", "4s", "20s"].into_iter().any(|limit| {
+            let get = [
+                "get",
+                "a",
+                &ca,
+                "--command-timeout",
+                limit,
+                "--dial-timeout",
+                limit,
+            ];
+            run_on_terminal(etcdctl_command(&endpoint, &get), "")
+                .1
+                .contains(hint)
+        });
+        assert!(is_shown, "{hint}");
+    }
+    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]

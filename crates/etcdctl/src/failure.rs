@@ -67,7 +67,7 @@ const CONNECTION_ERROR_HINTS: [(&str, &str); 9] = [
         "The server's certificate is not trusted: specify its CA with --cacert.",
     ),
     (
-        "NotValidForName",
+        "not valid for name",
         "The server's certificate does not match the endpoint's host name.",
     ),
     (
@@ -87,7 +87,7 @@ const CONNECTION_ERROR_HINTS: [(&str, &str); 9] = [
         "The server's certificate is invalid.",
     ),
     (
-        "InvalidMessage",
+        "received corrupt message",
         "The server does not use TLS on this port: use http:// in --endpoints.",
     ),
 ];
