@@ -13,7 +13,8 @@ use kvorum_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
 };
 use kvorum_runtime::MemberHandle;
-use kvorum_transport::{Call, ReplySink, Status};
+use kvorum_transport::{Call, Code, ReplySink, Status};
+use kvorum_v2_store::{V2Tree as _, path};
 use tracing::warn;
 
 use super::methods::AuthRpc;
@@ -34,6 +35,9 @@ pub(super) fn handle_auth_management(
     api.respond_from_task(reply, async move {
         let request = decode_request(rpc, message)?;
         check::proposal_size(request.encoded_len(), bytes_max).map_err(to_grpc_status)?;
+        if matches!(request, Payload::AuthDisable(_)) {
+            require_no_v2_users(&member, &call, &request).await?;
+        }
         let response = hash_password_and_propose(&member, &call, request).await;
         Ok(member.encode_response(&response.map_err(to_grpc_status)?))
     });
@@ -58,6 +62,24 @@ fn decode_request(rpc: AuthRpc, message: Bytes) -> Result<Payload, Status> {
         AuthRpc::RoleGrantPermission => Payload::AuthRoleGrantPermission(decode(message)?),
         AuthRpc::RoleRevokePermission => Payload::AuthRoleRevokePermission(decode(message)?),
     })
+}
+
+/// Without v3 authentication anyone can download a snapshot, with all v2 keys and password hashes.
+///
+/// This is checked before the request enters the log, because official members would apply it regardless.
+async fn require_no_v2_users(
+    member: &MemberHandle,
+    call: &Call,
+    request: &Payload,
+) -> Result<(), Status> {
+    member.wait_for_read_index().await.map_err(to_grpc_status)?;
+    access::authorize_proposal(member, call, request).map_err(to_grpc_status)?;
+    let keys = member.keys_view();
+    if member.is_auth_enabled() && keys.children(path::USERS.as_bytes()).next().is_some() {
+        let message = "cannot disable authentication while v2 users exist; disable v2 authentication and remove them first";
+        return Err(Status::new(Code::FailedPrecondition, message));
+    }
+    Ok(())
 }
 
 async fn hash_password_and_propose(

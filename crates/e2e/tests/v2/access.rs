@@ -1,12 +1,13 @@
 //! v2 users, and the guard on the reserved keys.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::folder;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::SingleMemberServer;
 use serde_json::{Value, json};
 
-use crate::client::{V2Client, run_v3_etcdctl, start_kvorum_v2, start_v2_server};
+use crate::client::{V2Client, run_v3_etcdctl, start_kvorum_v2, start_v2_server, try_v3_etcdctl};
 use crate::comparison::assert_same_responses;
 
 #[test]
@@ -108,4 +109,55 @@ fn v3_clients_can_never_access_v2_data() {
         watch.next_json()["result"]["events"][0]["kv"]["key"],
         "YQ=="
     );
+}
+
+#[test]
+fn v3_authentication_stays_on_while_v2_users_exist() {
+    let (server, guest) = start_kvorum_v2();
+    for line in ["user add root:p", "auth enable"] {
+        run_v3_etcdctl(&server, line);
+    }
+    let root = guest.with_credentials("root:p");
+    root.expect_status(
+        201,
+        r#"PUT /v2/auth/users/ann {"user":"ann","password":"p"}"#,
+    );
+    let refusal = try_v3_etcdctl(&server, "--user=root:p auth disable").stderr;
+    assert!(refusal.contains("while v2 users exist"), "{refusal}");
+    assert!(
+        try_v3_etcdctl(&server, "auth disable")
+            .stderr
+            .contains("user name is empty")
+    );
+    root.expect_status(200, "DELETE /v2/auth/users/ann");
+    run_v3_etcdctl(&server, "--user=root:p auth disable");
+}
+
+#[test]
+fn v2_users_stay_in_force_if_an_official_member_disables_v3_authentication() {
+    let members = [ServerUnderTest::Kvorum, ServerUnderTest::Official371];
+    let Some(mut cluster) = TestCluster::new_unstarted(&members, &["--bcrypt-cost=4"]) else {
+        return;
+    };
+    cluster.add_flags(0, &["--enable-v2"]);
+    cluster.launch_all();
+    let guest = V2Client::new(cluster.client_port(0));
+    let root = guest.with_credentials("root:p");
+    // An election can interrupt any step, so they are repeated until all have taken effect.
+    cluster.poll_until("v2 authentication", || {
+        cluster.etcdctl_on(0, &["user", "add", "root:p"]);
+        cluster.etcdctl_on(0, &["auth", "enable"]);
+        root.send(r#"PUT /v2/auth/users/root {"user":"root","password":"p"}"#);
+        root.send("PUT /v2/auth/enable");
+        root.send("DELETE /v2/auth/roles/guest");
+        (guest.send("GET /v2/keys").status == 401).then_some(())
+    });
+    cluster.poll_until("the end of v3 authentication", || {
+        cluster.etcdctl_on(1, &["--user=root:p", "auth", "disable"]);
+        (cluster.etcdctl_on(0, &["get", "k"]).code == Some(0)).then_some(())
+    });
+    cluster.wait_for_equal_hashes();
+    guest.expect_status(401, "GET /v2/keys");
+    guest.expect_status(401, "PUT /v2/keys/a");
+    root.expect_status(200, "GET /v2/keys");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kvorum_e2e::peers::{ServerUnderTest, kvorum_etcdctl_binary};
-use kvorum_e2e::process::run_to_completion;
+use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::SingleMemberServer;
 use serde_json::Value;
 
@@ -32,6 +32,11 @@ pub(crate) fn start_kvorum_v2() -> (SingleMemberServer, V2Client) {
 
 /// Runs a v3 etcdctl command. Panics if it fails.
 pub(crate) fn run_v3_etcdctl(server: &SingleMemberServer, line: &str) {
+    let outcome = try_v3_etcdctl(server, line);
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+}
+
+pub(crate) fn try_v3_etcdctl(server: &SingleMemberServer, line: &str) -> ProcessOutput {
     let mut command = Command::new(kvorum_etcdctl_binary());
     command.env_clear().args([
         "--dial-timeout=60s",
@@ -39,8 +44,7 @@ pub(crate) fn run_v3_etcdctl(server: &SingleMemberServer, line: &str) {
         "--endpoints",
         &server.endpoint(),
     ]);
-    let outcome = run_to_completion(command.args(line.split(' ')), "", TIMEOUT);
-    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    run_to_completion(command.args(line.split(' ')), "", TIMEOUT)
 }
 
 #[derive(Clone, Copy)]

@@ -4,6 +4,7 @@ mod access;
 mod client;
 mod clusters;
 mod comparison;
+mod edge_cases;
 mod migration;
 mod programs;
 mod use_cases;
