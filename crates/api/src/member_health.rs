@@ -1,7 +1,11 @@
 //! Provides the running member's status to the health checks.
 
+use kvorum_member::consensus::RaftRole;
+use kvorum_member::core::Core;
 use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::AlarmType;
+use kvorum_proto::ids::MemberId;
+use tokio::sync::oneshot;
 
 use crate::http::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeResultSender};
 use kvorum_member::backend::storage_version;
@@ -60,6 +64,14 @@ impl HealthSource for MemberHealthSource {
         }
     }
 
+    fn report_raft_status(&self, reply: oneshot::Sender<String>) {
+        let id = self.0.identity().member;
+        self.0.inspect_core(move |core, _| {
+            // The client may have disconnected.
+            let _ = reply.send(raft_status_json(id, core));
+        });
+    }
+
     fn cluster_version(&self) -> Option<String> {
         self.0
             .read_view()
@@ -72,4 +84,25 @@ impl HealthSource for MemberHealthSource {
         let cluster = self.0.read_view().cluster.version;
         Some(storage_version(cluster).to_string())
     }
+}
+
+/// Source: etcd v3.7.1, its Raft library's `status.go` (`Status.MarshalJSON`).
+fn raft_status_json(id: MemberId, core: &Core) -> String {
+    let status = core.status();
+    let (term, leader) = (status.leadership.term.0, status.leadership.leader);
+    let (commit, applied) = (status.committed.0, status.applied.0);
+    let state = match status.leadership.role {
+        RaftRole::Follower => "StateFollower",
+        RaftRole::PreCandidate => "StatePreCandidate",
+        RaftRole::Candidate => "StateCandidate",
+        RaftRole::Leader => "StateLeader",
+    };
+    let peers = core.replication_progress().into_iter();
+    let progress: Vec<_> = peers
+        .map(|peer| format!(r#""{}":{{"match":{}}}"#, peer.member, peer.matched.0))
+        .collect();
+    let progress = progress.join(",");
+    format!(
+        r#"{{"id":"{id}","term":{term},"commit":{commit},"lead":"{leader}","raftState":"{state}","applied":{applied},"progress":{{{progress}}}}}"#
+    )
 }

@@ -133,9 +133,10 @@ impl StatusPagesRouter {
         }
         match (path, checks) {
             ("/version", _) => http_responses::ok("application/json", self.version_json()),
-            ("/debug/vars", _) => {
-                http_responses::ok("application/json; charset=utf-8", self.debug_vars_json())
-            }
+            ("/debug/vars", _) => http_responses::ok(
+                "application/json; charset=utf-8",
+                self.debug_vars_json().await,
+            ),
             (_, Some(checks)) => {
                 checks::handle_livez_or_readyz(&*self.health, &self.metrics, checks, &request.query)
                     .await
@@ -156,7 +157,10 @@ impl StatusPagesRouter {
         )
     }
 
-    fn debug_vars_json(&self) -> String {
+    async fn debug_vars_json(&self) -> String {
+        let (reply, raft_status) = tokio::sync::oneshot::channel();
+        self.health.report_raft_status(reply);
+        let raft_status = raft_status.await;
         let arguments: Vec<String> = std::env::args()
             .map(|argument| http_responses::json_string(&argument))
             .collect();
@@ -164,7 +168,7 @@ impl StatusPagesRouter {
         format!(
             "{{\n\"cmdline\": [{}],\n\"file_descriptor_limit\": {limit},\n\"memstats\": {{}},\n\"raft.status\": {}\n}}\n",
             arguments.join(","),
-            self.health.raft_status_json(),
+            raft_status.as_deref().unwrap_or("null"),
         )
     }
 }

@@ -85,8 +85,6 @@ pub trait HealthSource: Send + Sync + 'static {
     /// Storage version such as `3.7.0`; `None` when not set.
     fn storage_version(&self) -> Option<String>;
 
-    /// The state of consensus as a JSON object, for `/debug/vars`.
-    fn raft_status_json(&self) -> String {
-        "{}".to_owned()
-    }
+    /// Sends the state of consensus as a JSON object, for `/debug/vars`. A stopped member drops `reply`.
+    fn report_raft_status(&self, reply: oneshot::Sender<String>);
 }

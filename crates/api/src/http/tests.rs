@@ -61,6 +61,8 @@ impl HealthSource for FakeMember {
         self.cluster_version.map(str::to_owned)
     }
 
+    fn report_raft_status(&self, _reply: tokio::sync::oneshot::Sender<String>) {}
+
     fn storage_version(&self) -> Option<String> {
         self.cluster_version.map(str::to_owned)
     }

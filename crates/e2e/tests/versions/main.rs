@@ -3,6 +3,7 @@
 mod corruption;
 mod digest;
 mod gates;
+mod raft_status;
 mod rolling;
 
 use std::fs;

@@ -183,8 +183,8 @@ impl CoreThread {
             .record_leader_change(leadership.leader, leadership.term);
         if leadership.leader != MemberId(0) {
             self.leader_elected_at = Some(Instant::now());
+            self.published.metrics().leader_changes.increment();
         }
-        self.published.metrics().leader_changes.increment();
         let id = self.published.identity().member;
         if leadership.leader == MemberId(0) {
             warn!("{id} lost its leader at term {}", leadership.term);

@@ -1,0 +1,53 @@
+//! What a member reports about consensus.
+
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371};
+use serde_json::Value;
+
+use crate::{get_page, read_metric};
+
+#[test]
+fn debug_vars_report_the_same_raft_status_as_etcd() {
+    let Some(cluster) = TestCluster::start(&[Kvorum, Official371], &[]) else {
+        return;
+    };
+    let status = |member| {
+        serde_json::from_str::<Value>(&get_page(&cluster, member, "/debug/vars").body).unwrap()["raft.status"].take()
+    };
+    assert_eq!(status(0)["id"], cluster.member_id_hex(0));
+    for (leader, follower) in [(0, 1), (1, 0)] {
+        cluster.poll_until("matching statuses", || {
+            cluster.move_leader_to(leader);
+            let (leader, follower) = (status(leader), status(follower));
+            (["term", "commit", "applied", "lead"]
+                .iter()
+                .all(|field| leader[field] == follower[field])
+                && leader["raftState"] == "StateLeader"
+                && follower["raftState"] == "StateFollower"
+                && leader["progress"][follower["id"].as_str()?]["match"] == leader["commit"])
+                .then_some(())
+        });
+    }
+}
+
+/// Counting losses too would fire etcd's standard alert after half as many elections.
+#[test]
+fn losing_the_leader_is_not_a_leader_change() {
+    let mut cluster = TestCluster::start(&[Kvorum; 2], &[]).unwrap();
+    cluster.kill(1);
+    let count_logged = |text| {
+        cluster
+            .log_lines(0)
+            .iter()
+            .filter(|line| line.contains(text))
+            .count() as u64
+    };
+    cluster.poll_until("the loss of the leader", || {
+        (count_logged("lost its leader") > 0).then_some(())
+    });
+    cluster.poll_until("one change per elected leader", || {
+        (read_metric(&cluster, 0, "etcd_server_leader_changes_seen_total")
+            == count_logged("elected leader"))
+        .then_some(())
+    });
+}
