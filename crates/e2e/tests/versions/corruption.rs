@@ -49,6 +49,15 @@ fn compact_to_current_revision(cluster: &TestCluster) {
     });
 }
 
+fn count_checks(cluster: &TestCluster, check: &CorruptionCheck, result: &str) -> u64 {
+    let labels = format!(r#"check="{}",result="{result}""#, check.name);
+    read_metric(
+        cluster,
+        0,
+        &format!("kvorum_corruption_checks_total{{{labels}}}"),
+    )
+}
+
 /// Runs a check on member 0: first on healthy members, then until it notices that `culprit` was tampered with.
 fn corrupt_member_and_wait_for_alarm(
     check: &CorruptionCheck,
@@ -64,17 +73,26 @@ fn corrupt_member_and_wait_for_alarm(
     assert!(members_with_alarms(&cluster).is_empty());
 
     stop_and_corrupt_value(&mut cluster, culprit);
+    // Counters start at zero again if the checking member itself is restarted.
+    let passed_before = if culprit == 0 {
+        0
+    } else {
+        count_checks(&cluster, check, "match")
+    };
     cluster.restart(culprit);
     if check.name == COMPACTION.name {
         compact_to_current_revision(&cluster);
     }
     keep_leader_until_logged(&cluster, 0, check.failed);
     if members[0] == Kvorum {
-        let name = format!(
-            r#"kvorum_corruption_checks_total{{check="{}",result="mismatch"}}"#,
+        assert!(count_checks(&cluster, check, "mismatch") > 0);
+        // The first check that reaches all members finds the change. One may have got its hashes before the culprit stopped.
+        let in_flight = u64::from(culprit != 0);
+        assert!(
+            count_checks(&cluster, check, "match") <= passed_before + in_flight,
+            "a {} check missed the change",
             check.name
         );
-        assert!(read_metric(&cluster, 0, &name) > 0);
     }
     cluster.poll_until("alarm", || {
         cluster.move_leader_to(0);
@@ -109,6 +127,46 @@ fn compaction_check_names_the_corrupt_member() {
     assert_alarm_names_culprit(&COMPACTION, [Kvorum, Kvorum, Official371], 2);
     assert_alarm_names_culprit(&COMPACTION, [Kvorum, Kvorum, Official371], 0);
     assert_alarm_names_culprit(&COMPACTION, [Official371, Kvorum, Kvorum], 1);
+}
+
+/// A busy machine can delay any check, so this waits for two in a row that are one period apart.
+#[test]
+fn corruption_checks_run_once_per_period() {
+    let flags = [
+        "--corrupt-check-time=1s",
+        "--feature-gates=CompactHashCheck=true",
+        "--compact-hash-check-time=500ms",
+    ];
+    let cluster = TestCluster::start(&[Kvorum], &flags).unwrap();
+    for (message, period) in [
+        (PERIODIC.passed, 1.0),
+        ("finished compaction hash check", 0.5),
+    ] {
+        cluster.poll_until(&format!("{message:?} every {period} s"), || {
+            let lines = cluster.log_lines(0);
+            let times: Vec<_> = lines
+                .iter()
+                .filter(|line| line.contains(message))
+                .filter_map(|line| logged_second_of_day(line))
+                .collect();
+            times
+                .windows(2)
+                .any(|pair| (0.9..1.9).contains(&((pair[1] - pair[0]) / period)))
+                .then_some(())
+        });
+    }
+}
+
+fn logged_second_of_day(line: &str) -> Option<f64> {
+    let line: serde_json::Value = serde_json::from_str(line).ok()?;
+    let time = line["ts"]
+        .as_str()?
+        .split_once('T')?
+        .1
+        .get(.."00:00:00.000".len())?;
+    time.split(':').try_fold(0.0, |total, part| {
+        Some(total * 60.0 + part.parse::<f64>().ok()?)
+    })
 }
 
 #[test]
