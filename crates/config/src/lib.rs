@@ -55,7 +55,9 @@ pub use duration::GoDuration;
 pub use exit::{EarlyExit, STATUS_FAILED, STATUS_OK, STATUS_USAGE};
 pub use gates::{FeatureGate, FeatureGates, FeatureStage, GateError};
 pub use help::text as help_text;
-pub use settings::{Config, DiscoveryConfig, QUOTA_BYTES_DEFAULT, ServerTlsFlags, TracingConfig};
+pub use settings::{
+    Config, DiscoveryConfig, QUOTA_BYTES_DEFAULT, ServerTlsFlags, TracingConfig, V2ProxyConfig,
+};
 pub use suites::{supported_cipher_suite_ids, weak_cipher_suites};
 pub use url::{Scheme, Url, UrlError};
 pub use validate::{InvalidConfig, auto_compaction_retention};
@@ -163,7 +165,8 @@ fn read_environment(
     if sources.error.is_none() {
         startup::raise_raft_timeouts_to_minimum(config, &mut sources.early_lines);
         let is_set = |name| sources.set.contains(name);
-        if is_set("listen-client-urls") && !is_set("advertise-client-urls") {
+        let may_be_proxy = config.v2_proxy.is_enabled() || config.falls_back_to_proxy();
+        if is_set("listen-client-urls") && !is_set("advertise-client-urls") && !may_be_proxy {
             config.advertise_client_urls.clear();
         }
         let discovery = &config.discovery;

@@ -1,20 +1,18 @@
 //! Settings that were removed before etcd 3.7.
 //!
 //! They linger in files and environments for years, so they are ignored, unless that would change the
-//! member's role or security.
+//! member's security.
 //!
 //! Source: `server/embed/config.go`, `server/etcdmain/config.go` of 3.4 to 3.6.
 
 use super::flags;
 
 /// Removed flags, which were also configuration file keys.
-pub(super) const FLAGS: [&str; 47] = [
+pub(super) const FLAGS: [&str; 40] = [
     "addr",
     "bind-addr",
     "ca-file",
     "debug",
-    // Still a flag, but no longer a file key.
-    "discovery-fallback",
     "experimental-auto-compaction-retention",
     "experimental-backend-bbolt-freelist-type",
     "experimental-bootstrap-defrag-threshold-megabytes",
@@ -50,12 +48,6 @@ pub(super) const FLAGS: [&str; 47] = [
     "peer-ca-file",
     "peers",
     "peers-file",
-    "proxy",
-    "proxy-dial-timeout",
-    "proxy-failure-wait",
-    "proxy-read-timeout",
-    "proxy-refresh-interval",
-    "proxy-write-timeout",
     "snapshot",
 ];
 
@@ -73,8 +65,6 @@ pub(super) fn rejection_reason(key: &str, value: &str) -> Option<&'static str> {
     match (name, value) {
         // Templates often list every key with an empty value.
         (_, "") => None,
-        ("proxy", "off" | "false" | "no") => None,
-        ("proxy", _) => Some("the v2 proxy was removed; use etcd gateway or grpc-proxy"),
         ("ca-file" | "peer-ca-file", _) => Some("use trusted-ca-file and client-cert-auth"),
         _ => None,
     }

@@ -112,6 +112,8 @@ pub struct Config {
     pub v2_deprecation: String,
     /// Serve the v2 API.
     pub enable_v2: bool,
+    /// `--proxy` and its related flags.
+    pub v2_proxy: V2ProxyConfig,
 
     /// TLS of the client listeners.
     pub client_tls: ServerTlsFlags,
@@ -283,7 +285,44 @@ pub struct TracingConfig {
     pub sampling_rate: i64,
 }
 
+/// Settings of the v2 proxy. A timeout of zero means none.
+#[derive(Clone, Debug, Default)]
+pub struct V2ProxyConfig {
+    /// `on`, `readonly`, or a word for off.
+    pub mode: String,
+    /// How long a failed endpoint is not used.
+    pub failure_wait_ms: u64,
+    /// Interval between requests for the member list.
+    pub refresh_interval_ms: u64,
+    /// Timeout for connecting to a member.
+    pub dial_timeout_ms: u64,
+    /// Timeout for each write to a member.
+    pub write_timeout_ms: u64,
+    /// Timeout for each read from a member.
+    pub read_timeout_ms: u64,
+}
+
+impl V2ProxyConfig {
+    /// Whether `--proxy` asks for a proxy.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.mode == "on" || self.is_read_only()
+    }
+
+    /// Whether the proxy forwards only GET requests.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.mode == "readonly"
+    }
+}
+
 impl Config {
+    /// Whether the process becomes a v2 proxy if v2 discovery finds the cluster full.
+    #[must_use]
+    pub fn falls_back_to_proxy(&self) -> bool {
+        self.discovery_fallback == "proxy" && !self.discovery.url.is_empty()
+    }
+
     /// The quota in bytes; `None` when there is none.
     #[must_use]
     pub fn quota_bytes(&self) -> Option<u64> {

@@ -125,7 +125,9 @@ fn flag_table_matches_etcd_flags_and_defaults() {
         to_strings(own.iter().map(|flag| flag.name)),
         to_strings(OWN_FLAGS)
     );
-    let is_v2 = |name| ["enable-v2", "discovery", "discovery-proxy"].contains(&name);
+    let is_v2 = |name: &str| {
+        name.starts_with("proxy") || ["enable-v2", "discovery", "discovery-proxy"].contains(&name)
+    };
     let (old, current): (Vec<_>, Vec<_>) = etcd_flags
         .into_iter()
         .filter(|flag| !is_v2(flag.name))

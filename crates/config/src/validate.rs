@@ -47,7 +47,15 @@ pub(super) fn validate_config(
     config: &Config,
     lines: &mut Vec<LogLine>,
 ) -> Result<(), InvalidConfig> {
-    if config.discovery_fallback == "proxy" {
+    let mode = &*config.v2_proxy.mode;
+    if !config.v2_proxy.is_enabled() && !matches!(mode, "off" | "false" | "no" | "") {
+        return invalid_config(format!("--proxy must be off, readonly or on, not {mode:?}"));
+    }
+    // etcd's sample configuration file has this value without a discovery URL.
+    if config.discovery_fallback == "proxy"
+        && config.discovery.url.is_empty()
+        && config.config_file.is_empty()
+    {
         return invalid_config(
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
         );

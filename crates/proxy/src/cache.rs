@@ -8,9 +8,8 @@ use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum_transport::Status;
 use tokio::sync::Mutex;
 
-use crate::upstream::{ForwardedHeaders, UpstreamCluster, decode};
+use crate::upstream::{ForwardedHeaders, RANGE, UpstreamCluster, decode};
 
-pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 const CACHE_ENTRIES_MAX: usize = 2048;
 const CACHE_BYTES_MAX: usize = 64 << 20;
 

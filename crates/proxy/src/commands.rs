@@ -61,14 +61,34 @@ const COMMON: &[FlagSpec] = &[
         "127.0.0.1:2379",
         "Cluster endpoints",
     ),
+    FlagSpec::text(
+        "discovery-srv",
+        "",
+        "Domain whose SRV records list the endpoints",
+    ),
+    FlagSpec::text("discovery-srv-name", "", "Suffix of the SRV service name"),
+    FlagSpec::switch(
+        "insecure-discovery",
+        "Use discovered endpoints without verifying their certificates",
+    ),
 ];
 
-const GATEWAY: &[FlagSpec] = &[FlagSpec::new(
-    "retry-delay",
-    FlagType::Duration,
-    "1m0s",
-    "Delay before retrying a failed endpoint",
-)];
+const fn duration(name: &'static str, default: &'static str, usage: &'static str) -> FlagSpec {
+    FlagSpec::new(name, FlagType::Duration, default, usage)
+}
+
+const GATEWAY: &[FlagSpec] = &[
+    duration(
+        "retry-delay",
+        "1m0s",
+        "Delay before retrying a failed endpoint",
+    ),
+    FlagSpec::bytes(
+        "trusted-ca-file",
+        "",
+        "CA bundle to verify discovered endpoints",
+    ),
+];
 
 const GRPC: &[FlagSpec] = &[
     FlagSpec::text(
@@ -78,13 +98,13 @@ const GRPC: &[FlagSpec] = &[
     ),
     FlagSpec::new(
         "max-send-bytes",
-        FlagType::Uint,
+        FlagType::Int,
         "1572864",
         "Maximum request size in bytes",
     ),
     FlagSpec::new(
         "max-recv-bytes",
-        FlagType::Uint,
+        FlagType::Int,
         "2147483647",
         "Maximum response size in bytes",
     ),
@@ -98,4 +118,104 @@ const GRPC: &[FlagSpec] = &[
     FlagSpec::bytes("cert-file", "", "Server certificate for client connections"),
     FlagSpec::bytes("key-file", "", "Private key for --cert-file"),
     FlagSpec::bytes("trusted-ca-file", "", "CA bundle to verify clients"),
+    FlagSpec::switch(
+        "insecure-skip-tls-verify",
+        "Do not verify the members' certificates",
+    ),
+    FlagSpec::bytes(
+        "client-crl-file",
+        "",
+        "Revocation list for client certificates",
+    ),
+    FlagSpec::switch("auto-tls", "Serve TLS with a self-signed certificate"),
+    FlagSpec::bytes(
+        "data-dir",
+        "default.proxy",
+        "Directory for the self-signed certificate",
+    ),
+    FlagSpec::new(
+        "self-signed-cert-validity",
+        FlagType::Uint,
+        "1",
+        "Validity of the self-signed certificate in years",
+    ),
+    FlagSpec::new(
+        "listen-cipher-suites",
+        FlagType::List,
+        "",
+        "TLS 1.2 cipher suites for client connections",
+    ),
+    FlagSpec::text(
+        "tls-min-version",
+        "TLS1.2",
+        "Minimum TLS version for clients: TLS1.2 or TLS1.3",
+    ),
+    FlagSpec::text(
+        "tls-max-version",
+        "",
+        "Maximum TLS version for clients: TLS1.2 or TLS1.3",
+    ),
+    FlagSpec::bytes("namespace", "", "Prefix to add to all keys"),
+    FlagSpec::bytes(
+        "resolver-prefix",
+        "",
+        "Key prefix under which proxies register for the member list",
+    ),
+    FlagSpec::int("resolver-ttl", "0", "TTL of the registration in seconds"),
+    FlagSpec::text("metrics-addr", "", "Additional URL for metrics and health"),
+    duration(
+        "endpoints-auto-sync-interval",
+        "0s",
+        "Interval for updating the endpoints from the member list (0 to disable)",
+    ),
+    duration(
+        "dial-keepalive-time",
+        "0s",
+        "Interval between pings to members, at least 10s (0 to disable)",
+    ),
+    duration(
+        "dial-keepalive-timeout",
+        "20s",
+        "Time to wait for a member to answer a ping",
+    ),
+    FlagSpec::switch(
+        "permit-without-stream",
+        "Ping members even without open calls",
+    ),
+    duration(
+        "grpc-keepalive-min-time",
+        "5s",
+        "Minimum interval between client pings",
+    ),
+    duration(
+        "grpc-keepalive-interval",
+        "2h0m0s",
+        "Interval between pings to idle clients (0 to disable)",
+    ),
+    duration(
+        "grpc-keepalive-timeout",
+        "20s",
+        "Time to wait for a client to answer a ping (0 to disable)",
+    ),
+    FlagSpec::new(
+        "max-concurrent-streams",
+        FlagType::Uint,
+        "4294967295",
+        "Maximum open calls per client connection",
+    ),
+    FlagSpec::switch(
+        "experimental-serializable-ordering",
+        "Never answer a read with an older revision than an earlier one",
+    ),
+    FlagSpec::bytes(
+        "experimental-leasing-prefix",
+        "",
+        "No effect: a member checks the permission for every read",
+    ),
+    FlagSpec::switch(
+        "experimental-enable-grpc-logging",
+        "Log the method and size of every request and response",
+    ),
+    FlagSpec::switch("enable-pprof", "Serve CPU profiles under /debug/pprof/"),
+    FlagSpec::switch("debug", "Log at debug level"),
 ];

@@ -1,32 +1,137 @@
-//! Parses `--endpoints` and rejects any that point to the proxy itself.
+//! Finds the cluster's endpoints in the flags, in DNS or in the member list, and excludes the proxy itself.
 
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use kvorum_cli::ParsedArgs;
-use kvorum_client::Endpoint;
+use kvorum_client::{Config, Endpoint, Tls, TlsOptions};
 use tokio::net::lookup_host;
+use tracing::{info, warn};
 
-pub(crate) async fn parse_endpoints_flag(
-    line: &ParsedArgs,
+use crate::upstream::{OWN_CALL_TIMEOUT, UpstreamCluster};
+
+pub(crate) fn listen_address_flag(args: &ParsedArgs) -> String {
+    let mut address = args.string_flag("listen-addr");
+    if address.starts_with(':') {
+        address.insert_str(0, "0.0.0.0");
+    }
+    address
+}
+
+/// `tls` verifies discovered endpoints.
+pub(crate) async fn find_endpoints(
+    args: &ParsedArgs,
+    tls: &TlsOptions,
     listen_address: SocketAddr,
 ) -> Result<Vec<Endpoint>> {
+    let mut urls = discover_endpoints(args, tls).await?;
+    if urls.is_empty() {
+        urls = args.list_flag("endpoints");
+    }
     let mut endpoints = Vec::new();
-    let given = line.list_flag("endpoints").join(",");
-    for text in kvorum_proto::list::items(&given) {
-        let endpoint: Endpoint = text.parse()?;
-        if let Some(target) = endpoint.host_and_port()
-            && let Ok(mut addresses) = lookup_host(target).await
-        {
-            ensure!(
-                !addresses.any(|address| points_to_own_listener(address, listen_address)),
-                "endpoint {text} is the proxy's own listen address"
-            );
-        }
-        endpoints.push(endpoint);
+    for url in kvorum_proto::list::items(&urls.join(",")) {
+        ensure!(
+            !is_own_url(url, &[listen_address]).await,
+            "endpoint {url} is the proxy's own listen address"
+        );
+        endpoints.push(url.parse()?);
     }
     ensure!(!endpoints.is_empty(), "no endpoints given");
     Ok(endpoints)
+}
+
+/// Source: etcd v3.7.1 `server/etcdmain/util.go`, `discoverEndpoints`.
+async fn discover_endpoints(args: &ParsedArgs, tls: &TlsOptions) -> Result<Vec<String>> {
+    let domain = args.string_flag("discovery-srv");
+    if domain.is_empty() {
+        return Ok(Vec::new());
+    }
+    let discovered =
+        kvorum_client::discover(&domain, &args.string_flag("discovery-srv-name")).await?;
+    info!("srv-server" = domain, endpoints = ?discovered, "discovered cluster from SRV");
+    if args.bool_flag("insecure-discovery") {
+        return Ok(discovered);
+    }
+    // DNS is not trusted, so the certificate must name the domain.
+    let tls = Tls::new(&TlsOptions {
+        server_name: Some(domain.clone()),
+        ..tls.clone()
+    })?;
+    let mut verified = Vec::new();
+    for endpoint in discovered {
+        match verify_endpoint(&endpoint, &tls).await {
+            Ok(()) => verified.push(endpoint),
+            Err(error) => warn!(endpoint, %error, "ignoring a discovered endpoint"),
+        }
+    }
+    ensure!(
+        !verified.is_empty() || args.is_flag_set("endpoints"),
+        "no discovered endpoint has a trusted certificate for {domain}; --insecure-discovery skips this check"
+    );
+    Ok(verified)
+}
+
+async fn verify_endpoint(endpoint: &str, tls: &Tls) -> Result<()> {
+    ensure!(endpoint.starts_with("https://"), "{endpoint:?} is insecure");
+    let config = Config {
+        tls: Some(tls.clone()),
+        dial_timeout: OWN_CALL_TIMEOUT,
+        ..Config::new([endpoint])
+    };
+    kvorum_client::fetch_page(&config, "/version").await?;
+    Ok(())
+}
+
+/// Replaces the endpoints with the client URLs of the voting members, once per `interval`.
+pub(crate) async fn follow_member_list(
+    cluster: Arc<UpstreamCluster>,
+    interval: Duration,
+    listen_address: SocketAddr,
+) {
+    loop {
+        tokio::time::sleep(interval).await;
+        if let Err(error) = sync_endpoints(&cluster, listen_address).await {
+            warn!(%error, "failed to sync endpoints");
+        }
+    }
+}
+
+async fn sync_endpoints(cluster: &UpstreamCluster, listen_address: SocketAddr) -> Result<()> {
+    let list = cluster
+        .client()
+        .with_timeout(OWN_CALL_TIMEOUT)
+        .member_list(true)
+        .await?;
+    let mut urls = Vec::new();
+    for member in list.members {
+        for url in member.client_ur_ls {
+            if !member.is_learner && !is_own_url(&url, &[listen_address]).await {
+                urls.push(url);
+            }
+        }
+    }
+    urls.sort();
+    if urls != cluster.config().endpoints {
+        cluster.replace_endpoints(urls.clone())?;
+        info!(endpoints = ?urls, "updated endpoints from the member list");
+    }
+    Ok(())
+}
+
+pub(crate) async fn is_own_url(url: &str, listen_addresses: &[SocketAddr]) -> bool {
+    if let Ok(endpoint) = url.parse::<Endpoint>()
+        && let Some(target) = endpoint.host_and_port()
+        && let Ok(mut targets) = lookup_host(target).await
+    {
+        return targets.any(|target| {
+            listen_addresses
+                .iter()
+                .any(|own| points_to_own_listener(target, *own))
+        });
+    }
+    false
 }
 
 /// Whether a connection to `target` would reach the listener at `own`.

@@ -6,12 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use kvorum_cli::ParsedArgs;
+use kvorum_client::TlsOptions;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::endpoints;
+use crate::tls::optional_path_flag;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps a lack of file descriptors from turning into a busy loop.
@@ -34,16 +36,17 @@ struct TcpGateway {
 /// # Errors
 /// The listen address or an endpoint cannot be used.
 pub async fn start(line: &ParsedArgs) -> Result<()> {
-    let mut address = line.string_flag("listen-addr");
-    if address.starts_with(':') {
-        address.insert_str(0, "0.0.0.0");
-    }
+    let address = endpoints::listen_address_flag(line);
     let listener = TcpListener::bind(&address)
         .await
         .with_context(|| format!("listen on {address}"))?;
     let own = listener.local_addr()?;
     let mut targets = Vec::new();
-    for endpoint in endpoints::parse_endpoints_flag(line, own).await? {
+    let tls = TlsOptions {
+        ca_file: optional_path_flag(line, "trusted-ca-file"),
+        ..TlsOptions::default()
+    };
+    for endpoint in endpoints::find_endpoints(line, &tls, own).await? {
         let (host, port) = endpoint
             .host_and_port()
             .context("the gateway needs TCP endpoints")?;

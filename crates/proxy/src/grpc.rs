@@ -1,113 +1,184 @@
 //! Starts the gRPC proxy from its flags.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use kvorum_cli::ParsedArgs;
-use kvorum_client::{Client, Config, Tls, trust};
+use kvorum_client::{Config, Endpoint, Tls, TlsOptions};
+use kvorum_config::Url;
 use kvorum_metrics::Metrics;
-use kvorum_transport::{
-    CertKeyFiles, GrpcMethod, Listener, ListenerConfig, PortRole, SocketAddress, TlsServer,
-    TransportServer, TransportSettings, TransportTlsOptions,
-};
+use kvorum_transport::{SocketAddress, TransportServer, TransportSettings};
+use tracing::{info, warn};
 
-use crate::endpoints;
+use crate::cache::RangeCache;
+use crate::filter::MessageFilter;
+use crate::forwarder::Forwarder;
+use crate::namespace::KeyNamespace;
+use crate::ordering::RevisionFloor;
 use crate::pages::ProxyHttpHandler;
+use crate::pipeline::Pipelines;
+use crate::registry::ProxyRegistry;
 use crate::service::GrpcProxyService;
 use crate::upstream::UpstreamCluster;
+use crate::{endpoints, listeners, tls};
 
-/// Starts serving `methods`.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Starts serving in the background.
 ///
 /// # Errors
-/// The listen address, an endpoint or a certificate cannot be used.
-pub async fn start(line: &ParsedArgs, methods: &'static [GrpcMethod]) -> Result<TransportServer> {
-    let address = line.string_flag("listen-addr");
-    let mut listener = Listener::bind(ListenerConfig {
-        address: SocketAddress::Tcp(address.clone()),
-        port_role: PortRole::Client,
-        reuse_port: false,
-        tls: listener_tls(line)?,
-        accepts_plaintext: false,
-        service: None,
-        http: None,
-    })
-    .with_context(|| format!("listen on {address}"))?;
-    let SocketAddress::Tcp(own) = listener.local_address() else {
-        bail!("{address} is not a TCP address")
-    };
-    let endpoints = endpoints::parse_endpoints_flag(line, own.parse()?).await?;
-    let config = Config {
-        tls: cluster_tls(line)?,
-        request_bytes_max: line.uint_flag("max-send-bytes").min(u32::MAX.into()) as usize,
-        response_bytes_max: line.uint_flag("max-recv-bytes") as usize,
-        ..Config::new(endpoints.iter().map(ToString::to_string))
-    };
-    let metrics = Arc::new(Metrics::new(false));
-    let settings = TransportSettings {
-        max_request_bytes: config.request_bytes_max,
-        warning_unary_duration: Duration::ZERO,
-        ..TransportSettings::new(Arc::clone(&metrics))
-    };
-    let cluster = Arc::new(UpstreamCluster {
-        client: Client::new(&config)?,
-        config,
-        metrics,
-    });
-    let advertised = Some(line.string_flag("advertise-client-url")).filter(|url| !url.is_empty());
-    let proxy = GrpcProxyService {
-        methods,
-        advertised: advertised.unwrap_or(own).into(),
-        cluster: Arc::clone(&cluster),
-        cache: Arc::default(),
+/// A flag is invalid, or an address or a certificate cannot be used.
+pub async fn start(args: &ParsedArgs) -> Result<TransportServer> {
+    check_flags(args)?;
+    let address = endpoints::listen_address_flag(args);
+    let listener_tls = tls::listener_tls(args, &address)?;
+    let mut listener =
+        listeners::bind_address(SocketAddress::Tcp(address.clone()), listener_tls.as_ref())
+            .with_context(|| format!("listen on {address}"))?;
+    let own = listeners::tcp_address(&listener).context("--listen-addr is not a TCP address")?;
+    let cluster_tls = tls::cluster_tls_options(args)?;
+    let endpoints = endpoints::find_endpoints(args, &cluster_tls, own).await?;
+    let config = client_config(args, &endpoints, &cluster_tls)?;
+    let settings = transport_settings(args, config.request_bytes_max)?;
+    let cluster = Arc::new(UpstreamCluster::new(config, Arc::clone(&settings.metrics))?);
+    let forwarder = Arc::new(new_forwarder(args, Arc::clone(&cluster), own.to_string()));
+    let service = GrpcProxyService {
+        request_bytes_max: settings.max_request_bytes,
+        pipelines: Pipelines::start(
+            Arc::clone(&forwarder),
+            args.bool_flag("permit-without-stream"),
+        ),
+        forwarder: Arc::clone(&forwarder),
         watches: Arc::default(),
     };
-    listener.set_handlers(
-        Some(Arc::new(proxy)),
-        Some(Arc::new(ProxyHttpHandler(cluster))),
-    );
-    tracing::info!(address, "started gRPC proxy");
-    Ok(TransportServer::start(vec![listener], settings))
-}
-
-fn optional_path_flag(line: &ParsedArgs, flag: &str) -> Option<PathBuf> {
-    Some(line.path_flag(flag)).filter(|path| !path.as_os_str().is_empty())
-}
-
-fn listener_tls(line: &ParsedArgs) -> Result<Option<Arc<TlsServer>>> {
-    match ["cert-file", "key-file", "trusted-ca-file"].map(|flag| optional_path_flag(line, flag)) {
-        [None, None, None] => Ok(None),
-        [Some(cert), Some(key), ca_file] => {
-            let options = TransportTlsOptions {
-                pair: Some(CertKeyFiles { cert, key }),
-                ca_file,
-                ..TransportTlsOptions::default()
-            };
-            Ok(Some(Arc::new(TlsServer::new(&options)?)))
-        }
-        _ => bail!("TLS needs both --cert-file and --key-file"),
-    }
-}
-
-fn cluster_tls(line: &ParsedArgs) -> Result<Option<Tls>> {
-    let options = kvorum_client::TlsOptions {
-        ca_file: optional_path_flag(line, "cacert"),
-        cert_file: optional_path_flag(line, "cert"),
-        key_file: optional_path_flag(line, "key"),
-        ..Default::default()
+    let watches = Arc::clone(&service.watches);
+    let pages = |serves_profiles| {
+        Arc::new(ProxyHttpHandler::new(
+            Arc::clone(&cluster),
+            Arc::clone(&watches),
+            serves_profiles,
+        ))
     };
-    if let Some(path) = &options.cert_file {
-        let chain = trust::certificates(path)?;
-        let (_, leaf) =
-            x509_parser::parse_x509_certificate(chain.first().context("--cert is empty")?)?;
-        ensure!(
-            leaf.subject()
-                .iter_common_name()
-                .all(|name| name.as_slice().is_empty()),
-            "--cert has a common name: every client would get that user's rights"
+    listener.set_handlers(
+        Some(Arc::new(service)),
+        Some(pages(args.bool_flag("enable-pprof"))),
+    );
+    let mut listeners = vec![listener];
+    let metrics_url = args.string_flag("metrics-addr");
+    if !metrics_url.is_empty() {
+        let url = Url::parse(&metrics_url).context("invalid --metrics-addr")?;
+        let mut listener = listeners::bind_url(&url, listener_tls.as_ref())?;
+        listener.set_handlers(None, Some(pages(false)));
+        listeners.push(listener);
+        info!(address = metrics_url, "gRPC proxy listening for metrics");
+    }
+    if let Some(interval) = nonzero_duration_flag(args, "endpoints-auto-sync-interval") {
+        tokio::spawn(endpoints::follow_member_list(
+            Arc::clone(&cluster),
+            interval,
+            own,
+        ));
+    }
+    tokio::spawn(
+        forwarder
+            .registry
+            .clone()
+            .stay_registered(cluster, args.int_flag("resolver-ttl")),
+    );
+    info!(address, "started gRPC proxy");
+    Ok(TransportServer::start(listeners, settings))
+}
+
+fn check_flags(args: &ParsedArgs) -> Result<()> {
+    let has_prefix = !args.bytes_flag("resolver-prefix").is_empty();
+    let ttl = args.int_flag("resolver-ttl");
+    ensure!(!has_prefix || ttl >= 1, "invalid resolver-ttl {ttl}");
+    ensure!(has_prefix || ttl < 1, "invalid resolver-prefix \"\"");
+    if !args.bytes_flag("experimental-leasing-prefix").is_empty() {
+        warn!(
+            flag = "--experimental-leasing-prefix",
+            reason = "a member checks the permission for every read",
+            "flag is accepted but has no effect"
         );
     }
-    let is_wanted = options != kvorum_client::TlsOptions::default();
-    Ok(is_wanted.then(|| Tls::new(&options)).transpose()?)
+    Ok(())
+}
+
+fn nonzero_duration_flag(args: &ParsedArgs, flag: &str) -> Option<Duration> {
+    Some(args.duration_flag(flag)).filter(|duration| !duration.is_zero())
+}
+
+fn client_config(args: &ParsedArgs, endpoints: &[Endpoint], tls: &TlsOptions) -> Result<Config> {
+    let defaults = Config::new(endpoints.iter().map(ToString::to_string));
+    let size_flag = |flag, default| match args.int_flag(flag) {
+        ..=0 => default,
+        bytes => bytes.min(i32::MAX.into()) as usize,
+    };
+    Ok(Config {
+        tls: (*tls != TlsOptions::default())
+            .then(|| Tls::new(tls))
+            .transpose()?,
+        dial_timeout: DIAL_TIMEOUT,
+        request_bytes_max: size_flag("max-send-bytes", defaults.request_bytes_max),
+        response_bytes_max: size_flag("max-recv-bytes", defaults.response_bytes_max),
+        keep_alive_time: nonzero_duration_flag(args, "dial-keepalive-time")
+            .unwrap_or(Duration::MAX),
+        keep_alive_timeout: nonzero_duration_flag(args, "dial-keepalive-timeout")
+            .unwrap_or(defaults.keep_alive_timeout),
+        ..defaults
+    })
+}
+
+fn transport_settings(args: &ParsedArgs, max_request_bytes: usize) -> Result<TransportSettings> {
+    Ok(TransportSettings {
+        max_request_bytes,
+        max_concurrent_streams: match args.uint_flag("max-concurrent-streams") {
+            0 => u32::MAX,
+            streams => streams
+                .try_into()
+                .context("invalid --max-concurrent-streams")?,
+        },
+        keepalive_min_time: args.duration_flag("grpc-keepalive-min-time"),
+        keepalive_interval: args.duration_flag("grpc-keepalive-interval"),
+        keepalive_timeout: args.duration_flag("grpc-keepalive-timeout"),
+        warning_unary_duration: Duration::ZERO,
+        ..TransportSettings::new(Arc::new(Metrics::new(false)))
+    })
+}
+
+fn new_forwarder(
+    args: &ParsedArgs,
+    cluster: Arc<UpstreamCluster>,
+    listen_address: String,
+) -> Forwarder {
+    let (namespace, resolver_prefix) = (
+        args.bytes_flag("namespace"),
+        args.bytes_flag("resolver-prefix"),
+    );
+    let advertised = Some(args.string_flag("advertise-client-url")).filter(|url| !url.is_empty());
+    let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    Forwarder {
+        cluster,
+        cache: RangeCache::default(),
+        ordering: args
+            .bool_flag("experimental-serializable-ordering")
+            .then(RevisionFloor::default),
+        registry: ProxyRegistry {
+            host_name: host_name
+                .as_deref()
+                .unwrap_or("grpc-proxy")
+                .trim()
+                .to_owned(),
+            advertised_url: advertised.unwrap_or(listen_address),
+            key_prefix: (!resolver_prefix.is_empty())
+                .then(|| [&namespace[..], &resolver_prefix, b"/"].concat().into()),
+        },
+        filter: MessageFilter {
+            namespace: (!namespace.is_empty()).then(|| KeyNamespace {
+                prefix: namespace.into(),
+            }),
+            logs_messages: args.bool_flag("experimental-enable-grpc-logging"),
+        },
+    }
 }

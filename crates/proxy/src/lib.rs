@@ -1,12 +1,22 @@
-//! `etcd grpc-proxy` and `etcd gateway`. Neither has credentials of its own: members decide what a caller may do.
+//! `etcd grpc-proxy`, `etcd gateway` and `etcd --proxy`. None has users of its own: members decide what a caller may do.
 
 mod cache;
 pub mod commands;
 mod endpoints;
+mod filter;
+mod forwarder;
 pub mod gateway;
 pub mod grpc;
+mod listeners;
+mod namespace;
+mod ordering;
 mod pages;
+mod pipeline;
+mod process_pages;
+mod registry;
 mod service;
 mod streams;
+mod tls;
 mod upstream;
+pub mod v2;
 mod watch;

@@ -3,29 +3,74 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::http::StatusPagesHandler;
+use kvorum_config::Config;
 use kvorum_metrics::CONTENT_TYPE;
 use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_transport::{
     HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, Status, http_responses,
 };
 
+use crate::process_pages::process_pages;
 use crate::upstream::{ForwardedHeaders, UpstreamCluster};
+use crate::watch::SharedWatches;
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) struct ProxyHttpHandler(pub(crate) Arc<UpstreamCluster>);
+pub(crate) struct ProxyHttpHandler {
+    cluster: Arc<UpstreamCluster>,
+    watches: Arc<SharedWatches>,
+    process_pages: StatusPagesHandler,
+}
+
+impl ProxyHttpHandler {
+    pub(crate) fn new(
+        cluster: Arc<UpstreamCluster>,
+        watches: Arc<SharedWatches>,
+        enable_pprof: bool,
+    ) -> Self {
+        let config = Config {
+            enable_pprof,
+            ..Config::defaults()
+        };
+        Self {
+            process_pages: process_pages(&config, Arc::clone(&cluster.metrics)),
+            cluster,
+            watches,
+        }
+    }
+
+    /// Keeps the previous count while a shared watch is being opened.
+    fn count_coalesced_watchers(&self) {
+        if let Ok(watches) = self.watches.try_lock() {
+            let joined = watches
+                .values()
+                .map(|feed| feed.receiver_count().saturating_sub(1));
+            self.cluster
+                .metrics
+                .proxy_watchers
+                .set(joined.sum::<usize>() as f64);
+        }
+    }
+}
 
 impl HttpHandler for ProxyHttpHandler {
     fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
-        let cluster = Arc::clone(&self.0);
+        if request.path.starts_with("/debug/pprof") {
+            return self.process_pages.handle(request);
+        }
+        self.count_coalesced_watchers();
+        let cluster = Arc::clone(&self.cluster);
         Box::pin(async move {
             match request.path.as_str() {
                 "/health" | "/proxy/health" => check_cluster_health(&cluster).await,
                 "/proxy/metrics" => http_responses::ok(CONTENT_TYPE, cluster.metrics.render()),
-                "/metrics" => match kvorum_client::fetch_page(&cluster.config, "/metrics").await {
-                    Ok(page) => http_responses::ok(CONTENT_TYPE, page),
-                    Err(error) => http_responses::error(502, &error.to_string()),
-                },
+                "/metrics" => {
+                    match kvorum_client::fetch_page(&cluster.config(), "/metrics").await {
+                        Ok(page) => http_responses::ok(CONTENT_TYPE, page),
+                        Err(error) => http_responses::error(502, &error.to_string()),
+                    }
+                }
                 _ => http_responses::not_found(),
             }
         })

@@ -1,98 +1,109 @@
-//! Routes each gRPC call to the cache, the shared watches or the cluster.
+//! Routes each gRPC call to a pipeline, the forwarder, the shared watches or a relayed stream.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_proto::etcdserverpb::{Member, MemberListResponse};
-use kvorum_transport::{
-    Call, GrpcMethod, ReplyBody, ReplySink, RequestStream, Service, Status, StreamSink, Turn,
-};
-use prost::Message as _;
+use kvorum_proto::etcdserverpb::RangeRequest;
+use kvorum_transport::{Call, GrpcMethod, ReplySink, RequestStream, Service, StreamSink, Turn};
 
-use crate::cache::{RANGE, RangeCache};
+use crate::forwarder::{Forwarder, UnaryCall};
+use crate::pipeline::{PIPELINED_REQUEST_BYTES_MAX, Pipelines};
 use crate::streams;
-use crate::upstream::{ForwardedHeaders, UpstreamCluster, decode};
-use crate::watch::{ClientWatchStream, SharedWatches, WATCH};
+use crate::upstream::{
+    DELETE_RANGE, FORWARDED_HEADERS, ForwardedHeaders, PUT, RANGE, TXN, WATCH, decode,
+};
+use crate::watch::{ClientWatchStream, SharedWatches};
 
-#[derive(Clone)]
+/// Per forwarded header, so that all of them fit in one frame.
+const PIPELINED_HEADER_BYTES_MAX: usize = 4 << 10;
+
 pub(crate) struct GrpcProxyService {
-    pub(crate) methods: &'static [GrpcMethod],
-    pub(crate) advertised: Arc<str>,
-    pub(crate) cluster: Arc<UpstreamCluster>,
-    pub(crate) cache: Arc<RangeCache>,
+    pub(crate) request_bytes_max: usize,
+    pub(crate) forwarder: Arc<Forwarder>,
+    pub(crate) pipelines: Pipelines,
     pub(crate) watches: Arc<SharedWatches>,
 }
 
 impl GrpcProxyService {
-    async fn forward_unary(&self, call: Call, request: Bytes) -> Result<Bytes, Status> {
-        let (caller, path) = (
-            ForwardedHeaders::from_metadata(&call.metadata),
-            call.method.path,
-        );
-        if path == RANGE {
-            return self
-                .cache
-                .get_or_fetch_range(&self.cluster, &caller, request)
-                .await;
-        }
-        let response = self.cluster.call_unary(&caller, path, &request).await?;
-        if path != "/etcdserverpb.Cluster/MemberList" {
-            return Ok(response);
-        }
-        // Clients that sync their endpoints must stay with the proxy.
-        let mut list: MemberListResponse = decode(response)?;
-        list.members = vec![Member {
-            name: "grpc-proxy".into(),
-            client_ur_ls: vec![self.advertised.to_string()],
-            ..Default::default()
-        }];
-        Ok(list.encode_to_vec().into())
+    fn can_pipeline(&self, call: &UnaryCall) -> bool {
+        let is_plain_forward = match call.path {
+            PUT | DELETE_RANGE => true,
+            _ if self.forwarder.ordering.is_some() => false,
+            TXN => true,
+            RANGE => {
+                decode(call.request.clone()).is_ok_and(|range: RangeRequest| !range.serializable)
+            }
+            _ => false,
+        };
+        let mut headers = FORWARDED_HEADERS
+            .iter()
+            .filter_map(|name| call.metadata.get_bytes(name));
+        is_plain_forward
+            && call.request.len() <= self.request_bytes_max.min(PIPELINED_REQUEST_BYTES_MAX)
+            && headers.all(|value| value.len() <= PIPELINED_HEADER_BYTES_MAX)
     }
 }
 
 impl Service for GrpcProxyService {
     fn methods(&self) -> &[GrpcMethod] {
-        self.methods
+        kvorum_api::v3::METHODS
     }
 
-    fn handle_unary(&self, _: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
-        let (proxy, closed) = (self.clone(), reply.closed());
-        tokio::spawn(async move {
-            tokio::select! {
-                answer = proxy.forward_unary(call, message) => reply.send(answer.map(ReplyBody::from_encoded)),
-                () = closed => {}
-            }
-        });
+    fn handle_unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
+        let path = call.method.path;
+        let call = match self.forwarder.filter.filter_request(path, message) {
+            Ok(request) => UnaryCall {
+                path,
+                metadata: call.metadata,
+                request,
+                reply,
+            },
+            Err(status) => return reply.send(Err(status)),
+        };
+        if self.can_pipeline(&call) {
+            turn.data_or_default::<Vec<UnaryCall>>().push(call);
+        } else {
+            self.forwarder.forward_in_task(call);
+        }
+    }
+
+    fn end_turn(&self, turn: &mut Turn) {
+        if let Some(calls) = turn.existing_data::<Vec<UnaryCall>>()
+            && !calls.is_empty()
+        {
+            self.pipelines
+                .submit(std::mem::replace(calls, Vec::with_capacity(calls.len())));
+        }
     }
 
     fn start_stream(&self, call: Call, sink: StreamSink) -> Box<dyn RequestStream> {
-        let Self {
-            cluster, watches, ..
-        } = self.clone();
-        streams::spawn_stream_task(sink, |requests, replies| async move {
-            let (caller, private) = (
-                ForwardedHeaders::from_metadata(&call.metadata),
-                cluster.new_dedicated_client(),
-            );
-            if call.method.path == WATCH {
-                return Arc::new(ClientWatchStream {
-                    cluster,
-                    watches,
-                    caller,
-                    dedicated_client: private,
-                    replies,
-                })
-                .handle_requests(requests)
-                .await;
-            }
-            streams::relay_stream(
-                caller
-                    .open_upstream_call(&private, call.method.path)
-                    .await?,
-                requests,
-                replies,
-            )
-            .await
-        })
+        let (cluster, watches) = (
+            Arc::clone(&self.forwarder.cluster),
+            Arc::clone(&self.watches),
+        );
+        let (caller, path) = (
+            ForwardedHeaders::from_metadata(&call.metadata),
+            call.method.path,
+        );
+        streams::spawn_stream_task(
+            path,
+            &self.forwarder.filter,
+            sink,
+            |requests, replies| async move {
+                let dedicated_client = cluster.new_dedicated_client();
+                if path == WATCH {
+                    let stream = ClientWatchStream {
+                        cluster,
+                        watches,
+                        caller,
+                        dedicated_client,
+                        replies,
+                    };
+                    return Arc::new(stream).handle_requests(requests).await;
+                }
+                let upstream = caller.open_upstream_call(&dedicated_client, path).await?;
+                streams::relay_stream(upstream, requests, replies).await
+            },
+        )
     }
 }

@@ -8,19 +8,27 @@ use kvorum_transport::{ReplyBody, RequestPermit, RequestStream, Status, StreamSi
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
+use crate::filter::MessageFilter;
 use crate::upstream::to_server_status;
 
 /// Bounded in practice by the transport's request permits.
-pub(crate) type RequestReceiver = mpsc::UnboundedReceiver<(Bytes, RequestPermit)>;
+pub(crate) type RequestReceiver = mpsc::UnboundedReceiver<FilteredRequest>;
+type FilteredRequest = (Result<Bytes, Status>, RequestPermit);
 
 pub(crate) struct ReplySender {
+    path: &'static str,
+    filter: MessageFilter,
     sink: StreamSink,
     space: Arc<Notify>,
 }
 
 impl ReplySender {
     /// Queues a reply once the stream has space for it.
-    pub(crate) async fn send(&self, body: ReplyBody) {
+    pub(crate) async fn send(&self, message: Bytes) {
+        let body = match self.filter.filter_response(self.path, Ok(message)) {
+            Ok(message) => ReplyBody::from_encoded(message),
+            Err(status) => return self.sink.clone().finish(Err(status)),
+        };
         loop {
             let space = self.space.notified();
             if !self.sink.capacity().is_exhausted() {
@@ -32,7 +40,9 @@ impl ReplySender {
 }
 
 struct StreamTaskHandle {
-    requests: Option<mpsc::UnboundedSender<(Bytes, RequestPermit)>>,
+    path: &'static str,
+    filter: MessageFilter,
+    requests: Option<mpsc::UnboundedSender<FilteredRequest>>,
     space: Arc<Notify>,
     task: AbortHandle,
 }
@@ -40,7 +50,7 @@ struct StreamTaskHandle {
 impl RequestStream for StreamTaskHandle {
     fn on_message(&mut self, _: &mut Turn, message: Bytes, credit: RequestPermit) {
         if let Some(requests) = &self.requests {
-            let _ = requests.send((message, credit));
+            let _ = requests.send((self.filter.filter_request(self.path, message), credit));
         }
     }
 
@@ -58,6 +68,8 @@ impl RequestStream for StreamTaskHandle {
 }
 
 pub(crate) fn spawn_stream_task<F>(
+    path: &'static str,
+    filter: &MessageFilter,
     sink: StreamSink,
     serve: impl FnOnce(RequestReceiver, ReplySender) -> F,
 ) -> Box<dyn RequestStream>
@@ -69,12 +81,16 @@ where
     let served = serve(
         requests,
         ReplySender {
+            path,
+            filter: filter.clone(),
             sink: sink.clone(),
             space: Arc::clone(&space),
         },
     );
     let task = tokio::spawn(async move { sink.finish(served.await) }).abort_handle();
     Box::new(StreamTaskHandle {
+        path,
+        filter: filter.clone(),
         requests: Some(sender),
         space,
         task,
@@ -92,7 +108,7 @@ pub(crate) async fn relay_stream(
         tokio::select! {
             request = requests.recv(), if is_open => if let Some((message, credit)) = request {
                 credits.push(credit);
-                call.send(&message, false).map_err(to_server_status)?;
+                call.send(&message?, false).map_err(to_server_status)?;
             } else {
                 is_open = false;
                 call.finish();
@@ -100,7 +116,7 @@ pub(crate) async fn relay_stream(
             response = call.receive() => {
                 let Some(message) = response.map_err(to_server_status)? else { return Ok(()) };
                 credits.pop();
-                replies.send(ReplyBody::from_encoded(message)).await;
+                replies.send(message).await;
             }
         }
     }

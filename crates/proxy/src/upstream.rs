@@ -1,6 +1,7 @@
 //! Calls the cluster on behalf of a client.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
@@ -11,16 +12,27 @@ use kvorum_proto::etcdserverpb::{
 };
 use kvorum_transport::{Code, Metadata, Status};
 use prost::Message;
+use tokio::sync::watch;
 
-const FORWARDED: [&str; 3] = ["token", "authorization", "hasleader"];
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
+pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
-/// A client's values of [`FORWARDED`].
+/// Timeout for calls that the proxy makes for itself.
+pub(crate) const OWN_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) const FORWARDED_HEADERS: [&str; 3] = ["token", "authorization", "hasleader"];
+
+/// A client's values of [`FORWARDED_HEADERS`].
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ForwardedHeaders([Option<HeaderValue>; 3]);
 
 impl ForwardedHeaders {
     pub(crate) fn from_metadata(metadata: &Metadata) -> Self {
-        Self(FORWARDED.map(|name| HeaderValue::from_bytes(metadata.get_bytes(name)?).ok()))
+        Self(FORWARDED_HEADERS.map(|name| HeaderValue::from_bytes(metadata.get_bytes(name)?).ok()))
     }
 
     pub(crate) async fn open_upstream_call(
@@ -29,7 +41,7 @@ impl ForwardedHeaders {
         path: &'static str,
     ) -> Result<RelayedCall, Status> {
         let mut headers = HeaderMap::new();
-        for (name, value) in FORWARDED.into_iter().zip(&self.0) {
+        for (name, value) in FORWARDED_HEADERS.into_iter().zip(&self.0) {
             if let Some(value) = value {
                 headers.insert(name, value.clone());
             }
@@ -39,15 +51,42 @@ impl ForwardedHeaders {
 }
 
 pub(crate) struct UpstreamCluster {
-    pub(crate) client: Client,
-    pub(crate) config: Config,
+    /// Replaced when the endpoints change.
+    current: watch::Sender<(Client, Config)>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
 impl UpstreamCluster {
+    pub(crate) fn new(config: Config, metrics: Arc<Metrics>) -> anyhow::Result<Self> {
+        let current = watch::Sender::new((Client::new(&config)?, config));
+        Ok(Self { current, metrics })
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        self.current.borrow().0.clone()
+    }
+
+    pub(crate) fn config(&self) -> Config {
+        self.current.borrow().1.clone()
+    }
+
+    /// Open calls stay on their connections.
+    pub(crate) fn replace_endpoints(&self, endpoints: Vec<String>) -> anyhow::Result<()> {
+        let config = Config {
+            endpoints,
+            ..self.config()
+        };
+        self.current.send_replace((Client::new(&config)?, config));
+        Ok(())
+    }
+
+    pub(crate) fn subscribe_to_endpoints(&self) -> watch::Receiver<(Client, Config)> {
+        self.current.subscribe()
+    }
+
     /// For streams whose slow reader would stall other calls on the shared connection.
     pub(crate) fn new_dedicated_client(&self) -> Client {
-        Client::new(&self.config).expect("the shared client has the same configuration")
+        Client::new(&self.config()).expect("the shared client has the same configuration")
     }
 
     pub(crate) async fn call_unary(
@@ -56,7 +95,7 @@ impl UpstreamCluster {
         path: &'static str,
         request: &[u8],
     ) -> Result<Bytes, Status> {
-        let mut call = caller.open_upstream_call(&self.client, path).await?;
+        let mut call = caller.open_upstream_call(&self.client(), path).await?;
         call.send(request, true).map_err(to_server_status)?;
         let response = receive_response(&mut call).await?;
         call.receive().await.map_err(to_server_status)?;
@@ -75,9 +114,7 @@ impl UpstreamCluster {
             failure: vec![RequestOp { request }],
             ..Default::default()
         };
-        let response = self
-            .call_unary(caller, "/etcdserverpb.KV/Txn", &txn.encode_to_vec())
-            .await?;
+        let response = self.call_unary(caller, TXN, &txn.encode_to_vec()).await?;
         Ok(decode::<TxnResponse>(response)?.header.unwrap_or_default())
     }
 }

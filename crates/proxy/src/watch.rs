@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvorum_client::{Client, RelayedCall};
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
@@ -12,19 +13,21 @@ use kvorum_proto::etcdserverpb::{
     RangeRequest, ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest,
     WatchResponse,
 };
-use kvorum_transport::{ReplyBody, Status};
+use kvorum_transport::{Code, Status};
 use prost::Message as _;
 use tokio::sync::{Mutex, broadcast, mpsc};
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use crate::streams::{ReplySender, RequestReceiver};
 use crate::upstream::{
-    ForwardedHeaders, UpstreamCluster, decode, receive_response, to_server_status,
+    ForwardedHeaders, OWN_CALL_TIMEOUT, UpstreamCluster, WATCH, decode, receive_response,
+    to_server_status,
 };
 
-pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// How many responses a watcher may lag behind a shared watch.
 const SHARED_BACKLOG_MAX: usize = 64;
+const RESUME_PAUSE: Duration = Duration::from_millis(100);
 
 type SharedWatchSender = broadcast::Sender<Result<WatchResponse, Status>>;
 pub(crate) type SharedWatches =
@@ -63,7 +66,7 @@ impl ClientWatchStream {
                 }
                 else => return Ok(()),
             };
-            match decode::<WatchRequest>(message)?.request_union {
+            match decode::<WatchRequest>(message?)?.request_union {
                 Some(RequestUnion::CreateRequest(mut request)) => {
                     let mut id = std::mem::take(&mut request.watch_id);
                     if id == 0 {
@@ -114,23 +117,11 @@ impl ClientWatchStream {
     }
 
     async fn send_to_client(&self, watch_id: i64, response: WatchResponse) {
-        self.replies
-            .send(ReplyBody::from_message(&WatchResponse {
-                watch_id,
-                ..response
-            }))
-            .await;
-    }
-
-    async fn open_upstream_watch(
-        &self,
-        client: &Client,
-        request: &WatchCreateRequest,
-    ) -> Result<(RelayedCall, WatchResponse), Status> {
-        let mut call = self.caller.open_upstream_call(client, WATCH).await?;
-        send_watch_request(&mut call, RequestUnion::CreateRequest(request.clone()))?;
-        let created = decode(receive_response(&mut call).await?)?;
-        Ok((call, created))
+        let response = WatchResponse {
+            watch_id,
+            ..response
+        };
+        self.replies.send(response.encode_to_vec().into()).await;
     }
 
     async fn create_watch(
@@ -144,9 +135,8 @@ impl ClientWatchStream {
             return Ok(shared);
         }
         // If sharing was rejected, this also obtains the member's error message.
-        let (call, created) = self
-            .open_upstream_watch(&self.dedicated_client, request)
-            .await?;
+        let (call, created) =
+            open_upstream_watch(&self.caller, &self.dedicated_client, request).await?;
         Ok((WatchEventSource::Dedicated(Box::new(call)), created))
     }
 
@@ -159,18 +149,22 @@ impl ClientWatchStream {
         let receiver = if let Some(feed) = watches.get(&key) {
             feed.subscribe()
         } else {
-            let (call, created) = self
-                .open_upstream_watch(&self.cluster.client, request)
-                .await
-                .ok()?;
+            let (call, created) =
+                open_upstream_watch(&self.caller, &self.cluster.client(), request)
+                    .await
+                    .ok()?;
             if created.canceled {
                 return None;
             }
             let (feed, receiver) = broadcast::channel(SHARED_BACKLOG_MAX);
             watches.insert(key.clone(), feed.clone());
-            let watches = Arc::clone(&self.watches);
+            let (watches, cluster) = (Arc::clone(&self.watches), Arc::clone(&self.cluster));
+            let revision = created.header.unwrap_or_default().revision;
             tokio::spawn(async move {
-                broadcast_responses(call, feed).await;
+                tokio::select! {
+                    () = broadcast_responses(&cluster, &key, call, revision, &feed) => {}
+                    () = feed.closed() => {}
+                }
                 watches.lock().await.remove(&key);
             });
             receiver
@@ -234,15 +228,11 @@ impl ClientWatchStream {
                     }
                 };
                 request.start_revision = delivered_revision + 1;
-                let (mut call, created) = self
-                    .open_upstream_watch(&self.dedicated_client, &request)
-                    .await?;
+                let (mut call, created) =
+                    open_upstream_watch(&self.caller, &self.dedicated_client, &request).await?;
                 // The client resumes on a new stream, with a fresh token if that was the reason.
                 if created.canceled {
-                    return Err(Status::new(
-                        kvorum_transport::Code::Unavailable,
-                        created.cancel_reason,
-                    ));
+                    return Err(Status::new(Code::Unavailable, created.cancel_reason));
                 }
                 if wants_progress {
                     send_watch_request(&mut call, progress())?;
@@ -288,18 +278,73 @@ fn drop_delivered_events(response: &mut WatchResponse, delivered: &mut i64) -> b
     is_new
 }
 
-/// Broadcasts responses until the watch ends or its last watcher leaves.
-async fn broadcast_responses(mut call: RelayedCall, feed: SharedWatchSender) {
+/// Broadcasts responses until the watch ends. If its member fails, the watch resumes on another one: clients that
+/// resumed by themselves would name a start revision and no longer share it.
+async fn broadcast_responses(
+    cluster: &UpstreamCluster,
+    (caller, request): &(ForwardedHeaders, WatchCreateRequest),
+    mut call: RelayedCall,
+    mut delivered_revision: i64,
+    feed: &SharedWatchSender,
+) {
     loop {
-        let response = tokio::select! {
-            message = receive_response(&mut call) => message.and_then(decode::<WatchResponse>),
-            () = feed.closed() => return,
-        };
-        let continues = response.as_ref().is_ok_and(|response| !response.canceled);
-        if feed.send(response).is_err() || !continues {
-            return;
+        match receive_response(&mut call)
+            .await
+            .and_then(decode::<WatchResponse>)
+        {
+            // Watchers that joined after the compaction can still continue on their own.
+            Ok(response) if response.compact_revision != 0 => return,
+            Ok(response) if response.canceled => return drop(feed.send(Ok(response))),
+            Ok(mut response) => {
+                drop_delivered_events(&mut response, &mut delivered_revision);
+                let saved_events = response.events.len() * feed.receiver_count().saturating_sub(1);
+                cluster.metrics.proxy_events.add(saved_events as u64);
+                let _ = feed.send(Ok(response));
+            }
+            Err(status) => {
+                let request = WatchCreateRequest {
+                    start_revision: delivered_revision + 1,
+                    ..request.clone()
+                };
+                let resumed = timeout(
+                    OWN_CALL_TIMEOUT,
+                    resume_watch(cluster, caller, &request, status.clone()),
+                );
+                let Ok(Some(resumed)) = resumed.await else {
+                    return drop(feed.send(Err(status)));
+                };
+                call = resumed;
+            }
         }
     }
+}
+
+/// Returns `None` if the clients have to handle the `failure`, for example with a new token.
+async fn resume_watch(
+    cluster: &UpstreamCluster,
+    caller: &ForwardedHeaders,
+    request: &WatchCreateRequest,
+    mut failure: Status,
+) -> Option<RelayedCall> {
+    while failure.code() == Code::Unavailable && failure.message() != "etcdserver: no leader" {
+        sleep(RESUME_PAUSE).await;
+        match open_upstream_watch(caller, &cluster.client(), request).await {
+            Ok((call, created)) => return (!created.canceled).then_some(call),
+            Err(status) => failure = status,
+        }
+    }
+    None
+}
+
+async fn open_upstream_watch(
+    caller: &ForwardedHeaders,
+    client: &Client,
+    request: &WatchCreateRequest,
+) -> Result<(RelayedCall, WatchResponse), Status> {
+    let mut call = caller.open_upstream_call(client, WATCH).await?;
+    send_watch_request(&mut call, RequestUnion::CreateRequest(request.clone()))?;
+    let created = decode(receive_response(&mut call).await?)?;
+    Ok((call, created))
 }
 
 fn send_watch_request(call: &mut RelayedCall, request: RequestUnion) -> Result<(), Status> {

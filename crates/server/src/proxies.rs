@@ -1,12 +1,19 @@
-//! Runs `etcd gateway` and `etcd grpc-proxy`.
+//! Runs `etcd gateway`, `etcd grpc-proxy` and `etcd --proxy`.
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use kvorum_cli::{CommandError, ParsedArgs, line, print_text};
+use kvorum_config::Config;
 use kvorum_proxy::commands::{ProxyMode, TOOL};
+use kvorum_proxy::v2::{self, V2ProxySecurity};
+use kvorum_runtime::bootstrap::{DiscoveryError, DiscoveryServiceError, MemberStartError};
+use kvorum_transport::TransportServer;
 
-use crate::signals::StopSignalListener;
+use crate::security::{ClientSecurity, PeerSecurity};
+use crate::signals::{StopSignal, StopSignalListener};
 use crate::{limits, systemd};
 
 /// Returns `None` if the arguments name no proxy.
@@ -34,25 +41,96 @@ fn parse_and_run_proxy_command(arguments: &[OsString]) -> Result<(), CommandErro
         print_text(&found.help_text());
         return Ok(());
     };
-    run_proxy_until_signal(mode, &line).map_err(|error| CommandError::error(format!("{error:#}")))
+    run_proxy_command(mode, &line).map_err(|error| CommandError::error(format!("{error:#}")))
 }
 
-fn run_proxy_until_signal(mode: ProxyMode, line: &ParsedArgs) -> anyhow::Result<()> {
-    kvorum_logging::init(&kvorum_config::Config::defaults().log)?;
+fn run_proxy_command(mode: ProxyMode, args: &ParsedArgs) -> anyhow::Result<()> {
+    let mut log = Config::defaults().log;
+    if matches!(mode, ProxyMode::Grpc) && args.bool_flag("debug") {
+        log.level = "debug".to_owned();
+    }
+    kvorum_logging::init(&log)?;
+    let signal = serve_until_signal(async {
+        match mode {
+            ProxyMode::Gateway => kvorum_proxy::gateway::start(args).await.map(|()| None),
+            ProxyMode::Grpc => kvorum_proxy::grpc::start(args).await.map(Some),
+        }
+    })?;
+    signal.reraise_and_exit()
+}
+
+pub(crate) fn run_v2_proxy(config: &Config) -> anyhow::Result<StopSignal> {
+    // A proxy only dials peers.
+    let mut dialing = Config {
+        listen_peer_urls: Vec::new(),
+        ..config.clone()
+    };
+    let peer_dialer = PeerSecurity::from_config(&dialing, false)?.dialer;
+    // As in etcd, the peer settings also apply to the members' client URLs unless there are client settings.
+    let tls = &config.client_tls;
+    let files = [&tls.cert_file, &tls.client_cert_file, &tls.trusted_ca_file];
+    if tls.auto || files.iter().any(|file| !file.is_empty()) {
+        dialing.peer_tls = tls.clone();
+    }
+    let security = V2ProxySecurity {
+        listener: ClientSecurity::from_config(config)?.clients,
+        client_dialer: PeerSecurity::from_config(&dialing, true)?.dialer,
+        peer_dialer,
+    };
+    serve_until_signal(async { v2::start(config, security).await.map(Some) })
+}
+
+/// Runs a v2 proxy if `--discovery-fallback` covers the member's start `error`, and otherwise returns that error.
+pub(crate) fn fall_back_to_v2_proxy(
+    config: &Config,
+    error: anyhow::Error,
+) -> anyhow::Result<StopSignal> {
+    let is_full = matches!(
+        error.downcast_ref(),
+        Some(MemberStartError::Discovery(DiscoveryError::Service(
+            DiscoveryServiceError::Full
+        )))
+    );
+    if !is_full || !config.falls_back_to_proxy() {
+        return Err(error);
+    }
+    tracing::warn!("discovery cluster is full, falling back to proxy");
+    // With this directory, the next start would be that of a member.
+    let member = config.member_directory();
+    remove_empty_directories(&member).with_context(|| format!("remove {}", member.display()))?;
+    run_v2_proxy(config)
+}
+
+/// Fails if the tree contains a file.
+fn remove_empty_directories(directory: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            remove_empty_directories(&entry.path())?;
+        }
+    }
+    std::fs::remove_dir(directory)
+}
+
+fn serve_until_signal(
+    start: impl Future<Output = anyhow::Result<Option<TransportServer>>>,
+) -> anyhow::Result<StopSignal> {
     let _ = limits::raise_open_file_limit();
-    tokio::runtime::Runtime::new()?.block_on(async {
+    let runtime = tokio::runtime::Runtime::new()?;
+    let stopped = runtime.block_on(async {
         let mut signals = StopSignalListener::install_handlers()?;
-        let server = match mode {
-            ProxyMode::Gateway => kvorum_proxy::gateway::start(line).await.map(|()| None)?,
-            ProxyMode::Grpc => {
-                Some(kvorum_proxy::grpc::start(line, kvorum_api::v3::METHODS).await?)
-            }
+        let server = tokio::select! {
+            started = start => started?,
+            signal = signals.wait_for_signal() => return Ok(signal),
         };
         systemd::notify_ready();
         let signal = signals.wait_for_signal().await;
         if let Some(server) = server {
             server.shutdown().await;
         }
-        signal.reraise_and_exit()
-    })
+        Ok(signal)
+    });
+    runtime.shutdown_background();
+    kvorum_logging::flush();
+    stopped
 }

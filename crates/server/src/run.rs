@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::start::{ExitReason, run_member_and_flush_logs};
-use crate::{downgrade, limits, signals};
+use crate::{downgrade, limits, proxies, signals};
 use kvorum_config::{self as config, STATUS_FAILED};
 use kvorum_logging::format_error_chain;
 use kvorum_logging::{self as log, LogLine};
@@ -26,7 +26,7 @@ pub fn run(
     if let Some(exit) = downgrade::convert_if_requested(&arguments) {
         return exit;
     }
-    if let Some(code) = crate::proxies::run_proxy_if_requested(&arguments) {
+    if let Some(code) = proxies::run_proxy_if_requested(&arguments) {
         return code;
     }
     let variables: Vec<(OsString, OsString)> = variables.collect();
@@ -46,7 +46,7 @@ pub fn run(
     for line in &parsed.notices {
         line.write();
     }
-    let (message, error) = match run_member_and_flush_logs(&parsed.config, deferred_huge_pages) {
+    let (message, error) = match run_member_or_v2_proxy(&parsed.config, deferred_huge_pages) {
         // Re-raise the signal, as the parent process expects.
         Ok(ExitReason::Signal(signal)) => signal.reraise_and_exit(),
         Ok(ExitReason::Downgrade(target)) => {
@@ -64,4 +64,18 @@ pub fn run(
     let error = limits::add_file_size_limit_hint(error);
     LogLine::fatal(message).field("error", error).write();
     ExitCode::from(STATUS_FAILED)
+}
+
+fn run_member_or_v2_proxy(
+    config: &config::Config,
+    deferred_huge_pages: Option<DeferredHugePages>,
+) -> anyhow::Result<ExitReason> {
+    if kvorum_proxy::v2::is_selected(config) {
+        return proxies::run_v2_proxy(config).map(ExitReason::Signal);
+    }
+    if config.v2_proxy.is_enabled() {
+        tracing::warn!("ignoring --proxy, because the data directory belongs to a member");
+    }
+    run_member_and_flush_logs(config, deferred_huge_pages)
+        .or_else(|error| proxies::fall_back_to_v2_proxy(config, error).map(ExitReason::Signal))
 }

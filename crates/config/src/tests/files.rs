@@ -156,22 +156,13 @@ fn null_extension_and_legacy_keys_are_ignored() {
     let keys = ignored.filter_map(|line| line.field_value("key")?.as_str());
     assert_eq!(
         keys.collect::<Vec<_>>(),
-        [
-            "discovery-fallback",
-            "experimental-initial-corrupt-check",
-            "proxy"
-        ]
+        ["experimental-initial-corrupt-check"]
     );
     assert_eq!(parsed.config.peer_tls.key_file, "k");
 }
 
 #[test]
-fn removed_proxy_and_ca_file_keys_are_rejected() {
-    assert_file_error(
-        "proxy: on",
-        "configuration file: line 1: unknown key \"proxy\": the v2 proxy was removed; use etcd \
-         gateway or grpc-proxy",
-    );
+fn removed_ca_file_key_is_rejected() {
     assert_file_error(
         "peer-transport-security: {ca-file: f}",
         "configuration file: line 1: unknown key \"peer-transport-security.ca-file\": use \

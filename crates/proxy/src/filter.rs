@@ -1,0 +1,43 @@
+//! Applies the namespace and request logging to every message from and to a client.
+
+use bytes::Bytes;
+use kvorum_transport::Status;
+use tracing::info;
+
+use crate::namespace::KeyNamespace;
+
+#[derive(Clone)]
+pub(crate) struct MessageFilter {
+    pub(crate) namespace: Option<KeyNamespace>,
+    /// Contents are never logged, because they include passwords and tokens.
+    pub(crate) logs_messages: bool,
+}
+
+impl MessageFilter {
+    pub(crate) fn filter_request(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
+        if self.logs_messages {
+            info!(method = path, size = request.len(), "request received");
+        }
+        match &self.namespace {
+            Some(namespace) => namespace.add_to_request(path, request),
+            None => Ok(request),
+        }
+    }
+
+    pub(crate) fn filter_response(
+        &self,
+        path: &str,
+        result: Result<Bytes, Status>,
+    ) -> Result<Bytes, Status> {
+        if self.logs_messages {
+            match &result {
+                Ok(response) => info!(method = path, size = response.len(), "response sent"),
+                Err(error) => info!(method = path, %error, "call failed"),
+            }
+        }
+        match &self.namespace {
+            Some(namespace) => namespace.strip_from_response(path, result?),
+            None => result,
+        }
+    }
+}

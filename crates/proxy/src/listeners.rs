@@ -1,0 +1,44 @@
+//! Binds the ports of the gRPC proxy and the v2 proxy.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, ensure};
+use kvorum_config::Url;
+use kvorum_transport::{Listener, ListenerConfig, PortRole, SocketAddress, TlsServer};
+
+/// Uses `tls` only if the URL's scheme asks for it.
+pub(crate) fn bind_url(url: &Url, tls: Option<&Arc<TlsServer>>) -> Result<Listener> {
+    ensure!(
+        tls.is_some() || !url.is_tls(),
+        "{url} needs --cert-file and --key-file, or --auto-tls"
+    );
+    let address = if url.is_unix() {
+        SocketAddress::Unix(url.address().into())
+    } else {
+        SocketAddress::Tcp(url.address())
+    };
+    bind_address(address, tls.filter(|_| url.is_tls())).with_context(|| format!("listen on {url}"))
+}
+
+pub(crate) fn bind_address(
+    address: SocketAddress,
+    tls: Option<&Arc<TlsServer>>,
+) -> std::io::Result<Listener> {
+    Listener::bind(ListenerConfig {
+        address,
+        port_role: PortRole::Client,
+        reuse_port: false,
+        tls: tls.cloned(),
+        accepts_plaintext: false,
+        service: None,
+        http: None,
+    })
+}
+
+pub(crate) fn tcp_address(listener: &Listener) -> Option<SocketAddr> {
+    match listener.local_address() {
+        SocketAddress::Tcp(address) => address.parse().ok(),
+        SocketAddress::Unix(_) => None,
+    }
+}

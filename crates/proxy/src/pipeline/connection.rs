@@ -1,0 +1,274 @@
+//! The socket, timers and reconnects of one endpoint's pipeline.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use bytes::BytesMut;
+use kvorum_client::{Config, Endpoint, Tls, TlsOptions};
+use kvorum_transport::completion::with_deferred_wakeups;
+use kvorum_transport::{Code, Status};
+use rustix::net::sockopt;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tracing::{debug, info, warn};
+
+use super::PipelineQueue;
+use super::headers::write_request_headers;
+use super::session::{CallOutcome, ClientSession};
+use crate::forwarder::{Forwarder, UnaryCall};
+
+const QUEUED_BATCHES_MAX: usize = 1024;
+const READ_BYTES: usize = 64 << 10;
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// Members close connections that ping more often than every 5 s.
+const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// Idle time and probe interval, as in official clients.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
+
+pub(super) struct EndpointPipeline {
+    pub(super) endpoint: Endpoint,
+    pub(super) config: Config,
+    pub(super) pings_when_idle: bool,
+    pub(super) forwarder: Arc<Forwarder>,
+}
+
+/// The calls of one connection, in the order in which they pass through it.
+struct ConnectionCalls {
+    batches: mpsc::Receiver<Vec<UnaryCall>>,
+    unsent: VecDeque<UnaryCall>,
+    session: ClientSession<UnaryCall>,
+}
+
+impl EndpointPipeline {
+    /// Publishes each connection's queue, until `published` has no receiver.
+    pub(super) async fn stay_connected(self, published: watch::Sender<PipelineQueue>) {
+        while !published.is_closed() {
+            let dialed = timeout(self.config.dial_timeout, self.dial()).await;
+            match dialed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(socket) => self.use_connection(socket, &published).await,
+                Err(error) => {
+                    debug!(endpoint = %self.endpoint, %error, "cannot connect to endpoint");
+                }
+            }
+            sleep(RECONNECT_DELAY).await;
+        }
+    }
+
+    fn uses_tls(&self) -> bool {
+        match self
+            .endpoint
+            .to_string()
+            .to_ascii_lowercase()
+            .split_once(':')
+        {
+            Some(("https" | "unixs", _)) => true,
+            Some(("http", _)) => false,
+            _ => self.config.tls.is_some(),
+        }
+    }
+
+    async fn dial(&self) -> Result<Box<dyn Socket>> {
+        let text = self.endpoint.to_string();
+        let (socket, name): (Box<dyn Socket>, _) =
+            if let Some((host, port)) = self.endpoint.host_and_port() {
+                let socket = TcpStream::connect((host, port)).await?;
+                socket.set_nodelay(true)?;
+                sockopt::set_tcp_keepidle(&socket, TCP_KEEPALIVE)?;
+                sockopt::set_tcp_keepintvl(&socket, TCP_KEEPALIVE)?;
+                sockopt::set_socket_keepalive(&socket, true)?;
+                (Box::new(socket), host.split('%').next())
+            } else {
+                let (_, path) = text
+                    .split_once("://")
+                    .or(text.split_once(':'))
+                    .unwrap_or_default();
+                (
+                    Box::new(UnixStream::connect(path).await?),
+                    path.rsplit('/').next(),
+                )
+            };
+        if !self.uses_tls() {
+            return Ok(socket);
+        }
+        let tls = self
+            .config
+            .tls
+            .clone()
+            .map_or_else(|| Tls::new(&TlsOptions::default()), Ok)?;
+        let name = tls
+            .server_name(name.unwrap_or_default())
+            .map_err(anyhow::Error::msg)?;
+        Ok(Box::new(
+            TlsConnector::from(tls.config())
+                .connect(name, socket)
+                .await?,
+        ))
+    }
+
+    async fn use_connection(
+        &self,
+        socket: Box<dyn Socket>,
+        published: &watch::Sender<PipelineQueue>,
+    ) {
+        let (queue, batches) = mpsc::channel(QUEUED_BATCHES_MAX);
+        let mut calls = ConnectionCalls {
+            batches,
+            unsent: VecDeque::new(),
+            session: ClientSession::new(self.config.response_bytes_max),
+        };
+        let ended = self
+            .exchange_frames(socket, &mut calls, published, Some(queue))
+            .await;
+        published.send_replace(None);
+        self.reroute_unsent_calls(&mut calls).await;
+        if let Err(error) = ended {
+            warn!(endpoint = %self.endpoint, %error, "lost the connection to endpoint");
+            let status = Status::new(
+                Code::Unavailable,
+                format!("connection to {}: {error}", self.endpoint),
+            );
+            for call in calls.session.into_open_calls() {
+                self.forwarder.send_reply(call, Err(status.clone()));
+            }
+        }
+    }
+
+    /// Publishes `queue` once the member has sent its settings. Returns `Ok` only if no call is open.
+    async fn exchange_frames(
+        &self,
+        socket: Box<dyn Socket>,
+        calls: &mut ConnectionCalls,
+        published: &watch::Sender<PipelineQueue>,
+        mut queue: PipelineQueue,
+    ) -> Result<()> {
+        let (mut reader, mut writer) = tokio::io::split(socket);
+        let mut input = BytesMut::new();
+        let (scheme, authority) = self.scheme_and_authority();
+        let ping_interval = self.config.keep_alive_time.max(PING_INTERVAL_MIN);
+        let mut timer = std::pin::pin!(sleep(self.config.dial_timeout));
+        let (mut awaits_response, mut needs_flush) = (true, false);
+        loop {
+            if calls.session.is_draining() {
+                self.reroute_unsent_calls(calls).await;
+                if calls.session.is_idle() {
+                    return Ok(());
+                }
+            } else if calls.session.has_settings() && queue.is_some() {
+                published.send_replace(queue.take());
+                info!(endpoint = %self.endpoint, "connected to endpoint");
+            }
+            calls.start_queued_calls(scheme, &authority);
+            needs_flush |= !calls.session.output.is_empty();
+            input.reserve(READ_BYTES);
+            let accepts_calls = !calls.session.is_draining();
+            tokio::select! {
+                written = write_all_and_flush(&mut writer, &mut calls.session.output), if needs_flush => {
+                    written?;
+                    needs_flush = false;
+                }
+                read = reader.read_buf(&mut input) => {
+                    ensure!(read? > 0, "closed by the member");
+                    if std::mem::take(&mut awaits_response) {
+                        timer.set(sleep(ping_interval));
+                    }
+                    let parsed = calls.session.receive_frames(&mut input);
+                    self.complete_calls(&mut calls.session);
+                    parsed?;
+                }
+                Some(batch) = calls.batches.recv(), if calls.unsent.is_empty() => {
+                    calls.unsent.extend(batch);
+                    // Lets the other client connections add their calls to this write.
+                    tokio::task::yield_now().await;
+                }
+                () = published.closed(), if accepts_calls => calls.session.start_draining(),
+                () = &mut timer => {
+                    if awaits_response {
+                        bail!("the member does not respond");
+                    }
+                    awaits_response = self.pings_when_idle || !calls.session.is_idle();
+                    if awaits_response {
+                        calls.session.send_ping();
+                    }
+                    timer.set(sleep(if awaits_response { self.config.keep_alive_timeout } else { ping_interval }));
+                }
+            }
+        }
+    }
+
+    fn scheme_and_authority(&self) -> (&'static str, String) {
+        let authority = match self.endpoint.host_and_port() {
+            Some((host, port)) if host.contains(':') => format!("[{host}]:{port}"),
+            Some((host, port)) => format!("{host}:{port}"),
+            None => "localhost".to_owned(),
+        };
+        (if self.uses_tls() { "https" } else { "http" }, authority)
+    }
+
+    fn complete_calls(&self, session: &mut ClientSession<UnaryCall>) {
+        with_deferred_wakeups(|| {
+            for (call, outcome) in session.finished.drain(..) {
+                match outcome {
+                    CallOutcome::Answered(result) => self.forwarder.send_reply(call, result),
+                    CallOutcome::NotExecuted => self.forwarder.forward_in_task(call),
+                }
+            }
+        });
+    }
+
+    async fn reroute_unsent_calls(&self, calls: &mut ConnectionCalls) {
+        calls.batches.close();
+        while let Some(batch) = calls.batches.recv().await {
+            calls.unsent.extend(batch);
+        }
+        for call in calls.unsent.drain(..) {
+            self.forwarder.forward_in_task(call);
+        }
+    }
+}
+
+impl ConnectionCalls {
+    fn start_queued_calls(&mut self, scheme: &str, authority: &str) {
+        let now = std::time::Instant::now();
+        loop {
+            let Some(call) = self.unsent.pop_front() else {
+                let Ok(batch) = self.batches.try_recv() else {
+                    return;
+                };
+                self.unsent.extend(batch);
+                continue;
+            };
+            if call
+                .reply
+                .deadline()
+                .is_some_and(|deadline| deadline <= now)
+            {
+                call.reply.send(Err(Status::deadline_exceeded()));
+            } else if self.session.has_capacity(call.request.len()) {
+                let stream = self.session.write_request(&call.request, |block| {
+                    write_request_headers(scheme, authority, call.path, &call.metadata, block);
+                });
+                self.session.await_response(stream, call);
+            } else {
+                return self.unsent.push_front(call);
+            }
+        }
+    }
+}
+
+/// Cancel safe: written bytes are removed from `output`.
+async fn write_all_and_flush(
+    writer: &mut (impl AsyncWrite + Unpin),
+    output: &mut BytesMut,
+) -> io::Result<()> {
+    writer.write_all_buf(output).await?;
+    writer.flush().await
+}

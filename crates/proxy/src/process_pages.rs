@@ -1,0 +1,51 @@
+//! Reuses those pages of a member that describe only the process: metrics, profiles and CORS preflights.
+
+use std::sync::Arc;
+
+use kvorum_api::http::{
+    ActiveAlarm, HealthSource, HttpOptions, HttpPortKind, ProbeConsistency, ProbeResultSender,
+    StatusPagesHandler,
+};
+use kvorum_config::{Config, version};
+use kvorum_metrics::Metrics;
+
+pub(crate) fn process_pages(config: &Config, metrics: Arc<Metrics>) -> StatusPagesHandler {
+    let options = HttpOptions {
+        cors: config.cors.iter().cloned().collect(),
+        host_whitelist: config.host_whitelist.iter().cloned().collect(),
+        server_version: version::ETCD,
+        kvorum_version: version::KVORUM,
+        serves_profiles: config.enable_pprof,
+    };
+    StatusPagesHandler::new(HttpPortKind::Client, options, Arc::new(NoMember), metrics)
+}
+
+struct NoMember;
+
+impl HealthSource for NoMember {
+    fn alarms(&self) -> Vec<ActiveAlarm> {
+        Vec::new()
+    }
+
+    fn has_leader(&self) -> bool {
+        false
+    }
+
+    fn is_learner(&self) -> bool {
+        false
+    }
+
+    fn start_probe_read(&self, _: ProbeConsistency, done: ProbeResultSender) {
+        done.send(Err("a proxy has no store".to_owned()));
+    }
+
+    fn cluster_version(&self) -> Option<String> {
+        None
+    }
+
+    fn storage_version(&self) -> Option<String> {
+        None
+    }
+
+    fn report_raft_status(&self, _: tokio::sync::oneshot::Sender<String>) {}
+}

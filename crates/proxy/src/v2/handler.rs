@@ -1,0 +1,193 @@
+//! Answers the proxy's own pages and forwards all other requests to the first endpoint that responds.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kvorum_api::http::StatusPagesHandler;
+use kvorum_config::V2ProxyConfig;
+use kvorum_metrics::{CONTENT_TYPE, Metrics};
+use kvorum_runtime::peer::Dialer;
+use kvorum_transport::{
+    HttpBody, HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, OutgoingHttpBody,
+    OutgoingRequest, StreamingHttpResponse, StreamingResponseFuture, http_responses,
+};
+use serde_json::json;
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::endpoint::MemberEndpoint;
+use super::metrics::RequestMetrics;
+
+const FORWARDED_BODY_BYTES_MAX: usize = 16 << 20;
+const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH"];
+const REQUEST_HEADERS: [&str; 6] = [
+    "accept",
+    "authorization",
+    "content-type",
+    "grpc-metadata-hasleader",
+    "origin",
+    "user-agent",
+];
+const ENDPOINTS_PAGE: &str = "/v2/config/local/proxy";
+
+pub(super) struct V2Proxy {
+    pub(super) endpoints: watch::Receiver<Vec<Arc<MemberEndpoint>>>,
+    pub(super) dialer: Dialer,
+    pub(super) flags: V2ProxyConfig,
+    pub(super) pages: StatusPagesHandler,
+    pub(super) process_metrics: Arc<Metrics>,
+    pub(super) metrics: RequestMetrics,
+}
+
+pub(super) struct V2ProxyHandler(pub(super) Arc<V2Proxy>);
+
+impl HttpHandler for V2ProxyHandler {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
+        let page = self.0.own_page(&request);
+        Box::pin(async { page.unwrap_or_else(http_responses::not_found) })
+    }
+
+    fn handle_with_body(&self, request: HttpRequest, body: HttpBody) -> StreamingResponseFuture {
+        let proxy = Arc::clone(&self.0);
+        Box::pin(async move {
+            if proxy.flags.is_read_only() && request.method != "GET" {
+                return HttpResponse {
+                    status: 501,
+                    headers: Vec::new(),
+                    body: Bytes::new(),
+                }
+                .into();
+            }
+            // A preflight applies the host whitelist and yields the CORS headers.
+            let preflight = proxy
+                .pages
+                .handle(HttpRequest {
+                    method: "OPTIONS".to_owned(),
+                    ..request.clone()
+                })
+                .await;
+            if preflight.status != 200 || request.method == "OPTIONS" {
+                return preflight.into();
+            }
+            let mut response = match proxy.own_page(&request) {
+                Some(page) => page.into(),
+                None => proxy.forward(&request, body).await,
+            };
+            response.headers.extend(preflight.headers);
+            response
+        })
+    }
+}
+
+impl V2Proxy {
+    fn available_endpoints(&self) -> Vec<Arc<MemberEndpoint>> {
+        let failure_wait = Duration::from_millis(self.flags.failure_wait_ms);
+        let mut endpoints = self.endpoints.borrow().clone();
+        endpoints.retain(|endpoint| !endpoint.has_failed_within(failure_wait));
+        endpoints
+    }
+
+    fn own_page(&self, request: &HttpRequest) -> Option<HttpResponse> {
+        Some(match &*request.path {
+            "/metrics" => http_responses::ok(
+                CONTENT_TYPE,
+                self.metrics.render() + &self.process_metrics.render(),
+            ),
+            ENDPOINTS_PAGE if request.method != "GET" => http_responses::method_not_allowed("GET"),
+            ENDPOINTS_PAGE => {
+                let endpoints = self.available_endpoints();
+                let urls: Vec<_> = endpoints.iter().map(|endpoint| &endpoint.url).collect();
+                http_responses::ok_text(format!("{}\n", json!({ "endpoints": urls })))
+            }
+            _ => return None,
+        })
+    }
+
+    async fn forward(&self, request: &HttpRequest, body: HttpBody) -> StreamingHttpResponse {
+        let Some(method) = METHODS.into_iter().find(|method| *method == request.method) else {
+            return http_responses::method_not_allowed(&METHODS.join(",")).into();
+        };
+        let started = Instant::now();
+        self.metrics.count_received(method);
+        let body = match body.read_to_end(FORWARDED_BODY_BYTES_MAX).await {
+            Ok(body) => body,
+            Err(error) => {
+                return error_response(400, &format!("failed to read request body: {error}"));
+            }
+        };
+        let mut attempts = 0;
+        for endpoint in self.available_endpoints() {
+            attempts += 1;
+            let connected = endpoint.connect(&self.dialer, &self.flags).await;
+            // A write that was sent may have been executed.
+            let may_retry = connected.is_err() || matches!(method, "GET" | "HEAD");
+            let outgoing = outgoing_request(method, request, body.clone());
+            let exchange = async {
+                Arc::clone(&endpoint)
+                    .exchange(connected?, outgoing, &self.flags)
+                    .await
+            };
+            match exchange.await {
+                Ok(response) => {
+                    self.metrics
+                        .count_handled(method, response.status, started.elapsed());
+                    return response;
+                }
+                Err(error) => warn!(endpoint = endpoint.url, %error, "marked endpoint unavailable"),
+            }
+            endpoint.mark_failed();
+            self.metrics.count_dropped(method, "failed_sending_request");
+            if !may_retry {
+                break;
+            }
+        }
+        if attempts == 0 {
+            self.metrics.count_dropped(method, "zero_endpoints");
+            return error_response(503, "zero endpoints currently available");
+        }
+        self.metrics
+            .count_dropped(method, "failed_getting_response");
+        error_response(
+            502,
+            &format!("unable to get response from {attempts} endpoint(s)"),
+        )
+    }
+}
+
+fn outgoing_request(method: &'static str, request: &HttpRequest, body: Bytes) -> OutgoingRequest {
+    let mut headers: Vec<_> = REQUEST_HEADERS
+        .iter()
+        .filter_map(|name| Some((*name, request.header(name)?.to_owned())))
+        .collect();
+    let client = request
+        .peer
+        .address
+        .parse()
+        .map_or("unknown".to_owned(), |address: SocketAddr| {
+            address.ip().to_string()
+        });
+    let hops: Vec<_> = request
+        .header("x-forwarded-for")
+        .into_iter()
+        .chain([&*client])
+        .collect();
+    headers.push(("x-forwarded-for", hops.join(", ")));
+    let separator = if request.query.is_empty() { "" } else { "?" };
+    OutgoingRequest {
+        method,
+        path: format!("{}{separator}{}", request.path, request.query),
+        headers,
+        body: OutgoingHttpBody::Whole(body),
+    }
+}
+
+fn error_response(status: u16, message: &str) -> StreamingHttpResponse {
+    let body = json!({ "message": format!("httpproxy: {message}") }).to_string();
+    HttpResponse {
+        status,
+        ..http_responses::ok("application/json", body)
+    }
+    .into()
+}

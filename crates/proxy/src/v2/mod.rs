@@ -1,0 +1,87 @@
+//! The v2 proxy (`--proxy`): forwards HTTP requests to the members, which it finds through their peer URLs.
+//!
+//! Source: etcd v3.4.23 `etcdmain/etcd.go` (`startProxy`), `proxy/httpproxy`.
+
+mod discovery;
+mod endpoint;
+mod handler;
+mod members;
+mod metrics;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use kvorum_config::Config;
+use kvorum_metrics::Metrics;
+use kvorum_runtime::peer::Dialer;
+use kvorum_transport::{TlsServer, TransportServer, TransportSettings};
+use tracing::info;
+
+use crate::listeners;
+use crate::process_pages::process_pages;
+
+/// TLS for the three kinds of connections.
+pub struct V2ProxySecurity {
+    /// For https URLs in `--listen-client-urls`.
+    pub listener: Option<Arc<TlsServer>>,
+    /// Connects to the members' client URLs.
+    pub client_dialer: Dialer,
+    /// Connects to the members' peer URLs.
+    pub peer_dialer: Dialer,
+}
+
+/// Whether this process is a v2 proxy. A data directory that is in use overrides the flag.
+#[must_use]
+pub fn is_selected(config: &Config) -> bool {
+    !config.member_directory().exists()
+        && (config.v2_proxy.is_enabled() || cluster_file(config).exists())
+}
+
+/// Starts serving in the background.
+///
+/// # Errors
+/// A listen URL or the data directory cannot be used, or discovery fails.
+pub async fn start(config: &Config, security: V2ProxySecurity) -> Result<TransportServer> {
+    info!("v2 API proxy starting");
+    let urls = &config.listen_client_urls;
+    let bound = urls
+        .iter()
+        .map(|url| listeners::bind_url(url, security.listener.as_ref()));
+    let mut listeners = bound.collect::<Result<Vec<_>>>()?;
+    let own = listeners
+        .iter()
+        .filter_map(listeners::tcp_address)
+        .collect();
+    let metrics = Arc::new(Metrics::new(false));
+    let proxy = handler::V2Proxy {
+        endpoints: members::track_members(config, security.peer_dialer, own).await?,
+        dialer: security.client_dialer,
+        flags: config.v2_proxy.clone(),
+        pages: process_pages(config, Arc::clone(&metrics)),
+        process_metrics: Arc::clone(&metrics),
+        metrics: metrics::RequestMetrics::default(),
+    };
+    let handler = Arc::new(handler::V2ProxyHandler(Arc::new(proxy)));
+    for (listener, url) in listeners.iter_mut().zip(urls) {
+        listener.set_handlers(None, Some(handler.clone()));
+        info!(host = %url, "v2 proxy started listening on client requests");
+    }
+    Ok(TransportServer::start(
+        listeners,
+        TransportSettings::new(metrics),
+    ))
+}
+
+fn cluster_file(config: &Config) -> PathBuf {
+    Path::new(&config.data_dir).join("proxy/cluster")
+}
+
+/// Zero means no timeout.
+fn timeout_from_flag(milliseconds: u64) -> Duration {
+    match milliseconds {
+        0 => Duration::MAX,
+        _ => Duration::from_millis(milliseconds),
+    }
+}
