@@ -70,16 +70,20 @@ fn check_config_discovery_and_heartbeat(language: Option<Language>) {
     config.expect("config: [size=7]");
 
     backend_a.process.kill();
-    backend_b.process.signal(Signal::STOP);
-    node.process.signal(Signal::STOP);
-    balancer.expect("backends: []");
-    monitor.expect("n is down");
-
-    backend_b.process.signal(Signal::CONT);
-    node.process.signal(Signal::CONT);
+    // The failover alone may cause a new registration. In the second round, only the expired lease can.
+    let round = [(Signal::STOP, "[]", "down"), (Signal::CONT, "[b]", "up")];
+    for (signal, backends, liveness) in round.repeat(2) {
+        backend_b.process.signal(signal);
+        node.process.signal(signal);
+        let state = format!("backends {backends} and node {liveness}");
+        runner.cluster.poll_until(&state, || {
+            let listed = balancer.printed("backends: ").pop()?;
+            let reported = monitor.printed("n is ").pop()?;
+            (listed == backends && reported == liveness).then_some(())
+        });
+    }
     balancer.expect("backends: [b]");
     balancer.expect("reply from b");
-    monitor.expect("n is up");
 }
 
 #[test]
