@@ -27,7 +27,7 @@ use super::wal_threads::WalLoad;
 use kvorum_logging::format_error_chain;
 use kvorum_metrics::Metrics;
 
-/// Applies while the WAL is busy and no other checkpoint job is waiting.
+/// Rate limit of checkpoint writes while the WAL is busy and no other checkpoint job is waiting.
 const CHECKPOINT_BYTES_PER_SECOND: u64 = 128 << 20;
 const MERGE_BYTES_PER_SECOND_MAX: u64 = 128 << 20;
 /// Minimum bytes charged to the I/O throttle per merge step, even if it only scanned rows.
@@ -44,8 +44,8 @@ pub(super) struct CheckpointThreads {
 }
 
 impl CheckpointThreads {
-    /// Starts the threads. They report completions as [`CoreCommand::CheckpointJobDone`] and errors as
-    /// [`CoreCommand::DiskFailed`].
+    /// Starts the checkpoint and segment merge threads. They report completions as
+    /// [`CoreCommand::CheckpointJobDone`] and errors as [`CoreCommand::DiskFailed`].
     pub(super) fn start<V: Vfs>(
         executor: StateJobExecutor<V>,
         load: &WalLoad,
@@ -105,7 +105,8 @@ impl CheckpointThreads {
         let _ = self.free.send(freed);
     }
 
-    /// Queues a job. Send errors are ignored: a thread that has exited has already reported its failure.
+    /// Queues a checkpoint or merge job. Send errors are ignored: a thread that has exited has already
+    /// reported its failure.
     pub(super) fn submit_job(&self, job: StateJob) {
         let lane = match job.lane() {
             StateLane::State => {
@@ -118,7 +119,7 @@ impl CheckpointThreads {
     }
 }
 
-/// Whether this job is the commit point for the files written before it.
+/// Whether this job is the commit point for the checkpoint files written before it.
 fn commits_checkpoint(job: &StateJob) -> bool {
     matches!(job, StateJob::Manifest(_) | StateJob::AdoptSnapshot)
 }
@@ -148,7 +149,7 @@ impl CheckpointJobQueue {
         self.waiting.pop_front().or_else(|| self.jobs.recv().ok())
     }
 
-    /// Removals need no space, so they may overtake other jobs.
+    /// File removals need no disk space, so they may overtake other jobs.
     fn take_file_removal_jobs(&mut self) -> Vec<StateJob> {
         let removes = |job: &StateJob| matches!(job, StateJob::Store(StoreJob::Remove(_)));
         let (removals, others): (VecDeque<_>, _) = self
@@ -161,7 +162,7 @@ impl CheckpointJobQueue {
     }
 }
 
-/// Throttles a job, and makes it wait while no file can be created.
+/// Throttles a checkpoint job, and makes it wait while no file can be created.
 struct JobThrottleAndRetry<'a, V, P> {
     pace: &'a mut P,
     executor: &'a StateJobExecutor<V>,
@@ -190,7 +191,7 @@ impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
             std::thread::sleep(CREATE_RETRY_DELAY);
         }
         self.queue.removals_done += removals.len();
-        // Stop retrying if even deleting files fails.
+        // Stop retrying the file creation if even deleting files fails.
         removals
             .into_iter()
             .all(|removal| self.executor.run(removal, |_| ()).is_ok())

@@ -13,8 +13,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::waiters::{LeaseWaiter, PendingProposal, ReadIndexCallback};
 
-/// Largest batch handled inline. Above it, the core thread hands the write to the WAL thread, and workers do
-/// not drive the state machines themselves.
+/// Largest batch of commands handled inline. Above it, the core thread hands the write to the WAL thread, and
+/// workers do not drive the state machines themselves.
 pub(super) const INLINE_COMMANDS_MAX: usize = 8;
 
 /// Largest payload that a worker handles inline. A disk write of this size takes barely longer than a small
@@ -28,7 +28,7 @@ pub(super) enum CoreCommand {
     /// Propose a request to the Raft log.
     Propose {
         id: RequestId,
-        /// The encoded request.
+        /// The request to propose, encoded as a log entry.
         data: Bytes,
         /// The waiter that receives the proposal's result.
         pending: PendingProposal,
@@ -44,7 +44,8 @@ pub(super) enum CoreCommand {
     /// A Raft message from a peer.
     Message {
         message: Box<raftpb::Message>,
-        /// Queue capacity, released once the state machines have the message.
+        /// The message's share of the peer's inbound byte limit, released once the state machines have the
+        /// message.
         permit: Option<OwnedSemaphorePermit>,
     },
     /// A peer or disk event for the state machines.
@@ -104,7 +105,8 @@ impl CoreCommand {
         }
     }
 
-    /// Whether a worker may execute this itself. True for small batches of common client requests.
+    /// Whether a worker may execute this command without the core thread. True for small batches of common
+    /// client requests.
     pub(super) fn can_run_inline(&self) -> bool {
         match self {
             Self::Batch(commands) => {
@@ -118,7 +120,7 @@ impl CoreCommand {
         }
     }
 
-    /// Approximate number of bytes that this appends to the log.
+    /// Approximate number of bytes that this command appends to the Raft log.
     fn proposal_bytes(&self) -> usize {
         match self {
             Self::Batch(commands) => commands.iter().map(Self::proposal_bytes).sum(),

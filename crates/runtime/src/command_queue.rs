@@ -21,7 +21,7 @@ pub(super) struct CommandQueue {
 impl CommandQueue {
     /// Starts accepting commands.
     pub(super) fn open(&self, sender: Sender<CoreCommand>) {
-        // Cannot fail: the queue is opened only once.
+        // Cannot fail: the command queue is opened only once.
         let _ = self.sender.set(sender);
     }
 

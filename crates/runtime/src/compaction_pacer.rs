@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use kvorum_proto::ids::Moment;
 
-/// Each removal takes a few microseconds, because it is a random access to the index.
+/// Records per compaction slice. Removing one takes a few microseconds, because it is a random access to the
+/// index.
 const SLICE_RECORDS: usize = 100;
 
 /// Shortens the pause after a compaction step that removed no records.

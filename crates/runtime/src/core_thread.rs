@@ -40,7 +40,7 @@ const REMOVED_STOP_DELAY: Duration = Duration::from_secs(1);
 /// While the average WAL write takes longer than this, only the core thread drives the state machines.
 pub(super) const INLINE_WRITE_LATENCY_MAX: Duration = Duration::from_millis(4);
 
-/// Maximum number of commands per iteration.
+/// Maximum number of commands per iteration of the core thread.
 const BATCH_COMMANDS_MAX: usize = 4096;
 
 /// How often the segment and checkpoint metrics are refreshed.
@@ -61,7 +61,7 @@ pub struct CoreSettings {
     pub compaction_step_records: usize,
     /// Decides when to write a checkpoint.
     pub checkpoint: checkpoint::CheckpointPolicy,
-    /// Slower applies are logged (`--warning-apply-duration`). Zero logs all of them.
+    /// Requests that take longer to apply are logged (`--warning-apply-duration`). Zero logs all of them.
     pub warning_apply_duration: Duration,
 }
 
@@ -172,7 +172,7 @@ impl CoreThread {
         }
     }
 
-    /// Runs the first iteration and returns how long to sleep, or `None` to stop.
+    /// Runs the core thread's first iteration and returns how long to sleep, or `None` to stop.
     pub(super) fn run_first_iteration(&mut self) -> Option<Duration> {
         self.drive_state_machines();
         self.schedule_next_wakeup()
@@ -209,7 +209,8 @@ impl CoreThread {
             && self.wal_threads.wal_load().latency().recent_average() <= INLINE_WRITE_LATENCY_MAX
     }
 
-    /// Runs one iteration on a worker thread. Returns whether the core thread must be woken.
+    /// Runs one iteration of the state machines on a worker thread. Returns whether the core thread must be
+    /// woken.
     pub(super) fn process_command_inline(&mut self, command: CoreCommand) -> bool {
         self.commands_in_iteration = 0;
         let now = self.clock.now();
@@ -395,14 +396,14 @@ impl CoreThread {
         }
     }
 
-    /// Compaction has the lowest priority and pauses after each step.
+    /// Picks the next state machine to step. Compaction has the lowest priority and pauses after each step.
     fn next_ready_machine(&self, now: Moment) -> Option<StateMachineKind> {
         self.core.ready_machines(now).find(|machine| {
             *machine != StateMachineKind::Compaction || self.compaction.next_slice_at() <= now
         })
     }
 
-    /// Ticks missed during a long process pause are not made up, or the member would think it had been
+    /// Raft ticks missed during a long process pause are not made up, or the member would think it had been
     /// partitioned. The first interval starts when ticks become necessary.
     fn tick_if_due(&mut self, now: Moment) {
         if !self.core.needs_ticks() {

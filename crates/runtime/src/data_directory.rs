@@ -31,7 +31,7 @@ use kvorum_logging::LogLine;
 
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
-/// Retry interval while another process holds the lock.
+/// Retry interval while another process holds the data directory lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits the "directory is locked" warning to one every ten seconds.
 const LOCK_RETRIES_PER_WARNING: u32 = 100;
@@ -49,13 +49,13 @@ pub enum DirectoryError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The directory was used by a member and by a proxy.
+    /// The data directory was used by a member and by a proxy.
     #[error("invalid datadir; both member and proxy directories exist")]
     Ambiguous,
-    /// The directory was used by a proxy of an old release.
+    /// The data directory was used by a proxy of an old release.
     #[error("v2 http proxy has already been deprecated in 3.6")]
     Proxy,
-    /// The state was written by a newer release.
+    /// The data directory was written by a newer release.
     #[error(
         "version file {} says format {found}, and this release reads formats up to {FORMAT}: the data was \
          written by a newer release",
@@ -67,7 +67,7 @@ pub enum DirectoryError {
         /// The format version found in the file.
         found: u32,
     },
-    /// The format file is damaged.
+    /// The data directory's format version file is damaged.
     #[error("file {} has no valid format version: expected \"{FORMAT_WORD} N\"", path.display())]
     UnreadableFormat {
         /// Path of the format version file.
@@ -78,7 +78,7 @@ pub enum DirectoryError {
 /// Whether a data directory is already in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataDirectoryKind {
-    /// The directory is missing or has no member data.
+    /// The data directory is missing or has no member data.
     Empty,
     /// The directory holds a member's data.
     Member,
@@ -199,7 +199,7 @@ impl DataDirectory {
         self.member.join("state")
     }
 
-    /// The format version, at most [`FORMAT`], or `None` if none has been written yet.
+    /// The data directory's format version, at most [`FORMAT`], or `None` if none has been written yet.
     #[must_use]
     pub fn format_version(&self) -> Option<u32> {
         self.format
@@ -211,7 +211,7 @@ impl DataDirectory {
         self.member.join("snap").join("db").exists()
     }
 
-    /// Converts the directory for the given etcd version. `log` is the WAL directory.
+    /// Converts the data directory for the given etcd version. `log` is the WAL directory.
     ///
     /// # Errors
     /// See [`official::migrate_to_etcd`].

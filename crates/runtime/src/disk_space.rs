@@ -32,10 +32,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub struct DiskSpaceMonitor {
     reserve: DiskReserve<OsVfs>,
     state_path: PathBuf,
-    /// The WAL may be on a separate disk, which has no reserve.
+    /// The WAL may be on a separate disk, which has no reserved space.
     wal_path: PathBuf,
     space: DiskSpaceTracker,
-    /// Whether the previous run released its reserve because space was low.
+    /// Whether the previous run released its reserved disk space because free space was low.
     was_low: bool,
     previous_free_bytes: u64,
 }
@@ -50,8 +50,8 @@ struct FreeSpaceSample {
 }
 
 impl DiskSpaceMonitor {
-    /// Creates the monitor before startup. If the disk is full, releases the reserve so that the member can
-    /// start.
+    /// Creates the monitor before startup. If the disk is full, releases the reserved disk space so that the
+    /// member can start.
     ///
     /// # Errors
     ///
@@ -197,7 +197,7 @@ fn publish_disk_space_status(
     reporter.is_tight = is_tight;
 }
 
-/// Remembers the last reported status, to rate-limit warnings.
+/// Remembers the last reported disk space status, to rate-limit warnings.
 #[derive(Debug, Default)]
 struct LowSpaceReporter {
     is_tight: bool,

@@ -24,7 +24,7 @@ pub struct LeaderChange {
 pub struct ElectionHistory {
     /// When this member last gained, changed or lost its leader.
     pub since: Instant,
-    /// Oldest first. The first leader after a start is not a change.
+    /// Recent leader changes, oldest first. The first leader after a start is not a change.
     pub changes: VecDeque<LeaderChange>,
     /// The candidate that got this member's latest vote or pre-vote in the current election.
     pub vote: Option<MemberId>,
@@ -65,7 +65,7 @@ impl ElectionHistory {
     }
 }
 
-/// The candidate that an outgoing message supports.
+/// The candidate that an outgoing Raft message votes for.
 pub(crate) fn candidate_voted_for(message: &Message) -> Option<MemberId> {
     match message.r#type() {
         MessageType::MsgVote | MessageType::MsgPreVote => Some(MemberId(message.from())),

@@ -23,7 +23,7 @@ mod field {
 const TAG_BYTES: usize = 3;
 
 pub(super) enum RequestToPropose<'a> {
-    /// Built by the server, so it still has to be encoded.
+    /// A request built by the server, which still has to be encoded.
     Unencoded(Payload),
     /// A client's request together with its original bytes.
     Encoded(&'a Payload, &'a Bytes),
@@ -54,7 +54,7 @@ impl RequestToPropose<'_> {
     }
 }
 
-/// Returns the field number for request types whose bytes are copied verbatim.
+/// Returns the `InternalRaftRequest` field number for request types whose bytes are copied verbatim.
 fn verbatim_field_number(payload: &Payload) -> Option<u32> {
     match payload {
         Payload::Put(_) => Some(field::PUT),
@@ -74,7 +74,7 @@ fn wrap_encoded_request(header: &RequestHeader, field: u32, message: &[u8]) -> B
         encode_varint(message.len() as u64, entry);
         entry.extend_from_slice(message);
         encode_key(field::HEADER, WireType::LengthDelimited, entry);
-        // Cannot fail: the buffer grows as needed.
+        // Encoding cannot fail: the buffer grows as needed.
         let _ = header.encode_length_delimited(entry);
     })
 }

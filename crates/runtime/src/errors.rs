@@ -66,7 +66,7 @@ fn grpc_code_and_message(error: RequestError) -> (Code, &'static str) {
         E::WatchCanceled => (Canceled, "etcdserver: watch canceled"),
         E::MemberExist => (FailedPrecondition, "etcdserver: member ID already exist"),
         E::PeerUrlExist => (FailedPrecondition, "etcdserver: Peer URLs already exists"),
-        // etcd maps these two to plain Go errors, so clients see them as Unknown.
+        // etcd maps these two errors to plain Go errors, so clients see them as Unknown.
         E::MemberNotEnoughStarted => (
             Unknown,
             "etcdserver: re-configuration failed due to not enough started members",

@@ -15,7 +15,7 @@ const INTERVALS_MAX: u32 = 2;
 pub(super) struct LateHeartbeatDetector(BTreeMap<MemberId, Moment>);
 
 impl LateHeartbeatDetector {
-    /// Forgets all send times after a leader change.
+    /// Forgets all heartbeat send times after a leader change.
     pub(super) fn reset(&mut self) {
         self.0.clear();
     }

@@ -39,7 +39,7 @@ impl DeferredHugePages {
 
 /// Returns the process's resident anonymous memory, or 0 if the OS does not report it.
 fn anonymous_resident_bytes() -> u64 {
-    // The first three fields are the total, resident and file-backed page counts.
+    // The first three fields of `statm` are the total, resident and file-backed page counts.
     let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let mut pages = statm
         .split_ascii_whitespace()

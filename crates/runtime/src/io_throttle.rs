@@ -7,13 +7,14 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Writes count as slowed if they exceed the baseline by this percentage plus [`DELAY_TOLERANCE`].
+/// WAL writes count as slowed if their latency exceeds the baseline by this percentage plus
+/// [`DELAY_TOLERANCE`].
 const SLOWED_PERCENT: u32 = 50;
 /// Increases in WAL latency below this are treated as noise.
 const DELAY_TOLERANCE: Duration = Duration::from_micros(200);
-/// A new sample has weight 1/n in the recent average.
+/// A new sample has weight 1/n in the recent average of the WAL write latency.
 const RECENT_WINDOW: u32 = 8;
-/// A new sample has weight 1/n in the baseline.
+/// A new sample has weight 1/n in the baseline WAL write latency.
 const BASELINE_WINDOW: u32 = 64;
 
 /// Tracks the latency of WAL group writes. Clones share their state.
@@ -52,7 +53,7 @@ fn moving_average(average: Duration, sample: Duration, window: u32) -> Duration 
 
 impl WalLatency {
     fn with_stats<T>(&self, access: impl FnOnce(&mut WalLatencyStats) -> T) -> T {
-        // Poisoning is harmless: at worst the averages are slightly off.
+        // Poisoning is harmless: at worst the latency averages are slightly off.
         access(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -93,11 +94,11 @@ pub(crate) struct IoThrottle {
     last_sample_count: u64,
 }
 
-/// Number of increments between zero and the maximum rate.
+/// Number of increments between zero and the maximum background I/O rate.
 const RATE_STEPS: u64 = 16;
 
 impl IoThrottle {
-    /// Starts at half the maximum rate and never drops below a sixteenth of it.
+    /// Creates a throttle that starts at half the maximum rate and never drops below a sixteenth of it.
     pub(super) fn new(latency: WalLatency, bytes_per_second_max: u64) -> Self {
         Self::with_rate_bounds(
             latency,
@@ -106,7 +107,7 @@ impl IoThrottle {
         )
     }
 
-    /// Starts at half the maximum rate. The minimum must not be 0.
+    /// Creates a throttle that starts at half the maximum rate. The minimum must not be 0.
     pub(crate) fn with_rate_bounds(
         latency: WalLatency,
         bytes_per_second_min: u64,
@@ -121,13 +122,14 @@ impl IoThrottle {
         }
     }
 
-    /// Adjusts the rate and returns how long to wait after transferring `bytes`.
+    /// Adjusts the I/O rate limit and returns how long to wait after transferring `bytes`.
     pub(super) fn delay_after(&mut self, bytes: u64) -> Duration {
         self.adjust_rate();
         self.transfer_time(bytes)
     }
 
-    /// Halves the rate if WAL writes since the last call were slowed; otherwise raises it by one step.
+    /// Halves the I/O rate limit if WAL writes since the last call were slowed; otherwise raises it by one
+    /// step.
     pub(crate) fn adjust_rate(&mut self) {
         let stats = self.latency.with_stats(|stats| *stats);
         let is_slowed = stats.sample_count != self.last_sample_count && stats.exceeds_baseline();
@@ -165,7 +167,7 @@ mod tests {
         Duration::from_micros(micros)
     }
 
-    /// Records a WAL write of duration `write_latency` before each step.
+    /// Records a WAL write of duration `write_latency` before each adjustment of the throttle.
     fn rate_after_steps(
         pace: &mut IoThrottle,
         steps: usize,

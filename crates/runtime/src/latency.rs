@@ -14,12 +14,12 @@ use kvorum_metrics::{Histogram, Metrics};
 use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_proto::raftpb::{Message, MessageType};
 
-/// Statistics of samples, in seconds. All zero without samples.
+/// Statistics of latency samples, in seconds. All zero without samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct LatencySummary {
-    /// The number of samples.
+    /// The number of latency samples.
     pub count: u64,
-    /// The number of samples that exceeded the heartbeat interval.
+    /// The number of latency samples that exceeded the heartbeat interval.
     pub slow_count: u64,
     /// The most recent latency.
     pub last: f64,
@@ -45,7 +45,7 @@ impl LatencySummary {
         }
     }
 
-    /// Combines these samples with later ones.
+    /// Combines these latency samples with later ones.
     #[must_use]
     pub fn merge(self, later: Self) -> Self {
         match (self.count, later.count) {
@@ -63,13 +63,13 @@ impl LatencySummary {
         }
     }
 
-    /// The mean, or `None` without samples.
+    /// The mean latency, or `None` without samples.
     #[must_use]
     pub fn mean(&self) -> Option<f64> {
         (self.count > 0).then(|| self.sum / self.count as f64)
     }
 
-    /// The standard deviation, or `None` without samples.
+    /// The standard deviation of the latency, or `None` without samples.
     #[must_use]
     pub fn standard_deviation(&self) -> Option<f64> {
         let mean = self.mean()?;
@@ -81,7 +81,7 @@ impl LatencySummary {
     }
 }
 
-/// The samples between two calls of [`LeaderLatency::take_window`].
+/// The latency samples between two calls of [`LeaderLatency::take_window`].
 #[derive(Clone, Debug, Default)]
 pub struct LatencyWindow {
     /// Latency from appending an entry to committing it.
@@ -92,7 +92,7 @@ pub struct LatencyWindow {
     pub heartbeats: BTreeMap<MemberId, LatencySummary>,
 }
 
-/// The measurements of this member's current leadership. Empty on other members.
+/// The commit and follower latencies of this member's current leadership. Empty on other members.
 #[derive(Default)]
 pub struct LeaderLatency(Mutex<LeaderLatencyState>);
 
@@ -113,7 +113,7 @@ struct FollowerLatency {
 
 #[derive(Default)]
 struct RoundTripTimer {
-    /// The log index or heartbeat tag that ends the sample, and its start.
+    /// The round trip being timed: the log index or heartbeat tag whose response ends it, and its start time.
     in_flight: Option<(u64, Instant)>,
     window: LatencySummary,
     total: LatencySummary,
@@ -133,8 +133,8 @@ impl LeaderLatency {
             .map_followers(|follower| follower.heartbeat.in_flight_age(now))
     }
 
-    /// Takes the samples since the last call. An overdue response counts with its age so far, so the latency of a frozen
-    /// follower rises instead of vanishing.
+    /// Takes the latency samples since the last call. An overdue response counts with its age so far, so the
+    /// latency of a frozen follower rises instead of vanishing.
     pub fn take_window(&self, now: Instant) -> LatencyWindow {
         let mut state = self.lock();
         let interval = state.heartbeat_interval;
@@ -190,7 +190,8 @@ impl LeaderLatency {
                     .stop_if(covers, now, interval, &follower.append_histogram);
             }
             MessageType::MsgHeartbeatResp => {
-                // An overdue heartbeat may have been dropped, so any response ends its sample.
+                // An overdue heartbeat may have been dropped, so any response ends its round-trip
+                // measurement.
                 let is_overdue = follower.heartbeat.in_flight_age(now) > interval;
                 let matches_sent = |sent| is_overdue || sent == heartbeat_tag(message);
                 follower.heartbeat.stop_if(
@@ -217,7 +218,7 @@ impl LeaderLatency {
         state
             .commit
             .stop_if(|index| index <= committed.0, now, interval, &metrics.commit);
-        // Only a new entry starts a sample: an older one has waited for an unknown time.
+        // Only a new entry starts a commit latency sample: an older one has waited for an unknown time.
         if last > state.last_index.max(committed) {
             state.commit.start(last.0, now);
         }

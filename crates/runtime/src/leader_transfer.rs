@@ -11,7 +11,8 @@ use tracing::{info, warn};
 
 use super::{MemberHandle, reconfigure};
 
-/// etcd polls once per heartbeat, but a transfer takes only a round trip and a sync.
+/// How often to check whether a leadership transfer has finished. etcd polls once per heartbeat, but a
+/// transfer takes only a round trip and a sync.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -81,7 +81,8 @@ pub async fn time_to_live(
     with_request_timeout(member, attempts).await
 }
 
-/// Used if this member became leader while the request was being forwarded.
+/// Reads a lease's remaining TTL locally. Used if this member became leader while the request was being
+/// forwarded.
 async fn local_time_to_live(
     member: &MemberHandle,
     request: &LeaseTimeToLiveRequest,

@@ -24,7 +24,7 @@ pub(super) struct CounterBaseline {
 }
 
 impl CounterBaseline {
-    /// Returns `None` during replay.
+    /// Records the counters' values after WAL replay. Returns `None` during replay.
     pub(super) fn capture_after_replay(core: &Core) -> Option<Self> {
         let is_replayed = core.replay_progress().is_none();
         is_replayed.then(|| Self {
@@ -107,7 +107,7 @@ pub(super) fn update_operation_counters(
         .raise_to(leases.expired.saturating_sub(before.expired));
 }
 
-/// Caches the histograms of requests completed by the core thread.
+/// Caches the duration histograms of requests completed by the core thread.
 #[derive(Default)]
 pub(super) struct RequestHistograms {
     /// Apply duration histograms, keyed by operation and success.
@@ -139,7 +139,7 @@ impl RequestHistograms {
         }
     }
 
-    /// `elapsed` is the time from arrival to response or timeout.
+    /// `elapsed` is the time from the request's arrival to its response or timeout.
     pub(crate) fn record_request_duration(
         &mut self,
         metrics: &Metrics,
@@ -156,8 +156,8 @@ impl RequestHistograms {
     }
 }
 
-/// Caches the histograms of successful ranges. Every read on every thread updates them, and a label lookup
-/// takes a lock.
+/// Caches the duration histograms of successful range requests. Every read on every thread updates them, and
+/// a label lookup takes a lock.
 #[derive(Default)]
 pub(super) struct RangeHistograms {
     execution_duration: OnceLock<Arc<Histogram>>,
@@ -187,7 +187,7 @@ impl RangeHistograms {
         }
     }
 
-    /// Records the time from a range's arrival to its response.
+    /// Records the time from a range request's arrival to its response.
     pub(crate) fn record_request_duration(&self, metrics: &Metrics, elapsed: Duration) {
         let look_up = || {
             metrics
@@ -328,7 +328,8 @@ pub(super) fn update_cluster_gauges(metrics: &Metrics, local: MemberId, cluster:
     update_known_peer_gauges(metrics, local, &cluster.membership);
 }
 
-/// Sets 1 for each current member, including this one, and 0 for each removed member.
+/// Sets the known peers gauge to 1 for each current member, including this one, and 0 for each removed
+/// member.
 /// Source: etcd v3.7.1 `server/etcdserver/api/membership/cluster.go`, `buildMembershipMetric`.
 fn update_known_peer_gauges(metrics: &Metrics, local: MemberId, roster: &Membership) {
     let local = local.to_string();

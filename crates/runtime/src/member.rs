@@ -119,7 +119,7 @@ impl MemberHandle {
         times.record_execution_duration(self.metrics(), succeeded, started.elapsed());
     }
 
-    /// Records the total latency of a range that arrived at `since`.
+    /// Records the total latency of a range request that arrived at `since`.
     pub fn record_range_latency(&self, since: Instant) {
         let times = &self.0.range_histograms;
         times.record_request_duration(self.metrics(), since.elapsed());

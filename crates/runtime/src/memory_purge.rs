@@ -10,12 +10,13 @@ use tokio::time::sleep;
 
 use crate::huge_pages::DeferredHugePages;
 
-/// The interval between purges starts short and doubles, because loading a large checkpoint grows the process
-/// at startup. Each purge scans a quarter of the allocator's arenas, and at least one.
+/// The interval between allocator purges starts short and doubles, because loading a large checkpoint grows
+/// the process at startup. Each purge scans a quarter of the allocator's arenas, and at least one.
 const PURGE_INTERVAL_INITIAL: Duration = Duration::from_millis(20);
 const PURGE_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Large enough to get its own pages. They are never touched, so the OS does not back them.
+/// Size of the allocation that triggers a purge: large enough to get its own pages. They are never touched,
+/// so the OS does not back them.
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// Periodically triggers allocator purges, and enables huge pages once the process has grown.

@@ -34,7 +34,7 @@ const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct PeerPortHandler {
     member: MemberHandle,
     links: PeerLinks,
-    /// Handles the paths shared with the client port.
+    /// Handles the HTTP paths shared with the client port.
     common: Arc<dyn HttpHandler>,
 }
 
@@ -200,7 +200,7 @@ async fn handle_downgrade_enabled_request(member: &MemberHandle) -> HttpResponse
     with_cluster_id_header(member.identity(), response)
 }
 
-/// Handles a promotion forwarded by a peer that considers this member the leader.
+/// Handles a learner promotion forwarded by a peer that considers this member the leader.
 async fn handle_promote_request(member: &MemberHandle, request: &HttpRequest) -> HttpResponse {
     if request.method != "POST" {
         return http_responses::method_not_allowed("POST");

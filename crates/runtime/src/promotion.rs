@@ -83,7 +83,7 @@ mod tests {
         check(peer(2, true, 4000, true), true);
         check(peer(2, true, 3999, true), false);
         check(peer(2, true, 5000, false), false);
-        // A learner that has never responded does not count, even if the log is short.
+        // A learner that has never responded does not count as caught up, even if the log is short.
         let progress = [peer(1, false, 9, true), peer(2, true, 0, true)];
         assert_eq!(caught_up_learners(&progress, MemberId(1)), BTreeSet::new());
     }

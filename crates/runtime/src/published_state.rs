@@ -29,7 +29,7 @@ pub struct PublishedState {
     authenticator: Arc<Authenticator>,
     /// The newest read view, replaced after each batch of applied entries.
     view: ArcSwap<ReadView>,
-    /// Size of the store as of `view`, for the quota.
+    /// Size of the store as of `view`, for quota checks.
     stored_bytes: AtomicU64,
     /// Whether this member is a learner, as of `view`.
     is_learner: AtomicBool,
@@ -90,7 +90,7 @@ impl PublishedState {
         &self.latency
     }
 
-    /// The recent elections.
+    /// The recent Raft leader elections.
     #[must_use]
     pub fn elections(&self) -> ElectionHistory {
         self.lock_elections().clone()
@@ -199,10 +199,10 @@ impl PublishedState {
         })
     }
 
-    /// Replaces the view and the values derived from it.
+    /// Replaces the published read view and the values derived from it.
     pub(super) fn publish_view(&self, view: ReadView) {
-        // Sent before the view and its events, so that no watcher sees a change made after it lost its
-        // permission.
+        // Permission changes reach the watch thread before the view and its events, so that no watcher sees a
+        // change made after it lost its permission.
         if self.with_read_view(|old| old.cluster.auth.status()) != view.cluster.auth.status() {
             self.watch
                 .permissions_changed(Arc::clone(&view.cluster.auth));

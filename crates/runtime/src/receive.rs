@@ -92,7 +92,7 @@ impl InstallSnapshot for SnapshotInstaller {
                     Err(error) => break Err(self.handle_receive_error(&error)),
                 },
                 Some(None) => break Ok(()),
-                None => break Err("snapshot transfer aborted".to_owned().into()),
+                None => break Err("incoming snapshot transfer aborted".to_owned().into()),
             }
         };
         if let Err(rejection) = result {
@@ -159,7 +159,7 @@ fn fix_stale_membership(state: &mut Apply, message: &raftpb::Message) {
             );
             state.set_membership(members);
         }
-        Err(error) => warn!(%error, "cannot read the members of the leader's snapshot"),
+        Err(error) => warn!(%error, "cannot read the member list in the leader's Raft snapshot"),
     }
 }
 

@@ -32,10 +32,10 @@ const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The members after a change.
+/// The member list after a membership change.
 pub(crate) type UpdatedMemberList = Vec<etcdserverpb::Member>;
 
-/// Validates a request's peer URLs and normalizes them for the log.
+/// Validates a request's peer URLs and normalizes them for the Raft log.
 ///
 /// An undialable URL must never reach the log: an unreachable voter can cost the cluster its quorum, and etcd
 /// members crash when they apply a URL that they cannot parse.
@@ -225,7 +225,7 @@ fn record_promotion_metrics(
     }
 }
 
-/// Promotes a learner if this member is the leader, and records the outcome.
+/// Promotes a learner if this member is the leader, and records the outcome in the metrics.
 ///
 /// # Errors
 /// As for [`promote_as_leader`].
@@ -282,7 +282,7 @@ async fn forward_promotion_to_leader(
                     return Ok(members.iter().map(ClusterMember::to_wire).collect());
                 }
             }
-            // The leader may have changed.
+            // Wait and forward the promotion again, since the leader may have changed.
             sleep(FORWARD_RETRY_DELAY).await;
         }
     };
@@ -340,7 +340,7 @@ fn extract_member_list(response: ApplyResponse) -> Result<UpdatedMemberList, Req
     }
 }
 
-/// Any response other than a member list indicates a bug.
+/// Any response to a membership change other than a member list indicates a bug.
 fn unexpected_response_error(response: &ApplyResponse) -> RequestError {
     warn!(
         ?response,

@@ -30,13 +30,13 @@ impl RequestIdGenerator {
         }
     }
 
-    /// Returns the next id without consuming it. All later ids are greater.
+    /// Returns the next request id without consuming it. All later ids are greater.
     pub(super) fn peek_next_id(&self) -> RequestId {
         let count = self.count.load(Ordering::Relaxed) + 1;
         RequestId(self.member_part | (count & ((1 << MEMBER_SHIFT) - 1)))
     }
 
-    /// The next id; never 0.
+    /// The next request id; never 0.
     pub(super) fn next(&self) -> RequestId {
         let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
         RequestId(self.member_part | (count & ((1 << MEMBER_SHIFT) - 1)))

@@ -35,7 +35,7 @@ use kvorum_transport::HttpHandler;
 pub struct RequestIdSource(RequestIdGenerator);
 
 impl RequestIdSource {
-    /// Seeds the generator from the member id and the current time.
+    /// Seeds the request id generator from the member id and the current time.
     #[must_use]
     pub fn new(member: MemberId) -> Self {
         Self(RequestIdGenerator::new(member))

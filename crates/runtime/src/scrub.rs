@@ -19,21 +19,22 @@ use super::priority::lower_priority;
 use kvorum_logging::format_error_chain;
 
 const STEP_BYTES: usize = 256 << 10;
-/// At this rate, 1 TB takes a day and a half. The throttle lowers it if WAL writes slow down.
+/// Maximum read rate of a scrub. At this rate, 1 TB takes a day and a half. The throttle lowers it if WAL
+/// writes slow down.
 const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
-/// Bounds how long the thread takes to notice a shutdown.
+/// Bounds how long the scrub thread takes to notice a shutdown.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
 
 pub(super) struct Scrubber {
     pub(super) member: MemberHandle,
     pub(super) directory: PathBuf,
     pub(super) latency: WalLatency,
-    /// Time between scrubs.
+    /// Time between scrubs of the checkpoint files.
     pub(super) interval: Duration,
 }
 
 impl Scrubber {
-    /// Starts the thread, which is not joined at exit.
+    /// Starts the scrub thread, which is not joined at exit.
     ///
     /// # Errors
     ///

@@ -11,7 +11,8 @@ use kvorum_transport::Turn;
 
 use super::command::CoreCommand;
 
-/// The commands of a turn so far. [`Member::end_turn`](crate::MemberHandle::submit_turn_commands) sends them.
+/// The commands of a turn so far. [`submit_turn_commands`](crate::MemberHandle::submit_turn_commands) sends
+/// them.
 pub(super) fn pending_commands_mut(turn: &mut Turn) -> &mut Vec<CoreCommand> {
     turn.data_or_default()
 }

@@ -69,7 +69,7 @@ pub async fn monitor_downgrade(member: MemberHandle, interval: Duration) {
 pub async fn downgrade_target(member: &MemberHandle) -> Option<Version> {
     let target = member
         .with_read_view(|view| view.cluster.downgrade.reached_target(view.cluster.version))?;
-    // A replay may be passing through a downgrade that was canceled long ago.
+    // WAL replay may be passing through a downgrade that was canceled long ago.
     let current = member.query_core(move |core| {
         core.replay_progress().is_none()
             && core.applied_state().cluster().downgrade.target.is_some()
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn cluster_version_follows_oldest_server_or_downgrade_target() {
-        // Cluster version, downgrade target, oldest server, next version.
+        // Each case lists: cluster version, downgrade target, oldest server, next version.
         for case in [
             ["", "", "3.6", "3.6"],
             ["", "", "", "3.0"],

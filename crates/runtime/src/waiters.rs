@@ -14,9 +14,9 @@ use kvorum_transport::{ReplySink, RequestPermit};
 
 /// Receives the result of a proposal.
 pub(super) enum ProposalWaiter {
-    /// A gRPC client, which receives the encoded response.
+    /// A gRPC client, which receives the proposal's encoded response.
     Client(ReplySink),
-    /// A callback within the server.
+    /// A callback within the server that receives the proposal's result.
     Internal(Box<dyn FnOnce(Result<ApplyResponse, RequestError>) + Send>),
 }
 
@@ -48,18 +48,18 @@ pub enum LeaseWaiter {
     Stream {
         /// The keep-alive stream that receives the result.
         stream: Arc<dyn LeaseResultSink>,
-        /// The request's sequence number within the stream.
+        /// The request's sequence number within its keep-alive stream.
         number: u64,
         /// Flow control credit, released with the response.
         credit: RequestPermit,
     },
-    /// A one-off callback.
+    /// A one-off callback that receives the lease request's result.
     Callback(Box<dyn FnOnce(LeaseResult) + Send>),
 }
 
 /// Receives the results for a keep-alive stream, without an allocation per request.
 pub trait LeaseResultSink: Send + Sync {
-    /// Handles the result of the request with this sequence number.
+    /// Handles the result of the keep-alive request with this sequence number.
     fn on_lease_result(self: Arc<Self>, number: u64, result: LeaseResult);
 }
 
@@ -105,8 +105,8 @@ impl Hasher for SequentialIdHasher {
 
 pub(super) type SequentialIdMap<K, W> = HashMap<K, W, BuildHasherDefault<SequentialIdHasher>>;
 
-/// Waiters by key. All have the same timeout, so they expire in arrival order unless their deadline is
-/// canceled.
+/// Pending requests by key. All have the same timeout, so they expire in arrival order unless their deadline
+/// is canceled.
 pub(super) struct ExpiringWaiters<K, W> {
     waiting: SequentialIdMap<K, W>,
     without_deadline: SequentialIdMap<K, W>,

@@ -35,7 +35,7 @@ pub(super) struct WalLoad {
 }
 
 impl WalLoad {
-    /// Whether a job is pending, or has completed since the previous call with the same `last_completed`.
+    /// Whether a WAL job is pending, or has completed since the previous call with the same `last_completed`.
     pub(super) fn is_busy(&self, last_completed: &mut usize) -> bool {
         let done = self.completed_jobs.load(Ordering::Relaxed);
         self.pending_jobs.load(Ordering::Relaxed) > 0
@@ -57,8 +57,8 @@ pub(super) struct WalThreads {
 }
 
 impl WalThreads {
-    /// Starts both threads. They report completions as [`CoreCommand::WalJobDone`] and errors as
-    /// [`CoreCommand::DiskFailed`].
+    /// Starts the foreground and background WAL threads. They report completions as
+    /// [`CoreCommand::WalJobDone`] and errors as [`CoreCommand::DiskFailed`].
     pub(super) fn start<V: Vfs>(
         executor: WalExecutor<V>,
         background: BackgroundExecutor<V>,
@@ -103,7 +103,7 @@ impl WalThreads {
         })
     }
 
-    /// Queues a job. Send errors are ignored: a thread that has exited has already reported its failure.
+    /// Queues a WAL job. Send errors are ignored: a thread that has exited has already reported its failure.
     pub(super) fn submit_job(&self, job: WalJob) {
         let lane = match job.lane() {
             WalJobLane::Foreground => {
@@ -119,7 +119,7 @@ impl WalThreads {
         &self.load
     }
 
-    /// Runs a foreground job on the calling thread.
+    /// Runs a foreground WAL job on the calling thread.
     ///
     /// # Errors
     /// On an I/O error, after which the process must stop.
@@ -127,7 +127,7 @@ impl WalThreads {
         run_foreground_job(&self.executor, job)
     }
 
-    /// Waits for the threads to finish their queued jobs and exit.
+    /// Waits for the WAL threads to finish their queued jobs and exit.
     pub(super) fn join(self) {
         drop((self.foreground, self.background));
         for thread in self.threads {
@@ -160,7 +160,7 @@ fn spawn_job_thread(
 }
 
 fn run_foreground_job(executor: &ForegroundJobRunner, job: &WalJob) -> Result<(), WalError> {
-    // A panic in a job ends the process.
+    // Ignore lock poisoning: a panic in a WAL job ends the process.
     let mut run = executor.lock().unwrap_or_else(PoisonError::into_inner);
     run(job)
 }

@@ -37,12 +37,13 @@ use kvorum_transport::{
     ReplyBody, RequestPermit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, StreamSink,
 };
 
-/// Commands per iteration, so that messages are still delivered under heavy load.
+/// Maximum commands per iteration of the watch thread, so that responses are still delivered under heavy
+/// load.
 const BATCH_INPUTS_MAX: usize = 1024;
 /// History read per iteration for lagging watchers; see [`WatchHub::catch_up`].
 const CATCH_UP_BUDGET: usize = 1000;
-/// How much is enqueued on a stream before its free capacity is checked, which contends with the connection's
-/// thread. Far below the queue's limit, so it never causes a stall.
+/// How much is enqueued on a watch stream before its free capacity is checked, which contends with the
+/// connection's thread. Far below the queue's limit, so it never causes a stall.
 const UNCHECKED_MESSAGES_MAX: usize = 16;
 const UNCHECKED_BYTES_MAX: usize = 64 << 10;
 const _: () = assert!(UNCHECKED_MESSAGES_MAX <= STREAM_QUEUED_MESSAGES_MAX / 8);
@@ -51,7 +52,7 @@ const _: () = assert!(UNCHECKED_BYTES_MAX <= STREAM_QUEUED_BYTES_MAX / 8);
 /// How long the watch thread sleeps if it has no deadline.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
-/// Where the messages of a stream go.
+/// The recipient of a watch stream's responses.
 pub enum WatchDestination {
     /// Watch responses go to a client's gRPC stream.
     Client(StreamSink),
@@ -66,7 +67,7 @@ enum WatchCommand {
         stream: StreamId,
         target: WatchDestination,
         requires_leader: bool,
-        /// Covers all events that were skipped while no stream was open.
+        /// A view that covers all events skipped while no watch stream was open.
         view: View,
     },
     Hub {
@@ -95,12 +96,12 @@ enum WatchCommand {
 pub struct WatchHandle {
     commands: Sender<WatchCommand>,
     next_stream: Arc<AtomicU64>,
-    /// Number of open streams. While it is zero, events are not sent to the hub.
+    /// Number of open watch streams. While it is zero, events are not sent to the hub.
     streams: Arc<AtomicUsize>,
 }
 
 impl WatchHandle {
-    /// Opens a stream and returns its id. `view` must return the latest published view.
+    /// Opens a watch stream and returns its id. `view` must return the latest published view.
     ///
     /// The stream is counted before `view` is called, and the core thread publishes before it reads the
     /// count. Every event is therefore either in that view or sent to the hub.
@@ -131,7 +132,7 @@ impl WatchHandle {
         }
     }
 
-    /// Gives the hub an input; `credit` is held while the stream is full.
+    /// Sends an input to the watch hub; `credit` is held while the stream is full.
     pub fn send_hub_input(&self, input: WatchHubInput, credit: Option<RequestPermit>) {
         self.send(WatchCommand::Hub { input, credit });
     }
@@ -159,7 +160,7 @@ impl WatchHandle {
         self.send(WatchCommand::Permissions(store));
     }
 
-    /// Reports that the stream's queue has free capacity again.
+    /// Reports that a watch stream's response queue has free capacity again.
     pub fn notify_capacity_freed(&self, stream: StreamId) {
         self.send(WatchCommand::CapacityFreed { stream });
     }
@@ -176,12 +177,12 @@ impl WatchHandle {
     }
 
     fn send(&self, command: WatchCommand) {
-        // Fails only if the thread has stopped, and then the command no longer matters.
+        // Fails only if the watch thread has stopped, and then the command no longer matters.
         let _ = self.commands.send(command);
     }
 }
 
-/// Lets the handle be created before the hub's first view exists.
+/// Lets a [`WatchHandle`] be created before the watch hub's first view exists.
 pub(super) struct UnstartedWatchThread {
     commands: Receiver<WatchCommand>,
 }
@@ -198,7 +199,7 @@ pub(super) fn create_watch_channel() -> (WatchHandle, UnstartedWatchThread) {
 }
 
 impl UnstartedWatchThread {
-    /// Starts the thread with `view` as the hub's initial view.
+    /// Starts the watch thread with `view` as the hub's initial view.
     ///
     /// # Errors
     ///
@@ -229,17 +230,18 @@ struct WatchStreamState {
     target: WatchDestination,
     /// The user who owns the stream's watchers.
     user: CallUser,
-    /// Sizes of the enqueued messages that are not known to have been sent, oldest first.
+    /// Sizes of the enqueued watch responses that are not known to have been sent, oldest first.
     queued_sizes: VecDeque<usize>,
     queued_bytes: usize,
-    /// Withheld while the queue is full, which stops the transport from reading more requests.
+    /// Request permits withheld while the response queue is full, which stops the transport from reading more
+    /// requests.
     held_credits: Vec<RequestPermit>,
     needs_capacity_check: bool,
 }
 
 struct WatchThread {
     hub: WatchHub,
-    /// At least as new as any view or event that this thread has seen.
+    /// The users and roles, at least as new as any view or event that the watch thread has seen.
     permissions: Arc<AuthStore>,
     clock: MonotonicClock,
     metrics: Arc<Metrics>,
@@ -286,7 +288,7 @@ impl WatchThread {
         }
     }
 
-    /// Returns false if the thread must stop.
+    /// Returns false if the watch thread must stop.
     fn handle_command(&mut self, command: WatchCommand) -> bool {
         let now = self.clock.now();
         match command {
@@ -296,7 +298,7 @@ impl WatchThread {
                 requires_leader,
                 view,
             } => {
-                // Catch up on the events skipped while no stream was open.
+                // Catch up on the events skipped while no watch stream was open.
                 self.hub.step(now, WatchHubInput::Compacted { view });
                 let state = WatchStreamState {
                     target,
@@ -363,7 +365,7 @@ impl WatchThread {
         }
     }
 
-    /// Enqueues all pending messages, then reports freed capacity to the hub.
+    /// Enqueues all pending watch responses, then reports freed capacity to the hub.
     fn deliver_hub_outputs(&mut self) {
         let mut last = None;
         let mut since = Instant::now();
@@ -391,8 +393,8 @@ impl WatchThread {
         }
     }
 
-    /// Returns the current time, which the caller passes as `since` for the next message to save a clock
-    /// read.
+    /// Queues a watch response on its stream. Returns the current time, which the caller passes as `since`
+    /// for the next message to save a clock read.
     fn enqueue_message(
         &mut self,
         message: &EncodedWatchResponse,
@@ -412,7 +414,7 @@ impl WatchThread {
                 let mut whole = Vec::with_capacity(bytes);
                 whole.put_slice(&message.head);
                 whole.put_slice(&message.body);
-                // A consumer that has exited closes its own stream.
+                // Ignore send errors: an internal watch consumer that has exited closes its own stream.
                 let _ = sender.send(whole.into());
             }
         }
@@ -499,9 +501,9 @@ fn requesting_stream_id(input: &WatchHubInput) -> Option<StreamId> {
     }
 }
 
-/// Consecutive streams often get the same message, and can then share its encoded body.
+/// Consecutive watch streams often get the same response, and can then share its encoded body.
 struct LastMessageCache {
-    /// Kept alive so that its address, the cache key, cannot be reused.
+    /// The cached response's head, kept alive so that its address, the cache key, cannot be reused.
     head: Bytes,
     rest: Bytes,
     body: ReplyBody,

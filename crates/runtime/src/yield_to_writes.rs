@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_metrics::Metrics;
 
-/// Sleep time as a multiple of the preceding step's duration.
+/// How long background work sleeps, as a multiple of the preceding step's duration.
 const SLEEP_FACTOR: u32 = 4;
 /// Clients count as writing if an entry was applied within this time.
 const RECENT_WRITE_WINDOW: Duration = Duration::from_millis(20);
@@ -24,7 +24,7 @@ pub struct YieldToWrites {
 }
 
 impl YieldToWrites {
-    /// Starts timing the first step.
+    /// Creates the throttle and starts timing the first step of background work.
     pub fn new(metrics: &Arc<Metrics>) -> Self {
         Self {
             metrics: Arc::clone(metrics),
@@ -34,7 +34,7 @@ impl YieldToWrites {
         }
     }
 
-    /// Call after each step. Returns whether it slept.
+    /// Call after each step of background work. Returns whether it slept.
     pub fn sleep_if_writes_active(&mut self) -> bool {
         let now = Instant::now();
         let delay = self.compute_sleep_duration(self.metrics.proposals_applied.value(), now);

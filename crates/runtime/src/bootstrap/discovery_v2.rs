@@ -20,13 +20,14 @@ use tracing::{info, warn};
 use super::discovery::{BACKOFF_MAX, DiscoveryError, DiscoveryServiceError};
 use crate::peer::Dialer;
 
-/// Requests are retried after this timeout. That includes watches, whose connection may have died silently.
+/// Discovery requests are retried after this timeout. That includes watches, whose connection may have died
+/// silently.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// Avoids a busy loop if watches fail at once.
+/// Pause between watches on the discovery directory, which avoids a busy loop if they fail at once.
 const WATCH_PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns the members as `--initial-cluster` would list them.
+/// Returns the discovered members as `--initial-cluster` would list them.
 pub(super) async fn find_members(config: &Config, own: MemberId) -> Result<String, DiscoveryError> {
     let directory = DiscoveryDirectory::new(&config.discovery.url, &config.discovery.proxy)?;
     let size = directory.fetch_cluster_size().await?;
@@ -64,7 +65,7 @@ pub(super) async fn find_members(config: &Config, own: MemberId) -> Result<Strin
                     "?wait=true&recursive=true&waitIndex={}",
                     listing.index.saturating_add(1)
                 );
-                // However the watch ends, the next listing shows the state.
+                // However the watch ends, the next listing shows which members have registered.
                 let _ = directory.request_once("GET", &watch, "").await;
             }
         }
@@ -143,7 +144,7 @@ impl DiscoveryDirectory {
             &format!("value={}", escaped.concat()),
         )
         .await?;
-        // A retried request finds its own key, so only a different value indicates a conflict.
+        // A retried registration finds its own key, so only a different value indicates a conflict.
         let stored = self
             .request_with_retry("GET", &format!("/{own}?quorum=true"), "")
             .await?;
@@ -155,7 +156,7 @@ impl DiscoveryDirectory {
         Ok(())
     }
 
-    /// Retries a request until the service is available.
+    /// Retries a request until the discovery service is available.
     async fn request_with_retry(
         &self,
         method: &'static str,
@@ -231,7 +232,7 @@ fn split_origin_and_path(flag: &str, url: &str) -> Result<(String, String), Disc
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     if rest.contains(['?', '#', '@', ' ']) {
         return Err(invalid(
-            "the URL must not have a query, a user or spaces".to_owned(),
+            "the URL must not have a query, fragment, user name or spaces".to_owned(),
         ));
     }
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));

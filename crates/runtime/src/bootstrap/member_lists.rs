@@ -13,7 +13,7 @@ use tracing::warn;
 use crate::peer::{Dialer, rpc};
 use kvorum_config::{Url, resolve_url_hosts};
 
-/// How long to wait for the remaining peers after a conclusive response.
+/// How long to wait for the remaining peers' member lists after a conclusive response.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// A cluster id and member list, as reported by one peer.
@@ -45,14 +45,14 @@ impl MemberListRequests {
         }
     }
 
-    /// Limits the wait for the remaining responses. Founding members only respond once they have
+    /// Limits the wait for the remaining member lists. Founding members only respond once they have
     /// bootstrapped, so waiting for all of them would stall each one.
     pub(super) fn start_grace_period(&mut self) {
         let deadline = Instant::now() + GRACE_PERIOD;
         self.deadline.get_or_insert(deadline);
     }
 
-    /// Returns the next response, or `None` once all requests have finished or timed out.
+    /// Returns the next peer's member list, or `None` once all requests have finished or timed out.
     pub(super) async fn next_response(&mut self) -> Option<PeerMemberList> {
         loop {
             let next = self.pending.join_next();

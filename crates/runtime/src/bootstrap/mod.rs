@@ -65,10 +65,10 @@ pub enum MemberStartError {
          nothing was changed; use `etcdutl snapshot restore --skip-hash-check` on that file"
     )]
     OfficialWithoutLog {
-        /// The data directory.
+        /// Path of the etcd data directory.
         directory: String,
     },
-    /// The checkpoint cannot be opened.
+    /// The member's checkpoint cannot be opened.
     #[error(transparent)]
     State(#[from] OpenError),
     /// `--force-new-cluster` failed.

@@ -117,7 +117,7 @@ pub(super) async fn plan_bootstrap(
         return Ok(plan_join((config, dialer), &members, &peer_urls, timeout).await?);
     }
     let own = members.iter().find(|member| member.name == config.name);
-    // Flag validation guarantees that our name is in the list.
+    // Flag validation guarantees that this member's name is in `--initial-cluster`.
     let own = own.cloned().unwrap_or_default();
     check_not_started_before(
         MemberListRequests::send_to_all(dialer, &peer_urls, timeout),
@@ -202,7 +202,8 @@ async fn check_not_started_before(
             return Err(already_bootstrapped_error(known.id(), &running, own));
         }
         if !running.iter().any(has_started_before) {
-            // All members are still bootstrapping, so the rest may be waiting for us.
+            // All members are still bootstrapping, so the peers that have not responded may be waiting for
+            // this member.
             requests.start_grace_period();
         } else if let Some(known) = known.filter(|known| known.id() != own.id()) {
             return Err(NewMemberError::AddedToExistingCluster(known.id()));
@@ -254,7 +255,7 @@ async fn find_cluster_to_join(
                 continue;
             }
         };
-        // Every configured name was matched, including ours.
+        // Every member name in the flags was matched to a running member, including this member's.
         let own = names.iter().find(|(_, configured)| *configured == name);
         let own = own.map(|(id, _)| *id).unwrap_or_default();
         let started = running

@@ -212,7 +212,7 @@ fn open_wal_waiting_for_lock(config: &Config) -> Result<wal::OpenWal<OsVfs>, Mem
                     warn_wal_locked(&file);
                 }
                 tries += 1;
-                // There is no notification when the lock is released, so poll.
+                // There is no notification when the WAL lock is released, so poll.
                 std::thread::sleep(LOCK_RETRY_INTERVAL);
             }
             other => return Ok(other?),

@@ -9,7 +9,7 @@ use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::ids::MemberId;
 use tracing::{info, warn};
 
-/// Logs an entry that set the cluster version.
+/// Logs that the cluster version was set or updated.
 pub(super) fn log_cluster_version_change(from: Option<Version>, to: Version) {
     match from {
         None => info!(
@@ -29,8 +29,8 @@ pub(super) fn log_cluster_version_change(from: Option<Version>, to: Version) {
     }
 }
 
-/// Logs changes that need an operator's attention. `before` is `None` after startup. Not called during
-/// replay.
+/// Logs cluster state changes that need an operator's attention. `before` is `None` after startup. Not called
+/// during replay.
 pub(super) fn log_cluster_state_change(before: Option<&ClusterState>, now: &ClusterState) {
     let reached = |cluster: &ClusterState| cluster.downgrade.reached_target(cluster.version);
     if let Some(target) = reached(now)

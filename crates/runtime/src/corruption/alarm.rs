@@ -11,7 +11,7 @@ use crate::MemberHandle;
 /// The member id used in an alarm when no majority identifies the corrupt member.
 pub(super) const WHOLE_CLUSTER: MemberId = MemberId(0);
 
-/// Raises the alarm for `culprit`, and returns whether it is active now.
+/// Raises the CORRUPT alarm for `culprit`, and returns whether it is active now.
 pub(super) async fn raise_corrupt_alarm(member: &MemberHandle, culprit: MemberId) -> bool {
     let alarm = AlarmType::Corrupt as i32;
     if member.with_read_view(|view| view.cluster.alarms.contains(culprit, alarm)) {

@@ -17,7 +17,7 @@ use super::alarm;
 use super::hash_comparison::{HashComparison, HashTarget, HashVote};
 use crate::MemberHandle;
 
-/// Delay before retrying an inconclusive initial check.
+/// Delay before retrying an inconclusive initial corruption check.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// This member's data differs from a peer's, and no majority confirms it.
@@ -105,7 +105,7 @@ pub async fn run_periodic_corruption_checks(member: MemberHandle, interval: Dura
 
 /// Compares the hashes of new compactions at this interval, while this member leads (`CompactHashCheck`).
 pub async fn check_compaction_hashes_periodically(member: MemberHandle, interval: Duration) {
-    // The newest compaction that all members agreed on.
+    // The newest compaction whose hash all members agreed on.
     let mut agreed = 0;
     while member.wait_for_interval_as_leader(interval).await {
         info!(local_member_id = %member.identity().member, "starting compact hash check");
@@ -165,7 +165,7 @@ async fn members_agree_on_compaction_hash(member: &MemberHandle, hash: HashKv) -
     Some(true)
 }
 
-/// Compares hashes and counts the result in the metric labeled `check`.
+/// Compares the members' hashes and counts the result in the metric labeled `check`.
 async fn compare_hashes_and_record_result(
     member: &MemberHandle,
     check: &str,
@@ -182,7 +182,7 @@ async fn compare_hashes_and_record_result(
     comparison
 }
 
-/// An alarm that cannot be raised now is raised by the next check.
+/// A CORRUPT alarm that cannot be raised now is raised by the next corruption check.
 async fn raise_alarms(member: &MemberHandle, comparison: &HashComparison) {
     for &culprit in comparison.corrupt_members() {
         alarm::raise_corrupt_alarm(member, culprit).await;

@@ -20,7 +20,7 @@ use crate::{MemberHandle, MonotonicClock, leader_transfer};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a diverged leader waits for one successor before it tries the next.
+/// How long a diverged leader waits for one peer to take over leadership before it tries the next.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Compares digests with the peers until the member stops. If the member has diverged, takes it out of service.
@@ -48,7 +48,8 @@ struct DigestAuditor {
 }
 
 impl DigestAuditor {
-    /// Returns the dispute that this member lost, or `None` when the member stops.
+    /// Returns the log entry at which the majority outvoted this member's digest, or `None` when the member
+    /// stops.
     async fn run_until_outvoted(&self) -> Option<DisputedEntry> {
         let clock = MonotonicClock::start();
         let mut clients = BTreeMap::new();
@@ -75,7 +76,8 @@ impl DigestAuditor {
         None
     }
 
-    /// Steps the audit on the core thread, which owns the trail. Returns `None` when the member stops.
+    /// Steps the divergence audit on the core thread, which owns the digests. Returns `None` when the member
+    /// stops.
     async fn with_audit_on_core_thread<T: Send + 'static>(
         &self,
         step: impl FnOnce(&mut DivergenceAudit, &DigestHistory, &Membership) -> T + Send + 'static,
@@ -116,7 +118,7 @@ impl DigestAuditor {
         Some(())
     }
 
-    /// Queries one peer until the audit needs nothing more or a request fails.
+    /// Fetches digests from one peer until the divergence audit needs nothing more or a request fails.
     async fn fetch_digests_from_peer(
         &self,
         client: &mut DigestClient,
@@ -134,7 +136,7 @@ impl DigestAuditor {
         }
     }
 
-    /// Acts on a finding, and returns whether this member is the one that diverged.
+    /// Acts on the outcome of a digest mismatch, and returns whether this member is the one that diverged.
     async fn handle_finding(&self, finding: DisputeOutcome, dispute: &DisputedEntry) -> bool {
         let member = &self.member;
         let (index, digests) = (dispute.index.0, format_digests(dispute));
@@ -193,7 +195,8 @@ async fn quarantine_diverged_member(member: &MemberHandle) {
             .voters()
             .map(|voter| voter.id())
             .collect();
-        // Starting after this member keeps two diverged members from passing the leadership back and forth.
+        // Starting the search for a successor after this member keeps two diverged members from passing the
+        // leadership back and forth.
         let (before, after) = voters.split_at(voters.partition_point(|id| *id <= local));
         for &successor in after.iter().chain(before) {
             if successor != local && member.is_leader() {

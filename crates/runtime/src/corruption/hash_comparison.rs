@@ -14,10 +14,10 @@ use super::alarm::WHOLE_CLUSTER;
 use crate::MemberHandle;
 use crate::peer::hashes::{self, HashError, PeerHash};
 
-/// Delay before retrying a lagging peer, and before confirming a mismatch.
+/// Delay before asking a lagging peer for its hash again, and before confirming a hash mismatch.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Retries for a peer that has not reached the revision.
+/// Maximum retries of a hash request to a peer that has not reached the revision.
 const RETRIES_MAX: u32 = 3;
 
 /// The hash that members compare.
@@ -31,7 +31,7 @@ pub(super) enum HashTarget {
     Compaction(HashKv),
 }
 
-/// How a member's response counts in the majority vote.
+/// How a member's hash response counts in the majority vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HashVote {
     Hash(u32),
@@ -41,13 +41,13 @@ pub(super) enum HashVote {
     CompactionAhead,
 }
 
-/// The hashes of all members.
+/// The result of comparing all members' key-value hashes.
 #[derive(Debug)]
 pub(super) struct HashComparison {
     pub(super) local_hash: HashKv,
     /// Peers whose hashes are comparable with `local_hash`.
     pub(super) votes: BTreeMap<MemberId, (HashVote, PeerHash)>,
-    /// Number of peers that could not be compared.
+    /// Number of peers whose hash could not be compared.
     pub(super) skipped: usize,
     pub(super) tally: VoteResult,
 }
@@ -76,7 +76,7 @@ impl HashComparison {
             .then_some(second)
     }
 
-    /// The members to raise an alarm for.
+    /// The members to raise a CORRUPT alarm for.
     pub(super) fn corrupt_members(&self) -> &[MemberId] {
         match &self.tally {
             VoteResult::Majority { outvoted } => outvoted,
@@ -85,7 +85,7 @@ impl HashComparison {
         }
     }
 
-    /// The peers that differ from this member.
+    /// The peers whose hash or revision disagrees with this member's.
     pub(super) fn mismatched_peers(&self) -> impl Iterator<Item = (MemberId, HashVote, PeerHash)> {
         let all = self
             .votes

@@ -14,14 +14,15 @@ use tracing::{info, warn};
 use crate::MemberHandle;
 use crate::clock::MonotonicClock;
 
-/// Defragmentation only recomputes sizes, so this expires only if the member hangs.
+/// Timeout of the defragmentation during NOSPACE recovery. Defragmentation only recomputes sizes, so this
+/// expires only if the member hangs.
 const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct NoSpaceRecoveryDriver {
     recovery: NoSpaceRecovery,
     clock: MonotonicClock,
-    /// Members whose alarm has already been logged.
+    /// Members whose NOSPACE alarm has already been logged.
     reported: Vec<MemberId>,
 }
 
@@ -36,7 +37,7 @@ impl NoSpaceRecoveryDriver {
     }
 
     pub(super) fn check_usage_and_recover(&mut self, member: &MemberHandle, is_disk_short: bool) {
-        // Without a leader, the alarms may be out of date and cannot be cleared.
+        // Without a leader, the NOSPACE alarms may be out of date and cannot be cleared.
         if !member.has_leader() {
             return;
         }
@@ -87,7 +88,7 @@ impl NoSpaceRecoveryDriver {
     }
 }
 
-/// Returns the current usage and the members with a NOSPACE alarm.
+/// Returns the current storage usage and the members with a NOSPACE alarm.
 fn read_usage_and_alarms(
     member: &MemberHandle,
     is_disk_short: bool,
@@ -108,7 +109,7 @@ fn read_usage_and_alarms(
     })
 }
 
-/// Shrinks the reported size to the size in use, as `defrag` does.
+/// Shrinks the reported database size to the size in use, as `defrag` does.
 async fn defragment_and_wait(member: &MemberHandle) {
     let (done, is_done) = oneshot::channel();
     member.defragment(move || _ = done.send(()));

@@ -16,12 +16,12 @@ use tokio::time::timeout;
 use crate::MemberHandle;
 
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
-/// Bounds the wait in case the cluster has no leader.
+/// Timeout of the proposal made by a segment cleanup, in case the cluster has no leader.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct RetiredSegmentCleaner {
-    /// Start time and task of the latest cleanup.
+    /// Start time and task of the latest cleanup of retired segments.
     last: Option<(Instant, JoinHandle<()>)>,
 }
 

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::MemberHandle;
 
-/// Further hashes for corruption checks wait for a free slot.
+/// Maximum number of concurrent store hashes for corruption checks. Further ones wait.
 const CONCURRENT_HASHES_MAX: usize = 2;
 
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(10);

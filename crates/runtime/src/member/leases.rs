@@ -1,4 +1,4 @@
-//! Lease requests that need the deadlines kept by the leader.
+//! Lease requests that need the lease expiry times kept by the leader.
 
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;

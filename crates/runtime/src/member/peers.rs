@@ -12,7 +12,7 @@ impl MemberHandle {
     }
 
     pub(crate) fn set_peer_links(&self, links: PeerLinks) {
-        // Cannot fail: the links are set only once.
+        // Cannot fail: the peer links are set only once.
         let _ = self.0.links.set(links);
     }
 

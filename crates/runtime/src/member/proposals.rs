@@ -134,8 +134,8 @@ impl MemberHandle {
         }
     }
 
-    /// Records whether disk space is low. If so, raises the cluster-wide alarm, since every member must store
-    /// every write.
+    /// Records whether disk space is low. If so, raises the cluster-wide NOSPACE alarm, since every member
+    /// must store every write.
     pub(crate) fn set_disk_space_low(&self, is_low: bool) {
         let was_low = self.0.is_disk_low.swap(is_low, Ordering::Relaxed);
         if is_low != was_low {

@@ -61,7 +61,7 @@ impl PeerUrlPicker {
             .unwrap_or_default()
     }
 
-    /// Advances to the next URL, unless another task already has.
+    /// Advances to the peer's next URL, unless another task already has.
     fn skip_failed_url(&self, url: &str) {
         let mut urls = self.lock();
         if urls
@@ -73,7 +73,7 @@ impl PeerUrlPicker {
         }
     }
 
-    /// Opens a connection to the URL in use.
+    /// Opens a connection to the peer's current URL.
     ///
     /// # Errors
     /// See [`Dialer::dial`].
@@ -121,7 +121,7 @@ impl Dialer {
         let name = if url.is_unix() {
             "localhost"
         } else {
-            // Certificates name addresses without the zone.
+            // Certificates name IPv6 addresses without their zone.
             url.host().split('%').next().unwrap_or_default()
         };
         let tls = url.is_tls().then_some((&*self.tls, name));
@@ -130,7 +130,7 @@ impl Dialer {
     }
 }
 
-/// Words the error like Go's `net` package, because operators and scripts search for those messages.
+/// Words a dial error like Go's `net` package, because operators and scripts search for those messages.
 fn go_style_dial_error(url: &Url, error: &io::Error) -> io::Error {
     let network = if url.is_unix() { "unix" } else { "tcp" };
     let reason = match error.kind() {
@@ -144,7 +144,7 @@ fn go_style_dial_error(url: &Url, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), text)
 }
 
-/// Headers that identify the sender and, if known, the recipient.
+/// HTTP headers of a peer request that identify the sender and, if known, the recipient.
 pub(super) fn peer_request_headers(
     local: &LocalMemberContext,
     to: Option<MemberId>,

@@ -80,7 +80,7 @@ impl DigestClient {
     }
 }
 
-/// Reads the scheme and the span from the query of a request.
+/// Parses the digest scheme and the span of log entries from a digest request's query string.
 pub(crate) fn parse_query(query: &str) -> Option<(u64, EntrySpan)> {
     let number = |name: &str| -> Option<u64> {
         let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));

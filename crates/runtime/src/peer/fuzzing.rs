@@ -5,7 +5,7 @@ use kvorum_proto::raftpb;
 
 use super::wire::{Frame, RaftStreamDecoder, RaftStreamEncoder, StreamKind, WireError};
 
-/// Encodes `messages` and a link heartbeat as a valid stream of each kind.
+/// Encodes `messages` and a link heartbeat as a valid Raft stream of each kind.
 #[must_use]
 pub fn valid_streams(messages: &[raftpb::Message]) -> Vec<Vec<u8>> {
     let encode = |kind: StreamKind| {
@@ -19,7 +19,7 @@ pub fn valid_streams(messages: &[raftpb::Message]) -> Vec<Vec<u8>> {
     StreamKind::ALL.map(encode).into()
 }
 
-/// Reads any bytes as both kinds of stream, and returns whether they held a message.
+/// Reads any bytes as both kinds of Raft stream, and returns whether they held a message.
 ///
 /// # Panics
 /// When the frames or the error depend on how the bytes are split.

@@ -15,7 +15,7 @@ use super::rpc::{send_peer_request, unexpected_status_error};
 
 pub(crate) const PATH: &str = "/members/hashkv";
 
-/// The error message of a member that has not reached the revision.
+/// The error message of a member that has not reached the revision to be hashed.
 pub(crate) const FUTURE_REVISION: &str = "mvcc: required revision is a future revision";
 
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +71,8 @@ pub(crate) async fn fetch_hash_kv(
     Err(failure.into())
 }
 
-/// etcd omits fields that are 0, and does not report the hashed revision before 3.6.
+/// Decodes a peer's hash response. etcd omits fields that are 0, and does not report the hashed revision
+/// before 3.6.
 fn decode_hash_response(body: &[u8], requested_revision: i64) -> Option<PeerHash> {
     let fields: Value = serde_json::from_slice(body).ok()?;
     let number = |name: &str| fields.get(name).map_or(Some(0), Value::as_i64);

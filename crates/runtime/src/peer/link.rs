@@ -31,8 +31,8 @@ const INBOUND_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Charged against [`INBOUND_BYTES_MAX`] per message, in addition to its entries.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
-/// How long a proposal may wait for a connection. Shorter than the request timeout, so that it is not sent
-/// after the client has given up.
+/// How long a proposal may wait for a connection to the peer. Shorter than the request timeout, so that it is
+/// not sent after the client has given up.
 const UNSENT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Proposals that were never sent, with the time of the attempt.
@@ -52,7 +52,7 @@ pub(super) struct PeerLink {
     pub(super) round_trip: Arc<Histogram>,
     local: Arc<LocalMemberContext>,
     streams: [Mutex<Option<PeerOutbox>>; 2],
-    /// Lock order: the message stream first, then this.
+    /// Lock order: the message stream first, then this queue of unsent proposals.
     unsent: Mutex<UnsentProposals>,
     pipeline: mpsc::Sender<Box<raftpb::Message>>,
     inbound_stream_count: AtomicUsize,
@@ -61,7 +61,7 @@ pub(super) struct PeerLink {
 }
 
 impl PeerLink {
-    /// Creates the link and spawns its tasks, which run until [`stop`](Self::stop).
+    /// Creates the link to a peer and spawns its tasks, which run until [`stop`](Self::stop).
     pub(super) fn start(
         local: &Arc<LocalMemberContext>,
         id: MemberId,
@@ -107,7 +107,7 @@ impl PeerLink {
         link
     }
 
-    /// Stops all tasks and closes the streams.
+    /// Stops the peer link's tasks and closes its Raft streams.
     pub(super) fn stop(&self) {
         for task in self.tasks.get().into_iter().flatten() {
             task.abort();
@@ -139,8 +139,8 @@ impl PeerLink {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the body for a stream that the peer has requested, and closes the previous stream of that
-    /// kind.
+    /// Returns the HTTP body for a Raft stream that the peer has requested, and closes the previous stream of
+    /// that kind.
     pub(super) fn open_outbound_stream(&self, kind: StreamKind) -> OutboundStreamBody {
         let heartbeat = self.local.read_timeout / 3;
         let (outbox, body) = PeerOutbox::new(kind, heartbeat, Arc::clone(&self.sent_bytes));
@@ -245,7 +245,7 @@ impl PeerLink {
         false
     }
 
-    /// Waits while too much data from this peer is already queued.
+    /// Passes a Raft message to the core thread. Waits while too much data from this peer is already queued.
     pub(super) async fn deliver_to_core(&self, message: Box<raftpb::Message>) {
         let entries = message.entries.iter().map(|entry| entry.data().len());
         let bytes = MESSAGE_OVERHEAD_BYTES + entries.sum::<usize>();

@@ -62,7 +62,7 @@ use snapshot_slot::IncomingSnapshotSlot;
 pub use dialing::{Dialer, MIN_CLUSTER_VERSION};
 pub(crate) use snapshot::{InstallSnapshot, SnapshotChunk, SnapshotRejection};
 
-/// The local member's state and settings, shared by all links.
+/// The local member's state and settings, shared by all peer links.
 pub(crate) struct LocalMemberContext {
     /// Provides the membership and metrics.
     pub(crate) published: Arc<PublishedState>,
@@ -72,10 +72,10 @@ pub(crate) struct LocalMemberContext {
     /// This member's advertised peer URLs.
     pub(crate) peer_urls: Vec<String>,
     pub(crate) dialer: Dialer,
-    /// A stream is closed after being idle this long (`--raft-read-timeout`).
+    /// A Raft stream is closed after being idle this long (`--raft-read-timeout`).
     pub(crate) read_timeout: Duration,
     pub(crate) snapshot_installer: Option<Arc<dyn InstallSnapshot>>,
-    /// Used to throttle outgoing snapshots.
+    /// The WAL write latency, used to throttle outgoing snapshots.
     pub(crate) latency: WalLatency,
     pub(crate) runtime: tokio::runtime::Handle,
 }
@@ -123,7 +123,7 @@ impl PeerLinks {
     }
 
     fn read_lock(&self) -> RwLockReadGuard<'_, BTreeMap<MemberId, Arc<PeerLink>>> {
-        // A panic under this lock leaves the map valid.
+        // A panic under this lock leaves the map of peer links valid.
         self.0.links.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -131,7 +131,7 @@ impl PeerLinks {
         self.0.links.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts, updates and stops links to match the membership.
+    /// Starts, updates and stops peer links to match the membership.
     pub(crate) fn sync_with_membership(&self, membership: &Membership) {
         let local = &self.0.local;
         let initial_peers = self.0.initial_peers.iter();
@@ -159,7 +159,7 @@ impl PeerLinks {
         }
     }
 
-    /// Queues a message for its recipient. Returns false if it was dropped.
+    /// Queues a Raft message for its recipient. Returns false if it was dropped.
     pub(crate) fn send(&self, message: Box<raftpb::Message>) -> bool {
         let links = self.read_lock();
         match links.get(&MemberId(message.to())) {

@@ -1,4 +1,4 @@
-//! The message queue and HTTP body of one outgoing stream.
+//! The message queue and HTTP body of one outgoing Raft stream.
 //!
 //! The core thread pushes without blocking, and the connection's task writes everything queued at once. On
 //! overflow the message is dropped and the peer is reported as unreachable, which makes consensus send less.
@@ -22,10 +22,10 @@ const QUEUED_MESSAGES_MAX: usize = 4096;
 /// Maximum bytes of log entries queued per stream.
 const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// A body chunk is emitted once it reaches this size.
+/// A chunk of the Raft stream's HTTP body is sent once it reaches this size.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// The producer side of the queue. Clones share it.
+/// The producer side of a peer's outgoing message queue. Clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct PeerOutbox(Arc<Mutex<OutboxQueue>>);
 
@@ -38,7 +38,8 @@ struct OutboxQueue {
 }
 
 impl PeerOutbox {
-    /// Creates a queue and the body that drains it. The body emits a link heartbeat every `heartbeat`.
+    /// Creates a message queue and the HTTP body that drains it. The body emits a link heartbeat every
+    /// `heartbeat`.
     pub(super) fn new(
         kind: StreamKind,
         heartbeat: Duration,
@@ -102,12 +103,12 @@ impl PeerOutbox {
     }
 }
 
-/// Why a message was not queued.
+/// Why a Raft message was not queued for a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OutboxPushError {
-    /// The stream has ended.
+    /// The outgoing stream to the peer has ended.
     Closed,
-    /// The peer does not read fast enough.
+    /// The queue is full because the peer does not read fast enough.
     Full,
 }
 
@@ -146,7 +147,7 @@ impl BodyChunkSource for OutboundStreamBody {
             queue.bytes = 0;
             std::mem::swap(&mut queue.messages, &mut self.dequeued);
         }
-        // Encoded outside the lock: the core thread must not wait for it.
+        // Encode the messages outside the lock: the core thread must not wait for it.
         while chunk.len() < CHUNK_BYTES
             && let Some(message) = self.dequeued.pop_front()
         {

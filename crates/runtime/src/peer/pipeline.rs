@@ -1,4 +1,4 @@
-//! Sends messages as individual requests to a peer that has not opened its streams.
+//! Sends Raft messages as individual HTTP requests to a peer that has not opened its streams.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/pipeline.go`.
 
@@ -19,7 +19,7 @@ use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
 /// Maximum number of messages waiting to be posted. Source: as above, `pipelineBufSize`.
 pub(super) const QUEUED_MESSAGES_MAX: usize = 64;
 
-/// Maximum number of concurrent requests.
+/// Maximum number of concurrent HTTP requests that post Raft messages to one peer.
 pub(super) const CONNECTIONS: usize = 2;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ const ERROR_BODY_BYTES_MAX: usize = 4096;
 
 pub(super) type PipelineQueue = Arc<Mutex<mpsc::Receiver<Box<raftpb::Message>>>>;
 
-/// Sends queued messages one at a time until the link is stopped.
+/// Posts queued Raft messages to the peer one at a time until the link is stopped.
 pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQueue) {
     let mut idle_connection: Option<HttpConnection> = None;
     loop {

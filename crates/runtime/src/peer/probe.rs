@@ -14,7 +14,7 @@ use kvorum_transport::{HttpConnection, OutgoingHttpBody, OutgoingRequest};
 
 pub(super) const PATH: &str = "/raft/probing";
 
-/// Time between probes. Source: as above, `ConnReadTimeout - time.Second`.
+/// Time between health probes of a peer. Source: as above, `ConnReadTimeout - time.Second`.
 const INTERVAL: Duration = Duration::from_secs(4);
 
 const RESPONSE_BYTES_MAX: usize = 4096;

@@ -21,7 +21,7 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 
 const ERROR_BODY_BYTES_MAX: usize = 4096;
 
-/// Why a stream ended or could not be opened.
+/// Why a Raft stream from a peer ended or could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerStreamError {
     /// The peer cannot be reached, or the connection broke.

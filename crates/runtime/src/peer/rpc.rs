@@ -19,7 +19,7 @@ use super::Dialer;
 use super::dialing::DIAL_TIMEOUT;
 use kvorum_transport::{IncomingResponse, OutgoingHttpBody, OutgoingRequest};
 
-/// Large enough for a member list or all keys of a lease.
+/// Size limit of a peer's response: large enough for a member list or all keys of a lease.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The HTTP header that carries [`PeerMembership::founding_revision`].
@@ -54,7 +54,7 @@ async fn send_protobuf_request(
     send_peer_request(dialer, url, request, time_limit).await
 }
 
-/// Sends one request on a new connection. `time_limit` covers dialing and the whole response.
+/// Sends one HTTP request to a peer on a new connection. `time_limit` covers dialing and the whole response.
 pub(super) async fn send_peer_request(
     dialer: &Dialer,
     url: &str,
@@ -196,7 +196,7 @@ pub(crate) async fn fetch_versions(
 pub(crate) enum LeaseForwardError {
     /// The lease does not exist, so retrying is pointless.
     NotFound,
-    /// Another attempt, possibly on another member, may succeed.
+    /// Another attempt to forward the lease request, possibly on another member, may succeed.
     Retryable,
 }
 
@@ -259,7 +259,7 @@ pub(crate) async fn forward_time_to_live(
         .ok_or(LeaseForwardError::Retryable)
 }
 
-/// Forwards a promotion to the leader at `url`. Returns `None` if the attempt should be retried.
+/// Forwards a learner promotion to the leader at `url`. Returns `None` if the attempt should be retried.
 pub(crate) async fn forward_promotion(
     dialer: &Dialer,
     url: &str,

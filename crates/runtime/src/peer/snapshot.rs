@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 /// POST sends a snapshot as checkpoint files. GET returns the newest supported format version.
 pub(super) const FILES_PATH: &str = "/kvorum/snapshot";
 
-/// How long either side may stall during a transfer.
+/// How long either side may stall during a snapshot transfer.
 /// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/peer.go`, `ConnReadTimeout` and `ConnWriteTimeout`.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,14 +37,14 @@ const NO_SPACE_STATUS: u16 = 507;
 pub(super) use receiving::handle_snapshot_request;
 pub(super) use sending::{spawn_snapshot_sender, supported_format_response};
 
-/// Chunks that may wait between the producing and the consuming thread.
+/// Snapshot chunks that may wait between the producing and the consuming thread.
 const BUFFERED_CHUNKS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SnapshotFormat {
-    /// etcd's database file.
+    /// The snapshot is sent as etcd's database file.
     Database,
-    /// Our checkpoint files; see `checkpoint::stream`.
+    /// The snapshot is sent as Kvorum's checkpoint files; see `checkpoint::stream`.
     Files,
 }
 
@@ -64,7 +64,8 @@ impl SnapshotFormat {
     }
 }
 
-/// `None` marks the end of the stream. If the channel closes without it, the transfer was aborted.
+/// One chunk of a snapshot. `None` marks the end of the stream. If the channel closes without it, the
+/// transfer was aborted.
 pub(crate) type SnapshotChunk = Option<Bytes>;
 
 /// Why a received snapshot was not installed.

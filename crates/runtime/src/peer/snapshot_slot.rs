@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// A preempted transfer stops at its next chunk, so this expires only if the disk hangs.
+/// How long to wait for a preempted snapshot transfer. It stops at its next chunk, so this expires only if
+/// the disk hangs.
 const PREEMPTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct IncomingSnapshotSlot(Arc<SnapshotSlotState>);
@@ -50,8 +51,8 @@ impl IncomingSnapshotSlot {
         }))
     }
 
-    /// Acquires the slot for a sender in `term`. Returns `None` if a sender from a later term holds it, or a
-    /// received snapshot is still being installed.
+    /// Acquires the incoming snapshot slot for a sender in `term`. Returns `None` if a sender from a later
+    /// term holds it, or a received snapshot is still being installed.
     pub(super) async fn acquire_for_term(&self, term: u64) -> Option<SnapshotReceivePermit> {
         let preempting = self.0.lock_transfer().as_ref().map(|transfer| {
             let can_preempt = transfer.term <= term;
@@ -92,12 +93,12 @@ impl SnapshotReceivePermit {
         self.preempted.notified().await;
     }
 
-    /// After this call the transfer can no longer be preempted.
+    /// After this call the snapshot transfer can no longer be preempted.
     pub(super) fn mark_fully_received(&self) {
         *self.shared.lock_transfer() = None;
     }
 
-    /// Keeps the slot occupied until [`IncomingSnapshotSlot::release_after_install`].
+    /// Keeps the incoming snapshot slot occupied until [`IncomingSnapshotSlot::release_after_install`].
     pub(super) fn hold_slot_until_installed(mut self) {
         self.mark_fully_received();
         // Detach the permit so that dropping `self` does not release it.

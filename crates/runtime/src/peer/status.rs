@@ -66,7 +66,7 @@ impl PeerStatus {
         }
     }
 
-    /// Late reports from the removed peer's tasks are ignored after this.
+    /// Marks the peer as removed, so that late reachability reports from its tasks are ignored.
     pub(super) fn mark_removed(&self) {
         self.lock().is_removed = true;
         self.mark_inactive("keep the connection", &"the peer was removed");

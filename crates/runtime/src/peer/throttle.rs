@@ -9,20 +9,21 @@ use crate::{BackgroundIoGuard, IoThrottle, WalLatency};
 
 const BYTES_PER_SECOND_MAX: u64 = 1 << 30;
 
-/// Ensures that the transfer finishes even if WAL writes always look slow.
+/// Minimum snapshot send rate. Ensures that the transfer finishes even if WAL writes always look slow.
 const BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 
-/// A few milliseconds at the maximum rate. Light write loads produce latency samples only about that often,
-/// and with more frequent adjustments the rate would recover between samples.
+/// Snapshot bytes sent between rate adjustments: a few milliseconds at the maximum rate. Light write loads
+/// produce latency samples only about that often, and with more frequent adjustments the rate would recover
+/// between samples.
 const BYTES_PER_ADJUSTMENT: u64 = 4 << 20;
 
-/// After a stall, the sender may burst to make up for at most this much time.
+/// After a stall, the snapshot sender may burst to make up for at most this much time.
 const CATCH_UP_MAX: Duration = Duration::from_millis(20);
 
-/// Shorter delays are deferred, because sleeping is not that precise.
+/// Shorter throttling delays are deferred, because sleeping is not that precise.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Computes the delay before each chunk. Counts as background I/O while it exists.
+/// Computes the delay before each snapshot chunk. Counts as background I/O while it exists.
 pub(super) struct SnapshotThrottle {
     started: Instant,
     schedule: ThrottleSchedule,
@@ -44,7 +45,7 @@ impl SnapshotThrottle {
     }
 }
 
-/// The throttle's logic, with time as an input for testing.
+/// The snapshot throttle's logic, with time as an input for testing.
 struct ThrottleSchedule {
     pace: IoThrottle,
     bytes_since_adjustment: u64,

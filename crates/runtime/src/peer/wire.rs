@@ -20,7 +20,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvorum_proto::raftpb;
 use prost::Message as _;
 
-/// Size limit for a message or entry.
+/// Size limit for a Raft message or log entry.
 /// Source: etcd v3.7.1 `rafthttp/message_codec.go`, `readBytesLimit`.
 pub(super) const MESSAGE_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
@@ -33,19 +33,19 @@ const LINK_HEARTBEAT: u8 = 0;
 const ENTRIES: u8 = 1;
 const FULL_MESSAGE: u8 = 2;
 
-/// What a stream carries.
+/// Which Raft messages a peer stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamKind {
     /// The leader's appends, in the compact encoding.
     Appends,
-    /// Messages of any type.
+    /// Raft messages of any type.
     Messages,
 }
 
 impl StreamKind {
     pub(super) const ALL: [Self; 2] = [Self::Appends, Self::Messages];
 
-    /// The request path, without the trailing member id.
+    /// The Raft stream's HTTP path, without the trailing member id.
     pub(super) fn path(self) -> &'static str {
         match self {
             Self::Appends => "/raft/stream/msgapp",
@@ -73,7 +73,7 @@ pub(super) fn has_message_type(message: &raftpb::Message, kind: raftpb::MessageT
     message.r#type.unwrap_or_default() == kind as i32
 }
 
-/// Where the last append ended.
+/// The log position at which the stream's previous append message ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LastAppendPosition {
     index: u64,
@@ -174,7 +174,7 @@ pub(super) enum Frame {
     Message(Box<raftpb::Message>),
 }
 
-/// Incrementally decodes one stream into frames.
+/// Incrementally decodes one Raft stream into frames.
 #[derive(Debug)]
 pub(super) struct RaftStreamDecoder {
     kind: StreamKind,
@@ -285,7 +285,7 @@ impl RaftStreamDecoder {
     }
 }
 
-/// Returns the block's end offset, or `None` if the block is incomplete.
+/// Returns the end offset of a length-prefixed block, or `None` if the block is incomplete.
 fn length_prefixed_block_end(buffer: &[u8], start: usize) -> Result<Option<usize>, WireError> {
     let Some(length) = read_u64_be(buffer, start) else {
         return Ok(None);

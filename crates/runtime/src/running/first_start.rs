@@ -16,23 +16,25 @@ use crate::MemberHandle;
 use crate::bootstrap::{find_by_id_or_url, has_started_before};
 use crate::peer::rpc;
 
-/// Generous, because a connected peer may still be replaying its WAL.
+/// Timeout of a peer's response during the first-start check. Generous, because a connected peer may still be
+/// replaying its WAL.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long an unreachable peer holds up the first election. Hosts started together do not come up at the
 /// same moment.
 const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Longer after a snapshot restore: a peer that was not restored may be the only one able to reveal the
-/// mistake.
+/// The wait for unreachable peers is longer after a snapshot restore: a peer that was not restored may be the
+/// only one able to reveal the mistake.
 const RESTORED_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-/// The revision of a cluster that was not restored.
+/// The initial revision of a cluster that was not restored from a snapshot.
 const EMPTY_REVISION: i64 = 1;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
-/// A peer that starts late may wait this long for this member.
+/// Maximum delay between first-start requests to a peer. A peer that starts late may wait this long for this
+/// member.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Polls each peer until it responds or this member has received entries from a leader. `revision` is this
@@ -94,7 +96,8 @@ async fn poll_peer_for_own_record(
     }
 }
 
-/// Returns `None` if this member has been replaced, in which case it is stopped.
+/// Asks a peer whether this member has started before. Returns `None` if this member has been replaced, in
+/// which case it is stopped.
 async fn fetch_own_record_from_peer(
     member: &MemberHandle,
     own: &ClusterMember,
@@ -113,8 +116,8 @@ async fn fetch_own_record_from_peer(
         .founding_revision
         .filter(|other| *other != revision)
     {
-        // They were not restored from the same snapshot. The majority determines the cluster's data, and the
-        // other members then receive it or stop.
+        // This member and the peer were not restored from the same snapshot. The majority determines the
+        // cluster's data, and the other members then receive it or stop.
         warn!(
             url,
             revision,
@@ -123,8 +126,8 @@ async fn fetch_own_record_from_peer(
         );
         return Some(StartStatusAtPeer::Unreachable);
     }
-    // A founding peer's list is empty until it has the founding entries. A joining peer's is empty until
-    // there is a leader, which may have to be elected without it.
+    // A founding peer's member list is empty until it has the founding entries. A joining peer's is empty
+    // until there is a leader, which may have to be elected without it.
     let Some(known) = find_by_id_or_url(&members, own) else {
         return Some(StartStatusAtPeer::Unreachable);
     };

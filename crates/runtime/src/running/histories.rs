@@ -1,4 +1,5 @@
-//! Compares the log with the peers' logs after a restart. See `require_history_check` in consensus for the reason.
+//! Compares this member's Raft log with the peers' logs after a restart. See `require_history_check` in
+//! consensus for the reason.
 
 use std::time::Duration;
 
@@ -81,7 +82,8 @@ fn peer_formed_separate_cluster(peer_members: Option<Vec<MemberId>>, own: Member
         .is_some_and(|peer_members| !peer_members.is_empty() && !peer_members.contains(&own))
 }
 
-/// The data of founding entries is ignored, because etcd's tools encode it differently.
+/// Compares two members' log entries. The data of founding entries is ignored, because etcd's tools encode it
+/// differently.
 fn entries_match(ours: &Entry, theirs: &Entry) -> bool {
     ours.term() == theirs.term() && (ours.term() <= 1 || ours.data() == theirs.data())
 }

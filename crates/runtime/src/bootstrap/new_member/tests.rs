@@ -45,7 +45,7 @@ async fn serve_member_list_once(listener: TcpListener, members: &str) -> TcpStre
     stream
 }
 
-/// Sequential requests would wait an hour for the unresponsive peer.
+/// Sequential member list requests would wait an hour for the unresponsive peer.
 #[tokio::test]
 async fn unresponsive_peer_does_not_delay_other_responses() {
     let mut listeners = [bind_loopback().await, bind_loopback().await];
@@ -147,7 +147,7 @@ async fn added_member_cannot_bootstrap_new_cluster() {
 
 #[tokio::test]
 async fn founding_members_do_not_wait_for_unresponsive_peers() {
-    // One peer never responds, and the timeout is an hour.
+    // One peer never responds, and the request timeout is an hour.
     let silent = bind_loopback().await;
     let founder = bind_loopback().await;
     let urls = BTreeSet::from([listener_url(&silent), listener_url(&founder)]);

@@ -168,7 +168,8 @@ impl Drop for ReceiveMetricsGuard {
     }
 }
 
-/// Also returns any snapshot bytes that were read past the message.
+/// Reads the Raft message that precedes a snapshot. Also returns any snapshot bytes that were read past the
+/// message.
 async fn read_leading_raft_message(
     body: &mut HttpBody,
 ) -> Result<(Box<raftpb::Message>, BytesMut), String> {
@@ -199,7 +200,7 @@ async fn read_required_chunk(body: &mut HttpBody) -> Result<Bytes, String> {
         .ok_or_else(|| "unexpected EOF".to_owned())
 }
 
-/// Returns `None` at the end of the body.
+/// Reads the next snapshot chunk. Returns `None` at the end of the body.
 async fn read_chunk_with_timeout(body: &mut HttpBody) -> Result<Option<Bytes>, String> {
     let chunk = timeout(IDLE_TIMEOUT, body.next_chunk()).await;
     let chunk = chunk.map_err(|_| "i/o timeout".to_owned())?;
@@ -217,10 +218,11 @@ async fn receive_and_install_database(
     let file = RemoveFileOnDrop(path.clone());
     tokio::select! {
         saved = write_body_to_file(&path, first, body) => saved?,
-        () = permit.wait_until_preempted() => return Err("superseded by a newer snapshot".to_owned().into()),
+        () = permit.wait_until_preempted() => return Err("transfer superseded by a newer snapshot".to_owned().into()),
     }
     permit.mark_fully_received();
-    // The task owns the permit and the file, so it completes even if the sender disconnects.
+    // The task owns the snapshot permit and file, so the installation completes even if the sender
+    // disconnects.
     let installed = tokio::task::spawn_blocking(move || {
         let installed = installer.install_from_database(&path, message);
         drop(file);
@@ -248,15 +250,16 @@ async fn receive_and_install_files(
     let installed = installed.map_err(|error| error.to_string())?;
     let forwarded = tokio::select! {
         forwarded = forward_body_chunks(&chunks, first, body) => forwarded,
-        () = permit.wait_until_preempted() => Err("superseded by a newer snapshot".to_owned().into()),
+        () = permit.wait_until_preempted() => Err("transfer superseded by a newer snapshot".to_owned().into()),
     };
     if forwarded.is_ok() {
         permit.mark_fully_received();
-        // The installer may already have failed.
+        // Ignore send errors: the snapshot installer may already have failed.
         let _ = chunks.send(None).await;
     }
     drop(chunks);
-    // Wait even after an abort: the slot must not be released before the files are removed.
+    // Wait for the installer even after an abort: the snapshot slot must not be released before the files are
+    // removed.
     let installed = installed.await.map_err(|error| error.to_string())?;
     if installed == Ok(true) {
         permit.hold_slot_until_installed();
@@ -264,7 +267,8 @@ async fn receive_and_install_files(
     forwarded.and(installed)
 }
 
-/// Stops early without an error if the receiver is gone, since the installer reports its own.
+/// Forwards snapshot chunks to the installer. Stops early without an error if the receiver is gone, since the
+/// installer reports its own.
 async fn forward_body_chunks(
     chunks: &mpsc::Sender<SnapshotChunk>,
     first: BytesMut,
@@ -334,7 +338,7 @@ mod tests {
         let refused = SnapshotRejection::Other("transfer aborted".to_owned());
         assert!(begin().record_outcome(Err::<bool, _>(refused)).is_err());
         assert_eq!(all(), [0, 1, 1]);
-        // A sender that disconnects cancels the request. The gauge must not stay at 1.
+        // A sender that disconnects cancels the request. The in-flight snapshot gauge must not stay at 1.
         drop(begin());
         assert_eq!(all(), [0, 1, 2]);
     }

@@ -32,23 +32,23 @@ use super::{
 
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Key-value pairs visited per step when computing the file size.
+/// Key-value pairs visited per step when computing the size of the snapshot's database file.
 const SIZING_PAIRS: usize = 10_000;
 
 /// How long the peer may take to install the snapshot after its last byte. TCP keepalive detects a dead host
 /// sooner.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Long, because freeing space on the peer takes an operator.
+/// Delay before resending a snapshot to a peer whose disk is full. Long, because an operator must free space.
 const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 const RESPONSE_BYTES_MAX: usize = 4096;
 
-/// A request body fed by the encoder thread.
+/// The HTTP body of an outgoing snapshot, fed by the encoder thread.
 struct SnapshotRequestBody {
     first: Option<Bytes>,
     rest: mpsc::Receiver<Bytes>,
-    /// Updated for every chunk sent; true after the last.
+    /// Updated for every snapshot chunk sent; true after the last.
     progress: watch::Sender<bool>,
 }
 
@@ -107,7 +107,7 @@ pub(in crate::peer) fn spawn_snapshot_sender(
     }
 }
 
-/// Reports the result to the log, the metrics and consensus.
+/// Reports the result of sending a snapshot to the log, the metrics and consensus.
 fn report_send_result(
     link: &PeerLink,
     number: SnapshotNumber,
