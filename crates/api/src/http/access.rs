@@ -26,7 +26,7 @@ pub(super) fn check_websocket_origin(
     let Some(origin) = request.header("origin") else {
         return Ok(());
     };
-    // Client libraries tend to send the server's own address.
+    // Client libraries tend to send the server's own address as their WebSocket origin.
     let is_own = origin
         .split_once("://")
         .is_some_and(|(_, host)| request.header("host") == Some(host));

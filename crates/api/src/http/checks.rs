@@ -16,7 +16,7 @@ pub(super) enum HealthCheckKind {
     NonLearner,
 }
 
-/// A group of checks under one path.
+/// A group of health checks: `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HealthCheckGroup {
     Live,
@@ -24,7 +24,7 @@ pub(super) enum HealthCheckGroup {
 }
 
 impl HealthCheckGroup {
-    /// Returns the group, and the single check if a subpath names one.
+    /// Returns the health check group, and the single check if a subpath names one.
     pub(super) fn from_path(path: &str) -> Option<(Self, Option<HealthCheckKind>)> {
         for group in [Self::Live, Self::Ready] {
             let Some(rest) = path

@@ -33,7 +33,8 @@ impl GatewayHttpHandler {
         if websocket::is_upgrade_request(request) {
             access::check_websocket_origin(&options.cors, request)?;
         }
-        // Over gRPC this certificate would name a user. Tell the client that it does not here.
+        // Over gRPC this certificate would name a user. Tell the client that the JSON gateway ignores that
+        // name.
         let name = request.peer.certificate_name.as_deref().unwrap_or("");
         if self.client_cert_auth && !name.is_empty() && self.member.is_auth_enabled() {
             return Err(http_responses::error(400, COMMON_NAME_IGNORED));

@@ -19,10 +19,11 @@ const PROFILE_SECONDS_DEFAULT: u64 = 30;
 /// Longest CPU profile. Its samples spill to a temporary file.
 const PROFILE_SECONDS_MAX: u64 = 600;
 
-/// Samples per second of CPU time.
+/// Profiler samples per second of CPU time.
 const SAMPLES_PER_SECOND: i32 = 100;
 
-/// Samples that interrupt these libraries are skipped, because the unwinder uses them or cannot walk their frames.
+/// Profiler samples that interrupt these libraries are skipped, because the unwinder uses them or cannot walk
+/// their frames.
 const UNSAMPLED_LIBRARIES: [&str; 4] = ["libgcc", "libunwind", "ld-linux", "vdso"];
 
 const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool pprof`\n\
@@ -67,7 +68,7 @@ async fn cpu_profile(query: &str) -> HttpResponse {
             return pprof_error_response(400, &text);
         }
     };
-    // Dropped with this future, which stops the profiler early.
+    // The sender is dropped with this future, which stops the profiler early.
     let (_waiting, canceled) = mpsc::channel::<()>();
     let recording = tokio::task::spawn_blocking(move || {
         let profiler = pprof::ProfilerGuardBuilder::default()
@@ -88,7 +89,7 @@ async fn cpu_profile(query: &str) -> HttpResponse {
         }
         Ok(Err(pprof::Error::Running)) => "cpu profiling already in use".to_owned(),
         Ok(Err(pprof::Error::CreatingError)) => {
-            "cannot create a temporary file; restart with a writable TMPDIR".to_owned()
+            "cannot create the profiler's temporary file; restart with a writable TMPDIR".to_owned()
         }
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),

@@ -43,7 +43,8 @@ fn identify_caller(
         .identify_user(credentials, &view.cluster.auth)
 }
 
-/// Checks the caller against the newest view. Returns the user, for later checks of the same call.
+/// Checks the caller's permissions against the newest view. Returns the user, for later checks of the same
+/// call.
 pub(super) fn authorize(
     member: &MemberHandle,
     call: &Call,
@@ -56,7 +57,7 @@ pub(super) fn authorize(
     })
 }
 
-/// Checks a read against the view that it is going to read.
+/// Checks the caller's read permission against the view that will be read.
 pub(super) fn authorize_read(
     member: &MemberHandle,
     call: &Call,
@@ -106,7 +107,7 @@ pub(super) fn authorize_and_propose(
     );
 }
 
-/// Checks a proposal as apply will, except for the keys of leases, which views do not have.
+/// Checks a proposal's permissions as apply will, except for the keys of leases, which views do not have.
 pub(super) fn authorize_proposal(
     member: &MemberHandle,
     call: &Call,
@@ -116,7 +117,7 @@ pub(super) fn authorize_proposal(
         let user = identify_caller(member, call, view)?;
         let access = view.cluster.auth.permission_checker(user.principal());
         if let Err(denied) = access.check_request(payload, None) {
-            // As at apply, the error of an alarm comes first.
+            // As at apply time, an active alarm's error takes precedence over a permission error.
             kvorum_member::apply::check_alarms(&view.cluster.alarms, payload)?;
             return Err(denied);
         }

@@ -19,7 +19,7 @@ pub(super) fn member_list(api: &Arc<GrpcApi>, turn: &mut Turn, message: Bytes, r
     let member = api.member.clone();
     let respond = move || {
         ok_response(&MemberListResponse {
-            // Headers of this service carry no revision.
+            // Response headers of the Cluster service carry no revision.
             header: Some(member.response_header(0)),
             members: member.read_view().cluster.membership.to_wire(),
         })
@@ -66,7 +66,7 @@ pub(super) fn member_remove(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink
 
 pub(super) fn member_update(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     let request: MemberUpdateRequest = decode_or_reject!(message, reply);
-    // etcd commits invalid URLs here, and its peers then crash on them.
+    // etcd commits invalid peer URLs here, and its peers then crash on them.
     let urls = match reconfigure::validate_and_normalize_urls(&request.peer_ur_ls) {
         Ok(urls) => urls,
         Err(error) => return reply.send(Err(to_grpc_status(error))),

@@ -16,7 +16,7 @@ use kvorum_transport::{
     Code, ReplyBody, ReplySink, RequestPermit, RequestStream, Status, StreamSink, Turn,
 };
 
-/// The serving status and its watchers. Clones share them.
+/// The gRPC serving status and its watchers. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct GrpcHealthService(Arc<Mutex<GrpcHealthState>>);
 
@@ -112,7 +112,7 @@ fn health_response(status: ServingStatus) -> HealthCheckResponse {
     }
 }
 
-/// Sends the current status and every change of it.
+/// Streams the current gRPC health status and every change to it.
 pub(super) struct HealthWatch {
     health: GrpcHealthService,
     id: u64,

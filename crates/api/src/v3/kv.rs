@@ -75,7 +75,7 @@ fn authorize_range(
         .map_err(to_grpc_status)
 }
 
-/// Larger responses are encoded while being sent, so a stalled client does not pin a full copy.
+/// Larger range responses are encoded while being sent, so a stalled client does not pin a full copy.
 const EAGER_ENCODE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum size of a response header: four varints with a one-byte tag each.
@@ -95,7 +95,7 @@ fn execute_range(
     })?;
     let header = member.response_header(view.current_revision());
     let (mut buffer, bytes) = ([0; HEADER_BYTES_MAX], header.encoded_len());
-    // Cannot fail: the buffer fits the largest header.
+    // Cannot fail: the buffer fits the largest response header.
     let _ = header.encode(&mut &mut buffer[..]);
     let header = Some(&buffer[..bytes]);
     let length = found.encoded_len(header);
@@ -144,7 +144,8 @@ pub(super) fn delete_range(
     propose_write(api, turn, call, (&mut payload, &message), reply);
 }
 
-/// Proposes the client's bytes, unless the request must be rewritten to exclude the reserved keys.
+/// Proposes a write request as the client encoded it, unless the request must be rewritten to exclude the
+/// reserved keys.
 fn propose_write(
     api: &Arc<GrpcApi>,
     turn: &mut Turn,
@@ -303,7 +304,8 @@ impl RequestStream for RangeStream {
 
 impl RangeStreamSender {
     fn lock(&self) -> MutexGuard<'_, Option<(i64, RangePageIter)>> {
-        // The lock is poisoned only if reading a page panicked, and the pages are not used after that.
+        // The lock is poisoned only if reading a page of the range panicked, and the pages are not used after
+        // that.
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

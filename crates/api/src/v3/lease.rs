@@ -151,7 +151,7 @@ pub(super) fn list_leases(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply:
     });
 }
 
-/// Requests are pipelined, and responses are sent in request order.
+/// A lease keep-alive stream. Requests are pipelined, and responses are sent in request order.
 pub(super) struct KeepAliveStream {
     shared: Arc<KeepAliveProcessor>,
 }
@@ -167,25 +167,25 @@ struct KeepAliveProcessor {
 struct PendingRenewal {
     id: LeaseId,
     credit: RequestPermit,
-    /// The request's sequence number within the stream.
+    /// The request's sequence number within its keep-alive stream.
     number: u64,
 }
 
 #[derive(Default)]
 struct KeepAliveQueue {
     waiting: VecDeque<(LeaseId, RequestPermit)>,
-    /// One slot per submitted request, in order. Holds results that arrived out of order.
+    /// One slot per submitted keep-alive request, in order. Holds results that arrived out of order.
     in_flight: VecDeque<Option<LeaseResult>>,
-    /// Sequence number of the first slot.
+    /// Sequence number of the oldest keep-alive request in flight.
     first_in_flight: u64,
     /// The client has finished sending keep-alive requests.
     finished: bool,
-    /// The stream has ended with an error.
+    /// The keep-alive stream has ended with an error.
     failed: bool,
 }
 
 impl KeepAliveQueue {
-    /// A follower forwards only one request at a time.
+    /// A follower forwards only one keep-alive request to the leader at a time.
     fn start_next_renewal(&mut self, is_leader: bool) -> Option<PendingRenewal> {
         if self.failed || !is_leader && !self.in_flight.is_empty() {
             return None;
@@ -231,7 +231,8 @@ impl KeepAliveProcessor {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Also finishes the stream once the client is done and all responses are sent.
+    /// Submits the queued lease renewals. Also finishes the stream once the client is done and all responses
+    /// are sent.
     fn submit_waiting_renewals(self: &Arc<Self>, turn: &mut Turn) {
         let is_leader = self.api.member.is_leader();
         loop {
@@ -316,7 +317,7 @@ impl KeepAliveProcessor {
         });
     }
 
-    /// Returns false if an error ended the stream.
+    /// Sends a keep-alive response. Returns false if an error ended the stream.
     fn send_response(&self, response: LeaseResult) -> bool {
         let member = &self.api.member;
         let failure = match response {

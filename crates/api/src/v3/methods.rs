@@ -70,7 +70,7 @@ pub(super) enum AllowedCallers {
     /// Any caller with a token or certificate. The service may require more.
     Identified,
     Root,
-    /// The service decides by the keys or names in the request.
+    /// The service checks permissions based on the keys or names in the request.
     ByRequest,
 }
 
@@ -119,7 +119,7 @@ impl Rpc {
 
 macro_rules! methods {
     ($($service:literal { $($method:literal $kind:ident $rpc:expr;)* })*) => {
-        /// Every method, in the order of `RPCS`.
+        /// Every gRPC method, in the order of `RPCS`.
         pub const METHODS: &[GrpcMethod] = &[$($(
             GrpcMethod { path: concat!("/", $service, "/", $method), kind: MethodKind::$kind },
         )*)*];

@@ -35,7 +35,7 @@ use kvorum_transport::{
 pub use methods::METHODS;
 use methods::{AllowedCallers, RPCS, Rpc};
 
-/// Limits of the services, from the flags.
+/// Request limits of the gRPC services, from the flags.
 #[derive(Clone, Debug)]
 pub struct RequestLimits {
     /// Largest proposal in bytes (`--max-request-bytes`).
@@ -46,7 +46,7 @@ pub struct RequestLimits {
     pub election_timeout: std::time::Duration,
 }
 
-/// All services of one member.
+/// All gRPC services of one member.
 pub struct GrpcApi {
     member: MemberHandle,
     limits: RequestLimits,
@@ -81,7 +81,7 @@ impl GrpcApi {
     }
 }
 
-/// The request side of a stream that was refused.
+/// Discards the requests of a gRPC stream that was rejected.
 struct IgnoresRequests;
 
 impl RequestStream for IgnoresRequests {
@@ -221,7 +221,7 @@ impl GrpcApi {
         }
     }
 
-    /// The permission check that depends on the method alone.
+    /// The permission check that depends on the gRPC method alone.
     fn check_method_permission(&self, call: &Call) -> Result<(), Status> {
         let checked = match RPCS[call.index].allowed_callers() {
             AllowedCallers::Anyone | AllowedCallers::ByRequest => return Ok(()),
@@ -233,7 +233,7 @@ impl GrpcApi {
         checked.map(drop).map_err(to_grpc_status)
     }
 
-    /// Checks that apply to every call.
+    /// Checks the preconditions that apply to every gRPC call.
     fn check_call_preconditions(&self, call: &Call, kind: &'static str) -> Result<(), Status> {
         let version = match call.metadata.get_bytes("client-api-version") {
             None => "unknown",

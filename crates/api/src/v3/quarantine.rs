@@ -5,7 +5,7 @@ use kvorum_transport::{Call, Code, Status};
 
 use super::methods::{METHODS, RPCS, Rpc};
 
-/// The services that an operator needs to inspect and replace the member.
+/// The services that an operator needs to inspect and replace a diverged member.
 const OPEN_SERVICES: [&str; 3] = [
     "/etcdserverpb.Maintenance/",
     "/etcdserverpb.Cluster/",

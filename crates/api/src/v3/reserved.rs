@@ -11,10 +11,11 @@ use kvorum_proto::etcdserverpb::{TxnRequest, WatchCreateRequest};
 use kvorum_runtime::MemberHandle;
 use kvorum_v2_store::layout::{IMPORT, INDEX, PREFIX};
 
-/// Holds true if the request was modified.
+/// Holds true if the request was modified to exclude the reserved keys.
 type RestrictionResult = Result<bool, RequestError>;
 
-/// Rejects a reserved key, or clips a range before them. For a read, call this after taking the view.
+/// Rejects a reserved key, or clips a range to end before the reserved keys. For a read, call this after
+/// taking the view.
 pub(super) fn exclude_from_range(
     member: &MemberHandle,
     key: &[u8],
@@ -28,7 +29,8 @@ pub(super) fn exclude_from_range(
     })
 }
 
-/// Applies even if there is no v2 data yet, because some may appear while the watch runs.
+/// Excludes the reserved keys from a watch, even if there is no v2 data yet, because some may appear while
+/// the watch runs.
 pub(super) fn exclude_from_watch(request: &mut WatchCreateRequest) -> RestrictionResult {
     exclude_reserved_keys_if(&request.key, &mut request.range_end, || true)
 }

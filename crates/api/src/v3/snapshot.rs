@@ -30,28 +30,29 @@ use kvorum_runtime::{YieldToWrites, lower_priority};
 use kvorum_transport::completion;
 use kvorum_transport::{Code, ReplyBody, RequestPermit, RequestStream, Status, StreamSink, Turn};
 
-/// Payload size of each response except the last.
+/// Payload size of each snapshot response except the last.
 ///
 /// Source: etcd v3.7.1, `server/etcdserver/api/v3rpc/maintenance.go` (`snapshotSendBufferSize`).
 const BLOB_BYTES: usize = 32 * 1024;
-/// Bytes encoded per step while clients are writing.
+/// Snapshot bytes encoded per step while clients are writing.
 const CHUNK_BYTES: usize = 4 * BLOB_BYTES;
-/// Bytes encoded per step otherwise. Each chunk wakes the connection and the client once.
+/// Snapshot bytes encoded per step while no client is writing. Each chunk wakes the connection and the client
+/// once.
 const LARGE_CHUNK_BYTES: usize = 2 * CHUNK_BYTES;
-/// Chunks are hashed in batches to reduce thread wakeups. At most one batch is queued.
+/// Snapshot chunks are hashed in batches to reduce thread wakeups. At most one batch is queued.
 const HASH_BATCH_BYTES: usize = 4 * CHUNK_BYTES;
 /// The field number of `blob` in [`SnapshotResponse`].
 const BLOB_FIELD: u32 = 3;
 /// Maximum size of a field's tag and length prefix.
 const FIELD_HEAD_BYTES: usize = 6;
-/// Key-value pairs sized between two checks for a disconnected client.
+/// Key-value pairs measured for the snapshot's size between two checks for a disconnected client.
 const SIZED_ITEMS_MAX: usize = 1024;
-/// How long a client may take to drain half of its queue
+/// How long a client may take to drain half of its queued snapshot data
 /// ([`STREAM_QUEUED_BYTES_MAX`](kvorum_transport::STREAM_QUEUED_BYTES_MAX)).
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// Time limit for the whole transfer, which pins data that has since been overwritten and compacted.
+/// Time limit for the whole snapshot transfer, which pins data that has since been overwritten and compacted.
 const TRANSFER_MAX: Duration = Duration::from_secs(60 * 60);
-/// How often to check for closure once the stream has stopped sending notifications.
+/// How often to check whether a snapshot stream has closed, once it has stopped sending notifications.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of concurrent snapshot streams. Further requests are rejected.
 pub(super) const CONCURRENT_SNAPSHOTS_MAX: usize = 16;
@@ -139,7 +140,7 @@ impl RequestStream for SnapshotStream {
 #[derive(Debug)]
 enum SnapshotSendError {
     ClientDisconnected,
-    /// The transfer failed; this status is sent to the client.
+    /// The snapshot transfer failed; this status is sent to the client.
     Failed(Status),
 }
 
@@ -176,7 +177,7 @@ fn capture_and_send_snapshot(
             RequestError::Stopped,
         ))),
     };
-    // Release before finishing the stream, so that the client can call again immediately.
+    // Release the snapshot permit before finishing the stream, so that the client can call again immediately.
     drop(permit);
     let took = started.elapsed();
     api.metrics.backend_snapshot.observe_duration(took);
@@ -195,7 +196,7 @@ fn capture_and_send_snapshot(
     }
 }
 
-/// Returns the file's size in bytes.
+/// Streams the database file and its checksum. Returns the file's size in bytes.
 fn send_database_and_hash(
     backend: &BackendExport,
     reader: &mut SnapshotRecipient<impl FnMut(Duration)>,
@@ -297,7 +298,7 @@ impl Drop for PooledChunkBuffer {
     }
 }
 
-/// Hashes the file on a second thread, because hashing costs as much as everything else combined.
+/// Hashes the snapshot file on a second thread, because hashing costs as much as everything else combined.
 struct BackgroundHasher {
     /// Chunks not yet sent to the hashing thread.
     chunks: Vec<Bytes>,
@@ -374,10 +375,10 @@ fn compute_file_layout(
     Ok(sizing.finish()?)
 }
 
-/// The client's stream and its time limits.
+/// The stream to a client that downloads a snapshot, and its time limits.
 struct SnapshotRecipient<W> {
     replies: StreamSink,
-    /// Blocks until there may be capacity or the timeout expires. Earlier wakeups are not lost.
+    /// Blocks until the stream may have capacity or the timeout expires. Earlier wakeups are not lost.
     wait: W,
     stall_max: Duration,
     deadline: Instant,

@@ -8,11 +8,11 @@ use std::time::UNIX_EPOCH;
 use pprof::{Report, Symbol};
 use prost::Message as _;
 
-/// Encodes the samples, with symbols and a `thread` label.
+/// Encodes the CPU samples in pprof format, with symbols and a `thread` label.
 pub(super) fn encode_pprof(report: &Report) -> Vec<u8> {
     let period = 1_000_000_000 / i64::from(report.timing.frequency);
     let mut tables = ProfileInterner::default();
-    // The format reserves index 0 for the empty string.
+    // The pprof format reserves string index 0 for the empty string.
     tables.intern_string("");
     let [count, cpu] =
         [("samples", "count"), ("cpu", "nanoseconds")].map(|(kind, unit)| ValueType {
@@ -55,13 +55,13 @@ pub(super) fn encode_pprof(report: &Report) -> Vec<u8> {
     profile.encode_to_vec()
 }
 
-/// Whether a frame belongs to the signal handler that took the sample.
+/// Whether a stack frame belongs to the signal handler that took the sample.
 fn is_profiler_frame(symbol: &Symbol) -> bool {
     let name = symbol.name();
     name.starts_with("backtrace::") || name.starts_with("<pprof::")
 }
 
-/// The id of the only mapping, which tells readers that the symbols are resolved.
+/// The id of the profile's only memory mapping, which tells readers that the symbols are resolved.
 const MAPPING: u64 = 1;
 
 /// Adds each string and location to a profile once.

@@ -37,7 +37,7 @@ pub(in crate::v3) fn campaign(session: RecipeCallContext, message: Bytes, reply:
         let (entry, key) = campaign_until_elected(&session, request).await?;
         Ok(move || {
             let response = ok_response(&CampaignResponse {
-                // The revision at which the candidate joined the queue, not the one at which it won.
+                // The revision at which the candidate joined the election queue, not the one at which it won.
                 header: Some(session.api.member.response_header(entry.enqueued_at)),
                 leader: Some(key),
             });
@@ -62,7 +62,7 @@ async fn campaign_until_elected(
         rev: entry.revision,
         lease: lease.0,
     };
-    // A candidate that is already queued proclaims its new value.
+    // An election candidate that is already queued proclaims its new value.
     if entry
         .existing
         .as_ref()
@@ -74,7 +74,7 @@ async fn campaign_until_elected(
     Ok((entry, key))
 }
 
-/// Writes the leader's value if it still leads.
+/// Updates the election leader's value, if that candidate still leads.
 async fn write_value_if_leader(
     session: &RecipeCallContext,
     leader: &LeaderKey,
@@ -94,7 +94,7 @@ async fn write_value_if_leader(
     }
 }
 
-/// Runs `request` only if the leader's key still has the create revision from its campaign.
+/// Runs `request` only if the election leader's key still has the create revision from its campaign.
 async fn txn_if_still_leader(
     session: &RecipeCallContext,
     leader: &LeaderKey,
@@ -122,7 +122,7 @@ pub(in crate::v3) fn proclaim(session: RecipeCallContext, message: Bytes, reply:
         return reply.send(Err(missing_leader_field_error()));
     };
     Arc::clone(&session.api).respond_from_task(reply, async move {
-        // A leader key without a lease gets a new one, as in Campaign.
+        // An election leader key without a lease gets a new lease, as in Campaign.
         leader.lease = session
             .use_or_grant_lease(leader.lease, LEASE_TTL_SECONDS)
             .await?
@@ -181,8 +181,8 @@ async fn read_current_leader(
     ))
 }
 
-/// Streams the current leader and each later one. A slow client may miss intermediate leaders, but never the
-/// latest.
+/// Streams the current election leader and each later one. A slow client may miss intermediate leaders, but
+/// never the latest.
 pub(in crate::v3) struct ObserveLeaderStream {
     session: RecipeCallContext,
     replies: StreamSink,
@@ -245,13 +245,14 @@ async fn stream_leader_changes(
 ) -> Result<(), Status> {
     let mut last_sent = None;
     loop {
-        // Wait for capacity before reading, so that the result can be sent right away.
+        // Wait for stream capacity before reading the election leader, so that the result can be sent right
+        // away.
         while replies.capacity().is_exhausted() {
             capacity_freed.notified().await;
         }
         let (header, pair) = read_current_leader(session, prefix).await?;
         let from = header.revision + 1;
-        // Skip duplicates.
+        // Do not send the same election leader and value twice.
         if let Some(pair) = pair
             && last_sent.replace((pair.key.clone(), pair.mod_revision))
                 != Some((pair.key.clone(), pair.mod_revision))

@@ -18,20 +18,20 @@ use tokio::sync::oneshot;
 use super::session::{self, RecipeCallContext};
 use kvorum_transport::Status;
 
-/// TTL of the lease granted to a caller that supplies none. It is never renewed.
+/// TTL of the lease granted to a lock or election caller that supplies none. It is never renewed.
 /// Source: etcd v3.7.1 `client/v3/concurrency/session.go`, `defaultSessionTTL`.
 pub(super) const LEASE_TTL_SECONDS: i64 = 60;
 
-/// One caller's key in the queue.
+/// One caller's key in the queue of a lock or election.
 pub(super) struct LockQueueEntry {
     session: RecipeCallContext,
     pub(super) prefix: Bytes,
     pub(super) key: Bytes,
-    /// The key's create revision.
+    /// The create revision of the caller's key, which determines its place in the lock queue.
     pub(super) revision: i64,
-    /// The store's revision when the key was created or found.
+    /// The store's revision when the caller's lock queue key was created or found.
     pub(super) enqueued_at: i64,
-    /// The stored key-value pair, if the key already existed.
+    /// The stored key-value pair, if the caller's lock queue key already existed.
     pub(super) existing: Option<KeyValue>,
     delete_on_drop: bool,
 }
@@ -41,7 +41,7 @@ pub(super) fn queue_prefix(name: &[u8]) -> Bytes {
 }
 
 impl LockQueueEntry {
-    /// Joins the queue, or finds this lease's existing entry.
+    /// Joins the lock or election queue, or finds this lease's existing entry.
     ///
     /// If the caller cancels, the transaction still completes and a newly created key is deleted. An existing
     /// key is kept, because it may be a lock that the caller holds.
@@ -80,7 +80,7 @@ impl LockQueueEntry {
             key: key.clone(),
             ..RangeRequest::default()
         };
-        // Makes the transaction fail before it writes if the caller may not read the queue.
+        // This read makes the transaction fail before it writes if the caller may not read the queue.
         let owner = session::oldest_or_newest_key_request(&prefix, SortOrder::Ascend, 0);
         let response = session
             .txn(TxnRequest {
@@ -148,7 +148,7 @@ impl LockQueueEntry {
         }
     }
 
-    /// False if the key was deleted, even if it has since been recreated.
+    /// False if the caller's lock queue key was deleted, even if it has since been recreated.
     pub(super) async fn key_still_exists(&self) -> Result<bool, Status> {
         let request = RangeRequest {
             key: self.key.clone(),
@@ -173,8 +173,8 @@ impl Drop for LockQueueEntry {
                 key: self.key.clone(),
                 ..DeleteRangeRequest::default()
             };
-            // Delete as the server: the caller may have lost its permission, and its key would block the
-            // queue.
+            // Delete the lock queue key with the server's permissions: the caller may have lost its
+            // permission, and its key would block the queue.
             let member = &self.session.api.member;
             drop(member.propose_as(Principal::SERVER, Payload::DeleteRange(delete)));
         }

@@ -31,7 +31,8 @@ pub(super) fn recipe_error_status(error: RequestError) -> Status {
     }
 }
 
-/// One call of a recipe. The caller is identified once, so a waiter outlives its token but not its permissions.
+/// One lock or election call. The caller is identified once, so a waiter outlives its token but not its
+/// permissions.
 #[derive(Clone)]
 pub(in crate::v3) struct RecipeCallContext {
     pub(super) api: Arc<GrpcApi>,
@@ -115,7 +116,7 @@ impl RecipeCallContext {
     }
 }
 
-/// Revision 0 means that the key must not exist.
+/// Builds a comparison of a key's create revision. Revision 0 means that the key must not exist.
 pub(super) fn compare_create_revision(key: &Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
@@ -199,7 +200,7 @@ impl InternalWatch {
         }
     }
 
-    /// The next message that carries events or ends the watch.
+    /// The next watch response that carries events or ends the watch.
     pub(super) async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
             let message = self
