@@ -14,11 +14,12 @@ use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_member::cluster::Version;
 use kvorum_runtime::data_directory::DataDirectory;
 
-/// The first argument of the converting process. Version, data directory and log directory follow, because the
-/// configuration file may already have been edited for the older release.
+/// The first argument of the process that converts the data directory for a downgrade. Version, data
+/// directory and log directory follow, because the configuration file may already have been edited for the
+/// older release.
 const CONVERT: &str = "kvorum-convert-for-downgrade";
 
-/// The running program, even if its file has already been replaced by the older release.
+/// Path of the running executable, valid, even if its file has already been replaced by the older release.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// Replaces this process with one that converts the data directory. Returns only if that fails.

@@ -21,7 +21,8 @@ pub(crate) struct OpenFileLimitTooLow {
     pub limit: u64,
 }
 
-/// Raises the soft limit to the hard limit, as Go programs do at startup. Returns `None` if unlimited.
+/// Raises the soft open file limit to the hard limit, as Go programs do at startup. Returns `None` if
+/// unlimited.
 pub(crate) fn raise_open_file_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {

@@ -53,10 +53,10 @@ impl ListenerPurpose {
     }
 }
 
-/// Bound but not yet accepting. Connections wait in the backlog.
+/// Listeners that are bound but not yet accepting. Connections wait in the backlog.
 pub(crate) struct BoundListeners {
     listeners: Vec<(ListenerPurpose, Listener)>,
-    /// Starts with the peer ports, and is shared with the client ports.
+    /// The dashboard, which starts with the peer ports, and is shared with the client ports.
     dashboard: Option<Dashboard>,
 }
 
@@ -118,7 +118,7 @@ fn listen_address(url: &Url) -> SocketAddress {
     }
 }
 
-/// Words the error like Go's `net` package, because operators and scripts search for those messages.
+/// Words a listen error like Go's `net` package, because operators and scripts search for those messages.
 fn go_style_listen_error(url: &Url, error: &io::Error) -> String {
     let network = if url.is_unix() { "unix" } else { "tcp" };
     let reason = match error.kind() {
@@ -130,7 +130,7 @@ fn go_style_listen_error(url: &Url, error: &io::Error) -> String {
     format!("listen {network} {}: {reason}", url.address())
 }
 
-/// Runs first, because a member needs its peers before it can serve clients.
+/// Starts serving the peer ports. Runs first, because a member needs its peers before it can serve clients.
 pub(crate) fn start_peer_server(
     config: &Config,
     bound: &mut BoundListeners,

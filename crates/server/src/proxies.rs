@@ -16,7 +16,7 @@ use crate::security::{ClientSecurity, PeerSecurity};
 use crate::signals::{StopSignal, StopSignalListener};
 use crate::{limits, systemd};
 
-/// Returns `None` if the arguments name no proxy.
+/// Runs the `gateway` or `grpc-proxy` subcommand. Returns `None` if the arguments name no proxy.
 pub(crate) fn run_proxy_if_requested(arguments: &[OsString]) -> Option<ExitCode> {
     let first = arguments.first()?;
     TOOL.root

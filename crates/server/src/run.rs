@@ -18,7 +18,7 @@ pub fn run(
     arguments: impl Iterator<Item = OsString>,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> ExitCode {
-    // Must come first, because memory already backed by huge pages keeps them.
+    // Disable huge pages first, because memory already backed by huge pages keeps them.
     let deferred_huge_pages = DeferredHugePages::disable_for_now();
     log::install_panic_hook();
     signals::ignore_sigxfsz();

@@ -26,7 +26,7 @@ fn tls_options_from_flags(tls: &ServerTlsFlags) -> TransportTlsOptions {
             key: path(key)?,
         })
     };
-    // Validation allows only one of the two lists.
+    // Validation ensures that allowed common names and allowed host names are not both set.
     let allowed = match (&*tls.allowed_cns, &*tls.allowed_hostnames) {
         ([], []) => AllowedCertNames::All,
         ([], hosts) => AllowedCertNames::Hosts(hosts.to_vec()),

@@ -21,7 +21,7 @@ const INIT_PROCESS: u32 = 1;
 /// By default, SIGXFSZ silently kills a process that exceeds its file size limit (systemd's `LimitFSIZE=`).
 /// With a handler, the write returns an error instead.
 pub(crate) fn ignore_sigxfsz() {
-    // On failure, the default action stays in place.
+    // If registration fails, the signal's default action stays in place.
     let _ = signal_hook::flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false)));
 }
 

@@ -32,7 +32,8 @@ pub(crate) fn spawn_monitors(config: &Config, member: &MemberHandle) {
     }
 }
 
-/// Runs before a member restarted on existing data serves clients.
+/// Runs the startup defragmentation and corruption check before a member restarted on existing data serves
+/// clients.
 pub(crate) async fn run_startup_defrag_and_corruption_check(
     config: &Config,
     member: &MemberHandle,

@@ -13,7 +13,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const BLOCKS: usize = 256;
 const BLOCK_BYTES: usize = 1 << 20;
 const RETAINED_KB_MAX: u64 = 64 << 10;
-/// The allocator keeps memory for a second; a loaded machine may take longer.
+/// The allocator keeps freed memory for a second; a loaded machine may take longer.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]

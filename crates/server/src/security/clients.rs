@@ -14,18 +14,18 @@ use super::{
 use kvorum_config::{Config, Url};
 use kvorum_transport::{CertificateFile, PortRole, TlsServer, TransportTlsOptions};
 
-/// The TLS servers of the client side.
+/// The TLS configurations of the client-facing ports.
 pub(crate) struct ClientSecurity {
-    /// For client and HTTP URLs; `None` without an https URL among them.
+    /// TLS for client and HTTP URLs; `None` without an https URL among them.
     pub(crate) clients: Option<Arc<TlsServer>>,
-    /// For metrics URLs; `None` without an https URL among them.
+    /// TLS for metrics URLs; `None` without an https URL among them.
     pub(crate) metrics: Option<Arc<TlsServer>>,
-    /// The files whose expiry is monitored.
+    /// The certificate files whose expiry is monitored.
     pub(crate) certificates: Vec<CertificateFile>,
 }
 
 impl ClientSecurity {
-    /// Reads the files named by the flags, or creates a certificate for `--auto-tls`.
+    /// Reads the TLS files named by the flags, or creates a certificate for `--auto-tls`.
     ///
     /// # Errors
     /// A file cannot be used.

@@ -9,7 +9,7 @@ use tracing::warn;
 
 /// How often the certificate files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A certificate with fewer days left is logged once a day.
+/// A certificate with fewer days left triggers an expiry warning once a day.
 const EXPIRY_WARNING_DAYS: i64 = 30;
 const DAY_SECONDS: f64 = 86_400.0;
 
@@ -21,7 +21,7 @@ pub(crate) async fn monitor_certificate_expiry(
     if files.is_empty() {
         return;
     }
-    // Clients and peers often share their files.
+    // Client and peer ports often use the same certificate files.
     files.sort_by(|a, b| a.path().cmp(b.path()));
     files.dedup_by(|a, b| a.path() == b.path());
     let mut last_days = vec![None; files.len()];

@@ -22,13 +22,13 @@ pub(crate) struct PeerSecurity {
     pub(crate) server: Option<Arc<TlsServer>>,
     /// Uses TLS for peers with https URLs.
     pub(crate) dialer: Dialer,
-    /// The files whose expiry is monitored.
+    /// The certificate files whose expiry is monitored.
     pub(crate) certificates: Vec<CertificateFile>,
 }
 
 impl PeerSecurity {
-    /// Reads the files named by the flags, or creates a certificate for `--peer-auto-tls`. If `initialized`,
-    /// the member has a WAL and the discovery flags are ignored.
+    /// Reads the peer TLS files named by the flags, or creates a certificate for `--peer-auto-tls`. If
+    /// `initialized`, the member has a WAL and the discovery flags are ignored.
     ///
     /// # Errors
     /// A file cannot be used.

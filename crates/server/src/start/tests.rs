@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 struct SingleMemberFixture {
     running: RunningMember,
-    /// Declared before the directory so that it is dropped first.
+    /// The runtime is declared before the directory so that it is dropped first.
     runtime: tokio::runtime::Runtime,
     _folder: TempDir,
 }
@@ -63,8 +63,8 @@ fn report_lease_counts_each_iteration(
             core.applied_state().grants().len(),
         );
         if counts.send(sample).is_ok() {
-            // A command sent from here would join this iteration. One sent from a response callback joins the
-            // next.
+            // A command sent from here would join this iteration of the core thread. One sent from a response
+            // callback joins the next.
             let next_member = member.clone();
             let make_input = |token, id| CoreInput::TimeToLive { token, id };
             member.send_lease_request(LeaseId(1), make_input, move |_| {
@@ -74,7 +74,7 @@ fn report_lease_counts_each_iteration(
     });
 }
 
-/// Other requests wait for the current iteration, so it must stay short.
+/// Other requests wait for the core thread's current iteration, so it must stay short.
 #[test]
 fn simultaneously_expiring_leases_are_revoked_in_bounded_batches() {
     const LEASES: usize = 16 * REVOKES_IN_FLIGHT_MAX;
@@ -98,7 +98,7 @@ fn simultaneously_expiring_leases_are_revoked_in_bounded_batches() {
         (granted, count) == (LEASES, 0)
     });
     assert!(all_revoked, "{before} leases are left");
-    // One group written inline, plus one that the WAL thread finished meanwhile.
+    // One WAL group of lease revocations written inline, plus one that the WAL thread finished meanwhile.
     assert!(
         largest_batch <= 2 * REVOKES_IN_FLIGHT_MAX,
         "{largest_batch} leases revoked in one iteration"

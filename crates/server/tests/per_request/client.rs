@@ -26,7 +26,7 @@ const END_HEADERS: u8 = 4;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const WINDOW: u32 = i32::MAX as u32;
 const INITIAL_WINDOW: u32 = 65_535;
-/// Flag and length before a gRPC message.
+/// Size of a gRPC message's prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
 /// Fails the test if the server hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ pub(crate) struct NonAllocatingGrpcClient {
     next_stream: u32,
     buffer: Vec<u8>,
     buffered_bytes: usize,
-    /// Messages whose prefix was read, and streams that ended.
+    /// Counts of response messages whose prefix was read, and of streams that ended.
     messages: usize,
     ended: usize,
     /// Unread bytes of the current message.
@@ -83,7 +83,7 @@ impl NonAllocatingGrpcClient {
         }
     }
 
-    /// For a streaming workload, this also opens the stream.
+    /// Encodes a batch of requests. For a streaming workload, this also opens the stream.
     pub(crate) fn encode_batch(
         &mut self,
         load: &RequestWorkload,
@@ -217,7 +217,7 @@ fn encode_request_headers(path: &str) -> Vec<u8> {
     ] {
         block.push(0);
         for text in [name, value] {
-            // Short enough for a one-byte length.
+            // The header text is short enough for a one-byte length.
             block.push(text.len() as u8);
             block.extend_from_slice(text.as_bytes());
         }

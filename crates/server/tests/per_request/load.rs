@@ -8,7 +8,7 @@ use kvorum_proto::etcdserverpb::{
 };
 use prost::Message;
 
-/// The lease that is kept alive.
+/// ID of the lease that the keep-alive workload renews.
 const LEASE: i64 = 7;
 const VALUE_BYTES: usize = 256;
 const LARGE_VALUE_BYTES: usize = 64 << 10;
@@ -29,7 +29,7 @@ impl RequestWorkload {
         })
     }
 
-    /// Spans several frames, but is still a single WAL write.
+    /// A put that spans several HTTP/2 frames, but is still a single WAL write.
     pub(crate) fn large_put() -> Self {
         Self::unary("large put", "/etcdserverpb.KV/Put", |number| {
             PutRequest {
@@ -50,7 +50,7 @@ impl RequestWorkload {
         })
     }
 
-    /// Puts the key if it exists.
+    /// A transaction that puts the key if it exists.
     pub(crate) fn txn() -> Self {
         Self::unary("txn", "/etcdserverpb.KV/Txn", |number| {
             let exists = Compare {
