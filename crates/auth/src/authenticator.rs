@@ -26,7 +26,7 @@ const KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The credentials that came with a call.
 #[derive(Clone, Copy)]
 pub struct CallCredentials<'a> {
-    /// A token, with or without `Bearer ` in front.
+    /// The auth token, with or without `Bearer ` in front.
     pub token: Option<&'a [u8]>,
     /// The common name of the verified client certificate.
     pub certificate_name: Option<&'a str>,
@@ -36,15 +36,15 @@ pub struct CallCredentials<'a> {
 pub enum TokenProvider {
     /// No tokens: only certificates identify users.
     Disabled,
-    /// Random tokens that members learn from the log.
+    /// Random tokens that members learn from the Raft log.
     Simple(SimpleTokens),
     /// Signed JSON Web Tokens.
     Jwt(Box<JwtTokens>),
 }
 
-/// Identifies the callers of one member.
+/// Authenticates the clients that call one member.
 pub struct Authenticator {
-    /// Issues and checks tokens.
+    /// Issues and checks auth tokens.
     pub tokens: TokenProvider,
     /// Hashes and checks passwords.
     pub passwords: PasswordHasher,
@@ -115,7 +115,7 @@ impl Authenticator {
                 .is_some_and(|(_, before_login)| before_login >= applied)
     }
 
-    /// Applies a change from the log to the simple tokens.
+    /// Applies a change from the Raft log to the table of simple auth tokens.
     pub fn update_tokens(&self, change: &TokenChange) {
         if let TokenProvider::Simple(tokens) = &self.tokens {
             tokens.apply(change, Instant::now());

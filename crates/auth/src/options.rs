@@ -16,16 +16,16 @@ const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 /// Why `--auth-token` cannot be used. Each text begins with etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthConfigError {
-    /// An option or a key file is wrong, for this reason.
+    /// An `--auth-token` option or a JWT key file is wrong, for this reason.
     #[error("auth: invalid auth options: {0}")]
     Invalid(String),
-    /// The signing method lacks its key.
+    /// The JWT signing method has no key configured.
     #[error("auth: missing key data")]
     MissingKey,
-    /// The two keys are not a pair.
+    /// The public and private JWT keys are not a pair.
     #[error("auth: public and private keys don't match")]
     KeyMismatch,
-    /// The signing method is `none`.
+    /// The JWT signing method is `none`.
     #[error("unsupported signing method: none")]
     Unsigned,
 }

@@ -21,7 +21,7 @@ use crate::random;
 /// How long a successful password check is cached.
 const CACHE_TTL: Duration = Duration::from_secs(60);
 
-/// At this many users in the table, those without a login in progress are dropped.
+/// At this many users in the password cache, those without a login in progress are dropped.
 const CACHED_USERS_MAX: usize = 16_384;
 
 /// Logins of one user that may wait for bcrypt. More are refused.
@@ -34,7 +34,7 @@ const NICENESS: i32 = 5;
 pub struct PasswordHasher {
     cost: u32,
     threads: Arc<Semaphore>,
-    /// Never leaves this process, so the cache is useless without it.
+    /// The HMAC key of the password cache. It never leaves this process, and the cache is useless without it.
     cache_key: hmac::Key,
     logins: Mutex<HashMap<String, Arc<UserLoginCache>>>,
     metrics: Arc<Metrics>,
@@ -86,7 +86,7 @@ impl PasswordHasher {
         }
     }
 
-    /// Hashes a new password for a log entry.
+    /// Hashes a new password for storage in the Raft log.
     ///
     /// # Errors
     /// `PasswordTooLong`, or `TooManyRequests` if no thread can be started.
@@ -119,7 +119,7 @@ impl PasswordHasher {
             return Ok(());
         }
         let (stored_hash, password) = (stored_hash.clone(), password.to_vec());
-        // The thread records the result, so the work is not lost if this caller gives up.
+        // The bcrypt thread caches the result, so the work is not lost if this caller gives up.
         let check = move || {
             let _checking = checking;
             let is_right = password::verify(&password, &stored_hash);
@@ -158,7 +158,7 @@ impl PasswordHasher {
         let thread = std::thread::Builder::new().name("bcrypt".to_owned());
         let started = thread.spawn(move || {
             let _permit = permit;
-            // On Linux this affects only the calling thread. If it is not allowed, the priority stays.
+            // On Linux `nice` affects only the calling thread. If it is not allowed, the priority stays.
             let _ = rustix::process::nice(NICENESS);
             let _ = sender.send(work());
         });

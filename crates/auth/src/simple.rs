@@ -17,12 +17,13 @@ use crate::random;
 
 const SECRET_LETTERS: usize = 16;
 
-/// At this many tokens, the half that was used least recently is dropped. Those clients log in again.
+/// At this many simple auth tokens, the half that was used least recently is dropped. Those clients log in
+/// again.
 const TOKENS_MAX: usize = 1 << 20;
 
 /// The simple tokens that this member knows.
 pub struct SimpleTokens {
-    /// Times are milliseconds since this instant.
+    /// Token timestamps are milliseconds since this instant.
     epoch: Instant,
     ttl_millis: u64,
     tokens_max: usize,
@@ -60,7 +61,7 @@ impl SimpleTokens {
         letters.take(SECRET_LETTERS).collect()
     }
 
-    /// Returns the token for a secret that the entry at `index` has registered.
+    /// Returns the simple token for a secret that the log entry at `index` has registered.
     #[must_use]
     pub fn format(secret: &str, index: LogIndex) -> String {
         format!("{secret}.{}", index.0 - 1)
@@ -97,7 +98,7 @@ impl SimpleTokens {
         let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
         let token = table.by_secret.get(secret)?;
         let last_used = token.last_used.load(Ordering::Relaxed);
-        // Older releases of etcd append the index of the entry itself.
+        // Older releases of etcd end the token with the index of the login's own log entry.
         let suffix_matches = token.index.0.checked_sub(suffix.0)? <= 1;
         if !suffix_matches || now.saturating_sub(last_used) > self.ttl_millis {
             return None;
@@ -154,7 +155,7 @@ mod tests {
         token
     }
 
-    fn is_valid(tokens: &SimpleTokens, token: &str, second: u64) -> bool {
+    fn validate_and_refresh_at(tokens: &SimpleTokens, token: &str, second: u64) -> bool {
         let now = tokens.epoch + Duration::from_secs(second);
         tokens.validate_and_refresh(token.as_bytes(), now).is_some()
     }
@@ -163,7 +164,7 @@ mod tests {
     fn token_expires_when_unused_for_its_ttl() {
         let tokens = SimpleTokens::new(Duration::from_secs(10));
         let token = issue_token_at(&tokens, 0);
-        let valid = [9, 18, 29, 30].map(|second| is_valid(&tokens, &token, second));
+        let valid = [9, 18, 29, 30].map(|second| validate_and_refresh_at(&tokens, &token, second));
         assert_eq!(valid, [true, true, false, false]);
     }
 
@@ -174,9 +175,9 @@ mod tests {
         let (busy, idle) = (issue_token_at(&tokens, 0), issue_token_at(&tokens, 1));
         for second in 2..100 {
             issue_token_at(&tokens, second);
-            assert!(is_valid(&tokens, &busy, second));
+            assert!(validate_and_refresh_at(&tokens, &busy, second));
             assert!(tokens.table.read().unwrap().by_secret.len() <= 8);
         }
-        assert!(!is_valid(&tokens, &idle, 100));
+        assert!(!validate_and_refresh_at(&tokens, &idle, 100));
     }
 }

@@ -16,7 +16,7 @@ use x509_parser::pem::Pem;
 
 use crate::options::{AuthConfigError, JwtOptions};
 
-/// The contents of the key files; empty for a file that is not configured.
+/// The contents of the JWT key files; empty for a file that is not configured.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct KeyFiles {
     private: Vec<u8>,
@@ -27,7 +27,7 @@ impl KeyFiles {
     pub(super) fn read(options: &JwtOptions) -> Result<Self, AuthConfigError> {
         let read = |path: Option<&Path>| match path.map(|path| (path, std::fs::read(path))) {
             None => Ok(Vec::new()),
-            // A file that is being rewritten is empty for a moment.
+            // A key file that is being rewritten is empty for a moment.
             Some((_, Ok(content))) if content.is_empty() => Err(AuthConfigError::MissingKey),
             Some((path, content)) => content.map_err(|error| {
                 AuthConfigError::Invalid(format!(

@@ -25,10 +25,10 @@ use crate::options::{AuthConfigError, JwtOptions};
 use crate::user::CallUser;
 use key::{JwtKey, KeyFiles};
 
-/// Verified tokens that are remembered. A full cache is emptied.
+/// Maximum number of cached JWT verifications. A full cache is emptied.
 const CACHED_TOKENS_MAX: usize = 32_768;
 
-/// How long a verified token is remembered, and so how long it can outlive its key.
+/// How long a verified JWT is cached, and so how long it can outlive its signing key.
 const CACHE_SECONDS: f64 = 5.0;
 
 /// Signs and verifies JWTs.
@@ -40,10 +40,10 @@ pub struct JwtTokens {
 }
 
 struct JwtKeyRing {
-    /// The outcome of the last read, so that each change is handled and logged once.
+    /// The outcome of the last read of the JWT key files, so that each change is handled and logged once.
     files: Result<KeyFiles, AuthConfigError>,
     current: Arc<JwtKey>,
-    /// Replaced keys, each with the Unix time until which it verifies.
+    /// Replaced JWT keys, each with the Unix time until which it still verifies tokens.
     retired: Vec<(Arc<JwtKey>, f64)>,
 }
 
@@ -75,7 +75,7 @@ impl JwtTokens {
         })
     }
 
-    /// Issues a token for a user at an auth revision.
+    /// Issues a JWT for a user at an auth revision.
     ///
     /// # Errors
     /// `VerifyOnlyKey`.
@@ -97,7 +97,7 @@ impl JwtTokens {
         Ok(format!("{message}.{}", BASE64.encode(signature)))
     }
 
-    /// Returns the user of a valid token.
+    /// Returns the user of a valid JWT.
     pub(crate) fn verify_token(&self, token: &[u8], now: SystemTime) -> Option<CallUser> {
         let seconds = unix_seconds(now);
         let cache = self.verified.read().unwrap_or_else(PoisonError::into_inner);
@@ -125,7 +125,7 @@ impl JwtTokens {
         Some(user)
     }
 
-    /// Switches to the keys in the files if they have changed and can be used.
+    /// Switches to the JWT keys in the files if they have changed and can be used.
     pub(crate) fn reload_keys(&self, now: SystemTime) {
         let mut keys = self.lock_keys();
         let files = KeyFiles::read(&self.options);
@@ -157,7 +157,7 @@ impl JwtTokens {
                 .any(|key| key.verify(message.as_bytes(), &signature))
         };
         if !is_signed() {
-            // Another member may have noticed new key files first.
+            // Another member may have noticed new JWT key files first.
             self.reload_keys(now);
             if !is_signed() {
                 return None;
