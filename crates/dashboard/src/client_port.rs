@@ -19,7 +19,7 @@ use crate::guard::{self, HostAndSourceGuard};
 use crate::health::ClusterHealthMonitor;
 use crate::viewer::Viewer;
 
-/// Enough for two keys of the largest default size in base64.
+/// Size limit of a dashboard query: enough for two keys of the largest default size in base64.
 const QUERY_BYTES_MAX: usize = 4 << 20;
 
 /// Timeout of a dashboard API call, including reading its body.
@@ -122,7 +122,7 @@ impl DashboardRouter {
         }
     }
 
-    /// Handles a call that reads replicated state.
+    /// Handles a dashboard API call that reads replicated state.
     async fn dispatch_data_call(
         &self,
         name: &str,

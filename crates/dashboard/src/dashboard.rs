@@ -25,7 +25,8 @@ pub struct Dashboard {
 }
 
 impl Dashboard {
-    /// Starts sampling on the current tokio runtime. Returns `None` if the dashboard is off.
+    /// Starts sampling the member's health on the current tokio runtime. Returns `None` if the dashboard is
+    /// off.
     #[must_use]
     pub fn start(config: &Config, member: &MemberHandle) -> Option<Self> {
         (config.kvorum_dashboard != "off").then(|| Self {
@@ -36,7 +37,7 @@ impl Dashboard {
         })
     }
 
-    /// Adds this member's reports to the handler of a peer port.
+    /// Adds this member's dashboard reports to the handler of a peer port.
     #[must_use]
     pub fn wrap_peer_handler(&self, fallback: Arc<dyn HttpHandler>) -> Arc<dyn HttpHandler> {
         Arc::new(PeerReportHandler {

@@ -8,7 +8,7 @@ use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-/// The headers of every response. CORS headers must never be among them.
+/// The headers of every dashboard response. CORS headers must never be among them.
 pub(crate) const HEADERS: [(&str, &str); 6] = [
     ("Content-Security-Policy", POLICY),
     ("X-Content-Type-Options", "nosniff"),
@@ -79,7 +79,8 @@ fn is_from_this_machine(request: &HttpRequest) -> bool {
     !is_proxied && source.is_ok_and(|source| source.ip().to_canonical().is_loopback())
 }
 
-/// Whether our own page made the request. Another site can set the header only after a preflight, which we refuse.
+/// Whether the dashboard's own page made the request. Another site can set the header only after a preflight,
+/// which we refuse.
 pub(crate) fn is_same_origin(request: &HttpRequest) -> bool {
     let is_ours = |origin: &str| {
         // A proxy may have terminated TLS, so https is fine on a plaintext port.

@@ -87,7 +87,7 @@ impl KeySpanSet {
         self.0.get(index).is_some_and(|span| span.start[..] <= *key)
     }
 
-    /// The part of this set inside `bounds`.
+    /// The part of this key set inside `bounds`.
     pub(crate) fn intersect(&self, bounds: &KeyInterval) -> Self {
         Self::new(self.0.iter().map(|span| KeyInterval {
             start: span.start.clone().max(bounds.start.clone()),

@@ -1,4 +1,4 @@
-//! The user behind a call, and what that user may see.
+//! The user behind a dashboard API call, and what that user may see.
 //!
 //! The dashboard shows nothing that gRPC on the same port would deny: the same authenticator identifies the
 //! caller, and the same [`PermissionChecker`] checks run against the view being read.
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::span::{KeyInterval, KeySpanSet};
 
-/// How long a read waits for the leader before falling back to local state.
+/// How long a dashboard read waits for the leader before falling back to local state.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -173,8 +173,8 @@ pub(crate) fn readable_by(store: &AuthStore, principal: Principal<'_>) -> KeySpa
     )
 }
 
-/// Uses the gRPC message. Errors that a login would fix map to `Unauthenticated`, which makes the page offer
-/// one.
+/// Converts a request error for the dashboard, keeping the gRPC message. Errors that a login would fix map to
+/// `Unauthenticated`, which makes the page offer one.
 pub(crate) fn to_dashboard_status(error: impl Into<RequestError>) -> Status {
     match error.into() {
         error @ (RequestError::UserEmpty | RequestError::AuthOldRevision) => {

@@ -19,11 +19,12 @@ use crate::viewer::{Viewer, to_dashboard_status};
 
 const PAGE_CHILDREN_MAX: usize = 200;
 
-/// Children that are compared in the search for the largest folders, and folders in its result.
+/// Limits of the search for the largest key folders: how many children it compares, and how many folders it
+/// returns.
 const COMPARED_CHILDREN_MAX: usize = 2000;
 const LARGEST_FOLDERS_MAX: usize = 10;
 
-/// Values from which the size of a folder is estimated.
+/// Maximum number of values sampled to estimate the size of a key folder.
 const SAMPLED_VALUES_MAX: usize = 16;
 
 #[derive(Default, Deserialize)]
@@ -205,7 +206,7 @@ fn folder_children(
 }
 
 fn count_keys(view: &View, spans: &KeySpanSet) -> i64 {
-    // Counting at the newest revision cannot fail.
+    // Counting keys at the newest revision cannot fail.
     spans
         .ranges()
         .iter()

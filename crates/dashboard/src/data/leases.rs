@@ -22,10 +22,11 @@ use crate::viewer::{LEADER_TIMEOUT, Viewer, to_dashboard_status};
 
 const PAGE_LEASES_MAX: usize = 100;
 
-/// Keys of one lease that are listed or searched for locks.
+/// Maximum number of keys per lease that are listed or searched for locks.
 const LEASE_KEYS_MAX: usize = 10;
 
-/// Leases that are searched for locks, and keys that are searched for the holder of one lock.
+/// Maximum number of leases that are searched for locks, and of keys that are searched for the holder of one
+/// lock.
 const LOCK_SEARCH_MAX: usize = 10_000;
 
 const LOCKS_MAX: usize = 50;
@@ -43,7 +44,7 @@ pub(crate) async fn list(viewer: &Viewer, query: LeaseQuery) -> Result<Value, St
     let all: LeaseLeasesResponse = viewer
         .call_grpc("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {})
         .await?;
-    // By ID, so that renewals do not move rows between pages.
+    // Sort the leases by ID, so that renewals do not move rows between pages.
     let mut ids: Vec<LeaseId> = all.leases.iter().map(|lease| LeaseId(lease.id)).collect();
     ids.sort_unstable();
     let page: Vec<LeaseId> = ids
@@ -93,7 +94,7 @@ pub(crate) async fn list_locks(
             .map(<[u8]>::to_vec)
             .collect()
     } else {
-        // People type a name with or without the slash that clients append.
+        // People type a lock name with or without the slash that clients append.
         BTreeSet::from([name.to_vec(), [name, b"/"].concat()])
     };
     let locks = worker.run(read_lock_queues, viewer, prefixes).await?;
@@ -133,7 +134,7 @@ fn read_lock_queues(
         &viewer.view.keys,
         viewer.readable_key_spans(&KeyInterval::prefix(b""))?,
     );
-    // A partially readable queue could show the wrong holder.
+    // A partially readable lock queue could show the wrong holder.
     let spans = prefixes
         .iter()
         .map(|prefix| KeyInterval::prefix(prefix))

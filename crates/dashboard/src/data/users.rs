@@ -29,7 +29,8 @@ pub(crate) async fn log_in(
     Ok(json!({ "token": reply.token }))
 }
 
-/// Reads the view, because the RPCs for users and roles write a log entry each and need a quorum.
+/// Lists users and roles from the local view, because the RPCs for users and roles write a log entry each and
+/// need a quorum.
 pub(crate) fn list_users_and_roles(viewer: &Viewer) -> Result<Value, Status> {
     viewer.check_root()?;
     let store = &viewer.view.cluster.auth;

@@ -18,7 +18,7 @@ const PREVIEW_BYTES_MAX: usize = 64 << 10;
 
 const PAGE_CHANGES_MAX: usize = 50;
 
-/// Maximum number of watch events per poll. The page polls twice a second.
+/// Maximum number of watch events per poll. The dashboard page polls twice a second.
 const WATCH_EVENTS_MAX: usize = 50;
 
 const HISTORY_BATCH: HistoryPageLimits = HistoryPageLimits {

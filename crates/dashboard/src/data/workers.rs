@@ -1,4 +1,4 @@
-//! Runs reads away from the threads that serve clients.
+//! Runs dashboard reads away from the threads that serve clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use tokio::sync::Mutex;
 
 use crate::viewer::Viewer;
 
-/// A scan returns after this time and says where to continue.
+/// A dashboard key scan returns after this time and says where to continue.
 pub(super) const SCAN_STEP: Duration = Duration::from_millis(100);
 
-/// However many pages are open, a member runs one lookup and one scan at a time.
+/// However many dashboard pages are open, a member runs one lookup and one scan at a time.
 #[derive(Clone, Default)]
 pub(crate) struct ReadWorkers {
     pub(crate) lookups: SerialReadWorker,
@@ -31,7 +31,7 @@ impl SerialReadWorker {
         let guard = Arc::clone(&self.0).lock_owned().await;
         let viewer = viewer.clone();
         let task = tokio::task::spawn_blocking(move || {
-            // Held here, because the read goes on if the browser disconnects.
+            // The worker's lock is held here, because the read goes on if the browser disconnects.
             let _guard = guard;
             read(&viewer, &query)
         });

@@ -1,4 +1,4 @@
-//! Picks the cluster's most severe problem. The page only renders it, in the user's language.
+//! Picks the cluster's most severe problem. The dashboard page only renders it, in the user's language.
 
 use serde::Serialize;
 
@@ -39,7 +39,7 @@ pub(super) struct ClusterObservations {
     pub(super) no_space: Vec<HexMemberId>,
 }
 
-/// Worst first. `spare` is the number of further voters that may fail.
+/// Cluster health diagnoses, most severe first. `spare` is the number of further voters that may fail.
 #[derive(Debug, PartialEq, Serialize)]
 #[serde(tag = "kind", rename_all = "camelCase")]
 pub(super) enum Diagnosis {
@@ -78,8 +78,8 @@ pub(super) enum Diagnosis {
 }
 
 impl ClusterObservations {
-    /// Backdates failures using link and heartbeat data from before a page was opened, and adds followers
-    /// that only the leader cannot reach.
+    /// Backdates member failures using link and heartbeat data from before the dashboard was opened, and adds
+    /// followers that only the leader cannot reach.
     pub(super) fn add_raft_failures(&mut self) {
         let silences = self
             .leader_report()
@@ -183,11 +183,12 @@ impl ClusterObservations {
         voters.sort_by(|a, b| wait(a.id).total_cmp(&wait(b.id)));
         let slowest = voters.get(needed - 1)?;
         let member = slowest.id;
-        // The member's own measurement is better than the gap between appends and heartbeats.
+        // Prefer the disk latency that the member reports. Otherwise estimate it as append latency minus
+        // heartbeat latency.
         let measured = slowest.live.as_ref().and_then(|live| live.latency.disk);
         let network = follower(member).and_then(|it| it.heartbeat).unwrap_or(0.0);
         let disk = measured.unwrap_or(wait(member) - network);
-        // An append may wait for the write in progress and then for its own.
+        // An append may wait for the follower's disk write in progress and then for its own.
         Some(if disk >= wait(member) / 3.0 {
             Diagnosis::SlowDisk { member }
         } else {

@@ -25,11 +25,12 @@ use report::{HexMemberId, LatencyHistory, MemberStatusReport, SlowRequest, Versi
 use report_collector::{MemberReportResult, PeerReportCollector};
 use sampler::Sampler;
 
-/// A little less than the intervals at which a page asks for the overview and the chart.
+/// How often peers' reports may be fetched: just under the intervals at which the dashboard polls the
+/// overview and the chart.
 const SHORT_INTERVAL: Duration = Duration::from_millis(800);
 const LONG_INTERVAL: Duration = Duration::from_millis(4500);
 
-/// A report leaves out the number of leases if the core thread is busy for longer.
+/// A member's status report leaves out the number of leases if the core thread is busy for longer.
 const CORE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(crate) struct ClusterHealthMonitor {
@@ -70,7 +71,7 @@ impl ClusterHealthMonitor {
         health
     }
 
-    /// This member's report for a path of the peer port.
+    /// This member's dashboard report for an HTTP path on the peer port.
     pub(crate) async fn local_report_json(&self, path: &str) -> Option<Vec<u8>> {
         let json = match path {
             report::LIVE_PATH => serde_json::to_vec(&self.local_status_report().await),
@@ -122,7 +123,7 @@ impl ClusterHealthMonitor {
         })
     }
 
-    /// Combines all members' samples, because each only measures while it is the leader.
+    /// Combines all members' latency samples, because each only measures while it is the leader.
     pub(crate) async fn latency_history(&self, period: LatencyPeriodQuery) -> Value {
         let mut samples = Vec::new();
         for (id, result) in self

@@ -1,4 +1,4 @@
-//! The reports that members exchange on their peer ports.
+//! The dashboard reports that members exchange on their peer ports.
 //!
 //! Durations are in seconds, and points in time are ages, so clocks need not agree. Missing fields get their defaults, so
 //! members of different releases understand each other.
@@ -37,7 +37,7 @@ impl TryFrom<String> for HexMemberId {
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct MemberStatusReport {
     pub(super) leader: Option<HexMemberId>,
-    /// How long the member has had this leader, or none.
+    /// How long the member has had its current leader, or has been without one.
     pub(super) leader_age: f32,
     pub(super) term: u64,
     pub(super) vote: Option<HexMemberId>,
@@ -49,7 +49,7 @@ pub(super) struct MemberStatusReport {
     /// On the leader: how long each follower has left a heartbeat unanswered.
     pub(super) silences: BTreeMap<HexMemberId, f32>,
     pub(super) latency: LatencyReport,
-    /// How long the 99th percentile of commits has been above the heartbeat interval.
+    /// How long the 99th percentile of commit latency has been above the heartbeat interval.
     pub(super) slow_for: f32,
     pub(super) heartbeat_interval: f32,
     pub(super) election_timeout: f32,
@@ -103,7 +103,7 @@ pub(super) struct StorageUsageReport {
     /// The time until the quota or the disk is full; `None` without steady growth.
     pub(super) lasts: Option<f64>,
     pub(super) compacted: i64,
-    /// Unix time; 0 if there was no compaction since the start.
+    /// Unix time of the last compaction; 0 if there was no compaction since the start.
     pub(super) compacted_at: f64,
 }
 

@@ -1,4 +1,4 @@
-//! Fetches one kind of report from all peers. Open pages share the requests.
+//! Fetches one kind of report from all peers. Open dashboard pages share the requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,13 +18,14 @@ use super::report::HexMemberId;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_BYTES_MAX: usize = 4 << 20;
 
-/// How long to wait for a peer whose previous request failed. A later response is used by the next poll.
+/// How long to wait for a peer whose previous report request failed. A later response is used by the next
+/// poll.
 const FAILING_WAIT: Duration = Duration::from_millis(30);
 
-/// A failure is forgotten once its retry is this overdue.
+/// A failure to fetch a peer's report is forgotten once its retry is this overdue.
 const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 
-/// Why a member gave no report. Unlike the text of an error, it reveals no address.
+/// Why a member gave no dashboard report. Unlike the text of an error, it reveals no address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum FetchFailureReason {
@@ -38,7 +39,8 @@ pub(super) enum FetchFailureReason {
 
 #[derive(Clone, Default)]
 pub(super) struct MemberReportResult<T> {
-    /// The last report and when it arrived. Official members and those with the dashboard off have none.
+    /// The member's last dashboard report and when it arrived. Official members and those with the dashboard
+    /// off have none.
     pub(super) report: Option<(Arc<T>, Instant)>,
     /// Why fetching the member's report fails, and since when.
     pub(super) failure: Option<(FetchFailureReason, Instant)>,
@@ -63,7 +65,7 @@ pub(super) struct PeerReportCollector<T> {
 struct PeerFetchState<T> {
     result: MemberReportResult<T>,
     last_requested_at: Option<Instant>,
-    /// Each failure moves on to the member's next URL.
+    /// Index of the peer URL to fetch the report from. Each failure advances it.
     url_index: usize,
     connection: Option<HttpConnection>,
     request: Option<JoinHandle<io::Result<FetchedReport<T>>>>,
@@ -196,7 +198,7 @@ async fn fetch_report<T: DeserializeOwned>(
 }
 
 fn classify_fetch_error(error: &io::Error) -> FetchFailureReason {
-    // Neither TLS nor the resolver has an error kind of its own.
+    // Neither TLS nor DNS errors have their own `ErrorKind`, so match on the text.
     let text = format!("{error:?}").to_lowercase();
     match error.kind() {
         io::ErrorKind::ConnectionRefused => FetchFailureReason::Refused,

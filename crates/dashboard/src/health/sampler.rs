@@ -1,4 +1,5 @@
-//! Samples this member once a second and keeps an hour of history. This is all that runs while no page is open.
+//! Samples this member once a second and keeps an hour of history. This is all that runs while no dashboard
+//! page is open.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ const FORECAST_SAMPLES_MIN: usize = 120;
 #[derive(Default)]
 pub(super) struct Sampler {
     tick_count: usize,
-    /// The last five seconds, plus one earlier tick as the baseline for totals.
+    /// Samples of the last five seconds, plus one earlier tick as the baseline for totals.
     ticks: VecDeque<PerSecondSample>,
     samples: VecDeque<HistorySample>,
     slow_since: Option<Instant>,
@@ -213,7 +214,8 @@ impl Sampler {
         }
     }
 
-    /// Bytes per second in the slower half of the history, so that one bulk load does not look like a trend.
+    /// Storage growth in bytes per second in the slower half of the history, so that one bulk load does not
+    /// look like a trend.
     fn sustained_storage_growth_rate(&self) -> Option<f64> {
         let count = self.samples.len();
         if count < FORECAST_SAMPLES_MIN {
