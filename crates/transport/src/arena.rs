@@ -26,7 +26,7 @@ pub fn allocate(length: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
         return buffer.freeze();
     }
     BLOCK.with_borrow_mut(|block| {
-        // The capacity excludes slices that were already split off.
+        // The arena block's capacity excludes slices that were already split off.
         if block.capacity() < length {
             *block = BytesMut::with_capacity(BLOCK_BYTES);
         }

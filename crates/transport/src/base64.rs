@@ -26,7 +26,7 @@ pub(super) fn decode(text: &[u8]) -> Result<Vec<u8>, usize> {
         }
         let end = start + group.len();
         if digits.len() < group.len() && end < text.len() {
-            // Padding ends the text.
+            // Base64 padding is valid only at the end of the text.
             return Err(end);
         }
         bits <<= 6 * (4 - digits.len());

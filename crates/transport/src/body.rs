@@ -22,7 +22,7 @@ const GZIPPED_BYTES: std::ops::RangeInclusive<usize> = 1024..=4 * 1024 * 1024;
 /// One reply message with its gRPC prefix.
 #[derive(Debug)]
 pub struct ReplyBody {
-    /// The prefix, optionally followed by message bytes.
+    /// The gRPC length prefix, optionally followed by message bytes.
     head: Bytes,
     tail: Bytes,
     lazy_chunks: Option<LazyChunks>,
@@ -62,7 +62,7 @@ impl std::fmt::Debug for LazyChunks {
 }
 
 impl ReplyBody {
-    /// Bytes without the gRPC message prefix.
+    /// Wraps bytes that are sent without the gRPC message prefix.
     pub(super) fn without_prefix(bytes: Bytes) -> Self {
         Self {
             head: bytes,
@@ -107,7 +107,7 @@ impl ReplyBody {
     ) -> Self {
         let mut prefix = BytesMut::with_capacity(PREFIX_BYTES);
         prefix.put_u8(0);
-        // Truncation is harmless: `check_size` rejects oversized replies.
+        // Truncating the length to 32 bits is harmless: `check_size` rejects oversized replies.
         prefix.put_u32(bytes as u32);
         Self {
             head: prefix.freeze(),
@@ -124,7 +124,7 @@ impl ReplyBody {
     #[must_use]
     pub fn from_message_in_arena(message: &impl prost::Message) -> Self {
         Self::encode_in_arena(message.encoded_len(), |buffer| {
-            // Cannot fail: `BytesMut` grows as needed.
+            // Encoding cannot fail: `BytesMut` grows as needed.
             let _ = message.encode(buffer);
         })
     }
@@ -133,7 +133,7 @@ impl ReplyBody {
     #[must_use]
     pub fn from_message(message: &impl prost::Message) -> Self {
         Self::encode(message.encoded_len(), |buffer| {
-            // Cannot fail: `BytesMut` grows as needed.
+            // Encoding cannot fail: `BytesMut` grows as needed.
             let _ = message.encode(buffer);
         })
     }
@@ -207,7 +207,7 @@ impl ReplyBody {
         Status::new(Code::ResourceExhausted, text)
     }
 
-    /// Length in bytes, including the prefix.
+    /// The reply's length in bytes, including the gRPC prefix.
     #[must_use]
     pub fn wire_len(&self) -> usize {
         let rest = self
@@ -217,7 +217,7 @@ impl ReplyBody {
         self.head.len() + self.tail.len() + rest
     }
 
-    /// The message without its prefix.
+    /// The reply message without its gRPC prefix.
     #[must_use]
     pub fn into_message(mut self) -> Bytes {
         let front = self.head.split_off(PREFIX_BYTES);
@@ -266,7 +266,7 @@ impl ReplyBody {
         self
     }
 
-    /// Returns the parts in wire order. The second may be empty; only large replies have the third.
+    /// Returns the reply's parts in wire order. The second may be empty; only large replies have the third.
     pub(super) fn into_parts(self) -> (Bytes, Bytes, Option<LazyChunks>) {
         (self.head, self.tail, self.lazy_chunks)
     }

@@ -1,4 +1,4 @@
-//! Calls services from inside the process, for gateways and pages.
+//! Calls gRPC services from inside the process, for the JSON gateway and the dashboard.
 //!
 //! Services get the same call, message and sink as from a gRPC connection. The future returned here takes the place of the
 //! connection's task: reads run in it, not on the thread that confirmed them.
@@ -19,10 +19,10 @@ use super::{Call, Code, Metadata, MethodKind, RemoteClient, ReplyBody};
 use super::{ReplySink, RequestStream, Service, Status, StreamSink};
 use kvorum_metrics::{CallStartTime, GrpcMetrics, Metrics};
 
-/// The stream ID in completions. Each call has its own queue, so one value is enough.
+/// The stream ID of every in-process call. Each call has its own completion queue, so one value is enough.
 const STREAM: u32 = 1;
 
-/// Calls the methods of a service. Clones share the service.
+/// Calls the methods of a gRPC service in-process. Clones share the service.
 #[derive(Clone)]
 pub struct InProcessCaller(Arc<RoutedService>);
 
@@ -32,7 +32,7 @@ struct RoutedService {
     metrics: Arc<GrpcMetrics>,
 }
 
-/// The context of a call.
+/// The metadata, deadline and client of an in-process gRPC call.
 #[derive(Clone, Debug)]
 pub struct CallContext {
     /// The headers that a gRPC client would send, such as a token.
@@ -235,11 +235,11 @@ pub enum StreamEvent {
     Reply(Bytes),
     /// All requests have been passed to the service; more can be sent.
     Ready,
-    /// The call has ended.
+    /// The streaming call has ended with this status.
     End(Result<(), Status>),
 }
 
-/// A streaming call. Dropping it cancels it.
+/// An in-process streaming call. Dropping it cancels it.
 pub struct StreamingCall {
     callee: Arc<RoutedService>,
     handler: Box<dyn RequestStream>,
@@ -257,9 +257,9 @@ pub struct StreamingCall {
 /// Whether the caller has finished sending requests.
 #[derive(PartialEq, Eq)]
 enum HalfClose {
-    /// More requests may follow.
+    /// The caller may send more requests on the stream.
     Open,
-    /// The caller has finished, but the service has not been notified yet.
+    /// The caller has finished sending, but the service has not been notified yet.
     Pending,
     Done,
 }
@@ -292,7 +292,7 @@ impl StreamingCall {
         self.forward_requests();
     }
 
-    /// Waits for the next event. Cancel-safe.
+    /// Waits for the streaming call's next event. Cancel-safe.
     pub async fn next(&mut self) -> StreamEvent {
         let deadline = self.deadline;
         let event = tokio::select! {

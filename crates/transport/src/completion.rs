@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::{HttpResponse, ReplyBody, Status};
 
-/// Deferred wake-ups are flushed at this count, which is enough to keep the workers busy.
+/// Deferred wake-ups of connection tasks are flushed at this count, which is enough to keep the workers busy.
 const DEFERRED_WAKEUPS_MAX: usize = 64;
 
 /// Tasks to wake when this thread has sent its batch of replies.
@@ -38,13 +38,13 @@ pub fn with_deferred_wakeups(send_replies: impl FnOnce()) {
     flush_wakeups();
 }
 
-/// Performs the deferred wake-ups now. Call this before slow work.
+/// Wakes the connection tasks whose wake-ups were deferred. Call this before slow work.
 pub fn flush_wakeups() {
     // Wake outside the borrow: a waker may run arbitrary code.
     let mut wakers = DEFERRED.with_borrow_mut(|deferred| std::mem::take(&mut deferred.wakers));
     wakers.drain(..).for_each(Waker::wake);
     DEFERRED.with_borrow_mut(|deferred| {
-        // Reuse the allocation, unless a waker has started a new list.
+        // Reuse the waker list's allocation, unless a waker has started a new list.
         if deferred.wakers.capacity() == 0 {
             deferred.wakers = wakers;
         }
@@ -66,7 +66,7 @@ fn wake_or_defer(waker: Waker) {
     }
 }
 
-/// A read that the connection's task executes itself.
+/// A closure that executes a read request in the connection's task and returns its reply.
 pub(super) type ReplyFn = Box<dyn FnOnce() -> Result<ReplyBody, Status> + Send>;
 
 /// Called with the result that the client gets, or dropped if the call is canceled.
@@ -81,24 +81,24 @@ pub(super) enum Completion {
     },
     /// A function that produces the reply to a unary call.
     Run { stream: u32, work: ReplyFn },
-    /// Registers an observer of a unary call.
+    /// Registers an observer of a unary call's result.
     Observe {
         stream: u32,
         observer: ReplyObserver,
     },
-    /// Progress of a request that is not gRPC.
+    /// Progress of an HTTP request that is not gRPC.
     Page { stream: u32, event: PageEvent },
-    /// The stream may be able to make progress.
+    /// Asks the connection to poll a stream that may be able to make progress.
     Poll { stream: u32 },
 }
 
-/// A report from the task that serves a page.
+/// An event from the task that serves a non-gRPC HTTP request.
 pub(super) enum PageEvent {
     /// The handler has read this many bytes of the request body.
     Consumed(usize),
-    /// A complete response.
+    /// A complete HTTP response.
     Whole(HttpResponse),
-    /// The start of a streamed response.
+    /// The status and headers of a streamed HTTP response.
     Head {
         status: u16,
         headers: Vec<(&'static str, String)>,
@@ -112,7 +112,7 @@ pub(super) enum PageEvent {
     End,
 }
 
-/// The queue of one connection, with the waker of its task.
+/// The completion queue of one connection, with the waker of its task.
 #[derive(Default)]
 pub(super) struct CompletionQueue {
     state: Mutex<CompletionQueueState>,
@@ -156,13 +156,14 @@ impl CompletionQueue {
         self.inline_reply_bytes.load(Ordering::Relaxed)
     }
 
-    /// Call when the replies have reached HTTP/2, which then accounts for them.
+    /// Resets the count of inline reply bytes. Call when the replies have reached HTTP/2, which then accounts
+    /// for them.
     pub(super) fn reset_inline_reply_bytes(&self) {
         self.inline_reply_bytes.store(0, Ordering::Relaxed);
     }
 
-    /// Appends the queue to `batch` and clears the waker. Otherwise a task that replies inline would wake
-    /// itself and be polled needlessly.
+    /// Appends the queued completions to `batch` and clears the waker. Otherwise a task that replies inline
+    /// would wake itself and be polled needlessly.
     pub(super) fn drain_and_clear_waker(&self, batch: &mut VecDeque<Completion>) {
         let mut state = self.lock();
         // The waker is dropped outside the lock.
@@ -175,8 +176,8 @@ impl CompletionQueue {
         drop(state);
     }
 
-    /// Moves the queue into `batch`, which must be empty. If nothing is queued, registers `waker` and returns
-    /// `false`.
+    /// Moves the queued completions into `batch`, which must be empty. If nothing is queued, registers
+    /// `waker` and returns `false`.
     pub(super) fn drain_or_register_waker(
         &self,
         batch: &mut VecDeque<Completion>,
@@ -204,7 +205,8 @@ impl CompletionQueue {
         state.closed = true;
         let queue = std::mem::take(&mut state.queue);
         drop(state);
-        // Dropped outside the lock: work may own sinks, and a sink's drop pushes.
+        // Drop the completions outside the lock: they may own reply sinks, which push to this queue when
+        // dropped.
         drop(queue);
     }
 

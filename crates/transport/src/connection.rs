@@ -79,7 +79,7 @@ enum SocketReadResult {
     Received,
     /// The socket has no data; the waker is registered.
     Pending,
-    /// The socket was not read because of backpressure.
+    /// The client's socket was not read because of backpressure.
     Paused,
     /// The socket reached end of file or failed.
     Closed,
@@ -112,7 +112,7 @@ pub(super) struct Http2ServerConnection {
 }
 
 impl Http2ServerConnection {
-    /// `first` holds the bytes already read: the whole preface and possibly more.
+    /// `first` holds the bytes already read: the whole HTTP/2 preface and possibly more.
     pub(super) fn new(
         socket: AcceptedSocket,
         first: &Bytes,
@@ -161,7 +161,7 @@ impl Http2ServerConnection {
         self.http2.start_shutdown();
     }
 
-    /// Returns the socket so that the caller can close it gracefully.
+    /// Cancels all calls and returns the socket so that the caller can close it gracefully.
     pub(super) fn cancel_all_calls(&mut self) -> &mut AcceptedSocket {
         self.completions.close();
         for call in self.http2.take_calls() {
@@ -191,7 +191,7 @@ impl Http2ServerConnection {
         }
     }
 
-    /// Processes all complete frames and returns the remaining bytes.
+    /// Processes all complete HTTP/2 frames and returns the remaining bytes.
     fn receive_frames<'a>(&mut self, turn: &mut Turn, mut bytes: &'a [u8]) -> &'a [u8] {
         let shared = Arc::clone(&self.shared);
         while !self.has_failed {
@@ -450,7 +450,7 @@ impl Http2ServerConnection {
             return;
         };
         if let CallState::Page(page) = call {
-            // Pages are polled only when their data has been sent.
+            // A non-gRPC stream is polled only after its response data has been sent.
             page.unsent_chunk = None;
         } else if matches!(call, CallState::Streaming(_))
             && let CallState::Streaming(streaming) = std::mem::replace(call, CallState::Draining)
@@ -654,7 +654,7 @@ impl Http2ServerConnection {
         })
     }
 
-    /// Returns whether there were any completions.
+    /// Processes the connection's queued completions and returns whether there were any.
     fn process_completions(&mut self, cx: &mut Context<'_>) -> bool {
         let mut batch = std::mem::take(&mut self.batch);
         let is_whole_queue = batch.is_empty();
@@ -705,7 +705,7 @@ impl Http2ServerConnection {
         }
     }
 
-    /// Runs one turn. `Ready` means that the connection has ended.
+    /// Runs one turn of the connection's task. `Ready` means that the connection has ended.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut wakeup_registered = false;
         loop {

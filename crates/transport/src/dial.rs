@@ -21,7 +21,7 @@ use super::{HttpBody, OutgoingHttpBody, PortRole, SocketAddress, TlsClient};
 pub struct OutgoingRequest {
     /// Method, such as `GET`.
     pub method: &'static str,
-    /// Path with its query.
+    /// The request path, including the query string.
     pub path: String,
     /// The request headers, as names and values.
     pub headers: Vec<(&'static str, String)>,
@@ -35,7 +35,7 @@ pub struct IncomingResponse {
     /// Status code, such as 200.
     pub status: u16,
     headers: http::HeaderMap,
-    /// The body; read it before dropping the connection.
+    /// The response body; read it before dropping the connection.
     pub body: HttpBody,
 }
 
@@ -153,7 +153,7 @@ impl HttpConnection {
         })
     }
 
-    /// Whether another request may be sent.
+    /// Whether another request may be sent on this connection.
     #[must_use]
     pub fn is_open(&self) -> bool {
         !self.sender.is_closed()

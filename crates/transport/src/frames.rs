@@ -11,7 +11,7 @@ pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The default maximum frame payload, used in both directions.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Types of frames.
+/// HTTP/2 frame types.
 pub(super) const DATA: u8 = 0;
 pub(super) const HEADERS: u8 = 1;
 pub(super) const PRIORITY_FRAME: u8 = 2;
@@ -42,7 +42,7 @@ pub(super) const INITIAL_WINDOW_SIZE: u16 = 4;
 pub(super) const MAX_FRAME_SIZE: u16 = 5;
 pub(super) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
-/// Why a stream or a connection ends.
+/// HTTP/2 error codes, which say why a stream or connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ErrorCode {
     None = 0,
@@ -115,7 +115,7 @@ pub(super) fn write_settings(out: &mut Vec<u8>, parameters: &[(u16, u32)]) {
     write_frame(out, SETTINGS, 0, 0, &payload);
 }
 
-/// Returns `None` if the padding is longer than the payload.
+/// Strips an HTTP/2 frame's padding. Returns `None` if the padding is longer than the payload.
 pub(super) fn strip_padding(header: FrameHeader, payload: &[u8]) -> Option<&[u8]> {
     if !header.has_flag(PADDED) {
         return Some(payload);

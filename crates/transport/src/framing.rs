@@ -6,11 +6,11 @@ use super::body::PREFIX_BYTES;
 use super::{Code, Status};
 use crate::{arena, gzip};
 
-/// The buffer grows to at most this multiple of the bytes received. That avoids most reallocations for large
-/// messages without trusting the length prefix.
+/// The message buffer grows to at most this multiple of the bytes received. That avoids most reallocations
+/// for large messages without trusting the length prefix.
 const GROWTH_FACTOR: usize = 16;
 
-/// Splits the data of one call into messages.
+/// Splits the data of one call into gRPC messages.
 #[derive(Debug)]
 pub(super) struct MessageDecoder {
     /// Largest message accepted, in bytes.
@@ -69,14 +69,15 @@ impl MessageDecoder {
         Ok(Some(message))
     }
 
-    /// An incomplete prefix does not count: etcd treats it as a normal end of stream.
+    /// Whether part of a gRPC message is buffered. An incomplete prefix does not count: etcd treats it as a
+    /// normal end of stream.
     /// Source: grpc-go v1.82.1 `rpc_util.go`, `recvMsg`.
     pub(super) fn has_partial_message(&self) -> bool {
         self.buffer.len() >= PREFIX_BYTES
     }
 }
 
-/// Validates a prefix and returns the message length.
+/// Validates a gRPC message prefix and returns the message length.
 /// Source: grpc-go `rpc_util.go`, `recvMsg` and `checkRecvPayload`.
 fn parse_message_length(
     prefix: [u8; PREFIX_BYTES],

@@ -30,7 +30,7 @@ use crate::{Turn, http_responses, sniff};
 /// Limit for messages, bodies and header lists, small enough for fuzz inputs to reach.
 const BYTES_MAX: usize = 4096;
 
-/// Inputs arrive in chunks of this size, which splits most frames.
+/// Fuzz inputs arrive in chunks of this size, which splits most frames.
 const CHUNK_BYTES: usize = 61;
 
 static SHARED: LazyLock<Arc<GrpcContext>> = LazyLock::new(|| {
@@ -43,7 +43,7 @@ static SHARED: LazyLock<Arc<GrpcContext>> = LazyLock::new(|| {
     })
 });
 
-/// An HTTP/1 connection: the server answers with HTTP or not at all.
+/// Fuzzes an HTTP/1 connection: the server answers with HTTP or not at all.
 pub fn fuzz_http1(bytes: &[u8]) -> bool {
     sniff::classify_first_bytes(bytes);
     let output = run_connection_with_input(bytes, async |socket| {
@@ -66,8 +66,8 @@ pub fn fuzz_http1(bytes: &[u8]) -> bool {
     output.windows(6).any(|part| part == b"200 OK")
 }
 
-/// An HTTP/2 connection after its preface, with pages and the methods `/f/Unary` and `/f/Bidi`: the invariants hold, and
-/// the server writes only whole frames and valid header blocks.
+/// Fuzzes an HTTP/2 connection after its preface, with pages and the methods `/f/Unary` and `/f/Bidi`: the
+/// invariants hold, and the server writes only whole frames and valid header blocks.
 pub fn fuzz_http2(bytes: &[u8]) -> bool {
     let output = run_connection_with_input(bytes, async |socket| {
         let peer = Arc::new(RemoteClient {
@@ -111,10 +111,10 @@ pub fn fuzz_http2(bytes: &[u8]) -> bool {
     has_answered
 }
 
-/// A header block: its fields stay within the limit and survive a round trip.
+/// Fuzzes an HPACK header block: its fields stay within the limit and survive a round trip.
 pub fn fuzz_header_block(bytes: &[u8]) -> bool {
     let mut decoder = HpackDecoder::new(BYTES_MAX);
-    // The second pass starts with the table that the first has filled.
+    // The second pass starts with the HPACK dynamic table that the first has filled.
     let Ok(fields) = decoder.decode(bytes).and_then(|_| decoder.decode(bytes)) else {
         return false;
     };
@@ -132,8 +132,8 @@ pub fn fuzz_header_block(bytes: &[u8]) -> bool {
     true
 }
 
-/// The data of a gRPC call with gzip: messages stay within the limit and do not depend on how the data is split.
-/// Returns the messages.
+/// Fuzzes the data of a gRPC call with gzip: messages stay within the limit and do not depend on how the data
+/// is split. Returns the messages.
 pub fn fuzz_grpc_messages(bytes: &[u8]) -> Vec<Bytes> {
     let read = |chunk_bytes| {
         let mut decoder = MessageDecoder::new(BYTES_MAX, true);
@@ -158,7 +158,7 @@ pub fn fuzz_grpc_messages(bytes: &[u8]) -> Vec<Bytes> {
 
 /// Sends `input` to a connection on this thread, and returns everything that it writes.
 fn run_connection_with_input(input: &[u8], serve: impl AsyncFnOnce(AcceptedSocket)) -> Vec<u8> {
-    /// Extra turns after the last chunk, for replies from other tasks.
+    /// Extra connection turns after the last input chunk, for replies from other tasks.
     const IDLE_TURNS: usize = 4;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -186,7 +186,7 @@ fn run_connection_with_input(input: &[u8], serve: impl AsyncFnOnce(AcceptedSocke
         })
 }
 
-/// Answers calls with their messages, and pages with their path.
+/// Echoes gRPC messages, and answers HTTP requests with their path.
 struct FuzzEchoService;
 
 impl Service for FuzzEchoService {

@@ -19,10 +19,10 @@ use super::{
     Turn,
 };
 
-/// How long a new connection waits for the gate before its HTTP/2 handshake proceeds.
+/// How long a new connection waits for the readiness gate before its HTTP/2 handshake proceeds.
 const CONNECTION_WAIT: Duration = Duration::from_secs(3);
 
-/// How long a call waits for the gate before it is refused.
+/// How long a call waits for the readiness gate before it is refused.
 const CALL_WAIT: Duration = Duration::from_secs(1);
 
 /// Official clients retry a write only after exactly this error, which guarantees that it was not executed.
@@ -40,33 +40,33 @@ struct GateState {
 }
 
 impl ReadinessGate {
-    /// Lets all calls through from now on.
+    /// Lets all gRPC calls through the readiness gate from now on.
     pub fn open(&self) {
         self.0.is_open.store(true, Ordering::Release);
         self.0.opened.notify_waiters();
     }
 
-    /// Puts a service behind this gate.
+    /// Puts a gRPC service behind this readiness gate.
     #[must_use]
     pub fn wrap_service(&self, service: Arc<dyn Service>) -> Arc<dyn Service> {
         let gate = self.clone();
         Arc::new(GatedService { service, gate })
     }
 
-    /// Whether calls are let through.
+    /// Whether the readiness gate lets gRPC calls through.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.0.is_open.load(Ordering::Acquire)
     }
 
-    /// Waits until the gate is open; false if it still is not after `limit`.
+    /// Waits until the readiness gate is open; false if it still is not after `limit`.
     async fn wait_until_open(&self, limit: Duration) -> bool {
         let opened = self.0.opened.notified();
         // Check the flag after creating the future, so that no notification is missed.
         self.is_open() || timeout(limit, opened).await.is_ok()
     }
 
-    /// Returns whether the gate opened in time.
+    /// Returns whether the readiness gate opened in time.
     pub(super) async fn delay_connection_until_open(&self) -> bool {
         self.wait_until_open(CONNECTION_WAIT).await
     }
@@ -111,7 +111,8 @@ impl Service for GatedService {
         }
         let gate = self.gate.clone();
         tokio::spawn(async move {
-            // A stream cannot be passed on later, but after this wait the client's retry may succeed.
+            // A streaming call cannot be handed to the service later, but after this wait the client's retry
+            // may succeed.
             gate.wait_until_open(CALL_WAIT).await;
             replies.finish(Err(not_ready_error()));
         });

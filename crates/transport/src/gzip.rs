@@ -1,4 +1,4 @@
-//! gzip for gRPC messages and pages.
+//! gzip for gRPC messages and HTTP responses.
 
 use std::io::{Read, Write};
 
@@ -9,7 +9,7 @@ use flate2::write::GzEncoder;
 
 use crate::{Code, HttpRequest, HttpResponse, Status};
 
-/// Compresses at the fastest level.
+/// Compresses with gzip at the fastest level.
 #[must_use]
 pub fn compress(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -31,11 +31,11 @@ pub(crate) fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Stat
             format!("grpc: received message after decompression larger than max {bytes_max}");
         return Err(Status::new(Code::ResourceExhausted, text));
     }
-    // The request may be kept for long, so it must not hold spare capacity.
+    // The decompressed request may be kept for long, so it must not hold spare capacity.
     Ok(plain.into_boxed_slice().into())
 }
 
-/// Compresses a page if the request accepts gzip.
+/// Compresses an HTTP response if the request accepts gzip.
 #[must_use]
 pub fn compress_if_accepted(request: &HttpRequest, mut response: HttpResponse) -> HttpResponse {
     if request.header("accept-encoding").is_some_and(accepts_gzip) {

@@ -41,9 +41,9 @@ pub(super) enum ParsedHeaders {
     /// Valid HTTP/2, but not an acceptable gRPC call.
     Rejected(HeaderRejection),
     Call(GrpcCallHeaders),
-    /// A request for a page, on a connection that serves pages.
+    /// A non-gRPC HTTP request, on a connection that serves them.
     Page(HttpRequest),
-    /// A request for a page on a gRPC-only connection, with the error response.
+    /// A non-gRPC HTTP request on a gRPC-only connection, with the error response.
     NotGrpc(HttpResponse),
 }
 
@@ -119,7 +119,8 @@ pub(super) fn parse_headers(fields: HeaderList, routes: &Routes, has_pages: bool
     }
 }
 
-/// Includes a body, because tools like `curl` do not show the gRPC status.
+/// The error for a non-gRPC request on a gRPC-only port. Includes a body, because tools like `curl` do not
+/// show the gRPC status.
 fn grpc_only_error_page(refusal: &HeaderRejection) -> HttpResponse {
     let text =
         "this connection serves only gRPC; pages need HTTP/1.1 or TLS, on a port that serves HTTP";
@@ -220,7 +221,7 @@ impl RequestHeaders {
             path: path.to_owned(),
             query: query.to_owned(),
             headers: host.into_iter().chain(self.metadata.to_pairs()).collect(),
-            // Pages are served over HTTP/2 only with TLS.
+            // Non-gRPC requests are served over HTTP/2 only with TLS.
             is_secure: true,
             // The connection fills in the client's details later.
             peer: Arc::default(),
@@ -228,7 +229,7 @@ impl RequestHeaders {
     }
 }
 
-/// Returns the call's timeout.
+/// Validates the gRPC headers and returns the call's timeout.
 ///
 /// # Errors
 /// The request is not gRPC, or its headers are malformed.
@@ -313,7 +314,7 @@ fn is_grpc(content_type: &[u8]) -> bool {
     start.eq_ignore_ascii_case(APPLICATION_GRPC) && matches!(rest.first(), None | Some(b'+' | b';'))
 }
 
-/// Parses a timeout: up to eight digits and a unit.
+/// Parses a `grpc-timeout` value: up to eight digits and a unit.
 fn parse_timeout(value: &[u8]) -> Result<Duration, String> {
     let shown = || String::from_utf8_lossy(value).into_owned();
     let (unit, digits) = match value {
@@ -379,7 +380,7 @@ pub(super) fn percent_encode_truncated(text: &str, bytes_max: usize) -> std::bor
     if encoded.len() <= bytes_max {
         return encoded;
     }
-    // Do not split a three-byte escape sequence.
+    // Do not split a three-byte percent escape.
     let last = encoded.as_bytes()[..bytes_max].iter().rev().take(2);
     let cut = last.enumerate().find(|(_, byte)| **byte == b'%');
     let end = cut.map_or(bytes_max, |(after, _)| bytes_max - after - 1);

@@ -28,7 +28,7 @@ const HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
 /// Requests with more header lines get status 431.
 const HEADER_LINES_MAX: usize = 1000;
 
-/// Serves one connection until it ends or `shutdown` turns true and its request is answered.
+/// Serves one HTTP/1 connection until it ends or `shutdown` turns true and its request is answered.
 pub(super) async fn serve_connection(
     io: RewoundSocket,
     is_secure: bool,
@@ -81,7 +81,7 @@ pub(super) async fn serve_connection(
             return;
         }
     }
-    // In this task, so that a WebSocket counts as a connection and ends with the server.
+    // Serve the WebSocket in this task, so that it counts as a connection and ends with the server.
     if let Ok((io, session)) = upgraded.try_recv()
         && let Ok(io) = io.await
     {

@@ -27,7 +27,7 @@ impl std::fmt::Debug for HttpBody {
 /// An error while reading a whole body.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadBodyError {
-    /// The body exceeds the limit.
+    /// The HTTP body exceeds the size limit.
     #[error("HTTP body is longer than {0} bytes")]
     TooLong(usize),
     /// The connection failed before the body ended.
@@ -40,12 +40,12 @@ impl HttpBody {
         Self(IncomingBodySource::Http1(body))
     }
 
-    /// Wraps a source of chunks.
+    /// Creates an HTTP body from a source of chunks.
     pub fn from_chunks(chunks: impl BodyChunkSource) -> Self {
         Self(IncomingBodySource::Chunked(Box::new(chunks)))
     }
 
-    /// Returns the next chunk, or `None` at the end.
+    /// Returns the body's next chunk, or `None` at the end.
     ///
     /// # Errors
     /// The connection failed or the data is not valid HTTP.
@@ -86,9 +86,9 @@ impl HttpBody {
 
 /// The body of an outgoing response or request.
 pub enum OutgoingHttpBody {
-    /// A complete body.
+    /// An HTTP body that is complete in memory.
     Whole(Bytes),
-    /// Chunks, each sent as soon as it is available.
+    /// An HTTP body in chunks, each sent as soon as it is available.
     Chunked(Box<dyn BodyChunkSource>),
     /// No body: the connection continues as a WebSocket.
     WebSocket(WebSocketSession),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{HttpBody, OutgoingHttpBody, RemoteClient};
 
-/// A request without its body.
+/// An HTTP request without its body.
 #[derive(Clone, Debug)]
 pub struct HttpRequest {
     /// Method, such as `GET`.

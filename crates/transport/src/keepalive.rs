@@ -23,11 +23,11 @@ struct KeepaliveTimer {
     timer: Pin<Box<Sleep>>,
     interval: Duration,
     timeout: Duration,
-    /// Data has arrived since the timer was set.
+    /// Data has arrived since the keepalive timer was set.
     received_data: bool,
     /// A ping was sent and nothing has arrived since.
     ping_pending: bool,
-    /// The task's waker is registered with the timer.
+    /// The task's waker is registered with the keepalive timer.
     armed: bool,
 }
 

@@ -11,7 +11,7 @@ use super::socket::AcceptedSocket;
 use super::tcp::enable_tcp_keepalive;
 use super::{HttpHandler, ListenerConfig, Service, SocketAddress};
 
-/// The kernel caps this at `net.core.somaxconn`, the value that Go uses.
+/// Length of the listen backlog. The kernel caps it at `net.core.somaxconn`, the value that Go uses.
 const BACKLOG: u32 = 4096;
 
 /// A bound socket. Connections wait in its backlog until a [`Server`](super::TransportServer) accepts them.
@@ -30,7 +30,7 @@ struct SocketFileGuard(PathBuf);
 
 impl Drop for SocketFileGuard {
     fn drop(&mut self) {
-        // The file may already be gone.
+        // The socket file may already be gone.
         let _ = std::fs::remove_file(&self.0);
     }
 }
@@ -150,7 +150,7 @@ fn bind_and_listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListe
     } else {
         TcpSocket::new_v6()?
     };
-    // Always set, as Go does: a restart must not wait for old connections to time out.
+    // Always set `SO_REUSEADDR`, as Go does: a restart must not wait for old connections to time out.
     socket.set_reuseaddr(true)?;
     if reuse_port {
         socket.set_reuseport(true)?;

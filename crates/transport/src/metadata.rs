@@ -18,7 +18,7 @@ pub struct Metadata {
 pub(super) struct MalformedBinaryHeader<'a> {
     pub(super) name: &'a [u8],
     pub(super) value: &'a [u8],
-    /// Offset of the first invalid byte in the value.
+    /// Offset of the first invalid byte in the base64 header value.
     pub(super) position: usize,
 }
 
@@ -40,14 +40,14 @@ impl Metadata {
         Self::new(valid.map(|(key, value)| (copy(key), copy(value))))
     }
 
-    /// The first value of `key` as bytes, as sent. `None` if the key is absent.
+    /// The first value of the metadata `key` as bytes, as sent. `None` if the key is absent.
     #[must_use]
     pub fn get_bytes(&self, key: &str) -> Option<&[u8]> {
         let found = self.fields.iter().find(|(name, _)| name == key.as_bytes());
         found.map(|(_, value)| &value[..])
     }
 
-    /// The first value of `key` as text. `None` if the key is absent or its value is not UTF-8.
+    /// The first value of the metadata `key` as text. `None` if the key is absent or its value is not UTF-8.
     #[must_use]
     pub fn get_str(&self, key: &str) -> Option<&str> {
         self.get_bytes(key)
@@ -61,7 +61,7 @@ impl Metadata {
         base64::decode(value).ok().map(Bytes::from)
     }
 
-    /// All pairs, in the order in which they were sent.
+    /// All metadata pairs, in the order in which they were sent.
     pub(super) fn to_pairs(&self) -> Vec<(String, String)> {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let pairs = self.fields.iter();

@@ -11,7 +11,7 @@ use super::socket::{AcceptedSocket, RewoundSocket, TlsSocket};
 use super::tls::HandshakeFailure;
 use super::{PortRole, TlsServer};
 
-/// Opens the connections of one port.
+/// Performs the TLS handshake and protocol detection for one port's incoming connections.
 pub(super) struct ConnectionOpener {
     pub(super) tls: Option<Arc<TlsServer>>,
     /// Whether plaintext connections are accepted in addition to TLS.
@@ -37,7 +37,8 @@ pub(super) struct OpenedConnection {
 }
 
 impl ConnectionOpener {
-    /// Opens a connection. Returns `None` if it was rejected, which is logged, or closed by the client.
+    /// Sets up an accepted connection. Returns `None` if it was rejected, which is logged, or closed by the
+    /// client.
     pub(super) async fn open(
         &self,
         socket: AcceptedSocket,
@@ -92,7 +93,7 @@ impl ConnectionOpener {
                 // Not logged: load balancer health checks connect and close like this.
                 Ok(Ok(None) | Err(_)) => return None,
                 Err(_) => {
-                    self.log_rejection(address, "timed out waiting for the first request");
+                    self.log_rejection(address, "timed out waiting for the client's first request");
                     return None;
                 }
             };

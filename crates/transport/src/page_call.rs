@@ -22,8 +22,8 @@ use super::{
     StreamingHttpResponse,
 };
 
-/// Requests of one connection that may wait for the start of their response. Further requests are refused in a way
-/// that clients retry.
+/// Maximum non-gRPC requests per connection that may wait for the start of their response. Further requests
+/// are refused in a way that clients retry.
 const PAGES_MAX: usize = 1000;
 
 /// Spawns the tasks that serve a connection's non-gRPC requests.
@@ -74,7 +74,7 @@ impl PageTaskSpawner {
     }
 }
 
-/// The connection's side of a request. Dropping it cancels the task.
+/// The connection's side of a non-gRPC HTTP request. Dropping it cancels the task.
 pub(super) struct PageCall {
     shared: Arc<PageCallState>,
     task: AbortHandle,
@@ -114,7 +114,7 @@ struct PageCallState {
 struct RequestBodyBuffer {
     /// Unread request data, bounded by the stream's window.
     data: Vec<u8>,
-    /// The client has sent everything, or the handler has dropped the body.
+    /// The client has sent the whole request body, or the handler has dropped the body.
     ended: bool,
     waker: Option<Waker>,
 }
@@ -190,7 +190,7 @@ impl Drop for RequestBody {
     fn drop(&mut self) {
         let mut inbox = self.0.lock_inbox();
         inbox.ended = true;
-        // Unread data would otherwise shrink the connection's window for good.
+        // Unread data would otherwise shrink the connection's receive window for good.
         let unread = std::mem::take(&mut inbox.data);
         if !unread.is_empty() {
             self.0.notify_connection(PageEvent::Consumed(unread.len()));

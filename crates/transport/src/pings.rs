@@ -34,7 +34,7 @@ impl PingRateLimiter {
         self.response_sent = true;
     }
 
-    /// Returns whether the client must be disconnected.
+    /// Records a client ping. Returns whether the client must be disconnected.
     pub(super) fn record_ping(&mut self, now: Instant, calls_open: bool) -> bool {
         if self.min_time.is_zero() {
             return false;

@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 use super::completion::{Completion, CompletionQueue};
 use super::{Code, ReplyBody, Status};
 
-/// Owned by the sink, so a call needs no allocation shared with its connection.
+/// Where a unary reply goes. Owned by the `ReplySink`, so a call needs no allocation shared with its
+/// connection.
 struct ReplyDestination {
     stream: u32,
     completions: Arc<CompletionQueue>,
@@ -43,7 +44,7 @@ impl ReplySink {
         }
     }
 
-    /// Sends the reply.
+    /// Sends the unary call's reply or error.
     pub fn send(mut self, result: Result<ReplyBody, Status>) {
         self.queue_reply(result);
     }

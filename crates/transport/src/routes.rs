@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::{Code, GrpcMethod, Service, Status};
 
-/// The methods of one service table, by path.
+/// The gRPC methods of one service, by path.
 #[derive(Debug)]
 pub(super) struct Routes {
     methods: HashMap<&'static str, (usize, GrpcMethod)>,

@@ -38,7 +38,7 @@ pub struct TransportServer {
 /// State shared by all connections of a listener.
 struct ListenerContext {
     grpc: Option<Arc<GrpcContext>>,
-    /// Used for connections that arrive before the gate opens.
+    /// The gRPC context for connections that arrive before the readiness gate opens.
     gated: Option<(ReadinessGate, Arc<GrpcContext>)>,
     http: Option<Arc<dyn HttpHandler>>,
     opener: ConnectionOpener,
@@ -47,7 +47,8 @@ struct ListenerContext {
 }
 
 impl ListenerContext {
-    /// Chooses what serves a new HTTP/2 connection. gRPC clients wait for the gate; requests for pages do not.
+    /// Chooses what serves a new HTTP/2 connection. gRPC clients wait for the readiness gate; plain HTTP
+    /// requests do not.
     async fn select_grpc_context<'a>(
         &'a self,
         open: &'a Arc<GrpcContext>,
@@ -188,7 +189,7 @@ async fn detect_protocol_and_serve(
                 shared = endpoint.select_grpc_context(shared, offers_http1) => shared,
                 () = stopped(&mut stop) => return,
             };
-            // Without TLS, clients have no way to learn that pages are served over HTTP/2.
+            // Without TLS, clients have no way to learn that non-gRPC requests are served over HTTP/2.
             let pages = pages.clone().filter(|_| is_secure);
             let connection =
                 Http2ServerConnection::new(socket, &first, Arc::clone(shared), peer, pages);
@@ -243,14 +244,15 @@ async fn serve_until_stopped(
     stop: watch::Receiver<bool>,
 ) -> bool {
     let mut receiver = stop.clone();
-    // Polled only once, so an exhausted tokio budget must not skip the waker registration.
+    // The stop signal is polled only once, so an exhausted tokio budget must not skip the waker registration.
     let mut stop_signal = std::pin::pin!(tokio::task::unconstrained(stopped(&mut receiver)));
     let mut waker_registered = false;
     poll_fn(|cx| {
         if Pin::new(&mut *connection).poll(cx).is_ready() {
             return Poll::Ready(false);
         }
-        // Polling again would take a lock shared by all connections; `has_changed` is lock-free.
+        // Polling the stop signal again would take a lock shared by all connections; `has_changed` is
+        // lock-free.
         if waker_registered && !stop.has_changed().unwrap_or(true) {
             return Poll::Pending;
         }

@@ -8,10 +8,10 @@ use bytes::Bytes;
 
 use super::{Code, GrpcMethod, Metadata, RemoteClient, ReplySink, RequestPermit, StreamSink, Turn};
 
-/// A call without its messages.
+/// A gRPC call's method, metadata, deadline and client, without its messages.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// The method called.
+    /// The gRPC method called.
     pub method: GrpcMethod,
     /// The method's index in [`Service::methods`].
     pub index: usize,
@@ -28,7 +28,7 @@ pub struct Call {
 /// The handlers run in the connection's task and must not block. They may reply through the sink at any time,
 /// from any thread.
 pub trait Service: Send + Sync + 'static {
-    /// The methods, in an order that never changes. Paths are unique.
+    /// The service's gRPC methods, in an order that never changes. Paths are unique.
     fn methods(&self) -> &[GrpcMethod];
 
     /// Handles a unary call.
@@ -37,14 +37,14 @@ pub trait Service: Send + Sync + 'static {
     /// Starts a streaming call and returns the handler for its requests.
     fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream>;
 
-    /// Does the work that the calls of a turn have collected.
+    /// Does the work that the calls of one connection turn have collected.
     fn end_turn(&self, _turn: &mut Turn) {}
 }
 
 /// Callbacks for one streaming call. They run in the connection's task and must not block.
 pub trait RequestStream: Send {
-    /// Handles a request. Delivery pauses while [`STREAM_REQUESTS_MAX`](super::STREAM_REQUESTS_MAX) permits
-    /// are held.
+    /// Handles one request of the stream. Delivery pauses while
+    /// [`STREAM_REQUESTS_MAX`](super::STREAM_REQUESTS_MAX) permits are held.
     fn on_message(&mut self, turn: &mut Turn, message: Bytes, credit: RequestPermit);
 
     /// The client has finished sending but still reads. A server-streaming call gets this after its only
@@ -62,7 +62,7 @@ pub trait RequestStream: Send {
 }
 
 thread_local! {
-    /// Reused by the next turn. Taken out while a turn runs.
+    /// This thread's `Turn`, reused by the next connection turn. Taken out while a turn runs.
     static TURN: Cell<Turn> = Cell::default();
 }
 

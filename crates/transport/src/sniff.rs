@@ -11,7 +11,7 @@ use super::socket::AcceptedSocket;
 
 const SNIFF_BYTES: usize = 1024;
 
-/// Where a frame header holds the type of the frame.
+/// Offset of the type field in an HTTP/2 frame header.
 const FRAME_KIND_OFFSET: usize = 3;
 
 /// Longest method name of an HTTP/1 request.
@@ -27,7 +27,7 @@ pub(super) enum DetectedProtocol {
     Unknown,
 }
 
-/// Returns `None` if more bytes are needed.
+/// Detects the protocol from a connection's first bytes. Returns `None` if more bytes are needed.
 pub(super) fn classify_first_bytes(bytes: &[u8]) -> Option<DetectedProtocol> {
     let known = bytes.len().min(PREFACE.len());
     if bytes[..known] == PREFACE[..known] {

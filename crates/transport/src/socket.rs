@@ -22,7 +22,8 @@ pub(super) enum AcceptedSocket {
 /// A connection after its TLS handshake.
 pub(super) struct TlsSocket {
     pub(super) stream: TlsStream<RewoundSocket>,
-    /// `None` without a revocation list or a client certificate.
+    /// Rechecks the client's certificate against the CRL. `None` without a revocation list or a client
+    /// certificate.
     pub(super) revocation: Option<RevocationCheck>,
 }
 
@@ -72,7 +73,7 @@ impl AcceptedSocket {
         }
     }
 
-    /// Shuts down the write half.
+    /// Shuts down the socket's write half.
     pub(super) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
@@ -123,7 +124,7 @@ impl AsyncWrite for RewoundSocket {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // TLS passes one slice per record; they leave in one system call.
+        // TLS passes one slice per record; they are written in one system call.
         match &mut self.socket {
             AcceptedSocket::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
             AcceptedSocket::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, slices),

@@ -16,7 +16,7 @@ use super::{Code, ReplyBody, Status};
 /// Capacity of a stream's reply queue, in bytes.
 pub const STREAM_QUEUED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Once this many bytes are queued, further replies are copied out of the arena.
+/// Once this many bytes are queued on a stream, further replies are copied out of the arena.
 const SHARED_QUEUED_BYTES_MAX: usize = 4 * 1024;
 
 /// Capacity of a stream's reply queue, in messages.
@@ -58,7 +58,7 @@ struct ReplyQueue {
     bytes: usize,
     finished: Option<Result<(), Status>>,
     poll_scheduled: bool,
-    /// The service found the queue full and must be notified when it drains.
+    /// The service found the reply queue full and must be notified when it drains.
     awaits_capacity: bool,
 }
 
@@ -139,7 +139,7 @@ impl StreamState {
         }
     }
 
-    /// Returns `true` once if the service is waiting for capacity and half of the queue is free.
+    /// Returns `true` once if the service is waiting for capacity and half of the reply queue is free.
     pub(super) fn take_capacity_notification(&self) -> bool {
         let mut outbox = self.lock();
         let returned = outbox.awaits_capacity
@@ -151,7 +151,7 @@ impl StreamState {
         returned
     }
 
-    /// Counts a request handed to the service.
+    /// Counts a stream request as in progress until the returned permit is dropped.
     pub(super) fn acquire_request_permit(self: &Arc<Self>) -> RequestPermit {
         self.requests.fetch_add(1, Ordering::AcqRel);
         RequestPermit {
@@ -258,8 +258,9 @@ impl StreamSink {
             .update_queue_and_wake(|outbox| outbox.finished = Some(result));
     }
 
-    /// Returns the free space in the queue. After the queue has been full,
-    /// [`RequestStream::on_send_capacity`](super::RequestStream::on_send_capacity) is called when half of it is free.
+    /// Returns the free space in the reply queue. After the queue has been full,
+    /// [`RequestStream::on_send_capacity`](super::RequestStream::on_send_capacity) is called when half of it
+    /// is free.
     #[must_use]
     pub fn capacity(&self) -> SendCapacity {
         let mut outbox = self.inner.state.lock();
@@ -323,7 +324,7 @@ impl StreamReplyReceiver {
     /// Whether anything may have happened since the last call: a reply, the end, a finished request. If not, wakes the task
     /// when it does.
     pub(super) fn poll_changed(&mut self, cx: &Context<'_>) -> bool {
-        // The entries carry no data; any of them means that the stream has to be checked.
+        // The completions carry no data; any of them means that the stream has to be checked.
         self.batch.clear();
         self.state
             .completions

@@ -114,7 +114,7 @@ impl Http2StreamingCall {
         http2: &mut Http2Session<C>,
     ) -> Result<(), Status> {
         self.deliver_requests(turn)?;
-        // Backpressure: keep the window closed until the service catches up.
+        // Backpressure: keep the receive window closed until the service catches up.
         if !self.state.can_accept_request() {
             return Ok(());
         }

@@ -257,7 +257,7 @@ fn transport_enforces_call_deadlines() {
     block_on_with_timeout(async {
         let server = start_server(|_| {});
         let client = server.connect().await;
-        // Long enough for the calls to reach the service on a loaded machine.
+        // The timeout is long enough for the calls to reach the service on a loaded machine.
         let late = async |name: &str| {
             let request = client.call_raw(name, &[("grpc-timeout", "3S")], with_grpc_prefix(b"x"));
             let response = request.await.unwrap();
@@ -396,7 +396,7 @@ fn unix_listener_replaces_stale_file_and_cleans_up() {
 #[test]
 fn shutdown_drains_calls() {
     block_on_with_timeout(async {
-        // The drain must not time out, even on a slow machine.
+        // The shutdown's wait for in-flight calls must not time out, even on a slow machine.
         let server = start_server(|settings| settings.drain_timeout = TEST_TIMEOUT);
         let (finishing, idle) = (server.connect().await, server.connect().await);
         let (finished, mut body) = finishing.start_call("Hold", &[]).await.unwrap();

@@ -8,7 +8,7 @@ use std::any::Any;
 pub struct Turn(Option<Box<dyn Any>>);
 
 impl Turn {
-    /// Returns the service's data, created at the first call.
+    /// Returns the service's per-turn data, created at the first call.
     pub fn data_or_default<T: Default + 'static>(&mut self) -> &mut T {
         // A thread may serve several services. Their data is empty between turns, so nothing is lost here.
         if !self.0.as_deref().is_some_and(<dyn Any>::is::<T>) {
@@ -18,7 +18,7 @@ impl Turn {
             .expect("turn data was initialized above")
     }
 
-    /// Returns the service's data if there is any.
+    /// Returns the service's per-turn data if there is any.
     pub fn existing_data<T: 'static>(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()?.downcast_mut()
     }

@@ -11,18 +11,18 @@ use super::head::ParsedHeaders;
 use super::{Code, Status};
 use kvorum_metrics::CallStartTime;
 
-/// A call whose request is still arriving.
+/// A unary call whose request is still arriving.
 pub(super) struct UnaryReceivingRequest {
     /// The request's headers; always the `Call` variant.
     pub(super) head: Arc<ParsedHeaders>,
     pub(super) index: usize,
     pub(super) deadline: Option<Instant>,
     pub(super) started: CallStartTime,
-    /// Allocated only if the single-message fast path does not apply.
+    /// The gRPC message decoder, allocated only if the single-message fast path does not apply.
     decoder: Option<Box<MessageDecoder>>,
 }
 
-/// A call that the service is processing.
+/// A unary call that the service is processing.
 pub(super) struct UnaryAwaitingReply {
     pub(super) index: usize,
     pub(super) started: CallStartTime,

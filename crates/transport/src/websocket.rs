@@ -29,10 +29,10 @@ use super::{
 /// WebSocket messages above this size are sent in fragments.
 const FRAGMENT_BYTES_MAX: usize = 1 << 20;
 
-/// Initial size of the read buffer, which every idle socket keeps.
+/// Initial size of the read buffer, which every idle WebSocket keeps.
 const READ_BUFFER_BYTES: usize = 4096;
 
-/// How long a client may take to confirm the close.
+/// How long a client may take to confirm the closing of a WebSocket.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type UpgradedWebSocket = WebSocketStream<TokioIo<Upgraded>>;
@@ -47,7 +47,8 @@ pub fn is_upgrade_request(request: &HttpRequest) -> bool {
     request.method == "GET" && lists("upgrade", "websocket") && lists("connection", "upgrade")
 }
 
-/// Answers a handshake. After the upgrade, `respond` gets the client's messages, each of at most `message_bytes_max`.
+/// Answers a WebSocket handshake. After the upgrade, `respond` gets the client's messages, each of at most
+/// `message_bytes_max`.
 pub fn accept_upgrade<F: Future<Output = OutgoingHttpBody> + Send + 'static>(
     request: &HttpRequest,
     message_bytes_max: usize,
@@ -76,12 +77,12 @@ pub fn accept_upgrade<F: Future<Output = OutgoingHttpBody> + Send + 'static>(
     }
 }
 
-/// Runs a session until its response ends or the client leaves.
+/// Runs a WebSocket session until its response ends or the client leaves.
 pub(super) async fn run_session(io: Upgraded, session: WebSocketSession) {
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
         .write_buffer_size(0)
-        // Also bounds the pongs for a client that pings and never reads.
+        // The write buffer limit also bounds the pongs for a client that pings and never reads.
         .max_write_buffer_size(2 * FRAGMENT_BYTES_MAX)
         .max_message_size(Some(session.message_bytes_max))
         .max_frame_size(Some(session.message_bytes_max));
@@ -110,7 +111,8 @@ pub(super) async fn run_session(io: Upgraded, session: WebSocketSession) {
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
 }
 
-/// Forwards the client's messages and returns the reason why they ended. The library answers pings meanwhile.
+/// Forwards the client's WebSocket messages and returns the reason why they ended. The library answers pings
+/// meanwhile.
 async fn forward_client_messages(
     mut stream: SplitStream<UpgradedWebSocket>,
     body: mpsc::Sender<Bytes>,

@@ -7,23 +7,23 @@ use bytes::Bytes;
 use super::table::STATIC;
 use super::{ENTRY_OVERHEAD_BYTES, STRING_PREFIX_BITS, TABLE_BYTES_MAX, huffman};
 
-/// Maximum continuation bytes of an integer. Every valid length or index fits in 32 bits.
+/// Maximum continuation bytes of an HPACK integer. Every valid length or index fits in 32 bits.
 const INTEGER_BYTES_MAX: u32 = 4;
 
 /// A header's name and value.
 pub(crate) type HeaderField = (Bytes, Bytes);
 
-/// Fatal for the connection, because the two dynamic tables are now out of sync.
+/// An invalid HPACK block. Fatal for the connection, because the two dynamic tables are now out of sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MalformedBlock;
 
-/// The fields of a block, in order.
+/// The decoded fields of a header block, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HeaderList {
     pub(crate) list: Vec<HeaderField>,
     /// Total size of the names and values, plus [`ENTRY_OVERHEAD_BYTES`] per field.
     pub(crate) bytes: usize,
-    /// The size limit was exceeded and `list` is truncated.
+    /// The header list size limit was exceeded and `list` is truncated.
     pub(crate) too_large: bool,
 }
 
@@ -37,9 +37,9 @@ pub(crate) struct HpackDecoder {
     table: VecDeque<HeaderField>,
     table_bytes: usize,
     table_bytes_max: usize,
-    /// Incremented on every change to the table.
+    /// Incremented on every change to the HPACK dynamic table.
     table_version: u64,
-    /// Largest size of the fields of a block.
+    /// Maximum total size of a header block's decoded fields.
     fields_bytes_max: usize,
 }
 
@@ -54,7 +54,7 @@ impl HpackDecoder {
         }
     }
 
-    /// Equal blocks decode to equal fields as long as this value is unchanged.
+    /// Equal header blocks decode to equal fields as long as this value is unchanged.
     pub(crate) fn table_version(&self) -> u64 {
         self.table_version
     }
@@ -137,14 +137,14 @@ impl HpackDecoder {
         self.table_version += 1;
         let bytes = entry_size(&field);
         self.evict(bytes);
-        // An entry larger than the table leaves it empty.
+        // An entry larger than the dynamic table leaves it empty.
         if bytes <= self.table_bytes_max {
             self.table_bytes += bytes;
             self.table.push_front(field);
         }
     }
 
-    /// Evicts the oldest entries until `needed_bytes` are free.
+    /// Evicts the oldest dynamic table entries until `needed_bytes` are free.
     fn evict(&mut self, needed_bytes: usize) {
         while self.table_bytes + needed_bytes > self.table_bytes_max
             && let Some(oldest) = self.table.pop_back()
@@ -170,7 +170,7 @@ impl HeaderBlockReader<'_> {
         Ok(byte)
     }
 
-    /// Reads an integer that begins in the last `prefix_bits` of the next byte.
+    /// Reads an HPACK integer that begins in the last `prefix_bits` of the next byte.
     fn read_integer(&mut self, prefix_bits: u32) -> Result<usize, MalformedBlock> {
         let prefix_max = (1 << prefix_bits) - 1;
         let mut value = usize::from(self.read_byte()?) & prefix_max;
@@ -275,14 +275,14 @@ mod tests {
     #[test]
     fn dynamic_table_evicts_oldest_entries() {
         let decoder = assert_blocks_decode_to(&[
-            // Shrink the table to fit one entry, then insert two.
+            // Shrink the dynamic table to fit one entry, then insert two.
             (
                 b"\x3f\x03\x40\x01a\x01b\x40\x01c\x01d\xbe",
                 &["a=b", "c=d", "c=d"],
             ),
             // Unindexed literals that refer to an indexed name.
             (b"\x0f\x2f\x01e\x1f\x2f\x01f\xbe", &["c=e", "c=f", "c=d"]),
-            // An entry larger than the table empties it.
+            // An entry larger than the dynamic table empties it.
             (b"\x40\x02gg\x02hh", &["gg=hh"]),
         ]);
         assert_eq!((decoder.table.len(), decoder.table_bytes), (0, 0));
@@ -312,12 +312,12 @@ mod tests {
     #[test]
     fn malformed_blocks_are_refused() {
         let cases: &[&[u8]] = &[
-            // Unknown index, index 0, size update after a field, size above the limit.
+            // Malformed blocks: unknown index, index 0, size update after a field, size above the limit.
             b"\xbe",
             b"\x80",
             b"\x82\x20",
             b"\x3f\xe2\x1f",
-            // Truncated input, unterminated integers, invalid padding.
+            // Malformed blocks: truncated input, unterminated integers, invalid padding.
             b"\x41",
             b"\x41\x03a:",
             b"\x41\x7f\xff\xff\xff\xff\xff\xff",
@@ -344,7 +344,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn strings_round_trip(text in proptest::collection::vec(any::<u8>(), 0..400)) {
+        fn hpack_strings_round_trip(text in proptest::collection::vec(any::<u8>(), 0..400)) {
             let mut block = Vec::new();
             write_string(&text, &mut block);
             write_huffman(&text, &mut block);

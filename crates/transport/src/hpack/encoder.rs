@@ -10,21 +10,21 @@
 
 use super::{ENTRY_OVERHEAD_BYTES, TABLE_BYTES_MAX, write_integer, write_string};
 
-/// Indexes in the static table.
+/// Indexes in the HPACK static table.
 const STATUS_200: usize = 8;
 const STATUS: usize = 8;
 const CONTENT_TYPE: usize = 31;
 /// Index of the newest entry of the dynamic table.
 const NEWEST: usize = 62;
 
-/// Static index of the name (or 0), name and value.
+/// Response headers kept in the dynamic table: static index of the name (or 0), name and value.
 const INDEXED_FIELDS: [(usize, &str, &str); 3] = [
     (CONTENT_TYPE, "content-type", "application/grpc"),
     (0, "grpc-status", "0"),
     (0, "grpc-message", ""),
 ];
 
-/// Table size needed to hold all of [`INDEXED_FIELDS`].
+/// Dynamic table size needed to hold all of [`INDEXED_FIELDS`].
 const TABLE_BYTES_NEEDED: usize = {
     let mut bytes = 0;
     let mut index = 0;
@@ -43,12 +43,12 @@ pub(crate) struct HpackEncoder {
     /// The value of `count` when each of [`INDEXED_FIELDS`] was inserted.
     inserted_at: [Option<usize>; INDEXED_FIELDS.len()],
     count: usize,
-    /// The table size last announced to the client.
+    /// The HPACK dynamic table size last announced to the client.
     table_bytes: usize,
     pending_resize: Option<PendingTableResize>,
 }
 
-/// Table size limits that the client has set since the previous block.
+/// HPACK table size limits that the client has set since the previous block.
 #[derive(Clone, Copy, Debug)]
 struct PendingTableResize {
     smallest: usize,
@@ -127,7 +127,7 @@ impl HpackEncoder {
         self.write_pending_size_updates(block);
         self.write_http_status(http_status, block);
         for (name, value) in headers {
-            // HTTP/2 does not allow this header.
+            // HTTP/2 does not allow the `connection` header.
             if !name.eq_ignore_ascii_case("connection") {
                 write_field(&name.to_ascii_lowercase(), value, block);
             }
@@ -151,7 +151,8 @@ impl HpackEncoder {
         write_integer(0x20, 5, bytes, block);
         self.table_bytes = bytes;
         if !self.table_fits_indexed_fields() {
-            // Some entries were evicted. Any survivors are evicted first when the table refills.
+            // Some dynamic table entries were evicted. Any survivors are evicted first when the table
+            // refills.
             self.inserted_at = [None; INDEXED_FIELDS.len()];
         }
     }
@@ -199,7 +200,7 @@ impl HpackEncoder {
     }
 }
 
-/// Writes a field without adding it to the table.
+/// Writes a header field without adding it to the dynamic table.
 fn write_field(name: &str, value: &str, block: &mut Vec<u8>) {
     write_integer(0, 4, 0, block);
     write_string(name.as_bytes(), block);
@@ -283,7 +284,8 @@ mod tests {
     /// Source: RFC 7541, section 4.2.
     #[test]
     fn next_block_announces_smallest_and_latest_table_size() {
-        // The bytes before `:status` 200 in blocks that follow these limits.
+        // Each case has table size limits, and the bytes expected before `:status` 200 in the next header
+        // block.
         let cases: [(&[usize], &[u8]); 10] = [
             (&[], b""),
             (&[4096], b""),

@@ -1,11 +1,11 @@
 //! The Huffman code of strings. Source: RFC 7541, appendix B.
 
-/// Bits of the shortest and of the longest code.
+/// Bits of the shortest and of the longest Huffman code.
 const CODE_BITS_MIN: usize = 5;
 const CODE_BITS_MAX: usize = 30;
 
-/// Code length of each byte value. The code is canonical, so the lengths define it fully. The last code is
-/// EOS, which is invalid inside a string.
+/// Huffman code length of each byte value. The code is canonical, so the lengths define it fully. The last
+/// code is EOS, which is invalid inside a string.
 #[rustfmt::skip]
 const CODE_BITS: [u8; 256] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
@@ -29,11 +29,11 @@ const CODE_BITS: [u8; 256] = [
 static CODE: HuffmanTable = HuffmanTable::new();
 
 struct HuffmanTable {
-    /// All bytes in the order of their codes.
+    /// All byte values, sorted by their Huffman codes.
     bytes: [u8; 256],
-    /// For each length: its first code, and the index of that code's symbol in `bytes`.
+    /// For each Huffman code length: its first code, and the index of that code's symbol in `bytes`.
     first: [(u32, usize); CODE_BITS_MAX + 1],
-    /// For each length: the exclusive upper bound of its codes, left-aligned to 32 bits.
+    /// For each Huffman code length: the exclusive upper bound of its codes, left-aligned to 32 bits.
     end: [u64; CODE_BITS_MAX + 1],
 }
 
@@ -67,7 +67,7 @@ impl HuffmanTable {
     }
 }
 
-/// Returns `None` if the encoding is invalid.
+/// Decodes a Huffman-coded string. Returns `None` if the encoding is invalid.
 pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(coded.len() * 8 / CODE_BITS_MIN);
     let mut rest = coded.iter();

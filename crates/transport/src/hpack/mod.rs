@@ -16,13 +16,13 @@ pub(super) use encoder::HpackEncoder;
 /// Prefix bits of a string's length. The remaining high bit marks Huffman encoding.
 const STRING_PREFIX_BITS: u32 = 7;
 
-/// Per-entry overhead in the dynamic table.
+/// Per-entry overhead in the HPACK dynamic table.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
-/// Default size of the dynamic table.
+/// Default size of the HPACK dynamic table.
 pub(super) const TABLE_BYTES_MAX: usize = 4096;
 
-/// Writes an integer whose first byte shares its upper bits with `mark`.
+/// Writes an HPACK integer whose first byte shares its upper bits with `mark`.
 pub(super) fn write_integer(mark: u8, prefix_bits: u32, value: usize, block: &mut Vec<u8>) {
     let prefix_max = (1 << prefix_bits) - 1;
     if value < prefix_max {

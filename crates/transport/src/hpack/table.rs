@@ -1,6 +1,6 @@
 //! The HPACK static table. Source: RFC 7541, appendix A.
 
-/// Names and values. HPACK indexes start at 1.
+/// Header names and values of the static table. HPACK indexes start at 1.
 #[rustfmt::skip]
 pub(super) const STATIC: [(&str, &str); 61] = [
     (":authority", ""), (":method", "GET"), (":method", "POST"), (":path", "/"), (":path", "/index.html"),

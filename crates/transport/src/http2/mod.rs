@@ -47,12 +47,12 @@ use window::ReceiveWindow;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 const STREAM_WINDOW: u32 = 1024 * 1024;
 
-/// The windows that both sides begin with. Source: RFC 9113, section 6.9.2.
+/// The flow control windows that both sides begin with. Source: RFC 9113, section 6.9.2.
 const INITIAL_WINDOW: u32 = 65_535;
 
 const WINDOW_MAX: i64 = (1 << 31) - 1;
 
-/// Largest sum of the headers of a request, in bytes. Larger ones are answered with HTTP status 431.
+/// Maximum total size of a request's headers, in bytes. Larger ones are answered with HTTP status 431.
 pub(super) const HEADER_BYTES_MAX: usize = 256 * 1024;
 
 /// Bytes of a header block on the wire, with the headers of its frames. A larger one ends the connection.
@@ -116,11 +116,11 @@ struct PartialHeaderBlock {
     stream: u32,
     ended: bool,
     bytes: Vec<u8>,
-    /// Bytes received for the block so far, including frame headers.
+    /// Bytes received for the header block so far, including frame headers.
     wire_bytes: usize,
 }
 
-/// A parsed block that does not modify the dynamic table. Valid only for one table version.
+/// A parsed header block that does not modify the dynamic table. Valid only for one table version.
 #[derive(Debug)]
 struct CachedHeaders {
     table_version: u64,
@@ -135,7 +135,7 @@ pub(super) struct Http2Session<C> {
     pub(super) outbox: FrameOutbox,
     decoder: HpackDecoder,
     encoder: HpackEncoder,
-    /// Largest message of a failed call that the client accepts, in bytes.
+    /// Largest gRPC error message that the client accepts, in bytes.
     message_bytes_max: usize,
     has_pages: bool,
     streams_max: usize,
@@ -223,7 +223,7 @@ impl<C> Http2Session<C> {
             .map(|(stream, state)| (stream, &state.call))
     }
 
-    /// Removes all streams.
+    /// Removes all HTTP/2 streams and returns their call states.
     pub(super) fn take_calls(&mut self) -> impl Iterator<Item = C> + use<C> {
         self.unsent_bytes = 0;
         self.send_queue.clear();

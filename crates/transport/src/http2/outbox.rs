@@ -7,14 +7,15 @@ use std::cell::Cell;
 
 use crate::frames::{self, ErrorCode, FrameHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 
-/// At this size, replies stay buffered in their streams and the socket is no longer read.
+/// Once a connection's output buffer reaches this size, replies stay buffered in their streams and the socket
+/// is no longer read.
 pub(crate) const OUTBOX_BYTES_MAX: usize = 256 * 1024;
 
 /// Output buffers above this size are freed instead of reused.
 const OUTBOX_BYTES_KEPT: usize = 4 * OUTBOX_BYTES_MAX;
 
 thread_local! {
-    /// The allocation of the most recently flushed outbox.
+    /// The most recently flushed output buffer, kept for reuse.
     static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
@@ -26,9 +27,9 @@ pub(crate) struct FrameOutbox {
     sent: usize,
     /// Stream ID and offset of the last frame, if it is a DATA frame that can be extended.
     open_data: Option<(u32, usize)>,
-    /// Set when headers or data are written.
+    /// Set when response headers or data are written.
     wrote_response: bool,
-    /// The highest stream that the server has reset.
+    /// The highest stream ID that the server has reset.
     highest_reset: u32,
 }
 
@@ -64,7 +65,7 @@ impl FrameOutbox {
         }
     }
 
-    /// Whether headers or data were written since the last time.
+    /// Whether headers or data were written since the previous call.
     pub(crate) fn take_wrote_response_flag(&mut self) -> bool {
         std::mem::take(&mut self.wrote_response)
     }
@@ -90,7 +91,7 @@ impl FrameOutbox {
         }
     }
 
-    /// Writes `data` in as few frames as possible.
+    /// Writes `data` in as few DATA frames as possible.
     pub(super) fn write_data(&mut self, stream: u32, mut data: &[u8]) {
         self.wrote_response = true;
         self.acquire_buffer();

@@ -22,7 +22,7 @@ const GOAWAY_BYTES_MIN: usize = 8;
 /// Bytes of a parameter in a SETTINGS frame.
 const PARAMETER_BYTES: usize = 6;
 
-/// A frame may set the largest payload to values in this range. Source: RFC 9113, section 6.5.2.
+/// Valid values of `SETTINGS_MAX_FRAME_SIZE`. Source: RFC 9113, section 6.5.2.
 const MAX_FRAME_SIZE_RANGE: std::ops::RangeInclusive<u32> = 16_384..=16_777_215;
 
 const PROTOCOL: ConnectionError = ConnectionError(ErrorCode::Protocol);
@@ -84,7 +84,8 @@ impl<C> Http2Session<C> {
             frames::SETTINGS => self.handle_settings(header, payload).map(|()| None),
             frames::PING => self.handle_ping(header, payload),
             frames::WINDOW_UPDATE => self.handle_window_update(header, payload),
-            // Validated but otherwise ignored: we do not prioritize, and clients close their own sockets.
+            // PRIORITY and GOAWAY frames are validated but otherwise ignored: we do not prioritize, and
+            // clients close their own sockets.
             frames::GOAWAY if payload.len() < GOAWAY_BYTES_MIN => Err(FRAME_SIZE),
             frames::PRIORITY_FRAME if payload.len() != PRIORITY_BYTES => Err(FRAME_SIZE),
             frames::GOAWAY if header.stream != 0 => Err(PROTOCOL),
@@ -209,7 +210,7 @@ impl<C> Http2Session<C> {
         Ok(None)
     }
 
-    /// Always decodes the block, even for a rejected stream, because it may change the dynamic table.
+    /// Always decodes the header block, even for a rejected stream, because it may change the dynamic table.
     fn handle_header_block<'a>(
         &mut self,
         stream: u32,
@@ -370,7 +371,7 @@ impl<C> Http2Session<C> {
                 self.message_bytes_max = (value as usize).saturating_sub(ERROR_HEADERS_BYTES);
             }
             frames::ENABLE_PUSH if value > 1 => return Err(PROTOCOL),
-            // Only validated: we never send frames above the default size.
+            // The client's maximum frame size is only validated: we never send frames above the default size.
             frames::MAX_FRAME_SIZE if !MAX_FRAME_SIZE_RANGE.contains(&value) => {
                 return Err(PROTOCOL);
             }

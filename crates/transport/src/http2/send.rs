@@ -10,8 +10,8 @@ use super::{FrameOutbox, Http2Session};
 const TOO_LARGE: u16 = 431;
 
 impl<C> Http2Session<C> {
-    /// Returns the call's state, or `None` if the stream stays open because flow control blocks part of the
-    /// reply.
+    /// Sends a unary reply. Returns the call's state, or `None` if the stream stays open because flow control
+    /// blocks part of the reply.
     pub(crate) fn send_unary_reply(&mut self, stream: u32, body: ReplyBody) -> Option<C> {
         let body = self.start_response_and_compress(stream, body);
         if self.can_send_now(stream, body.wire_len()) {
@@ -22,7 +22,7 @@ impl<C> Http2Session<C> {
         self.finish_stream(stream, Ok(()))
     }
 
-    /// Returns the call's state if the stream has closed.
+    /// Sends a complete HTTP response. Returns the call's state if the stream has closed.
     pub(crate) fn send_page(&mut self, stream: u32, response: HttpResponse) -> Option<C> {
         self.send_page_headers(stream, response.status, &response.headers);
         if !response.body.is_empty() {
@@ -98,7 +98,7 @@ impl<C> Http2Session<C> {
         }
     }
 
-    /// Returns whether the stream uses gzip.
+    /// Sends the response headers unless they were already sent. Returns whether the stream uses gzip.
     pub(super) fn send_headers_once(&mut self, stream: u32) -> bool {
         let Some(state) = self.streams.get_mut(stream) else {
             return false;
@@ -154,7 +154,7 @@ impl<C> Http2Session<C> {
         self.end_response(stream, &result)
     }
 
-    /// Moves buffered data into the outbox, as far as the windows and its capacity allow.
+    /// Moves buffered data into the outbox, as far as the flow control windows and its capacity allow.
     pub(crate) fn fill_outbox(&mut self) {
         while self.send_window > 0
             && self.outbox.has_capacity()

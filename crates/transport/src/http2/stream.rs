@@ -8,14 +8,14 @@ use super::window::ReceiveWindow;
 use crate::Status;
 use crate::body::LazyChunks;
 
-/// Largest request body that is read to its end although its page is already answered.
+/// Largest request body that is read to its end although its HTTP response has already been sent.
 const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
 
 /// An open stream. `C` is the caller's per-stream state.
 #[derive(Debug)]
 pub(super) struct Http2Stream<C> {
     pub(super) call: C,
-    /// Can be negative after the client lowers its initial window size.
+    /// The stream's send window, which can be negative after the client lowers its initial window size.
     pub(super) send_window: i64,
     pub(super) receive_window: ReceiveWindow,
     /// The client has half-closed the stream.
@@ -28,7 +28,7 @@ pub(super) struct Http2Stream<C> {
     /// Reply messages may be compressed.
     pub(super) uses_gzip: bool,
     pub(super) headers_sent: bool,
-    /// The response is a page, which ends without gRPC trailers.
+    /// The response is plain HTTP, which ends without gRPC trailers.
     pub(super) is_page: bool,
     pub(super) send_buffer: Option<Box<SendBuffer>>,
 }
@@ -39,7 +39,7 @@ pub(super) struct SendBuffer {
     chunks: VecDeque<BufferedChunk>,
     /// Total length of `chunks`, including lazy ones.
     pub(super) bytes: usize,
-    /// The status to send after the data.
+    /// The gRPC status to send after the buffered data.
     pub(super) end: Option<Result<(), Status>>,
     /// The stream is in the send queue.
     pub(super) queued: bool,
@@ -53,7 +53,7 @@ enum BufferedChunk {
 }
 
 impl SendBuffer {
-    /// Returns `None` if the buffer is empty.
+    /// Takes up to `bytes_max` bytes from the send buffer. Returns `None` if the buffer is empty.
     pub(super) fn take_up_to(&mut self, bytes_max: usize) -> Option<Bytes> {
         loop {
             match self.chunks.front_mut()? {

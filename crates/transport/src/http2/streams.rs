@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use super::stream::Http2Stream;
 
-/// This many empty slots are always tolerated, and a capacity of up to four times as many is kept.
+/// The stream table always tolerates this many empty slots, and keeps a capacity of up to four times as many.
 const STREAMS_KEPT: usize = 32;
 
 #[derive(Debug)]

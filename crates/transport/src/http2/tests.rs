@@ -19,7 +19,7 @@ use super::super::tests::echo::EchoService;
 use super::super::{Code, HttpResponse, ReplyBody, Status};
 use super::{ConnectionError, Http2Event, Http2Session, OUTBOX_BYTES_MAX};
 
-/// A POST to `/test.Echo/Echo` that changes no table.
+/// The header block of a POST to `/test.Echo/Echo`, which leaves the HPACK table unchanged.
 const REQUEST: &[u8] = b"\x83\x86\x04\x0f/test.Echo/Echo\x0f\x10\x10application/grpc";
 
 /// Response headers and trailers once their fields are indexed.
@@ -49,7 +49,7 @@ fn rst_stream_frame(stream: u32, code: ErrorCode) -> Vec<u8> {
     frame(RST_STREAM, 0, stream, &(code as u32).to_be_bytes())
 }
 
-/// A session that has completed its handshake.
+/// An HTTP/2 session that has completed its handshake.
 struct Http2Fixture {
     http2: Http2Session<()>,
     routes: Routes,
@@ -428,9 +428,9 @@ fn window_updates_are_sent_as_data_is_consumed() {
         fixture.send_from_client(&full).unwrap();
         updates += fixture.take_frames().len();
     }
-    // One update per half window: the stream's is 1 MiB, the connection's 4 MiB.
+    // One WINDOW_UPDATE per half window: the stream's is 1 MiB, the connection's 4 MiB.
     assert_eq!(updates, 1000 / 32 + 1000 / 128);
-    // If no data is released, the client overruns the window.
+    // If no data is released, the client overruns the receive window.
     let mut fixture = Http2Fixture::new();
     let bytes = [request_frame(1, 0), full.repeat(65)].concat();
     let mut bytes = &bytes[..];
@@ -505,7 +505,7 @@ fn header_cache_is_invalidated_by_table_changes() {
         .send_from_client(&request_frame(3, END_STREAM))
         .unwrap();
     assert_eq!(fixture.http2.header_cache.len(), 1);
-    // Each path is indexed and then referenced; the second reuses the first one's index.
+    // Each path is added to the HPACK table and then referenced; the second reuses the first one's index.
     let by_table = b"\x83\x86\xbe\x0f\x10\x10application/grpc";
     for (stream, path) in [(5, &b"/test.Echo/Hold"[..]), (9, b"/test.Echo/Drop")] {
         let entering = [b"\x83\x86\x44\x0f", path, b"\x0f\x10\x10application/grpc"].concat();
@@ -528,7 +528,7 @@ fn header_cache_is_invalidated_by_table_changes() {
     }
 }
 
-/// Section 6.5.2, and RFC 7541, section 4.2.
+/// Source: RFC 9113, section 6.5.2, and RFC 7541, section 4.2.
 #[test]
 fn next_header_block_acknowledges_a_smaller_table() {
     let mut fixture = Http2Fixture::new();
@@ -547,7 +547,7 @@ fn next_header_block_acknowledges_a_smaller_table() {
     fixture.send_from_client(&limits.concat()).unwrap();
     let confirmed = frame(SETTINGS, ACK, 0, &[]).repeat(2);
     assert_eq!(fixture.take_output(), confirmed, "before any header block");
-    // Size updates to 0 and 200, after which the fields are indexed again.
+    // HPACK table size updates to 0 and 200, after which the fields are indexed again.
     assert!(
         fixture
             .http2
@@ -567,7 +567,8 @@ fn next_header_block_acknowledges_a_smaller_table() {
     assert!(fixture.take_output().starts_with(&next));
 }
 
-/// Section 6.5.2. Clients drop the connection, or the error, when its headers are larger than they accept.
+/// RFC 9113, section 6.5.2. Clients drop the connection, or the error, when its headers are larger than they
+/// accept.
 #[test]
 fn errors_are_truncated_to_client_header_list_limit() {
     const ACCEPTED: u32 = 1000;

@@ -21,7 +21,7 @@ impl ReceiveWindow {
         }
     }
 
-    /// Returns `false` if `bytes` exceeds the window.
+    /// Returns `false` if `bytes` exceeds the receive window.
     pub(super) fn try_consume(&mut self, bytes: u32) -> bool {
         let left = self.available.checked_sub(bytes);
         self.available = left.unwrap_or(self.available);

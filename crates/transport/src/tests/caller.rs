@@ -1,4 +1,4 @@
-//! Tests of calls from inside the process.
+//! Tests of gRPC calls from inside the process.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -100,7 +100,7 @@ pub(super) fn start_server_at(
 
 impl TestServer {
     pub(super) async fn connect(&self) -> H2TestClient {
-        // The `h2` default is too low for a thousand small unread replies.
+        // The `h2` default data frame budget is too low for a thousand small unread replies.
         self.connect_with(h2::client::Builder::new().data_frame_budget(1 << 30))
             .await
     }
@@ -135,19 +135,19 @@ pub(super) struct RawGrpcResponse {
 }
 
 impl RawGrpcResponse {
-    /// Code number and text, for comparisons.
+    /// The gRPC status code and message, for comparisons.
     pub(super) fn status(&self) -> (&str, &str) {
         (&self.code, &self.text)
     }
 
-    /// The message without its prefix; the call must have succeeded.
+    /// The message without its gRPC prefix; the call must have succeeded.
     pub(super) fn message(&self) -> &[u8] {
         assert_eq!(self.status(), ("0", ""));
         &self.data[5..]
     }
 }
 
-/// One HTTP/2 connection.
+/// A test client with one HTTP/2 connection.
 pub(super) struct H2TestClient {
     pub(super) sender: SendRequest<Bytes>,
     pub(super) connection_task: tokio::task::JoinHandle<Option<h2::Error>>,
@@ -184,7 +184,7 @@ impl H2TestClient {
         sender.send_request(request.body(()).unwrap(), false)
     }
 
-    /// Makes a call that sends `data` without adding a prefix.
+    /// Makes a call that sends `data` without adding a gRPC length prefix.
     pub(super) async fn call_raw(
         &self,
         name: &str,

@@ -25,28 +25,28 @@ const fn method(path: &'static str, kind: MethodKind) -> GrpcMethod {
     GrpcMethod { path, kind }
 }
 
-/// Message size of `Flood`.
+/// Message size of the `Flood` test method.
 pub(super) const FLOOD_MESSAGE_BYTES: usize = 10_000;
 
-/// Reply size of `Here`, which encodes its replies inline.
+/// Reply size of the `Here` test method, which encodes its replies inline.
 pub(super) const HERE_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct RecordedCalls {
     /// The unanswered calls of the `Hold` method, in arrival order.
     pub(super) held: Mutex<Vec<(Call, ReplySink)>>,
-    /// Request permits that `Greedy` holds on to.
+    /// Request permits that the `Greedy` test method holds on to.
     pub(super) credits: Mutex<Vec<RequestPermit>>,
-    /// Bytes that `Flood` has sent.
+    /// Bytes that the `Flood` test method has sent.
     pub(super) flooded_bytes: AtomicUsize,
-    /// Number of replies that `Here` has encoded.
+    /// Number of replies that the `Here` test method has encoded.
     pub(super) replies_encoded: AtomicUsize,
     pub(super) capacity_callbacks: AtomicUsize,
     pub(super) finished: AtomicUsize,
     pub(super) closed: AtomicUsize,
 }
 
-/// Echoes in several ways; `Thread` answers from a thread of its own.
+/// A test service that echoes requests in several ways. Its `Thread` method replies from a separate thread.
 pub(crate) struct EchoService {
     pub(crate) recorded: Arc<RecordedCalls>,
     thread: mpsc::Sender<(Bytes, ReplySink)>,

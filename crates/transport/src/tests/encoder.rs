@@ -7,20 +7,20 @@ use crate::frames::{
 };
 use crate::hpack;
 
-/// Per-entry overhead in the dynamic table.
+/// Per-entry overhead in the HPACK dynamic table.
 const ENTRY_BYTES: usize = 32;
 
-/// Default size of the dynamic table.
+/// Default size of the HPACK dynamic table.
 pub(super) const TABLE_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FieldEncoding {
-    /// 0: incremental indexing, 1: without indexing, 2: never indexed.
+    /// The HPACK literal type. 0: incremental indexing, 1: without indexing, 2: never indexed.
     pub(super) literal: usize,
-    /// Whether a reference to the whole field is used where the table has one.
+    /// Whether to encode the header as an index if the HPACK table has the whole field.
     pub(super) use_index: bool,
     pub(super) huffman: bool,
-    /// Whether a name of the static table is spelled out.
+    /// Whether to send the header name as a literal even if the HPACK static table has it.
     pub(super) literal_name: bool,
 }
 
@@ -30,7 +30,7 @@ pub(super) struct HeaderFraming {
     pub(super) fragment_bytes: usize,
     pub(super) padding: Option<u8>,
     pub(super) priority: bool,
-    /// A new size of the dynamic table before the fields.
+    /// A dynamic table size update to send before the header fields.
     pub(super) table_bytes: Option<usize>,
 }
 

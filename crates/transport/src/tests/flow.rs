@@ -15,7 +15,7 @@ use crate::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS};
 use crate::{ReplyBody, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, SendCapacity};
 use crate::{STREAM_REQUESTS_MAX, StreamSink};
 
-/// Bytes of a stream beyond its reply queue: the client's window plus the send buffer.
+/// Bytes that a stream can buffer beyond its reply queue: the client's window plus the send buffer.
 const HTTP2_BUFFERED_BYTES: usize = 64 * 1024 + 128 * 1024;
 
 #[test]
@@ -101,8 +101,8 @@ fn inline_replies_respect_the_unsent_limit() {
     });
 }
 
-/// Guards against buffering twice the limit when requests arrive with the preface or deferred reads precede
-/// inline ones.
+/// Guards against buffering twice the limit of unsent reply bytes when requests arrive with the preface or
+/// deferred reads precede inline ones.
 #[test]
 fn reply_limit_holds_for_any_order_of_reads() {
     const FIRST: &[u8] = b"\x83\x86\x44\x0f/test.Echo/Here\x5f\x10application/grpc";

@@ -30,7 +30,7 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 #[test]
 fn garbage_input_closes_only_its_own_connection() {
     block_on_with_timeout(async {
-        // Long enough for a well-behaved client on a loaded machine.
+        // The protocol detection timeout is long enough for a well-behaved client on a loaded machine.
         let server = start_server(|settings| settings.sniff_timeout = Duration::from_secs(3));
         let client = server.connect().await;
         client.assert_usable().await;
@@ -152,7 +152,7 @@ fn oversized_headers_are_rejected_without_closing_connection() {
             .await
         {
             Ok(answer) => assert_eq!(answer.http_status, 431),
-            // The refusal may be a reset.
+            // The server may reject the oversized headers by resetting the stream.
             Err(error) => assert!(error.is_reset(), "{error}"),
         }
         client.assert_usable().await;

@@ -14,7 +14,7 @@ use crate::head::ParsedHeaders;
 use crate::http2::{Http2Event, Http2Session};
 use crate::routes::Routes;
 
-/// Authorities that real clients send, and more extreme ones. Only the first three are valid in URIs.
+/// `:authority` values that real clients send, and more extreme ones. Only the first three are valid in URIs.
 const AUTHORITIES: [&str; 9] = [
     "localhost:2379",
     "[::1]:2379",
@@ -148,7 +148,7 @@ fn encode_requests(requests: &[RequestSpec]) -> Vec<u8> {
 }
 
 proptest! {
-    /// Also checks that the two dynamic tables stay in sync.
+    /// Also checks that the client's and server's HPACK dynamic tables stay in sync.
     #[test]
     fn headers_round_trip_with_any_encoding_and_chunking(
         requests in proptest::collection::vec(arbitrary_request(&AUTHORITIES), 1..12),

@@ -18,7 +18,7 @@ pub(super) type CertificateSerial = Vec<u8>;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CertificateIdentity {
     pub(super) serial: CertificateSerial,
-    /// The last common name of its subject; empty when there is none.
+    /// The last common name of the certificate's subject; empty when there is none.
     pub(super) common_name: String,
     /// DNS subject alternative names.
     pub(super) hosts: Vec<String>,

@@ -15,7 +15,8 @@ pub(super) fn handshake_error_text(error: &io::Error) -> String {
             PeerIncompatible::NoCipherSuitesInCommon => {
                 "tls: no cipher suite supported by both client and server"
             }
-            // Clients before TLS 1.2 lack this extension, which `rustls` notices before their version.
+            // Clients before TLS 1.2 lack the signature algorithms extension, which `rustls` notices before
+            // their version.
             PeerIncompatible::SignatureAlgorithmsExtensionRequired
             | PeerIncompatible::Tls12NotOffered
             | PeerIncompatible::Tls12NotOfferedOrEnabled

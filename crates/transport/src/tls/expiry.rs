@@ -26,7 +26,7 @@ impl CertificateFile {
         pairs.filter_map(Self::open_pair).chain(bundle).collect()
     }
 
-    /// The path as it was configured.
+    /// The certificate file's path as it was configured.
     pub fn path(&self) -> &Path {
         &self.path
     }

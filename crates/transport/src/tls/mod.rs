@@ -32,7 +32,7 @@ pub use server::TlsServer;
 pub(super) use revocation::RevocationCheck;
 pub(super) use server::HandshakeFailure;
 
-/// Time for a handshake. Source: as above, `tlsHandshakeTimeout`.
+/// Timeout of a TLS handshake. Source: as above, `tlsHandshakeTimeout`.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// TLS settings. The default has no certificate and trusts the system CAs.
@@ -54,7 +54,7 @@ pub struct TransportTlsOptions {
     pub checks_address: bool,
     /// Accepts any server certificate, as automatic TLS requires.
     pub skips_server_verification: bool,
-    /// Enabled protocol versions.
+    /// Enabled TLS versions.
     pub versions: TlsVersions,
     /// IANA IDs of the enabled TLS 1.2 cipher suites. Empty enables all secure ones.
     pub cipher_suites: Vec<u16>,
@@ -80,7 +80,7 @@ pub struct CertKeyFiles {
 /// An error in the TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read.
+    /// A TLS file cannot be read.
     #[error("open {path}: {reason}")]
     Open {
         /// Path of the unreadable file.
@@ -88,7 +88,7 @@ pub enum TlsError {
         /// Why the file cannot be read.
         reason: String,
     },
-    /// A file has invalid content.
+    /// A TLS file has invalid content.
     #[error("invalid TLS file {path}: {reason}")]
     Content {
         /// Path of the invalid file.

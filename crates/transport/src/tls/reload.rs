@@ -22,9 +22,10 @@ pub(super) struct Reloadable<T> {
 
 struct LoadedValue<T> {
     value: Arc<T>,
-    /// The files that `value` was loaded from; `None` if they were too new to detect the next change.
+    /// The versions of the files that `value` was loaded from; `None` if they were too new to detect the next
+    /// change.
     loaded_from: Option<Vec<Option<FileVersion>>>,
-    /// The unusable files that were last logged.
+    /// The versions of the unusable files that were last logged, so that each failure is logged once.
     reported: Vec<Option<FileVersion>>,
 }
 
@@ -62,14 +63,16 @@ impl<T> Reloadable<T> {
         })
     }
 
-    /// Returns the value of the files as they are now, or the last good one.
+    /// Returns the value, reloaded if its files have changed. If they are unusable, returns the last valid
+    /// value.
     pub(super) fn get(&self) -> Arc<T> {
         // The value behind a poisoned lock is still a good one.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        // The files are small and in the page cache, so this thread may read them. Others need the same value and wait.
+        // The TLS files are small and in the page cache, so this thread may read them. Others need the same
+        // value and wait.
         let now = read_file_versions(&self.files);
         if current.loaded_from.as_ref() != Some(&now) {
-            // A failure is retried at each call: its cause may be something else than these files.
+            // A failed reload is retried at each call: its cause may be something else than these files.
             match (self.load)() {
                 Ok(value) => {
                     current.value = Arc::new(value);

@@ -17,7 +17,7 @@ use super::certificate::{self, CertificateSerial};
 use super::pair::open_error;
 use super::reload::Reloadable;
 
-/// How often an open connection compares its client's certificates with the list.
+/// How often an open connection compares its client's certificates with the revocation list.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The serial numbers in a CRL file, reloaded when it changes.
@@ -34,7 +34,7 @@ pub(crate) struct RevocationCheck {
 }
 
 impl RevocationList {
-    /// Reads one list in DER, or several in PEM.
+    /// Reads one revocation list in DER, or several in PEM.
     ///
     /// # Errors
     /// The file cannot be read or is malformed.
@@ -50,7 +50,7 @@ impl RevocationList {
         Ok(Self(Arc::new(serials)))
     }
 
-    /// Checks the certificates of a new connection from `address`.
+    /// Checks the certificates of a new connection from `address` against the revocation list.
     ///
     /// # Errors
     /// etcd's text for a revoked certificate.
@@ -82,7 +82,7 @@ impl RevocationList {
 }
 
 impl RevocationCheck {
-    /// Repeats the check if it is due, and has the task woken for the next one.
+    /// Repeats the certificate revocation check if it is due, and has the task woken for the next one.
     ///
     /// # Errors
     /// A certificate is revoked.

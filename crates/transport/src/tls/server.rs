@@ -34,11 +34,11 @@ pub struct TlsServer {
 struct AlpnServerConfigs {
     /// The configuration that negotiates HTTP/2 through ALPN.
     http2: Arc<ServerConfig>,
-    /// Ignores ALPN, as Go does for clients that offer HTTP/1 but not HTTP/2.
+    /// The TLS configuration that ignores ALPN, as Go does for clients that offer HTTP/1 but not HTTP/2.
     http1: Arc<ServerConfig>,
 }
 
-/// A connection after its handshake.
+/// A connection after its TLS handshake.
 pub(crate) struct SecuredConnection<S> {
     pub(crate) stream: TlsStream<S>,
     pub(crate) revocation: Option<RevocationCheck>,
@@ -56,7 +56,7 @@ struct ClientHelloFields {
     offers_http1: bool,
 }
 
-/// Details of a failed handshake, for the log.
+/// Details of a failed TLS handshake, for the log.
 #[derive(Debug, Default)]
 pub(crate) struct HandshakeFailure {
     /// The server name (SNI), or empty.
@@ -91,7 +91,7 @@ impl TlsServer {
         })
     }
 
-    /// Does the handshake with a client at `address`.
+    /// Performs the TLS handshake with a client at `address`.
     ///
     /// # Errors
     /// The handshake fails, the certificate is rejected, or [`HANDSHAKE_TIMEOUT`] expires.
@@ -174,7 +174,8 @@ impl TlsServer {
         started.into_stream(Arc::clone(config)).await
     }
 
-    /// Checks a verified chain against the address and the CRL, and returns the client's certificate.
+    /// Checks a verified certificate chain against the client's address and the CRL, and returns the client's
+    /// certificate.
     async fn check_address_and_revocation(
         &self,
         chain: &[CertificateDer<'_>],
@@ -189,7 +190,7 @@ impl TlsServer {
             })?);
         }
         let checked = async {
-            // A unix socket has no address to compare with.
+            // A unix socket has no address to compare with the certificate.
             let remote = address.parse::<SocketAddr>().ok();
             if let (true, Some(address), Some(leaf)) =
                 (self.checks_address, remote, certificates.first())
