@@ -1,4 +1,4 @@
-//! Answers a request by calling the service behind its path.
+//! Answers a JSON request by calling the gRPC method behind its path.
 
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use crate::requests::{JsonRequestLimits, JsonRequestReader, RequestProtocol};
 use crate::schema::Route;
 use crate::{headers, paths, responses, stream};
 
-/// Answers the requests under `/v3/`.
+/// Answers the JSON requests under `/v3/`.
 #[derive(Clone)]
 pub struct JsonGateway {
     caller: InProcessCaller,
@@ -28,13 +28,13 @@ impl JsonGateway {
         }
     }
 
-    /// Whether a path belongs to the gateway.
+    /// Whether an HTTP path belongs to the JSON gateway.
     #[must_use]
     pub fn serves_path(path: &str) -> bool {
         paths::is_gateway_path(path)
     }
 
-    /// Answers a request. Dropping the future or the response body cancels the call.
+    /// Answers a JSON gateway request. Dropping the future or the response body cancels the call.
     pub async fn handle_request(
         &self,
         request: &HttpRequest,
@@ -69,7 +69,7 @@ impl JsonGateway {
         response.into()
     }
 
-    /// Errors are sent after the upgrade, because browsers hide the response to a failed handshake.
+    /// Errors are sent after the WebSocket upgrade, because browsers hide the response to a failed handshake.
     fn upgrade_to_websocket(&self, request: &HttpRequest) -> StreamingHttpResponse {
         let bearer = headers::subprotocol_token(request);
         let context = headers::call_context(request, headers::cookie_token(request).or(bearer));

@@ -67,7 +67,8 @@ pub(crate) fn cookie_token(request: &HttpRequest) -> Option<&str> {
     Some(token.trim_matches('"'))
 }
 
-/// Unlike gRPC itself, the gateway accepts more than eight digits. Timeouts are capped at 584 years.
+/// Parses a `Grpc-Timeout` header. Unlike gRPC itself, the gateway accepts more than eight digits. Timeouts
+/// are capped at 584 years.
 fn parse_timeout(text: &str) -> Option<Duration> {
     const SECOND: u64 = 1_000_000_000;
     let units = [

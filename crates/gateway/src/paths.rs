@@ -25,7 +25,7 @@ pub(crate) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("v3/") || path.starts_with("v3beta/") || path == "v3"
 }
 
-/// Also accepts percent-encoded paths and the `/v3beta/` prefix.
+/// Finds the gateway route for a path. Also accepts percent-encoded paths and the `/v3beta/` prefix.
 pub(crate) fn find_route(path: &str) -> Result<&'static Route, Status> {
     Route::find(path)
         .or_else(|| Route::find(&percent_decode(path)?.replacen("/v3beta/", "/v3/", 1)))
@@ -96,7 +96,7 @@ fn redirect_to_clean_path(request: &HttpRequest) -> Option<HttpResponse> {
     })
 }
 
-/// Decodes a path well enough to compare it with routes, which are ASCII.
+/// Percent-decodes a path well enough to compare it with routes, which are ASCII.
 fn percent_decode(path: &str) -> Option<String> {
     let mut parts = path.split('%');
     let mut decoded = parts.next()?.to_owned();

@@ -1,4 +1,4 @@
-//! Reads request messages from a body, within the limits of the gateway.
+//! Reads JSON requests from an HTTP body, within the limits of the gateway.
 
 use std::time::Duration;
 
@@ -38,8 +38,8 @@ impl JsonRequestLimits {
         }
     }
 
-    /// Reads a body that is not needed. A client that is still sending would otherwise get a broken connection instead
-    /// of the response.
+    /// Reads and discards a request body. A client that is still sending would otherwise get a broken
+    /// connection instead of the response.
     pub(crate) async fn discard_body(self, mut body: HttpBody) {
         let read_all = async { while let Ok(Some(_)) = body.next_chunk().await {} };
         let _ = timeout(self.timeout, read_all).await;
@@ -61,7 +61,7 @@ impl JsonRequestLimits {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestProtocol {
     Http,
-    /// The body has no end, and may be idle before its first request.
+    /// Over WebSocket, the body has no end, and may be idle before its first request.
     WebSocket,
 }
 
@@ -125,7 +125,7 @@ impl JsonRequestReader {
             }
             match self.read_body_chunk().await? {
                 Some(chunk) => self.splitter.push(&chunk),
-                // The decoder says what is wrong with an unfinished object.
+                // Let the JSON decoder report what is wrong with an unfinished object.
                 None => {
                     return self
                         .transcode_to_protobuf(self.splitter.incomplete_object())
@@ -167,7 +167,7 @@ impl JsonRequestReader {
             let text = format!("grpc: received message larger than max ({length} vs. {max})");
             return Err(Status::new(Code::ResourceExhausted, text));
         }
-        // Without spare capacity: a watcher keeps its key, and with it this allocation.
+        // Drop the request's spare capacity: a watcher keeps its key, and with it this allocation.
         Ok(message.into_boxed_slice().into())
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn success(body: OutgoingHttpBody) -> StreamingHttpResponse {
     }
 }
 
-/// The response to a unary call. A large one is transcoded as the client reads it.
+/// The JSON response to a unary call. A large one is transcoded as the client reads it.
 pub(crate) fn unary_response(
     message: &'static Message,
     reply: ReplyBody,
@@ -65,12 +65,12 @@ pub(crate) fn result_line(message: &'static Message, reply: &[u8]) -> Result<Byt
     Ok(line.into())
 }
 
-/// The last line of a failed stream.
+/// The JSON error line that ends a failed stream.
 pub(crate) fn error_line(status: &Status) -> Bytes {
     format!("{{\"error\":{}}}\n", status_json(status)).into()
 }
 
-/// The response to a stream that failed before its first message.
+/// The HTTP response to a stream that failed before its first message.
 pub(crate) fn stream_error(status: &Status) -> HttpResponse {
     HttpResponse {
         body: error_line(status),
@@ -78,7 +78,7 @@ pub(crate) fn stream_error(status: &Status) -> HttpResponse {
     }
 }
 
-/// The response to a failed request.
+/// The JSON error response to a failed request.
 pub(crate) fn error(status: &Status) -> HttpResponse {
     let mut response = http_responses::ok(JSON, status_json(status));
     response.status = http_status(status.code());

@@ -27,9 +27,9 @@ pub struct Message(pub(crate) &'static [Field]);
 
 pub(crate) struct Field {
     pub(crate) number: u32,
-    /// The name in the protobuf file, which responses use.
+    /// The field's name in the protobuf file, which responses use.
     pub(crate) name: &'static str,
-    /// The name in camel case, which requests may use as well.
+    /// The field's name in camel case, which requests may use as well.
     pub(crate) json_name: &'static str,
     pub(crate) kind: Kind,
     pub(crate) label: Label,
@@ -66,7 +66,7 @@ impl Kind {
 pub(crate) enum Label {
     Single,
     Repeated,
-    /// Part of the oneof with this full name.
+    /// The field is part of the oneof with this full name.
     OneOf(&'static str),
 }
 

@@ -45,7 +45,7 @@ pub(crate) async fn streaming_response(
     }
 }
 
-/// `None` is the regular end of a stream.
+/// One JSON line of a streamed response. `None` is the regular end of a stream.
 type LineResult = Result<Option<Bytes>, Status>;
 
 struct JsonStreamingCall {
@@ -67,7 +67,7 @@ impl JsonStreamingCall {
                     event = self.call.next() => event,
                     request = requests.next_request() => {
                         self.forward_request(request?)?;
-                        // One chunk may hold thousands of requests.
+                        // Yield to other tasks, because one body chunk may hold thousands of requests.
                         tokio::task::coop::consume_budget().await;
                         continue;
                     }

@@ -28,7 +28,7 @@ pub fn decode(message: &Message, text: &[u8]) -> Result<Vec<u8>> {
     };
     let first = decoder.parser.next_value()?;
     if let Err(error) = decoder.decode_message(message, first) {
-        // A syntax error further on, such as a missing bracket, is the likelier cause.
+        // A JSON syntax error further on, such as a missing bracket, is the likelier cause.
         let mut parser = JsonParser::new(text);
         parser
             .next_value()
@@ -99,7 +99,7 @@ impl<'a> JsonToProtobuf<'a> {
             (Kind::Enum(values), TokenKind::String) => {
                 let name = self.token_text(token)?;
                 let Some((_, number)) = values.iter().find(|(known, _)| *known == name) else {
-                    // Like an unknown field, it may come from a newer client.
+                    // Ignore an unknown enum name. Like an unknown field, it may come from a newer client.
                     return Ok(());
                 };
                 Some(*number as u64)
@@ -134,14 +134,14 @@ impl<'a> JsonToProtobuf<'a> {
         if length == 0 && field.omits_default() {
             self.out.truncate(field_start);
         } else {
-            // The length is known only now, and belongs before the content.
+            // The protobuf field's length is known only now, and belongs before the content.
             encode_varint(length, &mut self.out);
             self.out[start..].rotate_right(encoded_len_varint(length));
         }
         Ok(())
     }
 
-    /// The content of a string, or any other token as written.
+    /// The content of a JSON string, or any other token as written.
     fn token_text(&self, token: JsonToken<'a>) -> Result<Cow<'a, str>> {
         if token.kind != TokenKind::String {
             return Ok(String::from_utf8_lossy(token.raw));

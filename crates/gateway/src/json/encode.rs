@@ -14,10 +14,10 @@ use crate::schema::{Field, Kind, Label, Message};
 /// A JSON chunk ends after the first field that exceeds this size.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Capacity for names and numbers, beyond what the size of the message suggests.
+/// Extra JSON buffer capacity for field names and numbers, beyond the estimate from the protobuf size.
 const EXTRA_BYTES: usize = 512;
 
-/// The bytes are not a message of the given type.
+/// The bytes are not a protobuf message of the given type.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the reply is not a valid protobuf message")]
 pub struct EncodeError;
@@ -59,7 +59,7 @@ impl<I: Iterator<Item = Bytes>> ChunkedJsonEncoder<I> {
         self.encoder.stack.is_empty()
     }
 
-    /// The next chunk, which is empty only if the message was finished before.
+    /// The next JSON chunk, which is empty only if the message was finished before.
     pub(crate) fn next_chunk(&mut self) -> Result<Bytes, EncodeError> {
         let expected = self.encoder.remaining.min(CHUNK_BYTES) / 2 * 3;
         let mut out = Vec::with_capacity(expected + EXTRA_BYTES);
@@ -82,7 +82,7 @@ impl<I: Iterator<Item = Bytes>> ChunkedJsonEncoder<I> {
 }
 
 struct ProtobufToJson {
-    /// The open objects, outermost first.
+    /// The JSON objects that are not closed yet, outermost first.
     stack: Vec<OpenJsonObject>,
     /// Bytes of the whole message that are not yet transcoded.
     remaining: usize,
@@ -114,7 +114,7 @@ impl ProtobufToJson {
                 break;
             }
             let mut rest = &input[consumed..];
-            // The second number is the value of a numeric field, or the length of any other.
+            // The second varint is the value of a numeric field, or the length of any other.
             let (Ok(key), Ok(number)) = (decode_varint(&mut rest), decode_varint(&mut rest)) else {
                 break;
             };
@@ -144,7 +144,7 @@ impl ProtobufToJson {
     }
 }
 
-/// A message that is being written.
+/// A protobuf message whose JSON object is not closed yet.
 struct OpenJsonObject {
     fields: &'static [Field],
     /// The value of [`ProtobufToJson::remaining`] at which this message ends.
@@ -162,7 +162,7 @@ impl OpenJsonObject {
         }
     }
 
-    /// The bytes that remain after `length` more, which must lie within this object.
+    /// The protobuf bytes that remain after `length` more, which must lie within this object.
     fn remaining_after(&self, remaining: usize, length: usize) -> Result<usize, EncodeError> {
         remaining
             .checked_sub(length)
@@ -170,7 +170,7 @@ impl OpenJsonObject {
             .ok_or(EncodeError)
     }
 
-    /// Writes everything between the previous value and a value of `field`.
+    /// Writes the JSON punctuation and key between the previous value and a value of `field`.
     fn write_separator_and_key(&mut self, field: &'static Field, out: &mut Vec<u8>) {
         match self.last_field.replace(field) {
             None => out.extend_from_slice(b"{\""),

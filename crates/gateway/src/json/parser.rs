@@ -15,7 +15,7 @@ pub(super) type Result<T> = std::result::Result<T, DecodeError>;
 #[derive(Clone, Copy)]
 pub(super) struct JsonToken<'a> {
     pub(super) kind: TokenKind,
-    /// The token as written, with quotes.
+    /// The JSON token as written, with quotes.
     pub(super) raw: &'a [u8],
     pub(super) offset: usize,
 }
@@ -49,7 +49,7 @@ impl<'a> JsonParser<'a> {
         }
     }
 
-    /// Reads the first token of a value.
+    /// Reads the first token of a JSON value.
     pub(super) fn next_value(&mut self) -> Result<JsonToken<'a>> {
         self.skip_whitespace();
         let offset = self.offset;
@@ -88,7 +88,7 @@ impl<'a> JsonParser<'a> {
         has_next.then(|| self.next_value()).transpose()
     }
 
-    /// Reads the rest of the value that starts with `token`.
+    /// Skips the rest of the JSON value that starts with `token`.
     pub(super) fn skip_value(&mut self, token: JsonToken<'a>) -> Result<()> {
         match token.kind {
             TokenKind::Object => {
@@ -107,7 +107,7 @@ impl<'a> JsonParser<'a> {
         Ok(())
     }
 
-    /// Where a token is, as `(line 1:21)`. Columns count characters.
+    /// Formats a JSON token's position as `(line 1:21)`. Columns count characters.
     pub(super) fn format_position(&self, token: JsonToken<'_>) -> String {
         let before = String::from_utf8_lossy(&self.text[..token.offset]);
         let line = before.split('\n').count();

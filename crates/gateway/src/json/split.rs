@@ -15,12 +15,13 @@ pub struct JsonObjectSplitter {
 }
 
 impl JsonObjectSplitter {
-    /// Adds the next chunk.
+    /// Appends the next chunk of the request body.
     pub fn push(&mut self, chunk: &[u8]) {
         self.buffer.extend_from_slice(chunk);
     }
 
-    /// Takes the next complete object. Text that does not start like an object is returned as far as it has arrived.
+    /// Takes the next complete JSON object. Text that does not start like an object is returned as far as it
+    /// has arrived.
     pub fn next_object(&mut self) -> Option<BytesMut> {
         if self.scanned == 0 {
             // etcd serves a hand-typed request with a stray brace or comma after it.
@@ -48,7 +49,7 @@ impl JsonObjectSplitter {
         None
     }
 
-    /// The start of an incomplete object, after [`JsonObjectSplitter::next_object`] has returned `None`.
+    /// The start of an incomplete JSON object, after [`JsonObjectSplitter::next_object`] has returned `None`.
     pub(crate) fn incomplete_object(&self) -> &[u8] {
         &self.buffer
     }

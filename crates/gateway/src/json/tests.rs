@@ -63,7 +63,7 @@ fn large_replies_are_transcoded_in_bounded_chunks() {
 #[test]
 fn truncated_replies_are_errors() {
     let (bytes, _) = txn_reply_as_protobuf_and_json(2);
-    // The last two bytes are a field of their own.
+    // The last two bytes are a complete protobuf field, so dropping both leaves a valid message.
     for length in 1..bytes.len() - 2 {
         let result = encode(txn_route().response, &bytes[..length], &mut Vec::new());
         assert_eq!(result, Err(EncodeError), "{length}");
