@@ -1,4 +1,4 @@
-//! The internal span of each kind of request.
+//! The internal tracing span of each kind of request.
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/v3_server.go` and `server/etcdserver/api/v3rpc/watch.go`.
 
@@ -14,7 +14,7 @@ use prost::Message as _;
 use crate::otlp::{Attribute, SpanEvent, bool_attribute, int_attribute, string_attribute};
 use crate::span::OpenSpan;
 
-/// The span of one request. Ends when dropped.
+/// The tracing span of one request. Ends when dropped.
 pub(crate) struct RequestSpan {
     span: OpenSpan,
     /// The request goes through the raft log.
@@ -22,7 +22,8 @@ pub(crate) struct RequestSpan {
 }
 
 impl RequestSpan {
-    /// Starts the span below that of its call. Returns `None` if the request has none or does not decode.
+    /// Starts a request's span as a child of its call's span. Returns `None` if the request has none or does
+    /// not decode.
     pub(crate) fn start(call: &OpenSpan, message: Bytes) -> Option<Self> {
         let local = |name, attributes| Self {
             span: call.start_child_span(name, attributes),
@@ -92,7 +93,7 @@ impl RequestSpan {
         })
     }
 
-    /// Records a successful reply.
+    /// Records a successful reply in the request's span.
     pub(crate) fn record_success(&mut self, reply: &ReplyBody) {
         let span = &mut self.span;
         if self.is_proposal {
@@ -106,7 +107,7 @@ impl RequestSpan {
             });
             span.data.events = events.into();
         }
-        // Most clients let the server choose the id.
+        // Most clients let the server choose the lease ID.
         if span.data.name == "lease_grant"
             && let Some(reply) = reply.try_clone()
             && let Ok(granted) = pb::LeaseGrantResponse::decode(reply.into_message())

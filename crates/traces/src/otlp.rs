@@ -9,10 +9,11 @@ pub(crate) const KIND_SERVER: i32 = 2;
 /// The value of [`SpanStatus::code`] for a failed span.
 pub(crate) const STATUS_ERROR: i32 = 2;
 
-/// Longest text in an attribute. Longer ones are truncated.
+/// Longest text in a span attribute. Longer ones are truncated.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// A text attribute. Bytes that are not UTF-8 are replaced, since collectors reject the whole batch for them.
+/// A string attribute of a span. Bytes that are not UTF-8 are replaced, since collectors reject the whole
+/// batch for them.
 pub(crate) fn string_attribute(key: &str, bytes: impl AsRef<[u8]>) -> Attribute {
     let bytes = bytes.as_ref();
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_BYTES_MAX)]);

@@ -15,7 +15,7 @@ pub(crate) struct TraceContext {
     pub(crate) trace_state: String,
 }
 
-/// Returns the context of a call, or `None`, without allocating, if it is not sampled.
+/// Returns the trace context of a call, or `None`, without allocating, if it is not sampled.
 pub(crate) fn context_if_sampled(
     metadata: &Metadata,
     samples_per_million: u64,

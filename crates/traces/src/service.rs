@@ -27,7 +27,7 @@ const SERVER_ERRORS: [Code; 6] = [
     Code::DataLoss,
 ];
 
-/// The canonical names of the status codes, by number.
+/// The canonical names of the gRPC status codes, by number.
 const CODE_NAMES: [&str; Code::ALL.len()] = [
     "OK",
     "CANCELLED",
@@ -118,7 +118,7 @@ impl Service for TracedService {
     }
 }
 
-/// The spans of one call. They end when this is dropped, the child first.
+/// The tracing spans of one call. They end when this is dropped, the child first.
 struct CallTrace {
     operation: Option<RequestSpan>,
     span: OpenSpan,

@@ -16,7 +16,7 @@ pub(crate) struct OpenSpan {
 }
 
 impl OpenSpan {
-    /// Starts the span of a call.
+    /// Starts the tracing span of a gRPC call.
     pub(crate) fn start_server_span(
         exporter: &Arc<Exporter>,
         context: TraceContext,
@@ -42,7 +42,7 @@ impl OpenSpan {
         }
     }
 
-    /// Starts an internal span below this one.
+    /// Starts an internal span as a child of this one.
     pub(crate) fn start_child_span(&self, name: &str, attributes: Vec<Attribute>) -> Self {
         let context = TraceContext {
             trace_id: self.data.trace_id.clone(),
