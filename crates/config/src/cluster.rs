@@ -26,7 +26,7 @@ pub enum BootstrapError {
     /// The member's own name is not in `--initial-cluster`.
     #[error("couldn't find local name {0:?} in the initial cluster configuration")]
     NotListed(String),
-    /// The list names a peer URL of this member that it does not advertise.
+    /// `--initial-cluster` names a peer URL of this member that it does not advertise.
     #[error("--initial-cluster has {listed} but missing from --initial-advertise-peer-urls={own}")]
     NotAdvertised {
         /// The listed but unadvertised URLs, as `name=url`.
@@ -34,7 +34,7 @@ pub enum BootstrapError {
         /// The advertised peer URLs.
         own: String,
     },
-    /// The member advertises a peer URL that the list does not name.
+    /// The member advertises a peer URL that `--initial-cluster` does not name.
     #[error("--initial-advertise-peer-urls has {own} but missing from --initial-cluster={listed}")]
     NotInCluster {
         /// The advertised URLs that `--initial-cluster` lacks.
@@ -42,7 +42,7 @@ pub enum BootstrapError {
         /// The value of `--initial-cluster`.
         listed: String,
     },
-    /// Two members share a URL.
+    /// Two members share a peer URL in `--initial-cluster`.
     #[error("initial cluster {0} has duplicate url")]
     Duplicate(String),
 }
@@ -67,7 +67,7 @@ pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, UrlError> {
     Ok(cluster)
 }
 
-/// Formats the list as sorted `name=url` entries, for logs and errors.
+/// Formats the initial cluster as sorted `name=url` entries, for logs and errors.
 #[must_use]
 pub fn format_initial_cluster(cluster: &InitialCluster) -> String {
     let mut parts: Vec<String> = cluster

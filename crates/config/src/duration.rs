@@ -8,7 +8,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// Units and their length in nanoseconds.
+/// Duration units and their length in nanoseconds.
 const UNITS: [(&str, u64); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -85,7 +85,7 @@ impl GoDuration {
     }
 }
 
-/// Returns the leading term in nanoseconds, and the remaining input.
+/// Returns a duration's leading term, such as `1h`, in nanoseconds, and the remaining input.
 fn parse_number_and_unit(text: &str) -> Option<(u64, &str)> {
     let number_end = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')

@@ -22,20 +22,21 @@ use super::{retired, secrets, spelling};
 use kvorum_logging::LogLine;
 
 const PREFIX: &str = "ETCD_";
-/// The variable of `--version`, which other tools set to a version number.
+/// The environment variable of `--version`, which other tools set to a version number.
 const VERSION: &str = "ETCD_VERSION";
-/// Variables that are not flags. etcd reads them but still warns that they are unrecognized; we do not warn.
+/// Environment variables that are not flags. etcd reads them but still warns that they are unrecognized; we
+/// do not warn.
 const NON_FLAG_VARIABLES: [&str; 1] = ["ETCD_UNSUPPORTED_ARCH"];
 
 #[derive(Debug, Default)]
 pub(super) struct ParsedEnvironment {
-    /// Names of the flags that were set by their variable.
+    /// Names of the flags that were set by their environment variable.
     pub(super) set: BTreeSet<&'static str>,
-    /// Log lines about used and unrecognized variables.
+    /// Log lines about used and unrecognized environment variables.
     pub(super) lines: Vec<LogLine>,
-    /// The last error about a misspelled variable or an invalid value.
+    /// The last error about a misspelled environment variable or an invalid value.
     pub(super) error: Option<String>,
-    /// Both a flag and its variable are set.
+    /// Both a flag and its environment variable are set.
     pub(super) conflict: bool,
 }
 
@@ -49,7 +50,7 @@ pub(super) fn non_empty_variable<'a>(
         .map(|(_, value)| value.as_os_str())
 }
 
-/// Reads the variables of all flags that are not in `already_set` into `config`.
+/// Reads the environment variables of all flags that are not in `already_set` into `config`.
 pub(super) fn apply_variables(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
@@ -98,7 +99,7 @@ pub(super) fn apply_variables(
     out
 }
 
-/// Reports variables that are shadowed by their flag, misspelled or unknown.
+/// Reports environment variables that are shadowed by their flag, misspelled or unknown.
 fn report_unused_variables(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
@@ -151,8 +152,9 @@ fn report_unused_variables(
     }
 }
 
-/// Case and separators are ignored. A one-letter typo also matches for paths, where a mistake is most costly;
-/// other near matches may belong to other software.
+/// Finds the flag that a misspelled environment variable refers to. Case and separators are ignored. A
+/// one-letter typo also matches for paths, where a mistake is most costly; other near matches may belong to
+/// other software.
 fn flag_for_misspelled_variable(variable: &str) -> Option<&'static ServerFlag> {
     let is_retired = retired::FLAGS.iter().any(|name| {
         spelling::eq_ignoring_case_and_separators(variable, &format!("{PREFIX}{name}"))

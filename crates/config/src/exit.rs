@@ -25,7 +25,7 @@ pub struct EarlyExit {
 }
 
 impl EarlyExit {
-    /// Succeeds with text on standard output, as for `--help` and `--version`.
+    /// Exits successfully with text on standard output, as for `--help` and `--version`.
     #[must_use]
     pub fn success(stdout: String) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl EarlyExit {
         }
     }
 
-    /// Fails with text on standard error.
+    /// Exits with a failure status and text on standard error.
     #[must_use]
     pub fn fail_with_stderr(stderr: String) -> Self {
         Self {
@@ -58,7 +58,7 @@ impl EarlyExit {
         }
     }
 
-    /// Fails with log lines.
+    /// Exits with a failure status after logging these lines.
     #[must_use]
     pub fn fail_with_log(lines: Vec<LogLine>) -> Self {
         Self {

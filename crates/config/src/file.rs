@@ -25,7 +25,7 @@ use kvorum_logging::LogLine;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConfigFileError {
-    /// The file cannot be read.
+    /// The configuration file cannot be read.
     #[error("open {}: {source}", path.display())]
     Open {
         path: OsString,
@@ -58,9 +58,9 @@ pub(super) enum ConfigFileError {
 
 #[derive(Debug, Default)]
 pub(super) struct ParsedConfigFile {
-    /// Names of the flags that were set.
+    /// Names of the flags that were set in the configuration file.
     pub(super) set: BTreeSet<&'static str>,
-    /// Log lines produced while reading the file.
+    /// Log lines produced while reading the configuration file.
     pub(super) lines: Vec<LogLine>,
 }
 
@@ -93,7 +93,7 @@ pub(super) fn apply_config_file(
 }
 
 impl ParsedConfigFile {
-    /// Reads the keys of one section, which is the file itself or a map in it.
+    /// Reads the keys of one section, which is the configuration file itself or a map in it.
     fn apply_section(
         &mut self,
         section: &str,
@@ -136,7 +136,7 @@ impl ParsedConfigFile {
             };
             format!(": {reason}")
         } else if retired::WITHOUT_EFFECT.contains(&&*format!("{section}{name}")) {
-            let line = LogLine::warn("setting is accepted but has no effect");
+            let line = LogLine::warn("configuration file setting is accepted but has no effect");
             self.lines.push(line.field("key", entry.key.clone()));
             return Ok(());
         } else if name.starts_with("x-") || entry.value.is_referenced_by_alias() {
@@ -211,7 +211,7 @@ fn set_flag_from_yaml(
             *field(config) =
                 GoDuration::from_nanos(expect_integer(key, "a number of nanoseconds", node)?);
         }
-        // Choices are validated later, to produce etcd's error message for files.
+        // Values from a fixed set of choices are validated later, to produce etcd's error message for files.
         FlagValueType::Text(field) | FlagValueType::Choice(_, field) => {
             *field(config) = text()?.to_owned();
         }

@@ -36,14 +36,14 @@ pub enum FeatureGate {
 /// The maturity of a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeatureStage {
-    /// Off by default; may change or be removed.
+    /// An alpha feature is off by default and may change or be removed.
     Alpha,
-    /// On by default; expected to stay.
+    /// A beta feature is on by default and expected to stay.
     Beta,
 }
 
 impl FeatureStage {
-    /// The name used in help and metrics.
+    /// The feature stage's name in help and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -117,7 +117,7 @@ const GATES: [(FeatureGate, &str, FeatureStage, GateEffect); 9] = [
     ),
 ];
 
-/// The effect of changing a gate, or the reason why it has none.
+/// The effect of changing a feature gate, or the reason why it has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum GateEffect {
     Works,
@@ -144,7 +144,7 @@ impl GateEffect {
     }
 }
 
-/// The state of all gates.
+/// The state of all feature gates.
 #[derive(Clone, Debug, Default)]
 pub struct FeatureGates {
     /// Feature gates and gate groups that were set explicitly.
@@ -157,7 +157,7 @@ pub enum GateError {
     /// A gate name is not followed by `=true` or `=false`.
     #[error("missing bool value for {0}")]
     NoValue(String),
-    /// A value that is not a boolean.
+    /// A feature gate value that is not a boolean.
     #[error(
         "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
     )]
@@ -167,13 +167,13 @@ pub enum GateError {
         /// The invalid value.
         value: String,
     },
-    /// An unknown gate.
+    /// An unknown feature gate.
     #[error("unrecognized feature gate: {0}")]
     Unknown(String),
 }
 
 impl FeatureGates {
-    /// Applies a list such as `A=true,B=false`. On error, nothing changes.
+    /// Applies a feature gate list such as `A=true,B=false`. On error, nothing changes.
     ///
     /// # Errors
     /// The text is malformed or names an unknown gate.
@@ -191,7 +191,7 @@ impl FeatureGates {
             let known = find_gate_name(name).ok_or_else(|| GateError::Unknown(name.to_owned()))?;
             requested.insert(known, enabled);
         }
-        // Groups are not expanded: `enabled` falls back to them.
+        // Feature gate groups are not expanded into their gates: `enabled` falls back to them.
         self.explicit.extend(requested);
         Ok(())
     }
@@ -224,14 +224,14 @@ impl FeatureGates {
         groups.into_iter().chain(gates)
     }
 
-    /// Non-default gates that have no effect, each with the reason.
+    /// Non-default feature gates that have no effect, each with the reason.
     pub fn without_effect(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         self.non_default_gates()
             .filter(|(_, effect)| *effect != GateEffect::Works)
             .map(|(name, effect)| (name, effect.reason()))
     }
 
-    /// The gates that differ from their defaults, including those changed through their group.
+    /// The feature gates that differ from their defaults, including those changed through their group.
     fn non_default_gates(&self) -> impl Iterator<Item = (&'static str, GateEffect)> {
         GATES
             .iter()
@@ -239,7 +239,7 @@ impl FeatureGates {
             .map(|(_, name, _, effect)| (*name, *effect))
     }
 
-    /// The lines of help: each gate with its stage and default.
+    /// The lines of help: each feature gate with its stage and default.
     #[must_use]
     pub fn help_lines() -> Vec<String> {
         GATES

@@ -4,8 +4,8 @@ use std::ffi::OsStr;
 
 const REDACTED: &str = "[redacted]";
 
-/// Returns the value of a flag or variable as it may be logged. The name decides, so that variables of container images
-/// (`ETCD_ROOT_PASSWORD`) are covered too.
+/// Returns the value of a flag or variable with secrets masked for the log. The name decides, so that
+/// variables of container images (`ETCD_ROOT_PASSWORD`) are covered too.
 pub(super) fn redact(name: &str, value: &OsStr) -> String {
     let (name, value) = (name.to_ascii_lowercase(), value.to_string_lossy());
     if name.contains("pass") || name.contains("secret") {
@@ -17,7 +17,7 @@ pub(super) fn redact(name: &str, value: &OsStr) -> String {
     }
 }
 
-/// Returns a command line as it may be logged.
+/// Returns a command line with secrets masked for the log.
 pub(super) fn redact_arguments<'a>(words: impl Iterator<Item = &'a OsStr>) -> Vec<String> {
     let mut previous_flag = String::new();
     let redact_word = |word| {

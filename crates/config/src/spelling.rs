@@ -1,9 +1,10 @@
 //! Fuzzy matching of misspelled setting names: `data_dir`, `DATA-DIR`, `datadir`, `data-dri`.
 
-/// Shorter names could be a prefix of another name by chance.
+/// Minimum length of a setting name for prefix matches. Shorter names could be a prefix of another name by
+/// chance.
 const WORD_LETTERS_MIN: usize = 6;
 
-/// Returns the most similar known name, if any is close enough. Ties go to the first.
+/// Returns the most similar known setting name, if any is close enough. Ties go to the first.
 pub(super) fn closest_name<'a>(
     name: &str,
     known: impl Iterator<Item = &'a str>,
@@ -47,7 +48,7 @@ fn lowercase_alphanumerics(name: &str) -> String {
         .collect()
 }
 
-/// Counts insertions, deletions, substitutions and transpositions.
+/// The edit distance between two names. Counts insertions, deletions, substitutions and transpositions.
 fn edit_distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     // rows[i][j]: the distance between the first i letters of one and the first j of the other.

@@ -3,7 +3,8 @@
 //! Source: Go 1.25 `crypto/tls/cipher_suites.go` (`CipherSuites`, `InsecureCipherSuites`); etcd v3.7.1
 //! `client/pkg/tlsutil/cipher_suites.go` (`GetCipherSuite`).
 
-/// Name, IANA ID and whether it is supported. Unsupported suites lack forward secrecy or use a broken cipher.
+/// Each cipher suite's name, IANA ID and whether it is supported. Unsupported suites lack forward secrecy or
+/// use a broken cipher.
 const SUITES: [(&str, u16, bool); 27] = [
     ("TLS_AES_128_GCM_SHA256", 0x1301, true),
     ("TLS_AES_256_GCM_SHA384", 0x1302, true),
@@ -38,7 +39,8 @@ const SUITES: [(&str, u16, bool); 27] = [
     ("TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256", 0xc027, false),
 ];
 
-/// Returns the numbers of the supported suites among `names`. Hardening guides list weak suites next to good ones.
+/// Returns the IANA IDs of the supported cipher suites among `names`. Hardening guides list weak suites next
+/// to good ones.
 ///
 /// # Errors
 /// A name is unknown, or all suites are weak.
@@ -60,7 +62,7 @@ pub fn supported_cipher_suite_ids(names: &[String]) -> Result<Vec<u16>, String> 
     }
 }
 
-/// Returns the names that [`supported_cipher_suite_ids`] leaves out.
+/// Returns the weak cipher suites that [`supported_cipher_suite_ids`] leaves out.
 #[must_use]
 pub fn weak_cipher_suites(names: &[String]) -> Vec<&'static str> {
     SUITES

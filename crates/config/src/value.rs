@@ -51,7 +51,7 @@ pub(super) enum FlagValueType {
 }
 
 impl FlagValueType {
-    /// Whether the name alone is enough on the command line.
+    /// Whether the flag's name without a value is enough on the command line.
     pub(super) fn is_boolean(&self) -> bool {
         matches!(self, Self::Bool(_) | Self::Ignored)
     }
@@ -170,8 +170,8 @@ impl FlagValueType {
     }
 }
 
-/// Otherwise the member would silently start with a new, empty directory. An existing path is always
-/// accepted.
+/// Rejects a nonexistent path that looks mistyped, or the member would silently start with a new, empty
+/// directory. An existing path is always accepted.
 fn reject_path_with_stray_characters(path: &OsStr) -> Result<(), String> {
     match describe_stray_characters(path) {
         Some(what) if !Path::new(path).exists() => Err(format!("the path has {what}")),

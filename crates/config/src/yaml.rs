@@ -14,7 +14,7 @@ use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
 
 use super::literal::{parse_go_int, parse_go_uint};
 
-/// Maximum nesting depth; etcd's settings need three levels.
+/// Maximum YAML nesting depth; etcd's settings need three levels.
 const DEPTH_MAX: usize = 64;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,7 +23,7 @@ pub(super) enum YamlError {
     Syntax { line: usize, reason: String },
     #[error("yaml: line {line} is not valid UTF-8: {text:?}")]
     NotUtf8 { line: usize, text: String },
-    #[error("yaml: the text is not valid UTF-16")]
+    #[error("yaml: the configuration file is not valid UTF-16")]
     NotUtf16,
     #[error("yaml: line {line}: a second document begins; only one can be used")]
     SecondDocument { line: usize },
@@ -44,7 +44,7 @@ pub(super) enum YamlNode {
     Map(Vec<YamlMapEntry>),
 }
 
-/// A scalar as it was written.
+/// A YAML scalar as it was written.
 #[derive(Debug)]
 pub(super) struct Scalar {
     text: String,
@@ -60,14 +60,14 @@ pub(super) struct YamlMapEntry {
     pub(super) value: Rc<YamlNode>,
 }
 
-/// A scalar with its inferred type.
+/// A YAML scalar with its inferred type.
 #[derive(Debug, PartialEq)]
 pub(super) enum ScalarValue<'a> {
     Null,
     Bool(bool),
     /// A whole number, `1e5` and `2.0` included.
     Integer(i128),
-    /// A scalar that matches no other type.
+    /// A string, or any YAML scalar that matches no other type.
     Text(&'a str),
 }
 
@@ -101,7 +101,7 @@ impl YamlNode {
         self.scalar_value() == Some(ScalarValue::Null)
     }
 
-    /// Whether an alias elsewhere uses this node or a part of it.
+    /// Whether a YAML alias elsewhere uses this node or a part of it.
     pub(super) fn is_referenced_by_alias(self: &Rc<Self>) -> bool {
         Rc::strong_count(self) > 1
             || match &**self {
@@ -195,14 +195,14 @@ fn decode_utf8_or_utf16(bytes: &[u8]) -> Result<String, YamlError> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
-        // Without a byte order mark, rely on the first character being ASCII.
+        // Without a byte order mark, detect UTF-16 by relying on the first character being ASCII.
         [1..=0x7f, 0, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
         [0, 1..=0x7f, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest)
             .map_err(|error| invalid_utf8_error(rest, error.valid_up_to()))?
             .to_owned(),
     };
-    // The parser would treat a NUL byte as the end of the file.
+    // The YAML parser would treat a NUL byte as the end of the file.
     let is_control = |c: char| c.is_ascii_control() && !matches!(c, '\t' | '\n' | '\r');
     match text.find(is_control) {
         Some(at) => {
@@ -234,20 +234,20 @@ fn invalid_utf8_error(bytes: &[u8], at: usize) -> YamlError {
 
 #[derive(Default)]
 struct YamlTreeBuilder {
-    /// The root of the only non-empty document.
+    /// The root of the only non-empty YAML document.
     root: Option<Rc<YamlNode>>,
-    /// First line of the current document.
+    /// Line number at the start of the current YAML document.
     document_line: usize,
     /// Lists and maps that are not closed yet, from the outside in.
     open: Vec<OpenCollection>,
     anchors: HashMap<usize, Rc<YamlNode>>,
 }
 
-/// A list or map that is not closed yet.
+/// A YAML list or map that is not closed yet.
 struct OpenCollection {
     anchor: usize,
     node: YamlNode,
-    /// The key that waits for its value, with its line.
+    /// The map key whose value has not been parsed yet, with its line number.
     key: Option<(YamlMapKey, usize)>,
 }
 
@@ -296,7 +296,7 @@ impl YamlTreeBuilder {
         if self.open.len() == DEPTH_MAX {
             return Err(syntax_error(
                 line,
-                format!("nested deeper than {DEPTH_MAX} levels"),
+                format!("lists and maps are nested deeper than {DEPTH_MAX} levels"),
             ));
         }
         self.open.push(OpenCollection {
@@ -307,7 +307,7 @@ impl YamlTreeBuilder {
         Ok(())
     }
 
-    /// Attaches a complete node to its parent.
+    /// Attaches a complete YAML node to its parent.
     fn add_node(
         &mut self,
         node: Rc<YamlNode>,
@@ -339,14 +339,14 @@ impl YamlTreeBuilder {
                 YamlNode::Scalar(scalar) => {
                     open.key = Some((YamlMapKey::Name(scalar.text.clone()), line));
                 }
-                _ => return Err(syntax_error(line, "a list or map cannot be a key")),
+                _ => return Err(syntax_error(line, "a list or map cannot be a key in a YAML map")),
             },
             (YamlNode::Scalar(_), _) => {}
         }
         Ok(())
     }
 
-    /// Empty documents, which concatenated files often have, are skipped.
+    /// Empty YAML documents, which concatenated files often have, are skipped.
     fn finish_document(&mut self, node: Rc<YamlNode>) -> Result<(), YamlError> {
         if node.is_null() {
             return Ok(());
@@ -373,7 +373,7 @@ fn build_scalar(
             "str" => false,
             "int" | "float" | "bool" | "null" | "timestamp" => true,
             other => {
-                return Err(syntax_error(line, format!("unsupported tag !!{other}")));
+                return Err(syntax_error(line, format!("unsupported YAML tag !!{other}")));
             }
         },
     };
