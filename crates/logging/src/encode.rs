@@ -45,12 +45,12 @@ impl LogFormat {
     }
 }
 
-/// An encoded line, with the fields that the journal stores separately.
+/// An encoded log line, with the fields that the systemd journal stores separately.
 #[derive(Debug)]
 pub(super) struct EncodedLogLine {
     pub(super) level: LogLevel,
     pub(super) caller: String,
-    /// The whole line, including the line feed.
+    /// The whole encoded log line, including the line feed.
     pub(super) text: String,
     pub(super) format: LogFormat,
 }
@@ -83,7 +83,7 @@ fn encode_json(line: &LogLine, time: &str) -> String {
 
 fn encode_console(line: &LogLine, time: &str) -> String {
     let mut out = format!("{time}\t{}\t{}\t", line.level.name(), line.caller);
-    // Keep each event on one line.
+    // Keep each log message on one line.
     out.push_str(&line.message.replace(['\n', '\r'], " "));
     if !line.fields.is_empty() {
         out.push_str("\t{");

@@ -13,7 +13,7 @@ use tracing_subscriber::layer::{Context, Layer};
 
 use super::line::{LogLevel, LogLine, short_source_location};
 
-/// Target prefixes of our own crates.
+/// `tracing` target prefixes of our own crates.
 const OWN_TARGETS: [&str; 2] = ["kvorum", "etcd"];
 
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl<S: Subscriber> Layer<S> for LogLayer {
     }
 }
 
-/// The level of an event; `None` for the level `trace`, which etcd does not have.
+/// The log level of a `tracing` event; `None` for the level `trace`, which etcd does not have.
 fn event_level(metadata: &Metadata<'_>) -> Option<LogLevel> {
     match *metadata.level() {
         tracing::Level::ERROR => Some(LogLevel::Error),

@@ -53,7 +53,7 @@ static EARLY: LazyLock<Logger> = LazyLock::new(|| Logger {
     outputs: vec![BackgroundLogWriter::stderr()],
 });
 
-/// Why the log could not be set up.
+/// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// `--log-level` is invalid.
@@ -73,7 +73,7 @@ pub enum LogError {
         /// The error from opening the file.
         source: io::Error,
     },
-    /// There is no journal on this machine.
+    /// There is no systemd journal on this machine.
     #[error("failed to connect to the systemd journal: {0}")]
     Journal(io::Error),
     /// Logging is already initialized.
@@ -109,7 +109,7 @@ pub fn check_rotation(json: &str) -> Result<(), LogError> {
         .map_err(LogError::Rotation)
 }
 
-/// Sets up the log of the process and the panic hook.
+/// Sets up logging and the panic hook.
 ///
 /// # Errors
 /// The settings are wrong, an output cannot be opened, or the log was set up before.
@@ -139,14 +139,14 @@ impl LogLine {
             Some(logger) => logger.write(self),
             None => {
                 EARLY.write(self);
-                // The process may exit right after an early line.
+                // Flush, because the process may exit right after a line logged before `init`.
                 EARLY.flush();
             }
         }
     }
 }
 
-/// Waits a bounded time until all queued lines are written. Call this before exiting; `panic` and `fatal`
+/// Waits a bounded time until all queued log lines are written. Call this before exiting; `panic` and `fatal`
 /// lines flush automatically.
 pub fn flush() {
     LOGGER.get().unwrap_or(&EARLY).flush();

@@ -23,7 +23,7 @@ pub enum LogLevel {
 }
 
 impl LogLevel {
-    /// The name used in log lines.
+    /// The level's name in log lines.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -54,7 +54,7 @@ impl LogLevel {
     }
 }
 
-/// A line of the log.
+/// One log message with its level and fields.
 #[derive(Clone, Debug)]
 pub struct LogLine {
     pub(super) level: LogLevel,
@@ -64,7 +64,7 @@ pub struct LogLine {
 }
 
 impl LogLine {
-    /// Creates a line with the caller's source location.
+    /// Creates a log line with the caller's source location.
     #[track_caller]
     pub fn new(level: LogLevel, message: impl Into<Cow<'static, str>>) -> Self {
         let location = Location::caller();
@@ -75,19 +75,19 @@ impl LogLine {
         )
     }
 
-    /// Creates an `info` line.
+    /// Creates an `info` log line.
     #[track_caller]
     pub fn info(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(LogLevel::Info, message)
     }
 
-    /// Creates a `warn` line.
+    /// Creates a `warn` log line.
     #[track_caller]
     pub fn warn(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(LogLevel::Warn, message)
     }
 
-    /// Creates a `fatal` line. The caller must exit the process.
+    /// Creates a `fatal` log line. The caller must exit the process.
     #[track_caller]
     pub fn fatal(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(LogLevel::Fatal, message)
@@ -106,7 +106,7 @@ impl LogLine {
         }
     }
 
-    /// Adds a field. Fields keep their order.
+    /// Adds a field to the log line. Fields keep their order.
     #[must_use]
     pub fn field(mut self, name: impl Into<Cow<'static, str>>, value: impl Into<Value>) -> Self {
         self.fields.push((name.into(), value.into()));
@@ -149,7 +149,7 @@ impl LogLine {
         &self.message
     }
 
-    /// The value of a field.
+    /// The value of one of the log line's fields.
     #[must_use]
     pub fn field_value(&self, name: &str) -> Option<&Value> {
         self.fields

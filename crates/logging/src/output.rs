@@ -28,17 +28,17 @@ pub(super) enum LogOutput {
     Journal(UnixDatagram),
 }
 
-/// A file that lines are appended to.
+/// A file that log lines are appended to.
 #[derive(Debug)]
 pub(super) struct LogFile {
     file: File,
-    /// Whether the last line was cut off, as on a full disk.
+    /// Whether the last log line was cut off, as on a full disk.
     ends_mid_line: bool,
     rotation: Option<LogRotator>,
 }
 
 impl LogOutput {
-    /// Opens or creates a file for appending.
+    /// Opens or creates a log file for appending.
     pub(super) fn open_file(path: impl AsRef<Path>) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).open(path)?;
         Ok(Self::File(LogFile::new(file)))
@@ -62,13 +62,14 @@ impl LogOutput {
         Ok(Self::Journal(socket))
     }
 
-    /// Writes one line.
+    /// Writes one log line to this output.
     ///
     /// # Errors
     /// The line was not written, or only partially.
     pub(super) fn write(&mut self, entry: &EncodedLogLine) -> io::Result<()> {
         match self {
-            // Bypass the standard library's handles, whose locks would be held while this blocks.
+            // Bypass the standard library's stdout and stderr handles, whose locks would be held while this
+            // blocks.
             Self::Stderr => write_all(io::stderr().as_fd(), &mut entry.text.as_bytes()),
             Self::Stdout => write_all(io::stdout().as_fd(), &mut entry.text.as_bytes()),
             Self::File(file) => file.write(&entry.text),
@@ -101,8 +102,8 @@ impl LogFile {
     }
 }
 
-/// Also handles a descriptor that another process has made non-blocking. On error, `bytes` is the unwritten
-/// rest.
+/// Writes all of `bytes`, even to a descriptor that another process has made non-blocking. On error, `bytes`
+/// is the unwritten rest.
 fn write_all(output: BorrowedFd<'_>, bytes: &mut &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match rustix::io::write(output, bytes) {
@@ -120,8 +121,8 @@ fn write_all(output: BorrowedFd<'_>, bytes: &mut &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Uses the journal's native protocol: one `NAME=value` per line, with `MESSAGE` length-prefixed so that it
-/// can contain newlines.
+/// Uses the systemd journal's native protocol: one `NAME=value` per line, with `MESSAGE` length-prefixed so
+/// that it can contain newlines.
 ///
 /// Source: v3.7.1 `client/pkg/logutil/zap_journal.go` for the fields and the priorities.
 fn encode_journal_entry(entry: &EncodedLogLine) -> Vec<u8> {

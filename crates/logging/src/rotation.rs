@@ -25,7 +25,7 @@ pub(super) struct LogRotator {
     backups: LogBackups,
     /// Wakes the cleanup thread with the result of a rotation. It also logs errors, which the writer itself cannot.
     cleanup: SyncSender<io::Result<()>>,
-    /// The last rotation failed, and that was reported.
+    /// The last log file rotation failed, and that was reported.
     is_failing: bool,
 }
 
@@ -36,7 +36,7 @@ impl LogRotator {
             fs::create_dir_all(directory)?;
         }
         let file = open_for_append(path)?;
-        // A symbolic link stays, and its target is rotated.
+        // If the log path is a symbolic link, keep the link and rotate its target.
         let backups = LogBackups {
             log: path.canonicalize()?,
             policy,
@@ -44,7 +44,7 @@ impl LogRotator {
         let (cleanup, rotations) = mpsc::sync_channel(1);
         let old = backups.clone();
         std::thread::Builder::new().name("log-backups".to_owned()).spawn(move || {
-            // The first pass handles the backups of earlier runs.
+            // The first cleanup pass handles the rotated log files of earlier runs.
             for rotated in std::iter::once(Ok(())).chain(rotations) {
                 if let Err(error) = rotated.and(old.prune_and_compress(old.now())) {
                     tracing::warn!(path = %old.log.display(), %error, "failed to rotate the log file");
@@ -61,7 +61,7 @@ impl LogRotator {
         ))
     }
 
-    /// Replaces `file` with a new one if `bytes` more would exceed the size limit.
+    /// Replaces the log `file` with a new one if `bytes` more would exceed the size limit.
     pub(super) fn rotate_if_full(&mut self, file: &mut File, bytes: usize) {
         let Ok(old) = file.metadata() else { return };
         if old.len() == 0 || old.len() + bytes as u64 <= self.backups.policy.file_bytes_max {
@@ -70,7 +70,7 @@ impl LogRotator {
         let rotated = self.rotate(&old).map(|new| *file = new);
         let has_failed = rotated.is_err();
         if !(has_failed && self.is_failing) {
-            // If the channel is full, a cleanup is pending anyway.
+            // If the channel is full, a cleanup of rotated log files is pending anyway.
             self.is_failing = self.cleanup.try_send(rotated).is_ok() && has_failed;
         }
     }

@@ -8,14 +8,14 @@ use std::ffi::OsString;
 pub struct LogSettings {
     /// The logger type, which is always `zap`.
     pub logger: String,
-    /// `default`, `stderr`, `stdout`, `systemd/journal`, or paths of files.
+    /// The log outputs: `default`, `stderr`, `stdout`, `systemd/journal`, or paths of files.
     pub outputs: BTreeSet<OsString>,
-    /// Lowest level that is written.
+    /// Lowest log level that is written.
     pub level: String,
     /// The log format: `json` or `console`.
     pub format: String,
     /// Whether a log file is rotated.
     pub rotation: bool,
-    /// The rotation policy as JSON.
+    /// The log rotation policy as JSON.
     pub rotation_json: String,
 }

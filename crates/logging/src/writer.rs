@@ -1,4 +1,4 @@
-//! Writes lines to one output in the background.
+//! Writes log lines to one output in the background.
 //!
 //! A stalled log collector or disk blocks its writer, so each output has its own queue and thread, and
 //! logging never waits. When the queue is full, new lines are dropped until it has drained; a warning then
@@ -15,38 +15,38 @@ use super::encode::{EncodedLogLine, LogFormat, format_timestamp};
 use super::line::{LogLevel, LogLine};
 use super::output::LogOutput;
 
-/// Queue limits per output.
+/// Limits on the log lines queued per output.
 const QUEUED_LINES_MAX: usize = 16_384;
 
 const QUEUED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// How long a flush waits for an output that makes no progress.
+/// How long a flush waits for a log output that makes no progress.
 const STALLED_MAX: Duration = Duration::from_secs(1);
 
-/// How long a flush waits in total.
+/// How long a log flush waits in total.
 const FLUSH_MAX: Duration = Duration::from_secs(5);
 
 static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
-/// The number of lines dropped since the process started.
+/// The number of log lines dropped since the process started.
 pub fn dropped_lines() -> u64 {
     DROPPED_LINES.load(Ordering::Relaxed)
 }
 
-/// Writes to one output. Clones share the queue.
+/// Writes log lines to one output. Clones share the queue.
 #[derive(Clone, Debug)]
 pub(super) struct BackgroundLogWriter {
     shared: Arc<WriterState>,
-    /// If the thread could not be spawned, lines are written synchronously.
+    /// If the writer thread could not be spawned, log lines are written synchronously.
     has_thread: bool,
 }
 
 #[derive(Debug)]
 struct WriterState {
     queue: Mutex<LogQueue>,
-    /// Signaled when the thread waits and a line was queued.
+    /// Wakes the idle writer thread when a log line is queued.
     arrived: Condvar,
-    /// Signaled when the queue drains during a flush.
+    /// Signaled when the log queue drains during a flush.
     written: Condvar,
     /// The log destination, locked while a line is written.
     output: Mutex<LogOutput>,
@@ -56,18 +56,18 @@ struct WriterState {
 struct LogQueue {
     entries: VecDeque<Arc<EncodedLogLine>>,
     bytes: usize,
-    /// Lines dropped after the last queued entry.
+    /// Log lines dropped after the last queued entry.
     gap: Option<DroppedLines>,
     /// Whether the writer thread has drained the queue and is waiting.
     idle: bool,
     flushing: usize,
-    /// When the output last accepted a line.
+    /// When the output last accepted a log line.
     last_written: Instant,
-    /// A flush has timed out, and the output has made no progress since.
+    /// A flush has timed out, and the log output has made no progress since.
     flush_timed_out: bool,
 }
 
-/// A run of consecutive dropped lines.
+/// A run of consecutive dropped log lines.
 #[derive(Debug)]
 struct DroppedLines {
     lines: u64,
@@ -95,7 +95,7 @@ impl DroppedLines {
 }
 
 impl BackgroundLogWriter {
-    /// Starts the thread that writes to `output`.
+    /// Starts the thread that writes log lines to `output`.
     pub(super) fn start(output: LogOutput) -> Self {
         let shared = Arc::new(WriterState {
             queue: Mutex::new(LogQueue {
@@ -129,7 +129,7 @@ impl BackgroundLogWriter {
         STDERR.clone()
     }
 
-    /// Queues a line, or drops it if the queue is full.
+    /// Queues a log line, or drops it if the queue is full.
     pub(super) fn push(&self, entry: &Arc<EncodedLogLine>) {
         if !self.has_thread {
             return self.shared.write_line(entry, &mut None);
@@ -148,8 +148,8 @@ impl BackgroundLogWriter {
         }
     }
 
-    /// Waits until everything is written, at most [`STALLED_MAX`] for an output that hangs and [`FLUSH_MAX`] for a slow one.
-    /// Several writers that are flushed in turn share the time since `started`.
+    /// Waits until all queued log lines are written, at most [`STALLED_MAX`] for an output that hangs and
+    /// [`FLUSH_MAX`] for a slow one. Several writers that are flushed in turn share the time since `started`.
     pub(super) fn flush(&self, started: Instant) {
         let mut queue = self.shared.lock();
         queue.flushing += 1;
@@ -222,7 +222,7 @@ impl WriterState {
         }
     }
 
-    /// `unreported` counts earlier lines whose write failed, for example on a full disk.
+    /// `unreported` counts earlier log lines whose write failed, for example on a full disk.
     fn write_line(&self, entry: &Arc<EncodedLogLine>, unreported: &mut Option<DroppedLines>) {
         let output = self.output.lock();
         let mut output = output.unwrap_or_else(PoisonError::into_inner);
@@ -233,7 +233,7 @@ impl WriterState {
         }
         if output.write(entry).is_err() {
             match *output {
-                // The line is too long for a datagram, or the journal has stopped.
+                // The log line is too long for a datagram, or the journal has stopped.
                 LogOutput::Journal(_) => BackgroundLogWriter::stderr().push(entry),
                 _ => DroppedLines::record_drop(unreported, entry),
             }

@@ -33,13 +33,15 @@ impl LogBackups {
         }
     }
 
-    /// The path of a new backup. It sorts last even if the clock went back, so it is neither overwritten nor removed first.
+    /// The path of a new log backup. It sorts last even if the clock went back, so it is neither overwritten
+    /// nor removed first.
     pub(super) fn next_path(&self) -> io::Result<PathBuf> {
         let newest = self.list_backup_times()?.pop_last().unwrap_or_default();
         Ok(self.backup_path(self.now().max(newest + TimeDelta::milliseconds(1))))
     }
 
-    /// Removes surplus and expired backups, and compresses the others. Starts with the oldest, to free space first.
+    /// Removes surplus and expired log backups, and compresses the others. Starts with the oldest, to free
+    /// space first.
     pub(super) fn prune_and_compress(&self, now: NaiveDateTime) -> io::Result<()> {
         let reaches = |value: u64, limit: u64| limit > 0 && value >= limit;
         let times = self.list_backup_times()?;
@@ -77,7 +79,7 @@ impl LogBackups {
             .collect())
     }
 
-    /// Returns the time of a backup, or `None` for any other file.
+    /// Returns the time in a rotated log file's name, or `None` for any other file.
     fn parse_backup_time(&self, path: &Path) -> Option<NaiveDateTime> {
         let name = path.file_name()?.as_encoded_bytes();
         let time = name
@@ -89,10 +91,10 @@ impl LogBackups {
     }
 }
 
-/// Replaces a file with its compressed copy. The original stays until the copy is durable.
+/// Replaces a rotated log file with its compressed copy. The original stays until the copy is durable.
 fn compress(path: &Path) -> io::Result<()> {
     let target = path.with_added_extension("gz");
-    // An interrupted run may have left a partial copy.
+    // An interrupted run may have left a partial compressed file.
     remove_if_exists(&target)?;
     let mut original = File::open(path)?;
     let copy = create_with_same_mode_and_owner(&target, &original.metadata()?)?;

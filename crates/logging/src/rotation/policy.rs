@@ -13,13 +13,14 @@ pub(crate) struct RotationPolicy {
     pub(super) age_days_max: u64,
     /// Maximum number of rotated log files; zero means unlimited.
     pub(super) backups_max: u64,
-    /// Backups are named in local time instead of UTC.
+    /// Rotated log files are named in local time instead of UTC.
     pub(super) local_time: bool,
     pub(super) compress: bool,
 }
 
 impl RotationPolicy {
-    /// Parses the flag. As in Go, keys may be in any case. The errors begin with etcd's words.
+    /// Parses `--log-rotation-config-json`. As in Go, keys may be in any case. The errors begin with etcd's
+    /// words.
     pub(crate) fn parse(json: &str) -> Result<Self, String> {
         let invalid = |reason: &str| format!("invalid log rotation config: {reason}");
         let settings: Value = serde_json::from_str(json)
@@ -40,7 +41,7 @@ impl RotationPolicy {
                 "maxbackups" => policy.backups_max = number?,
                 "localtime" => policy.local_time = flag?,
                 "compress" => policy.compress = flag?,
-                // etcd accepts this key too, and overrides it with `--log-outputs`.
+                // etcd accepts the `filename` key too, and overrides it with `--log-outputs`.
                 "filename" => {}
                 _ => {
                     let known = "maxsize, maxage, maxbackups, localtime or compress";

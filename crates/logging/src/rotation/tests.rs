@@ -1,4 +1,4 @@
-//! Rotation and cleanup in temporary directories.
+//! Tests of log rotation and cleanup in temporary directories.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};

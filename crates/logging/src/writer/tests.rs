@@ -1,4 +1,4 @@
-//! Tests with blocked, slow and failing outputs.
+//! Tests with blocked, slow and failing log outputs.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, PipeReader, pipe};
@@ -22,7 +22,7 @@ fn push_numbered_line(writer: &BackgroundLogWriter, level: LogLevel, number: u64
     writer.push(&Arc::new(EncodedLogLine::new(&line, LogFormat::Json)));
 }
 
-/// Pushes numbered lines until some are dropped, and returns the number of the next one.
+/// Pushes numbered log lines until some are dropped, and returns the number of the next one.
 fn push_until_lines_drop(writer: &BackgroundLogWriter) -> u64 {
     let pushed = (0..).inspect(|&number| push_numbered_line(writer, LogLevel::Info, number));
     let mut pushed = pushed.skip_while(|_| writer.shared.lock().gap.is_none());
@@ -34,7 +34,7 @@ fn read_json_line(lines: &mut impl Iterator<Item = std::io::Result<String>>) -> 
     serde_json::from_str(&line).expect("valid JSON line")
 }
 
-/// Returns the number of lines read plus the number reported as dropped.
+/// Returns the number of log lines read plus the number reported as dropped.
 fn read_until_drop_warning(lines: &mut impl Iterator<Item = std::io::Result<String>>) -> u64 {
     for number in 0.. {
         let line = read_json_line(lines);
