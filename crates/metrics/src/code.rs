@@ -41,7 +41,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// Every code, in the order of its number.
+    /// Every gRPC status code, in the order of its number.
     pub const ALL: [Self; 17] = [
         Self::Ok,
         Self::Canceled,
@@ -62,7 +62,7 @@ impl Code {
         Self::Unauthenticated,
     ];
 
-    /// The number on the wire, 0 to 16.
+    /// The gRPC status code's number on the wire, 0 to 16.
     #[must_use]
     pub const fn number(self) -> u8 {
         self as u8

@@ -20,7 +20,7 @@ type LabeledSeries<T> = (Box<[String]>, Arc<T>);
 
 /// A metric type that can be used in a family.
 pub trait FamilyValue {
-    /// An empty value; `buckets` is given for histograms only.
+    /// A zeroed metric; `buckets` is given for histograms only.
     fn empty(buckets: Option<ExponentialBuckets>) -> Self;
 }
 
@@ -47,7 +47,7 @@ impl FamilyValue for Histogram {
 }
 
 impl<T: FamilyValue> MetricFamily<T> {
-    /// A family without values yet. Label names are in alphabetical order, as they are printed.
+    /// A metric family without series yet. Label names are in alphabetical order, as they are printed.
     pub(super) fn new(
         labels: &'static [&'static str],
         buckets: Option<ExponentialBuckets>,
@@ -60,14 +60,14 @@ impl<T: FamilyValue> MetricFamily<T> {
         }
     }
 
-    /// The value for these label values, in the order of the label names.
+    /// The metric series for these label values, in the order of the label names.
     pub fn with_labels(&self, label_values: &[&str]) -> Arc<T> {
         assert_eq!(
             label_values.len(),
             self.labels.len(),
             "a metric needs exactly one value per label"
         );
-        // The list stays consistent even if the lock is poisoned.
+        // The list of series stays consistent even if the lock is poisoned.
         let values = self.values.read().unwrap_or_else(PoisonError::into_inner);
         if let Ok(index) = binary_search_labels(&values, label_values) {
             return Arc::clone(&values[index].1);

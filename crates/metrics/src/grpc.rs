@@ -7,12 +7,12 @@ use super::text::{PrometheusTextWriter, write_histogram_samples, write_sample};
 use super::value::{Counter, Histogram};
 use crate::{Code, GrpcMethod};
 
-/// Default buckets of Prometheus' client library, in seconds.
+/// Default histogram buckets of Prometheus' client library, in seconds.
 const HANDLING_BOUNDS: [f64; 11] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-/// Services whose series appear with their first call; all others show zeros from the start.
+/// gRPC services whose metric series appear with their first call; all others show zeros from the start.
 const LAZILY_EXPORTED_SERVICES: [&str; 2] = ["v3lockpb.Lock", "v3electionpb.Election"];
 
 /// When a call started.
@@ -35,7 +35,7 @@ pub struct GrpcMetrics {
     sent_bytes: Arc<Counter>,
 }
 
-/// Picks one counter of a method.
+/// Picks one counter of a gRPC method's metrics.
 type CounterSelector = fn(&MethodMetrics) -> &Counter;
 
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl GrpcMetrics {
         }
     }
 
-    /// Records the start of a call.
+    /// Records the start of a gRPC call in the metrics.
     pub fn record_call_started(&self, index: usize) -> CallStartTime {
         self.methods[index].started.increment();
         CallStartTime(Instant::now())
@@ -163,7 +163,7 @@ impl GrpcMetrics {
         );
     }
 
-    /// Visits the methods that have series, in the order of their labels.
+    /// Visits the gRPC methods that have metric series, in the order of their labels.
     fn for_each_exported_method(
         &self,
         mut visit: impl FnMut(&MethodMetrics, [(&'static str, &'static str); 3]),

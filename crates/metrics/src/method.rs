@@ -1,6 +1,6 @@
 //! Descriptions of gRPC methods.
 
-/// How many messages flow each way.
+/// Whether a gRPC method's requests and replies are single messages or streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MethodKind {
     /// One request, one reply.

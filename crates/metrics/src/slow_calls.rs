@@ -8,7 +8,7 @@ use crate::{Code, GrpcMethod};
 
 const SLOW_CALLS_MAX: usize = 200;
 
-/// A slow call, without any of its content.
+/// A record of a slow gRPC call, without its request or response data.
 #[derive(Clone, Copy, Debug)]
 pub struct SlowCall {
     /// When the call completed.
@@ -28,7 +28,7 @@ pub struct SlowCall {
 pub struct SlowCalls(Mutex<VecDeque<SlowCall>>);
 
 impl SlowCalls {
-    /// Adds a call, and drops the oldest one if the ring is full.
+    /// Adds a slow call, and drops the oldest one if the ring is full.
     pub fn record(&self, call: SlowCall) {
         let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         calls.truncate(SLOW_CALLS_MAX - 1);

@@ -3,7 +3,7 @@
 use super::family::{FamilyValue, MetricFamily};
 use super::value::{Counter, Gauge, Histogram};
 
-/// Value of the Content-Type header for this format.
+/// Value of the Content-Type header for the Prometheus text format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 /// Collects metrics and outputs them sorted by name.
@@ -12,12 +12,12 @@ pub(super) struct PrometheusTextWriter {
     metrics: Vec<(&'static str, String)>,
 }
 
-/// A metric that can be written.
+/// A metric that can be written in the Prometheus text format.
 pub(super) trait Metric {
     /// The value of the `# TYPE` line.
     const TYPE: &'static str;
 
-    /// Writes the samples, without HELP and TYPE.
+    /// Writes the metric's samples, without HELP and TYPE.
     fn write_samples(&self, name: &str, text: &mut String);
 }
 
@@ -44,7 +44,7 @@ impl PrometheusTextWriter {
         }
     }
 
-    /// The text of all metrics.
+    /// The Prometheus text of all metrics.
     pub(super) fn finish(mut self) -> String {
         self.metrics.sort_by_key(|(name, _)| *name);
         self.metrics.into_iter().map(|(_, text)| text).collect()
@@ -120,7 +120,7 @@ pub(super) fn write_histogram_samples(
     write_sample(text, &format!("{name}_count"), labels, count as f64);
 }
 
-/// A value with or without labels.
+/// A metric that can write its samples with or without labels.
 pub(super) trait LabelledSamples {
     const TYPE: &'static str;
     fn write_with_labels(&self, text: &mut String, name: &str, labels: &[(&str, &str)]);

@@ -22,7 +22,7 @@ fn thread_shard_index() -> usize {
 #[repr(align(64))]
 struct CachePaddedCount(AtomicU64);
 
-/// A number that only grows.
+/// A metric that only grows.
 #[derive(Debug, Default)]
 pub struct Counter(OnceLock<Box<[CachePaddedCount; SHARDS]>>);
 
@@ -48,7 +48,7 @@ impl Counter {
         self.shards()[0].0.fetch_max(count, Ordering::Relaxed);
     }
 
-    /// The count so far.
+    /// The counter's current value.
     #[must_use]
     pub fn value(&self) -> u64 {
         let cells = self.0.get().map(|cells| cells.iter()).into_iter().flatten();
@@ -56,7 +56,7 @@ impl Counter {
     }
 }
 
-/// A number that goes up and down.
+/// A metric that goes up and down.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
@@ -66,7 +66,7 @@ impl Gauge {
         self.0.store(value.to_bits(), Ordering::Relaxed);
     }
 
-    /// Adds `delta`, which may be negative.
+    /// Adds `delta` to the gauge, which may be negative.
     pub fn add(&self, delta: f64) {
         add_float(&self.0, delta);
     }
@@ -85,7 +85,7 @@ pub struct ExponentialBuckets {
     pub first: f64,
     /// The ratio between consecutive bucket bounds.
     pub factor: f64,
-    /// Number of bounds, without the one at infinity.
+    /// Number of histogram bucket bounds, without the one at infinity.
     pub count: usize,
 }
 
@@ -156,7 +156,7 @@ impl Histogram {
         self.observe(duration.as_secs_f64());
     }
 
-    /// The bounds with the number of values up to each; the last bound is infinity.
+    /// The bucket bounds with the number of observations up to each; the last bound is infinity.
     #[must_use]
     pub fn cumulative_counts(&self) -> Vec<(f64, u64)> {
         let bounds = self.bounds.iter().copied().chain([f64::INFINITY]);
