@@ -31,13 +31,14 @@ const FRAME_HEADER_BYTES: usize = 5;
 /// Flow control window of each stream and of the connection.
 const WINDOW_BYTES: u32 = 4 << 20;
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
-/// Servers close connections that ping more often than every 5 s.
+/// Minimum interval between the client's pings. Servers close connections that ping more often than every 5
+/// s.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// TCP keepalive idle time and probe interval. Also keeps NAT entries of idle watch connections alive.
 /// Source: Go 1.26 `net/dial.go`, the defaults of official clients.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
-/// Number of unanswered probes before the connection is closed.
+/// Number of unanswered TCP keepalive probes before the connection is closed.
 const TCP_KEEPALIVE_PROBES: u32 = 9;
 
 /// The per-connection part of the client configuration.
@@ -65,7 +66,7 @@ pub(crate) enum CallError {
     MaybeExecuted(Status),
 }
 
-/// Clones share the connection, which closes when the last one is dropped.
+/// An HTTP/2 connection to one endpoint. Clones share it, and it closes when the last one is dropped.
 #[derive(Clone)]
 pub(crate) struct EndpointConnection {
     sender: SendRequest<Bytes>,
@@ -98,7 +99,7 @@ impl EndpointConnection {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!(
-                "connection timed out after {:?}",
+                "connection timed out after {:?} while dialing",
                 limits.dial_timeout
             )),
         }
@@ -205,7 +206,7 @@ impl EndpointConnection {
             CallError::MaybeExecuted(Status::new(Code::INTERNAL, "unary response has no message"))
         };
         let response = response.ok_or_else(missing)?;
-        // An error in the trailers overrides the message.
+        // An error in the trailers overrides the response message.
         match call.receive::<A>().await? {
             None => Ok(response),
             Some(_) => {
@@ -271,7 +272,7 @@ async fn drive_connection<S>(
 enum ResponseState {
     AwaitingHeaders(ResponseFuture),
     Body(RecvStream),
-    /// Trailers have arrived. `None` means success.
+    /// The call's gRPC trailers have arrived. `None` means success.
     Finished(Option<Status>),
 }
 
@@ -309,7 +310,7 @@ impl GrpcCall {
         }
     }
 
-    /// Sends one message; the stream stays open for more.
+    /// Sends one request message; the stream stays open for more.
     pub(crate) fn send(&mut self, message: &impl Message) -> Result<(), CallError> {
         self.send_frame(message, false)
     }
@@ -378,7 +379,8 @@ impl GrpcCall {
                     Some(chunk) => {
                         let chunk =
                             chunk.map_err(|error| self.connection.classify_h2_error(&error))?;
-                        // Fails only if the stream has ended, which the next iteration detects.
+                        // Releasing flow control capacity fails only if the stream has ended, which the next
+                        // iteration detects.
                         let _ = body.flow_control().release_capacity(chunk.len());
                         self.buffer.extend_from_slice(&chunk);
                     }

@@ -28,7 +28,7 @@ pub struct Endpoint {
 pub(crate) enum TlsRequirement {
     Required,
     Plain,
-    /// Uses TLS if the client has a TLS configuration.
+    /// The endpoint uses TLS if the client has a TLS configuration.
     Optional,
 }
 
@@ -131,7 +131,7 @@ impl FromStr for Endpoint {
     }
 }
 
-/// Splits off the scheme, which is empty when there is none.
+/// Splits off the URL scheme, which is empty when there is none.
 fn split_scheme(text: &str) -> (&str, &str) {
     if let Some(parts) = text.split_once("://") {
         return parts;

@@ -24,7 +24,7 @@ pub enum Credentials {
         /// Password of the user.
         password: String,
     },
-    /// An externally issued token. It is never refreshed.
+    /// An externally issued auth token. It is never refreshed.
     Token(String),
 }
 
@@ -51,7 +51,7 @@ enum CachedToken {
 #[derive(Default)]
 pub(crate) struct TokenCache {
     credentials: Option<Credentials>,
-    /// Locked while a token is being fetched.
+    /// The cached auth token, locked while a new one is being fetched.
     cached: Mutex<CachedToken>,
 }
 

@@ -30,7 +30,7 @@ const COMPACT: RpcMethod<CompactionRequest, CompactionResponse> =
 pub struct KeyRange {
     /// The first key of the range.
     pub key: Bytes,
-    /// Exclusive end. Empty selects only `key`; a single zero byte means unbounded.
+    /// Exclusive end of the key range. Empty selects only `key`; a single zero byte means unbounded.
     pub range_end: Bytes,
 }
 
@@ -107,7 +107,7 @@ impl Client {
         let mut merged = RangeResponse::default();
         while let Some(chunk) = next {
             if let Some(chunk) = chunk.range_response {
-                // Only one chunk carries the header and count.
+                // Only one chunk of a streamed range carries the header and count.
                 merged.header = chunk.header.or(merged.header);
                 merged.more |= chunk.more;
                 merged.count = merged.count.max(chunk.count);

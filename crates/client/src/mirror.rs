@@ -24,9 +24,9 @@ const KEYS_PER_PAGE: i64 = 1000;
 pub struct Mirror {
     client: Client,
     range: KeyRange,
-    /// The revision that pages are read at; 0 before the first page.
+    /// The revision at which the mirror reads its pages of keys; 0 before the first page.
     revision: i64,
-    /// First key of the next page, or `None` after the last page.
+    /// First key of the next page to mirror, or `None` after the last page.
     next_key: Option<Bytes>,
     count: u64,
 }
@@ -53,7 +53,7 @@ impl Mirror {
         }
     }
 
-    /// Returns the next page in key order, or `None` after the last one.
+    /// Returns the next page of mirrored keys in key order, or `None` after the last one.
     ///
     /// # Errors
     /// The server rejects the request, for example because the revision has been compacted in the meantime.
@@ -86,7 +86,7 @@ impl Mirror {
         self.count
     }
 
-    /// The revision that is copied, 0 before the first page.
+    /// The revision at which the keys are mirrored, 0 before the first page.
     pub fn revision(&self) -> i64 {
         self.revision
     }

@@ -40,7 +40,7 @@ impl Namespace {
         }
     }
 
-    /// Like [`Client::range`].
+    /// Like [`Client::range`], within the namespace's prefix.
     ///
     /// # Errors
     /// See [`Client::range`].
@@ -52,7 +52,7 @@ impl Namespace {
         Ok(response)
     }
 
-    /// Like [`Client::put`].
+    /// Like [`Client::put`], within the namespace's prefix.
     ///
     /// # Errors
     /// See [`Client::put`].
@@ -64,7 +64,7 @@ impl Namespace {
         Ok(response)
     }
 
-    /// Like [`Client::delete`].
+    /// Like [`Client::delete`], within the namespace's prefix.
     ///
     /// # Errors
     /// See [`Client::delete`].
@@ -76,7 +76,7 @@ impl Namespace {
         Ok(response)
     }
 
-    /// Like [`Client::txn`].
+    /// Like [`Client::txn`], within the namespace's prefix.
     ///
     /// # Errors
     /// See [`Client::txn`].
@@ -88,7 +88,7 @@ impl Namespace {
         Ok(response)
     }
 
-    /// Like [`Client::watch`].
+    /// Like [`Client::watch`], within the namespace's prefix.
     ///
     /// # Errors
     /// See [`Client::watch`].
@@ -120,7 +120,7 @@ impl Namespace {
 
     fn add_prefix(&self, key: &mut Bytes, range_end: &mut Bytes) {
         let prefixed = |key: &[u8]| Bytes::from([&self.prefix, key].concat());
-        // An unbounded range (`\0`) stops at the end of the prefix.
+        // An unbounded range (`\0`) stops at the end of the namespace's prefix.
         *key = prefixed(key);
         *range_end = match range_end.as_ref() {
             [] => Bytes::new(),
@@ -185,7 +185,7 @@ pub struct NamespaceWatcher {
 }
 
 impl NamespaceWatcher {
-    /// Like [`Watcher::next`].
+    /// Like [`Watcher::next`], with the namespace's prefix stripped from the keys.
     ///
     /// # Errors
     /// See [`Watcher::next`].

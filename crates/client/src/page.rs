@@ -35,7 +35,7 @@ pub async fn fetch_page(config: &Config, path: &str) -> Result<String, Error> {
         Ok(Ok(page)) => Ok(page),
         Ok(Err(error)) => Err(failed(error.to_string())),
         Err(_) => Err(failed(format!(
-            "no response within {:?}",
+            "no HTTP response within {:?}",
             config.dial_timeout
         ))),
     }
@@ -95,7 +95,7 @@ where
     }
     let response = String::from_utf8_lossy(&response);
     let Some((head, body)) = response.split_once("\r\n\r\n") else {
-        return Err(io::Error::other("malformed HTTP response"));
+        return Err(io::Error::other("malformed HTTP response: no end of headers"));
     };
     let status = head.lines().next().unwrap_or_default();
     if status.split(' ').nth(1) != Some("200") {

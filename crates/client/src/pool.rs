@@ -20,13 +20,13 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct ConnectionPool {
     slots: Vec<EndpointSlot>,
     limits: Arc<ConnectionOptions>,
-    /// Round-robin counter, taken modulo the number of slots.
+    /// Round-robin counter that picks the next endpoint, taken modulo the number of slots.
     next_slot: AtomicUsize,
 }
 
 struct EndpointSlot {
     endpoint: Arc<Endpoint>,
-    /// Held while connecting, so that concurrent calls share one connection.
+    /// The endpoint's state, locked while connecting, so that concurrent calls share one connection.
     state: Mutex<EndpointState>,
 }
 
@@ -39,7 +39,7 @@ struct EndpointState {
     reason: String,
 }
 
-/// A connection with its slot, so that it can be discarded if it fails.
+/// A connection with its slot in the pool, so that it can be discarded if it fails.
 pub(crate) struct PooledConnection {
     pub(crate) connection: EndpointConnection,
     slot: usize,

@@ -7,7 +7,7 @@ use crate::client::Client;
 use crate::connection::{CallError, GrpcCall};
 use crate::error::{Code, Status};
 
-/// A call whose messages are not interpreted. Dropping it cancels the call.
+/// A forwarded gRPC call whose messages are not interpreted. Dropping it cancels the call.
 pub struct RelayedCall(GrpcCall);
 
 impl Client {

@@ -51,12 +51,12 @@ impl Snapshot {
         &self.version
     }
 
-    /// Bytes left to download, excluding the checksum.
+    /// Snapshot bytes left to download, excluding the checksum.
     pub fn remaining_bytes(&self) -> u64 {
         self.remaining_bytes
     }
 
-    /// Returns the next chunk, or `None` at the end. Cancel safe.
+    /// Returns the next chunk of the snapshot, or `None` at the end. Cancel safe.
     ///
     /// # Errors
     /// The stream broke. Downloads cannot be resumed.

@@ -30,7 +30,7 @@ impl Txn {
         Self::default()
     }
 
-    /// Adds a condition.
+    /// Adds a condition to the transaction.
     #[must_use]
     pub fn when(mut self, condition: Compare) -> Self {
         self.request.compare.push(condition);
@@ -51,7 +51,7 @@ impl Txn {
         self
     }
 
-    /// The finished request.
+    /// Returns the finished transaction request.
     pub fn build(self) -> TxnRequest {
         self.request
     }

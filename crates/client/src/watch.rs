@@ -28,10 +28,10 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// A stream of events for a key or range, in revision order.
 pub struct Watcher {
     client: Client,
-    /// The original request, with `start_revision` advanced to the resume point.
+    /// The original watch request, with `start_revision` advanced to the resume point.
     request: WatchCreateRequest,
     stream: Option<OpenWatchCall>,
-    /// Merged fragments of an incomplete response.
+    /// Merged fragments of an incomplete watch response.
     fragments: Option<WatchResponse>,
     /// The server ended the watch.
     ended: bool,
@@ -110,7 +110,7 @@ impl Watcher {
                 .map(|stream| stream.call.send(&request))
             {
                 Some(Ok(())) => break,
-                // The stream is dead; retry on a new one.
+                // The watch stream is dead; retry on a new one.
                 _ => self.stream = None,
             }
         }
@@ -132,7 +132,7 @@ impl Watcher {
                 continue;
             };
             if response.canceled {
-                // The reason may be a formatted gRPC status.
+                // The watch's cancel reason may be a formatted gRPC status.
                 let reason = response.cancel_reason.rsplit("desc = ").next();
                 let refusal = Status::new(Code::UNAUTHENTICATED, reason.unwrap_or_default());
                 if self.should_retry_with_new_token(&refusal).await {
@@ -145,7 +145,7 @@ impl Watcher {
             }
             if !response.created {
                 return Err(Error::Protocol(
-                    "event arrived before the watch was created",
+                    "watch response arrived before the watch was confirmed as created",
                 ));
             }
             if self.request.start_revision == 0 {
@@ -159,7 +159,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns `None` if the stream broke and must be reopened.
+    /// Returns `None` if the watch stream broke and must be reopened.
     async fn receive_response(&mut self) -> Result<Option<WatchResponse>, Error> {
         let Some(stream) = &mut self.stream else {
             return Ok(None);
@@ -218,7 +218,7 @@ impl Watcher {
         response.events.retain(|event| mod_revision(event) >= first);
         let last_revision = match response.events.last() {
             Some(event) => mod_revision(event),
-            // All events were duplicates.
+            // All events in the watch response were duplicates.
             None if events_before > 0 => return None,
             None => header_revision(&response),
         };

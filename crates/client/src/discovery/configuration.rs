@@ -8,7 +8,7 @@ use std::time::Duration;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 const DNS_PORT: u16 = 53;
-/// Additional name servers are ignored, as in other resolvers.
+/// Maximum number of name servers. Additional ones are ignored, as in other resolvers.
 const SERVERS_MAX: usize = 3;
 const NDOTS_MAX: usize = 15;
 /// Maximum length of a DNS name, including the trailing dot.
@@ -22,19 +22,19 @@ pub(super) struct ResolverConfig {
     pub(super) search: Vec<String>,
     /// Names with at least this many dots are tried as absolute names first.
     pub(super) ndots: usize,
-    /// Timeout per query.
+    /// Timeout per DNS query.
     pub(super) timeout: Duration,
-    /// Attempts per server, at least 1.
+    /// Query attempts per name server, at least 1.
     pub(super) attempts: usize,
-    /// Whether to pick the first server round-robin.
+    /// Whether to pick the first name server round-robin.
     pub(super) rotate: bool,
     pub(super) tcp_only: bool,
 }
 
 impl ResolverConfig {
-    /// Falls back to a name server on localhost if the file is missing.
+    /// Falls back to a name server on localhost if `/etc/resolv.conf` is missing.
     pub(super) fn from_system() -> Self {
-        // These files are tiny, so blocking reads are fine.
+        // The resolver's configuration files are tiny, so blocking reads are fine.
         let text = std::fs::read(RESOLV_CONF).unwrap_or_default();
         let host = std::fs::read_to_string(HOSTNAME_FILE).unwrap_or_default();
         Self::parse(&String::from_utf8_lossy(&text), host.trim())

@@ -14,10 +14,10 @@ use tokio::time::timeout;
 use super::configuration::ResolverConfig;
 use super::message::{DnsError, DnsQuery, UDP_BYTES_MAX, is_truncated, parse_records};
 
-/// Round-robin counter for the `rotate` option.
+/// Round-robin counter that picks the first name server for the `rotate` option.
 static NEXT_SERVER: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns the records of type `kind`. `read` parses one record, given the response and the offset of its
+/// Returns the DNS records of type `kind`. `read` parses one record, given the response and the offset of its
 /// data. Errors name the last server tried.
 pub(super) async fn look_up_records<T>(
     configuration: &ResolverConfig,
@@ -29,7 +29,7 @@ pub(super) async fn look_up_records<T>(
     for fqdn in configuration.candidate_names(name) {
         match look_up_fqdn(configuration, &fqdn, kind, &read).await {
             Ok(records) => return Ok(records),
-            // Even after a server failure, the next candidate may resolve.
+            // Even after a name server failure, the next candidate name may resolve.
             Err(reason) => failure = reason,
         }
     }
@@ -47,7 +47,7 @@ async fn look_up_fqdn<T>(
         false => 0,
     };
     let mut failure = ": no such host".to_owned();
-    // Query IDs must be unpredictable to prevent spoofing.
+    // DNS query IDs must be unpredictable to prevent spoofing.
     let secret = RandomState::new();
     let servers = &configuration.servers;
     for number in 0..servers.len() * configuration.attempts {
@@ -71,7 +71,7 @@ async fn look_up_fqdn<T>(
     Err(failure)
 }
 
-/// UDP and TCP each get the full timeout.
+/// Sends a DNS query to one name server. UDP and TCP each get the full timeout.
 async fn query_server(
     configuration: &ResolverConfig,
     server: SocketAddr,
@@ -101,7 +101,8 @@ async fn query_over_udp(server: SocketAddr, query: &DnsQuery) -> io::Result<Vec<
     let mut response = vec![0; UDP_BYTES_MAX.into()];
     loop {
         let length = socket.recv(&mut response).await?;
-        // Ignore mismatches: they may be spoofed, and the real response can still arrive.
+        // Ignore DNS responses that do not match the query: they may be spoofed, and the real response can
+        // still arrive.
         if query.is_answered_by(&response[..length]) {
             response.truncate(length);
             return Ok(response);

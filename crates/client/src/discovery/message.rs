@@ -4,7 +4,7 @@
 //!
 //! Source: RFC 1035, RFC 2782, RFC 6891.
 
-/// Record type for reverse lookups.
+/// DNS record type for reverse lookups.
 pub(super) const PTR: u16 = 12;
 pub(super) const SRV: u16 = 33;
 /// EDNS pseudo-record, which advertises the maximum response size.
@@ -27,7 +27,7 @@ pub(super) struct SrvRecord {
 }
 
 impl SrvRecord {
-    /// Parses the record data at offset `data`.
+    /// Parses the SRV record data at offset `data`.
     pub(super) fn parse_at(response: &[u8], data: usize) -> Option<Self> {
         Some(Self {
             priority: read_u16(response, data)?,
@@ -40,15 +40,15 @@ impl SrvRecord {
 
 #[derive(Debug, PartialEq)]
 pub(super) enum DnsError {
-    /// The records do not exist, so there is no point in trying other servers.
+    /// The DNS records do not exist, so there is no point in trying other servers.
     NoSuchHost,
-    /// This server failed, but another may succeed.
+    /// This name server failed, but another may succeed.
     Other(String),
 }
 
 pub(super) struct DnsQuery {
     bytes: Vec<u8>,
-    /// End of the question section, which the response must echo.
+    /// End of the DNS question section, which the response must echo.
     question_end: usize,
 }
 
@@ -84,7 +84,7 @@ impl DnsQuery {
         &self.bytes
     }
 
-    /// Whether the response has this query's ID and question.
+    /// Whether a DNS response has this query's ID and question.
     pub(super) fn is_answered_by(&self, response: &[u8]) -> bool {
         const IS_ANSWER: u8 = 0x80;
         let section = HEADER_BYTES..self.question_end;
@@ -105,7 +105,7 @@ pub(super) fn parse_records<T>(
     kind: u16,
     read: impl Fn(&[u8], usize) -> Option<T>,
 ) -> Result<Vec<T>, DnsError> {
-    /// An empty response is only conclusive if the AA or RA flag is set.
+    /// An empty DNS response is only conclusive if the AA or RA flag is set.
     const AUTHORITATIVE_OR_RECURSIVE: u16 = 0x0480;
     let malformed = || DnsError::Other("cannot unmarshal DNS message".to_owned());
     let number = |at: usize| read_u16(response, at);
@@ -126,7 +126,7 @@ pub(super) fn parse_records<T>(
     }
     let mut records = Vec::new();
     for _ in 0..answers {
-        // Type, class, TTL and length precede the data.
+        // Type, class, TTL and length precede a DNS record's data.
         let fixed = parse_name(response, at).ok_or_else(malformed)?.1;
         let found = number(fixed).ok_or_else(malformed)?;
         let length = number(fixed + 8).ok_or_else(malformed)?;
@@ -147,7 +147,7 @@ fn read_u16(response: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes([bytes[0], bytes[1]]))
 }
 
-/// Returns the name at `start`, with a trailing dot, and the offset after it. The root name is empty.
+/// Returns the DNS name at `start`, with a trailing dot, and the offset after it. The root name is empty.
 pub(super) fn parse_name(response: &[u8], start: usize) -> Option<(String, usize)> {
     let mut text = String::new();
     let mut at = start;
@@ -158,7 +158,7 @@ pub(super) fn parse_name(response: &[u8], start: usize) -> Option<(String, usize
             0 => return Some((text, end.unwrap_or(at + 1))),
             1..=63 => {
                 let label = response.get(at + 1..at + 1 + usize::from(length))?;
-                // Other characters could be interpreted as syntax in a URL or member list.
+                // Other characters in a DNS label could be interpreted as syntax in a URL or member list.
                 let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
                 if !label.iter().all(is_plain) {
                     return None;

@@ -15,7 +15,7 @@ enum ServerBehavior {
     Resolves(&'static str),
     /// Like `Resolves`, but UDP responses are truncated.
     ResolvesOverTcp(&'static str),
-    /// Responds with this RCODE.
+    /// The mock name server responds with this RCODE.
     Refuses(u8),
     Silent,
 }
@@ -102,7 +102,8 @@ impl MockNameServer {
         }
     }
 
-    /// Includes queries that are still unread in the socket.
+    /// Returns the names that the mock server was asked for. Includes queries that are still unread in the
+    /// socket.
     fn into_queried_names(self) -> Vec<String> {
         let socket = self.udp.into_std().expect("failed to set up socket");
         let mut query = [0; 512];
