@@ -29,7 +29,7 @@ pub(crate) async fn prompt_password(prompt: &str) -> Result<String, String> {
         }
     };
     drop(no_echo);
-    // The typed newline was not echoed.
+    // Print a newline, because the one typed after the password was not echoed.
     let _ = out.write_all(b"\n").and_then(|()| out.flush());
     let failed = |error: String| format!("failed during password entry: {error}");
     let line = line.map_err(|error| failed(error.to_string()))?;

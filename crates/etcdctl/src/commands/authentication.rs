@@ -1,4 +1,4 @@
-//! Users, roles and permissions.
+//! Command definitions for users, roles and permissions.
 
 use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
 

@@ -1,4 +1,4 @@
-//! Locks and elections.
+//! Command definitions for locks and elections.
 
 use kvorum_cli::{CommandSpec, FlagSpec};
 

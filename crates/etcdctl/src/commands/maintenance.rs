@@ -190,7 +190,7 @@ pub(super) const MOVE_LEADER: CommandSpec<EtcdctlAction> = CommandSpec {
     ..CommandSpec::NONE
 };
 
-/// Shown by `snapshot` and `snapshot save`.
+/// Usage examples in the help of `snapshot` and `snapshot save`.
 const SNAPSHOT_EXAMPLE: &str = r#"  # Save snapshot to a given file
   etcdctl snapshot save /backup/etcd-snapshot.db
   

@@ -14,7 +14,7 @@ use kvorum_proto::mvccpb::KeyValue;
 use super::{EndpointHealth, PrintableReply, Printer};
 use kvorum_cli::go;
 
-/// Returns `None` if this format does not support the reply.
+/// Returns `None` if the `fields` output format does not support the reply.
 pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<String> {
     let mut fields = FieldsWriter {
         hex: printer.hex,
@@ -90,7 +90,7 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<
         PrintableReply::Role(_, response) => {
             fields.write_header(response.header.as_ref());
             for permission in &response.perm {
-                // etcd prints two spaces before the type.
+                // etcd prints two spaces before the permission type.
                 let kind = permission.perm_type().as_str_name();
                 fields.write_field("PermType", format_args!(" {kind}"));
                 fields.write_field("Key", go::quote(&permission.key));
@@ -139,7 +139,7 @@ impl FieldsWriter {
         self.text.push('\n');
     }
 
-    /// The ID of a cluster or member.
+    /// Writes the ID of a cluster or member.
     fn write_id(&mut self, name: &str, id: u64) {
         if self.hex {
             self.write_field(name, format_args!("{id:x}"));
@@ -209,7 +209,7 @@ impl FieldsWriter {
                 Some(Response::ResponsePut(response)) => self.write_put(response),
                 Some(Response::ResponseRange(response)) => self.write_range(response),
                 Some(Response::ResponseDeleteRange(response)) => self.write_delete(response),
-                // The tool itself never nests transactions.
+                // etcdctl never nests transactions.
                 Some(Response::ResponseTxn(_)) | None => self.write_quoted_field("Unknown", ""),
             }
         }

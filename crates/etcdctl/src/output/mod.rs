@@ -51,7 +51,7 @@ pub(crate) enum PrintableReply {
     Txn(TxnResponse),
     Watch(WatchResponse),
     LeaseGrant(LeaseGrantResponse),
-    /// With the ID of the lease, which the response lacks.
+    /// A lease revoke response and the lease's ID, which the response lacks.
     LeaseRevoke(i64, LeaseRevokeResponse),
     LeaseKeepAlive(LeaseKeepAliveResponse),
     /// A lease's TTL response, and whether its keys were requested.
@@ -84,7 +84,7 @@ pub(crate) enum PrintableReply {
 pub(crate) struct EndpointHealth {
     pub(crate) endpoint: String,
     pub(crate) healthy: bool,
-    /// Formatted response time.
+    /// The formatted duration of the endpoint's health check.
     pub(crate) took: String,
     /// Why the endpoint is unhealthy; empty if it is healthy.
     pub(crate) error: String,

@@ -175,7 +175,7 @@ fn write_names(out: &mut Vec<u8>, names: &[String]) {
     }
 }
 
-/// This role has full access without any grants.
+/// The root role has full access without any grants.
 const ROOT_ROLE: &str = "root";
 
 fn write_role(out: &mut Vec<u8>, name: &str, response: &AuthRoleGetResponse) {
@@ -271,7 +271,7 @@ fn write_txn(printer: &Printer, out: &mut Vec<u8>, response: &TxnResponse) {
             Some(Response::ResponsePut(response)) => write_put(printer, out, response),
             Some(Response::ResponseRange(response)) => write_range(printer, out, response),
             Some(Response::ResponseDeleteRange(response)) => write_delete(printer, out, response),
-            // The tool itself never nests transactions.
+            // etcdctl never nests transactions.
             Some(Response::ResponseTxn(_)) | None => line!(out, "unexpected response"),
         }
     }

@@ -22,7 +22,7 @@ use crate::failure::from_client_error;
 use crate::settings::GlobalSettings;
 
 const PERF_DURATION: Duration = Duration::from_secs(60);
-/// Timeout of each cleanup step.
+/// Timeout of each cleanup step after `check perf` or `check datascale`.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Key size (excluding the prefix) and value size for `check perf`.
 const PERFORMANCE_BYTES: (usize, usize) = (256, 1024);
@@ -30,10 +30,10 @@ const PERFORMANCE_BYTES: (usize, usize) = (256, 1024);
 const DATASCALE_BYTES: (usize, usize) = (512, 512);
 /// The size per key-value pair that `check datascale` reports.
 const PAIR_BYTES: usize = 1024;
-/// Fraction of the target throughput required to pass.
+/// Fraction of the target throughput required to pass `check perf`.
 const THROUGHPUT_SHARE_MIN: f64 = 0.9;
 const SLOWEST_SECONDS_MAX: f64 = 0.5;
-/// Maximum standard deviation of the latency.
+/// Maximum standard deviation of the put latency that passes `check perf`.
 const DEVIATION_SECONDS_MAX: f64 = 0.1;
 const MEMORY_METRIC: &str = "process_resident_memory_bytes";
 
@@ -41,7 +41,7 @@ struct LoadPreset {
     names: [&'static str; 2],
     /// Target write rate of `check perf`.
     per_second: u32,
-    /// Pairs that `check datascale` writes.
+    /// Number of key-value pairs that `check datascale` writes.
     pairs: u64,
     clients: usize,
 }
@@ -129,7 +129,7 @@ impl CheckContext {
         Err(CommandError::new(INVALID_INPUT, text))
     }
 
-    /// Deletes the keys that the check wrote and returns the resulting revision.
+    /// Deletes the keys that the load test wrote and returns the resulting revision.
     async fn delete_test_keys(&self) -> Result<i64, kvorum_client::Error> {
         let range = KeyRange::prefix(self.prefix.clone());
         let request = DeleteRangeRequest {
@@ -193,7 +193,7 @@ impl CheckContext {
     }
 }
 
-/// Latency in seconds, or an error message.
+/// A put's latency in seconds, or an error message.
 type PutLatencyOrError = Result<f64, String>;
 
 async fn run_put_worker(
@@ -207,7 +207,7 @@ async fn run_put_worker(
         let started = Instant::now();
         let result = client.put(&request).await;
         let took = started.elapsed().as_secs_f64();
-        // The receiver is dropped when the check ends.
+        // The receiver is dropped when the load test ends.
         let _ = report.send(result.map(|_| took).map_err(|error| error.to_string()));
     }
 }
@@ -276,7 +276,7 @@ impl PutStats {
         true
     }
 
-    /// Returns the lines to print and whether all thresholds were met.
+    /// Returns the lines to print and whether all `check perf` thresholds were met.
     fn evaluate_thresholds(&self, per_second: u32, seconds: f64) -> (Vec<String>, bool) {
         let throughput = self.latencies.len() as f64 / seconds;
         // Avoid dividing by zero. Without samples the throughput check fails anyway.
@@ -339,7 +339,7 @@ pub(super) async fn check_perf(mut line: ParsedArgs) -> Result<(), CommandError>
     Ok(())
 }
 
-/// Writes for a minute or until interrupted.
+/// Runs the `check perf` write load for a minute or until interrupted.
 async fn run_perf_load(check: &CheckContext) -> Result<PutStats, CommandError> {
     let mut stop = ShutdownSignal::new()?;
     let (requests, mut results) = check.start_writers();
@@ -367,7 +367,7 @@ async fn run_perf_load(check: &CheckContext) -> Result<PutStats, CommandError> {
     }
 }
 
-/// Returning drops the sender, which stops the writers.
+/// Queues puts at the target rate. Returning drops the sender, which stops the writers.
 async fn queue_puts_at_rate(
     mut source: PutGenerator,
     requests: mpsc::Sender<PutRequest>,
@@ -383,7 +383,7 @@ async fn queue_puts_at_rate(
             }
         }
     };
-    // Timing out is the normal way to finish.
+    // The load test normally ends by reaching this timeout.
     let _ = timeout(PERF_DURATION, offering).await;
 }
 

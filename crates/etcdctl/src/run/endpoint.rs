@@ -49,7 +49,7 @@ pub(super) async fn endpoint_health(mut line: ParsedArgs) -> Result<(), CommandE
     let mut checks = JoinSet::new();
     for endpoint in target_endpoints(&line, &settings).await? {
         let settings = settings.for_endpoint(&endpoint);
-        // Results are listed in completion order.
+        // Health check results are listed in completion order.
         checks.spawn(async move { check_health(&settings, endpoint).await });
     }
     let mut results = Vec::new();

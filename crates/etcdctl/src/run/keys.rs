@@ -35,7 +35,7 @@ pub(super) async fn put(mut line: ParsedArgs) -> Result<(), CommandError> {
     settings.printer.print(&PrintableReply::Put(response))
 }
 
-/// Builds the request. `input` supplies the value if it is not an argument.
+/// Builds the put request. `input` supplies the value if it is not an argument.
 pub(super) fn put_request(
     line: &ParsedArgs,
     input: impl FnOnce() -> Option<Vec<u8>>,
@@ -125,11 +125,11 @@ pub(super) fn get_request(line: &ParsedArgs) -> Result<RangeRequest, CommandErro
         range_end: range.range_end,
         limit: line.int_flag("limit"),
         revision: line.int_flag("rev").max(0),
-        // Keys are already in this order, so spare the server the sort.
+        // Keys are already in ascending key order, so spare the server the sort.
         sort_order: match (sort_order, sort_target) {
             (SortOrder::Ascend, SortTarget::Key) => SortOrder::None.into(),
-            // Streams only support key order. Servers reject other targets only if the order is explicit;
-            // otherwise they sort each chunk separately, which loses keys.
+            // Streamed ranges only support key order. Servers reject other targets only if the order is
+            // explicit; otherwise they sort each chunk separately, which loses keys.
             (SortOrder::None, target) if target != SortTarget::Key && line.bool_flag("stream") => {
                 SortOrder::Ascend.into()
             }

@@ -108,7 +108,7 @@ fn parse_comparison(line: &[u8]) -> Result<Compare, String> {
         b"c" | b"create" => compare_create_revision(key, result, number(10)?),
         b"m" | b"mod" => compare_mod_revision(key, result, number(10)?),
         b"val" | b"value" => compare_value(key, result, value.clone()),
-        // Hex, like all other lease IDs. Official releases crash here.
+        // The lease ID is in hex, like all other lease IDs. Official releases crash here.
         b"lease" => compare_lease(key, result, number(16)?),
         _ => {
             let target = input::display_bytes(target);
@@ -125,7 +125,7 @@ fn split_comparison(rest: &[u8]) -> (Option<Vec<u8>>, &[u8], Option<Vec<u8>>) {
     let Some(rest) = rest.strip_prefix(b")") else {
         return (Some(key), b"", None);
     };
-    // The operator must be surrounded by whitespace.
+    // The comparison operator must be surrounded by whitespace.
     let blank = rest.first().is_some_and(u8::is_ascii_whitespace);
     let rest = if blank { rest.trim_ascii_start() } else { b"" };
     let (operator, rest) = rest.split_at(end_of_word(rest));
@@ -133,7 +133,7 @@ fn split_comparison(rest: &[u8]) -> (Option<Vec<u8>>, &[u8], Option<Vec<u8>>) {
     (Some(key), operator, value)
 }
 
-/// Parses a request such as `put key "value"`.
+/// Parses a transaction operation such as `put key "value"`.
 async fn parse_operation(text: &[u8]) -> Result<Operation, CommandError> {
     let words = split_quoted_words(text).map_err(invalid_input_error)?;
     let refused = || {
@@ -163,7 +163,7 @@ async fn parse_operation(text: &[u8]) -> Result<Operation, CommandError> {
         refused()
     })?;
     match command.name {
-        // Stdin holds the transaction, so it cannot supply the value.
+        // Stdin holds the transaction, so it cannot supply the put's value.
         "put" => Ok(keys::put_request(&line, || None)?.into()),
         "get" => Ok(keys::get_request(&line)?.into()),
         _ => Ok(keys::delete_request(&line).await?.into()),

@@ -72,7 +72,7 @@ pub(super) async fn run_watch(mut line: ParsedArgs) -> Result<(), CommandError> 
     ))
 }
 
-/// The words after `--`.
+/// The command to run for each watch event: the words after `--`.
 fn command_after_dashes(arguments: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, CommandError> {
     match arguments.iter().position(|word| word == b"--") {
         None => Ok(Vec::new()),
@@ -158,7 +158,7 @@ async fn print_events_until_canceled(
 fn report_cancellation(error: &Error, printer: &Printer) -> Result<(), CommandError> {
     print_stderr(&format!("watch was canceled ({error})"));
     let response = match error {
-        // If creation failed, only the `canceled` flag is printed.
+        // If creating the watch failed, only the `canceled` flag is printed.
         Error::WatchCanceled(response) if !response.created => WatchResponse::clone(response),
         _ => WatchResponse {
             canceled: true,
@@ -286,7 +286,7 @@ async fn spawn_watch_task(
         if let Err(failure) =
             print_events_until_canceled(watcher, &printer, &spec.command, Some(progress)).await
         {
-            // If the receiver is gone, the session has already ended.
+            // If the receiver is gone, the interactive watch session has already ended.
             let _ = failures.send(failure);
         }
     });

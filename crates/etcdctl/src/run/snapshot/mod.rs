@@ -18,7 +18,7 @@ use super::load_settings;
 use super::session::ShutdownSignal;
 use crate::failure;
 
-/// Size of the trailing checksum.
+/// Size of a snapshot's trailing checksum.
 const CHECKSUM_BYTES: usize = 32;
 /// Database sizes are multiples of this, so the length shows whether a checksum is appended.
 const SECTOR_BYTES: u64 = 512;
@@ -66,7 +66,7 @@ fn interrupted_error(text: impl Into<String>) -> CommandError {
     CommandError::new(INTERRUPTED, text)
 }
 
-/// Logs to stderr, unless that is a terminal or the snapshot's destination.
+/// Logs download progress to stderr, unless that is a terminal or the snapshot's destination.
 fn log_progress(target: &SnapshotDestination, message: &str, fields: &[(&str, &str)]) {
     let stderr = io::stderr();
     if !stderr.is_terminal() && !target.is_same_file_as(stderr) {
@@ -156,7 +156,7 @@ async fn download_and_verify(
 #[derive(Default)]
 struct ChecksumVerifier {
     hash: Sha256,
-    /// The most recent bytes, held back because they may be the checksum.
+    /// The most recent snapshot bytes, held back because they may be the checksum.
     tail: Vec<u8>,
     length: u64,
 }

@@ -16,16 +16,16 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::interrupted_error;
 
-/// Owner only, because a snapshot contains all keys.
+/// File mode of a saved snapshot: owner only, because a snapshot contains all keys.
 const MODE: u32 = 0o600;
-/// Linux's symlink limit.
+/// Maximum number of symlinks to follow, as in Linux.
 const LINKS_MAX: usize = 40;
 
 #[derive(Debug)]
 pub(super) enum SnapshotDestination {
-    /// A regular file, which may not exist yet.
+    /// The snapshot goes to a regular file, which may not exist yet.
     File(PathBuf),
-    /// A pipe, device or inherited descriptor.
+    /// The snapshot goes to a pipe, device or inherited descriptor.
     Stream(PathBuf, Metadata),
 }
 
@@ -66,7 +66,7 @@ impl SnapshotDestination {
         input::display_path(path)
     }
 
-    /// Whether opening blocks until the FIFO has a reader.
+    /// Whether the snapshot's destination is a FIFO, which blocks on opening until it has a reader.
     pub(super) fn open_blocks_until_read(&self) -> bool {
         let Self::Stream(_, target) = self else {
             return false;
@@ -135,12 +135,12 @@ fn open_error(path: &Path, error: &io::Error) -> CommandError {
     interrupted_error(format!("could not open {path} (open {path}: {error})"))
 }
 
-/// An open destination. Dropping it removes an unfinished file.
+/// An open snapshot destination. Dropping it removes an unfinished file.
 pub(super) struct SnapshotFileWriter {
     file: File,
-    /// The open path: `NAME.part` for regular files.
+    /// The path that the snapshot is written to: `NAME.part` for regular files.
     path: PathBuf,
-    /// The final name of a regular file.
+    /// The name that a regular snapshot file gets once it is complete.
     target: Option<PathBuf>,
     is_stdout: bool,
 }
@@ -205,7 +205,7 @@ fn sync_parent_directory(target: &Path) -> io::Result<()> {
 impl Drop for SnapshotFileWriter {
     fn drop(&mut self) {
         if self.target.is_some() {
-            // If this fails, the `.part` suffix still marks the file as incomplete.
+            // If removal fails, the `.part` suffix still marks the file as incomplete.
             let _ = fs::remove_file(&self.path);
         }
     }
