@@ -71,7 +71,7 @@ fn fill_store(store: &mut Store, keys: u64, segments: &mut Vec<Segment>) {
     while number < keys {
         let mut txn = store.begin();
         for _ in 0..BATCH {
-            // Multiplying by an odd constant permutes the numbers.
+            // Scatter the keys: multiplying by an odd constant permutes the key numbers.
             let scattered = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let key = format!(
                 "/registry/pods/namespace-{:04}/{scattered:034x}",
@@ -135,9 +135,9 @@ fn measure_range_reads(store: &Store) {
     println!("total key count: {count:?}");
 }
 
-/// CPU time, unlike wall time, does not depend on other load on the machine.
+/// Returns this thread's CPU time, which unlike wall time does not depend on other load on the machine.
 fn thread_cpu_time() -> Duration {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("requires Linux");
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("reading the thread's CPU time requires Linux");
     let nanoseconds = text.split(' ').next().map(str::parse);
     Duration::from_nanos(
         nanoseconds
@@ -147,7 +147,7 @@ fn thread_cpu_time() -> Duration {
 }
 
 fn anonymous_rss_bytes() -> i64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("requires Linux");
+    let status = std::fs::read_to_string("/proc/self/status").expect("reading memory use requires Linux");
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:"));

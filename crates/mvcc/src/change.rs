@@ -1,4 +1,4 @@
-//! The index's metadata for one change.
+//! The metadata that the key index stores for one put or delete.
 
 use kvorum_proto::ids::LeaseId;
 use kvorum_storage::segment::KeyTableRow;
@@ -82,7 +82,7 @@ impl ChangeMeta {
         self.version == 0
     }
 
-    /// Bytes of the pair as etcd stores it; of the key alone for a tombstone.
+    /// Size of the key-value pair as etcd stores it; of the key alone for a tombstone.
     pub(crate) fn stored_bytes(&self) -> u64 {
         u64::from(self.stored_bytes)
     }

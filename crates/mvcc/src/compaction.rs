@@ -28,7 +28,7 @@ const SYNC_COMPACTION_BATCH: usize = 1024;
 /// The result of [`Store::compact_step`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionStepResult {
-    /// Records that this step removed.
+    /// Number of records that this compaction step removed.
     pub removed: u64,
     /// The compaction that this step completed, if any.
     pub finished: Option<FinishedCompaction>,
@@ -247,7 +247,7 @@ impl Store {
         Ok(records.len())
     }
 
-    /// Hashes the records after the last cacheable segment.
+    /// Adds the records after the last cacheable segment to the compaction's HashKV.
     fn hash_recent_records(
         &mut self,
         pass: &mut CompactionPass,
@@ -274,8 +274,8 @@ impl Store {
         Ok(visited.len())
     }
 
-    /// Removes the changes that the next records supersede, and sets `done` at the end of the pass. Returns
-    /// the number of records visited.
+    /// Runs one step of a compaction's removal stage: drops superseded changes from the index, and sets
+    /// `done` at the end. Returns the number of records visited.
     fn remove_step(
         &mut self,
         pass: &mut CompactionPass,
@@ -354,7 +354,8 @@ fn read_record_batch(
         .collect()
 }
 
-/// Returns where the next batch starts, or `None` if this one was short and therefore the last.
+/// Returns the revision at which the next batch of records starts, or `None` if this one was short and
+/// therefore the last.
 fn next_batch_start(visited: &[KvRecord], budget: usize) -> Option<Revision> {
     let last = visited.last().filter(|_| visited.len() == budget)?;
     Some(next_sub_revision(last.mod_revision()))

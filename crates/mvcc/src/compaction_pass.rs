@@ -15,11 +15,11 @@ pub(crate) struct CompactionPass {
     /// The revision of this compaction.
     pub(crate) compacted: i64,
     pub(crate) stage: CompactionStage,
-    /// Records removed so far.
+    /// Number of records that the compaction has removed so far.
     pub(crate) removed: u64,
 }
 
-/// The stages of a pass, in order. Each resumes at `next`.
+/// The stages of a compaction, in order. Each resumes at revision `next`.
 #[derive(Debug)]
 pub(crate) enum CompactionStage {
     /// Invalidates the cached hashes of segments that will lose records.

@@ -8,10 +8,10 @@
 /// The CRC-32C polynomial without its x^32 term.
 const DIVISOR: u32 = 0x82f6_3b78;
 
-/// The polynomial 1.
+/// The constant polynomial 1, in the CRC's reversed bit order.
 const ONE: u32 = 1 << 31;
 
-/// x^8, the factor for appending one byte.
+/// The polynomial x^8, by which a CRC is multiplied when one byte is appended.
 const BYTE: u32 = ONE >> 8;
 
 /// Returns the CRC-32C of a concatenation, given the CRCs of both parts and the length of the second.
@@ -19,7 +19,7 @@ pub(crate) fn combine(front: u32, back: u32, back_bytes: u64) -> u32 {
     multiply_polynomials(front, byte_shift_factor(back_bytes)) ^ back
 }
 
-/// Returns x^(8 * `exponent`).
+/// Returns x^(8 * `exponent`), the factor that shifts a CRC by `exponent` bytes.
 fn byte_shift_factor(mut exponent: u64) -> u32 {
     let (mut result, mut square) = (ONE, BYTE);
     while exponent > 0 {

@@ -9,7 +9,7 @@ pub enum StoreReadError {
     /// The requested revision has been compacted.
     #[error("mvcc: required revision has been compacted")]
     Compacted {
-        /// The revision of the request.
+        /// The revision that the client asked to read.
         requested: i64,
         /// The lowest revision that can be read.
         compacted: i64,
@@ -17,9 +17,9 @@ pub enum StoreReadError {
     /// The store has not reached the requested revision.
     #[error("mvcc: required revision is a future revision")]
     Future {
-        /// The revision of the request.
+        /// The revision that the client asked to read.
         requested: i64,
-        /// The newest revision.
+        /// The store's current revision.
         current: i64,
     },
     /// A segment is corrupt. The process must stop instead of responding.
@@ -33,7 +33,7 @@ pub enum CompactError {
     /// The store is already compacted at or above the requested revision.
     #[error("mvcc: required revision has been compacted")]
     Compacted {
-        /// The revision of the request.
+        /// The revision at which the client asked to compact.
         requested: i64,
         /// The revision of the last compaction.
         compacted: i64,
@@ -41,9 +41,9 @@ pub enum CompactError {
     /// The store has not reached the requested revision.
     #[error("mvcc: required revision is a future revision")]
     Future {
-        /// The revision of the request.
+        /// The revision at which the client asked to compact.
         requested: i64,
-        /// The newest revision.
+        /// The store's current revision.
         current: i64,
     },
     /// A segment is corrupt. The process must stop.

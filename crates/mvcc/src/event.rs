@@ -26,6 +26,6 @@ impl KeyEvent {
 pub struct EventBatch {
     /// The store revision that the changes share.
     pub revision: i64,
-    /// The changes, sub revisions ascending.
+    /// The revision's events, in sub revision order.
     pub events: SmallList<KeyEvent>,
 }

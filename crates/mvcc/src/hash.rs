@@ -29,10 +29,10 @@ use crate::{KvRecord, Revision};
 /// The name of etcd's key bucket, which is hashed first.
 const BUCKET: &[u8] = b"key";
 
-/// Number of compaction hashes to keep.
+/// Number of recent compactions whose HashKV is kept.
 pub const HASHES_KEPT_MAX: usize = 10;
 
-/// A hash of the history.
+/// A HashKV result: a checksum of the key-value history up to a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     /// CRC-32C of the hashed records.
@@ -50,11 +50,11 @@ pub(crate) struct HashKvBuilder {
     compacted: i64,
     /// A compaction's own hash treats tombstones exactly at `revision` as visible.
     at_compaction: bool,
-    /// The result if any key is visible at `revision`. Excludes `segment_hash`.
+    /// The hash to report if any key is visible at `revision`. Excludes `segment_hash`.
     visible_hash: u32,
     /// The hash of the current segment, computed separately.
     segment_hash: Option<SegmentHash>,
-    /// The result if no key is visible. Dropped at the first visible key.
+    /// The hash to report if no key is visible at `revision`. Dropped at the first visible key.
     hash_if_none_visible: Option<u32>,
 }
 
@@ -71,8 +71,8 @@ impl HashKvBuilder {
         }
     }
 
-    /// Hashes the next record if it counts. It must be at or below the hash's revision. A key that compaction
-    /// has removed is missing from the index.
+    /// Adds the next record to the hash, unless HashKV excludes it. It must be at or below the hash's
+    /// revision. A key that compaction has removed is missing from the index.
     pub(crate) fn add_record(&mut self, record: &KvRecord, index: &KeyIndex) {
         let main = record.mod_revision().main;
         let old = main <= self.compacted;
@@ -113,7 +113,7 @@ impl HashKvBuilder {
         self.segment_hash = Some(SegmentHash::default());
     }
 
-    /// Folds the current segment's hash into the total and returns it.
+    /// Folds the current segment's hash into the overall hash, and returns the segment's hash.
     pub(crate) fn end_segment(&mut self) -> Option<SegmentHash> {
         let section = self.segment_hash.take()?;
         self.visible_hash = section.extend_crc(self.visible_hash);
@@ -231,7 +231,7 @@ pub(crate) struct RecentCompactionHashes(Arc<VecDeque<CompactionHash>>);
 #[derive(Clone, Debug)]
 enum CompactionHash {
     Finished(HashKv),
-    /// The pass has hashed all records below `next`.
+    /// The compaction is still running and has hashed all records below `next`.
     Pending {
         hasher: HashKvBuilder,
         next: Revision,
@@ -272,7 +272,7 @@ impl RecentCompactionHashes {
 
     fn update_entry(&mut self, updated: CompactionHash) {
         let hashes = Arc::make_mut(&mut self.0);
-        // The entry may have been evicted if many compactions are queued.
+        // This compaction's hash may have been evicted from the list if many compactions are queued.
         if let Some(kept) = hashes
             .iter_mut()
             .find(|kept| kept.revision() == updated.revision())

@@ -66,26 +66,26 @@ pub enum StoreRestoreError {
     /// A segment is damaged.
     #[error(transparent)]
     Damaged(#[from] SegmentDamage),
-    /// The segments differ from those listed in the image.
+    /// The segment files differ from those that the checkpoint lists.
     #[error("found segment {found}, but the checkpoint lists segment {listed}")]
     SegmentMismatch {
         /// The first unexpected segment; 0 if one is missing.
         found: SegmentId,
-        /// The segment listed at that position; 0 for none.
+        /// The segment that the checkpoint lists at the position of the mismatch; 0 for none.
         listed: SegmentId,
     },
-    /// The segments overlap, or go beyond the revision of the image.
+    /// The segments' revision ranges overlap, or go beyond the checkpoint's revision.
     #[error("segment {segment} overlaps the previous segment or is newer than the checkpoint")]
     OutOfOrder {
         /// The first segment that is out of order.
         segment: SegmentId,
     },
-    /// The size of the live data differs from the size in the image.
+    /// The size of the live data in the segments differs from the size that the checkpoint records.
     #[error("segments contain {held} bytes of live data, but the checkpoint records {counted}")]
     SizeMismatch {
         /// Bytes in use according to the segments.
         held: u64,
-        /// Bytes in use according to the image.
+        /// Bytes in use according to the checkpoint.
         counted: u64,
     },
 }
@@ -95,7 +95,7 @@ impl Store {
     /// is true for its segments. Must not be called in a transaction.
     pub fn checkpoint_image(&mut self) -> StoreImage {
         self.seal_active_run();
-        // Cached hashes may be stale until every pass has finished invalidating them.
+        // Cached segment hashes may be stale until every pending compaction has finished invalidating them.
         let sections = if self
             .passes
             .iter()

@@ -12,7 +12,7 @@ const WIRE_UNBOUNDED: &[u8] = &[0];
 pub enum IntervalEnd {
     /// The interval is the start key alone.
     Single,
-    /// Every key from the start on.
+    /// The interval has no upper bound.
     Unbounded,
     /// Exclusive upper bound. The interval is empty if this is at or below the start.
     Before(Bytes),

@@ -1,4 +1,4 @@
-//! One stored change, encoded once.
+//! The record of one put or delete, kept in protobuf form so that it is encoded only once.
 //!
 //! A record's `KeyValue` is encoded when the put or delete is applied. Ranges, watch events, previous pairs,
 //! snapshots and hashes all use those bytes, and key and value are slices of them. Once the record is in a
@@ -311,7 +311,7 @@ impl KvRecord {
         }
     }
 
-    /// The pair as a message; key and value share the record's buffer.
+    /// Converts the record to a protobuf `KeyValue`; key and value share the record's buffer.
     pub fn to_key_value(&self) -> KeyValue {
         let fields = self.decode_fields();
         KeyValue {
@@ -382,7 +382,7 @@ impl<'a> RecordSummary<'a> {
     }
 }
 
-/// Returns the key and the bytes after it.
+/// Splits an encoded record into its key and the bytes after it.
 fn split_key_field(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut rest = encoded;
     if decode_key(&mut rest).ok()? != (field::KEY, WireType::LengthDelimited) {
@@ -392,7 +392,7 @@ fn split_key_field(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
-/// Writes the concatenation of `parts`. Omits the field if it is empty.
+/// Writes a protobuf bytes field with the concatenation of `parts`. Omits the field if it is empty.
 fn put_bytes_field(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     if length > 0 {
@@ -402,7 +402,7 @@ fn put_bytes_field(number: u32, parts: &[&[u8]], out: &mut BytesMut) {
     }
 }
 
-/// Omits the field if it is zero.
+/// Writes a protobuf varint field, unless its value is zero.
 fn put_varint_field(number: u32, value: i64, out: &mut BytesMut) {
     if value != 0 {
         encode_key(number, WireType::Varint, out);

@@ -5,7 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// Size of a chunk. All of it stays allocated as long as any of its records is in use.
+/// Size of an arena chunk. All of it stays allocated as long as any of its records is in use.
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// Larger records get their own allocation, so that little is wasted at the end of a chunk.
@@ -14,7 +14,7 @@ const SMALL_BYTES_MAX: usize = 1 << 10;
 /// Allocates the bytes of records, one after another from the newest chunk.
 #[derive(Debug)]
 pub(crate) struct RecordArena {
-    /// The free part of the newest chunk.
+    /// The unused part of the arena's newest chunk.
     free: BytesMut,
     /// Records larger than this get their own allocation.
     small_bytes_max: usize,
@@ -49,7 +49,7 @@ impl RecordArena {
             fill(&mut own);
             return own.freeze();
         }
-        // The parts that were split off no longer count towards the capacity.
+        // The capacity is the chunk's free space: bytes split off for earlier records no longer count.
         if self.free.capacity() < length {
             self.free = BytesMut::with_capacity(CHUNK_BYTES);
         }

@@ -11,7 +11,7 @@ use crate::View;
 #[derive(Debug, Default)]
 pub struct StoreScrubber {
     current: Option<segment::SegmentScrubber>,
-    /// The last revision checked in this pass.
+    /// The last revision verified in the current scrub pass.
     checked_through: Option<ChangeRevision>,
 }
 

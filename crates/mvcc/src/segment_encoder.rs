@@ -12,7 +12,7 @@ use crate::Revision;
 use crate::index::KeyIndex;
 use crate::record_log::{self, InMemoryRecords, RecordLog, RunRecords};
 
-/// Budget charged for scanning one key table row.
+/// Bytes charged to a segment merge's work budget for scanning one key table row.
 const KEY_ROW_BYTES: usize = 64;
 
 /// Produces a segment file chunk by chunk. It owns its immutable input and can run on any thread.
@@ -24,8 +24,8 @@ pub struct SegmentEncoder {
 
 #[derive(Debug)]
 enum SegmentSource {
-    /// A sealed run, unfiltered. A checkpoint may list it before it is written, so records compacted since
-    /// must stay.
+    /// All records of a sealed run. A checkpoint may list its segment before it is written, so records
+    /// compacted since must stay.
     Run {
         records: InMemoryRecords,
         next: Revision,
@@ -33,11 +33,11 @@ enum SegmentSource {
     },
     /// Merges the live records of several existing segments.
     Merge(Box<LiveRecordMerge>),
-    /// An existing segment under a new ID.
+    /// Copies an existing segment file under a new ID.
     File {
         /// Verifies the segment first, so that corruption does not spread.
         scrub: Option<Box<SegmentScrubber>>,
-        /// The parts of the file not yet emitted.
+        /// The parts of the segment file that are still to be copied.
         parts: [Bytes; 3],
     },
 }
@@ -45,18 +45,18 @@ enum SegmentSource {
 /// Merges segments in two passes: the first scans the key tables for live changes, the second copies them.
 #[derive(Debug)]
 struct LiveRecordMerge {
-    /// The index as of the start of the merge.
+    /// The key index as of the start of the segment merge.
     index: KeyIndex,
-    /// Dead tombstones can be dropped only if no run is older than the sources.
+    /// Whether the merge includes the oldest segment. Only then can compacted tombstones be dropped.
     is_oldest: bool,
     /// The key table scan, while it is in progress.
     rows: Option<MergedKeyTables>,
     marking_done: bool,
-    /// One bit per change of all sources, in order: whether it still exists.
+    /// One bit per change in the source segments, in order: whether the merge keeps it.
     kept: Vec<u64>,
-    /// The bit index of each source's first change.
+    /// The index in `kept` of each source segment's first change.
     first_rows: Vec<usize>,
-    /// Number of changes copied or skipped.
+    /// Number of changes that the merge has copied or skipped so far.
     copied: usize,
     merge: SegmentMerger,
 }
@@ -164,7 +164,7 @@ impl LiveRecordMerge {
         })
     }
 
-    /// Also marks dead tombstones that are still needed.
+    /// Marks the changes that the merge keeps: live ones, and compacted tombstones that are still needed.
     fn mark_live_changes(&mut self, budget_bytes: usize) -> Result<(), SegmentDamage> {
         let sources = self.merge.sources();
         let mut rows = match self.rows.take() {
@@ -209,7 +209,7 @@ fn encode_run_chunk(
     SegmentChunk::Last(whole.unwrap_or_default())
 }
 
-/// Emits empty chunks until the whole segment is verified.
+/// Returns the next chunk of a copied segment. Chunks are empty until the whole segment is verified.
 fn verify_then_copy_chunk(
     scrub: &mut Option<Box<SegmentScrubber>>,
     parts: &mut [Bytes; 3],

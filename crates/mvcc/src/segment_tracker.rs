@@ -1,4 +1,4 @@
-//! Bookkeeping for runs and their segment files.
+//! Tracks runs of records and the segment files that store them.
 //!
 //! The `segments` module decides what to seal, merge and delete.
 
@@ -17,11 +17,11 @@ pub enum StoreJob {
     /// Write this file and make it durable, directory entry included; then open it and call
     /// [`crate::Store::on_segment_written`]. A crash in between leaves a file that no checkpoint lists.
     Write(SegmentEncoder),
-    /// Delete these files. It is not urgent: a file that survives a crash is in no checkpoint.
+    /// Delete these segment files. It is not urgent: a file that survives a crash is in no checkpoint.
     Remove(Vec<SegmentId>),
 }
 
-/// The size of the changes in a run that still exist.
+/// The count and size of a run's changes that compaction has not removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LiveDataSize {
     pub(crate) changes: u64,
@@ -59,9 +59,9 @@ pub(crate) struct SegmentTracker {
     pub(crate) next_id: u64,
     /// Encoded bytes at which the active run is sealed; `None` for never.
     pub(crate) seal_bytes: Option<u64>,
-    /// Encoded bytes in the active run.
+    /// Encoded size of the records that are not yet sealed into a segment.
     pub(crate) active_bytes: u64,
-    /// The live data size of the active run.
+    /// The live data size of the records that are not yet sealed into a segment.
     pub(crate) active_live: LiveDataSize,
     /// The live data size of each sealed run.
     pub(crate) live: BTreeMap<SegmentId, LiveDataSize>,
@@ -72,10 +72,10 @@ pub(crate) struct SegmentTracker {
     pub(crate) running_merge: Option<RunningMerge>,
     /// Stored bytes of the dead tombstones that a merge had to keep, by segment.
     pub(crate) dead_tombstone_bytes: BTreeMap<SegmentId, u64>,
-    /// Replaced files that a checkpoint may still list.
+    /// Segment files that a merge has replaced but a checkpoint may still list.
     pub(crate) retired: BTreeSet<SegmentId>,
     pub(crate) jobs: VecDeque<StoreJob>,
-    /// Memory to free off the writer's thread.
+    /// Runs that segment files have replaced, waiting to be freed off the writer's thread.
     pub(crate) replaced_runs: VecDeque<ReplacedRuns>,
 }
 

@@ -40,15 +40,15 @@ pub const MERGE_BYTES_MAX: u64 = 8 * HISTORY_SEGMENT_BYTES;
 /// Segment statistics for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentCounts {
-    /// Segment files that hold the history.
+    /// Number of segment files that hold the history.
     pub segments: usize,
     /// Stored bytes of all records in the segments.
     pub stored_bytes: u64,
     /// Stored bytes of the live records.
     pub live_bytes: u64,
-    /// Sealed runs that wait to be written.
+    /// Number of sealed runs that are not yet written to segment files.
     pub unwritten: usize,
-    /// Files that were replaced and wait for a checkpoint to be deleted.
+    /// Number of replaced segment files whose deletion waits for a checkpoint.
     pub retired: usize,
 }
 
@@ -80,7 +80,7 @@ impl Store {
         segments.jobs.push_back(StoreJob::Write(image));
     }
 
-    /// Must not be called in a transaction.
+    /// Seals the active run if it has reached the segment size. Must not be called in a transaction.
     pub(crate) fn seal_if_full(&mut self) {
         if self.segments.is_active_run_full() {
             self.seal_active_run();
@@ -211,11 +211,13 @@ impl Store {
         live.expect("every run has a live size").remove(change);
     }
 
-    /// Prefers the first adjacent segments with much dead data, then the first group of small ones.
+    /// Picks segments to merge: the first adjacent ones with much dead data, else the first group of small
+    /// ones.
     fn pick_merge_sources(&self) -> Option<Vec<Segment>> {
         let mut candidates = Vec::new();
         for (id, segment) in self.view.log.segments() {
-            // Runs are rarely written out of order. Later segments can wait for the next merge.
+            // Stop at the first unwritten segment. Written ones rarely follow it, and they can wait for the
+            // next merge.
             let Some(segment) = segment else { break };
             let live = self.segments.live.get(&id).map_or(0, |live| live.bytes);
             // A merge of the oldest segment drops its dead tombstones.

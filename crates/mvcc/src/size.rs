@@ -9,7 +9,7 @@
 /// Size of an empty store: about that of a new etcd database file.
 pub const STORE_BASE_BYTES: u64 = 20 * 1024;
 
-/// Bytes counted per record for its revision and index entry.
+/// Overhead that each record adds to the logical database size, for its revision and index entry.
 pub const RECORD_OVERHEAD_BYTES: u64 = 80;
 
 /// Logical size of the store, in bytes.

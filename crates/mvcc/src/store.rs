@@ -28,7 +28,7 @@ use crate::{ChangeMeta, KeyEvent, KvRecord, StoreCounters, View};
 /// The multi-version store of one member.
 #[derive(Debug, Default)]
 pub struct Store {
-    /// The current state. Shares its nodes with the published views.
+    /// The store's current state. Shares its tree nodes with the published views.
     pub(crate) view: View,
     /// Compactions whose records are not all removed yet, oldest first.
     pub(crate) passes: VecDeque<CompactionPass>,
@@ -37,7 +37,7 @@ pub struct Store {
     pub(crate) counts: StoreCounters,
     /// Empty buffer for the events of the next transaction.
     pub(crate) event_buffer: Vec<KeyEvent>,
-    /// Memory for the bytes of the next records.
+    /// The arena from which new records are allocated.
     pub(crate) record_arena: RecordArena,
     pub(crate) segments: SegmentTracker,
 }

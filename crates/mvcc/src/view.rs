@@ -55,16 +55,17 @@ pub struct DbRecordLength {
 pub struct HistoryPageLimits {
     /// Maximum number of revisions; 0 counts as 1.
     pub revisions_max: usize,
-    /// The page ends once its encoded pairs reach this size.
+    /// A history page ends once its encoded key-value pairs reach this many bytes.
     pub bytes_max: usize,
 }
 
-/// The events of consecutive revisions.
+/// A page of the store's history: the events of consecutive revisions.
 #[derive(Clone, Debug)]
 pub struct HistoryPage {
     /// One event batch per complete revision, in ascending order.
     pub batches: Vec<EventBatch>,
-    /// The first revision not covered by this page. Above the current revision at the end of the history.
+    /// The revision at which the next history page starts. Above the current revision if this page is the
+    /// last.
     pub next_revision: i64,
 }
 
@@ -177,7 +178,7 @@ impl View {
         .filter(|change| !change.is_tombstone() || change.mod_revision().main >= self.compacted)
     }
 
-    /// The pair at a key, at the newest revision.
+    /// Returns the key's current record, or `None` if the key does not exist.
     ///
     /// # Errors
     ///

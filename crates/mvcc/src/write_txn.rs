@@ -118,7 +118,8 @@ impl WriteTxn<'_> {
         batch
     }
 
-    /// The first change increments the store revision.
+    /// Returns the revision for the transaction's next change. Its first change increments the store
+    /// revision.
     fn next_revision(&mut self) -> Revision {
         if self.events.is_empty() {
             self.store.view.current += 1;
@@ -143,7 +144,7 @@ impl RangeSource for WriteTxn<'_> {
 
 impl Drop for WriteTxn<'_> {
     fn drop(&mut self) {
-        // Watchers would miss the dropped events.
+        // A transaction that wrote must not be dropped unfinished: watchers would miss its events.
         assert!(
             self.events.is_empty() || std::thread::panicking(),
             "write transaction dropped without calling finish"

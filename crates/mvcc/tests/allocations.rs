@@ -84,7 +84,7 @@ impl WriteWorkload {
     }
 }
 
-/// `write` must perform [`WRITES`] writes.
+/// Returns the average number of allocations per write. `write` must perform [`WRITES`] writes.
 fn allocations_per_write(write: impl FnOnce()) -> f64 {
     let region = Region::new(ALLOCATOR);
     write();

@@ -1,9 +1,9 @@
-//! Ordered iteration in either direction from any bound.
+//! Ordered iteration over a B+tree, in either direction and from any bound.
 
 use super::keys::{KeyBoundary, KeyList};
 use super::node::{BTreeNode, ChildLink, Leaf};
 
-/// Deep enough for any tree that fits in memory, so the path is allocated once.
+/// Capacity of an iterator's root-to-leaf path. Enough for any tree that fits in memory, so it never grows.
 const PATH_CAPACITY: usize = 8;
 
 /// Entries of a tree in ascending or descending order.
@@ -12,7 +12,7 @@ pub(crate) struct Iter<'a, Ks: KeyList, V> {
     /// The leaf's ancestors, each with the index of the current child.
     path: Vec<(&'a [ChildLink<Ks, V>], usize)>,
     leaf: Option<&'a Leaf<Ks, V>>,
-    /// Index of the next entry when ascending, one past it when descending.
+    /// Index in the leaf of the next entry when ascending, one past it when descending.
     at: usize,
     ascending: bool,
 }
@@ -88,7 +88,8 @@ impl<'a, Ks: KeyList, V> Iter<'a, Ks, V> {
 
 #[cfg(test)]
 thread_local! {
-    /// Entries yielded on this thread. Tests use it to measure the cost of a read.
+    /// Number of tree entries that iterators yielded on this thread. Tests use it to measure the cost of a
+    /// read.
     pub(crate) static ENTRIES_YIELDED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 

@@ -15,13 +15,13 @@ pub(crate) trait KeyList: Clone + Debug + Default {
 
     fn len(&self) -> usize;
 
-    /// Panics if `at` is out of bounds.
+    /// Returns the key at index `at`. Panics if it is out of bounds.
     fn key_at(&self, at: usize) -> Self::Ref<'_>;
 
     /// Returns the key's index, or its insertion point as the error.
     fn search(&self, key: &Self::Key) -> Result<usize, usize>;
 
-    /// `at` must be the key's insertion point.
+    /// Inserts `key` at index `at`, which must keep the list sorted.
     fn insert(&mut self, at: usize, key: &Self::Key);
 
     fn remove(&mut self, at: usize);
@@ -29,7 +29,7 @@ pub(crate) trait KeyList: Clone + Debug + Default {
     /// Moves the keys from `at` on into a new list and shrinks this one. Either may end up empty.
     fn split_off(&mut self, at: usize, capacity: usize) -> Self;
 
-    /// All keys of `right` must be greater than those in this list.
+    /// Appends the keys of `right`, which must all be greater than those in this list.
     fn append(&mut self, right: &Self);
 
     /// Appends a greater key to a scratch list, which [`KeyList::take_exact_size`] drains.

@@ -1,4 +1,4 @@
-//! Bottom-up bulk loading from sorted entries.
+//! Builds a B+tree bottom-up from sorted entries.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ struct Subtree<Ks: KeyList, V> {
 pub(crate) struct BulkLoader<Ks: KeyList, V> {
     leaves: Vec<Subtree<Ks, V>>,
     previous_leaf_keys: Option<Arc<Ks>>,
-    /// The leaf that is being filled.
+    /// The keys of the leaf that is being filled.
     keys: Ks,
     values: Vec<V>,
 }

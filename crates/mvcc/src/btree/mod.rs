@@ -45,7 +45,8 @@ pub(crate) trait Weighted {
     /// Whether entries are always appended. If so, leaves fill quickly and are allocated at full capacity.
     const APPEND_ONLY: bool = false;
 
-    /// Whether to pool retired nodes. Pays off only for trees that are written constantly.
+    /// Whether to reuse the memory of tree nodes that copy-on-write has replaced. Pays off only for trees
+    /// that are written constantly.
     const REUSES_NODES: bool = true;
 
     /// The weight of one entry, in a unit the owner of the tree chooses; never negative.

@@ -13,7 +13,8 @@ use super::{CountAndWeight, Weighted};
 /// values fill a few cache lines.
 pub(super) const LEAF_ENTRIES_MAX: usize = 32;
 
-/// Append-only trees copy only their last leaf and can afford larger ones.
+/// Maximum entries per leaf of an append-only tree, which copies only its last leaf and can afford larger
+/// ones.
 const ORDERED_LEAF_ENTRIES_MAX: usize = 2 * LEAF_ENTRIES_MAX;
 
 /// A leaf briefly holds one extra value before it splits.
@@ -21,7 +22,7 @@ pub(super) const ORDERED_LEAF_CAPACITY: usize = ORDERED_LEAF_ENTRIES_MAX + 1;
 
 pub(super) const CHILDREN_MAX: usize = 32;
 
-/// Smaller nodes are merged with a neighbour if both fit in one node.
+/// A node with fewer entries than this is merged with a neighbour if both fit in one node.
 const MERGE_THRESHOLD: usize = 8;
 
 #[derive(Debug)]
@@ -90,7 +91,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         })
     }
 
-    /// Creates the root above a split node. `sum` covers both halves.
+    /// Creates the root above a split node. `sum` is the entry count and weight of both halves.
     pub(super) fn new_root(
         left: Arc<BTreeNode<Ks, V>>,
         mut sum: CountAndWeight,
@@ -159,7 +160,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         }
     }
 
-    /// Number of values or children.
+    /// Number of values in a leaf, or of children in an inner node.
     pub(super) fn len(&self) -> usize {
         match self {
             BTreeNode::Leaf(leaf) => leaf.values.len(),
@@ -220,7 +221,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         }
     }
 
-    /// Inserts into this subtree and sets `delta` to the change in its totals.
+    /// Inserts into this subtree and sets `delta` to the change in its entry count and weight.
     pub(super) fn insert(
         this: &mut Arc<Self>,
         key: &Ks::Key,
@@ -269,7 +270,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         }
     }
 
-    /// May leave the node empty, in which case the parent removes it.
+    /// Removes a key from this subtree. May leave the node empty, in which case the parent removes it.
     pub(super) fn remove(
         this: &mut Arc<Self>,
         key: &Ks::Key,
@@ -318,7 +319,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         }
     }
 
-    /// Appends a right neighbour of the same height.
+    /// Merges the right sibling node, which has the same height, into this one.
     fn append(&mut self, separator: &Ks::Key, right: &Self) {
         match (self, right) {
             (BTreeNode::Leaf(left), BTreeNode::Leaf(right)) => {
@@ -335,7 +336,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         }
     }
 
-    /// Returns the subtree's height and totals.
+    /// Asserts the subtree's invariants. Returns its height, entry count and weight.
     pub(super) fn check_invariants(
         &self,
         low: Option<&Ks::Key>,
@@ -531,7 +532,8 @@ impl<Ks: KeyList, V: Clone + Weighted> InnerNode<Ks, V> {
     }
 }
 
-/// Splits in the middle, except after an append, so that ascending inserts leave full nodes.
+/// Returns where to split a full node: in the middle, except after an append, so that ascending inserts leave
+/// full nodes.
 fn split_point(length: usize, inserted: usize) -> usize {
     if inserted + 1 == length {
         length - 1

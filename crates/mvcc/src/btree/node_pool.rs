@@ -19,7 +19,8 @@ const REPLACED_MAX: usize = 1024;
 /// Maximum number of free nodes per kind and size class: about 2 MB in total for the key index.
 const FREE_MAX: usize = 256;
 
-/// Capacities are 1, 5, 9 and so on, up to a full leaf plus one entry.
+/// Number of size classes in the node pool. Their capacities are 1, 5, 9 and so on, up to a full leaf plus
+/// one entry.
 const SIZE_CLASSES: usize = size_class_floor(ORDERED_LEAF_CAPACITY + GROWTH_STEP) + 1;
 const _: () = assert!(CHILDREN_MAX < ORDERED_LEAF_CAPACITY);
 
@@ -84,7 +85,7 @@ impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
         }
     }
 
-    /// Like `Arc::make_mut`. A copy gets capacity for `additional` more entries.
+    /// Like `Arc::make_mut` for a tree node. A copied node gets capacity for `additional` more entries.
     pub(super) fn make_mut<'a>(
         &mut self,
         node: &'a mut Arc<BTreeNode<Ks, V>>,
@@ -123,12 +124,13 @@ impl<Ks: KeyList, V: Clone + Weighted> PooledNodes<Ks, V> {
         self.replaced.push_back(replaced);
     }
 
-    /// Stops at the first node that is still shared, since all later ones were replaced after it.
+    /// Frees replaced nodes for reuse. Stops at the first that a view still shares, since all later ones were
+    /// replaced after it.
     fn reclaim_unshared(&mut self) {
         while let Some(front) = self.replaced.front_mut()
             && let Some(node) = Arc::get_mut(front)
         {
-            // This also releases the children, which come later in the queue.
+            // Clearing the node also releases its children, which come later in the queue.
             node.clear();
             let size = size_class_floor(node.capacity());
             let node = self.replaced.pop_front().expect("queue is not empty");

@@ -34,7 +34,7 @@ pub struct KeyRef<'a> {
 }
 
 impl<'a> KeyRef<'a> {
-    /// Wraps a contiguous key.
+    /// Creates a `KeyRef` from a key that is stored in one slice.
     pub fn from_slice(key: &'a [u8]) -> Self {
         KeyRef {
             prefix: &[],
@@ -42,7 +42,7 @@ impl<'a> KeyRef<'a> {
         }
     }
 
-    /// Returns the prefix and the suffix. Either may be empty.
+    /// Returns the key's prefix and suffix. Either may be empty.
     pub fn parts(&self) -> [&'a [u8]; 2] {
         [self.prefix, self.suffix]
     }
@@ -76,7 +76,7 @@ pub(crate) struct PackedKeys {
 }
 
 impl PackedKeys {
-    /// All keys must share their first `prefix_len` bytes.
+    /// Packs sorted keys, which must all share their first `prefix_len` bytes.
     fn from_sorted<'a>(prefix_len: usize, keys: impl Iterator<Item = KeyRef<'a>> + Clone) -> Self {
         let mut first = None;
         let (mut count, mut length) = (0, prefix_len);
@@ -112,7 +112,7 @@ impl PackedKeys {
         &self.bytes[..self.prefix_len as usize]
     }
 
-    /// `at` may be one past the last key.
+    /// Returns the offset at which the suffix of key `at` starts. `at` may be one past the last key.
     fn suffix_start(&self, at: usize) -> usize {
         let before = at.checked_sub(1).map(|before| self.ends[before]);
         before.unwrap_or(self.prefix_len) as usize
@@ -220,7 +220,7 @@ impl KeyList for PackedKeys {
 
     fn push(&mut self, key: &[u8]) {
         if self.ends.is_empty() {
-            // The prefix is computed once, in `take_exact_size`.
+            // The keys' common prefix is computed only once, in `take_exact_size`.
             self.prefix_len = 0;
             self.bytes.clear();
         }

@@ -197,7 +197,7 @@ fn range_seek_and_count_take_logarithmic_time() {
         assert_eq!(sum.entries, i64::from(high.0 - low.0));
         let page = tree.iter_ascending(Bound::Included(&low)).take(500);
         assert_eq!(page.last().map(|(key, _)| key.0), Some(low.0 + 499));
-        // Three descents, with a binary search in each node.
+        // The comparison limit allows three root-to-leaf descents, with a binary search in each node.
         let limit = 3 * (keys.ilog2() as usize + 12);
         let compared = COMPARISONS.get();
         assert!(
@@ -246,7 +246,7 @@ fn write_batch_copies_each_node_once() {
     assert_eq!(count_unshared_nodes(&snapshot, &tree), 3);
 }
 
-/// Includes very long keys, so that leaves also split on the byte limit.
+/// Generates keys, including very long ones, so that leaves also split on the byte limit.
 fn byte_key_strategy() -> impl Strategy<Value = Vec<u8>> {
     let front = prop_oneof![4 => Just(0usize), 4 => Just(5), 1 => Just(3000)];
     (front, 0..6u8, 0..40u8).prop_map(|(front, a, b)| {

@@ -1,4 +1,4 @@
-//! The changes of one key.
+//! The version history of one key in the index.
 //!
 //! etcd calls the span from a key's first put to its delete a *generation*. Here all generations form one
 //! ordered list, and each change carries its create revision and version. The key's state at revision R is
@@ -31,15 +31,15 @@ use crate::btree::{CowBTree, Weighted};
 use crate::{ChangeMeta, Revision};
 use chunk::{ChangeBuffer, HistoryChunk, SlotRange};
 
-/// An array of this length is converted to chunks instead of growing.
+/// A key history with this many changes is converted from an array to chunks instead of growing.
 const ARRAY_CHANGES_MAX: usize = 16;
 
-/// A chunk is converted to an array when compaction leaves at most this many changes.
+/// A chunked key history is converted to an array when compaction leaves at most this many changes.
 const SHRINK_TO_ARRAY_AT: usize = 6;
 
 const INLINE_DELTAS_MAX: usize = 2;
 
-/// Size of a history in an index leaf.
+/// Bytes that one key's history takes in an index leaf.
 const HISTORY_BYTES: usize = 32;
 const _: () = assert!(size_of::<KeyHistory>() == HISTORY_BYTES);
 
@@ -50,7 +50,7 @@ pub(crate) enum KeyHistory {
     Inline {
         main: i64,
         lease: LeaseId,
-        /// `main` minus the create revision; 0 for a tombstone.
+        /// The key's mod revision (`main`) minus its create revision; 0 for a tombstone.
         revisions_since_create: u32,
         /// The key's version; 0 marks a tombstone.
         version: u32,
@@ -59,12 +59,12 @@ pub(crate) enum KeyHistory {
     },
     /// An array of changes, followed by inline deltas.
     Array(Arc<[ChangeMeta]>, InlineDeltas),
-    /// A history that has outgrown the array.
+    /// A key history that is too long for one array and is stored in chunks.
     Chunked {
         /// All chunks but the newest. Each is keyed by its original first revision, so dropping its oldest
         /// changes does not move it.
         older: Option<Arc<OlderChunks>>,
-        /// The newest chunk.
+        /// The chunk with the key's newest changes.
         buffer: Arc<ChangeBuffer>,
         slots: SlotRange,
     },
@@ -83,7 +83,7 @@ impl Weighted for HistoryChunk {
 /// Delta-encoded overwrites: same generation and lease, next version, sub revision 0.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct InlineDeltas {
-    /// Each revision minus the previous one.
+    /// Each change's revision minus that of the previous change.
     revision_deltas: [u32; INLINE_DELTAS_MAX],
     /// The stored size of each change; 0 marks an unused slot.
     stored_bytes: [u16; INLINE_DELTAS_MAX],
@@ -99,7 +99,7 @@ impl InlineDeltas {
         })
     }
 
-    /// The newest of these changes and `base`.
+    /// Returns the newest delta-encoded change, or `base` if there is none.
     fn newest(self, base: ChangeMeta) -> ChangeMeta {
         self.changes_after(base).last().unwrap_or(base)
     }
@@ -130,7 +130,8 @@ impl InlineDeltas {
         assert!(is_filled, "inline deltas must be contiguous");
     }
 
-    /// Returns `None` if all slots are used or `change` is not a plain overwrite of `newest`.
+    /// Appends `change` as a delta. Returns `None` if all slots are used or it is not a plain overwrite of
+    /// `newest`.
     fn try_append(mut self, newest: &ChangeMeta, change: &ChangeMeta) -> Option<Self> {
         let slot = self.stored_bytes.iter().position(|bytes| *bytes == 0)?;
         let step = change.mod_revision().main - newest.mod_revision().main;
@@ -194,7 +195,8 @@ impl KeyHistory {
             .unwrap_or_else(|| KeyHistory::from_array(Arc::from([change])))
     }
 
-    /// Returns `None` if a number is too large for the inline form.
+    /// Stores a single change inline. Returns `None` if one of its numbers is too large for the inline
+    /// fields.
     fn try_inline(change: &ChangeMeta) -> Option<Self> {
         let at = change.mod_revision();
         let back = match change.version() {
@@ -214,7 +216,8 @@ impl KeyHistory {
         })
     }
 
-    /// `changes` must ascend and fit in an array. Returns `None` if it is empty.
+    /// Builds a key history from ascending `changes`, which must fit in an array. Returns `None` if there are
+    /// none.
     fn from_changes(changes: &[ChangeMeta]) -> Option<Self> {
         match changes {
             [] => None,
@@ -227,7 +230,7 @@ impl KeyHistory {
         KeyHistory::Array(changes, InlineDeltas::default())
     }
 
-    /// `changes` must ascend and not be empty.
+    /// Builds a chunked key history from `changes`, which must ascend and not be empty.
     fn new_chunked(mut changes: impl Iterator<Item = ChangeMeta>) -> Self {
         let first = changes.next().expect("a history has at least one change");
         let HistoryChunk { buffer, slots } = HistoryChunk::with_capacity(first, 1);
@@ -241,7 +244,7 @@ impl KeyHistory {
         history
     }
 
-    /// The newest change, maybe a tombstone.
+    /// The key's newest change, which may be a tombstone.
     pub(crate) fn newest(&self) -> ChangeMeta {
         match self {
             KeyHistory::Inline {
@@ -379,7 +382,8 @@ impl KeyHistory {
                     (*buffer, *slots) = (grown.buffer, grown.slots);
                     return self.push(change);
                 }
-                // If this change could not be delta-encoded, the next may not be either, so start small.
+                // If this change could not be delta-encoded, the next may not be either, so start with a
+                // small buffer.
                 let next =
                     HistoryChunk::with_capacity(change, if is_full { usize::MAX } else { 1 });
                 let before = HistoryChunk {
@@ -435,7 +439,7 @@ impl KeyHistory {
         is_left
     }
 
-    /// All kept changes, ascending.
+    /// All changes in the key's history, oldest first.
     pub(crate) fn changes(&self) -> Vec<ChangeMeta> {
         match self {
             KeyHistory::Inline { .. } => vec![self.newest()],

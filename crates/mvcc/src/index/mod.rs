@@ -39,7 +39,8 @@ impl KeyIndex {
         self.keys.get(key)
     }
 
-    /// A record that is missing from the index was removed by an earlier compaction.
+    /// Whether a record survives a compaction at `compacted`. One that is missing from the index was removed
+    /// by an earlier compaction.
     pub(crate) fn survives_compaction(&self, record: &KvRecord, compacted: i64) -> bool {
         self.summary_survives_compaction(record.mod_revision(), &record.summary(), compacted)
     }
@@ -65,7 +66,7 @@ impl KeyIndex {
         self.keys.get(key)?.live_at(revision)
     }
 
-    /// The key must already be in the index.
+    /// Appends a change to the history of a key, which must already be in the index.
     pub(crate) fn append_change(&mut self, key: &[u8], change: ChangeMeta) {
         let pushed = self.keys.update(key, |history| history.push(change));
         assert!(pushed.is_some(), "key must already be in the index");
@@ -112,7 +113,7 @@ impl KeyIndex {
         &'a self,
         interval: &'a Interval,
     ) -> impl Iterator<Item = (KeyRef<'a>, &'a KeyHistory)> + use<'a> {
-        // Counting once is cheaper than comparing each key with the end.
+        // Counting the keys once is cheaper than comparing each with the end of the range.
         self.keys
             .iter_ascending(Bound::Included(interval.start.as_ref()))
             .take(self.count_including_deleted(interval) as usize)

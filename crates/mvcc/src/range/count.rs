@@ -1,11 +1,11 @@
-//! Counting the pairs of an interval without visiting them all.
+//! Counts the keys in a range without visiting them all.
 
 use kvorum_storage::segment::SegmentDamage;
 
 use crate::interval::IntervalEnd;
 use crate::{Interval, Revision, View};
 
-/// Number of pairs of an interval at a readable revision.
+/// Number of keys in an interval at a readable revision.
 ///
 /// The index has the count at the newest revision. For an older one, as in a paginated list during writes,
 /// that count is adjusted by the changes since. The interval is scanned only if it has fewer keys than there
@@ -36,8 +36,8 @@ pub(super) fn count_keys(
     Ok(live.count() as i64)
 }
 
-/// Starts from the current count. The log has all changes above a readable revision, and each key is
-/// considered once, at its newest change.
+/// Counts keys at a past revision by undoing later changes, starting from the current count. The record log
+/// has all those changes, and each key is considered once, at its newest change.
 fn count_by_undoing_changes(
     view: &View,
     interval: &Interval,

@@ -34,7 +34,7 @@ pub use reply::{RangeReply, RangeReplyChunks};
 
 /// A state that ranges can be read from: a view, or a transaction that sees its own writes.
 pub trait RangeSource {
-    /// The state to read.
+    /// The view of the store that range requests read.
     fn view(&self) -> &View;
 }
 
@@ -44,8 +44,8 @@ impl RangeSource for View {
     }
 }
 
-/// Evaluates a validated request. Unknown sort values count as the default. The caller handles permissions
-/// and linearizability.
+/// Evaluates a validated range request. Unknown sort values count as the default. The caller handles
+/// permissions and linearizability.
 ///
 /// # Errors
 ///
@@ -63,10 +63,10 @@ pub enum RangeError {
     /// The revision cannot be read, or a file is damaged.
     #[error(transparent)]
     Read(#[from] StoreReadError),
-    /// The pairs are larger than the limit.
+    /// The key-value pairs exceed the response size limit.
     #[error("range response of {bytes} bytes exceeds the size limit")]
     TooLarge {
-        /// Encoded size of the pairs.
+        /// Encoded size of the key-value pairs in the response.
         bytes: usize,
     },
 }
@@ -197,7 +197,7 @@ impl ReturnedFields {
     }
 }
 
-/// How a request is evaluated.
+/// The execution plan of a range request.
 struct RangePlan<'a> {
     request: &'a RangeRequest,
     target: SortTarget,
@@ -288,7 +288,7 @@ impl<'a> RangePlan<'a> {
         })
     }
 
-    /// The index yields the requested order, so no buffering is needed.
+    /// Reads a range sorted by key. The index yields that order, so no buffering is needed.
     fn read_in_key_order(
         &self,
         view: &View,
@@ -342,7 +342,7 @@ impl<'a> RangePlan<'a> {
         live.filter(keep).take(self.fetch_max).try_for_each(visit)
     }
 
-    /// A bound of 0 disables its filter.
+    /// Whether a change passes the request's min and max revision filters. A bound of 0 disables its filter.
     fn passes_revision_filters(&self, change: &ChangeMeta) -> bool {
         let (modified, created) = (change.mod_revision().main, change.create_revision());
         let at_least = |min, revision| min == 0 || revision >= min;
@@ -353,7 +353,7 @@ impl<'a> RangePlan<'a> {
             && at_most(self.request.max_create_revision, created)
     }
 
-    /// The sort is stable, so ties stay in key order.
+    /// Sorts the range results. The sort is stable, so ties stay in key order.
     fn sort(&self, found: &mut [KeyAndChange<'_>]) {
         let by: fn(&ChangeMeta) -> i64 = match self.target {
             // Keys are already sorted, and values are handled by `sorted_by_value`.

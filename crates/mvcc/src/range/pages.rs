@@ -1,4 +1,4 @@
-//! A range in chunks, for RangeStream.
+//! Splits a range result into chunks for the RangeStream RPC.
 //!
 //! All chunks come from one view and therefore one revision. The number of keys per chunk doubles while
 //! chunks are below half the target size, and halves when one exceeds twice the target.
@@ -16,7 +16,7 @@ use crate::btree::KeyRef;
 use crate::interval::IntervalEnd;
 use crate::{Interval, KvRecord, SmallList, StoreReadError, View};
 
-/// Maximum number of keys in the first chunk.
+/// Maximum number of keys in the first RangeStream response.
 pub const STREAM_FIRST_CHUNK_KEYS: usize = 10;
 
 /// A request that cannot be streamed. The texts are etcd's.
@@ -36,13 +36,13 @@ pub enum RangeStreamError {
 /// One response of a RangeStream call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangePage {
-    /// The chunk. `more` and `count` are set in the last one only.
+    /// This chunk of the range result. `more` and `count` are set in the last chunk only.
     pub reply: RangeReply,
-    /// Whether this is the last message. Only that one carries a header.
+    /// Whether this is the last RangeStream response. Only that one carries a header.
     pub last: bool,
 }
 
-/// Lazily reads the chunks of one request.
+/// Lazily reads the response chunks of one RangeStream request.
 #[derive(Debug)]
 pub struct RangePageIter {
     view: View,

@@ -20,14 +20,14 @@ const TAG_BYTES: usize = 1;
 /// Target size of a response chunk. A larger pair becomes a chunk of its own.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// The result of a range.
+/// The result of a range request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeReply {
     /// The pairs, in the requested order and with only the requested fields.
     pub records: SmallList<KvRecord>,
     /// Whether the limit truncated the result.
     pub more: bool,
-    /// Number of pairs in the whole interval.
+    /// Number of keys in the whole requested range, regardless of the limit.
     pub count: i64,
 }
 
@@ -91,7 +91,7 @@ impl RangeReply {
         }
     }
 
-    /// The reply as a message; keys and values share the buffers of the records.
+    /// Converts the reply to a protobuf `RangeResponse`; keys and values share the buffers of the records.
     pub fn to_message(&self, header: Option<ResponseHeader>) -> RangeResponse {
         let kvs = self.records.iter().map(KvRecord::to_key_value);
         RangeResponse {
@@ -107,10 +107,10 @@ impl RangeReply {
 #[derive(Debug)]
 pub struct RangeReplyChunks {
     buffer: BytesMut,
-    /// A large pair whose tag and length ended the previous chunk.
+    /// A large key-value pair to emit next. Its protobuf tag and length ended the previous chunk.
     large: Option<Bytes>,
     records: std::vec::IntoIter<KvRecord>,
-    /// `more` and `count`, until they are written.
+    /// The response's trailing `more` and `count` fields, until they are encoded.
     end: Option<(bool, i64)>,
 }
 

@@ -13,7 +13,7 @@ use crate::record::RecordSummary;
 pub(crate) enum LengthOrSummary<'a> {
     /// The stored length of a put above the compacted revision.
     Length(usize),
-    /// Any other record. Its checksum is not verified.
+    /// The summary of a record whose length alone is not enough. Its checksum is not verified.
     Summary(Revision, RecordSummary<'a>),
 }
 
@@ -22,9 +22,10 @@ pub(crate) enum LengthOrSummary<'a> {
 pub(super) struct RecordLengthIter<'a> {
     summaries: RecordSummaryIter<'a>,
     compacted: i64,
-    /// The row after the current block.
+    /// The first row after the current block of the segment.
     block_end: usize,
-    /// Whether the current block frees nothing and is above the compacted revision.
+    /// Whether the segment's tables give this block's record lengths: true if compacting the block frees
+    /// nothing and it is above the compacted revision.
     can_use_tables: bool,
 }
 

@@ -31,7 +31,7 @@ pub(crate) use run::{InMemoryRecords, RunRecords, to_segment_entry};
 #[derive(Debug)]
 pub struct ReplacedRuns(#[expect(dead_code, reason = "it is only dropped")] Vec<SealedRun>);
 
-/// The records, ascending by revision. A clone costs a few reference counts.
+/// All records of the store, ascending by revision. A clone costs a few reference counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RecordLog {
     sealed: Arc<Vec<SealedRun>>,
@@ -67,7 +67,7 @@ impl RecordLog {
         self.active.remove(&at).map(|logged| logged.record)
     }
 
-    /// The record of an index entry.
+    /// Reads the full record that a key index entry refers to.
     ///
     /// # Errors
     ///
@@ -158,7 +158,7 @@ impl RecordLog {
         self.active.is_empty()
     }
 
-    /// The active run must not be empty. Its records become segment `id`.
+    /// Closes the active run, which must not be empty. Its records become segment `id`.
     pub(crate) fn seal_active_run(&mut self, id: SegmentId) -> InMemoryRecords {
         let last = self.last_revision().expect("cannot seal an empty run");
         let records = std::mem::take(&mut self.active);

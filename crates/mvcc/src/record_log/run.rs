@@ -29,7 +29,7 @@ impl Weighted for RecordLogEntry {
 /// Records in memory, ascending by revision.
 pub(crate) type InMemoryRecords = CowBTree<Vec<Revision>, RecordLogEntry>;
 
-/// A run that accepts no more records.
+/// A closed run: a sequence of records to which no more are appended.
 #[derive(Clone, Debug)]
 pub(crate) struct SealedRun {
     /// The revision of the last record.
@@ -136,7 +136,7 @@ fn decode_record(segment: &Segment, stored: StoredChange) -> Result<KvRecord, Se
     KvRecord::decode(at, stored.encoded).ok_or_else(|| malformed_record_error(segment, at))
 }
 
-/// For a record with a valid checksum but invalid contents.
+/// The error for a record with a valid checksum but invalid contents.
 fn malformed_record_error(segment: &Segment, at: Revision) -> SegmentDamage {
     SegmentDamage {
         segment: segment.id(),
@@ -235,7 +235,7 @@ impl<'a> Iterator for RecordSummaryIter<'a> {
     }
 }
 
-/// Records of one run, ascending.
+/// Iterates over the records of one run in revision order.
 #[derive(Debug)]
 pub(super) enum RunIter<'a> {
     Memory(Iter<'a, Vec<Revision>, RecordLogEntry>),

@@ -9,7 +9,8 @@ use crate::{Store, View};
 
 const KEYS: usize = 20_000;
 const PAGE: usize = 500;
-/// Both ends of a scan, plus one entry to detect whether more follow.
+/// Extra index entries that reading a page visits: both ends of the scan, plus one to detect whether more
+/// follow.
 const PAGE_OVERHEAD: usize = 3;
 
 fn numbered_key(number: usize) -> Bytes {
@@ -26,7 +27,8 @@ fn put_numbered_key(store: &mut Store, number: usize) {
     txn.finish();
 }
 
-/// Returns the number of pairs, the count and the number of entries visited.
+/// Runs a range request. Returns the number of pairs, the response's `count` and the number of index entries
+/// visited.
 fn measure_range_cost(view: &View, request: &RangeRequest) -> (usize, i64, usize) {
     ENTRIES_YIELDED.set(0);
     let reply = view.range(request).expect("readable");

@@ -7,7 +7,7 @@ use kvorum_storage::segment::{Segment, SegmentChunk, SegmentId};
 
 use crate::{SegmentEncoder, Store, StoreImage, StoreJob};
 
-/// Small, so that encoding a segment takes many steps.
+/// The byte budget per step. Small, so that encoding a segment takes many steps.
 const STEP_BYTES: usize = 100;
 
 #[derive(Debug, Default)]
@@ -78,7 +78,7 @@ impl FakeSegmentDisk {
     }
 }
 
-/// Returns `None` if the segment is empty.
+/// Encodes a whole segment file. Returns `None` if the segment is empty.
 pub(super) fn encode_segment(mut image: SegmentEncoder) -> Option<Bytes> {
     let mut file = BytesMut::new();
     loop {

@@ -1,4 +1,4 @@
-//! Results observed on etcd or specified by its API.
+//! Tests the store against results observed on etcd or specified by its API.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::RangeRequest;
@@ -37,7 +37,7 @@ fn range_keys(view: &View, request: &RangeRequest) -> Vec<String> {
     reply.records.iter().map(key).collect()
 }
 
-/// Five changes at revisions 2 to 6.
+/// Builds a store with five changes, at revisions 2 to 6.
 fn example_store() -> Store {
     let mut store = Store::new();
     put(&mut store, "a", "1");
@@ -67,7 +67,7 @@ fn hash_skips_compacted_record_overwritten_later() {
     );
 }
 
-/// Two records of a database of 3.4.23, compacted at its current revision 26.
+/// The sample is two records from an etcd 3.4.23 database, compacted at its current revision 26.
 #[test]
 fn hash_matches_etcd_database_sample() {
     let mut store = Store::new();

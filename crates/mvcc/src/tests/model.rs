@@ -4,7 +4,7 @@ use kvorum_proto::etcdserverpb::RangeRequest;
 
 use crate::{HashKv, Interval};
 
-/// One change; no value means a delete.
+/// One change of a key in the reference model; no value means a delete.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ModelChange {
     pub(super) main: i64,
@@ -14,7 +14,7 @@ pub(super) struct ModelChange {
     pub(super) lease: i64,
     pub(super) create: i64,
     pub(super) version: i64,
-    /// The stored bytes; taken from the store, whose encoding has tests of its own.
+    /// The record's encoding, copied from the real store, since other tests cover it.
     pub(super) stored: Vec<u8>,
 }
 
@@ -80,7 +80,7 @@ impl StoreModel {
             .collect()
     }
 
-    /// Follows etcd's evaluation order literally.
+    /// Computes the expected range result, following etcd's evaluation order literally.
     pub(super) fn range(&self, request: &RangeRequest, revision: i64) -> ExpectedRange {
         let interval = Interval::from_wire(request.key.clone(), request.range_end.clone());
         let mut pairs = self.live_pairs_at(&interval, revision);

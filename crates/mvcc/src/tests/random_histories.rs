@@ -410,7 +410,7 @@ struct StoreHarness {
     store: Store,
     disk: FakeSegmentDisk,
     model: StoreModel,
-    /// The model at the pending checkpoint and at the last durable one.
+    /// The reference model's state at the pending checkpoint and at the last durable one.
     pending: StoreModel,
     durable: StoreModel,
     views: Vec<(View, StoreModel)>,
@@ -482,7 +482,7 @@ impl StoreHarness {
     fn begin_checkpoint(&mut self) {
         let image = self.store.checkpoint_image();
         self.pending = self.model.clone();
-        // A crash loses unfinished hashes.
+        // A crash loses the hashes of unfinished compactions.
         self.pending
             .hashes
             .retain(|hash| image.hashes.contains(hash));

@@ -160,7 +160,7 @@ fn store_is_backlogged_with_too_many_unwritten_runs() {
     assert!(!store.is_backlogged());
 }
 
-/// Returns `None` if the corruption is detected during the restore.
+/// Restores a view from corrupted segments. Returns `None` if the restore detects the corruption.
 fn restore_corrupted_view(
     disk: &FakeSegmentDisk,
     store: &mut Store,
@@ -176,7 +176,7 @@ fn restore_corrupted_view(
     Some(Store::restore(&image, segments).ok()?.view())
 }
 
-/// Each flip is detected either on open or on read.
+/// Each flipped bit is detected either when the segment is opened or when it is read.
 #[test]
 fn flipped_bit_is_detected_and_never_served() {
     let mut disk = FakeSegmentDisk::default();
@@ -218,7 +218,8 @@ fn flipped_bit_is_detected_and_never_served() {
     assert!(at_open > 100 && at_read > 100, "{at_open} {at_read}");
 }
 
-/// Any operation that succeeds on the result has read no values.
+/// Restores a store whose values are corrupt on disk, so any operation that succeeds on it has read no
+/// values.
 fn restore_with_corrupt_values(disk: &FakeSegmentDisk, store: &mut Store) -> Store {
     restore_with_corrupt_values_in(disk, store, |_| true)
 }
@@ -251,7 +252,7 @@ fn first_put_lengths_are_computed_without_reading_records() {
     let mut disk = FakeSegmentDisk::default();
     let mut store = Store::new();
     (0..200).for_each(|key| put(&mut store, key, 0));
-    // These land in the last block, whose records must therefore be read.
+    // These writes land in the segment's last block, whose records must therefore be read.
     put(&mut store, 0, 1);
     delete(&mut store, 1);
     store.seal_active_run();
@@ -511,7 +512,7 @@ fn import_rejects_malformed_and_unordered_records() {
         let (main, sub) = at;
         store.import_record(Revision { main, sub }, is_tombstone, stored)
     };
-    // key a, create 3, mod 3, version 1
+    // An encoded `KeyValue`: key "a", create revision 3, mod revision 3, version 1.
     let pair = b"\x0a\x01a\x10\x03\x18\x03\x20\x01";
     assert_eq!(check((3, 0), false, pair), Ok(()));
     assert_eq!(check((3, 0), true, b"\x0a\x01a"), Ok(()));
@@ -571,7 +572,7 @@ fn scrubber_repeats_covers_new_segments_and_finds_corruption() {
 fn cached_segment_hashes_survive_restart() {
     let mut disk = FakeSegmentDisk::default();
     let mut store = store_with_written_segments(&mut disk);
-    // The second compaction caches the hashes of segments below the first.
+    // The second compaction caches the hashes of segments older than the first compaction's revision.
     for key in [KEYS, KEYS + 1] {
         let newest = store.current_revision();
         compact(&mut store, newest);

@@ -16,7 +16,7 @@ use super::slab::SlabKey;
 use super::stream::{HubStream, WatcherState};
 use super::targets::{IntervalIndex, WatchTarget};
 
-/// Maximum number of watchers served in one step.
+/// Maximum number of lagging watchers served in one catch-up step.
 const GROUP_WATCHERS_MAX: usize = 512;
 
 type WatchersByTarget = BTreeMap<SlabKey<WatchTarget>, Vec<SlabKey<WatcherState>>>;
@@ -35,7 +35,7 @@ impl WatchHub {
     pub fn catch_up(&mut self, budget: usize) -> bool {
         let mut spent = 0;
         while self.has_work() {
-            // A step that finds no event still costs something.
+            // A catch-up step that finds no event still counts against the budget.
             spent += 1 + if self.has_missed_revisions() {
                 self.replay_missed_revisions()
             } else {
@@ -51,7 +51,7 @@ impl WatchHub {
         self.has_work()
     }
 
-    /// Returns the step's cost in events.
+    /// Sends missed events to the next watch stream's lagging watchers. Returns the cost in events.
     fn catch_up_next_stream(&mut self) -> usize {
         let after = (Bound::Excluded(self.last_served_stream), Bound::Unbounded);
         let next = self
@@ -137,14 +137,15 @@ impl WatchHub {
         group
     }
 
-    /// Sends each watcher its events and advances its cursor past the page. Stops when the window is full.
+    /// Sends each watcher its events from a history page and advances its cursor past it. Stops when the
+    /// stream's flow control window is full.
     fn send_page_to_watchers(
         &mut self,
         stream: SlabKey<HubStream>,
         group: &WatchersByTarget,
         page: &mut EventPage,
     ) -> Result<(), SegmentDamage> {
-        // Use a separate index, so that the cost does not depend on other watchers.
+        // Index only these watchers' key ranges, so that the cost does not depend on other watchers.
         let mut index = IntervalIndex::new();
         for (number, target) in group.keys().enumerate() {
             index.insert(&self.targets[*target].interval, number);

@@ -13,20 +13,20 @@ use crate::{KeyEvent, KvRecord};
 
 /// Protobuf field numbers.
 mod field {
-    /// `WatchResponse.events`
+    /// Field number of `WatchResponse.events`.
     pub(super) const EVENTS: u32 = 11;
-    /// `Event.type`
+    /// Field number of `Event.type`.
     pub(super) const TYPE: u32 = 1;
-    /// `Event.kv`
+    /// Field number of `Event.kv`.
     pub(super) const KV: u32 = 2;
-    /// `Event.prev_kv`
+    /// Field number of `Event.prev_kv`.
     pub(super) const PREV_KV: u32 = 3;
 }
 
 /// All field numbers are below 16, so tags take one byte.
 const TAG_BYTES: usize = 1;
 
-/// Bodies up to this size are copied after the head to make one buffer. Larger ones are shared between
+/// Encoded events up to this size are copied into each watch response. Larger ones are shared between
 /// watchers.
 pub(super) const SPLICE_BYTES_MAX: usize = 4096;
 
@@ -71,11 +71,11 @@ pub(super) struct EncodedEvents {
     cached_response: Option<(WatchResponse, HeadAndBody)>,
 }
 
-/// An encoded response. The body may be empty.
+/// An encoded watch response in two buffers, head and body. The body may be empty.
 pub(super) type HeadAndBody = (Bytes, Bytes);
 
 impl EncodedEvents {
-    /// Returns `None` if there are no events.
+    /// Concatenates encoded watch events. Returns `None` if there are none.
     pub(super) fn concat(events: &[Bytes]) -> Option<Self> {
         let mut end = 0;
         let ends = (events.iter())
@@ -154,7 +154,7 @@ impl EncodedEvents {
 /// Encoded size of `fragment = true`.
 const FRAGMENT_FLAG_BYTES: usize = TAG_BYTES + 1;
 
-/// The events of one message.
+/// The events in one fragment of a watch response.
 #[derive(Debug)]
 pub(super) struct EventFragment {
     pub(super) bytes: Bytes,
@@ -163,7 +163,8 @@ pub(super) struct EventFragment {
     pub(super) fragment: bool,
 }
 
-/// Small events are appended to the head, large ones returned as the body.
+/// Encodes a watch response. Small events are appended to its head; large ones are returned as a separate
+/// body.
 pub(super) fn encode_head_and_body(head: &WatchResponse, events: Bytes) -> HeadAndBody {
     let splice = events.len() <= SPLICE_BYTES_MAX;
     let spliced_bytes = if splice { events.len() } else { 0 };

@@ -49,7 +49,7 @@ pub struct WatchHub {
     pub(super) term: Term,
     pub(super) leader: LeaderPresence,
     pub(super) now: Moment,
-    /// The newest view received.
+    /// The newest view of the store that the watch hub has received.
     pub(super) view: View,
     /// The newest revision delivered to synced watchers; at most that of `view`.
     pub(super) live_revision: i64,
@@ -57,15 +57,15 @@ pub struct WatchHub {
     pub(super) streams_by_id: BTreeMap<StreamId, SlabKey<HubStream>>,
     pub(super) watchers: Slab<WatcherState>,
     pub(super) targets: WatchTargets,
-    /// Streams with an open window and a lagging watcher.
+    /// Watch streams that have a lagging watcher and an open flow control window.
     pub(super) ready_streams: BTreeSet<SlabKey<HubStream>>,
     /// The round-robin position in `ready_streams`.
     pub(super) last_served_stream: SlabKey<HubStream>,
-    /// The last page read, for other streams at the same revision.
+    /// The last history page read, cached for other streams that catch up from the same revision.
     pub(super) cached_page: Option<EventPage>,
-    /// Each stream's next progress notification.
+    /// When each watch stream's next progress notification is due.
     pub(super) timers: BTreeSet<(Moment, SlabKey<HubStream>)>,
-    /// Number of jitter values drawn so far.
+    /// Number of random jitter values drawn so far for progress timers.
     pub(super) draws: u64,
     pub(super) outputs: VecDeque<WatchHubOutput>,
     pub(super) counts: WatchHubStats,
@@ -303,7 +303,7 @@ impl WatchHub {
     }
 
     pub(super) fn remove_watcher(&mut self, slot: SlabKey<WatcherState>) {
-        // Mark it synced first, which removes it from the stream's lagging set.
+        // Mark the watcher as synced first, which removes it from the stream's lagging set.
         self.set_cursor(slot, i64::MAX);
         let watcher = self.watchers.remove(slot);
         self.targets[watcher.target].synced.remove(&slot);
@@ -365,7 +365,8 @@ impl WatchHub {
         }
     }
 
-    /// Stops the hub, because watchers must never skip events. Returns the step's cost.
+    /// Stops the watch hub on segment corruption, because watchers must never skip events. Returns the step's
+    /// cost.
     pub(super) fn stop_on_damage(&mut self, damage: SegmentDamage) -> usize {
         if !self.stopped {
             self.stopped = true;
@@ -394,7 +395,7 @@ impl WatchHub {
         }
     }
 
-    /// Fragments large responses if the watcher allows it.
+    /// Sends events to a watcher, fragmenting a large response if the watcher allows it.
     pub(super) fn send_events(&mut self, slot: SlabKey<WatcherState>, body: &mut EncodedEvents) {
         self.watchers[slot].idle = false;
         let WatcherState {

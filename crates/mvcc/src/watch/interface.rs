@@ -32,14 +32,14 @@ pub struct WatchHubConfig {
     pub progress_interval: Duration,
     /// How long a stream that requires a leader survives without one. etcd uses three election timeouts.
     pub leaderless_max: Duration,
-    /// Seed for the progress jitter.
+    /// Random seed for the jitter of progress notifications.
     pub seed: u64,
 }
 
 /// An input to the watch hub.
 #[derive(Clone, Debug)]
 pub enum WatchHubInput {
-    /// A client opened a stream.
+    /// A client opened a watch stream.
     StreamOpened {
         /// The new stream's ID.
         stream: StreamId,
@@ -59,7 +59,7 @@ pub enum WatchHubInput {
     Create {
         /// The stream that the request arrived on.
         stream: StreamId,
-        /// The client's create request.
+        /// The client's request to create a watcher.
         request: WatchCreateRequest,
         /// The store at the time of the request. A watch without a start revision begins after it.
         view: View,
@@ -79,17 +79,17 @@ pub enum WatchHubInput {
         /// The affected watch stream.
         stream: StreamId,
     },
-    /// Messages were sent, which frees part of the stream's window.
+    /// Watch responses were sent, which frees part of the stream's flow control window.
     WindowFreed {
         /// The affected watch stream.
         stream: StreamId,
-        /// The amount sent since the last report.
+        /// The messages and bytes sent on the watch stream since the last report.
         sent: MessagesAndBytes,
     },
     /// Revisions were applied. Batches must be in order; missing ones are read from the history. May be
     /// omitted while no stream is open.
     Events {
-        /// The changes, revisions ascending.
+        /// The newly applied events, in revision order.
         batches: Vec<EventBatch>,
         /// A view of the store that includes at least these changes.
         view: View,
@@ -113,7 +113,7 @@ pub enum WatchHubInput {
 /// An output of the watch hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchHubOutput {
-    /// A message for a stream. The order of messages for one stream is kept.
+    /// A response to send on a watch stream. Each stream's responses are in order.
     Message(EncodedWatchResponse),
     /// The hub has dropped the stream. The call must end with `etcdserver: no leader`.
     NoLeader {
@@ -131,7 +131,7 @@ pub struct EncodedWatchResponse {
     pub stream: StreamId,
     /// The kind of response, for metrics.
     pub kind: WatchResponseKind,
-    /// The whole response, or everything but the events.
+    /// The encoded watch response, without its events if those are in `body`.
     pub head: Bytes,
     /// Large events, shared with other watchers' responses. Empty if they are in `head`.
     pub body: Bytes,
@@ -153,7 +153,7 @@ pub enum WatchResponseKind {
     Control,
     /// A response that carries events.
     Events,
-    /// Cancels a watcher whose next revision was compacted.
+    /// A response that cancels a watcher because its next revision was compacted.
     Compacted,
     /// A progress notification.
     Progress,
@@ -168,7 +168,7 @@ pub struct WatchHubStats {
     pub watchers: usize,
     /// Number of watchers that are still catching up.
     pub slow_watchers: usize,
-    /// Events in messages that have not been taken from the hub yet.
+    /// Number of events in responses that are still queued in the watch hub.
     pub pending_events: usize,
     /// Total number of events sent.
     pub events_total: u64,

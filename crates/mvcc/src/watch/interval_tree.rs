@@ -72,7 +72,7 @@ impl<T: Copy> IntervalTree<T> {
         None
     }
 
-    /// The range must not be in the tree yet.
+    /// Inserts a key range, which must not be in the interval tree yet.
     pub(super) fn insert(&mut self, start: Bytes, end: UpperBound, value: T) {
         self.inserted += 1;
         let priority = super::splitmix64(self.inserted);
@@ -199,7 +199,7 @@ impl<T: Copy> IntervalTree<T> {
         Some(at)
     }
 
-    /// All ranges in `left` must precede those in `right`.
+    /// Joins two subtrees. All key ranges in `left` must precede those in `right`.
     fn merge(&mut self, left: NodeLink<T>, right: NodeLink<T>) -> NodeLink<T> {
         let (Some(before), Some(after)) = (left, right) else {
             return left.or(right);

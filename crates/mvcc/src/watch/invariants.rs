@@ -56,7 +56,7 @@ impl WatchHub {
         assert_eq!(slow, self.counts.slow_watchers, "wrong slow watcher count");
     }
 
-    /// Streams, watchers and targets point at each other.
+    /// Checks that the references between watch streams, watchers and watched ranges are consistent.
     fn check_cross_references(&self) {
         assert_eq!(
             self.streams_by_id.len(),

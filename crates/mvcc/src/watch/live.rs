@@ -16,10 +16,11 @@ use super::targets::WatchTarget;
 /// Revisions in one page of history. etcd sends at most this many in one message.
 pub(super) const PAGE_REVISIONS_MAX: usize = 1000;
 
-/// Record bytes per page, exceeded by at most one revision. Bounds the response size and the work per step.
+/// Record bytes per history page, exceeded by at most one revision. Bounds the watch response size and the
+/// work per step.
 pub(super) const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// A gap-filling step ends after this many events and responses.
+/// Maximum number of events and responses in one step of replaying revisions that the watch hub missed.
 const GAP_STEP_MAX: usize = 10_000;
 
 pub(super) const PAGE_BOUNDS: HistoryPageLimits = HistoryPageLimits {
@@ -115,7 +116,8 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Sends the events to a target's synced watchers. Those with a full window are added to `blocked`.
+    /// Sends events to the synced watchers of one key range. Those with a full flow control window are added
+    /// to `blocked`.
     fn deliver_to_target(
         &mut self,
         target: SlabKey<WatchTarget>,

@@ -63,7 +63,7 @@ pub use interface::{
 };
 pub use stream::{MessagesAndBytes, StreamId};
 
-/// A fixed pseudo-random permutation.
+/// Maps a number to a pseudo-random one, deterministically and without collisions.
 const fn splitmix64(number: u64) -> u64 {
     let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,4 @@
-//! A page of events that caches their encodings, with and without the previous pair.
+//! A page of watch events that caches their encodings, with and without `prev_kv`.
 
 use bytes::Bytes;
 use kvorum_storage::segment::SegmentDamage;
@@ -44,7 +44,7 @@ pub(super) struct EventPage {
 }
 
 impl EventPage {
-    /// All batches must be within `from..next`.
+    /// Builds a page from event batches, whose revisions must be within `from..next`.
     pub(super) fn new(from: i64, next: i64, batches: &[EventBatch]) -> Self {
         let mut entries = Vec::with_capacity(batches.iter().map(|batch| batch.events.len()).sum());
         for batch in batches {
@@ -111,7 +111,8 @@ impl EventPage {
 impl CachedEvent {
     fn encode_cached(&mut self, with_prev_kv: bool, view: &View) -> Result<Bytes, SegmentDamage> {
         let event = &self.event;
-        // A create has no previous pair, so both encodings are the same.
+        // An event that creates a key has no previous pair, so its encoding is the same with and without
+        // `prev_kv`.
         if !with_prev_kv || event.is_create() {
             let plain = self
                 .plain

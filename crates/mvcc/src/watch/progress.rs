@@ -53,7 +53,7 @@ impl WatchHub {
         }
     }
 
-    /// Responds only if all watchers of the stream are synced.
+    /// Responds to a progress request, but only if all watchers of the stream are synced.
     ///
     /// Source: etcd v3.7.1, `server/storage/mvcc/watchable_store.go` (`progressIfSync`).
     pub(super) fn handle_progress_request(&mut self, stream: StreamId) {
@@ -74,7 +74,7 @@ impl WatchHub {
         }
     }
 
-    /// Does nothing if the timer is already running.
+    /// Starts the stream's progress notification timer, unless it is already running.
     pub(super) fn start_progress_timer(&mut self, slot: SlabKey<HubStream>) {
         if self.streams[slot].progress_at.is_none() {
             let at = self.now + self.jittered_progress_interval();

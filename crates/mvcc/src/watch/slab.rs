@@ -11,7 +11,7 @@ use std::marker::PhantomData;
 pub(super) struct SlabKey<T>(u32, PhantomData<fn() -> T>);
 
 impl<T> SlabKey<T> {
-    /// The smallest key, for range queries over tuples.
+    /// The smallest slab key, for use as a lower bound in range queries over tuples.
     pub(super) const MIN: Self = Self(0, PhantomData);
 }
 
@@ -49,7 +49,7 @@ impl<T> fmt::Debug for SlabKey<T> {
     }
 }
 
-/// Values with stable keys. The key of a removed value is reused.
+/// A slab: stores values at stable indexes. The index of a removed value is reused.
 #[derive(Debug)]
 pub(super) struct Slab<T> {
     cells: Vec<Option<T>>,
@@ -86,7 +86,7 @@ impl<T> Slab<T> {
         self.cells.get(slot.0 as usize)?.as_ref()
     }
 
-    /// Iterates in key order.
+    /// Iterates over the slab's values in index order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (SlabKey<T>, &T)> {
         self.cells.iter().enumerate().filter_map(|(index, cell)| {
             cell.as_ref()

@@ -30,9 +30,9 @@ pub struct MessagesAndBytes {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatcherCursor {
-    /// Shares the hub's cursor, so events that do not match cost nothing.
+    /// The watcher is up to date and shares the hub's cursor, so events that it does not match cost nothing.
     Synced,
-    /// Needs this revision next, which the hub has already passed.
+    /// The watcher is behind: it needs this revision next, which the hub has already passed.
     Lagging(i64),
 }
 
@@ -43,13 +43,14 @@ pub(super) struct WatcherState {
     pub(super) id: i64,
     pub(super) target: SlabKey<WatchTarget>,
     pub(super) selection: EventFilter,
-    /// A synced watcher is listed in its target, a lagging one in its stream.
+    /// Whether the watcher is synced or lagging. A synced one is listed with its key range, a lagging one
+    /// with its stream.
     pub(super) position: WatcherCursor,
-    /// The first revision to deliver.
+    /// The first revision to deliver to the watcher.
     pub(super) start: i64,
     /// No progress is reported below this revision, which matters for watchers that start in the future.
     pub(super) min_progress_revision: i64,
-    /// Large messages may be split.
+    /// Whether large watch responses may be split into fragments.
     pub(super) fragment: bool,
     pub(super) progress_notify: bool,
     /// No event was sent since the progress timer last fired.
@@ -65,7 +66,7 @@ impl WatcherState {
     }
 }
 
-/// One stream: many watchers and the window they share.
+/// One watch stream: its watchers and the flow control window that they share.
 #[derive(Debug)]
 pub(super) struct HubStream {
     pub(super) id: StreamId,
@@ -99,7 +100,8 @@ impl HubStream {
         }
     }
 
-    /// The window closes when full and reopens when half empty, so that history is read in large batches.
+    /// The flow control window closes when full and reopens when half empty, so that history is read in large
+    /// batches.
     pub(super) fn is_window_open(&self) -> bool {
         self.window_open
     }

@@ -11,7 +11,7 @@ use super::interval_tree::{IntervalTree, UpperBound};
 use super::slab::{Slab, SlabKey};
 use super::stream::WatcherState;
 
-/// Returns `None` if the range is empty.
+/// Returns the key range of a watch request, or `None` if it is empty.
 ///
 /// An empty key stands for the smallest one.
 ///
@@ -39,7 +39,7 @@ impl<T: Copy> IntervalIndex<T> {
         }
     }
 
-    /// The interval must not be in the index yet.
+    /// Adds a watched key or range, which must not be in the index yet.
     pub(super) fn insert(&mut self, interval: &Interval, value: T) {
         match range_upper_bound(interval) {
             None => {
@@ -76,7 +76,7 @@ impl<T: Copy> IntervalIndex<T> {
     }
 }
 
-/// Returns `None` for a single key.
+/// Returns the upper bound of a key range, or `None` for a single key.
 fn range_upper_bound(interval: &Interval) -> Option<UpperBound> {
     match &interval.end {
         IntervalEnd::Single => None,
@@ -89,7 +89,8 @@ fn range_upper_bound(interval: &Interval) -> Option<UpperBound> {
 #[derive(Debug)]
 pub(super) struct WatchTarget {
     pub(super) interval: Interval,
-    /// Lagging watchers are listed in their stream instead, so a stalled stream adds no cost per event.
+    /// The synced watchers of this key range. Lagging ones are listed in their stream instead, so a stalled
+    /// stream adds no cost per event.
     pub(super) synced: BTreeSet<SlabKey<WatcherState>>,
     /// Number of watchers, including lagging ones. Never zero.
     pub(super) watcher_count: usize,
@@ -128,7 +129,7 @@ impl WatchTargets {
         slot
     }
 
-    /// Decrements the watcher count, and removes the target at zero.
+    /// Decrements a watched range's watcher count, and removes the range at zero.
     pub(super) fn release_for_watcher(&mut self, slot: SlabKey<WatchTarget>) {
         let target = &mut self.all[slot];
         target.watcher_count -= 1;
@@ -146,7 +147,7 @@ impl WatchTargets {
         self.all.iter()
     }
 
-    /// Panics if index and targets do not agree.
+    /// Panics if the interval index and the list of watched ranges disagree.
     pub(super) fn check_invariants(&self) {
         assert_eq!(
             self.index.check_invariants(),

@@ -12,7 +12,8 @@ use kvorum_proto::ids::LeaseId;
 
 use crate::{ChangeMeta, Revision};
 
-/// Cells per buffer size. The buffers take 96, 192, 384 and 1,024 bytes, which allocators do not round up.
+/// Number of delta cells in each size of change buffer. The buffers take 96, 192, 384 and 1,024 bytes, which
+/// allocators do not round up.
 const SMALLEST: usize = 2;
 const SMALL: usize = 8;
 const LARGE: usize = 20;
@@ -37,10 +38,10 @@ pub(crate) struct HistoryChunk {
     pub(super) slots: SlotRange,
 }
 
-/// The slots of a buffer that one holder can see. Never empty.
+/// The slots of a shared change buffer that one key history can see. Never empty.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SlotRange {
-    /// Slot 0 is the first change, slot 1 the first cell.
+    /// The first visible slot. Slot 0 is the buffer's first change, slot 1 its first delta cell.
     from: u8,
     until: u8,
 }
@@ -70,16 +71,16 @@ pub(crate) struct ChangeBuffer<Cells: ?Sized = [OnceLock<ChangeDelta>]> {
 /// A change encoded relative to the earlier ones. A put has the lease of the buffer's first change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChangeDelta {
-    /// Revision minus that of the buffer's first change.
+    /// This change's revision minus that of the buffer's first change.
     revision_offset: u32,
     stored_bytes: u32,
     sub: u16,
-    /// The first slot of the same generation in this buffer.
+    /// The first slot in this buffer since the key was last created.
     generation_start: u16,
 }
 
 impl HistoryChunk {
-    /// The capacity is capped at the largest buffer size.
+    /// Creates a history chunk for `capacity` changes, capped at the largest buffer size.
     pub(super) fn with_capacity(first: ChangeMeta, capacity: usize) -> Self {
         let piece = if capacity <= 1 + SMALLEST {
             allocate_buffer::<SMALLEST>(first)
@@ -97,7 +98,7 @@ impl HistoryChunk {
         }
     }
 
-    /// Returns `None` if `changes` is empty or cannot be delta-encoded.
+    /// Builds a history chunk. Returns `None` if `changes` is empty or cannot be delta-encoded.
     pub(super) fn try_from_changes(
         mut changes: impl Iterator<Item = ChangeMeta>,
         capacity: usize,
@@ -128,7 +129,7 @@ impl ChangeBuffer {
         (slots.from..slots.until).map(|slot| self.change_at(slot.into()))
     }
 
-    /// Like `slice::partition_point`.
+    /// Binary search over the buffer's changes, like `slice::partition_point`.
     pub(super) fn partition_point(
         &self,
         slots: SlotRange,
@@ -157,8 +158,8 @@ impl ChangeBuffer {
         usize::from(slots.until) > self.cells.len()
     }
 
-    /// Returns the extended range, or `None` if the change cannot be delta-encoded or the next cell is not
-    /// free.
+    /// Appends a change and returns the extended slot range, or `None` if the change cannot be delta-encoded
+    /// or the next cell is not free.
     pub(super) fn push(&self, slots: SlotRange, change: &ChangeMeta) -> Option<SlotRange> {
         let slot = usize::from(slots.until);
         let cell = self.cells.get(slot - 1)?;
@@ -167,7 +168,8 @@ impl ChangeBuffer {
         Some(SlotRange { until, ..slots })
     }
 
-    /// Returns `None` if this is the largest size or the changes cannot be delta-encoded again.
+    /// Copies the changes to a larger buffer. Returns `None` if there is no larger size or they cannot be
+    /// delta-encoded again.
     pub(super) fn copy_to_larger_buffer(&self, slots: SlotRange) -> Option<HistoryChunk> {
         if self.cells.len() == LARGEST {
             return None;

@@ -26,7 +26,7 @@ enum HistoryOp {
         inclusive: bool,
     },
     Snapshot,
-    /// Continues from an earlier snapshot.
+    /// Rolls the key history back to an earlier snapshot and continues from there.
     RestoreSnapshot {
         number: prop::sample::Index,
     },

@@ -14,7 +14,7 @@ use super::super::{
 };
 use crate::{EventBatch, Interval, Store, WriteTxn};
 
-/// Small, so that responses are fragmented early.
+/// A small request size limit, so that watch responses are fragmented early.
 pub(super) const REQUEST_BYTES_MAX: usize = 1024;
 
 pub(super) struct WatchHarness {

@@ -24,7 +24,7 @@ struct ClientSideWatcher {
     interval: Interval,
     /// The next revision that the watcher may receive.
     next: i64,
-    /// The events of that revision sent so far, while the last message was a fragment.
+    /// Number of events of revision `next` received so far in an unfinished fragmented response.
     fragments: usize,
 }
 
@@ -42,7 +42,7 @@ struct WatchModelChecker {
     history: BTreeMap<i64, Vec<Event>>,
     pairs: BTreeMap<Bytes, KeyValue>,
     connections: BTreeMap<u64, ClientSideStream>,
-    /// The revisions last reported to the hub.
+    /// The current and compacted revisions last reported to the watch hub.
     reported_revision: i64,
     reported_compacted: i64,
     /// The current stream ID for each of the `STREAMS` slots.
@@ -145,7 +145,7 @@ impl WatchModelChecker {
         self.drain_and_check_outputs();
     }
 
-    /// Returns whether there was any output.
+    /// Checks the watch hub's queued outputs against the model. Returns whether there were any.
     fn drain_and_check_outputs(&mut self) -> bool {
         self.world.hub.check_invariants();
         let seen = self.world.drain_outputs();
@@ -182,7 +182,7 @@ impl WatchModelChecker {
             return;
         };
         let current = self.world.store.current_revision();
-        // A third of the watchers start now, the others somewhere around it.
+        // A third of the watchers start at the current revision, the others at a nearby one.
         request.start_revision = if start_back > 8 {
             0
         } else {
@@ -237,7 +237,7 @@ impl WatchModelChecker {
         }
     }
 
-    /// Returns the expected event.
+    /// Applies a write to the model and returns the watch event that it should produce.
     fn apply_to_model(&mut self, change: &WriteOp, revision: i64) -> Option<Event> {
         match change {
             WriteOp::Put(key, value) => {

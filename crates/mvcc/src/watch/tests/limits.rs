@@ -16,7 +16,7 @@ fn watch_all_keys_request() -> WatchCreateRequest {
     }
 }
 
-/// Drains the hub and adds to each stream's totals.
+/// Drains the watch hub's responses and adds them to each stream's totals.
 fn drain_and_count_output(
     world: &mut WatchHarness,
     unread: &mut [MessagesAndBytes; 2],
