@@ -11,7 +11,7 @@ use crate::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile};
 /// Name of the disk reserve file in the state directory.
 pub const RESERVE_NAME: &str = "reserve";
 
-/// The reserve file in one directory.
+/// The file that reserves emergency disk space in a directory.
 #[derive(Clone, Debug)]
 pub struct DiskReserve<V> {
     vfs: V,
@@ -19,7 +19,7 @@ pub struct DiskReserve<V> {
 }
 
 impl<V: Vfs> DiskReserve<V> {
-    /// The directory must exist. Does no I/O.
+    /// Creates a handle for the disk reserve in `directory`, which must exist. Does no I/O.
     pub fn new(vfs: V, directory: &Path) -> Self {
         DiskReserve {
             vfs,

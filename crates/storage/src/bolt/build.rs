@@ -18,7 +18,7 @@ const FILL_BYTES: u64 = PAGE_BYTES as u64 * 9 / 10;
 ///
 /// Source: bbolt v1.5.0, `internal/common/page.go`, `MinKeysPerPage`.
 const ELEMENTS_MIN: usize = 2;
-/// About the number of short pairs in a leaf.
+/// Initial capacity of a page's element list: about the number of short pairs in a bbolt leaf.
 const INITIAL_ELEMENT_CAPACITY: usize = 32;
 /// Maximum page size of an inline bucket.
 ///
@@ -32,7 +32,7 @@ const ELEMENT_START_MAX: u64 = u32::MAX as u64 - KEY_BYTES_MAX as u64;
 const _: () = assert!(PAGE_BYTES / ELEMENT_BYTES < u16::MAX as usize);
 const _: () = assert!((VALUE_BYTES_MAX as u64) < ELEMENT_START_MAX);
 
-/// A key or a value.
+/// A key or value to write to a bbolt file, or only its length in the sizing pass.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BytesOrLength<'a> {
     length: usize,
@@ -58,13 +58,13 @@ enum ElementType {
     Child(PageId),
 }
 
-/// A page that is being filled.
+/// A bbolt page that is being filled.
 #[derive(Debug, Default)]
 pub(super) struct PageBuilder {
     elements: Vec<PendingElement>,
-    /// Keys and values in order.
+    /// The page's keys and values, concatenated in order.
     data: Vec<u8>,
-    /// Length of the page so far, without its header.
+    /// Bytes in the bbolt page so far, without its header.
     body_bytes: u64,
 }
 
@@ -125,7 +125,7 @@ impl PageBuilder {
             overflow,
         };
         header.encode(&mut page);
-        // Offsets are relative to their own element.
+        // In bbolt, a key's offset is relative to its element header.
         let mut position = table_bytes;
         for element in &self.elements {
             let offset = (position as u32).to_le_bytes();
@@ -152,7 +152,7 @@ impl PageBuilder {
         page
     }
 
-    /// The keys and values, which follow the table.
+    /// The page's keys and values, which follow its table of element headers.
     pub(super) fn data(&self) -> &[u8] {
         &self.data
     }
@@ -162,9 +162,9 @@ fn element_bytes(key: BytesOrLength<'_>, value: BytesOrLength<'_>) -> u64 {
     (ELEMENT_BYTES + key.length + value.length) as u64
 }
 
-/// Receives finished pages.
+/// Receives finished bbolt pages.
 pub(super) trait PageSink {
-    /// Called with consecutive page runs, in file order.
+    /// Writes a bbolt page with its overflow pages. Called in file order, without gaps.
     fn write_page_run(
         &mut self,
         id: PageId,
@@ -193,7 +193,7 @@ impl<O: PageSink> PageAllocator<O> {
     }
 }
 
-/// One level of a tree: the page that is being filled.
+/// One level of a bbolt tree under construction, with the page that is being filled.
 #[derive(Debug, Default)]
 struct TreeLevel {
     page: PageBuilder,
@@ -202,7 +202,7 @@ struct TreeLevel {
 }
 
 impl TreeLevel {
-    /// Returns the previous page once it is complete.
+    /// Adds an element to this tree level. Returns the previous page once it is complete.
     fn push(
         &mut self,
         tag: ElementType,
@@ -262,7 +262,7 @@ impl TreeBuilder {
         Ok(())
     }
 
-    /// Returns the parent page if this completed it.
+    /// Writes a page and links it into its parent. Returns the parent page if that is now complete.
     fn write_page_and_link_to_parent<O: PageSink>(
         &mut self,
         pages: &mut PageAllocator<O>,
@@ -362,7 +362,7 @@ impl<O: PageSink> BoltFileBuilder<O> {
         tree.push(&mut self.pages, ElementType::Pair, key, value)
     }
 
-    /// Returns the number of pages and the root page.
+    /// Finishes the bbolt file. Returns its page count and root page ID.
     pub(super) fn finish(&mut self) -> Result<(u64, PageId), BoltWriteError> {
         self.end_bucket()?;
         let (kind, block) = std::mem::take(&mut self.root).finish(&mut self.pages)?;
@@ -388,7 +388,8 @@ impl<O: PageSink> BoltFileBuilder<O> {
             value.extend(block.encode_header_and_elements(PageId(0), kind, 0));
             value.extend_from_slice(block.data());
         }
-        // While sizing the pairs of an inline bucket have no bytes, only its length is right.
+        // In the sizing pass, an inline bucket's pairs have no content, so only this value's length is
+        // meaningful.
         let bytes = &value[..];
         let value = BytesOrLength { length, bytes };
         self.root.push(

@@ -6,10 +6,10 @@ use super::error::{BoltReadError, PageDamage};
 use super::page::{PageId, PageKind, ValidatedPage};
 use super::reader::{BoltReader, ReadAt};
 
-/// A branch has at least two elements, so no valid tree is this deep.
+/// Maximum depth of a bbolt tree. A branch has at least two elements, so no valid tree is this deep.
 const LEVELS_MAX: usize = 64;
 
-/// A position in a tree.
+/// A cursor over a bbolt tree.
 ///
 /// # Invariants
 ///
@@ -19,7 +19,7 @@ const LEVELS_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct TreeCursor<'r, S> {
     reader: &'r BoltReader<S>,
-    /// From the root to the current page. Empty at the end.
+    /// The pages from the root to the cursor's current page. Empty once the traversal has ended.
     path: Vec<PathEntry>,
 }
 
@@ -27,12 +27,12 @@ pub(super) struct TreeCursor<'r, S> {
 struct PathEntry {
     id: PageId,
     page: ValidatedPage,
-    /// The element to visit next.
+    /// Index of the element to visit next in this bbolt page.
     next: usize,
 }
 
 impl<'r, S: ReadAt> TreeCursor<'r, S> {
-    /// Begins at the root page that `parent` points to.
+    /// Creates a cursor at the root page of a bbolt tree, which page `parent` points to.
     pub(super) fn new(
         reader: &'r BoltReader<S>,
         parent: PageId,
@@ -58,7 +58,7 @@ impl<'r, S: ReadAt> TreeCursor<'r, S> {
         self.reader
     }
 
-    /// File offset of the current page; 0 at the end.
+    /// File offset of the cursor's current page; 0 once the traversal has ended.
     fn page_offset(&self) -> u64 {
         self.path
             .last()
@@ -125,7 +125,8 @@ impl<'r, S: ReadAt> TreeCursor<'r, S> {
         let Some(last) = page.element_count().checked_sub(1) else {
             return Err(self.reader.damaged_page_error(id, PageDamage::Count(0)));
         };
-        // Each ancestor has already advanced, so its next key is the upper bound.
+        // Each ancestor page has already advanced past this child, so its next key is the child's upper
+        // bound.
         let upper_bound = self
             .path
             .iter()

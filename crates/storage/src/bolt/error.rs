@@ -12,7 +12,7 @@ pub enum BoltReadError {
     Disk {
         /// The file offset of the failed read.
         offset: u64,
-        /// Number of bytes requested.
+        /// Number of bytes that the failed read requested.
         length: usize,
         /// The underlying error.
         source: io::Error,
@@ -28,15 +28,15 @@ pub enum BoltReadError {
     /// The file ends before its last page.
     #[error("database file is truncated: {file_bytes} bytes, expected {needed_bytes}")]
     Truncated {
-        /// Length of the file.
+        /// Actual length of the database file.
         file_bytes: u64,
-        /// Length according to the meta page.
+        /// The file length that the bbolt meta page requires.
         needed_bytes: u64,
     },
     /// A page is corrupt.
     #[error("corrupt database page {page} at offset {offset}: {damage}")]
     Damaged {
-        /// The page; for an inline bucket, the page that contains it.
+        /// The corrupt bbolt page; for an inline bucket, the page that contains it.
         page: PageId,
         /// The page's file offset.
         offset: u64,
@@ -48,8 +48,8 @@ pub enum BoltReadError {
 /// What is wrong with a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaDamage {
-    /// The file is too short, or the page could not be located.
-    #[error("missing")]
+    /// The file is too short for this meta page, or the page could not be located.
+    #[error("meta page not found")]
     Missing,
     /// The magic number is not bbolt's.
     #[error("wrong bbolt magic number {0:#010x}")]
@@ -61,7 +61,7 @@ pub enum MetaDamage {
     #[error("meta page checksum mismatch")]
     Checksum,
     /// The page size is not a supported power of two, or does not match the meta page's offset.
-    #[error("invalid page size {0}")]
+    #[error("invalid bbolt page size {0}")]
     PageSize(u32),
 }
 
@@ -75,31 +75,31 @@ pub enum PageDamage {
     #[error("header has wrong page ID {0}")]
     Id(PageId),
     /// The page is neither a leaf nor a branch, or is a branch where a leaf is required.
-    #[error("wrong kind of page, flags {0:#x}")]
+    #[error("unexpected bbolt page type, flags {0:#x}")]
     Kind(u16),
-    /// The overflow count is too large.
+    /// The page claims more overflow pages than the file contains.
     #[error("{0} overflow pages extend past the end of the file")]
     Overflow(u32),
     /// The page is empty but must not be, or has more elements than fit.
-    #[error("invalid element count {0}")]
+    #[error("invalid element count {0} in the page header")]
     Count(u16),
     /// An element extends past the page or overlaps another.
-    #[error("element {0} is out of bounds or overlaps another")]
+    #[error("element {0} extends past the page or overlaps another element")]
     Element(usize),
     /// A key is empty, too long, out of order, or outside its parent's bounds.
-    #[error("key of element {0} is out of order")]
+    #[error("key of element {0} is out of order, empty or too long")]
     Key(usize),
     /// A nested bucket, which etcd never creates, or a plain pair in the root tree.
     #[error("element {0} is an unexpected nested bucket or a key outside any bucket")]
     ElementKind(usize),
     /// A bucket has no header, or an oversized inline page.
-    #[error("element {0} is not a valid bucket")]
+    #[error("element {0} is not a valid bbolt bucket")]
     Bucket(usize),
-    /// A page is its own ancestor, or part of one.
+    /// A child pointer refers to an ancestor page or overlaps one.
     #[error("child pointer refers to page {0}, which forms a cycle")]
     Cycle(PageId),
     /// The tree is deeper than any valid one.
-    #[error("tree has too many levels of pages")]
+    #[error("bbolt tree has too many levels of pages")]
     Depth,
 }
 
@@ -110,18 +110,18 @@ pub enum BoltWriteError {
     #[error("writing the database file failed")]
     Output(#[source] io::Error),
     /// A key or bucket name is empty or too long.
-    #[error("key length is {0} bytes, must be 1 to {KEY_BYTES_MAX}")]
+    #[error("bbolt key or bucket name length is {0} bytes, must be 1 to {KEY_BYTES_MAX}")]
     KeyLength(usize),
     /// A value is too long.
-    #[error("value length is {0} bytes, must be at most {VALUE_BYTES_MAX}")]
+    #[error("bbolt value length is {0} bytes, must be at most {VALUE_BYTES_MAX}")]
     ValueLength(usize),
     /// Keys or bucket names are not strictly ascending.
     #[error("keys and bucket names must be in ascending order")]
     Order,
-    /// A pair came before the first bucket.
-    #[error("key written before the first bucket")]
+    /// A key-value pair was written before any bucket was started.
+    #[error("bbolt key written before any bucket was started")]
     NoBucket,
-    /// The two passes saw different pairs. The output is invalid.
-    #[error("written data does not match the precomputed file layout")]
+    /// The sizing pass and the writing pass saw different pairs. The output is invalid.
+    #[error("written data does not match the precomputed bbolt file layout")]
     Layout,
 }

@@ -7,7 +7,7 @@ use super::page::{HEADER_BYTES, PageHeader, PageId};
 
 /// Size of the meta fields after the page header.
 const META_BYTES: usize = 64;
-/// The used part of a meta page.
+/// Number of bytes that a bbolt meta page uses.
 pub(super) const META_PAGE_BYTES: usize = HEADER_BYTES + META_BYTES;
 /// Page ID that means "no freelist is stored".
 pub(super) const NO_FREELIST: u64 = u64::MAX;

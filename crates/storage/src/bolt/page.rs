@@ -28,9 +28,9 @@ pub(super) const BUCKET_FLAG: u32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PageKind {
-    /// A page of keys and child page IDs.
+    /// A bbolt branch page, which holds keys and child page IDs.
     Branch,
-    /// A page of keys and values.
+    /// A bbolt leaf page, which holds keys and values.
     Leaf,
 }
 
@@ -95,7 +95,7 @@ struct ElementOffsets {
 }
 
 impl ValidatedPage {
-    /// Checks the bytes of a page run, or of an inline bucket's page.
+    /// Parses and validates a bbolt page with its overflow pages, or an inline bucket's page.
     ///
     /// # Errors
     ///
@@ -146,7 +146,7 @@ impl ValidatedPage {
         self.bytes.len() as u64
     }
 
-    /// `index` must be in bounds, as for the other accessors.
+    /// Returns the key of element `index`, which must be in bounds, as for the other accessors.
     pub(super) fn key(&self, index: usize) -> &[u8] {
         let offsets = self.element_offsets(index);
         &self.bytes[offsets.key..offsets.value]
@@ -176,7 +176,7 @@ impl ValidatedPage {
             .expect("elements were validated by parse")
     }
 
-    /// Returns `None` if an offset overflows.
+    /// Locates an element's key and value in the page. Returns `None` if an offset overflows.
     fn try_element_offsets(&self, index: usize) -> Option<ElementOffsets> {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
         let (flags, position, key_length, value_length) = match self.kind {
@@ -199,7 +199,8 @@ impl ValidatedPage {
         })
     }
 
-    /// `at` must be within the element table, whose size `parse` has checked.
+    /// Reads a `u32` at offset `at`, which must be within the page's element table, whose size `parse` has
+    /// checked.
     fn read_u32(&self, at: usize) -> u32 {
         let mut number = [0; 4];
         number.copy_from_slice(&self.bytes[at..at + 4]);

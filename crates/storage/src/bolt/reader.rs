@@ -62,7 +62,7 @@ pub struct BoltReader<S> {
     meta_page: PageId,
 }
 
-/// A bucket of a file.
+/// A bucket in a bbolt file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bucket {
     name: Vec<u8>,
@@ -155,7 +155,7 @@ impl<S: ReadAt> BoltReader<S> {
         Ok(BucketCursor { cursor })
     }
 
-    /// The bucket of that name.
+    /// Looks up a bucket by name.
     ///
     /// # Errors
     ///
@@ -316,7 +316,7 @@ fn source_length(source: &impl ReadAt) -> Result<u64, BoltReadError> {
     })
 }
 
-/// The outer error is an I/O error, the inner one an invalid page.
+/// Reads a bbolt meta page. The outer error is an I/O error, the inner one an invalid page.
 fn read_meta(
     source: &impl ReadAt,
     offset: u64,
@@ -351,7 +351,7 @@ fn read_second_meta(
     }))
 }
 
-/// Probes all page sizes, for when the first meta page is invalid.
+/// Searches for the second meta page by trying all page sizes, for when the first is invalid.
 fn find_second_meta(
     source: &impl ReadAt,
     file_bytes: u64,

@@ -18,7 +18,7 @@ pub struct Patch {
 /// New values by key. `None` removes the key.
 type BucketChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Reasons a rewrite fails.
+/// Reasons a patched copy of a bbolt file cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
     /// The source file cannot be read.

@@ -44,22 +44,22 @@ pub const BUCKETS: [&[u8]; 10] = [
     META,
 ];
 
-/// Value in [`MEMBERS_REMOVED`].
+/// The value of every key in bucket [`MEMBERS_REMOVED`].
 pub const REMOVED: &[u8] = b"removed";
 
 /// Keys of bucket [`META`].
 pub mod meta {
-    /// Log index that the file has applied, a [`super::encode_number`].
+    /// Index of the last log entry applied to the database, encoded with [`super::encode_number`].
     pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-    /// Raft term of that index, a [`super::encode_number`]. Missing before 3.5.
+    /// Raft term of the last applied entry, encoded with [`super::encode_number`]. Missing before 3.5.
     pub const TERM: &[u8] = b"term";
-    /// JSON of the voters and learners at that index. Missing before 3.5.
+    /// JSON of the voters and learners as of the last applied entry. Missing before 3.5.
     pub const CONF_STATE: &[u8] = b"confState";
     /// Revision of the last compaction started, a [`super::RevisionKey`] with sub revision 0.
     pub const SCHEDULED_COMPACT: &[u8] = b"scheduledCompactRev";
-    /// Revision of the last compaction finished, in the same form.
+    /// Revision of the last compaction finished, a [`super::RevisionKey`] with sub revision 0.
     pub const FINISHED_COMPACT: &[u8] = b"finishedCompactRev";
-    /// Version of the file as text, such as `3.6.0`. Missing before 3.6.
+    /// The database's storage version as text, such as `3.6.0`. Missing before 3.6.
     pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 }
 
@@ -73,7 +73,7 @@ pub mod cluster {
 
 /// Keys of bucket [`AUTH`].
 pub mod auth {
-    /// [`ON`] or [`OFF`]; missing means off.
+    /// Whether authentication is enabled: [`ON`] or [`OFF`]; missing means off.
     pub const ENABLED: &[u8] = b"authEnabled";
     /// Revision of users and roles, a [`super::encode_number`].
     pub const REVISION: &[u8] = b"authRevision";
@@ -95,7 +95,7 @@ pub enum SchemaError {
     #[error("invalid integer in the database file: {0} bytes instead of 8")]
     Number(usize),
     /// Not a hexadecimal member ID.
-    #[error("invalid hexadecimal member ID")]
+    #[error("invalid hexadecimal member ID in the database file")]
     Member,
 }
 
@@ -107,7 +107,7 @@ const SEPARATOR: u8 = b'_';
 /// Appended to the revision key of a delete.
 const TOMBSTONE: u8 = b't';
 
-/// A key in bucket [`KEY`].
+/// A revision, as etcd uses it for the keys of bucket [`KEY`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RevisionKey {
     /// Main revision, not negative.
@@ -119,7 +119,7 @@ pub struct RevisionKey {
 }
 
 impl RevisionKey {
-    /// Length of the encoding, in bytes.
+    /// Length of the encoded revision key, in bytes.
     #[must_use]
     pub fn encoded_len(self) -> usize {
         Self::encoded_len_for(self.tombstone)
@@ -131,7 +131,7 @@ impl RevisionKey {
         REVISION_BYTES + usize::from(tombstone)
     }
 
-    /// The key as bytes.
+    /// Encodes the revision key as etcd stores it.
     #[must_use]
     pub fn encode(self) -> Vec<u8> {
         let (bytes, length) = self.encode_to_array();
@@ -194,7 +194,7 @@ pub fn decode_number(bytes: &[u8]) -> Result<u64, SchemaError> {
     Ok(u64::from_be_bytes(number))
 }
 
-/// Key of bucket [`LEASE`].
+/// Encodes a lease ID as a key of bucket [`LEASE`].
 #[must_use]
 pub fn lease_key(lease: LeaseId) -> [u8; 8] {
     lease.0.to_be_bytes()
@@ -225,7 +225,7 @@ pub fn decode_member_key(bytes: &[u8]) -> Result<MemberId, SchemaError> {
     let text = std::str::from_utf8(bytes).map_err(|_| SchemaError::Member)?;
     let id = u64::from_str_radix(text, 16).map_err(|_| SchemaError::Member)?;
     let member = MemberId(id);
-    // No sign, no leading zero, no capital letter: one spelling per member.
+    // Accept only the canonical form of a member ID: no sign, leading zero or capital letter.
     if member_key(member) == text {
         Ok(member)
     } else {

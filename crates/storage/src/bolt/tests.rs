@@ -12,7 +12,7 @@ use super::{
 };
 
 type OwnedPairs = Vec<(Vec<u8>, Vec<u8>)>;
-/// Buckets by name.
+/// The contents of a bbolt file: each bucket's name and pairs.
 type BucketContents = Vec<(Vec<u8>, OwnedPairs)>;
 
 fn write_file(content: &BucketContents) -> Vec<u8> {
@@ -55,7 +55,7 @@ fn read_file(file: &[u8]) -> Result<BucketContents, BoltReadError> {
     Ok(content)
 }
 
-/// Also validates the page structure.
+/// Writes a bbolt file and reads it back. Also validates the page structure.
 fn assert_round_trips(content: &BucketContents) {
     let file = write_file(content);
     assert!(read_file(&file).unwrap() == *content, "content differs");
@@ -115,7 +115,7 @@ fn check_page_fill(page: &ValidatedPage) {
     }
     let overflows = page.byte_len() > PAGE_BYTES as u64;
     if overflows && page.element_count() > 3 {
-        // Only a deferred last element may cause an overflow.
+        // A page with this many elements may need overflow pages only because of a large last element.
         let last = page.element_count() - 1;
         let size = 16 + page.key(last).len() + page.value(last).len();
         assert!(
@@ -306,13 +306,13 @@ fn writer_rejects_invalid_and_unordered_pairs() {
         w.add_pair(b"k", b"v")
     };
     check(&twice, order);
-    let key = "key length is 0 bytes, must be 1 to 32768";
+    let key = "bbolt key or bucket name length is 0 bytes, must be 1 to 32768";
     check(&|w| w.begin_bucket(b""), key);
     check(
         &|w| w.begin_bucket(b"b").and_then(|()| w.add_pair(b"", b"v")),
         key,
     );
-    let key = "key length is 32769 bytes, must be 1 to 32768";
+    let key = "bbolt key or bucket name length is 32769 bytes, must be 1 to 32768";
     let long = vec![0; KEY_BYTES_MAX + 1];
     check(
         &|w| w.begin_bucket(b"b").and_then(|()| w.add_pair(&long, b"")),
@@ -320,9 +320,9 @@ fn writer_rejects_invalid_and_unordered_pairs() {
     );
     check(
         &|w| w.add_pair(b"k", b"v"),
-        "key written before the first bucket",
+        "bbolt key written before any bucket was started",
     );
-    let layout_differs = "written data does not match the precomputed file layout";
+    let layout_differs = "written data does not match the precomputed bbolt file layout";
     let oversized = |w: &mut BoltWriter<_>| {
         w.begin_bucket(b"b")
             .and_then(|()| w.add_pair(b"k", &[0; 5_000]))

@@ -28,7 +28,7 @@ impl FileLayout {
     }
 }
 
-/// The first pass: computes the layout from the lengths of all pairs.
+/// The first pass of writing a bbolt file: computes its layout from the lengths of all pairs.
 #[derive(Debug)]
 pub struct LayoutPlanner {
     builder: BoltFileBuilder<NullPageSink>,
@@ -78,7 +78,7 @@ impl LayoutPlanner {
         )
     }
 
-    /// The layout of a file with these pairs.
+    /// Returns the layout of a bbolt file with the pairs added so far.
     ///
     /// # Errors
     ///
@@ -95,7 +95,7 @@ impl Default for LayoutPlanner {
     }
 }
 
-/// The second pass: writes the file sequentially.
+/// The second pass of writing a bbolt file: emits its pages sequentially.
 ///
 /// The output may be drained between calls; see [`BoltWriter::output_mut`]. Each call writes at most one page run
 /// per tree level, in three small writes each, so files should be buffered. After an error the output is
@@ -111,7 +111,7 @@ pub struct BoltWriter<W> {
 #[derive(Debug)]
 struct WritingPageSink<W> {
     output: W,
-    /// The page count in the layout.
+    /// The number of pages that the sizing pass planned.
     pages: u64,
 }
 

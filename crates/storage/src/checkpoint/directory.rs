@@ -25,7 +25,7 @@ pub struct CheckpointDir<V> {
 }
 
 impl<V: Vfs> CheckpointDir<V> {
-    /// The directory must exist. Does no I/O.
+    /// Creates a handle for the checkpoint directory, which must exist. Does no I/O.
     pub fn new(vfs: V, path: PathBuf) -> Self {
         CheckpointDir { vfs, path }
     }
@@ -131,7 +131,7 @@ impl<V: Vfs> CheckpointDir<V> {
         CheckpointFileError::Segment { file, damage }
     }
 
-    /// Opens a listed segment.
+    /// Opens a segment that the manifest lists.
     ///
     /// # Errors
     ///

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::segment;
 
-/// The operation that needs an inode.
+/// The name of the file creation operation in errors. Creating a file can also fail for lack of inodes.
 pub(super) const CREATING: &str = "creating";
 
 /// A failed operation on the checkpoint's files. It must not be retried on the same files.
@@ -88,12 +88,12 @@ pub enum ManifestDamage {
     /// The format is newer than this release supports.
     #[error("manifest format version {found} is newer than the supported version {known}")]
     Newer {
-        /// Version in the file.
+        /// The format version found in the manifest.
         found: u32,
         /// The newest version that this release reads.
         known: u32,
     },
-    /// A part does not match its checksum.
+    /// A part of the manifest does not match its checksum.
     #[error("manifest checksum is {actual:#010x}, expected {expected:#010x}")]
     Checksum {
         /// The checksum stored in the file.

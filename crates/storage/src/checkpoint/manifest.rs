@@ -9,7 +9,8 @@ use crate::segment::{ChangeRevision, Segment, SegmentId};
 const MAGIC: [u8; 8] = *b"KVORUMmf";
 /// The manifest format version that is written, and the newest that can be read.
 const VERSION: u32 = 1;
-/// Magic, version, number of segments, index, term, next segment, length of the body.
+/// Size of the manifest header: magic, version, number of segments, index, term, next segment, length of the
+/// body.
 const HEAD_BYTES: usize = 48;
 /// Size of a segment entry: ID, length, checksum, first revision, last revision.
 const SEGMENT_ENTRY_BYTES: usize = 44;
@@ -46,7 +47,7 @@ pub struct ListedSegment {
 }
 
 impl ListedSegment {
-    /// Describes an open segment.
+    /// Builds the manifest entry for an open segment.
     #[must_use]
     pub fn from_segment(segment: &Segment) -> Self {
         ListedSegment {

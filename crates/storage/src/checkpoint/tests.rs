@@ -123,7 +123,7 @@ fn one_record_segment(id: u64, revision: i64) -> Bytes {
     builder.finish()
 }
 
-/// Adds one segment. Every third checkpoint also replaces all earlier segments.
+/// Writes a checkpoint that adds one segment. Every third checkpoint also replaces all earlier segments.
 fn write_checkpoint(
     directory: &CheckpointDir<CrashDisk>,
     number: u64,

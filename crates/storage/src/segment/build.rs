@@ -1,4 +1,4 @@
-//! Encodes an in-memory run as a segment.
+//! Encodes a run of in-memory records as a segment file.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
@@ -12,7 +12,7 @@ use super::{SegmentEntry, SegmentId};
 #[derive(Debug)]
 pub struct SegmentBuilder {
     id: SegmentId,
-    /// Output that the caller has not taken yet.
+    /// Encoded segment bytes that the caller has not taken yet.
     buffer: BytesMut,
     emitted_bytes: u64,
     rows: RevisionTableWriter,
@@ -39,7 +39,7 @@ impl SegmentBuilder {
         }
     }
 
-    /// Adds the next change.
+    /// Appends the next change to the segment.
     ///
     /// # Panics
     ///
@@ -63,14 +63,14 @@ impl SegmentBuilder {
             lease: entry.lease,
             stored_bytes: entry.stored_bytes,
         };
-        // Keys are part of the frames, which total less than 4 GiB.
+        // The offset fits in 32 bits: keys are part of the segment's frames, which total less than 4 GiB.
         let start = self.key_bytes.len() as u32;
         self.key_bytes.extend_from_slice(key);
         self.keys.push((start, entry.key.len() as u32, row));
         self.stored_bytes += u64::from(entry.stored_bytes);
     }
 
-    /// Bytes of the file so far, without its tables.
+    /// Size of the segment file so far, without its tables.
     #[must_use]
     pub fn frame_bytes(&self) -> u64 {
         self.emitted_bytes + self.buffer.len() as u64
@@ -82,7 +82,7 @@ impl SegmentBuilder {
         self.buffer.split().freeze()
     }
 
-    /// Returns the rest of the file.
+    /// Finishes the segment and returns the bytes not yet taken, including its tables.
     ///
     /// # Panics
     ///

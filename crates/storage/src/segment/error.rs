@@ -24,12 +24,12 @@ pub enum SegmentDamageKind {
         length: u64,
     },
     /// The magic number at the start or end is wrong.
-    #[error("not a segment file")]
+    #[error("not a segment file (wrong magic number)")]
     Magic,
     /// The format is newer than this release supports.
-    #[error("format version {found} is newer than the supported version {known}")]
+    #[error("segment format version {found} is newer than the supported version {known}")]
     Newer {
-        /// Version in the file.
+        /// The format version found in the segment header.
         found: u32,
         /// The newest version that this release reads.
         known: u32,
@@ -48,14 +48,14 @@ pub enum SegmentDamageKind {
         /// The checksum computed from the data.
         actual: u32,
     },
-    /// The trailer's offsets do not match the file.
+    /// The table offsets in the segment's trailer do not match the file.
     #[error("invalid table offsets in the segment trailer")]
     Layout,
     /// The revision table is not in order.
-    #[error("revision table is out of order")]
+    #[error("the segment's revision table is out of order")]
     RowOrder,
     /// A row of the key table cannot be read.
-    #[error("malformed key table")]
+    #[error("malformed key table in the segment")]
     KeyTable,
     /// A change does not match its checksum.
     #[error(
@@ -72,7 +72,7 @@ pub enum SegmentDamageKind {
         actual: u32,
     },
     /// A change cannot be read although its checksum is right.
-    #[error("malformed change at revision {main}.{sub}")]
+    #[error("malformed key-value record at revision {main}.{sub}")]
     Frame {
         /// Store revision of the change.
         main: i64,

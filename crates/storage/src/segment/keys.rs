@@ -24,7 +24,7 @@ pub struct KeyTableRow {
     pub stored_bytes: u32,
 }
 
-/// Rows must be added in order of key, then revision.
+/// Encodes a segment's key table. Rows must be added in order of key, then revision.
 #[derive(Debug)]
 pub(super) struct KeyTableWriter {
     first_main: i64,
@@ -74,7 +74,7 @@ fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
 pub struct KeyTableCursor {
     segment: SegmentId,
     first_main: i64,
-    /// Offset in the file at which the table ends.
+    /// Offset in the segment file at which the key table ends.
     end: u64,
     rest: Bytes,
     key: Vec<u8>,
@@ -123,14 +123,14 @@ impl KeyTableCursor {
         &self.key
     }
 
-    /// The current row.
+    /// The key table row at the cursor.
     #[must_use]
     pub fn row(&self) -> Option<KeyTableRow> {
         self.row
     }
 }
 
-/// `key` holds the previous key and is updated in place.
+/// Decodes a prefix-compressed key table row. `key` holds the previous row's key and is updated in place.
 fn decode_row(rest: &mut &[u8], key: &mut Vec<u8>, first_main: i64) -> Option<KeyTableRow> {
     let shared = usize::try_from(read_varint(rest)?).ok()?;
     let suffix_len = usize::try_from(read_varint(rest)?).ok()?;

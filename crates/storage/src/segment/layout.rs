@@ -13,15 +13,17 @@ pub(super) const END_MAGIC: [u8; 8] = *b"gsMUROVK";
 pub(super) const VERSION: u32 = 1;
 /// Size of the header: magic, version, four zero bytes, segment ID.
 pub(super) const HEADER_BYTES: usize = 24;
-/// Changes, offset of the revision table, offset of the key table, stored bytes, checksum, magic.
+/// Size of the segment trailer: change count, offsets of the revision and key tables, stored bytes, checksum,
+/// magic.
 pub(super) const TRAILER_BYTES: usize = 44;
-/// A row of the revision table: main, sub, offset of the frame.
+/// Size of a revision table row: main revision, sub revision, offset of the frame.
 pub(super) const ROW_BYTES: usize = 16;
-/// Checksum before each frame's content.
+/// Size of the checksum before each frame's content.
 pub(super) const CHECKSUM_BYTES: usize = 4;
-/// One running total of freed bytes is stored per block of this many rows.
+/// Rows per block of the revision table. Each block has one running total of the bytes that compaction would
+/// free.
 pub(super) const ROWS_PER_SUM: usize = 64;
-/// Size of one running total.
+/// Encoded size of one running total of freed bytes.
 pub(super) const SUM_BYTES: usize = 8;
 
 pub(super) fn encode_header(id: SegmentId) -> [u8; HEADER_BYTES] {
@@ -32,12 +34,12 @@ pub(super) fn encode_header(id: SegmentId) -> [u8; HEADER_BYTES] {
     header
 }
 
-/// A segment stores one running total per block of rows, plus the grand total.
+/// Number of running totals of freed bytes in a segment: one per block of rows, plus the grand total.
 pub(super) fn running_total_count(rows: usize) -> usize {
     rows.div_ceil(ROWS_PER_SUM) + 1
 }
 
-/// Covers the revision too, so that a corrupt table row is detected.
+/// Checksums a frame's content and its revision, so that a corrupt revision table row is detected too.
 pub(super) fn frame_checksum(revision: ChangeRevision, content: &[u8]) -> u32 {
     let mut bytes = [0; 12];
     bytes[..8].copy_from_slice(&revision.main.to_le_bytes());
@@ -45,7 +47,7 @@ pub(super) fn frame_checksum(revision: ChangeRevision, content: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&bytes), content)
 }
 
-/// Appends the frame of a change.
+/// Appends one change to a segment, as a checksummed frame.
 pub(super) fn put_frame(
     revision: ChangeRevision,
     frees_bytes: u64,
@@ -100,14 +102,14 @@ impl RevisionTableWriter {
         Some(i64::from_le_bytes(*bytes))
     }
 
-    /// Returns the encoded revision table and its running totals.
+    /// Returns the encoded revision table and the running totals of freed bytes.
     fn finish(mut self) -> (Vec<u8>, Vec<u8>) {
         self.sums.put_u64_le(self.frees_bytes);
         (self.rows, self.sums)
     }
 }
 
-/// Everything after the frames: revision table, running totals, key table, trailer.
+/// Encodes the segment's footer: revision table, running totals of freed bytes, key table, trailer.
 pub(super) fn encode_footer(
     id: SegmentId,
     frames_end: u64,

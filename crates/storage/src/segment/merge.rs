@@ -16,9 +16,9 @@ const KEY_ROWS_PER_KIB: usize = 16;
 /// The output of one encoding or merge step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SegmentChunk {
-    /// The next bytes of the file. May be empty.
+    /// The next bytes of the new segment file. May be empty.
     Chunk(Bytes),
-    /// The last bytes of the file.
+    /// The final bytes of the new segment file.
     Last(Bytes),
     /// No change was kept, so there is no new segment. An earlier chunk may have held its header.
     Empty,
@@ -29,7 +29,7 @@ pub enum SegmentChunk {
 pub struct SegmentMerger {
     id: SegmentId,
     sources: Vec<Segment>,
-    /// For each source, a bitmap of the kept rows.
+    /// For each source segment, a bitmap of the rows that the merge keeps.
     kept: Vec<Vec<u64>>,
     source: usize,
     row: usize,
@@ -42,7 +42,7 @@ pub struct SegmentMerger {
 }
 
 impl SegmentMerger {
-    /// `sources` must be in revision order.
+    /// Starts merging the segments `sources`, which must be in revision order.
     ///
     /// # Panics
     ///
@@ -131,7 +131,8 @@ impl SegmentMerger {
         self.finish()
     }
 
-    /// Returns the bytes to charge against the step's budget.
+    /// Copies the next change to the merged segment if it is kept. Returns the bytes to charge against the
+    /// step's budget.
     fn copy_next_row_if_kept(
         &mut self,
         keep: &mut impl FnMut(ChangeRevision) -> bool,
@@ -160,7 +161,7 @@ impl SegmentMerger {
         Ok(cost)
     }
 
-    /// Returns whether all rows are done.
+    /// Merges up to `rows_max` key table rows. Returns whether all rows are done.
     fn merge_key_tables(&mut self, rows_max: usize) -> Result<bool, SegmentDamage> {
         let Some((merged, keys)) = &mut self.keys else {
             return Ok(false);

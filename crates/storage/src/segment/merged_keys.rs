@@ -10,13 +10,14 @@ use super::{KeyTableCursor, KeyTableRow, Segment, SegmentDamage};
 #[derive(Debug)]
 pub struct MergedKeyTables {
     cursors: Vec<KeyTableCursor>,
-    /// Each inner node's loser, from index 1. Index 0 is the overall winner.
+    /// The loser tree of the k-way merge: each inner node's losing cursor, from index 1. Index 0 is the
+    /// overall winner.
     losers: Vec<usize>,
     started: bool,
 }
 
 impl MergedKeyTables {
-    /// Starts before the first row. `segments` may be empty.
+    /// Creates a merged cursor, positioned before the first key table row. `segments` may be empty.
     ///
     /// # Errors
     ///
@@ -33,7 +34,7 @@ impl MergedKeyTables {
             losers: vec![0; count],
             started: false,
         };
-        // Each node's winner. The leaf of cursor i is node `count + i`.
+        // The winning cursor at each node of the loser tree. The leaf of cursor i is node `count + i`.
         let mut winners: Vec<usize> = (0..count).map(|node| node.saturating_sub(count)).collect();
         winners.extend(0..count);
         for node in (1..count).rev() {
@@ -79,7 +80,7 @@ impl MergedKeyTables {
         self.losers.first().copied().unwrap_or(0)
     }
 
-    /// Repeats the comparisons from a cursor's leaf up to the root.
+    /// Updates the loser tree by repeating the comparisons from a cursor's leaf up to the root.
     fn update_loser_tree(&mut self, cursor: usize) {
         let mut winner = cursor;
         let mut node = (self.cursors.len() + cursor) / 2;

@@ -65,7 +65,7 @@ pub use read::Segment;
 pub use read_ahead::ReadAhead;
 pub use scrub::SegmentScrubber;
 
-/// Size at which the in-memory run is sealed. The last change may exceed it.
+/// Size at which the in-memory records are sealed into a segment. The last change may exceed it.
 pub const HISTORY_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// File name suffix of segments.
@@ -106,7 +106,7 @@ impl fmt::Display for SegmentId {
     }
 }
 
-/// A change to be stored.
+/// A put or delete to be stored in a segment.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentEntry<'a> {
     /// The change's revision, which must be greater than the previous entry's.

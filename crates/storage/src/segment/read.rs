@@ -23,7 +23,7 @@ const PREFETCH_BYTES_MIN: usize = 16 << 10;
 pub struct Segment {
     id: SegmentId,
     file: MappedFile,
-    /// Number of changes; not 0.
+    /// Number of changes in the segment; never 0.
     rows: usize,
     rows_offset: usize,
     keys_offset: usize,
@@ -109,7 +109,7 @@ impl Segment {
         self.id
     }
 
-    /// Number of changes; never 0.
+    /// Number of changes in the segment; never 0.
     #[must_use]
     pub fn change_count(&self) -> usize {
         self.rows
@@ -168,7 +168,8 @@ impl Segment {
         if revision > self.last {
             return self.rows;
         }
-        // Interpolation is exact for dense revisions. Otherwise gallop from the guess.
+        // Guess the row by interpolation, which is exact if the revisions have no gaps. Otherwise search
+        // exponentially from the guess.
         let span = (self.last.main - self.first.main).max(1) as u128;
         let into = (revision.main - self.first.main) as u128;
         let guess = (into * (self.rows - 1) as u128 / span) as usize;
@@ -208,7 +209,7 @@ impl Segment {
         if row == self.rows || self.revision_at(row) != revision {
             return Ok(None);
         }
-        // Avoid one disk read per page of a large value.
+        // Prefetch a large value, to avoid one disk read per page.
         let bytes = self.raw_frame(row)?.len();
         if bytes > PREFETCH_BYTES_MIN {
             let start = self.frame_offset(row);
@@ -280,7 +281,8 @@ impl Segment {
         Ok((revision, frees_bytes, rest))
     }
 
-    /// Skips the checksum. Only for callers that verify the same data later.
+    /// Borrows the change in `row` without verifying its checksum. Only for callers that verify the same data
+    /// later.
     ///
     /// # Errors
     ///
@@ -481,7 +483,8 @@ impl Segment {
         Ok(sum)
     }
 
-    /// The entry after the last block is the grand total.
+    /// Returns the running total of freed bytes before a block of rows. One past the last block gives the
+    /// grand total.
     fn bytes_freed_before_block(&self, block: usize) -> u64 {
         let sums_offset = self.rows_offset + self.rows * ROW_BYTES;
         u64_at(self.bytes(), sums_offset + block * SUM_BYTES)

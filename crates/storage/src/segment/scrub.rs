@@ -17,7 +17,8 @@ pub struct SegmentScrubber {
 
 #[derive(Debug)]
 enum ScrubPosition {
-    /// `checksum` covers the header and the tables before `offset`.
+    /// The scrubber is verifying the segment's tables. `checksum` covers the header and the tables before
+    /// `offset`.
     Tables {
         offset: usize,
         checksum: u32,
@@ -29,7 +30,7 @@ enum ScrubPosition {
 }
 
 impl SegmentScrubber {
-    /// Starts at the beginning of the segment.
+    /// Creates a scrubber that starts at the beginning of the segment.
     #[must_use]
     pub fn new(segment: Segment) -> Self {
         let next = ScrubPosition::Tables {

@@ -71,7 +71,7 @@ fn build_and_open(id: u64, changes: &[TestChange]) -> Segment {
     Segment::open(SegmentId(id), encode_segment(id, changes)).unwrap()
 }
 
-/// Takes a chunk after each `every` changes.
+/// Encodes a segment, draining the builder's output after each `every` changes.
 fn encode_segment_in_chunks(id: u64, changes: &[TestChange], every: usize) -> Vec<u8> {
     let mut builder = SegmentBuilder::new(SegmentId(id));
     let mut bytes = Vec::new();
@@ -334,7 +334,7 @@ fn truncated_or_extended_segment_is_rejected() {
     Segment::open(SegmentId(3), longer.into()).expect_err("trailing bytes must be rejected");
 }
 
-/// Any output would create a file that no manifest lists.
+/// Any output of an empty merge would create a segment file that no manifest lists.
 #[test]
 fn merge_without_live_changes_outputs_nothing() {
     let mut merge = SegmentMerger::new(SegmentId(4), vec![build_and_open(3, &sample_changes())]);
@@ -378,10 +378,10 @@ fn corruption_errors_report_file_and_offset() {
             .to_string()
     };
     for (error, expected) in [
-        (with(0, 0), "at offset 0: not a segment file"),
+        (with(0, 0), "at offset 0: not a segment file (wrong magic number)"),
         (
             with(8, 9),
-            "at offset 8: format version 9 is newer than the supported version 1",
+            "at offset 8: segment format version 9 is newer than the supported version 1",
         ),
         (with(16, 4), "at offset 16: header has wrong segment ID 4"),
     ] {

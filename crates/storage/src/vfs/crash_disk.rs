@@ -29,7 +29,7 @@ pub(crate) enum UnsyncedWrites {
 pub(crate) struct CrashTestRng(pub(crate) u64);
 
 impl CrashTestRng {
-    /// `bound` must not be zero.
+    /// Returns a random number below `bound`, which must not be zero.
     pub(crate) fn next_below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -82,13 +82,13 @@ struct CrashDiskState {
     locks: BTreeMap<usize, u64>,
     handles: u64,
     calls: u64,
-    /// The power fails in the middle of this call.
+    /// The number of the disk call during which the simulated power loss occurs.
     crash_at: Option<u64>,
-    /// Preallocation fails with `StorageFull`.
+    /// Whether the simulated disk is full, so that preallocation fails with `StorageFull`.
     full: bool,
 }
 
-/// Clones share the same disk.
+/// An in-memory disk that can lose power. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub(crate) struct CrashDisk {
     state: Arc<Mutex<CrashDiskState>>,
@@ -181,7 +181,7 @@ impl CrashDiskState {
         }
     }
 
-    /// Adds a new version of the sectors. `durable` discards the older ones.
+    /// Records a write as a new version of each affected sector. `durable` discards the older versions.
     fn write(&mut self, node: usize, offset: u64, bytes: &[u8], durable: bool) {
         let (sectors, lengths) = self.file_versions_mut(node);
         let end = offset as usize + bytes.len();

@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::OFlags;
 
-/// Shorter writes are not worth the extra system calls.
+/// Minimum size of a direct I/O write. Shorter writes are not worth the extra system calls.
 pub(super) const DIRECT_BYTES_MIN: usize = 128 << 10;
 
 /// Alignment of a direct write's offset, length and buffer.
@@ -26,7 +26,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct DirectWriter {
     unsupported: bool,
-    /// One chunk plus alignment padding. Allocated on first use.
+    /// The buffer for direct I/O: one chunk plus alignment padding. Allocated on first use.
     buffer: Vec<u8>,
 }
 
@@ -46,8 +46,8 @@ impl DirectWriter {
         rustix::fs::fcntl_setfl(file, flags)?;
         match written {
             Ok(()) => {}
-            // Some file systems accept the flag but reject the write. The fallback overwrites any partial
-            // data.
+            // Some file systems accept `O_DIRECT` but reject the write. The buffered fallback overwrites any
+            // partial data.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 self.unsupported = true;
                 self.buffer = Vec::new();
@@ -96,7 +96,7 @@ impl DirectWriter {
 /// The part of a write that covers whole blocks, as indices into its bytes.
 fn block_aligned_range(offset: u64, length: usize) -> Range<usize> {
     let block = BLOCK_BYTES as u64;
-    // Both are smaller than a block, so the casts are lossless.
+    // The unaligned head and tail are both smaller than a block, so the casts are lossless.
     let head = (offset.wrapping_neg() % block) as usize;
     let tail = ((offset + length as u64) % block) as usize;
     if head + tail >= length {

@@ -17,7 +17,7 @@ use memmap2::{Advice, Mmap};
 #[derive(Clone, Debug)]
 pub struct MappedFile {
     bytes: Bytes,
-    /// `None` if the bytes are on the heap.
+    /// The memory mapping; `None` if the bytes are on the heap.
     map: Option<Arc<Mmap>>,
 }
 
@@ -34,7 +34,7 @@ impl MappedFile {
         if let Some(map) = &self.map
             && range.start < end
         {
-            // On failure, pages are simply read on first access.
+            // If the prefetch hint fails, pages are simply read on first access.
             let _ = map.advise_range(Advice::WillNeed, range.start, end - range.start);
         }
     }
@@ -46,7 +46,7 @@ impl From<Bytes> for MappedFile {
     }
 }
 
-/// The file must no longer change.
+/// Maps a file into memory. The file must no longer change.
 pub(super) fn map_file(file: &File) -> io::Result<MappedFile> {
     if file.metadata()?.len() == 0 {
         // An empty mapping is an error on some systems.
@@ -57,7 +57,7 @@ pub(super) fn map_file(file: &File) -> io::Result<MappedFile> {
     // lock and owner-only permissions keep other processes out. If the owner edits a file anyway, the
     // per-read checksums detect it; truncating it kills the process with SIGBUS.
     let map = Arc::new(unsafe { Mmap::map(file) }?);
-    // On failure, the kernel merely reads ahead more than necessary.
+    // If `madvise` fails, the kernel merely reads ahead more than necessary.
     let _ = map.advise(Advice::Random);
     Ok(MappedFile {
         bytes: Bytes::from_owner(SharedMmap(Arc::clone(&map))),

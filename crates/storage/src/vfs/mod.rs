@@ -68,7 +68,7 @@ pub struct InodeCounts {
 }
 
 impl InodeCounts {
-    /// For file systems that allocate inodes dynamically.
+    /// Unlimited inode counts, for file systems that allocate inodes dynamically.
     pub const UNBOUNDED: Self = Self {
         free: u64::MAX,
         total: u64::MAX,

@@ -16,7 +16,7 @@ pub struct BufferedFileWriter<F> {
 }
 
 impl<F: VfsFile> BufferedFileWriter<F> {
-    /// `file` must be empty.
+    /// Creates a buffered writer for `file`, which must be empty.
     pub fn new(file: F) -> Self {
         Self {
             file,

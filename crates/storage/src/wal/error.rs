@@ -12,13 +12,13 @@ pub enum WalError {
     /// The directory already contains a WAL.
     #[error("{}: a write-ahead log already exists", directory.display())]
     Exists {
-        /// The log's directory.
+        /// The WAL directory.
         directory: PathBuf,
     },
     /// The directory contains no WAL file.
     #[error("{}: no write-ahead log file found", directory.display())]
     Missing {
-        /// The log's directory.
+        /// The WAL directory.
         directory: PathBuf,
     },
     /// Another process, possibly etcd, has the WAL open. The caller may retry later.
@@ -45,13 +45,13 @@ pub enum WalError {
         /// The underlying error.
         source: io::Error,
     },
-    /// A file is missing between two others.
+    /// A WAL file is missing from the middle of the sequence.
     #[error(
         "{}: log files are missing between {before} and {after}; \
          put them back, or restore this member from its peers or a backup", directory.display()
     )]
     SequenceGap {
-        /// The log's directory.
+        /// The WAL directory.
         directory: PathBuf,
         /// Name of the last file before the gap.
         before: String,
@@ -76,11 +76,11 @@ pub enum WalError {
 /// The kind of corruption in a WAL file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalDamage {
-    /// The length field is invalid.
+    /// A WAL frame's length field is invalid.
     #[error("invalid WAL frame length field {0:#018x}")]
     Length(u64),
     /// The frame extends past the end of the file.
-    #[error("unexpected end of file: frame of {frame} bytes, {left} bytes left")]
+    #[error("unexpected end of file: WAL frame of {frame} bytes, {left} bytes left")]
     Truncated {
         /// Frame size according to its length field.
         frame: u64,
@@ -111,20 +111,20 @@ pub enum WalDamage {
     #[error("the WAL file does not begin with a checksum and a metadata record")]
     Head,
     /// Nonzero bytes follow the end of the log.
-    #[error("unexpected data after the end of the log")]
+    #[error("unexpected data after the end of the write-ahead log")]
     AfterEnd,
     /// The damage looks like a torn tail, but records written later follow it.
     #[error("{cause}; not a torn tail, because later records follow at offset {behind}")]
     FollowedByRecords {
         /// The damage that resembled a torn tail.
         cause: Box<WalDamage>,
-        /// Offset of the first later record.
+        /// Offset of the first WAL record that follows the damage.
         behind: u64,
     },
-    /// Two metadata records differ.
+    /// Two WAL metadata records have different member or cluster IDs.
     #[error("conflicting metadata found")]
     Metadata,
-    /// An entry is missing.
+    /// The WAL has a gap in its entry indexes.
     #[error("log index {found} follows {expected_after}: entries are missing")]
     IndexGap {
         /// The last index before the gap.

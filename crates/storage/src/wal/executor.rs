@@ -1,4 +1,4 @@
-//! Runs WAL jobs with blocking I/O. The shell chooses the thread for each lane.
+//! Runs WAL jobs with blocking I/O. The caller chooses the threads for foreground and background jobs.
 
 use std::path::{Path, PathBuf};
 
@@ -14,15 +14,15 @@ const ZEROS: &[u8] = &[0; 64 << 10];
 /// Write counters for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalCounters {
-    /// Bytes of groups and file heads, excluding zero-fill.
+    /// Bytes of records written to the WAL, excluding zero-fill.
     pub bytes_written: u64,
-    /// Groups written and made durable.
+    /// Number of durable WAL writes (group commits).
     pub groups: u64,
     /// Number of file rotations.
     pub rotations: u64,
 }
 
-/// Runs foreground jobs, and holds the lock of the current file.
+/// Runs the WAL's writes and rotations, and holds the lock of the current WAL file.
 #[derive(Debug)]
 pub struct WalExecutor<V: Vfs> {
     vfs: V,
@@ -109,7 +109,8 @@ impl<V: Vfs> WalExecutor<V> {
         Ok(())
     }
 
-    /// Needs no sync: the groups are durable, and a lost truncation only leaves trailing zeros.
+    /// Truncates a full WAL file to its used length. Needs no sync: the records are durable, and a lost
+    /// truncation only leaves trailing zeros.
     fn truncate_full_file(&mut self, full: WalFileName, used: u64) -> Result<(), WalError> {
         let (name, file) = &mut self.current;
         assert_eq!(*name, full, "only the current file can be rotated");
@@ -122,7 +123,7 @@ impl<V: Vfs> WalExecutor<V> {
         })
     }
 
-    /// Locks the file and syncs its head before giving it its final name.
+    /// Locks the next WAL file and syncs its first records before giving it its final name.
     fn start_next_file(
         &mut self,
         next: WalFileName,
@@ -265,7 +266,7 @@ impl<V: Vfs> BackgroundExecutor<V> {
     }
 }
 
-/// On a full disk, the file simply allocates as it grows.
+/// Preallocates a WAL file. On a full disk, the file simply allocates as it grows.
 pub(super) fn preallocate_if_possible(file: &mut impl VfsFile, bytes: u64) -> std::io::Result<()> {
     ignore_disk_full(file.reserve(bytes))
 }
@@ -278,7 +279,7 @@ fn ignore_disk_full(result: std::io::Result<()>) -> std::io::Result<()> {
     }
 }
 
-/// Replaces any leftover file at `path`.
+/// Creates and preallocates a WAL file, replacing any leftover file at `path`.
 pub(super) fn create_preallocated_file<V: Vfs>(
     vfs: &V,
     path: &Path,
@@ -295,7 +296,8 @@ pub(super) fn create_preallocated_file<V: Vfs>(
     create().map_err(|source| WalError::from_io(path, "preparing the next WAL file", source))
 }
 
-/// Stops silently on a full disk, since the unwritten part reads as zeros anyway.
+/// Zero-fills part of a WAL file. Stops silently on a full disk, since the unwritten part reads as zeros
+/// anyway.
 fn write_zeros(file: &mut impl VfsFile, offset: u64, length: u64) -> std::io::Result<()> {
     let end = offset + length;
     let mut at = offset;

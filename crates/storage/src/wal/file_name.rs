@@ -21,7 +21,7 @@ pub struct WalFileName {
 }
 
 impl WalFileName {
-    /// The file that a new log begins with.
+    /// The name of a new WAL's first file.
     pub const FIRST: Self = Self {
         sequence: 0,
         first_index: LogIndex(0),

@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::error::WalDamage;
 
-/// Every frame begins at a multiple of this.
+/// Every WAL frame begins at a file offset that is a multiple of this.
 pub(super) const ALIGNMENT_BYTES: usize = 8;
 /// Bytes of the length field before each record.
 pub(super) const LENGTH_BYTES: usize = 8;
@@ -91,7 +91,8 @@ impl WalEncoder {
         std::mem::replace(&mut self.bytes, buffer)
     }
 
-    /// Every file and every group starts with this record, which repeats the running checksum.
+    /// Writes a record that repeats the running checksum. Every WAL file and every group commit starts with
+    /// one.
     pub(super) fn write_crc_record(&mut self) {
         self.write_record(WalRecordType::Crc, &[]);
     }
@@ -128,7 +129,8 @@ impl WalEncoder {
     }
 
     pub(super) fn write_snapshot(&mut self, snapshot: &Snapshot) {
-        // Rare enough for the generic encoder. Index and term are written even if zero.
+        // Snapshot records are rare enough for the generic protobuf encoder. Index and term are written even
+        // if zero.
         let whole = Snapshot {
             index: Some(snapshot.index.unwrap_or(0)),
             term: Some(snapshot.term.unwrap_or(0)),
@@ -214,13 +216,13 @@ fn encode_length_field(size: usize) -> u64 {
     size as u64 | flag << SIZE_BITS
 }
 
-/// Returns the record size, or `None` if the field is invalid.
+/// Decodes a WAL frame's length field into the record size, or `None` if the field is invalid.
 pub(super) fn decode_length_field(field: u64) -> Option<usize> {
     let size = usize::try_from(field & ((1 << SIZE_BITS) - 1)).ok()?;
     (size != 0 && encode_length_field(size) == field).then_some(size)
 }
 
-/// Includes the length field and padding.
+/// Returns the size of the WAL frame for a record, including the length field and padding.
 pub(super) fn frame_len_for_record(size: usize) -> usize {
     LENGTH_BYTES
         .saturating_add(size)
@@ -243,7 +245,7 @@ pub(super) enum FrameReadResult<'a> {
         record: RawWalRecord<'a>,
         end: usize,
     },
-    /// A length field of zero, or the end of the file.
+    /// No more WAL frames: a length field of zero, or the end of the file.
     End,
     Damaged(WalDamage),
 }
@@ -354,7 +356,8 @@ struct PartialRecordReader<'a> {
 }
 
 impl PartialRecordReader<'_> {
-    /// Returns `None` past the prefix, and an error past the record.
+    /// Reads the next byte of a partial WAL record. Returns `None` past the available bytes, and an error
+    /// past the record's end.
     fn read_byte(&mut self) -> Result<Option<u8>, WalDamage> {
         if self.at >= self.size {
             return Err(WalDamage::Record);
@@ -426,7 +429,7 @@ fn decode_rejecting_unknown_fields<M: Message + Default>(
 mod tests {
     use super::*;
 
-    /// The log of the worked example in `docs/formats/wal.md`, without its entry.
+    /// The member and cluster IDs of the worked example in `docs/formats/wal.md`.
     const METADATA: WalMetadata = WalMetadata {
         node: MemberId(0x8e9e_05c5_2164_694d),
         cluster: ClusterId(0xcdf8_1819_4e3a_8c32),

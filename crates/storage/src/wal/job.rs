@@ -9,7 +9,7 @@ pub struct JobId(pub u64);
 /// The executor that runs a job. Each lane has at most one job in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalJobLane {
-    /// On the write path; run by [`super::WalExecutor`].
+    /// WAL jobs that appends wait for; run by [`super::WalExecutor`].
     Foreground,
     /// Maintenance that may be slow; run by [`super::BackgroundExecutor`].
     Background,
@@ -49,31 +49,31 @@ impl WalJob {
 /// A WAL file operation. Offsets and lengths are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WalDiskOp {
-    /// Write one group and make it durable.
+    /// Write one group of WAL records and make it durable.
     Write {
         /// The WAL file to write to.
         segment: WalFileName,
         /// The file offset to write at.
         offset: u64,
-        /// The group's encoded records.
+        /// The encoded WAL records to write.
         bytes: Vec<u8>,
     },
-    /// Truncate the current file and start the next.
+    /// Truncate the current WAL file and start the next.
     Rotate {
-        /// The file that is full.
+        /// The WAL file that has reached its size limit.
         full: WalFileName,
         /// The length to truncate the full file to.
         used: u64,
         /// The name of the next file.
         next: WalFileName,
-        /// The first records of the next file.
+        /// The encoded header records of the next WAL file.
         head: Vec<u8>,
         /// The next file's temporary name.
         spare: WalTempName,
         /// Whether [`WalDiskOp::PrepareNextFile`] has already created the next file.
         prepared: bool,
     },
-    /// Fill the current file with zeros ahead of the groups.
+    /// Fill the current WAL file with zeros ahead of the write position.
     ZeroFill {
         /// The WAL file to fill with zeros.
         segment: WalFileName,
@@ -82,14 +82,14 @@ pub enum WalDiskOp {
         /// Number of zero bytes.
         length: u64,
     },
-    /// Create and preallocate the next file.
+    /// Create and preallocate the next WAL file.
     PrepareNextFile {
         /// The next file's temporary name.
         spare: WalTempName,
         /// How many bytes are filled with zeros.
         zeros: u64,
     },
-    /// Durably remove the oldest file.
+    /// Durably remove the oldest WAL file.
     Remove {
         /// The WAL file to remove.
         segment: WalFileName,

@@ -39,19 +39,19 @@ use super::{FULL_ALLOCATION_DIVISOR, WalOptions};
 
 /// Maximum size of one zero-fill job, which bounds the wait of a write that catches up with it.
 const ZERO_STEP_BYTES: u64 = 1 << 20;
-/// Zero-filling pauses while the average group is larger than this.
+/// Zero-filling pauses while the average WAL write is larger than this.
 const ZERO_GROUP_BYTES_MAX: usize = 128 << 10;
-/// Smoothing factor for the moving average of group sizes.
+/// Smoothing factor for the moving average of WAL write sizes.
 const GROUP_AVERAGE_WINDOW: usize = 8;
-/// A write buffer is reused if its capacity is at most this many average groups, and at most
+/// A WAL write buffer is reused if its capacity is at most this many times the average write, and at most
 /// [`SPARE_BYTES_MAX`].
 const SPARE_GROUPS_MAX: usize = 8;
-/// See [`SPARE_GROUPS_MAX`].
+/// Maximum capacity of a WAL write buffer that is kept for reuse; see [`SPARE_GROUPS_MAX`].
 const SPARE_BYTES_MAX: usize = 32 << 20;
 /// Buffered commit index updates force a write at this size.
 const WAITING_BYTES_MAX: usize = 64 << 10;
 
-/// The sequence number of an append.
+/// The sequence number of a WAL append, by which it is reported as durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AppendTicket(pub u64);
 
@@ -71,7 +71,8 @@ pub struct WalAppend {
 /// An output of the WAL state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WalOutput {
-    /// Run this on the executor of its lane, then call [`WriteAheadLog::on_job_done`].
+    /// A disk job to run on the foreground or background executor. Call [`WriteAheadLog::on_job_done`]
+    /// afterwards.
     Job(WalJob),
     /// All appends up to this ticket are durable, except for updates of only the commit index.
     Persisted(AppendTicket),
@@ -80,7 +81,7 @@ pub enum WalOutput {
 #[derive(Debug)]
 pub(super) struct InitialWalState {
     pub(super) metadata: WalMetadata,
-    /// The files, oldest first; the last is the current one.
+    /// The WAL files, oldest first; the last is the current one.
     pub(super) segments: VecDeque<WalFileName>,
     /// End of the valid bytes in the current file, a multiple of eight.
     pub(super) offset: u64,
@@ -114,29 +115,29 @@ pub struct WriteAheadLog {
     options: WalOptions,
     metadata: WalMetadata,
     segments: VecDeque<WalFileName>,
-    /// End of the sealed data in the current file.
+    /// The offset in the current WAL file at which the next group of records will be written.
     offset: u64,
-    /// The current file is filled with zeros or groups up to here. At least `offset`.
+    /// The current WAL file is filled with zeros or records up to here. At least `offset`.
     filled: u64,
     last_index: LogIndex,
     hard_state: HardState,
     released: LogIndex,
     is_disk_space_low: bool,
 
-    /// The current group. Either empty or starts with a checksum record.
+    /// The records buffered for the next WAL write. Either empty or starts with a checksum record.
     group: WalEncoder,
     group_ticket: Option<AppendTicket>,
     group_must_sync: bool,
     last_ticket: Option<AppendTicket>,
-    /// Moving average of recent group sizes.
+    /// Moving average of the sizes of recent WAL writes.
     average_group_bytes: usize,
-    /// An empty buffer for the next group.
+    /// An empty buffer to reuse for the next WAL write.
     spare_buffer: Vec<u8>,
 
     foreground: Option<InFlightForegroundJob>,
     /// A file rotation that starts once the write in flight completes.
     pending_rotation: Option<WalDiskOp>,
-    /// A sealed group that is waiting for an overlapping zero-fill.
+    /// A WAL write that is ready but waits for an overlapping zero-fill to finish.
     sealed: Option<(WalDiskOp, Option<AppendTicket>)>,
     background: Option<(JobId, WalDiskOp)>,
     next_file: NextFileState,
@@ -174,7 +175,7 @@ impl WriteAheadLog {
         log
     }
 
-    /// Logs entries and a hard state, in that order.
+    /// Appends entries and then a hard state to the WAL.
     ///
     /// # Panics
     ///
@@ -333,7 +334,7 @@ impl WriteAheadLog {
         self.group.buffered_bytes()
     }
 
-    /// Whether no foreground job is in flight or pending.
+    /// Whether no WAL write or rotation is in flight or pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.foreground.is_none()
@@ -409,7 +410,7 @@ impl WriteAheadLog {
         self.schedule_jobs();
     }
 
-    /// Reports the ticket just written, or a later one whose append needs no sync.
+    /// Reports appends as persisted, up to the one just written or a later one that needs no sync.
     fn report_persisted(&mut self, written: Option<AppendTicket>) {
         let waiting = if self.group_must_sync {
             None
@@ -466,7 +467,7 @@ impl WriteAheadLog {
         }
     }
 
-    /// Turns the group into a write, followed by a rotation if it fills the file.
+    /// Turns the buffered records into a WAL write, followed by a rotation if it fills the file.
     fn seal_group(&mut self) {
         let segment = self.current_file();
         let offset = self.offset;
@@ -504,7 +505,7 @@ impl WriteAheadLog {
         if !is_empty_hard_state(&self.hard_state) {
             self.group.write_hard_state(&self.hard_state);
         }
-        // Marks the file as one whose groups start with a checksum record; see `torn_tail`.
+        // Marks the WAL file as one in which each write starts with a checksum record; see `torn_tail`.
         self.group.write_crc_record();
         let head = self.group.take_bytes();
         let used = self.offset;
@@ -522,7 +523,8 @@ impl WriteAheadLog {
         });
     }
 
-    /// Uses the prepared file if it is ready, and otherwise a temporary name that is free.
+    /// Chooses the file that the WAL rotates to: the preallocated one if it is ready, and otherwise a free
+    /// temporary name.
     fn choose_file_for_rotation(&mut self, rotation: WalDiskOp) -> WalDiskOp {
         let WalDiskOp::Rotate {
             full,
@@ -641,7 +643,8 @@ impl WriteAheadLog {
         )
     }
 
-    /// No file may be prepared meanwhile, because the rotation may use the same temporary name.
+    /// Returns the WAL rotation in progress, if any. No next file may be prepared meanwhile, because both may
+    /// use the same temporary name.
     fn rotation_in_flight(&self) -> Option<JobId> {
         match self.foreground {
             Some(InFlightForegroundJob::Rotate { id }) => Some(id),

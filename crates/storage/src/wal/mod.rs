@@ -50,17 +50,18 @@ use replay::WalReplayer;
 ///
 /// Source: etcd v3.7.1, `server/storage/wal/wal.go`, `SegmentSizeBytes`.
 pub const WAL_FILE_BYTES: u64 = 64_000_000;
-/// A file takes at most the disk size divided by this, to leave space for segments.
+/// A WAL file takes at most the disk size divided by this, to leave space for segments.
 const WAL_FILE_DISK_DIVISOR: u64 = 16;
-/// Minimum file size, even on a small disk.
+/// Minimum WAL file size, even on a small disk.
 const WAL_FILE_BYTES_MIN: u64 = 1 << 20;
-/// Space preallocated for a nearly empty file; see [`preallocation_bytes`].
+/// Space preallocated for a nearly empty WAL file; see [`preallocation_bytes`].
 const INITIAL_ALLOCATION_BYTES: u64 = 8 << 20;
-/// At 1/this of its size limit, a file is fully preallocated and the next one is prepared.
+/// Once a WAL file reaches its size limit divided by this, it is fully preallocated and the next one is
+/// prepared.
 const FULL_ALLOCATION_DIVISOR: u64 = 4;
 /// Default distance to zero-fill ahead of the writes.
 pub const ZERO_FILL_AHEAD_BYTES: u64 = 4 << 20;
-/// Default number of files to retain.
+/// Default number of WAL files to retain.
 ///
 /// Source: etcd v3.7.1, `server/embed/config.go`, `DefaultMaxWALs`.
 pub const MAX_WALS: usize = 5;
@@ -68,7 +69,7 @@ pub const MAX_WALS: usize = 5;
 /// File size and retention settings. The [`Vfs`] determines how writes are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
-    /// The WAL rotates after the group that reaches this size.
+    /// The WAL rotates after the write that brings its current file to this size.
     pub file_bytes: u64,
     /// Distance to zero-fill ahead of the writes; 0 disables it.
     pub zero_fill_bytes: u64,
@@ -116,7 +117,7 @@ pub struct RecoveredRaftState {
     pub metadata: WalMetadata,
     /// The last hard state; all zero in a new log.
     pub hard_state: HardState,
-    /// The newest committed snapshot. Index and term are 0 if the log is complete.
+    /// The newest committed snapshot record. Index and term are 0 if the WAL starts at the first entry.
     pub snapshot: Snapshot,
     /// The consecutive entries after the snapshot.
     pub entries: Vec<Entry>,
@@ -129,7 +130,7 @@ pub struct TornTailRepair {
     pub file: PathBuf,
     /// The file's length after truncation.
     pub offset: u64,
-    /// Bytes removed, excluding trailing zeros.
+    /// Bytes cut from the WAL's torn tail, excluding trailing zeros.
     pub bytes_cut: u64,
     /// A backup of the file from before the repair.
     pub copy: PathBuf,
@@ -139,19 +140,19 @@ pub struct TornTailRepair {
 
 /// The parts of an open WAL.
 pub struct OpenWal<V: Vfs> {
-    /// The recovered state.
+    /// The Raft state recovered from the WAL.
     pub recovered: RecoveredRaftState,
     /// Set if a torn tail was truncated, so that the caller can log it.
     pub repair: Option<TornTailRepair>,
     /// The WAL state machine, which turns appends into disk jobs.
     pub log: WriteAheadLog,
-    /// Runs foreground jobs and holds the file lock.
+    /// Runs WAL writes and rotations, and holds the file lock.
     pub executor: WalExecutor<V>,
-    /// Runs background jobs.
+    /// Runs the WAL's background jobs, such as zero-filling and removing files.
     pub background: BackgroundExecutor<V>,
 }
 
-/// Whether the directory holds a log.
+/// Whether the directory holds a WAL.
 ///
 /// # Errors
 ///
@@ -200,7 +201,7 @@ pub fn create<V: Vfs>(
     head.write_crc_record();
     head.write_metadata(&metadata);
     head.write_snapshot(&Snapshot::default());
-    // Marks the file as one whose groups start with a checksum record; see `torn_tail`.
+    // Marks the WAL file as one in which each write starts with a checksum record; see `torn_tail`.
     head.write_crc_record();
     let crc = head.crc();
     let head = head.take_bytes();
@@ -312,7 +313,7 @@ pub fn open<V: Vfs>(
     ))
 }
 
-/// Reads a log without locking or changing it. A torn tail is left out.
+/// Reads a WAL without locking or changing it. A torn tail is left out.
 ///
 /// # Errors
 ///
@@ -435,12 +436,12 @@ fn replay_from_latest_snapshot(
         if is_whole || replayed.0.can_skip_older_files(needed[0].first_index) {
             return Ok(replayed);
         }
-        // Doubling keeps the total work proportional to the files needed.
+        // Doubling the number of WAL files per attempt keeps the total work proportional to the files needed.
         count *= 2;
     }
 }
 
-/// Also returns the last file's bytes.
+/// Replays the given WAL files. Also returns the last file's bytes.
 fn replay_files(
     vfs: &impl Vfs,
     directory: &Path,
@@ -477,7 +478,7 @@ fn finish_replay(
     })
 }
 
-/// Allocates no more than the file's length.
+/// Reads a whole WAL file into `bytes`, allocating no more than the file's length.
 fn read_file(vfs: &impl Vfs, path: &Path, bytes: &mut Vec<u8>) -> Result<(), WalError> {
     let mut read = || -> std::io::Result<()> {
         let file = vfs.open(path, OpenMode::Read)?;

@@ -33,16 +33,16 @@ impl DamageAtOffset {
     }
 }
 
-/// The end of the last file.
+/// Describes the end of the last WAL file, as found by replay.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct WalTail {
-    /// Where the valid bytes end.
+    /// The offset in the last WAL file at which the valid records end.
     pub(super) offset: usize,
     /// Checksum of the last valid record.
     pub(super) crc: u32,
-    /// Whether groups in this file begin with a checksum record.
+    /// Whether each write to this WAL file begins with a checksum record.
     pub(super) has_group_markers: bool,
-    /// Where the last group begins; 0 in a file without group markers.
+    /// The offset of the last write to the WAL file; 0 if its writes are not marked by checksum records.
     pub(super) last_group_offset: usize,
     /// Set if a torn tail follows `offset`.
     pub(super) torn: Option<WalDamage>,
@@ -63,7 +63,7 @@ pub(super) struct WalReplayer {
     /// Consecutive entries. A jump in the index restarts the list, and `finish` checks that a snapshot covers
     /// the gap.
     entries: Vec<Entry>,
-    /// Only used to report missing entries in an error.
+    /// The last entry index before a gap in the WAL. Only used to report missing entries in an error.
     last_index_before_gap: u64,
 }
 
@@ -72,7 +72,7 @@ struct FileScanResult {
     offset: usize,
     has_group_markers: bool,
     last_group_offset: usize,
-    /// Records seen in this file.
+    /// Number of records read from this WAL file.
     records: usize,
     damage: Option<WalDamage>,
 }
@@ -103,7 +103,7 @@ impl WalReplayer {
         }
     }
 
-    /// The last file may have a torn tail.
+    /// Replays the last WAL file, which may have a torn tail.
     pub(super) fn replay_last_file(&mut self, file: &[u8]) -> Result<WalTail, DamageAtOffset> {
         let FileScanResult {
             offset,
@@ -114,7 +114,7 @@ impl WalReplayer {
         } = self.replay_records(file)?;
         let torn = match damage {
             Some(damage) => {
-                // The head cannot be torn: it is synced before the file is renamed.
+                // A WAL file's first two records cannot be torn: they are synced before the file is renamed.
                 let torn = if records < 2 {
                     Err(damage)
                 } else {
@@ -196,7 +196,7 @@ impl WalReplayer {
         }
     }
 
-    /// The first checksum record seeds the chain.
+    /// Verifies a WAL record against the running checksum, which the first checksum record initializes.
     fn verify_running_checksum(&mut self, record: &RawWalRecord<'_>) -> Result<(), WalDamage> {
         let expected = match record.kind {
             WalRecordType::Crc if self.crc == 0 => record.crc,
@@ -244,7 +244,7 @@ impl WalReplayer {
         let index = entry.index.unwrap_or(0);
         if index <= self.commit_index() {
             return Err(WalDamage::Contradiction(
-                "entry overwrites a committed index",
+                "WAL entry overwrites a committed index",
             ));
         }
         let next = self.first_index + self.entries.len() as u64;
@@ -261,7 +261,7 @@ impl WalReplayer {
             .is_some_and(|before| before.term > entry.term)
         {
             return Err(WalDamage::Contradiction(
-                "entry has a lower term than the previous entry",
+                "WAL entry has a lower term than the previous entry",
             ));
         }
         self.entries.push(entry);
@@ -270,10 +270,10 @@ impl WalReplayer {
 
     fn apply_hard_state(&mut self, state: HardState) -> Result<(), WalDamage> {
         if state.term.unwrap_or(0) < self.state.term.unwrap_or(0) {
-            return Err(WalDamage::Contradiction("Raft term decreased"));
+            return Err(WalDamage::Contradiction("Raft term decreased between two WAL records"));
         }
         if state.commit.unwrap_or(0) < self.commit_index() {
-            return Err(WalDamage::Contradiction("commit index decreased"));
+            return Err(WalDamage::Contradiction("commit index decreased between two WAL records"));
         }
         self.state = state;
         self.apply_committed_snapshots(true);
@@ -321,7 +321,8 @@ impl WalReplayer {
         self.first_index += count;
     }
 
-    /// `first_index` comes from the name of the oldest file replayed.
+    /// Whether recovery can do without older WAL files. `first_index` comes from the name of the oldest file
+    /// replayed.
     ///
     /// The entry at the snapshot's index must be in the replayed files, because its term shows whether later
     /// entries conflict with a leader's snapshot.
@@ -333,7 +334,7 @@ impl WalReplayer {
         start.is_some_and(|start| start >= first_index.0)
     }
 
-    /// Validates and returns the state after the last file.
+    /// Validates and returns the recovered Raft state after the last WAL file was replayed.
     pub(super) fn finish(self) -> Result<RecoveredRaftState, WalDamage> {
         let metadata = self.metadata.ok_or(WalDamage::Head)?;
         let snapshot = self.committed_snapshot.ok_or(WalDamage::Contradiction(
@@ -355,7 +356,7 @@ impl WalReplayer {
         };
         if self.state.commit.unwrap_or(0) > last_index(&recovered).0 {
             return Err(WalDamage::Contradiction(
-                "commit index is beyond the last entry",
+                "commit index is beyond the last entry in the WAL",
             ));
         }
         Ok(recovered)

@@ -17,7 +17,8 @@ use crate::vfs::SECTOR_BYTES;
 use super::error::WalDamage;
 use super::frame::{self, ALIGNMENT_BYTES, FrameReadResult, LENGTH_BYTES, WalRecordType};
 
-/// Returns `Ok(damage)` if the file may be truncated at `offset`.
+/// Returns `Ok(damage)` if the damage at `offset` is a torn tail, so that the WAL file may be truncated
+/// there.
 ///
 /// # Errors
 ///
@@ -62,7 +63,8 @@ fn looks_like_torn_write(file: &[u8], offset: usize) -> bool {
     frame_end > file.len() || contains_zeroed_sector(file, sector_end, record_end)
 }
 
-/// `start` must be sector-aligned. The last sector may be partial.
+/// Whether any sector in the range is all zeros. `start` must be sector-aligned; the last sector may be
+/// partial.
 fn contains_zeroed_sector(file: &[u8], start: usize, end: usize) -> bool {
     start < end
         && file[start..end]

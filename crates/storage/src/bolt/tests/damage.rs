@@ -39,11 +39,11 @@ fn corrupt_leaf_errors_report_page_and_offset() {
         &[3],
         "corrupt database page 2 at offset 8192: header has wrong page ID 3",
     );
-    let kind = "corrupt database page 2 at offset 8192: wrong kind of page, flags 0x10";
+    let kind = "corrupt database page 2 at offset 8192: unexpected bbolt page type, flags 0x10";
     assert_error_after_overwrite(2, 8, &[0x10], kind);
-    let count = "corrupt database page 2 at offset 8192: invalid element count 0";
+    let count = "corrupt database page 2 at offset 8192: invalid element count 0 in the page header";
     assert_error_after_overwrite(2, 10, &[0, 0], count);
-    let count = "corrupt database page 2 at offset 8192: invalid element count 65535";
+    let count = "corrupt database page 2 at offset 8192: invalid element count 65535 in the page header";
     assert_error_after_overwrite(2, 10, &[255, 255], count);
     let overflow =
         "corrupt database page 2 at offset 8192: 5 overflow pages extend past the end of the file";
@@ -52,27 +52,27 @@ fn corrupt_leaf_errors_report_page_and_offset() {
     assert_error_after_overwrite(2, 12, &[255; 4], long);
     // Offset, key length and value length of the first pair.
     let element =
-        "corrupt database page 2 at offset 8192: element 0 is out of bounds or overlaps another";
+        "corrupt database page 2 at offset 8192: element 0 extends past the page or overlaps another element";
     assert_error_after_overwrite(2, 16 + 4, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 4, &[31], element);
     assert_error_after_overwrite(2, 16 + 8, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 12, &[255; 4], element);
     let overlap =
-        "corrupt database page 2 at offset 8192: element 1 is out of bounds or overlaps another";
+        "corrupt database page 2 at offset 8192: element 1 extends past the page or overlaps another element";
     assert_error_after_overwrite(2, 16 + 12, &[0xdd, 5], overlap);
     assert_error_after_overwrite(
         2,
         16 + 8,
         &[0],
-        "corrupt database page 2 at offset 8192: key of element 0 is out of order",
+        "corrupt database page 2 at offset 8192: key of element 0 is out of order, empty or too long",
     );
     assert_error_after_overwrite(
         2,
         48,
         &[1],
-        "corrupt database page 2 at offset 8192: key of element 1 is out of order",
+        "corrupt database page 2 at offset 8192: key of element 1 is out of order, empty or too long",
     );
-    let twice = "corrupt database page 2 at offset 8192: key of element 1 is out of order";
+    let twice = "corrupt database page 2 at offset 8192: key of element 1 is out of order, empty or too long";
     assert_error_after_overwrite(2, 48 + 1508 + 7, &[0], twice);
     let nested = "corrupt database page 2 at offset 8192: element 0 is an unexpected nested bucket or a key outside any bucket";
     assert_error_after_overwrite(2, 16, &[1], nested);
@@ -92,20 +92,20 @@ fn bad_branch_pointers_are_reported() {
         5,
         at,
         &[2],
-        "corrupt database page 2 at offset 8192: key of element 0 is out of order",
+        "corrupt database page 2 at offset 8192: key of element 0 is out of order, empty or too long",
     );
     // A child out of order: its keys reach the next element's key.
     assert_error_after_overwrite(
         5,
         at - 16,
         &[3],
-        "corrupt database page 3 at offset 12288: key of element 1 is out of order",
+        "corrupt database page 3 at offset 12288: key of element 1 is out of order, empty or too long",
     );
     assert_error_after_overwrite(
         5,
         10,
         &[0],
-        "corrupt database page 5 at offset 20480: invalid element count 0",
+        "corrupt database page 5 at offset 20480: invalid element count 0 in the page header",
     );
     // A leaf whose overflow pages would include its parent.
     let into = "corrupt database page 5 at offset 20480: child pointer refers to page 4, which forms a cycle";
@@ -124,16 +124,16 @@ fn corrupt_bucket_entries_are_reported() {
         6,
         16 + 12,
         &[15],
-        "corrupt database page 6 at offset 24576: element 0 is not a valid bucket",
+        "corrupt database page 6 at offset 24576: element 0 is not a valid bbolt bucket",
     );
     let root = 16 + 2 * 16 + 6;
     let outside = "corrupt database page 6 at offset 24576: child pointer refers to page 7, which is outside of the file";
     assert_error_after_overwrite(6, root, &[7], outside);
     let inline = root + 16 + 6 + 16;
-    let kind = "corrupt database page 6 at offset 24576: wrong kind of page, flags 0x1";
+    let kind = "corrupt database page 6 at offset 24576: unexpected bbolt page type, flags 0x1";
     assert_error_after_overwrite(6, inline + 8, &[1, 0, 0, 0], kind);
     let element =
-        "corrupt database page 6 at offset 24576: element 1 is out of bounds or overlaps another";
+        "corrupt database page 6 at offset 24576: element 1 extends past the page or overlaps another element";
     assert_error_after_overwrite(6, inline + 16 + 16 + 12, &[2], element);
 }
 
@@ -146,23 +146,23 @@ fn corrupt_meta_pages_are_reported() {
         let error = BoltReader::open(&file[..]).map(drop).expect_err("damaged");
         assert_eq!(error.to_string(), expected);
     };
-    let none = "database file has no valid meta page (page 0: missing; page 1: missing)";
+    let none = "database file has no valid meta page (page 0: meta page not found; page 1: meta page not found)";
     check(&|file| file.clear(), none);
     check(&|file| file.truncate(META_PAGE_BYTES - 1), none);
-    let magic = "database file has no valid meta page (page 0: wrong bbolt magic number 0x00000000; page 1: missing)";
+    let magic = "database file has no valid meta page (page 0: wrong bbolt magic number 0x00000000; page 1: meta page not found)";
     check(&|file| file.fill(0), magic);
     let both = |file: &mut Vec<u8>, at: usize, byte: u8| {
         file[at] = byte;
         file[PAGE_BYTES + at] = byte;
     };
-    let version = "database file has no valid meta page (page 0: unknown bbolt format version 3; page 1: missing)";
+    let version = "database file has no valid meta page (page 0: unknown bbolt format version 3; page 1: meta page not found)";
     check(&|file| both(file, 20, 3), version);
-    let checksum = "database file has no valid meta page (page 0: meta page checksum mismatch; page 1: missing)";
+    let checksum = "database file has no valid meta page (page 0: meta page checksum mismatch; page 1: meta page not found)";
     check(&|file| both(file, 50, 3), checksum);
     let cut = "database file is truncated: 28671 bytes, expected 28672";
     check(&|file| file.truncate(7 * PAGE_BYTES - 1), cut);
     let size =
-        "database file has no valid meta page (page 0: invalid page size 5000; page 1: missing)";
+        "database file has no valid meta page (page 0: invalid bbolt page size 5000; page 1: meta page not found)";
     let uneven = |file: &mut Vec<u8>| {
         replace_meta(file, 5000, 7, 2);
         file[PAGE_BYTES + 16] = 0;
@@ -179,7 +179,7 @@ fn corrupt_meta_pages_are_reported() {
     assert_eq!(read_file(&file).unwrap_err().to_string(), outside);
 }
 
-/// Makes the first meta page the newer one.
+/// Overwrites the first meta page, and makes it the newer of the two.
 fn replace_meta(file: &mut [u8], page_bytes: u32, pages: u64, root: u64) {
     let meta = MetaPage {
         page_bytes,
@@ -215,7 +215,7 @@ fn oversized_keys_are_rejected() {
     let text = read_file(&file).unwrap_err().to_string();
     assert_eq!(
         text,
-        "corrupt database page 2 at offset 8192: key of element 0 is out of order"
+        "corrupt database page 2 at offset 8192: key of element 0 is out of order, empty or too long"
     );
 }
 
@@ -225,12 +225,12 @@ fn oversized_inline_buckets_are_rejected() {
         b"bucket".to_vec(),
         vec![(b"key".to_vec(), vec![0; 2 * PAGE_BYTES])],
     )]);
-    // The bucket's leaf as the root tree, and the pair in it as an inline bucket.
+    // Use the bucket's leaf as the root tree, and flag its pair as an inline bucket.
     file[2 * PAGE_BYTES + 16] = 1;
     let pages = (file.len() / PAGE_BYTES) as u64;
     replace_meta(&mut file, 4096, pages, 2);
     let text = read_file(&file).unwrap_err().to_string();
-    let expected = "corrupt database page 2 at offset 8192: element 0 is not a valid bucket";
+    let expected = "corrupt database page 2 at offset 8192: element 0 is not a valid bbolt bucket";
     assert_eq!(text, expected);
 }
 
@@ -257,7 +257,7 @@ fn excessively_deep_trees_are_rejected() {
     let text = read_file(&file).unwrap_err().to_string();
     assert_eq!(
         text,
-        "corrupt database page 65 at offset 266240: tree has too many levels of pages"
+        "corrupt database page 65 at offset 266240: bbolt tree has too many levels of pages"
     );
 }
 
@@ -294,7 +294,7 @@ impl ReadAt for &BoundedReadSource<'_> {
     }
 }
 
-/// Also asserts that the amount read is bounded.
+/// Reads a whole bbolt file, ignoring errors, and asserts that the number of bytes read is bounded.
 fn read_all_ignoring_errors(file: &[u8]) {
     let source = BoundedReadSource {
         file,

@@ -8,7 +8,7 @@ use crate::wal::WalError;
 
 const STEPS: usize = 120;
 
-/// Stops early if the power fails.
+/// Runs a random workload on a new WAL. Stops early at a simulated power loss.
 fn run_workload_on_new_wal(disk: &CrashDisk, seed: u64) -> WalModel {
     match WalHarness::create(disk, seed) {
         Ok(wal) => run_random_steps(wal, STEPS),

@@ -142,7 +142,7 @@ fn torn_write_missing_its_first_sector_is_truncated() {
     log.write_crc_record();
     log.write_entry(&test_entry(1, 1, 400));
     let good = log.buffered_bytes().next_multiple_of(SECTOR_BYTES);
-    // Start the second group on a sector boundary, so that the first stays intact.
+    // Start the second WAL write on a sector boundary, so that the first stays intact.
     let mut bytes = log.take_bytes();
     assert!(bytes.len() < good);
     bytes.resize(good, 0);
@@ -407,7 +407,7 @@ fn records_violating_raft_invariants_are_rejected() {
     let contradiction = |text| Err(WalDamage::Contradiction(text));
     assert_replay_result(
         |log| log.write_hard_state(&hard_state_with_commit(1)),
-        contradiction("commit index is beyond the last entry"),
+        contradiction("commit index is beyond the last entry in the WAL"),
     );
     assert_replay_result(
         |log| {
@@ -415,7 +415,7 @@ fn records_violating_raft_invariants_are_rejected() {
             log.write_hard_state(&hard_state_with_commit(1));
             log.write_entry(&test_entry(1, 1, 9));
         },
-        contradiction("entry overwrites a committed index"),
+        contradiction("WAL entry overwrites a committed index"),
     );
     assert_replay_result(
         |log| {
@@ -428,7 +428,7 @@ fn records_violating_raft_invariants_are_rejected() {
                 ..HardState::default()
             });
         },
-        contradiction("Raft term decreased"),
+        contradiction("Raft term decreased between two WAL records"),
     );
 }
 

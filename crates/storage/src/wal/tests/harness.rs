@@ -8,7 +8,7 @@ use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
 use super::super::*;
 use crate::vfs::crash_disk::{CrashDisk, CrashTestRng};
 
-/// Small enough that a short workload spans several files.
+/// WAL options with files so small that a short workload spans several.
 pub(super) const OPTIONS: WalOptions = WalOptions {
     file_bytes: 4096,
     zero_fill_bytes: 2048,
@@ -28,7 +28,7 @@ enum ModelRecord {
     Snapshot(Snapshot),
 }
 
-/// `data` is `None` if `data_bytes` is 0.
+/// Builds a Raft entry, whose `data` is `None` if `data_bytes` is 0.
 pub(super) fn test_entry(term: u64, index: u64, data_bytes: usize) -> Entry {
     Entry {
         r#type: Some(0),
@@ -182,7 +182,7 @@ impl WalHarness {
         self.model.unreported.is_empty()
     }
 
-    /// One random append or job.
+    /// Makes one random WAL append or runs one pending disk job.
     pub(super) fn random_step(&mut self) -> Result<(), WalError> {
         let mut rng = self.model.rng.take().unwrap_or(CrashTestRng(1));
         match rng.next_below(12) {
@@ -255,7 +255,7 @@ impl WalHarness {
         self.process_outputs();
     }
 
-    /// The snapshot record must have been acknowledged.
+    /// Lets the WAL drop the entries up to the snapshot, whose record must have been acknowledged.
     pub(super) fn release_entries_through_snapshot(&mut self) {
         assert!(self.all_appends_acknowledged());
         self.log
