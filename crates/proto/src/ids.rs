@@ -18,15 +18,15 @@ macro_rules! number {
 }
 
 number!(
-    /// A member of a cluster; 0 means none. Shown as lower-case hex without leading zeros.
+    /// A member ID; 0 means none. Shown as lower-case hex without leading zeros.
     MemberId(u64), "{:x}"
 );
 number!(
-    /// A cluster. Shown as lower-case hex without leading zeros.
+    /// A cluster ID. Shown as lower-case hex without leading zeros.
     ClusterId(u64), "{:x}"
 );
 number!(
-    /// A lease; 0 means none. Clients may choose negative numbers. Shown as lower-case hex.
+    /// A lease ID; 0 means none. Clients may choose negative numbers. Shown as lower-case hex.
     LeaseId(i64), "{:x}"
 );
 number!(
@@ -38,7 +38,7 @@ number!(
     Term(u64), "{}"
 );
 number!(
-    /// A request proposed by a member; 0 means that nobody waits for it.
+    /// The ID of a request proposed by a member; 0 means that nobody waits for the response.
     RequestId(u64), "{:x}"
 );
 

@@ -19,27 +19,27 @@ macro_rules! package {
 }
 
 package!(
-    /// Users, roles and permissions.
+    /// Protobuf types for users, roles and permissions.
     authpb, "authpb"
 );
 package!(
-    /// The client API and the requests inside log entries.
+    /// Protobuf types for the client API and the requests inside log entries.
     etcdserverpb, "etcdserverpb"
 );
 package!(
-    /// Leases as stored.
+    /// Protobuf types for leases as etcd stores them.
     leasepb, "leasepb"
 );
 package!(
-    /// Membership changes inside normal log entries.
+    /// Protobuf types for membership changes inside normal log entries.
     membershippb, "membershippb"
 );
 package!(
-    /// Key-value pairs and events.
+    /// Protobuf types for key-value pairs and watch events.
     mvccpb, "mvccpb"
 );
 package!(
-    /// Raft on disk and between members.
+    /// Protobuf types for Raft's state on disk and its messages between members.
     raftpb, "raftpb"
 );
 package!(
@@ -47,11 +47,11 @@ package!(
     snappb, "snappb"
 );
 package!(
-    /// The election service.
+    /// Protobuf types of the election service.
     v3electionpb, "v3electionpb"
 );
 package!(
-    /// The lock service.
+    /// Protobuf types of the lock service.
     v3lockpb, "v3lockpb"
 );
 package!(

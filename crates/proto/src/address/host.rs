@@ -139,7 +139,7 @@ fn percent_decode_host(text: &str) -> Result<String, String> {
     percent_decode(text, |byte| !byte.is_ascii())
 }
 
-/// Fails on an escaped byte for which `is_allowed` is false.
+/// Percent-decodes `text`. Fails on an escaped byte for which `is_allowed` is false.
 pub(super) fn percent_decode(text: &str, is_allowed: fn(u8) -> bool) -> Result<String, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -176,7 +176,7 @@ fn percent_encode_non_ascii(text: &str) -> String {
 pub struct Authority {
     /// The host. May be empty.
     pub host: Host,
-    /// A number up to 65535, or empty. `None` if there is no colon.
+    /// The port: a number up to 65535, or empty. `None` if there is no colon.
     pub port: Option<String>,
 }
 

@@ -61,7 +61,8 @@ pub struct Url {
     scheme: Scheme,
     /// The text after `scheme:`.
     after_scheme: String,
-    /// In resolver form; empty means all local addresses. For Unix sockets, the first part of the file name.
+    /// The host as a resolver takes it; empty means all local addresses. For Unix sockets, the first part of
+    /// the file name.
     host: String,
     /// The port's digits; empty if the URL has no port.
     port: String,
@@ -152,8 +153,8 @@ impl Url {
         })
     }
 
-    /// Accepts an absolute path, or a relative name after `//`. As in etcd, some host and port rules apply to
-    /// the latter.
+    /// Parses a Unix socket URL: an absolute path, or a relative name after `//`. As in etcd, some host and
+    /// port rules apply to the latter.
     fn parse_unix_socket(scheme: Scheme, text: &str) -> Result<Self, String> {
         let name = text.strip_prefix("//").unwrap_or(text);
         if name.is_empty() || !text.starts_with('/') {
