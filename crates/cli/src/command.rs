@@ -6,7 +6,7 @@ pub struct ToolSpec<A: 'static> {
     pub root: CommandSpec<A>,
     /// Command group headings in the root's help, in order. Empty for a flat list.
     pub groups: &'static [&'static str],
-    /// Appended to every help text.
+    /// A footer that is appended to every help text.
     pub help_footer: &'static str,
     /// Whether help begins with the description of the command.
     pub shows_description: bool,
@@ -18,11 +18,11 @@ pub struct ToolSpec<A: 'static> {
 
 /// A command with its flags and subcommands. Keep subcommands sorted by name: help prints them in order.
 pub struct CommandSpec<A: 'static> {
-    /// The name on the command line.
+    /// The command's name, as typed on the command line.
     pub name: &'static str,
     /// Synopsis: the name and arguments.
     pub usage: &'static str,
-    /// One-line description.
+    /// The command's one-line description in help.
     pub short: &'static str,
     /// Full description. If empty, `short` is used.
     pub long: &'static str,
@@ -45,7 +45,7 @@ pub struct CommandSpec<A: 'static> {
 }
 
 impl<A> CommandSpec<A> {
-    /// Defaults for struct update syntax.
+    /// An empty command definition, which supplies the defaults in struct update syntax.
     pub const NONE: Self = Self {
         name: "",
         usage: "",
@@ -87,15 +87,15 @@ pub const HELP: FlagSpec = FlagSpec::new("help", FlagType::Bool, "false", "").sh
 /// The definition of a flag.
 #[derive(Debug)]
 pub struct FlagSpec {
-    /// Name without dashes.
+    /// The flag's long name, without dashes.
     pub name: &'static str,
     /// One-letter shorthand.
     pub short: Option<char>,
-    /// The value's type.
+    /// The type of the flag's value.
     pub kind: FlagType,
     /// The default value, unparsed.
     pub default: &'static str,
-    /// Help text.
+    /// The flag's help text.
     pub usage: &'static str,
     /// The value's name in help, with a leading space. If empty, the type's name is used.
     pub placeholder: &'static str,

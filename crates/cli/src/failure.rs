@@ -7,19 +7,19 @@ use std::time::SystemTime;
 
 use crate::go;
 
-/// General errors, including server errors and unknown commands or flags.
+/// Exit code for general errors, including server errors and unknown commands or flags.
 pub const ERROR: u8 = 1;
-/// Connection and lease errors.
+/// Exit code for connection and lease errors.
 pub const BAD_CONNECTION: u8 = 2;
-/// Invalid data on stdin.
+/// Exit code for invalid data on stdin.
 pub const INVALID_INPUT: u8 = 3;
-/// A flag has a value that is not supported.
+/// Exit code for an unsupported flag value.
 pub const BAD_FEATURE: u8 = 4;
-/// The server canceled a watch, or a snapshot could not be saved.
+/// Exit code if the server canceled a watch, or a snapshot could not be saved.
 pub const INTERRUPTED: u8 = 5;
-/// A file could not be read or written.
+/// Exit code if a file could not be read or written.
 pub const IO: u8 = 6;
-/// Invalid arguments.
+/// Exit code for invalid arguments.
 pub const BAD_ARGS: u8 = 128;
 
 /// The exit code and message of a failed command.
@@ -58,7 +58,7 @@ impl CommandError {
         }
     }
 
-    /// Prints `text` without a prefix.
+    /// An error that prints `text` without the `Error: ` prefix.
     pub fn verbatim(code: u8, text: String) -> Self {
         Self { code, text }
     }

@@ -24,7 +24,7 @@ pub fn bytes_to_path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
-/// Converts bytes to a string.
+/// Converts bytes to a string, failing if they are not valid UTF-8.
 ///
 /// # Errors
 /// The bytes are not UTF-8. The message refers to them as `what`.

@@ -110,7 +110,7 @@ pub fn base64(bytes: &[u8]) -> String {
         let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or_default());
         let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
         for letter in 0..4 {
-            // A chunk of n bytes produces n + 1 characters.
+            // In base64, a group of n bytes produces n + 1 characters.
             let sextet = bits >> (18 - 6 * letter) & 63;
             text.push(if letter <= chunk.len() {
                 char::from(LETTERS[sextet as usize])

@@ -33,19 +33,19 @@ pub struct ResolvedCommand<A: 'static> {
 /// The value of a flag.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FlagValue {
-    /// A boolean.
+    /// The value of a boolean flag.
     Bool(bool),
-    /// A UTF-8 string.
+    /// The value of a UTF-8 string flag.
     Text(String),
-    /// A key or path.
+    /// The raw bytes of a flag that takes a key or path.
     Bytes(Vec<u8>),
-    /// A list of strings.
+    /// The items of a list flag.
     List(Vec<String>),
-    /// A signed integer.
+    /// The value of a signed integer flag.
     Int(i64),
-    /// An unsigned integer.
+    /// The value of an unsigned integer flag.
     Uint(u64),
-    /// A duration.
+    /// The value of a duration flag.
     Duration(Duration),
 }
 
@@ -115,7 +115,7 @@ pub fn resolve_help_topic<A>(
     for word in words {
         match find_subcommand(path[path.len() - 1], word) {
             Some(next) => path.push(next),
-            // Below the root, extra words are the command's arguments.
+            // After a subcommand, unknown words are that command's arguments.
             None if path.len() > 1 => break,
             None => return None,
         }

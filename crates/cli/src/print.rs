@@ -1,4 +1,4 @@
-//! Standard output.
+//! Writes to standard output and handles write errors.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::path::PathBuf;

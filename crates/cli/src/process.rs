@@ -7,7 +7,7 @@ use signal_hook::consts::{SIGPIPE, SIGXFSZ};
 
 use crate::failure::ERROR;
 
-/// The kernel applies no default signal actions to this process id.
+/// The PID of init, to which the kernel applies no default signal actions.
 const INIT_PID: u32 = 1;
 
 /// Makes writes beyond `ulimit -f` fail with "file too large". By default SIGXFSZ kills the process without
@@ -23,7 +23,8 @@ pub fn ignore_sigxfsz() -> io::Result<()> {
 /// Terminates the process with SIGPIPE, like other tools when their output pipe closes.
 pub fn exit_with_sigpipe() -> ! {
     if std::process::id() != INIT_PID {
-        // Returns only if the signal is unknown.
+        // Emulating SIGPIPE's default action ends the process; the call returns only if the signal is
+        // unknown.
         let _ = signal_hook::low_level::emulate_default_handler(SIGPIPE);
     }
     std::process::exit(ERROR.into());

@@ -14,7 +14,7 @@ const WIDTH: u64 = 40;
 pub enum ProgressUnit {
     /// Bytes, shown with decimal units.
     Bytes,
-    /// Items with this plural name.
+    /// The progress bar counts items with this plural name, such as "keys".
     Items(&'static str),
 }
 
@@ -43,7 +43,7 @@ impl ProgressBar {
         }
     }
 
-    /// Updates the position and redraws if due.
+    /// Updates the progress bar's position and redraws it if due.
     pub fn set_position(&mut self, done: u64) {
         self.done = done;
         let now = Instant::now();

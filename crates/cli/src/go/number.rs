@@ -62,7 +62,7 @@ fn parse_magnitude(digits: &[u8], base: u32) -> Result<u64, ParseNumberError> {
     u64::from_str_radix(digits, base).map_err(|_| ParseNumberError::Range)
 }
 
-/// `strconv.ParseBool`.
+/// Parses a boolean like Go's `strconv.ParseBool`.
 ///
 /// # Errors
 /// Invalid input. The message matches Go's.

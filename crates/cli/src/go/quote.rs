@@ -1,4 +1,4 @@
-//! Quoted strings.
+//! Go-compatible quoting and unquoting of strings.
 
 /// Go's `%q`: double quotes, with non-printable characters escaped.
 pub fn quote(bytes: &[u8]) -> String {

@@ -1,4 +1,4 @@
-//! Durations and times.
+//! Go-compatible formatting and parsing of durations and timestamps.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
