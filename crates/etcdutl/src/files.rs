@@ -52,7 +52,7 @@ pub(crate) fn open_locked_database(
         match lock.try_lock() {
             Ok(()) => return Ok((open_database(path)?, lock)),
             Err(TryLockError::WouldBlock) if !timeout.is_zero() && start.elapsed() >= timeout => {
-                return Err(file_error(path, &"in use by another process: timeout"));
+                return Err(file_error(path, &"database is in use by another process: timeout waiting for its lock"));
             }
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_INTERVAL),
             Err(TryLockError::Error(error)) => return Err(io_error("lock", path, &error)),
@@ -105,7 +105,8 @@ pub(crate) fn replace_with_patched_copy(
                 .map_err(|error| io_error("rename", &unfinished, &error))
         })
         .inspect_err(|_| {
-            // On a full disk the leftover would keep the server from starting. Report the original error.
+            // Remove the partial copy: on a full disk it would keep the server from starting. Report the
+            // original error.
             let _ = vfs.remove(&unfinished);
         })
 }

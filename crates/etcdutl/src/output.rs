@@ -1,4 +1,4 @@
-//! Output formats.
+//! The output formats of etcdutl's `--write-out`.
 //!
 //! Source: v3.7.1 `etcdutl/etcdutl/printer*.go`.
 
@@ -71,9 +71,9 @@ pub(crate) struct SnapshotFileStatus {
     pub(crate) hash: u32,
     /// Revision of the last change; 0 if there is none.
     pub(crate) revision: i64,
-    /// Keys that are not deleted.
+    /// Number of keys in the snapshot that are not deleted.
     pub(crate) total_keys: usize,
-    /// Size of all pages in bytes.
+    /// Total size of the snapshot's database pages, in bytes.
     pub(crate) total_size: u64,
     /// Storage version; empty in files from before etcd 3.6.
     pub(crate) version: String,

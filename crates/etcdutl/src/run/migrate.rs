@@ -23,9 +23,9 @@ use crate::files::{self, etcd_database_path};
 use crate::log::{self, LogFieldValue};
 
 const LOG_CALLER: &str = "migrate.rs";
-/// The oldest version that can be detected from the file.
+/// The oldest storage version that can be detected from a database file.
 const OLDEST: Version = v3_version(5);
-/// The first version that stores the storage version.
+/// The first etcd version that records its storage version in the database.
 const FIRST_WITH_FIELD: Version = v3_version(6);
 const NEWEST: Version = v3_version(7);
 
@@ -166,7 +166,7 @@ fn plan_migration(
     }
     let unknown = [current, target].into_iter().find(|at| *at > NEWEST);
     if let Some(unknown) = unknown {
-        // An upgrade reports the first unsupported step, a downgrade its starting version.
+        // The error names an upgrade's first unsupported version, or a downgrade's starting version.
         let named = if current < target {
             v3_version(NEWEST.minor.max(current.minor) + 1)
         } else {
@@ -199,7 +199,7 @@ fn set_storage_version(patch: &mut Patch, target: Version) {
     }
 }
 
-/// The oldest version that supports every entry since the last snapshot.
+/// The oldest etcd version that supports every WAL entry since the last snapshot.
 fn min_version_for_wal(directory: &Path) -> Result<Option<Version>, CommandError> {
     let log = directory.join("member").join("wal");
     let recovered = wal::read(&OsVfs::default(), &log)

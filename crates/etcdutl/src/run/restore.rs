@@ -24,7 +24,7 @@ use crate::members::{self, PeerUrlsByName};
 const LOG_CALLER: &str = "restore.rs";
 /// Size of a snapshot's trailing checksum.
 const SHA256_BYTES: u64 = 32;
-/// Database sizes are multiples of this, so the length shows whether a checksum is appended.
+/// Database sizes are multiples of this, so a snapshot's length shows whether a checksum is appended.
 const SECTOR_BYTES: u64 = 512;
 const READ_BUFFER_BYTES: usize = 1 << 20;
 
@@ -213,7 +213,7 @@ fn verify_snapshot_checksum(path: &Path, is_skipped: bool) -> Result<(), Command
         if count == 0 {
             return Err(files::file_error(
                 path,
-                &"file was truncated while being read",
+                &"snapshot file was truncated while being read",
             ));
         }
         hash.update(&buffer[..count]);

@@ -11,7 +11,7 @@ use kvorum_storage::vfs::OsVfs;
 use crate::files;
 use crate::log::{self, LogFieldValue};
 
-/// The oldest release whose format is known.
+/// The oldest etcd release whose data format we can write.
 const OLDEST: Version = Version {
     major: 3,
     minor: 4,
@@ -64,13 +64,13 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
     Ok(())
 }
 
-/// Takes the lock that a running server holds.
+/// Locks the member directory, as a running server does.
 fn lock_member_directory(member: &Path) -> Result<File, CommandError> {
     let file = File::open(member).map_err(|error| files::io_error("open", member, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
-            Err(files::file_error(member, &"in use by another process"))
+            Err(files::file_error(member, &"data directory is in use by another process"))
         }
         Err(TryLockError::Error(error)) => Err(files::io_error("lock", member, &error)),
     }
