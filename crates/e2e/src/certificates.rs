@@ -150,7 +150,7 @@ impl TestCertificates {
         certificates
     }
 
-    /// Returns the path of one of the files.
+    /// Returns the path of a test certificate or key file.
     ///
     /// # Panics
     /// If the path is not UTF-8.

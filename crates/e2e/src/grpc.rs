@@ -72,7 +72,7 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 #[derive(Clone)]
 pub struct RawGrpcConnection {
     sender: SendRequest<Bytes>,
-    /// The server's scheme, host and port.
+    /// The server's URL origin: scheme, host and port.
     origin: String,
 }
 
@@ -131,7 +131,7 @@ impl RawGrpcConnection {
             .initial_connection_window_size(bytes);
         builder.max_header_list_size(1 << 20);
         let (sender, connection) = with_response_timeout(builder.handshake(socket)).await??;
-        // The task ends when the last handle is dropped. Calls report its errors.
+        // The HTTP/2 connection task ends when the last handle is dropped. Its errors surface in the calls.
         tokio::spawn(connection);
         Ok(Self { sender, origin })
     }
@@ -172,11 +172,11 @@ impl RawGrpcConnection {
         stream.send_raw(frame(request), true)?;
         let message = stream.next_bytes().await?;
         let message = message
-            .ok_or_else(|| RawGrpcError::Transport("unary response has no message".to_owned()))?;
+            .ok_or_else(|| RawGrpcError::Transport("unary gRPC response has no message".to_owned()))?;
         match stream.next_bytes().await? {
             None => Ok(message),
             Some(_) => Err(RawGrpcError::Transport(
-                "unary response has a second message".to_owned(),
+                "unary gRPC response has a second message".to_owned(),
             )),
         }
     }
@@ -216,7 +216,7 @@ impl RawGrpcConnection {
             let value = HeaderValue::from_bytes(value);
             let (Ok(name), Ok(value)) = (name, value) else {
                 return Err(RawGrpcError::Transport(
-                    "invalid header name or value".to_owned(),
+                    "invalid header name or value in gRPC request".to_owned(),
                 ));
             };
             request.headers_mut().insert(name, value);

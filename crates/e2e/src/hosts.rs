@@ -15,7 +15,7 @@ const OWN: usize = 254;
 pub struct NamespaceHosts {
     /// Prefix of all interface and namespace names.
     name_prefix: String,
-    /// The first three octets of all addresses.
+    /// The first three octets of all simulated hosts' IPv4 addresses.
     net: String,
     size: usize,
 }
@@ -67,7 +67,7 @@ impl NamespaceHosts {
         format!("{}x{index}", self.name_prefix)
     }
 
-    /// Address of a host.
+    /// The IP address of a simulated host.
     pub fn address(&self, index: usize) -> String {
         format!("{}.{}", self.net, index + 1)
     }
@@ -181,7 +181,7 @@ mod tests {
             .expect("failed to bind on the bridge");
         let port = listener.local_addr().expect("socket is bound").port();
         assert!(can_connect(&hosts, 0, port, "60"));
-        // This index maps to the test process's address.
+        // This host index maps to the test process's own IP address.
         hosts.drop_packets(0, OWN - 1);
         assert!(!can_connect(&hosts, 0, port, "1"));
         hosts.heal();

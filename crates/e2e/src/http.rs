@@ -18,7 +18,7 @@ pub struct FetchedPage {
     pub body: String,
 }
 
-/// Fetches a page of the server on `port`.
+/// Sends an HTTP GET request for `path` to the local server on `port`.
 ///
 /// # Errors
 /// The connection fails or the response is not HTTP.

@@ -14,10 +14,12 @@ use tokio::time::timeout;
 
 /// How long the stopwatch sleeps between updates.
 const STEP: Duration = Duration::from_millis(10);
-/// The most that one sleep counts for. Allows for normal scheduling jitter.
+/// The most time that one sleep adds to the stopwatch. Allows for normal scheduling jitter; the rest counts
+/// as a stall.
 const STEP_MAX: Duration = Duration::from_millis(15);
 
-/// A coarser step for timeouts, since many run concurrently. A stall counts as one step.
+/// The step in which timeouts are counted; coarse, since many run concurrently. A machine stall counts as one
+/// step.
 const WAIT_STEP: Duration = Duration::from_secs(1);
 
 /// Returns `None` if the future is not ready within `limit`, accurate to a second.

@@ -111,7 +111,7 @@ impl NameServer {
         let mut services = self.services.iter();
         let ports = services.find(|(known, _)| kind == SRV && known == service);
         let mut entries = Vec::new();
-        // Offset of the records' owner name.
+        // Offset in the DNS message of the name that the answer records belong to.
         let mut owner = HEADER_BYTES;
         if let (Some(_), Some(_)) = (alias, ports) {
             let target = encode_dns_name(service);
@@ -146,7 +146,7 @@ impl NameServer {
     }
 }
 
-/// Falls back to another loopback address if this one is in use.
+/// Binds the DNS port. Falls back to another loopback address if this one is in use.
 fn bind_dns_port(address: &str) -> Option<(String, UdpSocket, TcpListener)> {
     let group = std::process::id() % 256;
     let others = (1..255).map(|host| format!("127.53.{group}.{host}"));

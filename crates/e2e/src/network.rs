@@ -44,9 +44,9 @@ const LOOKUPS_AT_ONCE: usize = 8;
 /// Faults injected in one direction between two members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkFaults {
-    /// Data is held back until the link is healed.
+    /// Whether the link is partitioned. Data is held back until it is healed.
     pub is_cut: bool,
-    /// Minimum delay per chunk.
+    /// Minimum latency that the proxy adds to each chunk of data.
     pub delay: Duration,
     /// Maximum random extra delay per chunk.
     pub jitter: Duration,
@@ -56,7 +56,7 @@ pub struct LinkFaults {
 
 #[derive(Clone, Debug, Default)]
 struct LinkFaultTable {
-    /// Links without an entry are healthy.
+    /// The injected faults by sending and receiving member. Links without an entry are healthy.
     by_link: BTreeMap<(usize, usize), LinkFaults>,
     /// Incremented to reset all connections.
     reset_generation: u64,
@@ -69,7 +69,7 @@ impl LinkFaultTable {
     }
 }
 
-/// One direction between two members.
+/// One direction of the network link between two members.
 #[derive(Clone, Copy, Debug)]
 struct LinkDirection {
     from: usize,

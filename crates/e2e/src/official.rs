@@ -16,7 +16,7 @@ use kvorum_proto::etcdserverpb::{
 
 use crate::grpc::{RawGrpcConnection, RawGrpcError};
 
-/// A lease with attached keys.
+/// The ID of the sample lease that has keys attached.
 pub const LEASE: i64 = 0x1234_5678_9abc;
 /// A lease without keys. Its ID is positive because etcd loses negative IDs on restart.
 pub const BARE_LEASE: i64 = 7;
@@ -157,7 +157,7 @@ pub async fn hash_kv(port: u16) -> Result<(u32, i64, i64), RawGrpcError> {
 pub fn append_torn_wal_record(log: &Path) {
     const RECORD_BYTES: u64 = 3_000;
     const WRITTEN_BYTES: usize = 100;
-    /// Record type, CRC, and the header of a 2,989-byte data field.
+    /// The start of a WAL record: type, CRC, and the header of a 2,989-byte data field.
     const HEAD: [u8; 11] = [
         0x08, 0x02, 0x10, 0xf8, 0xac, 0xd1, 0x91, 0x01, 0x1a, 0xad, 0x17,
     ];

@@ -30,7 +30,7 @@ impl ServerUnderTest {
         }
     }
 
-    /// The directory under `target/peers`, or `None` for Kvorum.
+    /// The directory under `target/peers` where this etcd release is installed, or `None` for Kvorum.
     pub fn install_dir_name(self) -> Option<&'static str> {
         match self {
             ServerUnderTest::Official371 => Some("etcd-3.7.1"),

@@ -177,7 +177,7 @@ fn collect_output_lines(reader: PipeReader, shared: &SharedOutput) {
 /// The exit code and output of a finished process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProcessOutput {
-    /// `None` if the process was killed by a signal, which includes timeouts.
+    /// The exit code; `None` if the process was killed by a signal, which includes timeouts.
     pub code: Option<i32>,
     /// Standard output.
     pub stdout: String,

@@ -181,7 +181,7 @@ impl SingleMemberServer {
         self.previous_log.len()
     }
 
-    /// Which server this is.
+    /// Whether this server is Kvorum or an official etcd release.
     pub fn server_under_test(&self) -> ServerUnderTest {
         self.subject
     }

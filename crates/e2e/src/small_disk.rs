@@ -22,14 +22,14 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 const MOUNTED: &str = "mounted";
 /// The file that uses up free space.
 const BALLAST: &str = "ballast";
-/// The ballast grows by this much, halving the step as the disk fills.
+/// The filler file grows by this many bytes at a time, halving the step as the disk fills.
 const STEP_BYTES: u64 = 64 << 20;
 const STEP_BYTES_MIN: u64 = 4 << 10;
 const REFILL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A small file system that holds one member's data directory.
 pub struct SmallDisk {
-    /// Holds the mount namespace, and exits when its stdin is closed.
+    /// The helper process that keeps the mount namespace alive. It exits when its stdin is closed.
     _keeper: BackgroundProcess,
     data: PathBuf,
 }
@@ -108,7 +108,7 @@ impl SmallDisk {
             .expect("failed to grow the disk filler file");
     }
 
-    /// Frees the space used by the ballast.
+    /// Deletes the filler file, freeing its disk space.
     ///
     /// # Panics
     /// If there is no ballast.

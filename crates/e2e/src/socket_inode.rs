@@ -9,7 +9,8 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 const REQUEST_BYTES: u32 = 72;
 const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20_u16.to_ne_bytes();
 const NLM_F_REQUEST: [u8; 2] = 1_u16.to_ne_bytes();
-/// `AF_INET`, `IPPROTO_TCP`, no extensions, padding, and all states.
+/// The `sock_diag` request fields that select any TCP socket: `AF_INET`, `IPPROTO_TCP`, no extensions,
+/// padding, and all states.
 const ANY_TCP_SOCKET: [u8; 8] = [2, 6, 0, 0, 0xff, 0xff, 0xff, 0xff];
 /// The position of `idiag_inode` in the reply.
 const INODE: std::ops::Range<usize> = 84..88;

@@ -79,7 +79,7 @@ impl EtcdctlScriptRunner {
         let mut transcript = Vec::new();
         for text in script.flat_map(expand_output_formats) {
             let text = text.as_str();
-            let Some(line) = self.parse_script_line(text) else {
+            let Some(line) = self.parse_line_if_release_supports_it(text) else {
                 continue;
             };
             let output = self.run_command(&line);
@@ -97,8 +97,8 @@ impl EtcdctlScriptRunner {
         transcript
     }
 
-    /// Returns `None` if the line requires a newer release.
-    fn parse_script_line(&self, text: &str) -> Option<EtcdctlScriptLine> {
+    /// Parses a line of an etcdctl script. Returns `None` if it requires a newer etcdctl release.
+    fn parse_line_if_release_supports_it(&self, text: &str) -> Option<EtcdctlScriptLine> {
         let mut text = text;
         if let Some((release, rest)) = text
             .strip_prefix('[')
@@ -137,7 +137,7 @@ impl EtcdctlScriptRunner {
         let mut command = Command::new(&self.etcdctl);
         command.env("ETCDCTL_ENDPOINTS", self.server.endpoint());
         if self.release < (3, 6) {
-            // Later releases only support v3 and warn about this variable.
+            // Later etcdctl releases only support v3 and warn about `ETCDCTL_API`.
             command.env("ETCDCTL_API", "3");
         }
         if !line
@@ -198,7 +198,7 @@ impl EtcdctlScriptRunner {
                 mask_status_columns(&text)
             }
             Some("endpoint") if text.starts_with('┌') => mask_table_cells(&text),
-            // These commands grant their own lease, whose ID is the key's suffix.
+            // `lock` and `elect` grant their own lease, whose ID is the key's suffix.
             Some("lock" | "elect") => mask_lease_ids_in_keys(&text),
             Some("lease") if text.starts_with("{\"cluster_id\"") => {
                 mask_number_after(&text, "\"ID\":")

@@ -48,7 +48,7 @@ const REFUSED_BY_OURS: [&str; 7] = [
     "http://a:99999",
 ];
 
-/// Returns the response, or the error message.
+/// Makes a gRPC call and returns the response, or the error message.
 fn call_rpc<Q: prost::Message, A: prost::Message + Default>(
     server: &SingleMemberServer,
     method: &str,
@@ -99,7 +99,7 @@ fn member_add_rejects_mistyped_peer_urls(subject: ServerUnderTest) {
     call_rpc::<_, PutResponse>(&server, "KV/Put", &put).expect("the cluster still accepts writes");
 }
 
-/// Official members commit any URL here, then crash when they dial it.
+/// Official members commit any peer URL in MemberUpdate, then crash when they dial it.
 #[test]
 fn member_update_validates_and_normalizes_peer_urls() {
     let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &["--unsafe-no-fsync"])

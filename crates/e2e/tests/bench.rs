@@ -18,7 +18,7 @@ on_each_server!(every_workload_runs_with_tls_and_auth);
 const WORKLOADS: [(&str, &[&str]); 13] = [
     ("range", &[]),
     ("txn", &[]),
-    // These count all keys, so they must run before the workloads that add keys.
+    // These workloads count all keys, so they must run before those that add keys.
     ("list", &["--limit=20"]),
     ("page", &["--limit=7", "--serializable"]),
     ("mixed", &["--read-percent=30", "--threads=2"]),
@@ -172,7 +172,7 @@ fn every_workload_runs_with_tls_and_auth(subject: ServerUnderTest) {
     fs::remove_dir_all(&folder).expect("the directory exists");
 }
 
-/// Creates the user `root` with the password `secret` first.
+/// Creates the user `root` with the password `secret`, then enables authentication.
 fn enable_authentication(server: &SingleMemberServer, tls: Tls) {
     let mut config = Config::new([server.endpoint()]);
     config.tls = Some(tls);

@@ -115,7 +115,7 @@ fn wal_bit_flip_fails_startup_and_reports_offset() {
         offset <= at && at < offset + 400,
         "offset {offset} is not the record around {at}"
     );
-    // The server starts once the bit is restored.
+    // The server starts once the flipped WAL bit is restored.
     write_at(&path, at, &[bytes[at]]);
     server.restart();
 }

@@ -17,7 +17,7 @@ use kvorum_proto::etcdserverpb::{
 /// Paths that are not served by default.
 const MISSING_PAGES: [&str; 4] = ["/v2/keys", "/debug/pprof/", "/debug/requests", "/members"];
 
-/// Metrics for work that Kvorum does not do.
+/// etcd metrics that stay at zero because Kvorum does not do the work that they measure.
 const ALWAYS_ZERO_METRICS: [&str; 17] = [
     "etcd_debugging_disk_backend_commit_rebalance_duration_seconds_count",
     "etcd_debugging_disk_backend_commit_spill_duration_seconds_count",

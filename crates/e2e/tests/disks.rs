@@ -299,7 +299,7 @@ fn inode_exhaustion_blocks_writes_until_inodes_are_freed() {
     });
 }
 
-/// 13 pages of 4 KiB, as in etcd's own tests.
+/// A backend quota of 13 pages of 4 KiB, as in etcd's own tests.
 const QUOTA: &str = "--quota-backend-bytes=53248";
 
 #[test]

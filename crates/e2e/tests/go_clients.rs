@@ -14,7 +14,7 @@ use kvorum_proto::etcdserverpb::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Must match the TTL in the registration program.
+/// The lease TTL, which must match the one in the Go service registration program.
 const TTL: Duration = Duration::from_secs(5);
 
 /// Runs a Go program against a fresh server.

@@ -176,7 +176,7 @@ fn stalled_connections_do_not_block_other_clients(subject: ServerUnderTest) {
     slow.set_nodelay(true).expect("TCP_NODELAY is set");
     for byte in b" x\r\nConnection: close\r\n\r\n" {
         slow.write_all(&[*byte]).expect("the data is sent");
-        // A round trip on another connection separates the bytes.
+        // A round trip on another connection makes the server read each byte separately.
         http::get(server.port(), "/version").expect("an HTTP response");
     }
     let mut response = String::new();
@@ -192,13 +192,13 @@ fn many_idle_connections_do_not_block_other_clients(subject: ServerUnderTest) {
     const CONNECTIONS_MAX: u64 = 10_000;
     /// File descriptors reserved for other tests and for the server itself.
     const FILES_LEFT: u64 = 1_000;
-    /// Every nth connection is reused at the end.
+    /// Every nth open connection is used again at the end of the test.
     const REUSE_EVERY: usize = 20;
     let guard = MANY_FILES.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(server) = SingleMemberServer::start(subject, &["--unsafe-no-fsync"]) else {
         return;
     };
-    // The server has this process's limit, and raises it in the same way.
+    // The server inherits this process's open file limit, and raises it in the same way.
     let connections = CONNECTIONS_MAX.min(raise_open_file_limit().saturating_sub(FILES_LEFT));
     let before = resident_kilobytes(server.pid());
     block_on(async {
@@ -236,7 +236,7 @@ fn raise_open_file_limit() -> u64 {
         current: maximum,
         maximum,
     };
-    // If this fails, the test opens fewer connections.
+    // If raising the open file limit fails, the test opens fewer connections.
     let _ = setrlimit(Resource::Nofile, raised);
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }

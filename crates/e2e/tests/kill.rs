@@ -94,13 +94,13 @@ fn repeated_kills_lose_no_acknowledged_writes(subject: ServerUnderTest) {
 /// How far WAL rotation had progressed when the server was killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum WalRotationStage {
-    /// The last file is not full: the kill came too early.
+    /// The last WAL file is not full: the kill came before the rotation.
     NotStarted,
-    /// The last file is full, and there is no next one.
+    /// The last WAL file is full, and the next one does not exist yet.
     FullWithoutNext,
     /// The next WAL file exists but contains only its header.
     NextIsEmpty,
-    /// The next file is in use already: the kill came too late.
+    /// The next WAL file is already in use: the kill came after the rotation.
     NextIsUsed,
 }
 
@@ -193,7 +193,8 @@ impl BackgroundJob {
         BackgroundJob::Snapshot,
     ];
 
-    /// Returns `None` for snapshots, which the client tracks instead.
+    /// The log lines that mark a background job's start and end. `None` for snapshots, which the client
+    /// tracks instead.
     fn start_and_end_log_lines(self) -> Option<(&'static str, &'static str)> {
         match self {
             BackgroundJob::Checkpoint => Some(("starting checkpoint", "checkpoint is durable")),
@@ -223,7 +224,7 @@ const STATE_FLAGS: [&str; 6] = [
     "--compaction-batch-limit=5",
     "--compaction-sleep-interval=5ms",
 ];
-/// Extra attempts until every kind of job has been interrupted.
+/// Maximum number of extra kills to ensure that every kind of background job has been interrupted.
 const MORE_KILLS_MAX: u32 = 60;
 const JOB_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Slows the snapshot reader so that a kill can interrupt the transfer.
@@ -280,7 +281,7 @@ fn kill_during_job(
     let (reading, port) = (Arc::new(AtomicBool::new(false)), server.port());
     let reader = {
         let reading = Arc::clone(&reading);
-        thread::spawn(move || block_on(read_snapshots(port, &reading)))
+        thread::spawn(move || block_on(download_snapshots_until_server_dies(port, &reading)))
     };
     match target.start_and_end_log_lines() {
         Some((begins, _)) => _ = server.wait_for_new_log_line(begins, JOB_START_TIMEOUT),
@@ -301,7 +302,7 @@ fn kill_during_job(
 }
 
 /// Downloads snapshots until the server dies. `reading` is true during a transfer.
-async fn read_snapshots(port: u16, reading: &AtomicBool) {
+async fn download_snapshots_until_server_dies(port: u16, reading: &AtomicBool) {
     let method = "etcdserverpb.Maintenance/Snapshot";
     while let Ok(connection) = RawGrpcConnection::open(port).await {
         let request = SnapshotRequest::default();

@@ -18,10 +18,10 @@ use tokio::time::{sleep, timeout};
 
 /// The disk image is sparse, so its size costs nothing.
 const DISK_BYTES: u64 = 1 << 30;
-/// More than Kvorum applies without flushing: five runs of 8 MiB.
+/// Enough large puts to exceed what Kvorum applies without writing segments: five runs of 8 MiB.
 const LARGE_PUTS: usize = 800;
 const LARGE_BYTES: usize = 64 << 10;
-/// Exceeds the limit of 5,000 committed but unapplied entries.
+/// Enough small puts to exceed the limit of 5,000 committed but unapplied entries.
 const SMALL_PUTS: usize = 6_000;
 /// Limit on the additional puts that are sent until one is rejected.
 const LATE_PUTS_MAX: u32 = 3_000;
@@ -42,7 +42,7 @@ impl FrozenFileSystem {
 
 impl Drop for FrozenFileSystem {
     fn drop(&mut self) {
-        // Writers are in uninterruptible sleep until this runs.
+        // Writers are in uninterruptible sleep until the file system is unfrozen.
         fsfreeze("--unfreeze", &self.0);
     }
 }
@@ -123,7 +123,7 @@ fn writes_are_rejected_while_apply_lags(subject: ServerUnderTest) {
             late += 1;
             assert!(late < LATE_PUTS_MAX, "no put was rejected");
         }
-        // Official etcd's reads wait for its database.
+        // Test reads only on Kvorum: official etcd's reads block on its frozen database.
         if subject == ServerUnderTest::Kvorum {
             let read = count_keys(&connection, true).await;
             assert!(read.is_ok(), "serializable read failed: {read:?}");

@@ -246,7 +246,7 @@ fn a_torn_last_record_is_dropped(subject: ServerUnderTest) {
     let path = server.last_wal();
     let bytes = fs::read(&path).expect("the WAL is readable");
     let start = find_bytes(&bytes, b"torn").expect("the put is in the WAL");
-    // From the middle of the value to the end of everything written.
+    // The torn range reaches from the middle of the last value to the end of the WAL's data.
     let from = (start / SECTOR + 10) * SECTOR;
     let written = bytes
         .iter()

@@ -21,7 +21,7 @@ use kvorum_proto::etcdserverpb::{
 use kvorum_proto::mvccpb::KeyValue;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Enough for the WAL to contain compactions, lease expiries and transactions.
+/// Enough writes for the WAL to contain compactions, lease expiries and transactions.
 const WRITES: u64 = 400;
 /// Leases with a TTL up to this are excluded from comparisons.
 const SHORT_TTL_SECONDS: i64 = 60;
@@ -32,7 +32,7 @@ const OFFICIAL: [ServerUnderTest; 3] = [
 ];
 #[derive(Clone, Copy)]
 enum ExpectedReplayResult {
-    /// The official server reaches the same state.
+    /// The official server replays our WAL and reaches the same state.
     Replays,
     /// The official server exits and logs this text.
     Refuses(&'static str),
@@ -52,7 +52,7 @@ fn etcd_3_5_rejects_our_wal_as_too_new() {
     );
 }
 
-/// It panics at the first entry type that was introduced in 3.5.
+/// etcd 3.4 panics at the first entry type that was introduced in 3.5.
 #[test]
 fn etcd_3_4_rejects_our_wal_as_too_new() {
     check_official_wal_replay(
@@ -138,7 +138,8 @@ fn put(server: &SingleMemberServer, key: &'static str) {
     });
 }
 
-/// Excludes short leases, because each server expires them at a different time.
+/// The state that is compared between servers. Excludes short leases, because each server expires them at a
+/// different time.
 #[derive(Debug, PartialEq)]
 struct StateAtRevision {
     cluster: u64,

@@ -46,7 +46,7 @@ fn parse_suggested_commands(line: &str) -> Vec<Vec<String>> {
     quoted.map(words).collect()
 }
 
-/// Runs the commands from the member's error message.
+/// Replaces a member by running the commands that its error message suggests.
 fn replace_member_as_suggested(cluster: &mut TestCluster, member: usize, line: &str) {
     let commands = parse_suggested_commands(line);
     let name = format!("n{member}");
@@ -219,7 +219,8 @@ fn check_restored_member_is_rejected(others: ServerUnderTest, flags: &[&str]) {
         cluster.kill(2);
         restore_data_directory(&cluster, 2, &peers::kvorum_etcdutl_binary(), &file, flags);
         if restarted {
-            // The peers forget its progress and are unreachable when it starts.
+            // Kill the peers, so that they forget the restored member's progress and are unreachable when it
+            // starts.
             cluster.kill(0);
             cluster.kill(1);
         }

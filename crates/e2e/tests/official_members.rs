@@ -95,7 +95,7 @@ fn check_snapshot_exchange(subject: ServerUnderTest, version: &str) {
 
     force_snapshot_transfer(&mut cluster, 1, 0);
     assert_eq!(list_members(&cluster, 0), listed);
-    // After a restart, the snapshot is its only source of state.
+    // After a restart, the received snapshot is the member's only source of state.
     cluster.restart(0);
     cluster.terminate(0);
     cluster.launch(0);

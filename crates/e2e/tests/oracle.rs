@@ -7,9 +7,9 @@ use kvorum_e2e::history::{
 };
 use kvorum_e2e::peers::ServerUnderTest;
 
-/// Default number of histories.
+/// Default number of random request histories to compare.
 const SEEDS: u64 = 6;
-/// Steps per history.
+/// Number of requests per random history.
 const LENGTH: usize = 600;
 
 const ORACLE: ServerToCompare<'static> = ServerToCompare {

@@ -109,7 +109,7 @@ fn a_lock_has_one_owner(subject: ServerUnderTest) {
         let first = Session::open(&client, 60).await.expect("a session");
         let second = Session::open(&client, 60).await.expect("a session");
         let held = Mutex::lock(&first, "m").await.expect("the lock");
-        // A canceled waiter leaves no key behind.
+        // A canceled lock waiter leaves no key behind.
         let stop = put(&client, "other");
         let given_up = Mutex::lock_or_cancel(&second, "m", stop)
             .await
@@ -218,7 +218,7 @@ fn mirror_yields_existing_keys_then_changes(subject: ServerUnderTest) {
         let mut pages = Vec::new();
         while let Some(page) = mirror.next_page().await.expect("an HTTP response") {
             pages.push(page.len());
-            // Concurrent writes do not appear in the pages.
+            // Writes made during a paginated read do not appear in its pages.
             put(&client, "k/later").await.expect("a put");
         }
         assert_eq!((pages, mirror.count()), (vec![1000, 200], 1_200));

@@ -127,7 +127,7 @@ fn documentation_examples_run(subject: ServerUnderTest) {
         let file = snapshot::download_snapshot(&client, |bytes| left = Some(bytes)).await;
         let file = file.expect("the example succeeds");
         assert_eq!(left, Some(0));
-        // A sector-aligned database followed by a checksum.
+        // The snapshot file is a sector-aligned database followed by a 32-byte checksum.
         assert_eq!(file.len() % 512, 32);
     });
 }

@@ -47,7 +47,7 @@ fn auth_commands_match_official_etcdctl(subject: ServerUnderTest) {
     compare_tools_and_servers(subject, "authentication", AUTH_SCRIPT);
 }
 
-/// Both tools must report missing server features the same way.
+/// Our etcdctl and the official one must report missing server features the same way.
 #[test]
 fn api_commands_match_on_older_servers() {
     for subject in [ServerUnderTest::Official351, ServerUnderTest::Official3423] {
@@ -91,7 +91,7 @@ fn compare_tools_and_servers(subject: ServerUnderTest, name: &str, script: &'sta
     );
 }
 
-/// Runs both tools through a script on servers of one kind.
+/// Runs a script with our etcdctl and the official one, on servers of the same kind, and compares the output.
 fn compare_tools(subject: ServerUnderTest, name: &str, script: &'static str) {
     let Some(official) = third_party_file("etcd-3.7.1", "etcdctl") else {
         return;
@@ -383,7 +383,7 @@ fn streamed_get_rejects_custom_sorting_and_filters(subject: ServerUnderTest) {
     }
 }
 
-/// Both tools use the same name server.
+/// Our etcdctl and the official one use the same DNS server.
 #[test]
 fn srv_discovery_matches_official_etcdctl() {
     let (Some(official), Some(server)) = (

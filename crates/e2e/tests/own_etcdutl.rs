@@ -176,7 +176,7 @@ fn status_and_hashkv_match_official_etcdutl() {
     }
 }
 
-/// Each tool modifies its own copy.
+/// Our etcdutl and the official one each modify their own copy of the data.
 #[test]
 fn defrag_and_migrate_match_official_etcdutl() {
     let Some(tools) = EtcdutlBinaries::new() else {
@@ -219,7 +219,8 @@ fn defrag_and_migrate_match_official_etcdutl() {
     }
 }
 
-/// This page is certainly in use. Damage to a free page would go unnoticed.
+/// Returns the offset of the bbolt page with the last key, which is certainly in use. Damage to a free page
+/// would go unnoticed.
 fn last_key_page_offset(image: &[u8]) -> usize {
     let reader = BoltReader::open(image).expect("a database");
     let bucket = reader.bucket(schema::KEY).expect("a readable database");
@@ -255,7 +256,7 @@ fn a_damaged_file_is_refused_with_file_and_offset() {
         refused(&whole[..whole.len() / 2], "cut off");
         let page = last_key_page_offset(&whole);
         let mut flipped = whole.clone();
-        // A page starts with its own ID.
+        // Corrupt the page ID, which is the first field of a bbolt page.
         flipped[page] ^= 0x55;
         refused(&flipped, &format!("at offset {page}: "));
     }

@@ -13,7 +13,7 @@ on_each_server!(
     move_leader_transfers_leadership
 );
 
-/// Covers a leader election plus a 60 s lease.
+/// A timeout long enough for a leader election plus a 60 s lease.
 const TIMEOUT: Duration = Duration::from_secs(90);
 fn etcdctl_command(endpoints: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(peers::kvorum_etcdctl_binary());

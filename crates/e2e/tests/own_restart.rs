@@ -202,7 +202,7 @@ fn mirror_survives_restart_of_either_side(subject: ServerUnderTest) {
         mirrored(&to, &format!("target-{round}"), "newer");
     }
     assert!(mirror.is_running(), "{:?}", mirror.output_lines());
-    // Revisions are applied in order, so the earlier deletes are done.
+    // The mirror applies revisions in order, so it has already copied the earlier deletes.
     let source = run_etcdctl(&from, &["get", "in/", "--prefix"]);
     let copy = run_etcdctl(&to, &["get", "", "--prefix"]);
     assert_eq!(copy.replace("out/", "in/"), source);

@@ -20,10 +20,10 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 on_each_server!(password_is_prompted_twice_without_echo);
 
-/// The slowest command writes 10,000 values.
+/// A timeout long enough for the slowest command, which writes 10,000 values.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Returns the master side and the side for the child process.
+/// Opens a pseudo-terminal. Returns the master side and the side for the child process.
 fn open_pty() -> (OwnedFd, File) {
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&master).expect("grantpt succeeds");
@@ -31,7 +31,8 @@ fn open_pty() -> (OwnedFd, File) {
     let name = ptsname(&master, Vec::new()).expect("ptsname succeeds");
     let name = name.to_str().expect("a path in ASCII");
     let mut options = File::options();
-    // Otherwise a session leader would acquire it as its controlling terminal and get SIGHUP when it closes.
+    // Without `O_NOCTTY`, a session leader would acquire the pty as its controlling terminal and get SIGHUP
+    // when it closes.
     options.custom_flags(OFlags::NOCTTY.bits().cast_signed());
     let program = options.read(true).write(true).open(name);
     (master, program.expect("the pty opens"))

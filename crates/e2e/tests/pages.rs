@@ -30,7 +30,8 @@ on_each_server!(
     an_alarm_shows_in_the_metrics,
 );
 
-/// Path, status, body with its lines sorted: official etcd runs the checks in no fixed order.
+/// Each HTTP endpoint's path, expected status and body. Body lines are sorted, because official etcd runs its
+/// health checks in no fixed order.
 const PAGES: [(&str, u16, &str); 14] = [
     ("/health", 200, r#"{"health":"true","reason":""}"#),
     (
@@ -220,7 +221,7 @@ fn metrics_have_the_official_types(subject: ServerUnderTest) {
     }
 }
 
-/// Exact changes caused by the workload. The compacted revision starts at -1.
+/// The exact amount by which the workload changes each metric. The compacted revision starts at -1.
 const EXPECTED_DELTAS: [(&str, f64); 28] = [
     ("etcd_mvcc_put_total", 12.0),
     ("etcd_mvcc_delete_total", 2.0),
@@ -286,7 +287,7 @@ fn metric_deltas_match_etcd(subject: ServerUnderTest) {
         let connection = RawGrpcConnection::open(server.port())
             .await
             .expect("the server accepts connections");
-        // The watch stays open while the page is read.
+        // The watch stays open while `/metrics` is read.
         let _watch = run_workload(&connection).await.expect("the workload runs");
         get(server.port(), "/health").expect("an HTTP response");
         // Some metrics are updated after the response is sent.

@@ -26,7 +26,7 @@ const UNAVAILABLE: u32 = 14;
 /// Shutdown allows 500 ms for in-flight calls and 1 s to flush the log.
 const STOP_LIMIT: Duration = Duration::from_millis(2500);
 
-/// Capacity of a pipe.
+/// Capacity of a Linux pipe buffer, in bytes.
 const PIPE_BYTES: usize = 65_536;
 
 /// Simulates a log reader that was already hung before the server started.
@@ -79,7 +79,7 @@ fn blocked_log_output_drops_lines_without_blocking_requests() {
     // Close our copies of the write ends, or the readers never see end of file.
     drop(command);
     server.poll_until("server", || http::get(server.port(), "/version").ok());
-    // Unknown check names are logged, which produces long lines.
+    // Unknown health check names are logged, so this request produces a long log line.
     let page = format!("/livez?exclude={}", "x".repeat(50_000));
     block_on(async {
         let connection = RawGrpcConnection::open(server.port())
@@ -114,7 +114,7 @@ fn blocked_log_output_drops_lines_without_blocking_requests() {
     );
 }
 
-/// Starts one member of three.
+/// Starts only one member of three, so that there is no quorum.
 fn start_without_quorum(subject: ServerUnderTest, flags: &[&str]) -> Option<TestCluster> {
     let mut cluster = TestCluster::new_unstarted(&[subject; 3], flags)?;
     cluster.launch(0);
@@ -232,7 +232,7 @@ fn sigterm_stops_member_waiting_for_quorum() {
     });
     assert_eq!(status.signal(), Some(SIGTERM), "{status}");
     assert!(took < STOP_LIMIT, "took {took:?}");
-    // Either a reset or an error response is fine.
+    // The probe may end with either a connection reset or an error response.
     let _ = probe.join().expect("no panic");
 }
 

@@ -216,7 +216,7 @@ fn downgrade_can_be_validated_enabled_and_canceled(subject: ServerUnderTest) {
             Err("3 etcdserver: invalid downgrade target version".to_owned())
         );
         assert_eq!(downgrade(DowngradeAction::Enable, "3.6").await, cluster);
-        // The leader may have lowered the version in the meantime.
+        // The leader may have lowered the cluster version in the meantime.
         let canceled = downgrade(DowngradeAction::Cancel, "").await;
         assert!(
             matches!(canceled.as_deref(), Ok("3.7" | "3.6")),

@@ -32,7 +32,7 @@ use sha2::{Digest as _, Sha256};
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Lease IDs and TTLs in seconds. etcd 3.5 cannot load the last one, whose ID is negative.
 const LEASES: [(i64, i64); 3] = [(7, 600), (0x1234_5678_9abc, 100_000), (-3, 9_000)];
-/// Size of every chunk except the last.
+/// Size of every snapshot chunk except the last.
 const BLOB_BYTES: usize = 32_768;
 /// Length of the hash at the end of a saved file, in bytes.
 const HASH_BYTES: usize = 32;
@@ -121,7 +121,7 @@ struct StoreContents {
     hash: u32,
     compacted: i64,
     pairs: Vec<KeyValue>,
-    /// ID, granted TTL and keys.
+    /// Each lease's ID, granted TTL and attached keys.
     leases: Vec<(i64, i64, Vec<Bytes>)>,
     alarms: usize,
 }
@@ -170,7 +170,7 @@ async fn read_contents_at_revision(
     })
 }
 
-/// Includes multi-page values, leased keys, deletes and a compaction.
+/// Writes test data with multi-page values, leased keys, deletes and a compaction.
 async fn write_mixed_history(port: u16, leases: &[(i64, i64)]) -> Result<(), RawGrpcError> {
     let server = RawGrpcConnection::open(port).await?;
     for &(id, ttl) in leases {
@@ -430,7 +430,7 @@ fn normalize_buckets(
 
 #[test]
 fn canceled_snapshots_release_their_resources() {
-    // More than the limit on concurrent snapshots.
+    // More snapshot calls than the server allows concurrently.
     const CALLS: usize = 40;
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
@@ -464,8 +464,8 @@ fn clients_that_do_not_read_cost_little_memory() {
     const VALUES: usize = 64;
     const VALUE_BYTES: usize = 1_000_000;
     const STALLED_STREAMS: usize = 15;
-    /// A third of a snapshot per stream. This covers 64 MB of shared mapped values and a few 1 MB values in
-    /// flight per stream.
+    /// Allowed growth of the server's memory: a third of a snapshot per stream. This covers 64 MB of shared
+    /// mapped values and a few 1 MB values in flight per stream.
     const GROWTH_BYTES_MAX: u64 = 320_000_000;
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;

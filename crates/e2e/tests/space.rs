@@ -16,11 +16,12 @@ use kvorum_proto::etcdserverpb::{
     alarm_request::AlarmAction,
 };
 
-/// 13 pages of 4 KiB, as in etcd's own tests.
+/// A backend quota of 13 pages of 4 KiB, as in etcd's own tests.
 const QUOTA: &str = "--quota-backend-bytes=53248";
 /// etcd's tests expect the quota error within this many 4 KiB puts.
 const PUTS_MAX: u32 = 14;
-/// Official etcd updates its size only on commit, ten times per second.
+/// Official etcd may take many more puts to hit the quota: it updates its size only on commit, ten times per
+/// second.
 const PUTS_MAX_OFFICIAL: u32 = 10_000;
 
 on_each_server!(exceeded_quota_blocks_puts_until_space_is_reclaimed);
@@ -30,7 +31,7 @@ async fn put(connection: &RawGrpcConnection, size: usize) -> Result<i64, RawGrpc
 }
 
 async fn members_with_alarms(connection: &RawGrpcConnection) -> Vec<u64> {
-    // 0 is NONE, which asks for all kinds, and member 0 for all members.
+    // Alarm type 0 (NONE) lists all types, and member ID 0 all members.
     let response = send_alarm_request(connection, AlarmAction::Get, 0, 0).await;
     response
         .alarms
@@ -167,7 +168,7 @@ fn exceeded_quota_blocks_puts_until_space_is_reclaimed(subject: ServerUnderTest)
     });
 }
 
-/// Fits a few WAL files, the reserve, and little else.
+/// A disk size that fits a few WAL files, the reserve, and little else.
 const DISK_BYTES: u32 = 640 << 20;
 
 #[test]

@@ -15,7 +15,7 @@ use kvorum_storage::checkpoint::{ListedSegment, Manifest};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Very frequent checkpoints and scrub passes.
+/// Server flags for very frequent checkpoints and scrub passes.
 const FLAGS: [&str; 3] = [
     "--snapshot-count=20",
     "--experimental-kvorum-checkpoint-pause=10ms",

@@ -23,7 +23,7 @@ on_each_server!(
     thousand_watchers_on_one_stream_see_every_event,
 );
 
-/// An action and all the responses it must produce.
+/// A step of a watch test: an action and all the responses it must produce.
 type WatchScriptStep = (WatchScriptAction, &'static [&'static str]);
 
 #[derive(Clone)]

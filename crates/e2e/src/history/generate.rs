@@ -28,14 +28,14 @@ const KEYS: [&[u8]; 12] = [
     b"\xff",
     b"\xff\xff",
 ];
-/// Leases that a history may grant.
+/// The lease IDs that a generated request history may grant.
 const LEASES: [i64; 4] = [1, 2, 7_587_000_000_000_000_000, -5];
-/// In seconds; long enough that no lease expires during a test.
+/// The lease TTL in seconds; long enough that no lease expires during a test.
 const TTL: i64 = 100_000;
 /// One more than etcd's default `--max-txn-ops`.
 const TOO_MANY_OPERATIONS: usize = 129;
 
-/// A history of `length` steps. The same seed gives the same history.
+/// Generates `length` random requests. The same seed gives the same requests.
 pub fn generate_history(seed: u64, length: usize) -> Vec<HistoryRequest> {
     let mut generator = RequestGenerator {
         rng: TestRng::new(seed),
@@ -101,7 +101,7 @@ impl RequestGenerator {
         Bytes::from_static(self.rng.pick(&KEYS))
     }
 
-    /// A single key, unbounded, a prefix, or any other key, even a smaller one.
+    /// Picks a random `range_end`: none, unbounded, a prefix, or any other key, even a smaller one.
     fn random_range_end(&mut self, key: &Bytes) -> Bytes {
         match self.rng.random_below(8) {
             0..4 => Bytes::new(),
@@ -117,7 +117,7 @@ impl RequestGenerator {
         }
     }
 
-    /// The current, a past, a future or the compacted revision, or a negative number.
+    /// Picks a random revision: the current, a past, a future or the compacted one, or a negative number.
     fn random_revision(&mut self) -> i64 {
         match self.rng.random_below(20) {
             0..8 => 0,
@@ -214,7 +214,7 @@ impl RequestGenerator {
         }
     }
 
-    /// Usually valid for streaming: in key order and without revision filters.
+    /// Generates a range request that RangeStream usually accepts: in key order and without revision filters.
     fn random_streamed_range(&mut self) -> RangeRequest {
         let range = self.random_range();
         if self.rng.once_in(4) {

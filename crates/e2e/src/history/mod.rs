@@ -79,7 +79,7 @@ impl HistoryRequest {
 
 /// A case in which the two servers responded differently.
 pub struct ResponseMismatch {
-    /// The history up to and including the differing step.
+    /// The requests up to and including the one to which the servers responded differently.
     pub steps: Vec<HistoryRequest>,
     /// The first server's response.
     pub first: String,
@@ -129,7 +129,8 @@ pub fn find_minimal_mismatch(
     shrink_history(sides, difference).map(|shortest| Some(Some(shortest)))
 }
 
-/// Removes ever smaller runs of steps while the servers still differ.
+/// Minimizes a failing history: removes ever smaller runs of requests while the servers still respond
+/// differently.
 fn shrink_history(
     sides: [ServerToCompare<'_>; 2],
     mut found: ResponseMismatch,
@@ -184,10 +185,10 @@ async fn compare_on_ports(
     }
     let left = read_all_events(&first)
         .await
-        .context("failed to read the events of the first server")?;
+        .context("failed to read the watch events of the first server")?;
     let right = read_all_events(&second)
         .await
-        .context("failed to read the events of the second server")?;
+        .context("failed to read the watch events of the second server")?;
     let differs = left
         .iter()
         .zip(&right)

@@ -22,7 +22,7 @@ use crate::grpc::{RawGrpcConnection, RawGrpcError};
 const HEADER_TAG: u8 = 0x0a;
 
 pub(super) enum NormalizedResponse {
-    /// The header's revision and the bytes after the header.
+    /// A successful response: its header's revision and the encoded bytes after the header.
     Message {
         revision: i64,
         rest: Bytes,
@@ -126,7 +126,7 @@ fn normalize_response(
     })
 }
 
-/// The remaining TTL depends on timing, and the keys are unordered.
+/// Normalizes a LeaseTimeToLive response, whose remaining TTL depends on timing and whose keys are unordered.
 fn normalize_time_to_live(
     response: Result<LeaseTimeToLiveResponse, prost::DecodeError>,
 ) -> (Bytes, String) {
@@ -168,7 +168,7 @@ fn take_header(bytes: &mut Bytes) -> Result<ResponseHeader, RawGrpcError> {
     let length = decode_varint(bytes).map_err(decode_error)? as usize;
     if length > bytes.len() {
         return Err(RawGrpcError::Transport(
-            "header length exceeds response length".to_owned(),
+            "protobuf ResponseHeader length exceeds response length".to_owned(),
         ));
     }
     ResponseHeader::decode(bytes.split_to(length)).map_err(decode_error)
@@ -184,7 +184,7 @@ pub(super) async fn read_all_events(connection: &RawGrpcConnection) -> Result<Ve
         ..RangeRequest::default()
     };
     let range: RangeResponse = connection.call("etcdserverpb.KV/Range", &all).await?;
-    let current = range.header.context("response has no header")?.revision;
+    let current = range.header.context("range response has no header")?.revision;
     match read_events_between(connection, 1, current).await? {
         Ok(events) => Ok(events),
         Err(compacted) => read_events_between(connection, compacted, current)
@@ -233,7 +233,7 @@ async fn read_events_between(
             .filter_map(|event| Some(event.kv.as_ref()?.mod_revision));
         let (first, last) = (revisions.clone().next(), revisions.last());
         let split = first.is_some_and(|first| first <= reached && !events.is_empty());
-        ensure!(!split, "revision {reached} is split across two responses");
+        ensure!(!split, "revision {reached} is split across two watch responses");
         reached = last.unwrap_or(reached);
         events.extend(response.events);
     }

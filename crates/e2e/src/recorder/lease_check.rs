@@ -15,7 +15,7 @@ struct ObservedLease {
     ttl: Duration,
     /// The lease must not expire before this time.
     lives_until: Duration,
-    /// The latest time at which it may have been renewed.
+    /// The latest time at which the lease may have been renewed.
     last_possible_renewal: Duration,
     revoke_sent: bool,
     revoked_at: Option<i64>,
@@ -25,7 +25,8 @@ struct ObservedLease {
     first_missing_at: Option<Duration>,
 }
 
-/// Also reports revisions in `unsent` that no lease expiry or revoke explains.
+/// Returns the violations of lease guarantees, including revisions in `unsent` that no lease expiry or revoke
+/// explains.
 pub(super) fn find_lease_violations(
     evidence: &RecordedHistory,
     history: &ChangesByRevision<'_>,
@@ -112,7 +113,7 @@ fn check_lease_events(
         .chain(evidence.other_watchers.iter().flatten())
     {
         let at = arrived.entry(event.revision).or_insert(event.at);
-        // The earliest arrival is the tightest upper bound on when it happened.
+        // An event's earliest arrival at any watcher is the tightest upper bound on when it happened.
         *at = event.at.min(*at);
     }
     let mut revokes = BTreeSet::new();
@@ -194,7 +195,7 @@ impl AttachedKeyIndex {
         }
     }
 
-    /// Returns the lease if `changes` delete exactly its keys.
+    /// Returns the lease whose attached keys are exactly those that `changes` delete, if any.
     fn lease_ended_by(&self, changes: &BTreeSet<&PutOrDelete>) -> Option<i64> {
         let lease = *self.lease_by_key.get(&changes.first()?.key)?;
         let all_deleted = changes.iter().all(|change| change.value.is_none());

@@ -22,9 +22,9 @@ use super::{
 };
 use crate::grpc::{self, RawGrpcConnection, RawGrpcError, block_on};
 
-/// Workers that write small values to a single-member cluster.
+/// Number of workers that write small values to a single-member cluster.
 const WORKERS: u64 = 4;
-/// Workers that write small values to a multi-member cluster.
+/// Number of workers that write small values to a multi-member cluster.
 const CLUSTER_WORKERS: u64 = 8;
 /// Minimum interval between a worker's requests, so that the workload does not saturate the machine.
 const CLUSTER_REQUEST_INTERVAL: Duration = Duration::from_millis(12);
@@ -76,14 +76,14 @@ pub(super) struct SharedWorkloadState {
     highest_revision: AtomicI64,
     /// The last revision received by each watcher.
     watched: Vec<AtomicI64>,
-    /// Keys deleted by lease expiry.
+    /// Number of keys deleted by lease expiry.
     expired: AtomicU64,
     /// Revision at which the watchers stop; 0 until it is known.
     final_revision: AtomicI64,
 }
 
 impl SharedWorkloadState {
-    /// Uses the defaults for a multi-member cluster.
+    /// Creates the workload's shared state with the defaults for a multi-member cluster.
     fn new(members: &[SocketAddr]) -> Self {
         Self {
             started: Instant::now(),
@@ -292,7 +292,7 @@ async fn run_workload(
         Err(failure) => {
             evidence
                 .errors
-                .push(format!("final read failed: {failure}"));
+                .push(format!("final read of keys and leases failed: {failure}"));
             // The final revision is unknown, so let the watchers stop now.
             shared.final_revision.store(1, Ordering::Relaxed);
         }
@@ -365,7 +365,7 @@ async fn list_leases_with_keys(
         let one: LeaseTimeToLiveResponse = connection
             .call("etcdserverpb.Lease/LeaseTimeToLive", &request)
             .await?;
-        // -1 means that the lease expired after it was listed.
+        // A TTL of -1 means that the lease expired after it was listed.
         if one.ttl >= 0 {
             short_left |= one.granted_ttl < 2 * SHORT_TTL.as_secs() as i64;
             leases.insert(
@@ -461,7 +461,7 @@ async fn record_events_from_member(
         // Poll, because no event wakes a watcher that has already caught up.
         let Ok(response) = timeout(POLL_INTERVAL, stream.next::<WatchResponse>()).await else {
             if shared.elapsed() > last_response_at + grpc::LIMIT {
-                return Err(RawGrpcError::Transport("watch timed out".to_owned()));
+                return Err(RawGrpcError::Transport("watch timed out waiting for a response".to_owned()));
             }
             continue;
         };

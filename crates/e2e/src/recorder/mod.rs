@@ -73,7 +73,7 @@ pub enum RecordedOperation {
     Write {
         /// The condition, if this is a compare-and-swap.
         condition: Option<CasCondition>,
-        /// The puts and deletes.
+        /// The puts and deletes that the write request contains.
         changes: Vec<PutOrDelete>,
         /// The highest revision observed by any client before the request was sent, or 0.
         floor: i64,
@@ -82,7 +82,7 @@ pub enum RecordedOperation {
     },
     /// A compare-and-swap whose condition did not hold.
     FailedCas {
-        /// The failed condition.
+        /// The compare-and-swap condition that did not hold.
         condition: CasCondition,
         /// The highest revision observed before the request was sent.
         floor: i64,
@@ -96,7 +96,7 @@ pub enum RecordedOperation {
         /// The highest revision observed before the request was sent. `None` for serializable reads, which
         /// may be stale.
         floor: Option<i64>,
-        /// The keys returned.
+        /// The keys that the read returned, with their values and leases.
         state: BTreeMap<String, ValueAndLease>,
     },
     /// A lease grant.
@@ -146,7 +146,7 @@ pub struct RecordedEvent {
     pub revision: i64,
     /// When the event arrived at the watcher.
     pub at: Duration,
-    /// What changed. A delete has no lease.
+    /// The put or delete that the watch event reports. A delete has no lease.
     pub change: PutOrDelete,
 }
 

@@ -10,7 +10,7 @@ use super::{
 
 const TTL: Duration = Duration::from_secs(10);
 
-/// The value `-` means a delete.
+/// Builds a put without a lease, or a delete if the value is `-`.
 fn unleased_change(key: &str, value: &str) -> PutOrDelete {
     leased_change(key, value, 0)
 }
@@ -94,7 +94,7 @@ fn grant_op(lease: i64, sent: u64) -> RecordedOperation {
     }
 }
 
-/// The response arrives immediately. `sent` is in seconds.
+/// Builds a keep-alive that is sent at `sent` seconds and answered immediately.
 fn keep_alive_op(lease: i64, sent: u64, answer: KeepAliveOutcome) -> RecordedOperation {
     let sent = Duration::from_secs(sent);
     RecordedOperation::Renew {
@@ -112,7 +112,7 @@ fn revoke_op(lease: i64, revision: i64) -> RecordedOperation {
     }
 }
 
-/// The arrival time in seconds equals the revision.
+/// Builds a watch event whose arrival time in seconds equals its revision.
 fn event(revision: i64, key: &str, value: &str) -> RecordedEvent {
     event_for_change(revision, unleased_change(key, value))
 }
@@ -125,7 +125,8 @@ fn event_for_change(revision: i64, change: PutOrDelete) -> RecordedEvent {
     }
 }
 
-/// Two workers, a transaction, a delete, and two unacknowledged writes of which one was applied.
+/// A valid history with two workers, a transaction, a delete, and two unacknowledged writes of which one was
+/// applied.
 fn valid_history() -> RecordedHistory {
     RecordedHistory {
         workers: vec![
@@ -192,7 +193,8 @@ fn valid_lease_history() -> RecordedHistory {
     }
 }
 
-/// Two watchers with different arrival times, swaps, and a stale serializable read.
+/// A valid history with two watchers whose arrival times differ, compare-and-swaps, and a stale serializable
+/// read.
 fn valid_cluster_history() -> RecordedHistory {
     let events = vec![
         event(2, "a", "1"),
@@ -328,7 +330,8 @@ fn checker_reports_read_beyond_last_revision() {
 
 #[test]
 fn checker_reports_cas_that_should_have_failed() {
-    // First the key has been deleted meanwhile; then it exists although it must not.
+    // Two compare-and-swaps that must fail: the key has been deleted meanwhile, or it exists although it must
+    // not.
     assert_cluster_violation("condition", |evidence| {
         evidence.workers[0][5] = successful_cas_op("a", 4, "6", 6);
     });

@@ -26,7 +26,7 @@ use crate::rng::TestRng;
 const KEYS: u64 = 6;
 /// Keys per short lease, and keys shared by a worker's long leases.
 const LEASED_KEYS: u64 = 3;
-/// Marks the keys of short leases.
+/// The substring that identifies keys attached to short-TTL leases.
 const SHORT_KEYS: &str = "/short-";
 /// Maximum number of leases per worker.
 const LEASES_MAX: usize = 4;
@@ -38,7 +38,7 @@ const LONG_TTL: Duration = Duration::from_secs(1_000_000);
 pub(super) const SHORT_TTL: Duration = Duration::from_secs(2);
 /// How far behind the watcher compaction stays, in revisions.
 const KEPT_REVISIONS: i64 = 100;
-/// Padded value size by key suffix.
+/// The size to which a value is padded, by the suffix of its key.
 const PADDED_SIZES: [(&str, usize); 2] = [("/medium", 32 << 10), ("/large", 1 << 20)];
 /// Separates a value from its padding.
 const FILL_MARK: char = '|';
@@ -97,7 +97,7 @@ impl RecordingWorker {
                 if !shared.is_behind_rate() {
                     ticker.tick().await;
                 }
-                // The outcome stays unknown. Continue on the next member.
+                // If the request fails or times out, its outcome stays unknown. Continue on the next member.
                 let Ok(Ok(())) = timeout(
                     shared.request_timeout,
                     self.send_random_request(&connection),
@@ -429,7 +429,8 @@ impl RecordingWorker {
         answer.map(|_| ())
     }
 
-    /// The checker decides whether the lease was allowed to be gone.
+    /// Records that the server reported a lease as not found. The checker decides whether it was allowed to
+    /// be gone.
     fn record_lease_not_found(&mut self, lease: i64, sent: Duration) {
         self.leases.retain(|other| other.id != lease);
         self.operations.push(RecordedOperation::Renew {
@@ -463,7 +464,8 @@ impl RecordingWorker {
         Ok(())
     }
 
-    /// Error statuses are ignored, because another worker may have compacted first.
+    /// Compacts revisions that the watchers have passed. Error statuses are ignored, because another worker
+    /// may have compacted first.
     async fn compact_watched_history(
         &mut self,
         connection: &RawGrpcConnection,
@@ -547,7 +549,7 @@ pub(super) fn strip_padding(bytes: &Bytes) -> String {
     }
 }
 
-/// The read is serializable if `floor` is `None`.
+/// Reads all keys. The read is serializable if `floor` is `None`, and otherwise linearizable.
 pub(super) async fn read_all_keys(
     connection: &RawGrpcConnection,
     floor: Option<i64>,

@@ -145,7 +145,7 @@ fn lagging_member_catches_up_before_checking_authorization() {
     add_user_ann(&root);
     let old = lagging_client.login("ann");
     cluster.signal(lagging, Signal::STOP);
-    // A backlog, so that the calls reach the member before the login does.
+    // Create a replication backlog, so that the calls reach the member before it has applied the login.
     let mut large = put_request("large", 0, false);
     large.value = vec![0; 100_000].into();
     (0..50).for_each(|_| root.assert_ok(rpc("KV/Put", large.clone())));

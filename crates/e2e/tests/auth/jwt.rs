@@ -82,7 +82,7 @@ impl JwtKeyFiles {
         )
     }
 
-    /// Starts our server with only the public key.
+    /// Starts Kvorum with only the public JWT key, so that it can verify tokens but not sign them.
     fn start_verifier(&self) -> (SingleMemberServer, AuthClient) {
         let server = SingleMemberServer::start(
             ServerUnderTest::Kvorum,

@@ -13,7 +13,7 @@ use kvorum_proto::{etcdserverpb as pb, v3electionpb as election};
 use crate::client::{AuthClient, FAST_HASHES, PASSWORD};
 use crate::requests::*;
 
-/// The RPCs of etcd 3.7.1, with those for locks, elections and health.
+/// Number of RPCs in etcd 3.7.1, including those for locks, elections and health.
 const METHODS: usize = 52;
 
 type PermissionList = &'static [(Type, &'static str, &'static str)];
@@ -88,7 +88,7 @@ fn is_intended_difference(call: &str, official: &str, ours: &str) -> bool {
         && ours.starts_with("code 2: etcdserver: ")
 }
 
-/// Returns each call with its outcome.
+/// Calls every RPC as every user, and returns each call with its outcome.
 fn call_every_rpc_as_every_user(
     subject: ServerUnderTest,
     credentials: CredentialKind,
@@ -146,7 +146,7 @@ fn call_every_rpc_as_every_user(
 fn reset_keys(root: &AuthClient) {
     root.assert_ok(rpc("KV/DeleteRange", delete_request("\0", "\0", false)));
     for lease in LEASES {
-        // Fails if the last caller was not allowed to revoke it.
+        // Granting the lease again fails if the previous caller was not allowed to revoke it.
         root.call_status(&grant_lease(lease, 3600));
     }
     root.assert_ok(put_with_lease("/app/leased", LEASES[0]));

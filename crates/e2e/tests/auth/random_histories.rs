@@ -38,7 +38,7 @@ fn random_changes_to_users_and_roles_match_etcd() {
     compare_history_with_etcd(|root, rng| {
         let mut record = Vec::new();
         for step in 0..2_000 {
-            // Authentication is on in the first half.
+            // Authentication is enabled for the first half of the steps.
             let request = match step {
                 1_000 => rpc("Auth/AuthDisable", ()),
                 _ => random_auth_request(rng),
@@ -93,7 +93,7 @@ fn random_auth_request(rng: &mut TestRng) -> RpcUnderTest {
     }
 }
 
-/// Includes ranges that end before they start.
+/// The random key ranges include some that end before they start.
 #[test]
 fn random_ranges_against_random_permissions_match_etcd() {
     compare_history_with_etcd(|root, rng| {
@@ -147,7 +147,8 @@ fn permissions_with_equal_keys_are_ordered_as_in_etcd() {
             let role = format!("role{keys}");
             root.assert_ok(auth_rpc_with_name("RoleAdd", &role));
             for end in 0..55 {
-                // Low keys are more frequent, which makes partitions lopsided.
+                // Low keys are more frequent, which unbalances the partitions when the permissions are
+                // sorted.
                 let key = rng
                     .random_below(keys)
                     .min(rng.random_below(keys))

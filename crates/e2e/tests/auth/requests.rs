@@ -9,7 +9,7 @@ use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::v3lockpb::LockRequest;
 use prost::Message;
 
-/// A method and its encoded request.
+/// A gRPC method and its encoded request.
 pub(crate) struct RpcUnderTest {
     pub(crate) method: String,
     pub(crate) message: Vec<u8>,
@@ -126,7 +126,7 @@ pub(crate) fn lock(name: &str, lease: i64) -> RpcUnderTest {
     )
 }
 
-/// A method of the Auth service whose request is only a name, in field 1.
+/// Builds a call to an Auth method whose request has only a name, in protobuf field 1.
 pub(crate) fn auth_rpc_with_name(method: &str, name: &str) -> RpcUnderTest {
     rpc(&format!("Auth/{method}"), name.to_owned())
 }

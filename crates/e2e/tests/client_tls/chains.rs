@@ -81,7 +81,7 @@ fn certificate_chain_validation_matches_go(subject: ServerUnderTest) {
     issue_certificate(&folder, "ca", "ca", RSA, CA);
     issue_certificate(&folder, "stranger", "stranger", P256, CA);
     issue_certificate(&folder, "server", "ca", P256, "subjectAltName=IP:127.0.0.1");
-    // Name, issuer, key, extensions, and whether it is accepted.
+    // Each case has a certificate's name, issuer, key and extensions, and whether the server accepts it.
     let cases = [
         ("v1", "ca", P256, "", true),
         ("v1-rsa", "ca", RSA, "", true),

@@ -101,7 +101,7 @@ fn kubeadm_starts_a_member_and_joins_a_learner(subject: ServerUnderTest) {
     );
 }
 
-/// `ExecStart=` of the unit. Everything else is in its `EnvironmentFile=`.
+/// The systemd unit's `ExecStart=` line. All other settings are in its `EnvironmentFile=`.
 const EXEC_START: &str = "
     --cert-file={}/server.pem --key-file={}/server.key --trusted-ca-file={}/ca.pem
     --peer-cert-file={}/server.pem --peer-key-file={}/server.key --peer-trusted-ca-file={}/ca.pem

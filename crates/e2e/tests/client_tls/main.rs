@@ -202,7 +202,7 @@ const ENABLE_AUTH: [&str; 6] = [
     "auth enable",
 ];
 
-/// The server's certificate. Cheap password hashes keep the tests fast.
+/// Server flags that set its certificate, and cheap password hashes to keep the tests fast.
 const SERVER_FLAGS: &str = "--cert-file={}/server.pem --key-file={}/server.key --bcrypt-cost=4";
 
 /// The flags of etcdctl for `client.pem`.
@@ -375,7 +375,7 @@ fn http_only_port_supports_tls(subject: ServerUnderTest) {
         certificate: None,
         alpn: &["h2", "http/1.1"],
     };
-    // Official servers use HTTP/2 here.
+    // Official servers choose HTTP/2 when ALPN offers both protocols, so check only the status.
     let result = block_on(client.get_health(port));
     assert!(result.contains(" 200 OK"), "{result}");
     fs::remove_dir_all(folder).expect("the directory exists");

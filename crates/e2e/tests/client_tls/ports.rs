@@ -85,7 +85,7 @@ fn host_whitelist_applies_to_plaintext_only(subject: ServerUnderTest) {
 
 fn clients_need_a_listed_version_and_cipher_suite(subject: ServerUnderTest) {
     let (folder, _ca) = create_ca_and_certificates();
-    // Hardening guides still list the second cipher suite.
+    // The RSA key exchange suite is included because hardening guides still list it.
     let suites =
         "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_RSA_WITH_AES_128_GCM_SHA256";
     let Some(server) = start_tls_server(subject, &folder, &[suites]) else {

@@ -46,7 +46,7 @@ fn cluster_bootstraps_through_discovery_service(subject: ServerUnderTest) {
     for member in 0..3 {
         cluster.replace_flags(member, &flags);
     }
-    // The cluster size has not been set yet.
+    // The cluster size has not been set in the discovery service yet.
     cluster.launch(2);
     assert!(cluster.wait_for_log_line(2, "discovery: size key not found", TIMEOUT));
     cluster.kill(2);

@@ -65,7 +65,7 @@ fn snapshot_is_rejected_until_disk_space_is_freed() {
     assert_eq!(cluster.etcdctl_ok_on(0, &["alarm", "list"]), "");
     assert!(cluster.is_running(member));
     disk.remove_ballast();
-    // The sender retries automatically.
+    // The leader retries sending the snapshot automatically.
     cluster.wait_ready(member);
     let count = ["get", "key", "--prefix", "--count-only", "--consistency=s"];
     let count = cluster.etcdctl_ok_on(member, &[&count[..], &["--write-out=fields"]].concat());

@@ -27,7 +27,7 @@ on_each_server!(
 const LATER_THAN_AN_ELECTION: Duration = Duration::from_secs(3);
 /// Long enough for every peer connection to carry traffic.
 const SEVERAL_HEARTBEATS: Duration = Duration::from_millis(500);
-/// Attempts to provoke a timing-dependent error.
+/// Maximum number of attempts to provoke a timing-dependent error.
 const TRIES: usize = 20;
 
 fn three_members_survive_any_single_failure(subject: ServerUnderTest) {
@@ -279,7 +279,7 @@ fn timeout_error_mentions_leader_failure(subject: ServerUnderTest) {
         return;
     };
     cluster.etcdctl_ok(&["put", "k", "v"]);
-    // This error requires a quick election, so retry on a busy machine.
+    // The expected error occurs only after a quick election, so retry on a busy machine.
     let reported = (0..TRIES).any(|_| {
         let leader = cluster.wait_for_leader();
         // Proposals forwarded to the frozen leader are lost.

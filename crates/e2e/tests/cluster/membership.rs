@@ -116,7 +116,7 @@ fn learner_catches_up_and_is_promoted(subject: ServerUnderTest) {
         let text = "etcdserver: rpc not supported for learner";
         assert!(outcome.stderr.contains(text), "{refused:?}: {outcome:?}");
     }
-    // The promotion can succeed even if its response is lost.
+    // The learner's promotion can succeed even if its response is lost.
     cluster.poll_until("promotion", || {
         cluster.etcdctl_on(0, &["member", "promote", &id]);
         let status = cluster.endpoint_status(member_index)?;
@@ -168,7 +168,8 @@ fn concurrent_member_updates_keep_membership_consistent(subject: ServerUnderTest
     let urls: Vec<String> = (0..6)
         .map(|number| format!("http://127.0.0.1:{}", 2 + number))
         .collect();
-    // Each update keeps the member's real URL, so that it stays reachable, and adds a contested one.
+    // Each update keeps the member's real peer URL, so that it stays reachable, and adds one that other
+    // updates also claim.
     let change = &|number: usize| {
         let own = cluster.peer_url(number % 3);
         let both = format!("{own},{}", urls[number / 2]);

@@ -76,7 +76,7 @@ struct OversizedFramePeer {
 struct OversizedFramePeerState {
     messages: Vec<Vec<u8>>,
     appends: Vec<Vec<u8>>,
-    /// Counts for the message stream and the append stream.
+    /// Number of frames sent on the message stream and on the append stream.
     frames_sent: [AtomicUsize; 2],
     is_stopped: AtomicBool,
 }
@@ -140,7 +140,7 @@ impl OversizedFramePeerState {
 impl Drop for OversizedFramePeer {
     fn drop(&mut self) {
         self.state.is_stopped.store(true, Ordering::Relaxed);
-        // Unblock `accept` so that the thread sees the flag.
+        // Connect once to unblock `accept`, so that the listener thread sees the stop flag.
         let _ = TcpStream::connect(("127.0.0.1", self.port));
         if let Some(thread) = self.thread.take() {
             thread.join().expect("the thread does not panic");
@@ -148,7 +148,7 @@ impl Drop for OversizedFramePeer {
     }
 }
 
-/// Returns the status and body of the response.
+/// Posts a Raft message that is shorter than its announced length. Returns the response's status and body.
 fn post_truncated_message(port: u16, headers: &[(&str, &str)], announced: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the peer port is open");
     let limit = Some(Duration::from_secs(60));
@@ -226,7 +226,7 @@ fn oversized_frames_do_not_crash_members(subject: ServerUnderTest) {
     for (member, before) in before.into_iter().enumerate() {
         let growth = peak_memory_kib(cluster.pid(member)) - before;
         eprintln!("{subject:?}: peak memory of member {member} grew by {growth} KiB");
-        // Official members allocate the announced length.
+        // Memory growth is bounded only for Kvorum: official members allocate a frame's announced length.
         let bounded = growth < MEMORY_KIB_MAX || subject != ServerUnderTest::Kvorum;
         assert!(
             bounded,

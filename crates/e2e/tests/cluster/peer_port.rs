@@ -343,7 +343,7 @@ fn only_one_snapshot_is_received_at_a_time() {
     cluster.wait_for_equal_hashes();
 }
 
-/// Covers bad magic, a newer format, truncation, an oversized chunk and a bad checksum.
+/// The malformed snapshots have bad magic, a newer format, truncation, an oversized chunk or a bad checksum.
 #[test]
 fn malformed_snapshots_are_rejected() {
     let Some(cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 2], &[]) else {

@@ -87,7 +87,7 @@ fn put_through_each_member(cluster: &TestCluster, round: &str) {
     cluster.wait_for_equal_hashes();
 }
 
-/// Covers replication under each leader, forwarded lease requests and a failover.
+/// Generates peer traffic: replication under each leader, forwarded lease requests and a failover.
 fn exercise_peer_traffic(cluster: &mut TestCluster) {
     for leader in [0, 1, 2] {
         cluster.move_leader_to(leader);
@@ -213,7 +213,7 @@ fn peer_certificate_from_unknown_ca_is_rejected(subject: ServerUnderTest) {
     }
     cluster.put("without", "it");
     assert_eq!(cluster.endpoint_status(2).map_or(0, |it| it.leader), 0);
-    // It rejoins as soon as it has a valid certificate.
+    // The member rejoins as soon as it has a valid certificate.
     authority.issue_certificate("n2", "n2", &["127.0.0.1"]);
     cluster.wait_ready(2);
     put_through_each_member(&cluster, "again");

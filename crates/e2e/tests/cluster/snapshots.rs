@@ -195,7 +195,7 @@ fn put_through_member(cluster: &TestCluster, member: usize, number: usize) {
     block_on(put).expect("the put succeeds");
 }
 
-/// A slow link makes the transfer take seconds.
+/// A slow link makes the snapshot transfer take seconds.
 fn puts_succeed_during_snapshot_transfer(subject: ServerUnderTest) {
     let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 3], &SHORT_LOG_STABLE_LEADER)
     else {

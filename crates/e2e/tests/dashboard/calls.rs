@@ -1,4 +1,4 @@
-//! Tests that need no browser.
+//! Dashboard tests that need no browser.
 
 use std::process::Command;
 

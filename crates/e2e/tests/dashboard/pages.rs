@@ -1,4 +1,4 @@
-//! All pages, first without authentication and then with it.
+//! Visits all dashboard pages, first without authentication and then with it.
 
 use crate::browser::Browser;
 

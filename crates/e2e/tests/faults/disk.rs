@@ -7,7 +7,7 @@ use kvorum_e2e::small_disk::SmallDisk;
 use crate::trial::{ClusterUnderLoad, FaultyMember};
 use crate::{fault_repetitions, servers_under_test};
 
-/// Makes the member need more disk space soon.
+/// Frequent checkpoints make the member need more disk space soon.
 const FREQUENT_CHECKPOINTS: [&str; 1] = ["--snapshot-count=100"];
 /// A disk size that fits the WAL, the reserve and the workload.
 const DISK_BYTES: u64 = 512 << 20;

@@ -16,8 +16,8 @@ use kvorum_e2e::recorder::{PutOrDelete, RecordedOperation, RecordingWorkload, fi
 const REQUESTS_PER_FAULT: u64 = 300;
 /// Minimum throughput during a fault on a fast machine.
 const REQUESTS_PER_SECOND: f64 = 100.0;
-/// On a slow machine, the minimum is the fault-free throughput divided by this. For comparison, eight workers
-/// blocked by an unresponsive member complete only eight requests per second.
+/// On a slow machine, the minimum throughput during a fault is the fault-free throughput divided by this. For
+/// comparison, eight workers blocked by an unresponsive member complete only eight requests per second.
 const SLOWDOWN_MAX: f64 = 10.0;
 /// A cluster that makes no progress for this long is considered hung.
 const HANG_TIMEOUT: Duration = Duration::from_secs(120);
@@ -46,7 +46,7 @@ pub(crate) struct ClusterUnderLoad {
 pub(crate) enum FaultyMember {
     /// The member was killed or paused.
     Unresponsive(usize),
-    /// Reachable by clients, but cut off from the majority.
+    /// The member is reachable by clients, but cut off from the majority.
     Partitioned(usize),
 }
 
@@ -59,7 +59,8 @@ impl FaultyMember {
 }
 
 impl ClusterUnderLoad {
-    /// Starts directly connected members. Returns `None` if a binary is unavailable.
+    /// Starts a cluster whose members connect without a fault-injecting proxy. Returns `None` if a binary is
+    /// unavailable.
     pub(crate) fn start(
         name: &'static str,
         subject: ServerUnderTest,
@@ -292,7 +293,7 @@ impl ClusterUnderLoad {
         });
     }
 
-    /// etcdctl's balancer may pick a faulty member.
+    /// Retries an etcdctl command until it succeeds, because its balancer may pick a faulty member.
     fn retry_until_success(
         &self,
         what: &str,

@@ -138,7 +138,7 @@ fn the_gateway_works_with_an_allowed_hostname() {
 
 #[test]
 fn only_a_token_identifies_a_caller() {
-    // Without the flag, the certificate is still verified, but not refused for its name.
+    // Without `--client-cert-auth`, the certificate is still verified, but not refused for its common name.
     for (flag, certificate) in [
         ("--client-cert-auth=false", "root"),
         ("--client-cert-auth", "anonymous"),

@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 use tungstenite::client::ClientRequestBuilder;
 
-/// Only a hung server takes this long.
+/// A timeout so long that only a hung server reaches it.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) trait ReadWrite: Read + Write {}

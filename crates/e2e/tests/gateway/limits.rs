@@ -1,4 +1,4 @@
-//! Large bodies and clients that do not read.
+//! Gateway tests with large bodies, and with clients that do not read their responses.
 
 use std::io::Write as _;
 
@@ -85,7 +85,8 @@ fn refused_requests_leave_an_http1_connection_usable() {
 #[test]
 fn unread_bodies_do_not_exhaust_http2_window() {
     let setup = GatewayFixture::start_kvorum(HttpProtocol::Http2Tls, &[]);
-    // Each fits into one frame, and together they exceed the window of the connection.
+    // Each request body fits into one HTTP/2 frame, and together they exceed the connection's flow control
+    // window.
     let body = " ".repeat(16_000);
     for _ in 0..400 {
         assert_eq!(setup.client.post("/version", &body).status, 405);

@@ -165,7 +165,7 @@ impl Drop for PatroniNode {
             // An immediate shutdown, which also ends the child processes.
             let _ = kill_process(postmaster, Signal::QUIT);
         }
-        // The output ends when PostgreSQL has closed it too.
+        // Patroni's output pipe reaches EOF only when PostgreSQL has closed it too.
         self.patroni.wait_exit(TIMEOUT);
         if std::thread::panicking() {
             eprintln!(

@@ -1,4 +1,4 @@
-//! Servers with a client for their gateway.
+//! Test fixtures: a server with a client for its JSON gateway.
 
 use std::fs;
 use std::path::PathBuf;

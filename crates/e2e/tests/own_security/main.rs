@@ -66,7 +66,7 @@ fn run_etcdctl(tool: &PathBuf, endpoint: &str, arguments: &[&str]) -> ProcessOut
     run_to_completion(&mut command, "", TIMEOUT)
 }
 
-/// Returns the exit code, stdout and remaining stderr lines.
+/// Returns the exit code, stdout, and the stderr lines that are not log output.
 fn strip_log_lines(outcome: &ProcessOutput) -> (Option<i32>, String, Vec<String>) {
     let errors = outcome.stderr.lines();
     let errors = errors.filter(|line| !line.starts_with("{\"level\""));

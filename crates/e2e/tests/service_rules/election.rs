@@ -1,4 +1,4 @@
-//! The election service.
+//! Tests of the election service.
 
 use bytes::Bytes;
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, block_on};
@@ -78,7 +78,7 @@ async fn resign(
     Ok(response.header.expect("header").revision)
 }
 
-/// Returns `key=value` and the header revision.
+/// Returns the election leader as `key=value`, and the response's header revision.
 async fn current_leader(connection: &RawGrpcConnection) -> Result<(String, i64), RawGrpcError> {
     let name = Bytes::from_static(b"post");
     let method = "v3electionpb.Election/Leader";
@@ -133,7 +133,7 @@ fn a_campaign_waits_until_the_leader_resigns(subject: ServerUnderTest) {
         let handle = won.leader.expect("a leader key");
         assert_eq!((&handle.key[..], handle.lease), (&b"post/b"[..], 0xb));
         assert_eq!(handle.rev, pair.create_revision);
-        // The header has the revision at which the candidate was queued.
+        // The Campaign response's header has the revision at which the candidate was queued.
         assert_eq!(won.header.expect("header").revision, pair.create_revision);
         // Resigning twice is a no-op.
         assert_eq!(resign(&connection, Some(first)).await, Ok(now + 1));
@@ -167,7 +167,7 @@ fn a_leader_proclaims_and_others_cannot(subject: ServerUnderTest) {
         let pair = get(&connection, "post/a").await.expect("the key");
         assert_eq!((pair.create_revision, pair.lease), (handle.rev, 0xa));
 
-        // The key uses the lease in the leader key, or a new one if that is 0.
+        // Proclaim attaches the key to the lease in the request's `LeaderKey`, or to a new one if that is 0.
         let mut free = handle.clone();
         free.lease = 0;
         let proclaimed = proclaim(&connection, Some(free), "loose").await;
@@ -201,12 +201,12 @@ fn repeated_campaign_updates_the_value(subject: ServerUnderTest) {
         grant_lease(&connection, 0xa).await;
         let won = campaign(&connection, 0xa, "first").await;
         let revision = won.header.expect("header").revision;
-        // Only a different value causes a write.
+        // Campaigning again as the leader writes only if the value differs.
         let again = campaign(&connection, 0xa, "first").await;
         assert_eq!(again, won);
         let again = campaign(&connection, 0xa, "second").await;
         assert_eq!(again.leader, won.leader);
-        // The header comes from the read that precedes the update.
+        // The Campaign response's header comes from the read that precedes the value update.
         assert_eq!(again.header.expect("header").revision, revision);
         let observed = current_leader(&connection).await.expect("leader");
         assert_eq!(observed, ("post/a=second".to_owned(), revision + 1));
@@ -265,7 +265,7 @@ fn observers_see_the_leader_and_each_change(subject: ServerUnderTest) {
         for observer in [&mut early, &mut late] {
             let observed = describe_leader(next_response(observer).await.expect("a leader"));
             assert_eq!(observed, expected("post/b=second", resigned));
-            // No further message follows, even when the last leader leaves.
+            // The observer gets no further message, even when the last election leader leaves.
             assert!(has_no_response_yet(&connection, observer).await);
         }
         revoke_lease(&connection, 0xb).await;
@@ -275,7 +275,7 @@ fn observers_see_the_leader_and_each_change(subject: ServerUnderTest) {
 
 /// An observer whose stream is full during a proclamation must not be stuck with an old value.
 fn slow_observer_eventually_sees_latest_value(subject: ServerUnderTest) {
-    /// In total, far more than a server buffers per stream.
+    /// Enough proclamations to far exceed what a server buffers per stream.
     const PROCLAMATIONS: usize = 200;
     const VALUE_BYTES: usize = 64 << 10;
     const SMALL_WINDOW: u32 = 65_535;

@@ -83,7 +83,7 @@ async fn range_with_headers(
     next_response::<RangeResponse>(&mut call).await.map(drop)
 }
 
-/// Keyed by the labels for client API version and call type.
+/// Returns the client request counts from `/metrics`, keyed by client API version and call type.
 fn client_request_counts(server: &SingleMemberServer) -> BTreeMap<String, f64> {
     let page = get(server.port(), "/metrics").expect("an HTTP response");
     let samples = parse_metric_samples(&page.body).into_iter();

@@ -1,4 +1,4 @@
-//! The lock service.
+//! Tests of the lock service.
 
 use bytes::Bytes;
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, block_on};
@@ -72,7 +72,7 @@ fn a_lock_is_a_key_named_after_its_lease(subject: ServerUnderTest) {
             assert_eq!((again.key, again.header), (locked.key, Some(header)));
         }
 
-        // Without a lease, the server grants one with a 60 s TTL.
+        // If a lock request has no lease, the server grants one with a 60 s TTL.
         let locked = lock(&connection, "other", 0).await.expect("lock");
         let pair = get(&connection, locked.key.clone()).await.expect("the key");
         assert_eq!(locked.key, format!("other/{:x}", pair.lease));
@@ -100,7 +100,7 @@ fn lock_is_granted_in_fifo_order(subject: ServerUnderTest) {
         lock(&connection, "job", 1).await.expect("lock");
         let mut second = enqueue_lock_waiter(&connection, 2).await;
         let mut third = enqueue_lock_waiter(&connection, 3).await;
-        // Keys that merely share the prefix are not part of the queue.
+        // Keys that merely start with the lock's name are not part of its wait queue.
         put(&connection, "jobs", "").await;
         assert!(has_no_response_yet(&connection, &mut second).await);
 
@@ -167,7 +167,8 @@ fn canceled_lock_call_leaves_no_key(subject: ServerUnderTest) {
         gone.join().expect("the other client");
         wait_for_key_event(&connection, EventType::Delete, "job/3").await;
 
-        // And when the deadline expires. It is long enough for the key to be written on a busy machine.
+        // A waiter's key is also deleted when its deadline expires. The deadline is long enough for the key
+        // to be written on a busy machine.
         let headers = [("grpc-timeout", "5S")];
         let mut late = connection
             .start_call(LOCK, &headers)

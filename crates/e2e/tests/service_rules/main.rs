@@ -99,7 +99,8 @@ async fn next_response<A: Message + Default>(
         .map(|response| response.expect("a response"))
 }
 
-/// Makes one round trip first, so that the server has had time to respond.
+/// Whether the stream has no response yet. Makes one round trip first, so that the server has had time to
+/// respond.
 async fn has_no_response_yet(connection: &RawGrpcConnection, stream: &mut RawGrpcStream) -> bool {
     get(connection, "nothing").await;
     let next = tokio::time::timeout(Duration::ZERO, stream.next_bytes());

@@ -121,7 +121,8 @@ fn downgrade_is_validated_enabled_and_canceled(subject: ServerUnderTest) {
             .expect("the state");
         assert!(begun.enabled);
         assert_eq!(begun.target_version, "3.6.0");
-        // Once the cluster version has dropped to 3.6, the target check fails first.
+        // Once the cluster version has dropped to 3.6, the error is "invalid downgrade target version"
+        // instead.
         let in_progress = grpc_error(9, "etcdserver: cluster has a downgrade job in progress");
         let already = grpc_error(3, "etcdserver: invalid downgrade target version");
         for action in [validate, enable] {
@@ -179,7 +180,7 @@ fn alarms_are_raised_listed_and_cleared(subject: ServerUnderTest) {
             // Activating or deactivating type NONE is a no-op.
             (Activate, this, Any, &[]),
             (Deactivate, this, Any, &[]),
-            // Get filters by type and ignores the member ID.
+            // Listing alarms filters by type and ignores the member ID.
             (Get, 0, Any, &[other, mine, damage]),
             (Get, this, Any, &[other, mine, damage]),
             (Get, this, Nospace, &[other, mine]),

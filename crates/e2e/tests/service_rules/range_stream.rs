@@ -1,4 +1,4 @@
-//! `KV.RangeStream`.
+//! Tests of the `KV.RangeStream` RPC.
 
 use std::fs;
 
@@ -318,7 +318,8 @@ const READERS_KEYS: u32 = 160;
 /// A stalled reader costs its windows and a few chunks (about 3.5 MB), never the whole 20 MiB response.
 const READERS_BYTES_MAX: usize = READERS * LARGE_BYTES * READERS_KEYS as usize / 2;
 
-/// In bytes. Also checks that every reader eventually gets all keys.
+/// Returns the server's memory growth in bytes while readers are stalled. Also checks that every reader
+/// eventually gets all keys.
 async fn memory_growth_with_stalled_readers(server: &SingleMemberServer, method: &str) -> usize {
     let connection = connect(server).await;
     put_numbered_keys(&connection, READERS_KEYS, LARGE_BYTES).await;

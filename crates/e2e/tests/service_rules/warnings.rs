@@ -24,7 +24,7 @@ fn log_lines_after_put(
     message: &str,
 ) -> Option<Vec<Value>> {
     let mut server = SingleMemberServer::start(subject, flags)?;
-    // Skip startup entries, which also exceed a tiny threshold.
+    // Skip warnings from startup, whose entries also exceed a tiny slow-request threshold.
     let from = server.log_lines().len();
     block_on(async { put(&connect(&server).await, "key", "a secret").await });
     server.terminate();
@@ -71,7 +71,7 @@ fn zero_threshold_means_default_for_calls_but_not_applies(subject: ServerUnderTe
     let Some(slow_calls) = log_lines_after_put(subject, &calls, SLOW_CALL) else {
         return;
     };
-    // On a busy machine a put can really exceed the default of 300 ms.
+    // On a busy machine a put can really exceed the default slow-request threshold of 300 ms.
     for line in slow_calls {
         let spent = line["time spent"].as_str().expect("a duration");
         let short = spent.ends_with("µs") || spent.ends_with("ns");

@@ -99,7 +99,7 @@ fn binary_keys_and_values_match_official_etcdctl(subject: ServerUnderTest) {
         let output = run_with_input(&mut etcdctl_command(&ours.endpoint(), words), input);
         assert_same_output(words, &output, &expected);
     }
-    // Both read from the same server, so that headers are equal too.
+    // Both etcdctl binaries read from the same server, so that the response headers are equal too.
     for words in READS {
         for form in ["simple", "fields", "json", "protobuf"] {
             let words = [words, &[b"-w", form.as_bytes()][..]].concat();

@@ -8,11 +8,11 @@ use kvorum_e2e::server::SingleMemberServer;
 
 use super::{TIMEOUT, etcdctl_command, lossy_string, run_etcdctl};
 
-/// Prints one line at startup and another on SIGTERM.
+/// A shell script that prints one line at startup and another on SIGTERM.
 const WAIT_FOR_SIGTERM_SCRIPT: &[u8] =
     b"trap 'echo asked to end; exit 0' TERM; echo begun; while :; do sleep 0.05; done";
 
-/// Otherwise they would swallow the input of a `while read` loop.
+/// If etcdctl's child commands read stdin, they would swallow the input of a surrounding `while read` loop.
 #[test]
 fn child_commands_do_not_consume_stdin() {
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {

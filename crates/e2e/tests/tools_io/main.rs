@@ -19,7 +19,7 @@ use kvorum_e2e::server::create_temp_dir;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Clears the environment except for `PATH`.
+/// Builds a tool's command with an empty environment except for `PATH`.
 fn tool_command(tool: &Path, endpoint: &str, words: &[&[u8]]) -> Command {
     let mut command = Command::new(tool);
     command

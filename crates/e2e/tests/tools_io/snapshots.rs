@@ -35,7 +35,7 @@ fn run_shell_line(server: &SingleMemberServer, folder: &ScratchDir, line: &str) 
     run_with_input(shell.current_dir(&folder.0).args(["-c", line]), b"")
 }
 
-/// The hash check also catches extra bytes.
+/// Asserts that the snapshot can be restored. Its hash check also catches extra bytes.
 #[track_caller]
 fn assert_restorable_snapshot(folder: &ScratchDir, bytes: &[u8]) {
     let file = folder.join("checked");
@@ -106,7 +106,7 @@ fn save_to_descriptor_writes_only_the_snapshot() {
             lossy_string(&saved.stderr)
         );
         let stdout = match line.contains("3> file") {
-            // Here stdout is free for the status message.
+            // The snapshot goes to another file descriptor, so the status message is printed to stdout.
             true => {
                 let start = b"Snapshot saved at fd/3\n";
                 assert!(saved.stdout.starts_with(start), "{line}");

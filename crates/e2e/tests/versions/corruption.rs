@@ -11,7 +11,7 @@ use crate::{
 
 on_each_server!(corrupt_alarm_refuses_writes_and_allows_reads);
 
-/// A check that the leader runs.
+/// A corruption check that the leader runs.
 struct CorruptionCheck {
     name: &'static str,
     flags: &'static [&'static str],

@@ -1,4 +1,4 @@
-//! The digest finds the entry at which a member diverges, without any flag.
+//! Comparing digests of applied entries finds the entry at which a member diverges, without any flag.
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
@@ -29,7 +29,7 @@ fn start_with_latent_corruption(third: ServerUnderTest) -> Option<TestCluster> {
     Some(cluster)
 }
 
-/// Reads it from member 1, after a linearizable read has made that member catch up.
+/// Reads the applied index from member 1, after a linearizable read has made that member catch up.
 fn applied_index(cluster: &TestCluster) -> u64 {
     cluster.etcdctl_ok_on(1, &["get", "k"]);
     cluster

@@ -50,7 +50,7 @@ fn peers_are_dialed_from_the_advertised_address(subject: ServerUnderTest) {
     assert_eq!(source.ip().to_string(), advertised);
 }
 
-/// Not run on official servers, which may skip a short-lived status.
+/// Not run on official servers, whose health watch may skip a short-lived status.
 #[test]
 fn health_watchers_see_a_defragmentation() -> Result<(), RawGrpcError> {
     let flags = ["--feature-gates=StopGRPCServiceOnDefrag=true"];

@@ -1,4 +1,4 @@
-//! Members are replaced one at a time under the recorder's load.
+//! Rolling upgrades: members are replaced one at a time under a recorded workload.
 
 use std::time::Instant;
 
@@ -21,7 +21,7 @@ const SNAPSHOT_COUNT: u64 = 300;
 const CATCH_UP_ENTRIES: u64 = 500;
 const CATCH_UP_ENTRIES_3_5: u64 = 5_000;
 
-/// Writes that are acknowledged after each replacement.
+/// Number of acknowledged writes to wait for after each member is replaced.
 const WRITES_PER_STEP: u64 = 50;
 
 struct RollingUpgrade {

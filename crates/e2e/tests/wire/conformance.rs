@@ -6,7 +6,7 @@ use kvorum_e2e::server::{SingleMemberServer, create_temp_dir};
 
 use crate::{run_for_stdout, start_kvorum, tool_command};
 
-/// Without a limit, h2spec skips its test of the limit.
+/// Without a limit on concurrent streams, h2spec skips its test of that limit.
 const STREAM_LIMIT: &str = "--max-concurrent-streams=50";
 
 fn assert_h2spec_passes(server: &SingleMemberServer, options: &[&str]) {

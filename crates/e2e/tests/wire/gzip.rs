@@ -1,4 +1,4 @@
-//! Compressed calls and metrics.
+//! Tests gzip compression of gRPC calls and of `/metrics`.
 
 use flate2::read::GzDecoder;
 use kvorum_e2e::http::{parse_metric_samples, send_raw_http};
@@ -43,7 +43,7 @@ fn gzip_metrics_count_network_bytes(subject: ServerUnderTest) {
     };
     let (before, after) = (scrape(), scrape());
     assert_eq!(after["etcd_server_has_leader"], 1.0);
-    // Sandboxed kernels may lack these counters.
+    // Sandboxed kernels may lack the network counters in `/proc`.
     let counters = std::fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
     if counters.contains("InOctets") {
         for direction in ["receive", "transmit"] {

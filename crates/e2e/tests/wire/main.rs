@@ -13,7 +13,7 @@ use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
 use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::SingleMemberServer;
 
-/// Only a hanging tool takes this long.
+/// A timeout so long that only a hung tool reaches it.
 const HANG_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn start_kvorum(flags: &[&str]) -> SingleMemberServer {

@@ -1,4 +1,4 @@
-//! The pages of `--enable-pprof`.
+//! Tests of the HTTP endpoints that `--enable-pprof` adds.
 
 use std::thread;
 

@@ -1,4 +1,4 @@
-//! `--enable-log-rotation`.
+//! Tests of `--enable-log-rotation`.
 
 use std::fs::{self, File};
 

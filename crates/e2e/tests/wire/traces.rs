@@ -175,7 +175,7 @@ fn collect_normalized_spans(subject: ServerUnderTest) -> Option<Vec<Value>> {
             child["end"].take(),
             call["end"].take(),
         ];
-        // Official spans each read the wall clock, which may step.
+        // Official etcd's spans may be out of order: each reads the wall clock, which may jump.
         assert!(
             subject != ServerUnderTest::Kvorum || times.is_sorted_by_key(Value::as_u64),
             "{times:?}"
@@ -254,7 +254,7 @@ fn tracing_resumes_when_the_collector_returns() {
     traced.collector.kill();
     block_on(async {
         let connection = RawGrpcConnection::open(traced.server.port()).await.unwrap();
-        // More than one batch, so that an export fails.
+        // Produce more than one batch of spans, so that an export fails.
         for _ in 0..300 {
             connection.put_value_of_size("meanwhile", 1).await.unwrap();
         }
