@@ -32,7 +32,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// Interval between compactions in `revision` mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// How much history is kept.
+/// How much key history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
     /// Keeps the history of this nonzero period.
@@ -42,7 +42,7 @@ pub enum Retention {
 }
 
 impl Retention {
-    /// The sampling interval, which is also the retry delay after a failed compaction.
+    /// How often the current revision is sampled. Also the retry delay after a failed compaction.
     #[must_use]
     pub fn sample_interval(self) -> Duration {
         match self {
@@ -81,7 +81,7 @@ pub struct AutoCompaction {
 }
 
 impl AutoCompaction {
-    /// Starts sampling, with `revision` as the current revision.
+    /// Creates the compaction schedule, with `revision` as the first sample of the current revision.
     #[must_use]
     pub fn new(retention: Retention, now: Moment, revision: i64) -> Self {
         let pause = match retention {
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn ninety_minute_retention_keeps_newer_revisions() {
-        // 90 minutes hold 15 samples, 6 minutes apart.
+        // A retention of 90 minutes holds 15 revision samples, 6 minutes apart.
         let long = Retention::Time(Duration::from_secs(90 * MINUTE));
         let expected = [(90 * MINUTE, 1), (150 * MINUTE, 1 + 54 * MINUTE as i64)];
         assert_compactions(long, 150 * MINUTE, &expected);

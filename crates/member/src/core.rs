@@ -82,17 +82,17 @@ const EMPTY_REVISION: i64 = 1;
 /// Identifies one of a member's state machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StateMachineKind {
-    /// Orders requests through Raft.
+    /// The state machine that orders requests through Raft.
     Consensus,
-    /// Writes the WAL.
+    /// The state machine that writes the WAL.
     Log,
-    /// Applies committed entries.
+    /// The state machine that applies committed entries.
     Apply,
-    /// Expires leases.
+    /// The state machine that expires leases.
     Lease,
     /// Removes compacted history in bounded background steps.
     Compaction,
-    /// Writes checkpoints.
+    /// The state machine that writes checkpoints.
     Checkpoint,
 }
 
@@ -295,7 +295,7 @@ impl Core {
     pub fn input(&mut self, input: CoreInput) {
         let consensus = match input {
             CoreInput::Tick => {
-                self.flush_when_idle();
+                self.request_wal_flush_after_idle_tick();
                 consensus::ConsensusInput::Tick
             }
             CoreInput::Propose(proposals) => consensus::ConsensusInput::Propose(proposals),
@@ -367,7 +367,7 @@ impl Core {
 
     /// A new commit index is normally batched with the next write. If none comes for a whole tick, flush it,
     /// because [`crate::rescue`] relies on it.
-    fn flush_when_idle(&mut self) {
+    fn request_wal_flush_after_idle_tick(&mut self) {
         let (last, bytes) = (self.log.last_index(), self.log.buffered_bytes());
         let waiting = (bytes > 0).then_some((last, bytes));
         if waiting.is_some() && waiting == self.unflushed_at_last_tick {
@@ -381,7 +381,7 @@ impl Core {
         self.consensus.needs_ticks() || self.log.buffered_bytes() > 0
     }
 
-    /// Whether a machine has something to do.
+    /// Whether a state machine has pending work.
     pub fn is_ready(&self, machine: StateMachineKind, now: Moment) -> bool {
         let queues = &self.queues;
         match machine {
@@ -404,7 +404,7 @@ impl Core {
         }
     }
 
-    /// The machines that have something to do, in the server's order.
+    /// The state machines with pending work, in the server's stepping order.
     pub fn ready_machines(&self, now: Moment) -> impl Iterator<Item = StateMachineKind> {
         StateMachineKind::ALL
             .into_iter()
@@ -464,7 +464,7 @@ impl Core {
             .min()
     }
 
-    /// The replay's progress, or `None` if no replay is running.
+    /// The progress of the log replay, or `None` if no replay is running.
     pub fn replay_progress(&self) -> Option<ReplayProgress> {
         let (applied, end) = (self.apply.applied_index(), self.consensus.replay_end());
         (applied < end).then_some(ReplayProgress { applied, end })

@@ -20,12 +20,12 @@ use std::time::Duration;
 
 use kvorum_storage::vfs;
 
-/// The maximum reserve: enough for the next WAL file, the unwritten runs and a segment merge.
+/// The maximum disk space reserve: enough for the next WAL file, the unwritten runs and a segment merge.
 pub const RESERVE_BYTES: u64 = 256 << 20;
-/// The reserve of a member that stores nothing yet, in bytes.
+/// The disk space reserve of a member that stores nothing yet, in bytes.
 pub const RESERVE_BYTES_MIN: u64 = 32 << 20;
-/// A stored byte may be in the WAL, in an unwritten run, and in two merge outputs before a checkpoint
-/// releases the first.
+/// Disk space reserved per stored byte, which may be in the WAL, in an unwritten run, and in two merge
+/// outputs before a checkpoint releases the first.
 const RESERVE_PER_STORED_BYTE: u64 = 4;
 /// Minimum free space, except on small disks: one more WAL file, plus the writes between two polls.
 pub const FREE_BYTES_MIN: u64 = 96 << 20;
@@ -39,11 +39,11 @@ const FREE_DIVISOR: u64 = 4;
 pub const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// Polling interval for a disk with plenty of free space.
 pub const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
-/// Assumed upper bound on write throughput.
+/// Assumed upper bound on how fast the disk can fill.
 const FILLED_BYTES_PER_SECOND_MAX: u64 = 16 << 30;
-/// Recovery needs an extra margin: the minimum free space divided by this.
+/// Leaving the low-disk state needs an extra margin: the minimum free space divided by this.
 const RECOVERY_MARGIN_DIVISOR: u64 = 8;
-/// On a tight disk, cleanup repeats whenever free space drops by the minimum divided by this.
+/// On a nearly full disk, cleanup repeats whenever free space drops by the minimum divided by this.
 const CLEANUP_STEP_DIVISOR: u64 = 4;
 
 /// Free space of a file system, or of the smaller of two.
@@ -62,7 +62,7 @@ impl FreeSpace {
         self.bytes >= other.bytes && self.files >= other.files
     }
 
-    /// The minimum of each field.
+    /// The smaller number of free bytes and the smaller number of free inodes.
     #[must_use]
     pub fn fieldwise_min(self, other: Self) -> Self {
         Self {
@@ -95,7 +95,7 @@ impl SpaceRequirements {
         Duration::from_millis(milliseconds).clamp(least, POLL_INTERVAL_MAX)
     }
 
-    /// The requirements for a disk of total size `disk`.
+    /// The space requirements for a disk of total size `disk`.
     #[must_use]
     pub fn new(disk: FreeSpace, stored_bytes: u64) -> Self {
         let grown = stored_bytes
@@ -168,10 +168,10 @@ pub fn check_space_for_snapshot(
     Ok(())
 }
 
-/// A change to the reserve that the shell must make.
+/// A change to the disk space reserve that the shell must make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReserveAction {
-    /// Resize the reserve to this many bytes.
+    /// Resize the disk space reserve to this many bytes.
     Reserve(u64),
     /// Free the reserved disk space.
     Release,
@@ -182,7 +182,7 @@ pub enum ReserveAction {
 /// Invariant: there is no reserve while the disk is low.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpaceTracker {
-    /// 1 for a reserve of unknown size left by an earlier run.
+    /// The size of the disk space reserve; 1 if an earlier run left one of unknown size.
     reserve_bytes: Option<u64>,
     is_low: bool,
     /// Peak free bytes since the last cleanup; `None` unless the disk is tight.
@@ -190,7 +190,7 @@ pub struct DiskSpaceTracker {
 }
 
 impl DiskSpaceTracker {
-    /// `is_reserved` says whether an earlier run left a reserve.
+    /// `is_reserved` says whether an earlier run left a disk space reserve.
     #[must_use]
     pub fn new(is_reserved: bool) -> Self {
         Self {
@@ -199,19 +199,19 @@ impl DiskSpaceTracker {
         }
     }
 
-    /// Whether requests that add data are rejected.
+    /// Whether disk space is so low that requests that add data are rejected.
     #[must_use]
     pub fn is_low(self) -> bool {
         self.is_low
     }
 
-    /// Whether optional files should be removed.
+    /// Whether the disk is full enough that optional files should be removed.
     #[must_use]
     pub fn is_tight(self) -> bool {
         self.is_low || self.free_since_cleaning.is_some()
     }
 
-    /// The size of the reserve, in bytes.
+    /// The size of the disk space reserve, in bytes.
     #[must_use]
     pub fn reserve_bytes(self) -> u64 {
         self.reserve_bytes.unwrap_or(0)
@@ -228,7 +228,7 @@ impl DiskSpaceTracker {
             return self.reserve_bytes.take().map(|_| ReserveAction::Release);
         }
         let held = self.reserve_bytes.unwrap_or(0);
-        // The reserve grows only by doubling.
+        // The disk space reserve grows only by doubling.
         let is_enough = self.reserve_bytes.is_some()
             && (needs.reserve_bytes < 2 * held || needs.reserve_bytes == held);
         let with_held = FreeSpace {
@@ -307,10 +307,10 @@ mod tests {
         let expected = [
             (reserve, false),
             (None, false),
-            // 95 MiB are free before the release.
+            // 95 MiB are free before the reserve is released.
             (Some(ReserveAction::Release), true),
             (None, true),
-            // 235 MiB are not enough.
+            // 235 MiB of free space are not enough to recover.
             (None, true),
             (reserve, false),
         ];

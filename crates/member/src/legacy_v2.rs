@@ -21,7 +21,7 @@ pub(crate) fn has_v2_store(cluster: Option<Version>) -> bool {
 
 /// What a log entry does to the v2 store.
 pub(crate) enum V2Effect {
-    /// A client's write, which changes nothing else.
+    /// A client's v2 write, which changes only the v2 store.
     Write(V2Write),
     /// Removes the v2 nodes that have expired by this time.
     Expire(i64),
@@ -30,13 +30,13 @@ pub(crate) enum V2Effect {
 }
 
 impl V2Effect {
-    /// `membership` is the state before the entry.
+    /// Determines a log entry's effect on the v2 store. `membership` is the state before the entry.
     pub(crate) fn from_entry(entry: &Entry, membership: &Membership) -> Option<Self> {
         if entry.r#type() == EntryType::EntryConfChange {
             let change =
                 MembershipChange::from_wire(&ConfChange::decode(entry.data()).ok()?).ok()?;
             membership.check_change(&change).ok()?;
-            // A removal deletes one record and creates another.
+            // Removing a member deletes one v2 record and creates another.
             return Some(Self::Skip(
                 1 + u64::from(matches!(change, MembershipChange::Remove(_))),
             ));

@@ -1,4 +1,4 @@
-//! The storage quota, and the cost of requests.
+//! The storage quota, and how many bytes each request counts against it.
 //!
 //! Only the proposing member checks the quota. If its logical size plus the request's cost reaches it, the
 //! member rejects the request and proposes a `NOSPACE` alarm. From that entry on, every member rejects
@@ -24,15 +24,15 @@ use crate::request_error::RequestError;
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 /// A larger quota causes a warning at startup.
 pub const QUOTA_BYTES_SUGGESTED_MAX: u64 = 8 * 1024 * 1024 * 1024;
-/// The estimated cost of a put, in addition to its key and value.
+/// Bytes that a put counts against the quota, in addition to its key and value.
 pub const PUT_OVERHEAD_BYTES: u64 = 256;
-/// The estimated cost of a lease.
+/// Bytes that a lease counts against the quota.
 pub const LEASE_GRANT_BYTES: u64 = 64;
 
 /// A bound on the logical bytes a member stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quota {
-    /// No limit.
+    /// No storage quota.
     Unlimited,
     /// Requests that add data are rejected at this size.
     Bytes(u64),
@@ -48,7 +48,7 @@ impl Quota {
         }
     }
 
-    /// The value for status responses; -1 if unlimited.
+    /// The quota as reported in status responses; -1 if unlimited.
     pub fn reported_bytes(self) -> i64 {
         match self {
             Self::Unlimited => -1,
@@ -81,7 +81,7 @@ pub fn raise_nospace_request(member: MemberId) -> AlarmRequest {
     }
 }
 
-/// The cost of a request in bytes; 0 if it adds no data.
+/// Bytes that a request counts against the quota; 0 if it adds no data.
 pub fn request_cost(request: &Payload) -> u64 {
     match request {
         Payload::Put(put) => put_cost(put),
@@ -91,12 +91,12 @@ pub fn request_cost(request: &Payload) -> u64 {
     }
 }
 
-/// The cost of a put in bytes.
+/// Bytes that a put counts against the quota.
 pub fn put_cost(put: &PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + put.key.len() as u64 + put.value.len() as u64
 }
 
-/// The cost of the more expensive branch, including nested transactions.
+/// The quota cost of a transaction's more expensive branch, including nested transactions.
 pub fn txn_cost(txn: &TxnRequest) -> u64 {
     fn branch_cost(ops: &[RequestOp]) -> u64 {
         ops.iter()
@@ -132,9 +132,9 @@ pub const SHRINK_DELAY: Duration = Duration::from_secs(8);
 pub struct QuotaUsage {
     /// The quota of this member.
     pub quota: Quota,
-    /// The reported size, in bytes.
+    /// The reported database size, in bytes.
     pub total_bytes: u64,
-    /// The size in use, in bytes.
+    /// The database size in use, in bytes.
     pub in_use_bytes: u64,
     /// Whether this member has a `NOSPACE` alarm.
     pub has_alarm: bool,
@@ -173,7 +173,7 @@ pub enum RecoveryAction {
 /// nearly empty store stays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NoSpaceRecovery {
-    /// The pending action, and since when it has applied.
+    /// The pending `NOSPACE` recovery action, and since when it has been needed.
     since: Option<(RecoveryAction, Moment)>,
     /// Whether the alarm's cause is gone, or will be once the disk has free space.
     has_cause_ended: bool,
@@ -189,8 +189,8 @@ impl NoSpaceRecovery {
         }
     }
 
-    /// Returns the action that is due, if any. Call this periodically; an action without effect is repeated
-    /// after the same delay.
+    /// Returns the `NOSPACE` recovery action that is due, if any. Call this periodically; an action without
+    /// effect is repeated after the same delay.
     pub fn poll_action(&mut self, now: Moment, usage: &QuotaUsage) -> Option<RecoveryAction> {
         let remedy = self.needed_action(usage);
         let since = match (self.since, remedy) {
@@ -346,7 +346,7 @@ mod tests {
             ..FULL
         };
         assert_recovery_actions(&[(60, not_enough)], &[]);
-        // Usage must stay low for the whole delay.
+        // Storage usage must stay low for the whole recovery delay.
         assert_recovery_actions(&[(9, FREED), (1, FULL), (9, FREED)], &[]);
     }
 

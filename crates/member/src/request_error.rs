@@ -1,7 +1,8 @@
 //! Errors returned for requests.
 //!
 //! There is one variant per etcd error that a member can return. The runtime maps them to gRPC codes and
-//! etcd's messages; the messages here appear only in logs.
+//! etcd's messages. The messages here appear in logs, in HTTP 500 responses to peers and, for
+//! `PasswordTooLong`, in the v2 API.
 //!
 //! Errors of applied entries are part of the replicated result: every member computes the same one.
 
@@ -12,7 +13,7 @@ use kvorum_storage::segment::SegmentDamage;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// The key is empty.
-    #[error("key is empty")]
+    #[error("request key is empty")]
     EmptyKey,
     /// A put with `ignore_value` or `ignore_lease` found no key, or an operation of a transaction is
     /// empty.
@@ -57,7 +58,7 @@ pub enum RequestError {
     #[error(transparent)]
     Damaged(#[from] SegmentDamage),
     /// The quota of this member is exceeded, or a `NOSPACE` alarm is active.
-    #[error("no space")]
+    #[error("no space: storage quota exceeded or NOSPACE alarm active")]
     NoSpace,
     /// There is no lease with this id.
     #[error("lease not found")]
@@ -78,28 +79,28 @@ pub enum RequestError {
     #[error("member already exists")]
     MemberExist,
     /// Another member has one of these peer URLs.
-    #[error("peer url already in use")]
+    #[error("peer url already in use by another member")]
     PeerUrlExist,
-    /// Too few members would be started after the change.
-    #[error("not enough started members")]
+    /// Too few members would be started after the membership change.
+    #[error("not enough started members for a quorum after the membership change")]
     MemberNotEnoughStarted,
     /// The peer URLs are invalid or missing.
-    #[error("bad member urls")]
+    #[error("member peer URLs are missing or invalid")]
     MemberBadUrls,
     /// There is no member with this id, or it has been removed.
     #[error("member not found")]
     MemberNotFound,
     /// The member to promote is not a learner.
-    #[error("member is not a learner")]
+    #[error("cannot promote: member is not a learner")]
     MemberNotLearner,
     /// The learner has not caught up with the leader.
-    #[error("learner is not ready")]
+    #[error("learner is not ready for promotion: it has not caught up with the leader")]
     LearnerNotReady,
     /// The cluster already has the maximum number of learners.
-    #[error("too many learners")]
+    #[error("too many learners in the cluster")]
     TooManyLearners,
-    /// The change was rejected because some members cannot be reached.
-    #[error("cluster is unhealthy")]
+    /// The membership change was rejected because some members cannot be reached.
+    #[error("cluster is unhealthy: membership change rejected because members are unreachable")]
     Unhealthy,
     /// The request is too large.
     #[error("request is too large")]
@@ -120,7 +121,7 @@ pub enum RequestError {
     #[error("invalid auth token")]
     InvalidAuthToken,
     /// Users or permissions have changed since the request was checked.
-    #[error("auth revision is old")]
+    #[error("auth revision is old: users or permissions changed after the request was authenticated")]
     AuthOldRevision,
     /// The user is unknown or the password is wrong.
     #[error("authentication failed, invalid user ID or password")]
@@ -159,25 +160,25 @@ pub enum RequestError {
     #[error("role is not granted to the user")]
     RoleNotGranted,
     /// The request to grant a permission contains none.
-    #[error("permission not given")]
+    #[error("permission not given in the grant request")]
     PermissionNotGiven,
     /// The role does not have the permission to revoke.
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
     /// The change would remove root while authentication is enabled, or a permission covers no key.
-    #[error("invalid auth management")]
+    #[error("invalid auth management: the change would remove root, or a permission covers no key")]
     InvalidAuthManagement,
     /// The cluster has no leader.
     #[error("no leader")]
     NoLeader,
     /// Only the leader answers this call.
-    #[error("not leader")]
+    #[error("this member is not the leader")]
     NotLeader,
     /// The leader changed during a linearizable read.
     #[error("leader changed")]
     LeaderChanged,
     /// The cluster's version does not support this call.
-    #[error("not capable")]
+    #[error("the cluster version does not support this request")]
     NotCapable,
     /// The member is stopping.
     #[error("server stopped")]
@@ -198,13 +199,13 @@ pub enum RequestError {
     #[error("leader transfer took too long")]
     TimeoutLeaderTransfer,
     /// A `CORRUPT` alarm is active: the data of the members differ.
-    #[error("corrupt cluster")]
+    #[error("corrupt cluster: a CORRUPT alarm is active")]
     Corrupt,
     /// Learners do not support this call.
-    #[error("not supported for a learner")]
+    #[error("request is not supported for a learner")]
     NotSupportedForLearner,
     /// Leadership cannot be transferred to this member.
-    #[error("bad leader transferee")]
+    #[error("leadership transfer target is not a voting member")]
     BadLeaderTransferee,
     /// The downgrade target is not a version.
     #[error("downgrade target is not a valid version")]
@@ -216,10 +217,10 @@ pub enum RequestError {
     #[error("cluster version is not known")]
     ClusterVersionUnavailable,
     /// A downgrade is already running.
-    #[error("a downgrade is running")]
+    #[error("a downgrade is already in progress")]
     DowngradeInProcess,
     /// The action of the request is unknown.
-    #[error("unknown method")]
+    #[error("request has an unknown action or a malformed membership change")]
     UnknownMethod,
     /// The client canceled the request.
     #[error("request canceled")]

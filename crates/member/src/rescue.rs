@@ -38,7 +38,7 @@ pub enum ForceNewClusterError {
          of another member, or restore a snapshot of this one"
     )]
     NotAMember(MemberId),
-    /// An entry cannot be read.
+    /// A membership change in the log cannot be decoded.
     #[error("the membership change at index {0} cannot be read: {1}")]
     Change(u64, String),
 }
@@ -46,7 +46,7 @@ pub enum ForceNewClusterError {
 /// The log changes that turn a member into a single-member cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ForceNewClusterPlan {
-    /// The removals to append atomically; empty if there are no other members.
+    /// The log entries that remove all other members, to append atomically; empty if there are none.
     pub changes: Vec<Entry>,
     /// Number of entries dropped, starting at an uncommitted removal of this member.
     pub discarded: usize,
@@ -225,7 +225,7 @@ mod tests {
         let add = Some(MembershipChange::Add(member(4, true)));
         let both = [remove, add, None];
         assert_plan(&three, &both, 11, (3, 2, 0, &[3, 4]));
-        // An invalid change has no effect.
+        // An invalid membership change has no effect.
         let again = Some(MembershipChange::Add(member(3, true)));
         assert_plan(&three, &[again], 11, (1, 0, 0, &[1, 3]));
     }

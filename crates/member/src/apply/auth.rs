@@ -13,7 +13,7 @@ use super::state::ReplicatedState;
 use super::{ApplyEffect, ApplyResponse, RequestError};
 use crate::auth::{TokenChange, TokenSecret};
 
-/// Executes a request. Changes to tokens go to `early_effects`, which precede the view of this batch.
+/// Executes an auth request. Token changes go to `early_effects`, which are emitted before this batch's view.
 pub(super) fn apply_auth_request(
     state: &mut ReplicatedState,
     request: Payload,
@@ -41,7 +41,7 @@ pub(super) fn apply_auth_request(
     })
 }
 
-/// Registers a token. The proposing member has checked the password.
+/// Registers the auth token of a login. The proposing member has checked the password.
 fn apply_login(
     state: &ReplicatedState,
     login: InternalAuthenticateRequest,
@@ -49,7 +49,7 @@ fn apply_login(
 ) -> Result<AuthResult, RequestError> {
     state.cluster().auth.password_hash_for_login(&login.name)?;
     let index = LogIndex(state.applied.0 + 1);
-    // Official members that issue JWTs log an entry without a secret.
+    // etcd members that issue JWTs write login entries without a token secret.
     if !login.simple_token.is_empty() {
         early_effects.push_back(ApplyEffect::Tokens(TokenChange::Issue {
             secret: TokenSecret(login.simple_token),

@@ -36,7 +36,7 @@ impl Apply {
         apply
     }
 
-    /// The files that the state was restored from.
+    /// The segment files that the replicated state was restored from.
     pub fn segment_files(&self) -> &[ListedSegment] {
         &self.files
     }
@@ -71,7 +71,8 @@ impl Apply {
         self.state.store.is_backlogged()
     }
 
-    /// For segment maintenance only: keys must change only through log entries.
+    /// Mutable access to the key-value store, for segment maintenance only: keys change only through log
+    /// entries.
     pub(crate) fn store_mut(&mut self) -> &mut Store {
         &mut self.state.store
     }
@@ -89,7 +90,7 @@ impl Apply {
 }
 
 impl BackendExport {
-    /// Captures the state as of the last applied entry.
+    /// Captures the replicated state for export, as of the last applied entry.
     pub fn new(apply: &Apply) -> Self {
         BackendExport::from_view(apply.read_view(), apply.grants())
     }

@@ -50,7 +50,7 @@ pub(super) struct PendingCompactions {
 }
 
 impl PendingCompactions {
-    /// Defers the response until all records up to `revision` are removed.
+    /// Defers a physical compaction's response until all records up to `revision` are removed.
     pub(super) fn defer_response(&mut self, revision: i64, id: RequestId, response: ApplyResponse) {
         self.waiting.push((revision, id, response));
     }
@@ -90,7 +90,7 @@ impl PendingCompactions {
         Ok(effects)
     }
 
-    /// Releases all deferred responses when a snapshot replaces the state.
+    /// Releases all deferred compaction responses when a snapshot replaces the state.
     pub(super) fn into_replies(self) -> impl Iterator<Item = ApplyEffect> {
         self.waiting.into_iter().map(reply_effect)
     }

@@ -24,7 +24,7 @@ impl fmt::Debug for StateDigest {
 }
 
 impl ReplicatedState {
-    /// Hashes the state in a full scan.
+    /// Hashes the replicated state in a full scan.
     pub(super) fn digest(&self) -> StateDigest {
         let mut hash = Sha1::new();
         let mut hash_number = |hash_number: i64| hash.update(hash_number.to_be_bytes());
@@ -54,7 +54,7 @@ impl ReplicatedState {
     }
 }
 
-/// The length prefix keeps adjacent fields unambiguous.
+/// Hashes `bytes` with a length prefix, which keeps adjacent fields unambiguous.
 fn hash_length_prefixed(hash: &mut Sha1, bytes: &[u8]) {
     hash.update((bytes.len() as u64).to_be_bytes());
     hash.update(bytes);

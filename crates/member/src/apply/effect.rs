@@ -19,11 +19,11 @@ pub enum ApplyEffect {
     /// Simple tokens have changed. Precedes the view of its entry, so a token is never checked against a newer view
     /// than the table of tokens has seen.
     Tokens(TokenChange),
-    /// Readers see this state from now on.
+    /// Publishes the view that readers see from now on.
     Published(ReadView),
     /// The changes of one revision, for watchers.
     Events(EventBatch),
-    /// The result of a request that was proposed here.
+    /// The result of a request that this member proposed.
     Reply {
         /// The ID of the applied request.
         id: RequestId,
@@ -35,7 +35,7 @@ pub enum ApplyEffect {
         /// The request's ID.
         id: RequestId,
     },
-    /// These reads may run on the last published view.
+    /// These linearizable reads may run on the last published view.
     ReadReady(Vec<ReadToken>),
     /// A lease was granted, revoked or checkpointed. Routed to the lease deadlines.
     Lease(lease::LeaseInput),
@@ -53,7 +53,7 @@ pub enum ApplyEffect {
     AlarmsChanged,
     /// The cluster decided on a version.
     ClusterVersionChanged {
-        /// The previous version, if there was one.
+        /// The previous cluster version, if there was one.
         from: Option<Version>,
         /// The new cluster version.
         to: Version,
@@ -67,14 +67,14 @@ pub enum ApplyEffect {
     CompactionFinished {
         /// The compacted revision.
         revision: i64,
-        /// How many records were removed.
+        /// The number of records that the compaction removed.
         records: u64,
-        /// The hash of the retained records at that revision.
+        /// The hash of the retained records at the compacted revision.
         hash: HashKv,
     },
     /// A checkpoint is durable; a restart replays the log from this index.
     Checkpointed(LogIndex),
-    /// Every entry up to this one is applied.
+    /// All log entries up to this index are applied.
     Applied(LogIndex),
     /// This member was removed from the cluster and must shut down.
     Removed,

@@ -12,7 +12,7 @@ use super::{Apply, ApplyEffect};
 use crate::consensus::FOUNDING_TERM;
 use crate::divergence::{DigestHistory, EntryChecksums};
 
-/// The part of the state that an entry is about, apart from keys.
+/// The part of the replicated state, other than keys, that a log entry affects.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum EntrySubject {
     /// The entry is empty. Two unrelated logs may both have it at one index, so its digest covers no state.
@@ -22,7 +22,7 @@ pub(super) enum EntrySubject {
     Lease(LeaseId),
     Alarm(MemberId, i32),
     Member(MemberId),
-    /// Users and roles, with the auth revision before the entry.
+    /// The log entry affects users and roles. Holds the auth revision before the entry.
     Auth(u64),
 }
 
@@ -94,8 +94,8 @@ impl ReplicatedState {
         });
     }
 
-    /// The state of the subject after the entry. Whether the entry *changed* it does not count: revoking a lease that only
-    /// one member still had makes the members equal.
+    /// Hashes the state that a log entry affects, after applying it. Whether the entry *changed* it does not
+    /// count: revoking a lease that only one member still had makes the members equal.
     fn subject_state(&self, subject: EntrySubject) -> Option<u64> {
         Some(match subject {
             EntrySubject::Empty => return None,
@@ -105,7 +105,8 @@ impl ReplicatedState {
             EntrySubject::Alarm(member, kind) => {
                 1 + u64::from(self.cluster().alarms.contains(member, kind))
             }
-            // Hash only the increment: databases imported from etcd may have different auth revisions.
+            // Hash only the auth revision's increment: databases imported from etcd may have different auth
+            // revisions.
             EntrySubject::Auth(before) => {
                 let status = self.cluster().auth.status();
                 (status.revision - before) << 1 | u64::from(status.enabled)
@@ -118,7 +119,8 @@ impl ReplicatedState {
     }
 }
 
-/// Folds a number into a sum. Unlike a CRC it is not linear, so equal errors in two entries do not cancel out in a span.
+/// Mixes a number into a running hash. Unlike a CRC it is not linear, so equal errors in two entries do not
+/// cancel out.
 fn mix_hash(sum: u64, number: u64) -> u64 {
     /// 2^64 divided by the golden ratio.
     const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -56,7 +56,7 @@ pub(super) fn revoke(
     })
 }
 
-/// Records remaining TTLs, stopping at the first unknown lease.
+/// Records the remaining TTLs of leases, stopping at the first unknown lease.
 pub(super) fn checkpoint_remaining_ttls(
     state: &mut ReplicatedState,
     request: &LeaseCheckpointRequest,

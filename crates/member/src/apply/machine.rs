@@ -30,7 +30,7 @@ use crate::spare::{ReusableTxn, ReusableVec};
 pub enum ApplyInput {
     /// Committed entries, contiguous with the last applied one.
     Committed(Vec<raftpb::Entry>),
-    /// These reads may run once `index` is applied.
+    /// These linearizable reads may run once log entry `index` is applied.
     ReadAt {
         /// The tokens of the waiting reads.
         tokens: Vec<ReadToken>,
@@ -42,10 +42,10 @@ pub enum ApplyInput {
     InstallSnapshot(Box<Apply>),
     /// Removes a bounded number of compacted records.
     CompactStep {
-        /// Maximum number of records to visit; 0 counts as 1.
+        /// Maximum number of records that the compaction step visits; 0 counts as 1.
         records_max: usize,
     },
-    /// Shrinks the reported size to the size in use. Does not affect replicated state.
+    /// Shrinks the reported database size to the size in use. Does not affect replicated state.
     Defragment,
 }
 
@@ -75,7 +75,7 @@ impl LocalIdentity {
     }
 }
 
-/// Why an entry has no response.
+/// Why applying a log entry produced no response.
 #[derive(Debug)]
 pub(super) enum NoResponse {
     /// The request failed, identically on every member.
@@ -107,9 +107,9 @@ impl From<RequestError> for NoResponse {
 pub struct Apply {
     pub(super) local: LocalIdentity,
     pub(super) state: ReplicatedState,
-    /// The files that the state was restored from.
+    /// The segment files that the replicated state was restored from.
     pub(super) files: Vec<ListedSegment>,
-    /// Reads whose index is not applied yet.
+    /// Linearizable reads whose read index is not applied yet.
     reads: BTreeMap<LogIndex, Vec<ReadToken>>,
     pub(super) compactions: PendingCompactions,
     /// Set after a fatal error; further inputs are ignored.
@@ -165,7 +165,7 @@ impl Apply {
         }
     }
 
-    /// The next effect, if there is one.
+    /// Takes the next effect of the apply state machine, if any.
     pub fn take_effect(&mut self) -> Option<ApplyEffect> {
         self.effects.pop_front()
     }
@@ -185,7 +185,7 @@ impl Apply {
         &self.state.grants
     }
 
-    /// The last entry applied; 0 before the first.
+    /// The index of the last applied log entry; 0 before the first.
     pub fn applied_index(&self) -> LogIndex {
         self.state.applied
     }
@@ -233,7 +233,7 @@ impl Apply {
             ));
             return;
         }
-        // The skipped entries may have changed a password.
+        // Log entries that the snapshot skips may have changed a password.
         if new.cluster().auth.status() != self.cluster().auth.status() {
             self.effects
                 .push_back(ApplyEffect::Tokens(TokenChange::RevokeAll));
@@ -285,7 +285,7 @@ impl Apply {
         }
     }
 
-    /// Releases reads whose index is applied. Their view must already be published.
+    /// Releases linearizable reads whose read index is applied. Their view must already be published.
     fn release_reads(&mut self) {
         while let Some(first) = self.reads.first_entry() {
             if *first.key() > self.state.applied {
@@ -347,7 +347,7 @@ impl Apply {
                 )
             }
             Ok(EntryType::EntryConfChangeV2) | Err(_) => {
-                return Err(format!("unknown entry type {kind}"));
+                return Err(format!("unknown raft entry type {kind}"));
             }
         };
         if let Some(result) = result {
@@ -492,6 +492,6 @@ fn decode_request(data: Bytes, spare: &mut ReusableTxn) -> Result<InternalRaftRe
             id: request.id,
             payload: Some(Payload::V2(request)),
         }),
-        None => Err(format!("cannot decode request: {error}")),
+        None => Err(format!("cannot decode request in log entry: {error}")),
     }
 }

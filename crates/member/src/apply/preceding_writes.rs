@@ -15,11 +15,11 @@ use crate::check::IntervalSet;
 /// The writes that precede an operation in its transaction. Lookups are O(log n).
 #[derive(Default)]
 pub(super) struct PrecedingWrites<'a> {
-    /// Keys put and not deleted since.
+    /// Keys that the transaction has put and not deleted since.
     puts: BTreeSet<&'a Bytes>,
-    /// Keys deleted, whether or not put since.
+    /// Keys that the transaction has deleted, whether or not it put them again.
     deletes: IntervalSet,
-    /// All keys from this one upwards are deleted too.
+    /// The start of an unbounded delete: all keys from this one upwards are deleted.
     deleted_from: Option<Bytes>,
 }
 

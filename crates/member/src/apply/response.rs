@@ -21,7 +21,7 @@ use crate::auth;
 /// The response to a successfully applied request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ApplyResponse {
-    /// Response to a range that went through the log.
+    /// Response to a range request that went through the Raft log.
     Range(RangeResult),
     /// Response to `Put`.
     Put(PutResult),
@@ -66,14 +66,14 @@ pub enum ApplyResponse {
     Auth {
         /// The store's revision.
         revision: i64,
-        /// The response body.
+        /// The body of the auth response.
         result: AuthResult,
     },
     /// Response to `MemberAdd`.
     MemberAdd {
         /// The new member.
         member: Member,
-        /// All members after the change.
+        /// The member list after the addition.
         members: Vec<Member>,
     },
     /// Response to any other membership change.
@@ -94,16 +94,16 @@ pub enum AuthResult {
     Names(Vec<Bytes>),
     /// The permissions of a role.
     Permissions(Vec<Permission>),
-    /// The entry at this index has registered the token.
+    /// A login succeeded. Holds the index of the log entry that registered its token.
     LoggedIn(LogIndex),
 }
 
-/// The result of a range.
+/// The result of a range request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RangeResult {
-    /// The store's revision, inside a transaction with the changes made so far.
+    /// The store's revision. Inside a transaction, it includes the changes made so far.
     pub revision: i64,
-    /// The key-value pairs.
+    /// The key-value pairs that the range request returned.
     pub reply: RangeReply,
 }
 
@@ -132,9 +132,9 @@ pub struct DeleteRangeResult {
 pub struct TxnResult {
     /// The store's revision after the transaction; 0 for a nested one, whose header is empty.
     pub revision: i64,
-    /// Whether the comparisons held.
+    /// Whether the transaction's comparisons succeeded.
     pub succeeded: bool,
-    /// One result per operation of the executed branch.
+    /// One result per operation of the executed transaction branch.
     pub responses: SmallList<TxnOpResult>,
 }
 
@@ -154,7 +154,7 @@ pub enum TxnOpResult {
 }
 
 impl ApplyResponse {
-    /// The revision its header carries; 0 for none.
+    /// The revision in the response header; 0 for none.
     pub fn revision(&self) -> i64 {
         match self {
             Self::Range(range) => range.revision,
@@ -310,10 +310,10 @@ fn revision_header(revision: i64) -> EncodedHeader {
     })
 }
 
-/// Four varints of at most ten bytes, each with a one-byte tag.
+/// Maximum size of an encoded response header: four varints of at most ten bytes, each with a one-byte tag.
 const HEADER_BYTES_MAX: usize = 4 * 11;
 
-/// Stored inline to avoid an allocation per response.
+/// An encoded response header, stored inline to avoid an allocation per response.
 struct EncodedHeader {
     bytes: [u8; HEADER_BYTES_MAX],
     length: usize,

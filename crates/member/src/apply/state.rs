@@ -10,7 +10,7 @@ use crate::divergence::DigestHistory;
 use crate::lease::LeaseTable;
 use crate::read_view::{ClusterState, ReadView};
 
-/// The result of applying the log.
+/// The state that results from applying the Raft log.
 #[derive(Debug, Default)]
 pub(super) struct ReplicatedState {
     pub(super) store: Store,
@@ -18,7 +18,7 @@ pub(super) struct ReplicatedState {
     cluster: Arc<ClusterState>,
     pub(super) applied: LogIndex,
     pub(super) term: Term,
-    /// Not replicated, but replaced together with the state that it describes.
+    /// Digests of recent entries. Not replicated, but replaced together with the state that they describe.
     pub(super) digest_history: DigestHistory,
 }
 
@@ -54,7 +54,7 @@ impl ReplicatedState {
         &self.cluster
     }
 
-    /// Copy-on-write: published views keep the old value.
+    /// Mutable access to the cluster state, copy-on-write: published views keep the old value.
     pub(super) fn cluster_mut(&mut self) -> &mut ClusterState {
         Arc::make_mut(&mut self.cluster)
     }

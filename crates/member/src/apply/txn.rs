@@ -35,7 +35,7 @@ struct TxnPlan<'a> {
     steps: SmallList<PlannedOp<'a>>,
 }
 
-/// An operation of the branch that is taken.
+/// An operation of the transaction branch that will run.
 #[derive(Debug)]
 enum PlannedOp<'a> {
     Plain(&'a Request),
@@ -44,7 +44,7 @@ enum PlannedOp<'a> {
 }
 
 impl<'a> TxnPlan<'a> {
-    /// Evaluates all comparisons.
+    /// Plans a transaction by evaluating all its comparisons.
     ///
     /// # Errors
     /// If a compared value is corrupt.
@@ -89,7 +89,7 @@ impl<'a> TxnPlan<'a> {
         self.validate_after_writes(view, grants, &mut earlier)
     }
 
-    /// `earlier` holds the writes that execute before this plan.
+    /// Validates a transaction plan. `earlier` holds the writes that execute before it.
     fn validate_after_writes(
         &self,
         view: &View,
@@ -109,7 +109,7 @@ impl<'a> TxnPlan<'a> {
         Ok(())
     }
 
-    /// Executes a validated plan. The result has revision 0, as for a nested transaction.
+    /// Executes a validated transaction plan. The result has revision 0, as for a nested transaction.
     ///
     /// # Errors
     /// Only on corruption or a violated invariant.
@@ -221,7 +221,8 @@ fn validate_operation(
     }
 }
 
-/// Unlike a standalone range, this also checks negative revisions.
+/// Validates the revision of a range in a transaction. Unlike in a standalone range, negative revisions are
+/// checked too.
 fn check_range_revision(view: &View, range: &RangeRequest) -> Result<(), RequestError> {
     let (asked, current, compacted) = (
         range.revision,
@@ -278,7 +279,8 @@ fn compare_value(compare: &Compare, pair: &KvRecord) -> bool {
     ordering_matches_operator(compare, pair.value().cmp(operand))
 }
 
-/// An operand of the wrong type counts as zero; an unknown target compares as equal.
+/// Evaluates a comparison on a key's metadata. An operand of the wrong type counts as zero; an unknown target
+/// compares as equal.
 fn compare_metadata(compare: &Compare, pair: Option<&ChangeMeta>) -> bool {
     let union = compare.target_union.as_ref();
     let number = |stored: Option<i64>, operand: Option<i64>| {
@@ -318,7 +320,7 @@ fn compare_metadata(compare: &Compare, pair: Option<&ChangeMeta>) -> bool {
     ordering_matches_operator(compare, order)
 }
 
-/// An unknown operator always matches.
+/// An unknown comparison operator always matches.
 fn ordering_matches_operator(compare: &Compare, order: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),

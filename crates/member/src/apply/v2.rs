@@ -56,7 +56,7 @@ pub(super) fn apply_to_legacy_store(state: &mut ReplicatedState, entry: &Entry) 
     is_write
 }
 
-/// Releases the legacy store for the import when the last old member is gone. An unused one is dropped.
+/// Releases the legacy v2 store for import once the last old etcd member is gone. An unused store is dropped.
 pub(super) fn seal_if_upgraded(state: &mut ReplicatedState) {
     let (log_index, cluster) = (state.applied.0 + 1, state.cluster_mut());
     if has_v2_store(cluster.version) {

@@ -46,14 +46,14 @@ impl dyn ProtoSink + '_ {
         }
     }
 
-    /// Writes bytes or an encoded message, even when empty.
+    /// Writes a protobuf field of bytes or an encoded message, even when empty.
     pub(super) fn write_bytes_field(&mut self, field: u32, bytes: &[u8]) {
         self.write_tag(field, WireType::LengthDelimited);
         self.write_varint(bytes.len() as u64);
         self.write_raw(bytes);
     }
 
-    /// Writes a nested message, even when empty.
+    /// Writes a nested protobuf message, even when empty.
     pub(super) fn write_message_field(&mut self, field: u32, write: &dyn Fn(&mut dyn ProtoSink)) {
         let mut length = ByteCounter::default();
         write(&mut length);

@@ -18,12 +18,12 @@ impl<'a> KvWriter<'a> {
         Self { txn, grants }
     }
 
-    /// The state with the changes made so far.
+    /// A view of the store that includes this transaction's changes so far.
     pub(super) fn view(&self) -> &View {
         self.txn.view()
     }
 
-    /// The leases with the changes made so far.
+    /// The lease table, including this transaction's changes so far.
     pub(super) fn grants(&self) -> &LeaseTable {
         self.grants
     }
@@ -32,7 +32,7 @@ impl<'a> KvWriter<'a> {
         &mut self.txn
     }
 
-    /// The store revision with the changes made so far.
+    /// The store revision, including this transaction's changes so far.
     pub(super) fn revision(&self) -> i64 {
         self.txn.revision()
     }

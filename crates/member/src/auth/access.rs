@@ -16,8 +16,8 @@ use crate::request_error::RequestError;
 pub struct Principal<'a> {
     /// The name of the user.
     pub name: &'a str,
-    /// The auth revision at which the user was identified; 0 for an anonymous caller. Requests for keys fail once the
-    /// store has a higher one.
+    /// The auth revision at which the user was identified; 0 for an anonymous caller. Key requests fail once
+    /// the auth store has a higher revision.
     pub revision: u64,
 }
 
@@ -28,7 +28,7 @@ impl<'a> Principal<'a> {
         revision: 0,
     };
 
-    /// The server itself, which needs no token.
+    /// The principal for the server's own requests, which need no token.
     pub const SERVER: Self = Self::valid_at_any_revision(ROOT);
 
     /// A user whose identity stays valid when the auth store changes. Permissions are still checked.
@@ -39,7 +39,7 @@ impl<'a> Principal<'a> {
         }
     }
 
-    /// The principal of a log entry.
+    /// The user named in a log entry's request header.
     pub fn from_header(header: Option<&'a RequestHeader>) -> Self {
         header.map_or(Self::ANONYMOUS, |header| Self {
             name: &header.username,
@@ -47,7 +47,7 @@ impl<'a> Principal<'a> {
         })
     }
 
-    /// The header of a log entry by this principal.
+    /// Builds the request header for a log entry proposed on behalf of this user.
     pub fn to_header(self, id: RequestId) -> RequestHeader {
         RequestHeader {
             id: id.0,
@@ -57,7 +57,7 @@ impl<'a> Principal<'a> {
     }
 }
 
-/// Checks the requests of one principal against one state of the store.
+/// Checks one user's permissions against one state of the auth store.
 ///
 /// Every check passes while authentication is disabled. Otherwise it fails with `UserEmpty` for an anonymous caller,
 /// with `AuthOldRevision` if keys are involved and the principal is outdated, or with `PermissionDenied`.
@@ -82,7 +82,7 @@ impl AuthStore {
 }
 
 impl PermissionChecker<'_> {
-    /// Requires any identity, even a certificate whose name is not a user.
+    /// Requires an authenticated caller. A client certificate is enough, even if its name is not a user.
     pub fn check_identified(self) -> CheckResult {
         if self.store.status.enabled && self.principal.revision == 0 {
             return Err(RequestError::UserEmpty);
@@ -101,7 +101,7 @@ impl PermissionChecker<'_> {
         }
     }
 
-    /// Requires READ on a key or range, given as in requests.
+    /// Requires read permission on a key or range, in the form that requests use.
     pub fn check_read(self, key: &[u8], range_end: &[u8]) -> CheckResult {
         self.check_range(AccessKind::Read, key, range_end)
     }
@@ -119,7 +119,7 @@ impl PermissionChecker<'_> {
         })
     }
 
-    /// Checks a request that goes through the log. Without `grants`, the keys of leases are not checked.
+    /// Checks the permissions for a proposal. Without `grants`, keys attached to leases are not checked.
     pub fn check_request(self, request: &Payload, grants: Option<&LeaseTable>) -> CheckResult {
         if !self.store.status.enabled {
             return Ok(());
@@ -150,7 +150,8 @@ impl PermissionChecker<'_> {
             | Payload::AuthRoleList(_)
             | Payload::AuthRoleGrantPermission(_)
             | Payload::AuthRoleRevokePermission(_) => self.check_root(),
-            // Unrestricted, internal, or checked only by the member that receives the call.
+            // These requests need no permission, are internal, or are checked only by the member that
+            // receives the call.
             Payload::AuthStatus(_)
             | Payload::Authenticate(_)
             | Payload::Compaction(_)
@@ -165,7 +166,7 @@ impl PermissionChecker<'_> {
         }
     }
 
-    /// Checks all comparisons and both branches of a transaction, whichever will run.
+    /// Checks permissions for all comparisons and both branches of a transaction, whichever will run.
     pub fn check_txn(self, txn: &TxnRequest, grants: Option<&LeaseTable>) -> CheckResult {
         for compare in &txn.compare {
             self.check_read(&compare.key, &compare.range_end)?;
@@ -253,7 +254,7 @@ impl PermissionChecker<'_> {
             {
                 None => return false,
                 Some(RangeEnd::Unbounded) => return true,
-                // This also ends the check of a single key, whose `range_end` is empty.
+                // This also completes the permission check for a single key, whose `range_end` is empty.
                 Some(RangeEnd::Before(end)) if is_bounded && *range_end <= end[..] => return true,
                 Some(RangeEnd::Before(end)) => next = end,
             }

@@ -26,7 +26,7 @@ impl AuthStore {
         if !root.has_role(ROOT) {
             return Err(RequestError::RootRoleNotExist);
         }
-        // The only change that does not increment the auth revision.
+        // Enabling authentication is the only change that does not increment the auth revision.
         self.status.enabled = true;
         info!("enabled authentication");
         Ok(())
@@ -149,7 +149,7 @@ impl AuthStore {
         match permissions.iter_mut().find(|old| old.key == new.key) {
             Some(old) if old.range_end == new.range_end => old.perm_type = new.perm_type,
             _ => {
-                // Copied, because a slice would keep the buffer of the whole batch alive.
+                // Copy the permission's keys, because a slice would keep the buffer of the whole batch alive.
                 let new = Permission {
                     perm_type: new.perm_type,
                     key: Bytes::copy_from_slice(&new.key),

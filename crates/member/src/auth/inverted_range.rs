@@ -9,7 +9,7 @@
 
 use super::role::GrantedRange;
 
-/// Whether official members allow `start..end`, given the user's ranges in stored order.
+/// Whether etcd permits the inverted range `start..end`, given the user's granted ranges in stored order.
 pub(super) fn is_allowed(
     ranges: impl Iterator<Item = GrantedRange>,
     start: &[u8],

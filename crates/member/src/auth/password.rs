@@ -13,7 +13,7 @@ pub const COST_DEFAULT: u32 = 10;
 /// The longest password that bcrypt reads completely.
 pub const PASSWORD_BYTES_MAX: usize = 72;
 
-/// Go's decoder ignores unused bits in the last character.
+/// Go's base64 decoder ignores unused bits in the last character.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),

@@ -51,7 +51,7 @@ fn sort_like_go(list: &mut [Permission], floor: Option<Bytes>, history: Partitio
     list.swap(0, lower);
     let upper = length - lower;
     let was_lopsided = lower.min(upper) < length / 8;
-    // Only the longer side inherits the history.
+    // Only the longer partition inherits the partitioning history.
     let mut histories = [PartitionHistory::default(); 2];
     histories[usize::from(lower < upper)] = PartitionHistory {
         was_unbalanced: was_lopsided,
@@ -61,8 +61,8 @@ fn sort_like_go(list: &mut [Permission], floor: Option<Bytes>, history: Partitio
     sort_like_go(&mut list[lower + 1..], Some(pivot), histories[1]);
 }
 
-/// Moves the elements that belong in front there, working inward from both ends. Returns their number, and whether any
-/// had to move.
+/// Moves the elements that satisfy `in_front` to the front, working inward from both ends. Returns their
+/// number, and whether any had to move.
 fn partition(list: &mut [Permission], in_front: impl Fn(&Bytes) -> bool) -> (usize, bool) {
     let count = list.iter().filter(|it| in_front(&it.key)).count();
     let (front, back) = list.split_at_mut(count);

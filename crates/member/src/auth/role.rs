@@ -6,7 +6,7 @@ use kvorum_proto::authpb::{Permission, permission};
 /// The `range_end` that means "to the end of the key space".
 pub(super) const UNBOUNDED: &[u8] = &[0];
 
-/// The right that a request needs on a key.
+/// The kind of access (read or write) that a request needs to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AccessKind {
     Read,
@@ -28,7 +28,8 @@ pub(super) struct GrantedRange {
 }
 
 impl GrantedRange {
-    /// Returns `None` for the empty keys and ranges that etcd accepted before 3.5.8. They grant nothing.
+    /// The key range of a permission; `None` for the empty keys and ranges that etcd accepted before 3.5.8,
+    /// which grant nothing.
     pub(super) fn from_permission(permission: &Permission) -> Option<Self> {
         let start = permission.key.clone();
         let end = match &permission.range_end[..] {
@@ -49,7 +50,7 @@ impl GrantedRange {
     }
 }
 
-/// A role. Immutable: a change builds a new one.
+/// A role in the auth store. Immutable: a change builds a new one.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct StoredRole {
     permissions: Vec<Permission>,
@@ -87,7 +88,8 @@ impl StoredRole {
             .filter_map(GrantedRange::from_permission)
     }
 
-    /// Returns how far `right` extends from `key` without a gap, or `None` if the role lacks it on `key`.
+    /// Returns the end of the contiguous range from `key` on which the role grants `right`, or `None` if it
+    /// does not cover `key`.
     pub(super) fn granted_range_end(&self, right: AccessKind, key: &[u8]) -> Option<&RangeEnd> {
         let ranges = match right {
             AccessKind::Read => &self.readable,

@@ -16,7 +16,7 @@ pub const ROOT: &str = "root";
 /// Whether authentication is enabled, and the auth revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthStatus {
-    /// Whether requests need a user.
+    /// Whether authentication is enabled.
     pub enabled: bool,
     /// Counts changes to users, roles and permissions; 1 in an empty store.
     pub revision: u64,
@@ -121,13 +121,13 @@ impl AuthStore {
         Ok(role.ok_or(RequestError::RoleNotFound)?)
     }
 
-    /// The pairs of the bucket `authUsers`.
+    /// Exports the users as key-value pairs of etcd's `authUsers` bucket.
     pub(crate) fn export_users(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         let users = self.users.iter();
         users.map(|(name, user)| (name.to_vec(), user.encode_to_vec()))
     }
 
-    /// The pairs of the bucket `authRoles`.
+    /// Exports the roles as key-value pairs of etcd's `authRoles` bucket.
     pub(crate) fn export_roles(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         self.roles.iter().map(|(name, role)| {
             let stored = authpb::Role {
@@ -138,14 +138,14 @@ impl AuthStore {
         })
     }
 
-    /// Adds a pair of the bucket `authUsers`.
+    /// Imports a user from etcd's `authUsers` bucket.
     pub(crate) fn import_user(&mut self, name: Bytes, stored: &[u8]) -> Result<(), DecodeError> {
         self.users
             .insert(name, Arc::new(StoredUser::decode(stored)?));
         Ok(())
     }
 
-    /// Adds a pair of the bucket `authRoles`.
+    /// Imports a role from etcd's `authRoles` bucket.
     pub(crate) fn import_role(&mut self, name: Bytes, stored: &[u8]) -> Result<(), DecodeError> {
         let role = StoredRole::new(authpb::Role::decode(stored)?.key_permission);
         self.roles.insert(name, Arc::new(role));

@@ -7,18 +7,18 @@ use kvorum_proto::ids::LogIndex;
 /// A change to the table of simple tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenChange {
-    /// A user has logged in.
+    /// Issues an auth token to a user who has logged in.
     Issue {
         /// The random part of the token.
         secret: TokenSecret,
-        /// The index of the login's entry.
+        /// The log index of the login request.
         index: LogIndex,
         /// The name of the user.
         user: String,
     },
-    /// This user was deleted or has a new password.
+    /// Revokes the tokens of a user who was deleted or has a new password.
     RevokeUser(String),
-    /// Authentication was disabled, or a snapshot has skipped changes to users.
+    /// Revokes all tokens, because authentication was disabled or a snapshot has skipped changes to users.
     RevokeAll,
 }
 

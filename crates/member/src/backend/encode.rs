@@ -19,7 +19,7 @@ const SPARE_BYTES: usize = 16 * 1024;
 /// Reasons a database file cannot be encoded.
 #[derive(Debug, Error)]
 pub enum BackendError {
-    /// The state does not fit the file format.
+    /// The replicated state does not fit the bolt file format.
     #[error(transparent)]
     Write(#[from] BoltWriteError),
     /// A segment is corrupt. The process must stop.
@@ -27,14 +27,14 @@ pub enum BackendError {
     Damaged(#[from] SegmentDamage),
 }
 
-/// The first pass, which computes the page layout and file size.
+/// The first pass of a database export, which computes the page layout and file size.
 pub struct BackendSizer<'a> {
     lengths: ItemLengthIter<'a>,
     sizer: LayoutPlanner,
 }
 
 impl<'a> BackendSizer<'a> {
-    /// Starts sizing `backend`.
+    /// Starts computing the size of the database file for `backend`.
     pub fn new(backend: &'a BackendExport) -> Self {
         Self {
             lengths: Box::new(backend.item_lengths()),
@@ -42,7 +42,7 @@ impl<'a> BackendSizer<'a> {
         }
     }
 
-    /// Measures up to `items_max` items. Returns false when none are left.
+    /// Adds up to `items_max` database items to the size computation. Returns false when none are left.
     ///
     /// # Errors
     ///
@@ -74,7 +74,7 @@ impl fmt::Debug for BackendSizer<'_> {
     }
 }
 
-/// The second pass, which produces the file in chunks.
+/// The second pass of a database export, which produces the file in chunks.
 ///
 /// Buffers one chunk, plus one page per tree level. A page grows to fit its largest pair.
 pub struct BackendEncoder<'a> {
@@ -83,12 +83,12 @@ pub struct BackendEncoder<'a> {
     writer: Option<BoltWriter<Vec<u8>>>,
     /// Length of the output prefix that has been returned already. Large values span several chunks.
     returned_bytes: usize,
-    /// The end of the file, once all is written.
+    /// The last bytes of the database file, set once all items are encoded.
     tail: Vec<u8>,
 }
 
 impl<'a> BackendEncoder<'a> {
-    /// Starts encoding. `layout` must have been computed from the same backend.
+    /// Starts encoding the database file. `layout` must have been computed from the same backend.
     ///
     /// # Errors
     ///

@@ -29,7 +29,7 @@ use crate::read_view::ClusterState;
 /// Reasons a database file cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum BackendImportError {
-    /// The file is damaged or cannot be read.
+    /// The database file is corrupt or cannot be read.
     #[error(transparent)]
     File(#[from] BoltReadError),
     /// A required bucket is missing.
@@ -42,9 +42,9 @@ pub enum BackendImportError {
     Pair {
         /// Name of the bucket.
         bucket: String,
-        /// Zero-based position in the bucket.
+        /// The pair's zero-based position in its database bucket.
         number: u64,
-        /// Byte offset of the page in the file.
+        /// Byte offset of the page in the database file.
         offset: u64,
         /// Why the pair is invalid.
         damage: InvalidPair,
@@ -66,7 +66,7 @@ pub enum InvalidPair {
     /// A string is not UTF-8 or cannot be parsed.
     #[error("cannot parse database value {0:?}")]
     Text(String),
-    /// Two parts of a pair, or two pairs, contradict each other.
+    /// A database record contradicts itself or another record.
     #[error("{0}")]
     Contradiction(&'static str),
 }
@@ -74,24 +74,24 @@ pub enum InvalidPair {
 /// The contents of a database file, except for the keys.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BackendMetadata {
-    /// The last log entry that the file contains; 0 in a file whose server never applied one.
+    /// The last log index applied to the database; 0 if its server never applied an entry.
     pub applied: LogIndex,
     /// The term of the last applied entry; 0 before etcd 3.5.
     pub term: Term,
-    /// The format of the file, such as `3.7.0`; none before 3.6.
+    /// The database's storage version, such as `3.7.0`; `None` before etcd 3.6.
     pub storage_version: Option<String>,
     /// The last scheduled compaction, or -1. Its records may still be in the file.
     pub scheduled_compact: i64,
     /// The revision of the last finished compaction, or -1.
     pub finished_compact: i64,
-    /// The leases, in the order of the file.
+    /// The leases, in database file order.
     pub leases: Vec<leasepb::Lease>,
     /// Members, alarms, versions, authentication.
     pub cluster: ClusterState,
 }
 
 impl Default for BackendMetadata {
-    /// The metadata of an empty file.
+    /// The metadata of an empty database file.
     fn default() -> Self {
         Self {
             applied: LogIndex(0),
@@ -106,7 +106,7 @@ impl Default for BackendMetadata {
 }
 
 impl BackendMetadata {
-    /// Reads everything but the keys.
+    /// Reads everything in a database file except the key history.
     ///
     /// # Errors
     ///
@@ -161,7 +161,7 @@ impl BackendMetadata {
                 let member: ClusterMember = serde_json::from_slice(value)?;
                 if schema::decode_member_key(key)? != member.id() {
                     return Err(InvalidPair::Contradiction(
-                        "member ID does not match its key",
+                        "member ID does not match its key in the database",
                     ));
                 }
                 self.cluster.membership.apply(MemberChange::Add(member));
@@ -205,7 +205,7 @@ impl BackendMetadata {
         let lease = leasepb::Lease::decode(value)?;
         if schema::decode_lease_key(key)?.0 != lease.id {
             return Err(InvalidPair::Contradiction(
-                "lease ID does not match its key",
+                "lease ID does not match its key in the database",
             ));
         }
         self.leases.push(lease);
@@ -276,7 +276,7 @@ pub struct KeyBucketReader<'r, S> {
 }
 
 impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
-    /// Creates a reader positioned at the oldest record.
+    /// Creates a reader positioned at the oldest record of the `key` bucket.
     ///
     /// # Errors
     ///
@@ -292,7 +292,7 @@ impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
         })
     }
 
-    /// Returns the next record, or `None` at the end.
+    /// Returns the next record of the key history, or `None` at the end.
     ///
     /// # Errors
     ///
@@ -349,7 +349,7 @@ fn decode_record(
     if !tombstone && !raises_revision {
         if pair.mod_revision != main {
             return Err(InvalidPair::Contradiction(
-                "mod revision does not match the record's key",
+                "mod revision does not match the record's key in the database",
             ));
         }
         if pair.version < 1 || !(0..=main).contains(&pair.create_revision) {
@@ -366,7 +366,7 @@ fn decode_record(
     })
 }
 
-/// A missing bucket is treated as empty.
+/// Visits each pair of a database bucket. A missing bucket is treated as empty.
 fn for_each_pair<S: ReadAt>(
     file: &BoltReader<S>,
     bucket_name: &[u8],

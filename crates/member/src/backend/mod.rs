@@ -58,13 +58,13 @@ pub struct BackendExport {
     view: ReadView,
     /// The leases, in the key order of their bucket.
     leases: Vec<leasepb::Lease>,
-    /// The version of the server that will read the file.
+    /// The etcd version that will read the exported database.
     version: Version,
 }
 
-/// The first version that stores the term and the voters.
+/// The first etcd version whose database stores the term and the voters.
 const WITH_TERM: Version = etcd_3_version(5);
-/// The first version that stores `storageVersion`.
+/// The first etcd version whose database stores `storageVersion`.
 const WITH_VERSION: Version = etcd_3_version(6);
 
 /// The storage version for a cluster version. The minimum is 3.5, which also applies while the cluster
@@ -136,7 +136,7 @@ impl ItemLength {
 }
 
 impl BackendExport {
-    /// `view` and `grants` must be from the same entry.
+    /// `view` and `grants` must reflect the same applied log entry.
     ///
     /// Leases are copied here, 24 bytes each. Read views are published once per batch of entries and
     /// do not contain them, so that puts do not pay for snapshots. A hundred thousand leases take
@@ -219,7 +219,7 @@ impl BackendExport {
         }
     }
 
-    /// All items in file order. An error means that a segment is corrupt and the process must stop.
+    /// All database items in file order. An error means that a segment is corrupt and the process must stop.
     pub(crate) fn items(
         &self,
     ) -> impl Iterator<Item = Result<BorrowedItem<'_>, SegmentDamage>> + Send {
@@ -289,7 +289,7 @@ impl BackendExport {
         sorted_items(raised.iter().map(|alarm| (alarm.encode_to_vec(), vec![])))
     }
 
-    /// etcd stores only the revision until authentication is enabled.
+    /// etcd stores only the auth revision in this bucket until authentication is enabled.
     ///
     /// Source: etcd v3.7.1, `server/auth/store.go` (`NewAuthStore`).
     fn auth_bucket(&self) -> Vec<BackendItem> {
@@ -302,7 +302,7 @@ impl BackendExport {
         sorted_items(enabled.into_iter().chain([revision]))
     }
 
-    /// Capped, because a server rejects a cluster version newer than its own.
+    /// The cluster version to export. Capped, because a server rejects a cluster version newer than its own.
     fn cluster_version(&self) -> Option<Version> {
         let version = self.view.cluster.version;
         version.map(|version| version.min(self.version))
@@ -388,7 +388,7 @@ impl BackendExport {
         sorted_items(pairs.into_iter().map(|(key, value)| (key.to_vec(), value)))
     }
 
-    /// Derived from the membership, which changes in the same entry as Raft's configuration.
+    /// The Raft configuration as JSON. Derived from the membership, which changes in the same log entry.
     fn conf_state_json(&self) -> Vec<u8> {
         let membership = &self.view.cluster.membership;
         let learners = membership.members().filter(|member| member.is_learner);
@@ -442,7 +442,7 @@ fn leases_in_bucket_order(grants: &LeaseTable) -> Vec<leasepb::Lease> {
         ttl: grant.ttl_seconds,
         remaining_ttl: grant.remaining_seconds,
     }));
-    // Bucket keys sort like unsigned integers, so negative IDs come last.
+    // Bucket keys sort like unsigned integers, so negative lease IDs come last.
     let negative = leases.partition_point(|lease| lease.id < 0);
     leases.rotate_left(negative);
     leases

@@ -107,7 +107,7 @@ fn encode_in_chunks(backend: &BackendExport, chunk_bytes: usize) -> Vec<Vec<u8>>
     chunks
 }
 
-/// One line per bucket and per pair.
+/// Formats an exported database with one line per bucket and per pair.
 fn dump_buckets(backend: &BackendExport) -> String {
     let file = encode_in_chunks(backend, usize::MAX).concat();
     let reader = bolt::BoltReader::open(file.as_slice()).unwrap();

@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 
 use crate::cluster::{ClusterMember, Membership, MembershipChange, Version};
 
-/// Capacity of the event history, whose empty slots are part of the JSON.
+/// Capacity of the v2 store's event history, whose empty slots are part of the JSON.
 const EVENT_HISTORY_CAPACITY: usize = 1000;
 
 /// Builds a v2 store without client keys or events.
@@ -81,7 +81,7 @@ pub enum V2StoreError {
     Id(String),
 }
 
-/// The members and removed ids in a store, as [`encode_membership`] or an official member writes it.
+/// Decodes the members and removed IDs from a v2 store written by [`encode_membership`] or etcd.
 ///
 /// # Errors
 ///

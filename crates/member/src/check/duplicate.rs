@@ -19,7 +19,7 @@ use kvorum_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 
 use crate::request_error::RequestError;
 
-/// Checks both branches of a transaction.
+/// Checks both branches of a transaction for keys that are written twice.
 pub(super) fn check_duplicate_keys(txn: &TxnRequest) -> Result<(), RequestError> {
     for branch in [&txn.success, &txn.failure] {
         if may_have_duplicates(branch) {
@@ -29,7 +29,7 @@ pub(super) fn check_duplicate_keys(txn: &TxnRequest) -> Result<(), RequestError>
     Ok(())
 }
 
-/// Lets the common single-operation branch skip the check.
+/// Lets the common single-operation branch skip the duplicate key check.
 fn may_have_duplicates(operations: &[RequestOp]) -> bool {
     match operations {
         [] => false,
@@ -38,7 +38,7 @@ fn may_have_duplicates(operations: &[RequestOp]) -> bool {
     }
 }
 
-/// The keys that a branch may write.
+/// The keys that a transaction branch may write.
 #[derive(Default)]
 struct WriteSet<'a> {
     puts: BTreeSet<&'a Bytes>,
@@ -90,7 +90,7 @@ fn collect_writes(operations: &[RequestOp]) -> Result<WriteSet<'_>, RequestError
 pub(crate) struct IntervalSet(BTreeMap<Bytes, Bytes>);
 
 impl IntervalSet {
-    /// Adds the keys of a delete that has an end. An end at or before the start adds none.
+    /// Adds the key range of a bounded delete request. An end at or before the start adds no keys.
     pub(crate) fn insert_delete(&mut self, delete: &DeleteRangeRequest) {
         let end = if delete.range_end.is_empty() {
             // Appending a zero byte gives the exclusive end of a single-key range.

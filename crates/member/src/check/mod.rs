@@ -36,12 +36,14 @@ pub const TXN_DEPTH_MAX: usize = 32;
 pub enum RequestRoute {
     /// Served from the local published state, which may be stale.
     Serializable,
-    /// From the published state, once it contains a confirmed read index.
+    /// Served from the local published state, once a confirmed read index is applied.
     Linearizable,
     /// Proposed to Raft, and served when its entry is applied.
     Propose,
 }
 
+/// Validates a range request.
+///
 /// # Errors
 /// `EmptyKey` or `InvalidSortOption`.
 pub fn range(request: &RangeRequest) -> Result<(), RequestError> {
@@ -55,7 +57,7 @@ pub fn range(request: &RangeRequest) -> Result<(), RequestError> {
     }
 }
 
-/// Decides how a range is served.
+/// Decides whether a range request is served as a serializable or a linearizable read.
 pub fn range_route(request: &RangeRequest) -> RequestRoute {
     if request.serializable {
         RequestRoute::Serializable
@@ -64,6 +66,8 @@ pub fn range_route(request: &RangeRequest) -> RequestRoute {
     }
 }
 
+/// Validates a put request.
+///
 /// # Errors
 /// `EmptyKey`, `ValueProvided` or `LeaseProvided`.
 pub fn put(request: &PutRequest) -> Result<(), RequestError> {
@@ -77,14 +81,16 @@ pub fn put(request: &PutRequest) -> Result<(), RequestError> {
     Ok(())
 }
 
+/// Validates a delete request.
+///
 /// # Errors
 /// `EmptyKey`.
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), RequestError> {
     require_nonempty_key(&request.key)
 }
 
-/// `ops_max` limits the comparisons and each branch. For a nested transaction it is reduced by the length of
-/// the parent's longest list.
+/// Validates a transaction. `ops_max` limits the comparisons and each branch. For a nested transaction it is
+/// reduced by the length of the parent's longest list.
 ///
 /// # Errors
 /// `TooManyOps`, `KeyNotFound` for an empty operation, `DuplicateKey`, or the error of an operation.
@@ -137,7 +143,8 @@ pub fn txn_route(request: &TxnRequest) -> RequestRoute {
     route
 }
 
-/// Raises the TTL to the minimum of 1.5 election timeouts. The caller must replace an ID of 0.
+/// Validates a lease grant and raises its TTL to the minimum of 1.5 election timeouts. The caller must
+/// replace an ID of 0.
 ///
 /// # Errors
 /// `LeaseTtlTooLarge`.
@@ -152,6 +159,8 @@ pub fn lease_grant(
     Ok(())
 }
 
+/// Validates an alarm request.
+///
 /// # Errors
 /// `UnknownMethod` for an unknown action, which crashes etcd.
 pub fn alarm(request: &AlarmRequest) -> Result<(), RequestError> {

@@ -260,7 +260,7 @@ fn duplicate_keys_in_a_branch_are_rejected() {
     );
 }
 
-/// etcd accepts these, and clients may rely on that.
+/// etcd accepts these overlapping writes in a transaction, and clients may rely on that.
 #[test]
 fn duplicate_check_allows_the_same_overlaps_as_etcd() {
     let check = |success: Vec<RequestOp>| txn(&txn_with_branches(success, vec![]), 99);

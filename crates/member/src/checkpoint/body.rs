@@ -20,16 +20,16 @@ use crate::backend::{BackendExport, BackendItem};
 const SECTION_TAG: u8 = u8::MAX;
 /// Used instead of a bucket number to mark a pair of the [`LegacyStore`].
 const LEGACY_V2_TAG: u8 = SECTION_TAG - 1;
-/// A `u32` hash and a `u64` length.
+/// Encoded size of a cached segment hash: a `u32` hash and a `u64` length.
 const SECTION_BYTES: usize = 12;
 
 /// Reasons a manifest body with a valid checksum cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestBodyError {
-    /// The body ends unexpectedly.
+    /// The manifest body ends unexpectedly.
     #[error("manifest body is truncated")]
     Truncated,
-    /// A bucket that this release does not know.
+    /// The manifest refers to a bucket that this release does not know.
     #[error("manifest body refers to unknown bucket {0}")]
     Bucket(u8),
     /// A key-value pair is invalid.

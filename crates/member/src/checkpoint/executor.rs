@@ -24,7 +24,7 @@ pub enum StateJob {
     AdoptSnapshot,
 }
 
-/// The result of a finished job.
+/// The result of a finished segment or manifest job.
 #[derive(Debug)]
 pub enum StateJobDone {
     /// A segment and its directory entry are durable.
@@ -36,23 +36,23 @@ pub enum StateJobDone {
     },
     /// The job finished deleting segment files.
     Removed,
-    /// The manifest of the state at this entry is durable.
+    /// The checkpoint manifest for this log index is durable.
     Manifest(LogIndex),
     /// The received snapshot is now the current checkpoint.
     Adopted,
 }
 
-/// The queue that a job runs on.
+/// The queue that a segment or manifest job runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateLane {
-    /// Jobs that a checkpoint may wait for.
+    /// The queue for disk jobs that a checkpoint may wait for.
     State,
     /// Background segment merges.
     Merge,
 }
 
 impl StateJob {
-    /// The lane for this job. Lanes run independently of each other.
+    /// The queue (lane) for this disk job. Lanes run independently of each other.
     #[must_use]
     pub fn lane(&self) -> StateLane {
         match self {
@@ -64,15 +64,15 @@ impl StateJob {
     }
 }
 
-/// Callbacks from a running job. Both may block.
+/// Callbacks from a running disk job. Both may block.
 pub trait JobObserver {
-    /// Called after each step of a segment; `bytes` is 0 if the step only read.
+    /// Called after each step of writing a segment; `bytes` is 0 if the step only read.
     fn on_bytes_written(&mut self, bytes: usize);
     /// Called when a file cannot be created. Returning false fails the job.
     fn should_retry_create(&mut self, error: &CheckpointFileError) -> bool;
 }
 
-/// Throttles a job and never retries.
+/// Throttles a disk job and never retries a failed file creation.
 struct ThrottlingObserver<F>(F);
 
 impl<F: FnMut(usize)> JobObserver for ThrottlingObserver<F> {
@@ -85,7 +85,7 @@ impl<F: FnMut(usize)> JobObserver for ThrottlingObserver<F> {
     }
 }
 
-/// Runs the jobs of one lane.
+/// Runs the segment and manifest jobs of one queue.
 #[derive(Clone, Debug)]
 pub struct StateJobExecutor<V> {
     directory: CheckpointDir<V>,

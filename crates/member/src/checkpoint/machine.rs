@@ -33,7 +33,7 @@ impl Default for CheckpointPolicy {
     }
 }
 
-/// Each phase starts only when the writes of the previous one are durable.
+/// The phases of a checkpoint. Each starts only when the writes of the previous one are durable.
 #[derive(Debug)]
 enum CheckpointPhase {
     Idle,
@@ -42,7 +42,7 @@ enum CheckpointPhase {
         record: walpb::Snapshot,
         segments: Vec<SegmentId>,
     },
-    /// `ticket` is set once the record has been submitted to the WAL.
+    /// `ticket` is set once the checkpoint's record has been submitted to the WAL.
     WritingWalRecord {
         index: LogIndex,
         ticket: Option<AppendTicket>,
@@ -60,12 +60,12 @@ pub(crate) struct Checkpointer {
     phase: CheckpointPhase,
     /// The last checkpoint with a durable WAL record; initially the one opened at startup.
     last: LogIndex,
-    /// The end of the policy's interval since the last checkpoint started.
+    /// When the checkpoint interval ends, counted from the start of the last checkpoint.
     not_before: Option<Moment>,
     /// Bytes of log entries since the last checkpoint began.
     log_bytes: u64,
     is_requested: bool,
-    /// Written segments that still exist.
+    /// The segment files that have been written and not yet deleted.
     files: BTreeMap<SegmentId, ListedSegment>,
 }
 
@@ -143,7 +143,7 @@ impl Checkpointer {
         }
     }
 
-    /// The manifest, once all its segments are written.
+    /// Returns the checkpoint's manifest once all its segments are written.
     pub(crate) fn take_manifest(&mut self) -> Option<Manifest> {
         let CheckpointPhase::WritingSegments(sealed) = &mut self.phase else {
             return None;
@@ -167,7 +167,8 @@ impl Checkpointer {
         Some(manifest)
     }
 
-    /// Returns the record to append to the WAL, or `None` if a snapshot has replaced the state meanwhile.
+    /// Returns the checkpoint record to append to the WAL, or `None` if a snapshot has replaced the state
+    /// meanwhile.
     pub(crate) fn on_manifest_written(&mut self, index: LogIndex) -> Option<walpb::Snapshot> {
         match std::mem::replace(&mut self.phase, CheckpointPhase::Idle) {
             CheckpointPhase::WritingManifest { record, segments } if record.index() == index.0 => {
@@ -193,7 +194,8 @@ impl Checkpointer {
         }
     }
 
-    /// If this completes a checkpoint, returns its index and segments. Older files may then be released.
+    /// If the durable WAL write completes a checkpoint, returns its index and segments. Older files may then
+    /// be released.
     pub(crate) fn on_wal_persisted(
         &mut self,
         up_to: AppendTicket,

@@ -69,7 +69,7 @@ pub enum OpenError {
 /// The result of opening a checkpoint.
 #[derive(Debug)]
 pub struct OpenedCheckpoint {
-    /// The state; the empty one when there is no checkpoint.
+    /// The restored replicated state; empty if there is no checkpoint.
     pub apply: Apply,
     /// The part of the WAL after the checkpoint.
     pub recovered: RecoveredRaftState,
@@ -152,7 +152,8 @@ pub fn open_preloaded<V: Vfs>(
     })
 }
 
-/// Also returns whether the manifest is a received snapshot's, which takes effect once the WAL records it.
+/// Selects the manifest to open. Also returns whether it is a received snapshot's, which takes effect once
+/// the WAL records it.
 fn select_manifest<V: Vfs>(
     directory: &CheckpointDir<V>,
     recovered: &RecoveredRaftState,

@@ -28,7 +28,7 @@ pub enum ReceiveError {
     /// A local disk error. The process must stop.
     #[error(transparent)]
     State(#[from] CheckpointFileError),
-    /// The file is corrupt or not an etcd database.
+    /// The snapshot file is corrupt or not an etcd database.
     #[error(transparent)]
     File(#[from] BackendImportError),
     /// The key history is inconsistent.
@@ -37,9 +37,9 @@ pub enum ReceiveError {
     /// The snapshot's index differs from the announced one.
     #[error("snapshot has index {found}, expected {named}")]
     IndexMismatch {
-        /// The index in the snapshot.
+        /// The log index found in the snapshot.
         found: LogIndex,
-        /// The index in the Raft message.
+        /// The snapshot index announced in the Raft message.
         named: LogIndex,
     },
     /// The snapshot stream is invalid.

@@ -9,7 +9,7 @@ use super::body::encode_body;
 use crate::apply::{Apply, ApplyEffect};
 use crate::backend::BackendExport;
 
-/// The state at one entry. Some of its segments may not be written yet.
+/// A checkpoint captured at one log entry. Some of its segments may not be written yet.
 #[derive(Debug)]
 pub(crate) struct CapturedCheckpoint {
     pub(crate) index: LogIndex,
@@ -17,7 +17,7 @@ pub(crate) struct CapturedCheckpoint {
     pub(crate) conf_state: raftpb::ConfState,
     /// All segments of the history, oldest first.
     pub(crate) segments: Vec<SegmentId>,
-    /// Greater than the id of every segment made so far.
+    /// The next segment ID, greater than all IDs used so far.
     pub(crate) next_segment: SegmentId,
     /// The body of the manifest.
     pub(crate) body: Bytes,

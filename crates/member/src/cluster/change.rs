@@ -22,10 +22,10 @@ pub enum MembershipChange {
 /// Reasons a configuration change is malformed.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidConfChange {
-    /// The change type is unknown.
+    /// The configuration change has an unknown type.
     #[error("unknown kind of configuration change {0}")]
     Kind(i32),
-    /// The context is not the JSON of a member.
+    /// The configuration change's context is not the JSON of a member.
     #[error("context of a configuration change is not a member: {0}")]
     Context(#[from] serde_json::Error),
     /// The context and the change have different member IDs.
@@ -33,15 +33,15 @@ pub enum InvalidConfChange {
         "configuration change for member {change} has a different member ID in its context: {context}"
     )]
     IdMismatch {
-        /// The member named by the change.
+        /// The member ID in the configuration change itself.
         change: MemberId,
-        /// The member in its context.
+        /// The member ID in the configuration change's JSON context.
         context: MemberId,
     },
 }
 
 impl MembershipChange {
-    /// Reads a change from a log entry.
+    /// Decodes a membership change from a log entry.
     ///
     /// # Errors
     /// [`InvalidConfChange`], which means that the log is invalid.
@@ -70,7 +70,7 @@ impl MembershipChange {
         })
     }
 
-    /// Encodes the change for the log, with the request ID `request`.
+    /// Encodes the membership change for the Raft log, with the request ID `request`.
     pub fn to_wire(&self, request: u64, membership: &super::Membership) -> ConfChange {
         let (kind, context) = match self {
             Self::Add(member) if member.is_learner => (
@@ -103,7 +103,7 @@ impl MembershipChange {
         }
     }
 
-    /// The affected member.
+    /// The member that the membership change affects.
     pub fn member_id(&self) -> MemberId {
         match self {
             Self::Add(member) | Self::Update(member) => member.id(),

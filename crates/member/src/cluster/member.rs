@@ -72,7 +72,7 @@ impl ClusterMember {
         serde_json::to_vec(&context).expect("a member always serializes")
     }
 
-    /// Converts to the client API's message.
+    /// Converts the member to the client API's protobuf message.
     pub fn to_wire(&self) -> etcdserverpb::Member {
         etcdserverpb::Member {
             id: self.id,

@@ -8,7 +8,7 @@ use kvorum_proto::ids::MemberId;
 use super::{ClusterMember, MembershipChange};
 use crate::request_error::RequestError;
 
-/// The members and the removed ids.
+/// The cluster's members and the IDs of removed members.
 ///
 /// Invariants: each member is keyed by its own ID; no ID is both present and removed; removal is permanent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Membership {
         self.removed.contains(&id)
     }
 
-    /// The removed ids, ascending.
+    /// The IDs of removed members, ascending.
     pub fn removed_ids(&self) -> impl Iterator<Item = MemberId> {
         self.removed.iter().copied()
     }
@@ -95,7 +95,7 @@ impl Membership {
         }
     }
 
-    /// Applies a validated change.
+    /// Applies a validated membership change.
     pub fn apply(&mut self, change: MembershipChange) {
         match change {
             MembershipChange::Add(member) => {

@@ -75,7 +75,7 @@ pub struct VersionError;
 impl FromStr for Version {
     type Err = VersionError;
 
-    /// Ignores pre-release and build suffixes.
+    /// Parses a version, ignoring pre-release and build suffixes.
     fn from_str(text: &str) -> Result<Self, VersionError> {
         let numbers = text.split(['-', '+']).next().unwrap_or_default();
         let mut parts = numbers.split('.').map(|part| {
@@ -113,13 +113,14 @@ impl DowngradeStatus {
         parse_downgrade_target(self.target.as_deref()?).ok()
     }
 
-    /// The target, once the cluster has that version. From then on members may be replaced by the older release.
+    /// The downgrade target, once the cluster has that version. From then on members may be replaced by the
+    /// older release.
     pub fn reached_target(&self, cluster: Option<Version>) -> Option<Version> {
         self.target_version()
             .filter(|target| Some(*target) == cluster)
     }
 
-    /// Converts to the client API's message.
+    /// Converts the downgrade status to the client API's protobuf message.
     pub fn to_wire(&self) -> DowngradeInfo {
         DowngradeInfo {
             enabled: self.target.is_some(),

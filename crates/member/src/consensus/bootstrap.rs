@@ -34,7 +34,7 @@ pub enum RaftRestoreError {
         /// The last index of the log.
         last: u64,
     },
-    /// An entry cannot be used.
+    /// A recovered log entry is invalid.
     #[error(transparent)]
     Entry(#[from] ConvertError),
     /// The raft crate refused the configuration.

@@ -10,12 +10,12 @@ use kvorum_proto::raftpb;
 
 use super::APPLY_CREDIT_BYTES;
 
-/// A batch is closed once it reaches this size.
+/// A batch of committed entries is closed once it reaches this size.
 const BATCH_BYTES_MAX: u64 = 1024 * 1024;
 
 const BATCH_ENTRIES_MAX: usize = 4096;
 
-/// Added to the size of each entry's data.
+/// Per-entry overhead, added to the data size for flow control.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 const _: () = assert!(
@@ -23,16 +23,16 @@ const _: () = assert!(
     "a batch of committed entries must fit within the apply flow-control limit"
 );
 
-/// The entries between commit and apply.
+/// Log entries that are committed but not yet applied.
 #[derive(Debug, Default)]
 pub(super) struct CommitQueue {
     waiting: VecDeque<raftpb::Entry>,
     /// Last index and size of each batch that was delivered but not yet applied, in order.
     unconfirmed: VecDeque<(LogIndex, u64)>,
     unconfirmed_bytes: u64,
-    /// The limit for `unconfirmed_bytes`.
+    /// Maximum bytes of entries delivered to apply but not yet applied.
     credit_bytes: u64,
-    /// A batch ends here, so that replay and new entries never share one.
+    /// A batch ends at this log index, so that replayed and new entries never share one.
     boundary: LogIndex,
 }
 
@@ -49,7 +49,7 @@ impl CommitQueue {
         self.waiting.extend(entries);
     }
 
-    /// The next batch, when there is one and credit for it.
+    /// The next batch of committed entries, if there is one and flow control allows it.
     pub(super) fn next_batch(&mut self) -> Option<Vec<raftpb::Entry>> {
         if self.unconfirmed_bytes >= self.credit_bytes || self.waiting.is_empty() {
             return None;
@@ -76,7 +76,7 @@ impl CommitQueue {
         self.waiting.clear();
     }
 
-    /// Releases the credit of all batches up to `index`.
+    /// Returns the flow control credit of all batches applied up to `index`.
     pub(super) fn on_applied(&mut self, index: LogIndex) {
         while let Some(&(last, bytes)) = self.unconfirmed.front() {
             if last > index {

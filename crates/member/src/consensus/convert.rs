@@ -21,10 +21,10 @@ const PLACEHOLDER_CHANGE: &[u8] = &[0x12, 0x00];
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConvertError {
     /// An entry has a type that etcd does not define.
-    #[error("unknown entry type {0}")]
+    #[error("unknown raft entry type {0}")]
     EntryType(i32),
     /// A message has a type that etcd does not define or that never travels between members.
-    #[error("message type {0} is unknown or local to a member")]
+    #[error("raft message type {0} is unknown or local to a member")]
     MessageType(i32),
     /// A configuration change has a type that etcd does not define.
     #[error("unknown configuration change type {0}")]
@@ -35,13 +35,13 @@ pub enum ConvertError {
     /// The data of a configuration change entry does not parse.
     #[error("malformed configuration change in entry {0}")]
     ConfChange(u64),
-    /// A message lacks the sender.
+    /// A Raft message has no sender.
     #[error("raft message has no sender")]
     Sender,
     /// The number of entries is invalid for the message type.
     #[error("raft message of type {kind} has an invalid number of entries: {entries}")]
     EntryCount {
-        /// The number of the message type.
+        /// The Raft message type, as a number.
         kind: i32,
         /// The number of entries in the message.
         entries: usize,
@@ -51,7 +51,7 @@ pub enum ConvertError {
         "raft entries are out of order: found index {found} with term {term}, expected index {expected}"
     )]
     EntryOrder {
-        /// The expected index.
+        /// The expected log index.
         expected: u64,
         /// The entry's index.
         found: u64,
@@ -92,7 +92,7 @@ pub(crate) fn entry_from_wire(entry: raftpb::Entry) -> Result<eraftpb::Entry, Co
     Ok(out)
 }
 
-/// Like etcd, writes zero fields but omits empty data.
+/// Converts a raft-rs entry to etcd's type. Like etcd, writes zero fields but omits empty data.
 pub(crate) fn entry_to_wire(entry: eraftpb::Entry) -> raftpb::Entry {
     let (kind, data) = match entry.entry_type {
         eraftpb::EntryType::EntryNormal => (raftpb::EntryType::EntryNormal, entry.data),
@@ -145,8 +145,8 @@ fn parse_change_type(kind: Option<i32>) -> Result<raftpb::ConfChangeType, Conver
     raftpb::ConfChangeType::try_from(kind).map_err(|_| ConvertError::ConfChangeType(kind))
 }
 
-/// Returns `None` if the voters and learners stay the same: for a URL update, or a change that apply rejected
-/// (node ID 0).
+/// Converts a configuration change for raft-rs. Returns `None` if the voters and learners stay the same: for
+/// a URL update, or a change that apply rejected (node ID 0).
 ///
 /// # Errors
 /// An unknown change type.
@@ -178,7 +178,7 @@ pub(crate) fn hard_state_to_wire(state: &eraftpb::HardState) -> raftpb::HardStat
     }
 }
 
-/// Sorts the lists, which raft-rs returns in hash order.
+/// Sorts the voter and learner lists, which raft-rs returns in hash order.
 pub(crate) fn conf_state_to_wire(state: &eraftpb::ConfState) -> raftpb::ConfState {
     let sorted = |ids: &[u64]| {
         let mut ids = ids.to_vec();
@@ -348,7 +348,8 @@ pub(crate) fn check_entry_order(
     Ok(())
 }
 
-/// Types up to 18 have the same numbers in both. Higher and local-only types are rejected.
+/// Message types up to 18 have the same numbers in etcd and raft-rs. Higher and local-only types are
+/// rejected.
 fn message_type_from_wire(number: i32) -> Result<eraftpb::MessageType, ConvertError> {
     use eraftpb::MessageType as Theirs;
     use raftpb::MessageType as Ours;

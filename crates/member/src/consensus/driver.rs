@@ -24,7 +24,7 @@ use super::{
 };
 use crate::spare::ReusableVec;
 
-/// One `Ready` may use at most this fraction of apply's credit.
+/// The committed entries in one `Ready` are limited to apply's byte budget divided by this.
 const READIES_PER_CREDIT: u64 = 4;
 
 /// The Raft state machine of one member. Call [`input`](Self::input), then [`poll`](Self::poll), then drain
@@ -32,7 +32,7 @@ const READIES_PER_CREDIT: u64 = 4;
 pub struct Consensus {
     config: RaftConfig,
     node: RawNode<MemoryLog>,
-    /// Ticks since the start.
+    /// Raft ticks since startup.
     now: u64,
     /// Proposals not yet passed to raft-rs, with their arrival tick, oldest first.
     queued: VecDeque<(u64, QueuedProposal)>,
@@ -43,7 +43,7 @@ pub struct Consensus {
     /// The last committed index queued for apply.
     delivered: LogIndex,
     leadership: Leadership,
-    /// Snapshots waiting for a WAL ticket to become durable, oldest first.
+    /// Received snapshots whose WAL record is not durable yet, oldest first.
     installing: VecDeque<(AppendTicket, LogIndex)>,
     /// A checkpoint that still needs its WAL record.
     checkpointed: Option<walpb::Snapshot>,
@@ -52,7 +52,7 @@ pub struct Consensus {
     fast_election: Option<FastElection>,
     /// The commit index at startup.
     replay_end: LogIndex,
-    /// The initial write of a new or forced new cluster. Nothing else happens until it is durable.
+    /// The first WAL write of a new or forced new cluster. Raft does nothing else until it is durable.
     bootstrap_ticket: Option<AppendTicket>,
     /// Set until the log is replayed and, for a single voter, the first campaign has started.
     starting: bool,
@@ -60,14 +60,13 @@ pub struct Consensus {
     first_start: Option<FirstStartGuard>,
     /// The peers whose logs match ours; `None` when no comparison is pending.
     verified_peers: Option<BTreeSet<u64>>,
-    /// Set when the data turns out to be lost or outdated. All further inputs are ignored.
+    /// Set when the data directory turns out to be lost or outdated. All further inputs are ignored.
     halted: bool,
     /// Whether `poll` has run, which is needed once at startup.
     polled: bool,
     /// Numbers outgoing snapshots. The map holds the latest one in flight per peer.
     snapshots_sent: u64,
     snapshots_in_flight: BTreeMap<MemberId, SnapshotNumber>,
-    /// Reused allocations.
     spare_proposals: ReusableVec<Proposal>,
     spare_ids: ReusableVec<RequestId>,
     outputs: VecDeque<ConsensusOutput>,
@@ -279,12 +278,12 @@ impl Consensus {
         self.first_start.is_some()
     }
 
-    /// Returns an empty list that reuses an earlier allocation.
+    /// Returns an empty proposal list that reuses an earlier allocation.
     pub fn take_proposal_buffer(&mut self) -> Vec<Proposal> {
         self.spare_proposals.take()
     }
 
-    /// Handles one input. Its outputs appear after [`poll`](Self::poll).
+    /// Handles one consensus input. Its outputs appear after [`poll`](Self::poll).
     pub fn input(&mut self, input: ConsensusInput) {
         if self.halted {
             return;
@@ -356,7 +355,7 @@ impl Consensus {
         !self.polled
     }
 
-    /// Returns the next output, if any.
+    /// Returns the next consensus output, if any.
     pub fn take_output(&mut self) -> Option<ConsensusOutput> {
         self.outputs.pop_front()
     }
@@ -570,7 +569,7 @@ impl Consensus {
         }
     }
 
-    /// Overrides the random timeout that raft-rs picks on every reset, for determinism.
+    /// Overrides the random election timeout that raft-rs picks on every reset, for determinism.
     fn set_seeded_election_timeout(&mut self) {
         let timeout = self.seeded_election_timeout();
         self.node.raft.set_randomized_election_timeout(timeout);
@@ -591,7 +590,7 @@ fn to_send_output(message: raftpb::Message) -> ConsensusOutput {
     ConsensusOutput::Send(Box::new(message))
 }
 
-/// A deterministic pseudo-random timeout in `ticks..2 * ticks`.
+/// A deterministic pseudo-random election timeout in `ticks..2 * ticks`.
 fn election_timeout(seed: u64, member: MemberId, term: Term, ticks: usize) -> usize {
     // The finalizer of SplitMix64, once per word.
     let mut hash = seed;

@@ -8,10 +8,11 @@
 
 use kvorum_proto::ids::{MemberId, Term};
 
-/// The second tick repeats the request for peers that had not yet noticed the leader's exit.
+/// Ticks per campaign slot. The second repeats the pre-vote request for peers that had not yet noticed the
+/// leader's exit.
 const SLOT_TICKS: u64 = 2;
 
-/// Slots per member before falling back to election timeouts.
+/// Campaign slots per member before falling back to election timeouts.
 const ROUNDS: u64 = 3;
 
 /// One member's campaign schedule.
@@ -53,7 +54,7 @@ impl FastElection {
         !self.is_over(now) && slot % self.voters == self.rank
     }
 
-    /// Whether all slots have passed.
+    /// Whether all campaign slots of the fast election have passed.
     pub(super) fn is_over(&self, now: u64) -> bool {
         (now - self.start_tick) / SLOT_TICKS >= ROUNDS * self.voters
     }

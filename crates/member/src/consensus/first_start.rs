@@ -23,7 +23,7 @@ use super::{DataDirMismatch, StartStatusAtPeer};
 /// The term of the founding entries.
 pub(crate) const FOUNDING_TERM: u64 = 1;
 
-/// Enforces the two rules until an entry of a later term is durable.
+/// Enforces the first-start precautions until a log entry after the founding term is durable.
 #[derive(Debug)]
 pub(super) struct FirstStartGuard {
     last_founding_index: u64,
@@ -31,11 +31,11 @@ pub(super) struct FirstStartGuard {
     is_restored: bool,
     /// The term and ID of the leader whose log is known to match the initial state.
     confirmed: Option<(u64, u64)>,
-    /// How each peer lists this member; `None` if the check is disabled.
+    /// Whether each peer lists this member as started; `None` if the check is disabled.
     records: Option<BTreeMap<u64, StartStatusAtPeer>>,
 }
 
-/// What to do with a message.
+/// How a member handles a peer's Raft message on its first start.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum MessageVerdict {
     Accept,
@@ -46,7 +46,7 @@ pub(super) enum MessageVerdict {
 }
 
 impl FirstStartGuard {
-    /// Returns `None` if the member is joining or has participated before.
+    /// Creates the first-start guard, or returns `None` if the member is joining or has participated before.
     pub(super) fn from_last_entry(last_index: u64, last_term: u64) -> Option<Self> {
         (last_index > 0 && last_term <= FOUNDING_TERM).then_some(Self {
             last_founding_index: last_index,
@@ -77,7 +77,7 @@ impl FirstStartGuard {
         }
     }
 
-    /// Whether every peer has responded or is unreachable.
+    /// Whether this member may campaign: every peer has reported its member list or is unreachable.
     pub(super) fn may_campaign(&self, mut peers: impl Iterator<Item = u64>) -> bool {
         let records = self.records.as_ref();
         records.is_none_or(|records| peers.all(|peer| records.contains_key(&peer)))

@@ -14,10 +14,10 @@ use raft::{GetEntriesContext, RaftState, StorageError};
 /// Per-entry overhead in raft-rs's message size accounting.
 const ENTRY_OVERHEAD_BYTES: u64 = 24;
 
-/// The queue never shrinks below this many entries.
+/// The in-memory log's capacity never shrinks below this many entries.
 const RETAINED_CAPACITY: usize = 4096;
 
-/// The raft crate's view of the log.
+/// The in-memory Raft log that raft-rs reads.
 #[derive(Debug)]
 pub(super) struct MemoryLog {
     trimmed_index: u64,
@@ -29,7 +29,7 @@ pub(super) struct MemoryLog {
     applied: u64,
     /// Total [`entry_bytes`] of the applied entries still in memory.
     applied_bytes: u64,
-    /// The configuration as of `applied`.
+    /// The Raft configuration as of the last applied entry.
     conf_state: ConfState,
 }
 
@@ -112,7 +112,7 @@ impl MemoryLog {
         self.trimmed_term = self.entries[count - 1].term;
         self.trimmed_index = index;
         self.entries.drain(..count);
-        // Release capacity after a backlog, but not on normal fluctuations.
+        // Shrink the entry buffer after a backlog, but not on normal fluctuations.
         let kept = self.entries.len().max(RETAINED_CAPACITY);
         if self.entries.capacity() > kept.saturating_mul(4) {
             self.entries.shrink_to(kept.saturating_mul(2));
@@ -227,7 +227,7 @@ impl raft::Storage for MemoryLog {
         Ok(self.last_entry_index())
     }
 
-    /// Returns only metadata; the core attaches the state.
+    /// Returns only the snapshot's metadata; the core attaches the state.
     fn snapshot(&self, request_index: u64, _: u64) -> raft::Result<Snapshot> {
         let term = self.term(self.applied).unwrap_or(0);
         if self.applied < request_index || term == 0 {

@@ -67,8 +67,8 @@ pub(crate) use first_start::FOUNDING_TERM;
 /// only entries passed to apply (`server.go`, `updateCommittedIndex`).
 pub const PENDING_APPLY_ENTRIES_MAX: u64 = 5_000;
 
-/// The same limit for proposals forwarded by a follower, which has already applied its own. Excess proposals
-/// are dropped silently; etcd has no limit here.
+/// The apply backlog, in entries, above which proposals forwarded by a follower are dropped silently. The
+/// follower has already enforced its own limit; etcd has none here.
 pub const FORWARDED_PENDING_APPLY_ENTRIES_MAX: u64 = 50_000;
 
 /// The default limit on the entry bytes in one Raft message.
@@ -95,7 +95,8 @@ pub const APPLY_CREDIT_BYTES: u64 = 32 * 1024 * 1024;
 /// snapshot. etcd limits only their number, which can mean gigabytes with large values.
 pub const CATCH_UP_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// The same limit in a single-member cluster, where only a new member needs the entries after its snapshot.
+/// The limit on applied entries kept in memory in a single-member cluster, where only a new member needs
+/// them.
 pub const CATCH_UP_BYTES_ALONE: u64 = 8 * 1024 * 1024;
 
 /// Maximum number of reads waiting for a read index.
@@ -108,7 +109,7 @@ pub struct RaftConfig {
     pub member: MemberId,
     /// Seeds the election timeouts, together with member ID and term.
     pub seed: u64,
-    /// Unique to each start of this member. Part of every read context.
+    /// A nonce unique to each start of this member. Part of every read index request.
     pub boot_nonce: u64,
     /// Ticks between heartbeats of a leader; at least 1.
     pub heartbeat_ticks: usize,
@@ -121,7 +122,8 @@ pub struct RaftConfig {
     pub snapshot_count: u64,
     /// How many applied entries stay in memory for slow followers.
     pub catch_up_entries: u64,
-    /// The size limit for those entries; see [`CATCH_UP_BYTES_MAX`] and [`CATCH_UP_BYTES_ALONE`].
+    /// The size limit for applied entries kept for slow followers; see [`CATCH_UP_BYTES_MAX`] and
+    /// [`CATCH_UP_BYTES_ALONE`].
     pub catch_up_bytes_max: u64,
     /// Maximum bytes of entries delivered to apply but not yet applied.
     pub apply_credit_bytes: u64,
@@ -181,9 +183,9 @@ pub enum ConsensusInput {
     ProposeConfChange(raftpb::ConfChange),
     /// Requests a read index.
     Read(ReadToken),
-    /// All appends up to this ticket are durable.
+    /// All WAL appends up to this ticket are durable.
     Persisted(AppendTicket),
-    /// Everything up to this index is applied.
+    /// All log entries up to this index are applied.
     Applied(LogIndex),
     /// A checkpoint is durable. [`ConsensusOutput::AppendSnapshot`] records it in the WAL, after all entries that it
     /// covers.
@@ -221,7 +223,7 @@ pub enum ConsensusInput {
     TransferLeader(MemberId),
     /// Try to become leader now.
     Campaign,
-    /// How this peer lists the local member; see [`Consensus::require_peer_records`].
+    /// Whether this peer lists the local member as started; see [`Consensus::require_peer_records`].
     PeerRecord(MemberId, StartStatusAtPeer),
     /// The result of comparing logs with a peer; see [`Consensus::require_history_check`].
     History(HistoryCheck),
@@ -234,7 +236,7 @@ pub enum HistoryCheck {
     Matches(MemberId),
     /// A peer has a different committed entry at this index.
     Differs(LogIndex),
-    /// The history comparison has queried every peer.
+    /// The comparison of Raft logs has queried every peer.
     Compared,
 }
 
@@ -263,7 +265,7 @@ pub enum DataDirMismatch {
         "this data directory is an old copy: this member has acknowledged entries up to {acknowledged} but its log ends at {last}"
     )]
     Outdated {
-        /// This member has acknowledged at least this index.
+        /// This member has acknowledged log entries up to at least this index.
         acknowledged: u64,
         /// The last index in this member's log.
         last: u64,
@@ -279,7 +281,7 @@ pub enum DataDirMismatch {
          keep a copy if the data here may be the right one"
     )]
     OtherHistory {
-        /// The first entry that is known to differ.
+        /// The first log index known to differ from the leader's log.
         index: u64,
     },
 }
@@ -296,7 +298,7 @@ pub enum ConsensusOutput {
         ticket: AppendTicket,
         /// The WAL snapshot record, which supersedes all earlier entries.
         snapshot: walpb::Snapshot,
-        /// A hard state whose commit index covers the record.
+        /// A hard state whose commit index covers the snapshot record.
         hard_state: raftpb::HardState,
         /// Whether the snapshot came from the leader. If so, later entries are discarded too.
         received: bool,
@@ -306,30 +308,30 @@ pub enum ConsensusOutput {
     /// The WAL record of the snapshot at this index is durable: install the snapshot. Later commits continue
     /// from it.
     Install(LogIndex),
-    /// The snapshot at this index is not needed.
+    /// The received snapshot at this index is not needed.
     SnapshotRefused(LogIndex),
-    /// These reads may run once `index` is applied.
+    /// These linearizable reads may run once log entry `index` is applied.
     ReadReady {
-        /// The reads, in arrival order.
+        /// The tokens of the confirmed reads, in arrival order.
         tokens: Vec<ReadToken>,
         /// The read index that Raft confirmed for these reads.
         index: LogIndex,
     },
-    /// The request did not enter the log and never will.
+    /// A proposal was rejected: it did not enter the Raft log and never will.
     Refused {
         /// The ID of the rejected proposal.
         id: RequestId,
         /// Why the proposal was rejected.
         reason: RejectReason,
     },
-    /// The read cannot be confirmed.
+    /// A linearizable read failed to get a read index.
     ReadRefused {
         /// The token of the refused read.
         token: ReadToken,
         /// Why the read was refused.
         reason: RejectReason,
     },
-    /// Send this message to its recipient.
+    /// Send this Raft message to its recipient.
     Send(Box<raftpb::Message>),
     /// Send this message with a snapshot, because the peer needs trimmed entries. Replication to the peer
     /// pauses until [`ConsensusInput::SnapshotSent`].
@@ -369,7 +371,7 @@ pub enum RaftRole {
     PreCandidate,
     /// Requests votes.
     Candidate,
-    /// Replicates the log.
+    /// The Raft leader, which replicates its log to the peers.
     Leader,
 }
 
@@ -385,8 +387,8 @@ pub struct Leadership {
     /// This member is the leader and has applied an entry of its own term, so all entries of earlier leaders
     /// are resolved.
     pub settled: bool,
-    /// `settled`, and the only voter. Every acknowledged write is applied here, so linearizable reads can use
-    /// the published view without a read index.
+    /// This member is a `settled` leader and the only voter. Every acknowledged write is applied here, so
+    /// linearizable reads can use the published view without a read index.
     ///
     /// Cleared when a change that adds a voter is applied, before any message is sent to that voter. Reads
     /// that started earlier remain valid: they are concurrent with anything the larger cluster commits.
@@ -396,7 +398,7 @@ pub struct Leadership {
 /// The leader's view of a member's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
-    /// The member, which may be the leader itself.
+    /// The member whose replication progress this is; may be the leader itself.
     pub member: MemberId,
     /// Whether the member is a learner.
     pub is_learner: bool,
@@ -413,7 +415,7 @@ pub struct RaftStatus {
     pub leadership: Leadership,
     /// The last index in the log.
     pub last: LogIndex,
-    /// The last index on the local disk.
+    /// The last log index that is durable on the local disk.
     pub persisted: LogIndex,
     /// The last index known to be committed.
     pub committed: LogIndex,

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use kvorum_proto::raftpb;
 use kvorum_storage::wal::AppendTicket;
 
-/// The appends that are not durable yet, oldest first.
+/// The WAL appends that are not durable yet, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct PendingAppends {
     last: AppendTicket,
@@ -85,7 +85,7 @@ impl PendingAppends {
         self.pending.is_empty()
     }
 
-    /// Whether tickets increase and none exceeds the last one issued.
+    /// Whether WAL append tickets increase and none exceeds the last one issued.
     pub(super) fn tickets_are_ordered(&self) -> bool {
         let tickets = || self.pending.iter().map(|append| append.ticket);
         tickets()

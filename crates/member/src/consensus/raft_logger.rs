@@ -1,6 +1,6 @@
 //! Forwards the `slog` output of raft-rs to `tracing`.
 
-/// Drops records below the info level.
+/// Forwards raft-rs log records, dropping those below the info level.
 struct SlogToTracing;
 
 impl slog::Drain for SlogToTracing {

@@ -17,14 +17,15 @@ use kvorum_proto::ids::{MemberId, Term};
 
 use super::{READS_WAITING_MAX, ReadToken, RejectReason};
 
-/// A round is retried after this many ticks (500 ms by default).
+/// A read index request is retried after this many ticks (500 ms by default).
 /// Source: etcd 3.7.1 `server/etcdserver/v3_server.go`, `readIndexRetryTime`.
 const ROUND_TICKS_MAX: u64 = 5;
 
-/// Identifies a round across the cluster: member ID, boot nonce, counter and term, each big-endian.
+/// Identifies a read index request across the cluster: member ID, boot nonce, counter and term, each
+/// big-endian.
 pub(super) type ReadContext = [u8; 32];
 
-/// Returns `None` for a context from etcd.
+/// Parses the context of a read index request. Returns `None` for a context from etcd.
 pub(super) fn parse_requester_and_term(context: &[u8]) -> Option<(MemberId, Term)> {
     let context: &ReadContext = context.try_into().ok()?;
     let (member, _) = context.split_first_chunk()?;
@@ -49,7 +50,7 @@ pub(super) struct PendingReads {
 struct ReadIndexRound {
     context: ReadContext,
     start_tick: u64,
-    /// The round covers this many reads at the front of `waiting`.
+    /// The read index request covers this many reads at the front of `waiting`.
     read_count: usize,
 }
 
@@ -64,7 +65,7 @@ impl PendingReads {
         }
     }
 
-    /// Queues a read.
+    /// Queues a linearizable read for the next read index request.
     ///
     /// # Errors
     /// If the queue is full.
@@ -80,8 +81,8 @@ impl PendingReads {
         self.waiting.is_empty()
     }
 
-    /// Starts a round unless one is in flight or no reads are pending. This member must not have voted after
-    /// `term`.
+    /// Starts a read index request unless one is in flight or no reads are pending. This member must not have
+    /// voted after `term`.
     pub(super) fn start_round(&mut self, now: u64, term: Term) -> Option<ReadContext> {
         if self.round.is_some() || self.waiting.is_empty() {
             return None;
@@ -100,7 +101,7 @@ impl PendingReads {
         Some(context)
     }
 
-    /// Returns the confirmed reads, or nothing if `context` is not the current round's.
+    /// Returns the confirmed reads, or nothing if `context` is not that of the current read index request.
     pub(super) fn finish_round(&mut self, context: &[u8]) -> Vec<ReadToken> {
         match &self.round {
             Some(round) if round.context == context => {
@@ -120,7 +121,7 @@ impl PendingReads {
         self.round = None;
     }
 
-    /// Abandons a timed-out round, and returns the reads that arrived before `oldest`.
+    /// Abandons a timed-out read index request, and returns the reads that arrived before `oldest`.
     pub(super) fn expire_reads(&mut self, now: u64, oldest: u64) -> Vec<ReadToken> {
         if self
             .round
@@ -141,7 +142,7 @@ impl PendingReads {
             .collect()
     }
 
-    /// Whether the current round covers only pending reads.
+    /// Whether the current read index request covers only pending reads.
     pub(super) fn is_consistent(&self) -> bool {
         self.round
             .as_ref()

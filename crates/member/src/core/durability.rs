@@ -15,7 +15,7 @@ impl Core {
         self.checkpoints.set_policy(policy);
     }
 
-    /// Sets the size at which the in-memory run becomes a segment.
+    /// Sets the size at which in-memory key changes are written as a segment.
     pub fn set_segment_bytes(&mut self, bytes: u64) {
         self.segment_bytes = bytes;
         self.apply.store_mut().set_segment_bytes(bytes);
@@ -64,7 +64,7 @@ impl Core {
         match done {
             StateJobDone::Written { id, segment } => {
                 if self.orphans.remove(&id) {
-                    // It belongs to a state that a snapshot has replaced since.
+                    // The segment belongs to a state that a snapshot has replaced since.
                     return self.submit_state_job(StateJob::Store(StoreJob::Remove(vec![id])));
                 }
                 self.writing.remove(&id);

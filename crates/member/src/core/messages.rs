@@ -13,7 +13,7 @@ use crate::consensus::{
 };
 use crate::lease;
 
-/// An input of a member.
+/// An input to a member's state machines.
 #[derive(Debug)]
 pub enum CoreInput {
     /// One heartbeat interval has passed.
@@ -24,20 +24,20 @@ pub enum CoreInput {
     ProposeConfChange(raftpb::ConfChange),
     /// A linearizable read. The highest bit of the token must be 0.
     Read(ReadToken),
-    /// An [`CoreOutput::Job`] is done. A failed job is never reported: it stops the process.
+    /// A WAL job ([`CoreOutput::Job`]) is done. A failed job is never reported: it stops the process.
     JobDone(JobId),
     /// A [`CoreOutput::StateJob`] is done.
     StateDone(checkpoint::StateJobDone),
     /// A client renews a lease. Answered by [`CoreOutput::Lease`].
     KeepAlive {
-        /// Identifies the response.
+        /// Matches the keep-alive response to this request.
         token: lease::LeaseRequestToken,
         /// The lease to renew.
         id: LeaseId,
     },
     /// A client asks for the remaining TTL of a lease. Answered by [`CoreOutput::Lease`].
     TimeToLive {
-        /// Identifies the response.
+        /// Matches the TTL response to this request.
         token: lease::LeaseRequestToken,
         /// The lease ID.
         id: LeaseId,
@@ -50,7 +50,7 @@ pub enum CoreInput {
     Snapshot {
         /// The message that announced the snapshot.
         message: Box<raftpb::Message>,
-        /// The state, at the index that the message names.
+        /// The snapshot's replicated state, at the index in the Raft message.
         state: Box<Apply>,
     },
     /// A message to this peer was dropped, or its connection is down. Once per burst is enough.
@@ -67,7 +67,7 @@ pub enum CoreInput {
     /// The peers are connected, or have had enough time to connect: most of the first election timeout counts as
     /// elapsed (`--initial-election-tick-advance`).
     AdvanceElection,
-    /// Transfers leadership to this member.
+    /// Transfers leadership to the given member.
     TransferLeader(MemberId),
     /// Reduces the reported size of the store to the size in use.
     Defragment,
@@ -75,7 +75,7 @@ pub enum CoreInput {
     Checkpoint,
     /// Whether the disk is nearly full. If so, a checkpoint is requested so that old files can be removed.
     LowDiskSpace(bool),
-    /// Writes what is still buffered in memory, because the process is about to exit.
+    /// Flushes buffered WAL data, because the process is about to exit.
     Flush,
     /// What a peer's member list says about this member; see [`Core::require_peer_records`](super::Core::require_peer_records).
     PeerRecord(MemberId, StartStatusAtPeer),
@@ -83,13 +83,13 @@ pub enum CoreInput {
     History(HistoryCheck),
 }
 
-/// An output of a member. The shell carries them out in order.
+/// An action requested by a member's state machines. The shell carries them out in order.
 #[derive(Debug)]
 pub enum CoreOutput {
-    /// Run this job on the disk and report it with [`CoreInput::JobDone`]. If it fails, stop the process.
+    /// Run this WAL job and report it with [`CoreInput::JobDone`]. If it fails, stop the process.
     Job(wal::WalJob),
-    /// Run this job on the disk and report it with [`CoreInput::StateDone`]. Jobs of one lane run one after the other. Only
-    /// the next start depends on them. If one fails, stop the process.
+    /// Run this segment or manifest job and report it with [`CoreInput::StateDone`]. Jobs of one lane run
+    /// sequentially. Only the next start depends on them. If one fails, stop the process.
     StateJob(checkpoint::StateJob),
     /// The new view for readers. Comes before all outputs that depend on it.
     Publish(ReadView),
@@ -110,9 +110,9 @@ pub enum CoreOutput {
     /// [`CoreInput::Snapshot`] that still have no reply are unlikely to get one: they are either in the snapshot
     /// or lost. Later proposals are unaffected.
     AnswersLost,
-    /// These reads may run on the last published view.
+    /// These linearizable reads may run on the last published view.
     ReadReady(Vec<ReadToken>),
-    /// A read that cannot be confirmed.
+    /// A linearizable read failed to get a read index.
     ReadRefused {
         /// The token of the refused read.
         token: ReadToken,
@@ -125,7 +125,7 @@ pub enum CoreOutput {
     Lease(lease::LeaseOutput),
     /// A message for the peer named in it. Messages may be lost or reordered, but a proposal must never be duplicated.
     Send(Box<raftpb::Message>),
-    /// A message for the peer named in it, to be followed by the state. Answered by [`CoreInput::SnapshotSent`].
+    /// Send a snapshot to the peer named in the Raft message, and report it with [`CoreInput::SnapshotSent`].
     SendSnapshot {
         /// Identifies the snapshot in [`CoreInput::SnapshotSent`].
         number: SnapshotNumber,

@@ -1,4 +1,4 @@
-//! Routes the outputs of each machine to the inputs of the others.
+//! Routes the outputs of each state machine to the inputs of the others.
 //!
 //! The server and the simulator share this routing through [`Core`](super::Core).
 //!
@@ -33,7 +33,7 @@ use crate::lease;
 /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `applyAll`.
 pub const MEMBER_REMOVED: &str = "the member has been permanently removed from the cluster";
 
-/// An output together with its destination.
+/// A state machine's output together with its destination.
 #[derive(Debug)]
 pub(crate) enum RoutedOutput {
     Consensus(consensus::ConsensusInput),
@@ -49,10 +49,10 @@ pub(crate) enum RoutedOutput {
     Shell(CoreOutput),
 }
 
-/// Read tokens from here on confirm leadership for the lease deadlines. Lower ones belong to the shell.
+/// Read tokens at or above this value confirm leadership for lease requests. Lower ones belong to the shell.
 pub(crate) const CONFIRM_TOKENS: u64 = 1 << 63;
 
-/// Read tokens from here on fetch the commit index after a snapshot is installed.
+/// Read tokens at or above this value fetch the commit index after a snapshot is installed.
 pub(crate) const INSTALLED_TOKENS: u64 = CONFIRM_TOKENS | 1 << 62;
 
 /// An input to the WAL state machine.
@@ -176,14 +176,14 @@ impl Router {
             {
                 return None;
             }
-            // The log does not say whether these tokens have expired since.
+            // Do not reissue auth tokens during replay: the log does not say whether they have expired since.
             ApplyEffect::Tokens(TokenChange::Issue { .. }) if replayed => return None,
             ApplyEffect::ReplyDeferred { id } => RoutedOutput::Shell(CoreOutput::Accepted { id }),
             ApplyEffect::Reply { id, result } => {
                 RoutedOutput::Shell(CoreOutput::Reply { id, result })
             }
             ApplyEffect::Events(batch) => self.route_events(vec![batch]),
-            // `Core` has already removed the internal tokens.
+            // `Core` has already removed the internal read tokens.
             ApplyEffect::ReadReady(tokens) => RoutedOutput::Shell(CoreOutput::ReadReady(tokens)),
             ApplyEffect::Lease(input) => RoutedOutput::Lease(input),
             ApplyEffect::ConfChanged { index, change } => {
@@ -251,7 +251,7 @@ fn to_watch_hub(input: watch::WatchHubInput) -> RoutedOutput {
     RoutedOutput::Shell(CoreOutput::Watch(input))
 }
 
-/// The round of the lease deadlines that this read confirms.
+/// The lease leadership check that this read token stands for.
 pub(crate) fn lease_round_from_token(token: ReadToken) -> lease::LeadershipCheckId {
     lease::LeadershipCheckId(token.0 - CONFIRM_TOKENS)
 }

@@ -38,7 +38,7 @@ impl Core {
     }
 
     pub(super) fn step_log(&mut self) {
-        // Appends come first, so that the group that starts when a job is done includes them.
+        // Handle WAL appends first, so that the group commit that starts when a job is done includes them.
         while let Some(append) = self.queues.appends.pop_front() {
             match append {
                 WalInput::Append(append) => self.log.append(append),
@@ -114,7 +114,7 @@ impl Core {
                 }
                 ApplyEffect::Events(batch) if !replayed => {
                     if batches.is_empty() {
-                        // Another thread frees the list, so it cannot be reused.
+                        // Another thread frees the event list, so it cannot be reused.
                         batches.reserve(entries);
                     }
                     batches.push(batch);
@@ -209,7 +209,7 @@ impl Core {
             .push_back(CoreOutput::SnapshotDone { index, installed });
     }
 
-    /// Uses the state's own metadata, which may be newer than Raft's applied index.
+    /// Sends a snapshot with the state's own index and term, which may be newer than Raft's applied index.
     fn send_snapshot(&mut self, number: SnapshotNumber, mut message: Box<raftpb::Message>) {
         let state = BackendExport::new(&self.apply);
         message.snapshot = Some(raftpb::Snapshot {

@@ -58,7 +58,7 @@ struct CoreFixture {
     reads: Vec<u64>,
     lease_responses: Vec<lease::LeaseOutput>,
     sent: Vec<raftpb::Message>,
-    /// All outputs as text, in order.
+    /// All core outputs as text, in order.
     trace: Vec<String>,
     stopped: Option<String>,
 }
@@ -85,7 +85,7 @@ fn new_apply_and_deadlines(run: u64) -> (Apply, LeaseDeadlines) {
     (apply, LeaseDeadlines::new(Duration::from_secs(1)))
 }
 
-/// Views are abbreviated to their position.
+/// Formats a core output for the trace, abbreviating views to their position.
 fn format_output(output: &CoreOutput) -> String {
     let at = |view: &kvorum_mvcc::View| view.current_revision();
     match output {
@@ -434,7 +434,7 @@ fn read_after_restart_waits_for_previously_acknowledged_writes() {
     let mut fixture = CoreFixture::single_leader();
     fixture.put("a", "1");
     fixture.run_until_idle();
-    // The commit index of the put is not on the disk; the put is.
+    // The put is durable, but its commit index is not.
     let mut fixture = fixture.crash_and_restart(1);
     let end = fixture
         .core
@@ -514,7 +514,7 @@ fn lease_survives_restart() {
     assert_eq!(fixture.lease_responses.len(), 1);
 }
 
-/// For a 1,000 s lease whose leader changes after 700 s.
+/// Returns the remaining TTL of a 1,000 s lease whose leader changes after 700 s.
 fn remaining_ttl_after_leader_change(checkpoint_ttls: bool) -> i64 {
     let mut fixture = CoreFixture::single_leader();
     if checkpoint_ttls {
@@ -621,7 +621,7 @@ fn too_many_requests_are_refused_with_etcds_error() {
     for _ in 0..=consensus::PENDING_APPLY_ENTRIES_MAX + 1 {
         fixture.put("a", "1");
     }
-    // Committed, but apply is never stepped.
+    // Build a backlog: entries are committed, but never applied.
     while fixture.core.status().committed.0 < 5000 {
         fixture.core.step(StateMachineKind::Consensus, fixture.now);
         fixture.core.step(StateMachineKind::Log, fixture.now);

@@ -16,30 +16,32 @@ use crate::cluster::Membership;
 /// How long members may differ without a majority before the whole cluster counts as corrupt.
 pub const MAJORITY_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How long a dispute waits for more digests before HashKV is asked to decide it.
+/// How long a digest mismatch waits for more digests before a HashKV vote decides it.
 const HASH_DELAY: Duration = Duration::from_secs(1);
 
 /// Minimum interval between two votes by HashKV, which reads the whole store on every member.
 const HASH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Leaves out the oldest part of a full history, which would be evicted before the response arrives.
+/// Maximum entries per digest request. Omits the oldest part of a full history, which would be evicted before
+/// the response arrives.
 const REQUEST_ENTRIES_MAX: u64 = DIGEST_HISTORY_ENTRIES_MAX as u64 / 4 * 3;
 
 /// A peer's response to a digest request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DigestResponse {
-    /// The digest of the part of the span that the peer has.
+    /// The digest of those requested log entries that the peer has.
     Digest(SpanDigest),
     /// The peer knows that it has diverged, so its earlier responses are void.
     Diverged,
 }
 
-/// The outcome of a round in which members differ at an entry.
+/// The outcome of an audit round in which members have different digests for a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DisputeOutcome {
     /// The majority's digest differs from this member's.
     Outvoted,
-    /// This member is in the majority, and these peers are not. They find that out themselves.
+    /// This member's digest is in the majority, and these peers' digests are not. They find that out
+    /// themselves.
     PeersOutvoted(Vec<MemberId>),
     /// Too few voters have a digest of the entry. The shell should hold a vote by HashKV, which official members take part
     /// in, and call [`DivergenceAudit::close_dispute`] if this member wins it.
@@ -51,7 +53,7 @@ pub enum DisputeOutcome {
 /// An entry for which members have different digests.
 #[derive(Clone, Debug)]
 pub struct DisputedEntry {
-    /// The index of the disputed entry.
+    /// The log index at which the members' digests differ.
     pub index: LogIndex,
     /// The state checksum reported by each member. Copied here because the entry may be evicted from the
     /// histories.
@@ -61,17 +63,17 @@ pub struct DisputedEntry {
     since: Option<Moment>,
 }
 
-/// The progress of the comparison with one peer.
+/// The progress of the digest comparison with one peer.
 #[derive(Debug, Default)]
 struct PeerAuditProgress {
-    /// Entries up to here are equal, or cannot be compared.
+    /// Digests up to this log index match the peer's, or cannot be compared.
     checked: LogIndex,
-    /// While bisecting: an entry after `checked` and up to here differs.
+    /// While bisecting: the digest of an entry after `checked` and up to this index differs from the peer's.
     differs_by: Option<LogIndex>,
     requested: Option<EntrySpan>,
 }
 
-/// One member's side of the comparison. A member judges only itself.
+/// Compares this member's digests with its peers'. A member decides only whether it has diverged itself.
 #[derive(Debug)]
 pub struct DivergenceAudit {
     local: MemberId,
@@ -84,7 +86,7 @@ pub struct DivergenceAudit {
 }
 
 impl DivergenceAudit {
-    /// An audit of this member that has compared nothing yet.
+    /// Creates a divergence audit that has compared no digests yet.
     pub fn new(local: MemberId) -> Self {
         Self {
             local,
@@ -101,7 +103,8 @@ impl DivergenceAudit {
         self.verified
     }
 
-    /// Returns the first span to request from each peer. An idle cluster has none.
+    /// Returns the first range of log entries whose digest to request from each peer. An idle cluster has
+    /// none.
     pub fn begin_round(
         &mut self,
         history: &DigestHistory,
@@ -124,7 +127,8 @@ impl DivergenceAudit {
         requests
     }
 
-    /// Handles a peer's response. While bisecting, returns the next span to request from it.
+    /// Handles a peer's digest response. While bisecting, returns the next range of entries to request from
+    /// it.
     pub fn on_response(
         &mut self,
         history: &DigestHistory,
@@ -213,7 +217,8 @@ impl DivergenceAudit {
         Some((finding, dispute))
     }
 
-    /// Ends the dispute. Peers that differed are compared again from the next entry that is applied.
+    /// Closes the digest mismatch. Peers that differed are compared again from the next entry that is
+    /// applied.
     pub fn close_dispute(&mut self, history: &DigestHistory) {
         let Some(DisputedEntry { digests, .. }) = self.dispute.take() else {
             return;
@@ -226,7 +231,7 @@ impl DivergenceAudit {
         }
     }
 
-    /// Drops a dispute about a state that a snapshot has replaced.
+    /// Drops a digest mismatch about a state that a snapshot has replaced.
     fn reset_after_snapshot(&mut self, history: &DigestHistory) {
         if std::mem::replace(&mut self.origin, history.origin_index()) != history.origin_index() {
             self.dispute = None;

@@ -14,14 +14,14 @@ pub const DIGEST_HISTORY_ENTRIES_MAX: usize = 1 << 18;
 /// Consecutive log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntrySpan {
-    /// The first entry.
+    /// The first log index of the span.
     pub first: LogIndex,
-    /// The last entry, inclusive.
+    /// The last log index of the span, inclusive.
     pub last: LogIndex,
 }
 
 impl EntrySpan {
-    /// The span of one entry.
+    /// A span that holds a single log entry.
     pub fn single(index: LogIndex) -> Self {
         Self {
             first: index,
@@ -39,18 +39,19 @@ impl EntrySpan {
 /// The checksums of one entry, or their wrapping sums over several entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryChecksums {
-    /// Identifies the entries. Members that differ here have different logs, so their results cannot be compared.
+    /// A checksum that identifies the log entries. Members that differ here have different logs, so their
+    /// results cannot be compared.
     pub log: u32,
     /// A checksum over the results of applying the entries.
     pub state: u32,
 }
 
-/// The digest of a span.
+/// The digest of consecutive log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanDigest {
     /// The log entries that the digest covers.
     pub span: EntrySpan,
-    /// The checksums of those log entries.
+    /// The summed checksums of the log entries in the span.
     pub sums: EntryChecksums,
 }
 
@@ -62,14 +63,14 @@ pub struct SpanDigest {
 pub struct DigestHistory {
     /// The applied index of the checkpoint or snapshot that the state was loaded from.
     origin: LogIndex,
-    /// The entry before the first one in `totals`, and the total up to it.
+    /// The log index before the first entry in `totals`, and the running checksum up to it.
     base: LogIndex,
     base_total: EntryChecksums,
     totals: VecDeque<EntryChecksums>,
 }
 
 impl DigestHistory {
-    /// Creates an empty history for a state loaded at this applied index.
+    /// Creates an empty digest history for a state loaded at this applied index.
     pub(crate) fn new(origin: LogIndex) -> Self {
         Self {
             origin,
@@ -93,7 +94,7 @@ impl DigestHistory {
         });
     }
 
-    /// The digest of the retained part of `wanted`, if any.
+    /// The digest of those entries in `wanted` that are still in the history, if any.
     pub fn digest(&self, wanted: EntrySpan) -> Option<SpanDigest> {
         let span = wanted.intersection(EntrySpan {
             first: LogIndex(self.base.0 + 1),

@@ -6,22 +6,23 @@ use kvorum_proto::ids::MemberId;
 
 use crate::cluster::Membership;
 
-/// The result of a vote.
+/// The result of a majority vote on the members' digests or hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VoteResult {
-    /// More than half of all voters reported the same value.
+    /// More than half of all voters reported the same digest or hash.
     Majority {
-        /// The members that reported another one, learners included. Empty if all agree.
+        /// The members whose digest or hash differs from the majority's, learners included. Empty if all
+        /// agree.
         outvoted: Vec<MemberId>,
     },
-    /// The values differ, and none has a majority.
+    /// The members' digests or hashes differ, and none has a majority.
     Split,
-    /// The values are equal, but too few voters reported one.
+    /// All reported digests or hashes are equal, but too few voters reported one to form a majority.
     TooFew,
 }
 
-/// Counts the values that members reported. A majority is one of *all* voters, including those that reported nothing:
-/// two of five members may share a bug. Values of removed members are ignored.
+/// Finds the majority among the digests or hashes that members reported. It must be a majority of *all*
+/// voters, including silent ones: two of five members may share a bug. Removed members are ignored.
 pub fn tally_votes<T: Eq>(membership: &Membership, values: &BTreeMap<MemberId, T>) -> VoteResult {
     let reported = || {
         values

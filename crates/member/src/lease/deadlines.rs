@@ -46,14 +46,14 @@ pub const EXPIRED_PER_CHECK_MAX: usize = 6_000;
 /// Maximum number of in-flight revokes. Such a batch applies in well under a millisecond, so it barely delays
 /// other requests.
 pub const REVOKES_IN_FLIGHT_MAX: usize = 64;
-/// Retry interval for revokes and checkpoint clears.
+/// Retry interval for proposals that revoke a lease or clear its TTL checkpoint.
 pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
 /// Maximum number of lease checkpoints per log entry.
 /// Source: etcd v3.7.1 server/lease/lessor.go, `maxLeaseCheckpointBatchSize`.
 const CHECKPOINTS_PER_ENTRY_MAX: usize = 1_000;
 /// With at least this many leases, a new leader spreads out their expiry times.
 const SPREAD_LEASES_MIN: usize = 1_000;
-/// Maximum expiries per second after spreading.
+/// Maximum lease expiries per second after a new leader has spread them out.
 const SPREAD_PER_SECOND_MAX: usize = 750;
 
 #[derive(Clone, Copy, Debug)]
@@ -62,13 +62,13 @@ struct LeaseTimer {
     remaining_seconds: i64,
     /// When the lease expires; [`NEVER`] unless this member is the leader.
     expiry: Moment,
-    /// When the pending checkpoint clear was last proposed.
+    /// When clearing the lease's TTL checkpoint was last proposed.
     clear_proposed_at: Option<Moment>,
     /// When the remaining TTL is next checkpointed; [`NEVER`] if not scheduled.
     next_checkpoint: Moment,
-    /// This leader has proposed a checkpoint, which may not be applied yet.
+    /// This leader has proposed a TTL checkpoint for the lease, which may not be applied yet.
     checkpoint_proposed: bool,
-    /// Checkpoint clears that this leader has proposed but not yet applied.
+    /// The number of this leader's unapplied proposals to clear the lease's TTL checkpoint.
     clears_in_flight: u32,
 }
 
@@ -85,7 +85,7 @@ impl LeaseTimer {
         }
     }
 
-    /// The TTL that a new leader would start from.
+    /// The lease TTL that a new leader would start from.
     fn effective_ttl_seconds(&self) -> i64 {
         match self.remaining_seconds {
             0 => self.ttl_seconds,
@@ -132,14 +132,14 @@ pub struct LeaseDeadlines {
     leases: BTreeMap<LeaseId, LeaseTimer>,
     expiries: BTreeSet<(Moment, LeaseId)>,
     expired: VecDeque<LeaseId>,
-    /// When each revoke was proposed.
+    /// When each in-flight lease revoke was proposed.
     in_flight: BTreeMap<LeaseId, Moment>,
-    /// Leases whose checkpoint is being cleared.
+    /// Leases whose TTL checkpoint is being cleared.
     clearing: BTreeSet<LeaseId>,
     /// Keep-alives that wait for leadership confirmation, oldest first.
     unconfirmed: VecDeque<PendingKeepAlive>,
     last_round: LeadershipCheckId,
-    /// Keep-alives that wait for a revoke or a checkpoint clear. At most one per stream.
+    /// Keep-alives that wait for a revoke or for a TTL checkpoint to be cleared. At most one per stream.
     waiting: BTreeSet<(LeaseId, LeaseRequestToken)>,
     waits_for: BTreeMap<LeaseRequestToken, LeaseId>,
     last_check: Option<Moment>,
@@ -174,7 +174,7 @@ impl LeaseDeadlines {
         }
     }
 
-    /// From the next promotion on, checkpoints the remaining TTL of longer leases every `interval`.
+    /// Once this member next becomes leader, checkpoints the remaining TTL of longer leases every `interval`.
     pub fn enable_ttl_checkpoints(&mut self, interval: Duration) {
         self.checkpoint_interval = Some(interval);
     }
@@ -207,7 +207,7 @@ impl LeaseDeadlines {
         }
     }
 
-    /// The next output, if there is one.
+    /// Takes the next output of the lease expiry state machine, if any.
     pub fn take_output(&mut self) -> Option<LeaseOutput> {
         self.outputs.pop_front()
     }
@@ -251,7 +251,7 @@ impl LeaseDeadlines {
             .collect()
     }
 
-    /// Counters since startup, including the log replay.
+    /// Lease counters since startup, including the log replay.
     pub fn counts(&self) -> LeaseCounters {
         self.counts
     }
@@ -545,7 +545,7 @@ impl LeaseDeadlines {
         }
     }
 
-    /// Proposes at most one log entry per call.
+    /// Proposes the TTL checkpoints that are due, in at most one log entry per call.
     fn propose_due_ttl_checkpoints(&mut self, now: Moment) {
         let Some(interval) = self.checkpoint_interval else {
             return;
@@ -639,7 +639,7 @@ impl LeaseDeadlines {
     }
 }
 
-/// Negative values become zero.
+/// Negative seconds become a zero duration.
 fn seconds_to_duration(count: i64) -> Duration {
     Duration::from_secs(u64::try_from(count).unwrap_or(0))
 }

@@ -24,7 +24,7 @@ impl StoredLease {
     }
 }
 
-/// All leases and attachments.
+/// All leases and their attached keys.
 ///
 /// Invariant: `lease_by_key` is the exact inverse of the leases' key sets, so a key has at most one lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct LeaseTable {
 }
 
 impl LeaseTable {
-    /// Creates an empty table.
+    /// Creates an empty lease table.
     pub fn new() -> Self {
         Self::default()
     }
@@ -49,7 +49,7 @@ impl LeaseTable {
         self.leases.iter().map(|(id, grant)| (*id, grant))
     }
 
-    /// The input that loads all these leases into the lease deadlines.
+    /// The input that loads all leases into the lease expiry state machine.
     pub fn to_restore_input(&self) -> LeaseInput {
         let restored = |(id, grant): (LeaseId, &StoredLease)| RestoredLease {
             id,

@@ -1,8 +1,8 @@
-//! Inputs and outputs of the lease deadlines.
+//! Inputs and outputs of the lease expiry state machine.
 
 use kvorum_proto::ids::LeaseId;
 
-/// Matches a response to its request.
+/// Matches a keep-alive or TTL response to its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseRequestToken(pub u64);
 
@@ -21,7 +21,7 @@ pub struct RestoredLease {
     pub remaining_seconds: i64,
 }
 
-/// An input to the lease deadlines.
+/// An input to the lease expiry state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseInput {
     /// A lease was granted.
@@ -49,14 +49,14 @@ pub enum LeaseInput {
     /// A client renews a lease. Each stream has one keep-alive outstanding, which keeps its responses in
     /// order.
     KeepAlive {
-        /// Identifies the response.
+        /// Matches the keep-alive response to this request.
         token: LeaseRequestToken,
         /// The lease ID.
         id: LeaseId,
     },
     /// A client requests the remaining TTL.
     TimeToLive {
-        /// Identifies the response.
+        /// Matches the TTL response to this request.
         token: LeaseRequestToken,
         /// The lease ID.
         id: LeaseId,
@@ -65,26 +65,26 @@ pub enum LeaseInput {
     Confirmed(LeadershipCheckId),
     /// Leadership could not be confirmed.
     Unconfirmed(LeadershipCheckId),
-    /// The client has canceled its request.
+    /// The client has canceled its lease request.
     Cancel(LeaseRequestToken),
     /// Prompts a check of the lease timers.
     Tick,
 }
 
-/// An output of the lease deadlines.
+/// An output of the lease expiry state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseOutput {
     /// Confirm leadership with a quorum, and report [`LeaseInput::Confirmed`] or [`LeaseInput::Unconfirmed`].
     Confirm(LeadershipCheckId),
     /// Propose revoking an expired lease, in this leader's term only. Retried if dropped.
     Revoke(LeaseId),
-    /// Propose a checkpoint of 0 for the lease. Retried if dropped.
+    /// Propose clearing the lease's TTL checkpoint by setting it to 0. Retried if dropped.
     ClearCheckpoint(LeaseId),
     /// Propose checkpoints of these remaining TTLs, in seconds. May be dropped.
     CheckpointTtls(Vec<(LeaseId, i64)>),
     /// The response to a keep-alive.
     KeptAlive {
-        /// The request's token.
+        /// Identifies the keep-alive request.
         token: LeaseRequestToken,
         /// The lease ID.
         id: LeaseId,
@@ -93,7 +93,7 @@ pub enum LeaseOutput {
     },
     /// The response to a TTL request.
     TimeToLive {
-        /// The request's token.
+        /// Identifies the TTL request.
         token: LeaseRequestToken,
         /// The lease ID.
         id: LeaseId,

@@ -46,7 +46,7 @@ fn keep_alive_response(token: u64, id: i64, ttl_seconds: i64) -> LeaseOutput {
     }
 }
 
-/// Leadership checks are confirmed immediately.
+/// Asserts the outputs of the lease state machine, confirming its leadership checks immediately.
 #[track_caller]
 fn assert_outputs(
     deadlines: &mut LeaseDeadlines,
@@ -333,7 +333,7 @@ fn new_leader_restarts_all_lease_timers() {
     assert_eq!(leases.lease_ids_by_expiry(), [LeaseId(1), LeaseId(2)]);
 }
 
-/// Otherwise the next leader would start from the old remaining TTL and expire the lease early.
+/// With a stale TTL checkpoint, the next leader would expire a renewed lease early.
 #[test]
 fn renewal_clears_applied_ttl_checkpoint() {
     let mut leases = LeaseDeadlines::new(ELECTION);
@@ -393,7 +393,7 @@ fn remaining_ttls_of_long_leases_are_checkpointed() {
         LeaseInput::Tick,
         &[checkpoint_output(&[(1, 401)])],
     );
-    // The next leader resumes from the checkpoint.
+    // The next leader resumes from the checkpointed TTL.
     let mut next = LeaseDeadlines::new(ELECTION);
     next.enable_ttl_checkpoints(Duration::from_secs(300));
     assert_outputs(&mut next, 0, granted_input(1, 1_000), &[]);
@@ -402,7 +402,7 @@ fn remaining_ttls_of_long_leases_are_checkpointed() {
     assert_eq!(next.expiry_time(LeaseId(1)), at_ms(402_000));
 }
 
-/// An in-flight checkpoint would make the next leader expire the lease early.
+/// An in-flight TTL checkpoint would make the next leader expire the lease early.
 #[test]
 fn renewal_clears_pending_ttl_checkpoint() {
     let mut leases = LeaseDeadlines::new(ELECTION);
@@ -518,7 +518,7 @@ proptest! {
         let mut leases = LeaseDeadlines::new(ELECTION);
         leases.enable_ttl_checkpoints(Duration::from_secs(1));
         let mut alive_until = std::collections::BTreeMap::new();
-        // Proposed revokes and checkpoints, in order.
+        // Proposed lease revokes and TTL checkpoints, in order.
         let (mut revokes, mut checkpoints) = (Vec::new(), Vec::<(i64, i64)>::new());
         let mut ttls = std::collections::BTreeMap::new();
         let (mut time, mut token, mut open) = (0, 0, 0_i64);
@@ -531,8 +531,8 @@ proptest! {
                     leases.input(at_ms(time), granted_input(id, 4));
                 }
                 LeaseTestStep::Revoke(id) => {
-                    // The ID is reused only after the revoke is acknowledged, which follows any in-flight
-                    // checkpoints.
+                    // The lease ID is reused only after the revoke is acknowledged, which follows any
+                    // in-flight TTL checkpoints.
                     checkpoints.retain(|it| it.0 != id);
                     alive_until.remove(&id);
                     leases.input(at_ms(time), LeaseInput::Revoked(LeaseId(id)));
@@ -542,7 +542,7 @@ proptest! {
                     open += 1;
                     leases.input(at_ms(time), keep_alive(token, id));
                 }
-                // A previous leader's checkpoint, which is applied before this member's promotion.
+                // A previous leader's TTL checkpoint, which is applied before this member becomes leader.
                 LeaseTestStep::Checkpoint(id, ttl) if !is_leader && alive_until.contains_key(&id) => {
                     ttls.insert(id, ttl);
                     if ttl > 0 {

@@ -20,7 +20,7 @@ pub(super) fn apply_conf_changes(mut store: Membership, entries: &[Entry]) -> Me
         .filter_map(|entry| ConfChange::decode(entry.data()).ok())
         .filter_map(|change| MembershipChange::from_wire(&change).ok());
     for change in changes {
-        // Every member rejects an invalid change.
+        // Every member rejects an invalid membership change.
         if store.check_change(&change).is_ok() {
             store.apply(change);
         }

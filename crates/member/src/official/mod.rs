@@ -67,7 +67,7 @@ pub enum ConversionError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The disk is too full. Nothing was written.
+    /// The disk is too full for the conversion. Nothing was written.
     #[error(
         "not enough disk space in {}: {} MB needed, {} MB free; free another {} MB and try again",
         directory.display(), megabytes(*needed_bytes), free_bytes / MEGABYTE,
@@ -105,7 +105,7 @@ pub enum ConversionError {
         /// Why the file is invalid.
         damage: SnapFileError,
     },
-    /// There is v2 data, and the member would not keep it.
+    /// The data directory holds v2 data that the takeover would discard.
     #[error("{} or its log holds keys of the version 2 API; start with --enable-v2 to import them from etcd 3.4 or 3.5", directory.display())]
     HasV2Data {
         /// The directory of the `.snap` files.
@@ -119,7 +119,7 @@ pub enum ConversionError {
         /// The database's storage version or cluster version.
         version: Version,
     },
-    /// Database and log do not belong together.
+    /// The etcd database and the WAL do not belong together.
     #[error(
         "database {} ends at index {}, and the log goes from {} to {}: files are missing",
         file.display(), applied.0, start.0, end.0
@@ -139,7 +139,7 @@ pub enum ConversionError {
     Entry {
         /// The path of the database.
         file: PathBuf,
-        /// Which entry failed, and why.
+        /// Which log entry failed to replay, and why.
         reason: String,
     },
     /// The state cannot be exported as a database.
@@ -150,13 +150,13 @@ pub enum ConversionError {
         /// Why the export failed.
         error: crate::backend::BackendError,
     },
-    /// Our own state cannot be read or written.
+    /// Kvorum's checkpoint files cannot be read or written.
     #[error(transparent)]
     State(#[from] CheckpointFileError),
     /// Our checkpoint cannot be opened.
     #[error(transparent)]
     Open(#[from] crate::checkpoint::OpenError),
-    /// The log cannot be read or written.
+    /// The WAL cannot be read or written.
     #[error(transparent)]
     Log(#[from] WalError),
 }

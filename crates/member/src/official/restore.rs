@@ -131,7 +131,7 @@ fn write_staging_dirs<V: Vfs>(
     sync_directory(vfs, &new)
 }
 
-/// The member directory is renamed last, which is the commit point.
+/// Renames the restored directories into place. The member directory comes last and is the commit point.
 fn rename_into_place<V: Vfs>(vfs: &V, paths: RestorePaths<'_>) -> Result<(), ConversionError> {
     if let Some(log) = paths.log {
         rename(vfs, &staging_path(log), log)?;

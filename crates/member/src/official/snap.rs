@@ -28,10 +28,10 @@ struct SnapFileEnvelope {
 /// Reasons a `.snap` file is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapFileError {
-    /// The envelope or the snapshot is invalid protobuf.
+    /// The `.snap` file's envelope or snapshot is invalid protobuf.
     #[error("invalid protobuf in .snap file: {0}")]
     Message(#[from] prost::DecodeError),
-    /// The checksum does not match.
+    /// The `.snap` file's checksum does not match.
     #[error("corrupt .snap file: checksum {found:#010x}, expected {expected:#010x}")]
     Checksum {
         /// The computed checksum.
@@ -53,7 +53,8 @@ pub(super) fn received_database_name(index: LogIndex) -> String {
     format!("{:016x}.snap.db", index.0)
 }
 
-/// Empty for snapshots sent by Kvorum 0.1 and older, which omitted the v2 store.
+/// Returns the v2 store JSON in a `.snap` file. Empty for snapshots sent by Kvorum 0.1 and older, which
+/// omitted it.
 ///
 /// # Errors
 ///

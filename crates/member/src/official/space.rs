@@ -44,7 +44,8 @@ pub(super) fn check_space_for_import<V: Vfs, S: ReadAt>(
     database: &BoltReader<S>,
     entries_bytes: u64,
 ) -> Result<(), ConversionError> {
-    // Try a cheap upper bound first. It may be far too high, because it includes free pages.
+    // Try the database size as a cheap upper bound first. It may be far too high, because it includes free
+    // pages.
     let bound_bytes = database.database_bytes().saturating_add(entries_bytes);
     if check_free_space(vfs, directory, bound_bytes.saturating_mul(2)).is_ok() {
         return Ok(());

@@ -31,7 +31,7 @@ const DATABASE: &str = "db";
 pub(super) const STATE: &str = "state";
 /// Staging name of the state directory.
 const NEW_STATE: &str = "state.new";
-/// The state that is being replaced.
+/// Temporary name of the state directory that a takeover replaces.
 const OLD_STATE: &str = "state.old";
 /// After a takeover, `snap` is kept as `official-N`.
 const BACKUP_PREFIX: &str = "official";
@@ -52,7 +52,7 @@ pub struct TakeoverReport {
     pub database: PathBuf,
     /// The database's storage or cluster version, if it had one.
     pub version: Option<Version>,
-    /// The last entry in the database.
+    /// The last log index applied to the imported database.
     pub applied: LogIndex,
     /// The number of WAL entries replayed on top of the database.
     pub replayed: u64,
@@ -60,7 +60,7 @@ pub struct TakeoverReport {
     pub changes: u64,
     /// The store revision after the takeover.
     pub revision: i64,
-    /// Where the official files are kept.
+    /// The directory where etcd's original files are kept.
     pub kept: PathBuf,
 }
 
@@ -164,7 +164,7 @@ fn write_staged_checkpoint<V: Vfs>(
     let version = database.version;
     let mut apply = Apply::restore(local, database.imported, store, Vec::new());
     let replayed = entries.len() as u64;
-    // The v2 store has these entries already, so an empty one absorbs them.
+    // The v2 store already contains these log entries, so replay them against an empty placeholder.
     let legacy_v2 = apply.cluster().legacy_v2.clone();
     apply.set_legacy_v2(legacy_v2.as_ref().map(|_| Default::default()));
     replay_entries(&mut apply, entries, &mut writer, &file)?;
@@ -425,7 +425,7 @@ fn replay_entries<V: Vfs>(
     writer: &mut OfflineCheckpointWriter<V>,
     file: &Path,
 ) -> Result<(), ConversionError> {
-    /// Entries applied between segment writes.
+    /// Number of log entries replayed between segment writes.
     const BATCH: usize = 1000;
     let mut entries = entries.into_iter().peekable();
     while entries.peek().is_some() {

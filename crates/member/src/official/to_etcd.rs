@@ -39,7 +39,7 @@ pub struct MigrationReport {
     pub applied: LogIndex,
     /// The newest store revision in the database.
     pub revision: i64,
-    /// Where our state is kept.
+    /// The directory where Kvorum's original state is kept as a backup.
     pub kept: PathBuf,
 }
 
@@ -77,7 +77,7 @@ pub fn migrate_to_etcd<V: Vfs>(
     writer.write_checkpoint(&mut apply)?;
 
     let backend = BackendExport::new(&apply).with_format_version(version);
-    // etcd does not use the reserve, and the new database may need its space.
+    // etcd does not use the disk space reserve, and the new database may need its space.
     DiskReserve::new(vfs.clone(), &state)
         .release()
         .map_err(ConversionError::wrap_io_error(
@@ -126,7 +126,8 @@ fn switch_to_etcd_files<V: Vfs>(vfs: &V, member: &Path) -> Result<PathBuf, Conve
     Ok(kept)
 }
 
-/// Returns the updated hard state. For a single voter, every logged entry counts as committed.
+/// Applies the committed WAL entries and returns the updated hard state. For a single voter, every entry
+/// counts as committed.
 fn apply_committed_entries<V: Vfs>(
     apply: &mut Apply,
     recovered: &wal::RecoveredRaftState,

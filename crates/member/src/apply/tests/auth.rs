@@ -1,4 +1,5 @@
-//! Authentication at apply. End-to-end tests compare the rules themselves with official etcd.
+//! Tests permission checks while entries are applied. End-to-end tests compare the rules themselves with
+//! official etcd.
 
 use kvorum_proto::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,

@@ -222,7 +222,7 @@ fn invalid_entries_stop_the_process() {
             no_json.encode_to_vec(),
             "context of a configuration change",
         ),
-        (EntryConfChangeV2, vec![1], "unknown entry type 2"),
+        (EntryConfChangeV2, vec![1], "unknown raft entry type 2"),
     ] {
         let mut fixture = ApplyFixture::new();
         let reason = expect_fatal_error(&mut fixture, kind, data);

@@ -140,7 +140,7 @@ proptest! {
     }
 }
 
-/// Returns `None` if the segment would be empty.
+/// Encodes a segment in memory. Returns `None` if it would be empty.
 fn build_segment(mut image: SegmentEncoder) -> Option<Segment> {
     let mut file = Vec::new();
     loop {
@@ -155,7 +155,7 @@ fn build_segment(mut image: SegmentEncoder) -> Option<Segment> {
     }
 }
 
-/// Segments are never deleted during a test.
+/// Runs the store's pending segment writes. Segments are never deleted during a test.
 fn write_pending_segments(apply: &mut Apply, files: &mut Vec<Segment>) {
     while let Some(job) = apply.store_mut().take_job() {
         if let StoreJob::Write(image) = job {
@@ -244,7 +244,7 @@ proptest! {
     }
 }
 
-/// The logs differ only in their last entry.
+/// The compared Raft logs differ only in their last entry.
 #[test]
 fn different_states_have_different_digests() {
     let lease = |id, ttl| Payload::LeaseGrant(LeaseGrantRequest { ttl, id });

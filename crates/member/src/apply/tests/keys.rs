@@ -202,7 +202,7 @@ fn txn_comparisons_match_etcd() {
                 false,
             );
         }
-        // A missing key counts as zero, as does an operand of the wrong type.
+        // In a comparison, a missing key counts as zero, as does an operand of the wrong type.
         check("x", "", target as i32, Equal as i32, Some(union(0)), true);
         check("x", "", target as i32, Equal as i32, None, true);
         check(
@@ -222,7 +222,7 @@ fn txn_comparisons_match_etcd() {
     // Value comparisons always fail for a missing key.
     check("x", "", Value as i32, NotEqual as i32, value("b"), false);
     check("x", "z", Value as i32, NotEqual as i32, value("b"), false);
-    // An unknown operator always succeeds; an unknown target compares as equal.
+    // An unknown comparison operator always succeeds; an unknown target compares as equal.
     check("k", "", Value as i32, 9, value("x"), true);
     check("k", "", 9, Equal as i32, value("x"), true);
     check("k", "", 9, NotEqual as i32, value("x"), false);

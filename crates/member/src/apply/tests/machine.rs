@@ -98,7 +98,7 @@ fn only_proposals_from_this_process_get_replies() {
             fixture.apply_entry(EntryType::EntryNormal, data).is_some(),
             waits
         );
-        // Older releases store the ID outside the header.
+        // Older releases store the request ID outside the request header.
         let plain = InternalRaftRequest {
             id: id.0,
             payload: Some(Payload::Put(put("a", "1"))),

@@ -141,7 +141,7 @@ impl ApplyFixture {
             .expect("a reply")
     }
 
-    /// Omits the effects that every batch emits.
+    /// Takes the collected apply effects, except those that every batch emits.
     fn take_effects(&mut self) -> Vec<ApplyEffect> {
         let mut effects = std::mem::take(&mut self.effects);
         effects.retain(|effect| {

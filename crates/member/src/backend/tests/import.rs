@@ -7,7 +7,7 @@ use crate::backend::import::{BackendImportError, BackendMetadata, KeyBucketReade
 
 type RawBucketPairs<'a> = &'a [(Vec<u8>, Vec<u8>)];
 
-/// Buckets and keys must be sorted.
+/// Builds a database file from buckets and keys, which must be sorted.
 fn build_bolt_file(buckets: &[(&[u8], RawBucketPairs<'_>)]) -> Vec<u8> {
     let mut sizer = LayoutPlanner::new();
     for (name, pairs) in buckets {

@@ -29,7 +29,7 @@ use super::body::ManifestBodyError;
 pub use receiving::SnapshotStreamDecoder;
 pub use sending::{SendStep, SnapshotStreamEncoder};
 
-/// The stream format that this release sends. Older formats are accepted too.
+/// The snapshot stream format that this release sends. Older formats are accepted too.
 pub const FORM: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"KVORUMst";
@@ -37,7 +37,7 @@ const MAGIC: [u8; 8] = *b"KVORUMst";
 const HEADER_BYTES: usize = 12;
 /// Size of a chunk header: kind, length and checksum.
 const CHUNK_HEADER_BYTES: usize = 9;
-/// Maximum chunk size, excluding its header.
+/// Maximum size of a snapshot chunk, excluding its header.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// Maximum manifest size, enough for tens of millions of leases.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
@@ -76,19 +76,19 @@ fn extend_checksum(before: u32, kind: u8, bytes: &[u8]) -> u32 {
 /// Reasons a snapshot stream is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotStreamError {
-    /// The magic number is wrong.
+    /// The snapshot stream has the wrong magic number.
     #[error("not a snapshot stream")]
     Magic,
-    /// The format is newer than this release supports.
+    /// The snapshot stream's format is newer than this release supports.
     #[error("snapshot stream format {found} is newer than the supported format {FORM}")]
     UnsupportedVersion {
         /// The stream's format version.
         found: u32,
     },
-    /// The stream ends early.
+    /// The snapshot stream ends early.
     #[error("snapshot stream is truncated")]
     Truncated,
-    /// Data follows the last chunk.
+    /// Data follows the last chunk of the snapshot.
     #[error("trailing bytes after the end of the snapshot")]
     TrailingBytes,
     /// A chunk's kind is unknown or out of order.
@@ -99,10 +99,10 @@ pub enum SnapshotStreamError {
     Length {
         /// The length of the chunk or manifest, in bytes.
         length: usize,
-        /// The maximum length.
+        /// The maximum length of a chunk or manifest, in bytes.
         limit: usize,
     },
-    /// The data was corrupted in transit.
+    /// A snapshot chunk was corrupted in transit.
     #[error("checksum is {actual:#010x}, expected {expected:#010x}: snapshot chunk is corrupt")]
     Checksum {
         /// The checksum in the chunk header.
@@ -121,9 +121,9 @@ pub enum SnapshotStreamError {
     /// The number of segments does not match the manifest.
     #[error("received {found} segments, but the manifest expects {counted}")]
     Count {
-        /// Segments received.
+        /// The number of segments received.
         found: u64,
-        /// Segments expected.
+        /// The number of segments that the manifest expects.
         counted: u64,
     },
     /// The manifest is corrupt.

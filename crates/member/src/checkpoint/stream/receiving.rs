@@ -33,7 +33,7 @@ pub struct SnapshotStreamDecoder<V: Vfs> {
     expected_index: LogIndex,
     /// Received bytes that do not form a whole chunk yet.
     buffer: BytesMut,
-    /// Running checksum of the stream.
+    /// Running checksum of the snapshot stream.
     checksum: u32,
     has_begun: bool,
     has_ended: bool,
@@ -42,7 +42,7 @@ pub struct SnapshotStreamDecoder<V: Vfs> {
     file: Option<V::File>,
     /// Bytes written to the current segment file.
     offset: u64,
-    /// Bytes buffered for the next write.
+    /// Received bytes buffered for the next write to the segment file.
     unwritten: BytesMut,
     manifest: BytesMut,
 }
@@ -78,7 +78,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         Ok(Some(decoder))
     }
 
-    /// Consumes the next bytes of the stream, which may be split anywhere.
+    /// Consumes the next bytes of the snapshot stream, which may be split anywhere.
     ///
     /// # Errors
     ///
@@ -98,7 +98,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         Ok(())
     }
 
-    /// Whether the last chunk has arrived.
+    /// Whether the last chunk of the snapshot has arrived.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.has_ended
@@ -210,7 +210,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         ))
     }
 
-    /// Whether a segment has begun and not ended.
+    /// Whether a segment is partly received.
     fn is_in_segment(&self) -> bool {
         self.offset > 0 || !self.unwritten.is_empty()
     }
@@ -257,7 +257,8 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
             Err(CheckpointFileError::Segment { damage, .. }) => {
                 return Err(SnapshotStreamError::Segment { number, damage }.into());
             }
-            // Not fatal: the file will be deleted, so its content does not matter.
+            // A full disk is not fatal here: the partial segment will be deleted, so its content does not
+            // matter.
             Err(error) if error.is_disk_full() => {
                 return Err(SnapshotStreamError::Write(error).into());
             }

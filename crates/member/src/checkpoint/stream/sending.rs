@@ -14,14 +14,14 @@ use super::{
 };
 use crate::backend::BackendExport;
 
-/// The result of one encoding step.
+/// The result of one step of encoding a snapshot stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SendStep {
     /// This many bytes were read from the store; there is nothing to send yet.
     Read(usize),
-    /// The next bytes of the stream.
+    /// The next bytes of the snapshot stream.
     Bytes(Bytes),
-    /// The stream is complete.
+    /// The snapshot stream is complete.
     End,
 }
 
@@ -33,14 +33,14 @@ pub struct SnapshotStreamEncoder {
     /// Encoded bytes that have not been sent yet.
     pending: Bytes,
     pending_end_kind: Option<ChunkKind>,
-    /// Running checksum of the stream.
+    /// Running checksum of the snapshot stream.
     checksum: u32,
     has_begun: bool,
     has_ended: bool,
 }
 
 impl SnapshotStreamEncoder {
-    /// Creates an encoder for `state`.
+    /// Creates a snapshot stream encoder for `state`.
     #[must_use]
     pub fn new(state: &BackendExport) -> Self {
         let metadata = state.snapshot_metadata();
@@ -50,7 +50,7 @@ impl SnapshotStreamEncoder {
             index: kvorum_proto::ids::LogIndex(metadata.index()),
             term: kvorum_proto::ids::Term(metadata.term()),
             next_segment: image.next_segment,
-            // The receiver lists the segments that it got.
+            // The receiver fills in the manifest's segment list.
             segments: Vec::new(),
             body: encode_body(state, &image),
         };
@@ -65,7 +65,7 @@ impl SnapshotStreamEncoder {
         }
     }
 
-    /// Performs one step. Keeps returning [`SendStep::End`] once the stream is complete.
+    /// Encodes the next part of the snapshot. Keeps returning [`SendStep::End`] once the stream is complete.
     ///
     /// # Errors
     ///
@@ -113,7 +113,7 @@ impl SnapshotStreamEncoder {
                 self.pending_end_kind = Some(ChunkKind::SegmentEnd);
                 self.segments.pop_front();
             }
-            // Does not happen, because an export drops no records.
+            // Segments are never empty here, because an export drops no records.
             SegmentChunk::Empty => drop(self.segments.pop_front()),
         }
         Ok(SendStep::Read(CHUNK_BYTES_MAX))

@@ -183,12 +183,12 @@ impl Consensus {
         let message = match convert::message_from_wire(message) {
             Ok(message) => message,
             Err(error) => {
-                tracing::warn!(%from, %error, "message from peer refused");
+                tracing::warn!(%from, %error, "invalid raft message from peer refused");
                 return;
             }
         };
         if message.to != self.config.member.0 {
-            tracing::warn!(%from, "message from peer refused: it is for another member");
+            tracing::warn!(%from, "raft message from peer refused: it is for another member");
             return;
         }
         let has_entries = message.msg_type == MessageType::MsgAppend;
@@ -196,14 +196,14 @@ impl Consensus {
             // The leader will resend the dropped entries.
             return;
         }
-        if !self.passes_first_start_check(&message)
+        if !self.enforce_first_start_rules(&message)
             || self.detect_lost_entries(&message)
             || self.detect_conflicting_history(&message)
         {
             return;
         }
         if !self.is_consistent_with_log(&message) {
-            tracing::warn!(%from, "message from peer refused: it is inconsistent with the local log");
+            tracing::warn!(%from, "raft message from peer refused: it is inconsistent with the local log");
             return;
         }
         if message.msg_type == MessageType::MsgPropose {
@@ -213,12 +213,12 @@ impl Consensus {
             return self.respond_with_read_index(message);
         }
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(%from, %error, "message from peer ignored");
+            tracing::debug!(%from, %error, "raft message from peer ignored");
         }
     }
 
-    /// See the `first_start` module.
-    fn passes_first_start_check(&mut self, message: &eraftpb::Message) -> bool {
+    /// Returns whether a peer's message is safe on a first start, and may halt the member; see `first_start`.
+    fn enforce_first_start_rules(&mut self, message: &eraftpb::Message) -> bool {
         let Some(first) = &mut self.first_start else {
             return true;
         };
@@ -312,7 +312,7 @@ impl Consensus {
         true
     }
 
-    /// Whether the log of a peer was compared; see [`Consensus::require_history_check`].
+    /// Whether our Raft log was compared with this peer's; see [`Consensus::require_history_check`].
     fn is_peer_history_verified(&self, peer: MemberId) -> bool {
         let compared = self.verified_peers.as_ref();
         compared.is_none_or(|compared| compared.contains(&peer.0))
@@ -415,7 +415,7 @@ impl Consensus {
             .push_back(to_send_output(convert::message_to_wire(response)));
     }
 
-    /// Handles only the metadata; the caller holds the snapshot's data.
+    /// Handles a received snapshot's metadata; the caller holds its data.
     pub(super) fn on_snapshot_message(&mut self, message: &raftpb::Message) {
         let from = MemberId(message.from());
         let metadata = message
@@ -438,7 +438,7 @@ impl Consensus {
             Ok(_) => {
                 tracing::warn!(%from, "snapshot from peer refused: wrong recipient, or startup checks not passed");
             }
-            Err(error) => tracing::warn!(%from, %error, "snapshot from peer refused"),
+            Err(error) => tracing::warn!(%from, %error, "invalid snapshot from peer refused"),
         }
         let pending = self.node.snap();
         if pending.is_none_or(|snapshot| snapshot.get_metadata().index != index.0) {
@@ -447,7 +447,7 @@ impl Consensus {
         }
     }
 
-    /// See the module `first_start`.
+    /// Whether a peer's snapshot is safe to install on a first start; see the `first_start` module.
     fn may_install_snapshot(&self, from: MemberId, index: LogIndex) -> bool {
         let first = self.first_start.as_ref();
         first.is_none_or(|first| first.may_install_snapshot(from.0, index.0))
@@ -477,7 +477,7 @@ impl Consensus {
         self.node.report_snapshot(to.0, status);
     }
 
-    /// Starts a fast election if the peer was the leader.
+    /// Starts a fast election if the disconnected peer was the leader.
     pub(super) fn on_peer_disconnected(&mut self, peer: MemberId) {
         let raft = &mut self.node.raft;
         if raft.leader_id != peer.0 || peer == self.config.member {
@@ -495,7 +495,7 @@ impl Consensus {
         self.advance_fast_election();
     }
 
-    /// Requests pre-votes during this member's slot, as long as there is no leader.
+    /// Requests pre-votes during this member's time slot in a fast election, as long as there is no leader.
     fn advance_fast_election(&mut self) {
         let Some(fast_election) = self.fast_election else {
             return;
@@ -520,7 +520,7 @@ impl Consensus {
 
     pub(super) fn campaign(&mut self) {
         if self.bootstrap_ticket.is_none() && self.may_campaign() {
-            // On failure, the next election timeout retries.
+            // If the campaign fails, the next election timeout retries.
             let _ = self.node.campaign();
         }
     }

@@ -146,7 +146,7 @@ impl Consensus {
         }
     }
 
-    /// Replaces the log with a snapshot: in memory now, on disk with the next ticket.
+    /// Replaces the Raft log with a snapshot: in memory now, on disk with the next WAL write.
     fn start_snapshot_install(&mut self, ready: &Ready) -> Option<LogIndex> {
         let snapshot = ready.snapshot();
         let metadata = snapshot.get_metadata();
@@ -211,7 +211,7 @@ impl Consensus {
             return;
         }
         if (current.term, current.leader) != (before.term, before.leader) {
-            // A round begun under another leader may never be answered.
+            // A read index request sent under another leader may never be answered.
             self.reads.abandon_round();
         }
         tracing::info!(

@@ -20,7 +20,7 @@ impl RaftTestCluster {
         cluster
     }
 
-    /// The first start of all members. Nothing is durable yet.
+    /// Bootstraps all members of a test cluster. Nothing is durable yet.
     pub(super) fn bootstrap(ids: &[u64], config: impl Fn(u64) -> RaftConfig) -> Self {
         let member = |id| TestMember::bootstrap(config(id), ids);
         let members = (1..=ids.len() as u64).map(member).collect();
@@ -43,7 +43,7 @@ impl RaftTestCluster {
         }
     }
 
-    /// Takes the messages of all members.
+    /// Takes the outgoing Raft messages of all members.
     pub(super) fn take_sent_messages(&mut self) -> Vec<raftpb::Message> {
         let members = self.members.iter_mut();
         members

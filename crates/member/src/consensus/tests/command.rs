@@ -12,7 +12,7 @@ use super::super::{
 };
 use super::member::{FOUNDERS, PausableComponent, config};
 
-/// A verb, positional arguments, and `NAME=VALUE` options.
+/// A test script command: a verb, positional arguments, and `NAME=VALUE` options.
 pub(super) struct ScriptCommand<'a> {
     pub(super) verb: &'a str,
     words: Vec<&'a str>,
@@ -59,7 +59,7 @@ impl<'a> ScriptCommand<'a> {
         }
     }
 
-    /// The configuration of a member, with the options of this command.
+    /// A member's Raft configuration, with this script command's options applied.
     pub(super) fn config(&self, member: u64) -> RaftConfig {
         let mut config = config(member);
         for (name, value) in &self.options {
@@ -74,7 +74,7 @@ impl<'a> ScriptCommand<'a> {
         config
     }
 
-    /// Reads `MEMBER ID DATA` or `MEMBER FIRST..LAST DATA`; data of `*N` is N bytes long.
+    /// Parses proposals from `MEMBER ID DATA` or `MEMBER FIRST..LAST DATA`; data of `*N` is N bytes long.
     pub(super) fn parse_proposals(&self) -> Vec<Proposal> {
         let ids = self.argument(1);
         let (first, last) = ids.split_once("..").unwrap_or((ids, ids));
@@ -125,7 +125,7 @@ impl<'a> ScriptCommand<'a> {
         Some(input)
     }
 
-    /// Parses `MEMBER KIND NODE [id=REQUEST]`. `KIND` may be a number.
+    /// Parses a configuration change from `MEMBER KIND NODE [id=REQUEST]`. `KIND` may be a number.
     fn parse_conf_change(&self) -> raftpb::ConfChange {
         let name = format!("ConfChange{}", self.argument(1));
         let kind = raftpb::ConfChangeType::from_str_name(&name);
@@ -156,7 +156,7 @@ impl<'a> ScriptCommand<'a> {
         }
     }
 
-    /// Reads `TO TYPE` and fields as options. Entries and snapshots are `INDEX/TERM`.
+    /// Parses a Raft message from `TO TYPE`, with fields as options. Entries and snapshots are `INDEX/TERM`.
     fn parse_message(&self) -> raftpb::Message {
         let kind = raftpb::MessageType::from_str_name(self.argument(1));
         let mut message = raftpb::Message {

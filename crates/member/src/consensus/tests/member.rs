@@ -17,11 +17,11 @@ pub(super) const FOUNDERS: [u64; 3] = [1, 2, 3];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PausableComponent {
-    /// Inputs are accepted, but `poll` is not called.
+    /// Pauses consensus: inputs are accepted, but `poll` is not called.
     Poll,
-    /// Committed entries are not applied.
+    /// Pauses apply: committed entries are not applied.
     Apply,
-    /// Nothing becomes durable while the cluster settles.
+    /// Pauses the disk: no writes become durable while the cluster runs until idle.
     Disk,
     /// Messages from and to the member are lost.
     Network,
@@ -32,16 +32,16 @@ pub(super) struct TestMember {
     pub(super) consensus: Consensus,
     config: RaftConfig,
     paused: BTreeSet<PausableComponent>,
-    /// Appends that are not durable yet.
+    /// WAL appends that are not durable yet.
     unsynced: Vec<WalAppend>,
     durable: BTreeMap<u64, raftpb::Entry>,
     durable_state: raftpb::HardState,
     /// Committed entries that wait while apply is paused.
     unapplied: Vec<Vec<raftpb::Entry>>,
     pub(super) applied: Vec<raftpb::Entry>,
-    /// Undelivered messages.
+    /// Outgoing Raft messages that have not been delivered yet.
     pub(super) sent: Vec<raftpb::Message>,
-    /// All outputs, in order.
+    /// All consensus outputs, in order.
     pub(super) outputs: Vec<ConsensusOutput>,
 }
 
@@ -67,7 +67,7 @@ impl TestMember {
         member
     }
 
-    /// The first start of a member of a new cluster.
+    /// Bootstraps a member of a new cluster.
     pub(super) fn bootstrap(config: RaftConfig, members: &[u64]) -> Self {
         let initial = |&id| InitialMember {
             id: MemberId(id),
@@ -193,7 +193,7 @@ impl TestMember {
             .input(ConsensusInput::Applied(LogIndex(last.index())));
     }
 
-    /// Makes everything durable that was appended so far.
+    /// Makes all WAL appends so far durable.
     pub(super) fn sync(&mut self) {
         let Some(last) = self.unsynced.last().map(|append| append.ticket) else {
             return;
@@ -208,7 +208,7 @@ impl TestMember {
         self.input(ConsensusInput::Persisted(last));
     }
 
-    /// Syncs until nothing more is appended.
+    /// Syncs the WAL until consensus appends nothing more.
     pub(super) fn sync_until_idle(&mut self) {
         while !self.unsynced.is_empty() {
             self.sync();

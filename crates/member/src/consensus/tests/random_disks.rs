@@ -159,7 +159,7 @@ fn committed_entries_survive_disk_loss(seed: u64, checks_peers: bool) -> bool {
 fn losing_one_disk_loses_no_committed_entry() {
     let wrong = (0..400).find(|&seed| !committed_entries_survive_disk_loss(seed, true));
     assert_eq!(wrong, None, "the seed that lost an entry");
-    // Without the peer check, some of the same seeds do lose entries.
+    // Without checking the peers' member lists, some of the same seeds do lose committed entries.
     assert!((0..400).any(|seed| !committed_entries_survive_disk_loss(seed, false)));
 }
 

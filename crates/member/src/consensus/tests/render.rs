@@ -7,7 +7,7 @@ use prost::Message as _;
 
 use super::super::{Consensus, ConsensusOutput, Leadership};
 
-/// Longer lists show only their first and last entry.
+/// Longer lists of log entries are printed as their first and last entry.
 const ENTRIES_MAX: usize = 4;
 
 /// One line per output. Consecutive commits share a line, because batching is tested separately.
@@ -168,7 +168,7 @@ pub(super) fn format_log_bounds(member: u64, consensus: &Consensus) -> String {
     format!("{member}: trimmed={trimmed} replayed={replayed}{first_start}")
 }
 
-/// The configuration, and whether the member needs ticks in it.
+/// Formats the member's Raft configuration, and whether it needs ticks.
 pub(super) fn format_conf_state(member: u64, consensus: &Consensus) -> String {
     let state = consensus.conf_state();
     let (voters, learners) = (state.voters, state.learners);

@@ -87,7 +87,7 @@ fn run_command(cluster: &mut RaftTestCluster, command: &ScriptCommand<'_>, text:
                 cluster.run_until_idle();
             }
         }
-        // The founding members in the order in which they are listed.
+        // Bootstraps a cluster of the listed members, in that order.
         "bootstrap" => {
             let ids = command.numeric_arguments();
             *cluster = RaftTestCluster::bootstrap(&ids, |id| command.config(id));
@@ -113,7 +113,7 @@ fn run_command(cluster: &mut RaftTestCluster, command: &ScriptCommand<'_>, text:
                 }
             }
         }
-        // A member that joins a cluster, with the next id.
+        // Adds a joining member with the next ID.
         "join" => {
             let config = command.config(cluster.members.len() as u64 + 1);
             let consensus = Consensus::join(config.clone()).unwrap();

@@ -15,11 +15,11 @@ struct FileContents {
 
 type SharedFileContents = Arc<Mutex<FileContents>>;
 
-/// The disk; clones share it.
+/// An in-memory disk; clones share its files.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryDisk {
     files: Arc<Mutex<BTreeMap<PathBuf, SharedFileContents>>>,
-    /// The reported capacity, which is not enforced. `None` is unlimited.
+    /// The reported disk capacity, which is not enforced. `None` is unlimited.
     total_bytes: Arc<Mutex<Option<u64>>>,
     /// Number of syncs that succeed before one fails with a full disk. `None` never fails.
     syncs_left: SyncsLeft,
@@ -47,7 +47,7 @@ impl MemoryDisk {
         *lock_mutex(&self.syncs_left) = Some(syncs);
     }
 
-    /// Returns true if the fault had not fired yet.
+    /// Cancels the injected disk-full fault. Returns true if it had not fired yet.
     pub(super) fn cancel_full_disk_fault(&self) -> bool {
         lock_mutex(&self.syncs_left).take().is_some()
     }

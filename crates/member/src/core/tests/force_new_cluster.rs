@@ -147,7 +147,7 @@ fn crash_during_force_new_cluster_keeps_old_membership() {
     let mut fixture = fixture.crash_and_restart(2);
     fixture.run_until_idle();
     assert_eq!(member_ids(&fixture), [1, 2, 3]);
-    // A second attempt succeeds.
+    // A second attempt to force a new cluster succeeds.
     let (mut fixture, rescue) = crash_and_force_new_cluster(fixture, 3);
     assert_eq!(rescue.changes.len(), 2);
     fixture.run_until_idle();
