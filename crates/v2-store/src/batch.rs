@@ -16,7 +16,7 @@ const EVENTS_MAX: usize = 500;
 const BYTES_MAX: usize = 1 << 20;
 const _: () = assert!(EVENTS_MAX as u64 <= layout::HISTORY_EVENTS);
 
-/// A change of reserved keys.
+/// A change to the reserved v3 keys that hold the v2 data.
 #[derive(Debug)]
 pub enum KeyChange {
     /// Sets a key to a value.
@@ -27,13 +27,13 @@ pub enum KeyChange {
     DeletePrefix(Bytes),
 }
 
-/// Writes on top of a tree, each of which sees the earlier ones.
+/// A batch of v2 writes on top of a tree. Each write sees the earlier ones.
 ///
 /// Invariant: no changed node is below a removed directory. So the batch changes no key twice.
 pub struct V2WriteBatch<'a, T> {
     tree: &'a T,
     index: u64,
-    /// Changed nodes by key; `None` if removed.
+    /// Changed v2 nodes by key; `None` if removed.
     nodes: BTreeMap<Bytes, Option<V2Node>>,
     removed_directories: BTreeSet<Bytes>,
     events: Vec<KeyChange>,
@@ -41,7 +41,7 @@ pub struct V2WriteBatch<'a, T> {
 }
 
 impl<'a, T: V2Tree> V2WriteBatch<'a, T> {
-    /// An empty batch.
+    /// Creates an empty batch of v2 writes.
     pub fn new(tree: &'a T) -> Self {
         Self {
             tree,
@@ -53,8 +53,8 @@ impl<'a, T: V2Tree> V2WriteBatch<'a, T> {
         }
     }
 
-    /// Runs a write whose path is clean. Returns `None` if it has to wait for the next batch, which never happens to
-    /// the first write.
+    /// Runs a v2 write whose path is normalized. Returns `None` if it has to wait for the next batch, which
+    /// never happens to the first write.
     pub fn try_write(&mut self, write: &V2Write) -> Option<Result<V2Event, Error>> {
         self.can_accept(write).then(|| {
             self.execute_write(write)

@@ -1,4 +1,4 @@
-//! The nodes that have a TTL, ordered by expiry.
+//! The v2 nodes that have a TTL, ordered by expiry.
 
 use std::collections::BTreeSet;
 
@@ -25,13 +25,13 @@ impl NodeExpiries {
         Self(deadlines.collect())
     }
 
-    /// Updates the expiry times after a change.
+    /// Updates the expiry times of v2 nodes after an event.
     pub fn apply_event(&mut self, event: &V2Event) {
         if let Some(previous) = &event.previous {
             self.0.remove(&(previous.expiry, event.path.clone()));
         }
         if event.node.expiry != 0 {
-            // A copy, so that the entry does not keep the whole event in memory.
+            // Copy the path, so that the entry does not keep the whole event in memory.
             self.0
                 .insert((event.node.expiry, Bytes::copy_from_slice(&event.path)));
         }

@@ -1,4 +1,4 @@
-//! Errors of the keys API.
+//! Errors of the v2 keys API.
 
 /// The `errorCode` of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum V2ErrorCode {
 }
 
 impl V2ErrorCode {
-    /// etcd's text for the code.
+    /// etcd's message for the v2 error code.
     pub fn message(self) -> &'static str {
         match self {
             Self::KeyNotFound => "Key not found",
@@ -47,7 +47,7 @@ impl V2ErrorCode {
         }
     }
 
-    /// An error with this code and no index.
+    /// Creates a v2 error with this code and no store index.
     pub fn with_cause(self, cause: impl Into<Vec<u8>>) -> Error {
         Error {
             code: self,
@@ -62,14 +62,14 @@ impl V2ErrorCode {
     }
 }
 
-/// An error response of the keys API.
+/// An error response of the v2 keys API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// The kind of error.
+    /// The v2 error code.
     pub code: V2ErrorCode,
-    /// The path or parameter at fault.
+    /// The path or parameter that caused the v2 error.
     pub cause: Vec<u8>,
-    /// The index of the tree at that time; 0 if the request never reached it.
+    /// The v2 store index when the error occurred; 0 if the request never reached the store.
     pub index: u64,
 }
 

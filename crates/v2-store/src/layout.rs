@@ -1,4 +1,4 @@
-//! The reserved v3 keys. `docs/formats/v2.md` describes them.
+//! The reserved v3 keys that hold v2 data. `docs/formats/v2.md` describes them.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::path;
 /// The prefix of all reserved keys. No other key sorts after them.
 pub const PREFIX: &[u8] = &[0xff; 16];
 
-/// How many events are kept.
+/// The number of events in the v2 event history.
 pub const HISTORY_EVENTS: u64 = 1000;
 
 /// The key that holds the current v2 index.
@@ -16,9 +16,9 @@ pub const INDEX: &[u8] = &reserved_key(b'i');
 pub const NODES: &[u8] = &reserved_key(b'n');
 /// The key prefix of v2 events.
 pub const EVENTS: &[u8] = &reserved_key(b'e');
-/// The prefix of members' claims to the next write.
+/// The key prefix under which members queue for the next v2 write.
 pub const CLAIMS: &[u8] = &reserved_key(b'c');
-/// Identifies the latest import. Sorts after the other reserved keys.
+/// The key that identifies the latest import of v2 data. Sorts after the other reserved keys.
 pub const IMPORT: &[u8] = &reserved_key(b'z');
 
 const fn reserved_key(tag: u8) -> [u8; 17] {
@@ -27,7 +27,7 @@ const fn reserved_key(tag: u8) -> [u8; 17] {
     key
 }
 
-/// The key of a node. The double slash keeps the children of a directory next to each other.
+/// The v3 key of a v2 node. The double slash keeps the children of a directory next to each other.
 pub fn node_key(path: &[u8]) -> Bytes {
     let (parent, name) = path::split(path);
     [NODES, parent, b"//", name].concat().into()
@@ -39,17 +39,17 @@ pub(crate) fn path_from_key(key: &[u8]) -> Bytes {
     [parent, name].concat().into()
 }
 
-/// The prefix of a directory's children.
+/// The v3 key prefix of a v2 directory's children.
 pub(crate) fn children_prefix(directory: &[u8]) -> Bytes {
     [NODES, directory, b"//"].concat().into()
 }
 
-/// The prefix of all nodes below a directory.
+/// The v3 key prefix of all nodes below a v2 directory.
 pub fn descendants_prefix(directory: &[u8]) -> Bytes {
     [NODES, directory, b"/"].concat().into()
 }
 
-/// The key of an event. The keys form a ring, so old events need no delete.
+/// The v3 key of a v2 event. The keys form a ring buffer, so old events need no delete.
 pub(crate) fn event_key(index: u64) -> Bytes {
     let slot = (index % HISTORY_EVENTS) as u16;
     [EVENTS, &slot.to_be_bytes()].concat().into()

@@ -17,7 +17,7 @@ use crate::{layout, path};
 /// etcd treats an expiry before the year 2000 as an overflow and makes the node permanent.
 const EXPIRY_MIN: i64 = 946_684_800 * NANOS_PER_SECOND;
 
-/// A tree in memory, as the keys that the import will write.
+/// An in-memory v2 tree, held as the v3 keys that the import will write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LegacyStore {
     pairs: BTreeMap<Bytes, Bytes>,
@@ -25,7 +25,7 @@ pub struct LegacyStore {
 }
 
 impl Default for LegacyStore {
-    /// The store before the first log entry.
+    /// The v2 store before the first log entry.
     fn default() -> Self {
         Self::from_pairs(BTreeMap::from([(
             layout::INDEX.into(),
@@ -35,7 +35,7 @@ impl Default for LegacyStore {
 }
 
 impl LegacyStore {
-    /// The inverse of [`pairs`](Self::pairs).
+    /// Rebuilds a v2 store from the output of [`pairs`](Self::pairs).
     pub fn from_pairs(pairs: BTreeMap<Bytes, Bytes>) -> Self {
         Self {
             deadlines: NodeExpiries::from_tree(&pairs),
@@ -43,12 +43,12 @@ impl LegacyStore {
         }
     }
 
-    /// The whole state. It can be read as a [`V2Tree`].
+    /// All key-value pairs of the v2 store. They can be read as a [`V2Tree`].
     pub fn pairs(&self) -> &BTreeMap<Bytes, Bytes> {
         &self.pairs
     }
 
-    /// Whether there are keys or users.
+    /// Whether the v2 store has keys or users.
     pub fn has_data(&self) -> bool {
         self.pairs.has_children(path::KEYS) || self.pairs.has_children(path::USERS.as_bytes())
     }
@@ -58,7 +58,7 @@ impl LegacyStore {
         self.has_data() || !self.pairs.scan(layout::EVENTS.into(), 1).is_empty()
     }
 
-    /// Applies a client's request from the log. One that fails has failed on the old members too.
+    /// Applies a client's v2 write from the Raft log. A write that fails has failed on the etcd members too.
     pub fn apply(&mut self, mut write: V2Write) {
         write.path = path::clean(&write.path).into();
         if write.expiry < EXPIRY_MIN {
@@ -79,7 +79,7 @@ impl LegacyStore {
         }
     }
 
-    /// Skips indexes that etcd spends on its membership records.
+    /// Skips the v2 indexes that etcd uses for its membership records.
     pub fn skip_indexes(&mut self, count: u64) {
         let index = layout::encode_u64(self.pairs.index() + count);
         self.pairs.insert(layout::INDEX.into(), index);

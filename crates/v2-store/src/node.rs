@@ -6,13 +6,13 @@ use chrono::{DateTime, SecondsFormat};
 /// Times are nanoseconds since the Unix epoch.
 pub const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// A file or directory.
+/// A file or directory in the v2 tree.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct V2Node {
-    /// The index at which the node was created.
+    /// The v2 index at which the node was created.
     #[prost(uint64, tag = "1")]
     pub created: u64,
-    /// The index of the node's last change.
+    /// The v2 index of the node's last change.
     #[prost(uint64, tag = "2")]
     pub modified: u64,
     /// When the node expires; 0 for never.
@@ -21,7 +21,7 @@ pub struct V2Node {
     /// Whether the node is a directory.
     #[prost(bool, tag = "4")]
     pub is_directory: bool,
-    /// `None` for a directory, and in the event of a removal.
+    /// The node's value; `None` for a directory and in a removal event.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub value: Option<Bytes>,
 }
@@ -37,19 +37,19 @@ impl V2Node {
     }
 }
 
-/// The kind of a change.
+/// The kind of a change to a v2 node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum Action {
-    /// Creates a node, or replaces a file.
+    /// Creates a v2 node, or replaces a file.
     Set = 0,
-    /// Creates a node that must not exist.
+    /// Creates a v2 node that must not exist yet.
     Create = 1,
-    /// Changes a node that must exist.
+    /// Changes an existing v2 node.
     Update = 2,
     /// Changes a file if its value or index matches.
     CompareAndSwap = 3,
-    /// Removes a node.
+    /// Removes a v2 node.
     Delete = 4,
     /// Removes a file if its value or index matches.
     CompareAndDelete = 5,
@@ -69,7 +69,7 @@ impl Action {
         Self::Expire,
     ];
 
-    /// The name in responses and metrics.
+    /// The action's name in v2 responses and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Set => "set",
@@ -82,16 +82,16 @@ impl Action {
         }
     }
 
-    /// Whether the node is gone afterwards.
+    /// Whether this action removes the v2 node.
     pub fn removes_node(self) -> bool {
         matches!(self, Self::Delete | Self::CompareAndDelete | Self::Expire)
     }
 }
 
-/// One change of the tree.
+/// One change to the v2 tree.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct V2Event {
-    /// The kind of change.
+    /// The kind of change to the v2 node.
     #[prost(enumeration = "Action", tag = "1")]
     pub action: i32,
     /// The path of the node.
@@ -112,7 +112,7 @@ pub struct V2Event {
 }
 
 impl V2Event {
-    /// The index of the change.
+    /// The v2 index of the event.
     pub fn index(&self) -> u64 {
         self.node.modified
     }

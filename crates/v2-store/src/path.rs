@@ -3,7 +3,7 @@
 /// The directory that clients see as `/`. It always exists and is not stored.
 pub const KEYS: &[u8] = b"/1";
 
-/// The directory of users.
+/// The v2 directory that holds the users.
 pub const USERS: &str = "/2/users";
 
 /// Resolves `.`, `..` and repeated slashes. The result has no trailing slash, so `/` becomes empty.

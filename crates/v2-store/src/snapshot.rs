@@ -39,7 +39,7 @@ struct SavedNode {
     children: Option<BTreeMap<String, SavedNode>>,
 }
 
-/// Reads the nodes, the history and the index.
+/// Reads the nodes, event history and index from the JSON of etcd's v2 store.
 ///
 /// # Errors
 /// If the JSON is not a valid v2 store.
@@ -77,7 +77,7 @@ pub fn decode(json: &[u8]) -> Result<LegacyStore, Error> {
     Ok(LegacyStore::from_pairs(pairs))
 }
 
-/// Returns `None` for an empty slot and for an event about the membership.
+/// Decodes a saved v2 event. Returns `None` for an empty history slot and for membership events.
 fn decode_event(saved: &Value) -> Option<V2Event> {
     let node = |saved: &Value| {
         Some(V2Node {
@@ -104,7 +104,7 @@ fn decode_event(saved: &Value) -> Option<V2Event> {
     })
 }
 
-/// Adds a tree to the JSON of a store that has only the membership.
+/// Adds clients' v2 data to the JSON of a store that has only the membership.
 pub fn encode_into(store: &mut Value, tree: &impl V2Tree) {
     let top = &mut store["Root"]["Children"];
     top["1"]["Children"] = encode_children(tree, path::KEYS).into();

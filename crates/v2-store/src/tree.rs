@@ -1,4 +1,4 @@
-//! Reads of the tree.
+//! Read access to the v2 tree.
 
 use bytes::{Buf as _, Bytes};
 use kvorum_mvcc::{Interval, View};
@@ -8,10 +8,10 @@ use crate::error::{Error, V2ErrorCode};
 use crate::node::{V2Event, V2Node};
 use crate::{layout, path};
 
-/// The index of a new etcd member. It cannot be 0, which clients use to mean "from now on".
+/// The initial v2 index of a new etcd member. It cannot be 0, which clients use to mean "from now on".
 const FIRST_INDEX: u64 = 3;
 
-/// Reads the tree from the reserved keys.
+/// Reads the v2 tree from the reserved v3 keys.
 ///
 /// Official members let v3 clients overwrite these keys, so a value that does not decode counts as missing.
 pub trait V2Tree {
@@ -21,7 +21,7 @@ pub trait V2Tree {
     /// Returns the first `limit` keys with a prefix, and their values.
     fn scan(&self, prefix: Bytes, limit: usize) -> Vec<(Bytes, Bytes)>;
 
-    /// The index of the latest change.
+    /// The v2 index of the latest change.
     fn index(&self) -> u64 {
         let stored = self
             .value(layout::INDEX)
@@ -29,18 +29,18 @@ pub trait V2Tree {
         stored.map_or(FIRST_INDEX, u64::from_be_bytes)
     }
 
-    /// The lowest index that the history covers.
+    /// The lowest index in the v2 event history.
     fn oldest_index(&self) -> u64 {
         self.index().saturating_sub(layout::HISTORY_EVENTS) + 1
     }
 
-    /// Returns an event of the history. Indexes that etcd spent on membership changes have none.
+    /// Returns the v2 event at an index. Indexes that etcd used for membership changes have none.
     fn event(&self, index: u64) -> Option<V2Event> {
         let event = V2Event::decode(self.value(&layout::event_key(index))?).ok();
         event.filter(|event| event.index() == index)
     }
 
-    /// Returns the node at a clean path.
+    /// Returns the v2 node at a normalized path.
     fn node(&self, path: &[u8]) -> Option<V2Node> {
         if path == path::KEYS {
             return Some(V2Node::directory(0));
@@ -48,7 +48,7 @@ pub trait V2Tree {
         V2Node::decode(self.value(&layout::node_key(path))?).ok()
     }
 
-    /// Like [`node`](Self::node), with the error for a client.
+    /// Like [`node`](Self::node), but returns a v2 API error if the node is missing.
     ///
     /// # Errors
     /// Names the topmost part of the path that is missing or is a file.

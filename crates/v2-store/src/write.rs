@@ -1,10 +1,10 @@
-//! Requests that change the tree.
+//! Requests that change the v2 tree.
 
 use bytes::Bytes;
 
 use crate::node::Action;
 
-/// A request that changes the tree.
+/// A request that changes the v2 tree.
 ///
 /// etcd 3.4 and 3.5 log it in this form. The generated `etcdserverpb::Request` cannot replace it, because its paths and
 /// values have to be UTF-8.
@@ -13,7 +13,7 @@ pub struct V2Write {
     /// `PUT`, `POST` or `DELETE`; or `SYNC`, which removes a node that has expired by `time`.
     #[prost(string, tag = "2")]
     pub method: String,
-    /// The node, or for `POST` its directory.
+    /// The path of the node to write, or for `POST` of its directory.
     #[prost(bytes = "bytes", tag = "3")]
     pub path: Bytes,
     /// The new value.
@@ -40,13 +40,13 @@ pub struct V2Write {
     /// When the request was made; 0 if that is unknown.
     #[prost(int64, tag = "15")]
     pub time: i64,
-    /// Keeps the value, and does not notify watchers.
+    /// Refreshes only the TTL: keeps the value and does not notify watchers.
     #[prost(bool, tag = "17")]
     pub is_refresh: bool,
 }
 
 impl V2Write {
-    /// A request without options.
+    /// Creates a v2 write without options.
     pub fn new(method: &str, path: impl Into<Bytes>) -> Self {
         Self {
             method: method.to_owned(),
@@ -55,7 +55,7 @@ impl V2Write {
         }
     }
 
-    /// The action that the method and the conditions select.
+    /// The v2 action implied by the HTTP method and the preconditions.
     pub fn action(&self) -> Action {
         let compares = self.previous_index != 0 || !self.previous_value.is_empty();
         match (self.method.as_str(), self.previous_exists) {
