@@ -13,11 +13,11 @@ use tracing::{info, warn};
 
 use crate::txn;
 
-/// The history that is kept unless space is short.
+/// How long v3 history is retained unless quota space is low.
 const RETENTION: Duration = Duration::from_secs(300);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs on followers too, because the leader may not serve v2.
+/// The compaction loop runs on followers too, because the leader may not serve v2.
 pub(crate) async fn run_compaction_loop(member: MemberHandle) {
     let (mut marked_at, mut marked_revision) = (Instant::now(), member.current_revision());
     let (mut compacted, mut bytes_after_compaction) = (member.keys_view().compact_revision(), 0);
@@ -29,7 +29,8 @@ pub(crate) async fn run_compaction_loop(member: MemberHandle) {
         if compacted != view.compact_revision() {
             (compacted, bytes_after_compaction) = (view.compact_revision(), bytes);
         }
-        // Half of the remaining space, so that a store with much live data is not compacted all the time.
+        // Compact early once half of the remaining quota is used, so that a store with much live data is not
+        // compacted all the time.
         let is_short = matches!(member.quota(), Quota::Bytes(quota) if bytes > quota.midpoint(bytes_after_compaction));
         if !is_short && marked_at.elapsed() < RETENTION {
             continue;

@@ -56,7 +56,7 @@ impl V2StoreCounters {
         &self.reads[usize::from(is_recursive)]
     }
 
-    /// The counts for an action of clients. Expiries have a metric of their own.
+    /// The counters for one kind of v2 write. Expiries have their own metric.
     pub(crate) fn writes(&self, action: Action) -> &OutcomeCounters {
         &self.writes[action as usize]
     }

@@ -1,4 +1,4 @@
-//! Removes expired nodes.
+//! Removes expired v2 nodes.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a follower waits for the leader, which may not serve v2, to remove an expired node.
 const FOLLOWER_DELAY_NANOS: i64 = 2 * NANOS_PER_SECOND;
 
-/// Returns when nothing is due, or nothing can be removed for now.
+/// Removes expired v2 nodes until none is due or none can be removed for now.
 pub(crate) async fn remove_expired_nodes(state: &V2State) {
     let delay = if state.member.is_leader() {
         0

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use crate::state::V2State;
 
-/// Passes events on to watchers, deadlines and counters.
+/// Passes v2 events on to watchers, expiry tracking and counters.
 pub(crate) struct V2EventFeed<'a> {
     state: &'a V2State,
     stream: StreamId,
@@ -21,7 +21,8 @@ pub(crate) struct V2EventFeed<'a> {
 }
 
 impl<'a> V2EventFeed<'a> {
-    /// Starts at the newest view. Earlier watchers may have missed events, so they are closed.
+    /// Starts the v2 event feed at the newest view. Existing watchers may have missed events, so they are
+    /// closed.
     pub(crate) fn open(state: &'a V2State) -> Self {
         let member = &state.member;
         let (sender, messages) = mpsc::unbounded_channel();
@@ -54,7 +55,7 @@ impl<'a> V2EventFeed<'a> {
         }
     }
 
-    /// Returns if the watch ends, as it does after a snapshot whose history is compacted.
+    /// Forwards v2 events until the v3 watch ends, as it does after a snapshot whose history is compacted.
     pub(crate) async fn forward_events(mut self) {
         while let Some(message) = self.messages.recv().await
             && let Ok(response) = WatchResponse::decode(message)

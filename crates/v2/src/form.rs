@@ -54,7 +54,7 @@ impl KeyRequest {
         if has_ttl {
             let ttl = i128::from(form.number("ttl", V2ErrorCode::InvalidTtl)?)
                 * i128::from(NANOS_PER_SECOND);
-            // A time after the year 2262 means never.
+            // An expiry time after the year 2262 means that the node never expires.
             write.expiry = i64::try_from(i128::from(write.time) + ttl).unwrap_or(0);
         }
         write.previous_exists = form.optional_flag("prevExist")?;
@@ -80,7 +80,7 @@ impl KeyRequest {
 
 type UnescapedBytes<'a> = Cow<'a, [u8]>;
 
-/// The first occurrence of a name wins, and the body takes precedence over the query.
+/// Form parameters. The first occurrence of a name wins, and the body takes precedence over the query.
 struct FormParams<'a>(Vec<(UnescapedBytes<'a>, UnescapedBytes<'a>)>);
 
 impl<'a> FormParams<'a> {

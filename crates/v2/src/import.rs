@@ -29,12 +29,12 @@ pub(crate) fn has_old_members(view: &ReadView) -> bool {
         .is_some_and(|version| matches!((version.major, version.minor), (3, 4 | 5)))
 }
 
-/// Whether the reserved keys are not, or not yet, where the cluster keeps its v2 data.
+/// Whether the cluster's v2 data has yet to move into the reserved v3 keys.
 pub(crate) fn is_pending(view: &ReadView) -> bool {
     has_old_members(view) || view.unimported_v2().is_some()
 }
 
-/// Waits until the old members are gone and their data is imported.
+/// Waits until all etcd 3.4 and 3.5 members are gone and their v2 data is imported.
 pub(crate) async fn run_until_imported(member: &MemberHandle) {
     let mut sealed_since = None;
     while member.with_read_view(is_pending) {
@@ -83,7 +83,8 @@ async fn import_store(
         .map(drop)
 }
 
-/// Clears what an earlier export left behind, unless this import has begun already.
+/// Builds the transaction that clears v2 keys left by an earlier export, unless this import has already
+/// begun.
 fn start_import_txn(id: Bytes) -> TxnRequest {
     let clear = [
         KeyChange::Delete(layout::INDEX.into()),

@@ -9,7 +9,7 @@ use kvorum_v2_store::{Error, NANOS_PER_SECOND, V2Event, V2Node, V2Tree as _, for
 
 use crate::clock;
 
-/// The response to a write or watch.
+/// Encodes the JSON response to a v2 write or watch.
 pub(crate) fn encode_event(event: &V2Event) -> Bytes {
     let now = if event.time == 0 {
         clock::now()
@@ -35,7 +35,7 @@ pub(crate) fn encode_action_only(event: &V2Event) -> Bytes {
     JsonLineWriter::for_action(event.action().name()).finish()
 }
 
-/// The response to a read of `node`.
+/// Encodes the JSON response to a v2 read of `node`.
 pub(crate) fn encode_listing(view: &View, path: &[u8], node: V2Node, is_recursive: bool) -> Bytes {
     let now = clock::now();
     let mut out = JsonLineWriter::for_action("get");

@@ -20,7 +20,7 @@ use crate::watchers::{Subscription, V2WatchFilter};
 /// A directory with more nodes below it is listed on another thread, so that it delays no other connection.
 const INLINE_NODES_MAX: i64 = 1000;
 
-/// How many such listings are encoded at once. Further ones wait.
+/// How many large directory listings are encoded at once. Further ones wait.
 const LARGE_LISTINGS_MAX: usize = 4;
 
 /// `key` is the decoded path after `/v2/keys`.
@@ -62,7 +62,7 @@ async fn handle_write(
         .write(request.write)
         .await
         .inspect_err(|error| {
-            // The feed counts the successes, for the whole cluster.
+            // Count only failed writes here: the event feed counts successful ones for the whole cluster.
             if error.code != V2ErrorCode::Internal {
                 state.counters.writes(action).record(false);
             }

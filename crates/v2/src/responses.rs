@@ -11,7 +11,7 @@ use crate::json;
 
 pub(crate) const JSON: &str = "application/json";
 
-/// Both sides are sent to the client; the split lets handlers use `?`.
+/// Both the `Ok` and the `Err` response are sent to the client; the split lets handlers use `?`.
 pub(crate) type HandlerResult = Result<HttpResponse, HttpResponse>;
 
 pub(crate) fn raw_json_response(status: u16, body: impl Into<Bytes>) -> HttpResponse {
@@ -29,7 +29,7 @@ pub(crate) fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("all maps have string keys")
 }
 
-/// An error outside the keys API.
+/// An error response for v2 endpoints other than `/v2/keys`.
 pub(crate) fn error_response(status: u16, text: impl AsRef<str>) -> HttpResponse {
     raw_json_response(
         status,
@@ -40,12 +40,12 @@ pub(crate) fn error_response(status: u16, text: impl AsRef<str>) -> HttpResponse
     )
 }
 
-/// An error of the cluster outside the keys API.
+/// Converts a request error to an HTTP 500 response for endpoints other than `/v2/keys`.
 pub(crate) fn server_error(error: RequestError) -> HttpResponse {
     error_response(500, errors::error_message(error))
 }
 
-/// An error of the cluster in the keys API.
+/// Converts a request error to an internal error of the v2 keys API.
 pub(crate) fn internal_key_error(error: RequestError) -> Error {
     V2ErrorCode::Internal.with_cause(errors::error_message(error))
 }
@@ -66,7 +66,7 @@ pub(crate) fn key_error_response(error: Error) -> HttpResponse {
     response
 }
 
-/// Checks the method against a comma-separated list.
+/// Checks the HTTP method against a comma-separated list of allowed methods.
 pub(crate) fn require_method(request: &HttpRequest, methods: &str) -> Result<(), HttpResponse> {
     if methods.split(',').any(|method| method == request.method) {
         return Ok(());

@@ -39,13 +39,14 @@ impl V2Service {
         }
     }
 
-    /// Whether a path belongs to this API.
+    /// Whether a URL path belongs to the v2 API.
     #[must_use]
     pub fn is_v2_path(path: &str) -> bool {
         path.trim_start_matches('/').starts_with("v2/")
     }
 
-    /// Serves until the member stops. Call it once the member has caught up with its cluster.
+    /// Runs the v2 background tasks until the member stops. Call it once the member has caught up with its
+    /// cluster.
     pub async fn run_background_tasks(self: Arc<Self>) {
         let (state, member) = (&self.state, &self.state.member);
         if self.needs_own_compaction {

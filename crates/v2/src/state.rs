@@ -51,7 +51,7 @@ impl V2State {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for a phase, for at most the request timeout.
+    /// Waits until the v2 service reaches a startup phase, for at most the request timeout.
     pub(crate) async fn wait_for_phase(&self, wanted: ServicePhase) -> Result<(), Error> {
         if *self.phase.borrow() >= wanted {
             return Ok(());
@@ -67,7 +67,7 @@ impl V2State {
             .map_err(|_| internal_key_error(RequestError::Timeout))
     }
 
-    /// Waits until the tree may be read and written.
+    /// Waits until the v2 tree may be read and written.
     pub(crate) async fn wait_until_ready(&self) -> Result<(), Error> {
         self.member.with_read_view(|view| {
             if self.member.has_diverged() || view.cluster.alarms.is_raised(AlarmType::Corrupt) {

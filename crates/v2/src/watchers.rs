@@ -39,7 +39,7 @@ impl V2WatchFilter {
     }
 }
 
-/// Clones share the same watchers.
+/// The registry of v2 watchers; clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct V2Watchers(Arc<Mutex<WatcherTable>>);
 
@@ -58,7 +58,8 @@ impl V2Watchers {
     ) -> Result<(Subscription, u64), Error> {
         member.metrics().store_watch_requests.increment();
         let mut table = self.lock();
-        // Taken under the lock, so every event is either in this view or still to be passed to `notify`.
+        // Take the view under the lock, so that every event is either in this view or still to be passed to
+        // `notify`.
         let view = member.keys_view();
         let (oldest, index) = (view.oldest_index(), view.index());
         let since = if interest.since == 0 {

@@ -20,10 +20,11 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::responses::internal_key_error;
 use crate::txn;
 
-/// Limits both the queue and the current batch. Further requests wait in their connections.
+/// Maximum v2 writes in the queue, and also in the current batch. Further requests wait in their connections.
 pub(crate) const WAITING_MAX: usize = 1000;
 
-/// A claim that is first in line for this long is dropped, because its member may be down.
+/// A member's claim to the next v2 write is dropped after being first in line this long, because the member
+/// may be down.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -37,7 +38,7 @@ struct PendingWrite {
     reply: oneshot::Sender<WriteResult>,
 }
 
-/// The handle to the writer's task.
+/// A handle to the task that batches v2 writes.
 #[derive(Clone)]
 pub(crate) struct V2Writer {
     member: MemberHandle,
@@ -92,7 +93,8 @@ impl V2Writer {
         }
     }
 
-    /// Waits until no other member is ahead in line. Returns the claims to delete: ours, and those that timed out.
+    /// Waits until no other member has an older claim to the next v2 write. Returns the claims to delete:
+    /// ours, and those that timed out.
     async fn wait_for_older_claims(&self) -> Vec<Bytes> {
         let mut finished = Vec::new();
         let (mut waiting_for, mut since) = (0, Instant::now());
@@ -114,11 +116,11 @@ impl V2Writer {
         finished
     }
 
-    /// Tries the first requests of `waiting`, and removes them unless they lost a race.
+    /// Proposes the first v2 writes in `waiting`, and removes them unless another member wrote first.
     async fn write_batch(&self, waiting: &mut Vec<PendingWrite>, claims: &[Bytes]) {
         let (mut outcomes, mut txn) = self.build_batch_txn(waiting, claims);
         if txn.success.is_empty() {
-            // Errors need no log entry, but they must not come from a stale view.
+            // Failed v2 writes need no log entry, but their errors must not come from a stale view.
             if let Err(error) = self.member.wait_for_read_index().await {
                 return reply_to_batch(waiting, outcomes, Err(error));
             }
@@ -171,8 +173,8 @@ fn oldest_claim(view: &View, ignored: &[Bytes]) -> Option<(i64, Bytes)> {
     claims.filter(|(_, claim)| !ignored.contains(claim)).min()
 }
 
-/// Answers and removes the requests of a batch, unless its comparison failed. After an error the transaction may still
-/// commit, so it is never repeated.
+/// Responds to and removes the v2 writes of a batch, unless its transaction's comparison failed. After an
+/// error the transaction may still commit, so it is never retried.
 fn reply_to_batch(
     waiting: &mut Vec<PendingWrite>,
     outcomes: Vec<WriteResult>,

@@ -13,11 +13,11 @@ use crate::state::V2State;
 
 const DENIED: &str = "Insufficient credentials";
 
-/// A caller's use of one key. A watch checks it again for each event.
+/// The access to one v2 key that a caller requests. A watch rechecks its permission for each event.
 pub(crate) struct KeyAccess {
     /// The authenticated user's name; `None` for a guest.
     user: Option<String>,
-    /// As in the URL: a trailing slash counts when it is matched against patterns.
+    /// The key as written in the URL: a trailing slash counts when it is matched against permission patterns.
     key: Vec<u8>,
     is_write: bool,
     is_recursive: bool,

@@ -22,7 +22,7 @@ use crate::state::V2State;
 pub(crate) use access::{KeyAccess, require_root};
 use records::{AuthRecord as _, GUEST, ROOT, V2Role, V2User};
 
-/// `path` has the names after `/v2/auth`.
+/// Handles a v2 auth request. `path` holds the URL segments after `/v2/auth`.
 pub(crate) async fn handle_request(
     state: &V2State,
     request: &HttpRequest,

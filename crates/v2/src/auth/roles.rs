@@ -14,7 +14,7 @@ use super::records::{
 use crate::responses::{HandlerResult, error_response, json_response};
 use crate::state::V2State;
 
-/// The body of a `PUT`.
+/// The body of a `PUT` that creates or updates a v2 role.
 #[derive(Deserialize)]
 pub(super) struct RoleChange {
     #[serde(flatten)]

@@ -16,7 +16,7 @@ use super::records::{
 use crate::responses::{HandlerResult, error_response, json_response, server_error};
 use crate::state::V2State;
 
-/// The body of a `PUT`.
+/// The body of a `PUT` that creates or updates a v2 user.
 #[derive(Deserialize)]
 pub(super) struct UserChange {
     #[serde(flatten)]
