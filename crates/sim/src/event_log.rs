@@ -5,7 +5,7 @@
 
 use kvorum_proto::ids::Moment;
 
-/// The lines of one run.
+/// The event log of one simulation run.
 #[derive(Debug, Default)]
 pub struct EventLog {
     lines: Option<Vec<String>>,

@@ -28,7 +28,7 @@ pub struct KeyValuePair {
 /// A put or delete of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecordedKeyChange {
-    /// The pair as written.
+    /// A put, with the key-value pair as written.
     Put(KeyValuePair),
     /// The key that was deleted.
     Delete(Bytes),
@@ -90,7 +90,7 @@ pub enum ClientRequest {
     Put {
         /// The key to write.
         key: Bytes,
-        /// Unique within a run, so that a stored value identifies its request.
+        /// The value to put. Unique within a run, so that a stored value identifies its request.
         value: Bytes,
         /// The lease to attach; 0 means none.
         lease: i64,
@@ -139,7 +139,8 @@ pub enum ClientRequest {
 pub struct ClientTxn {
     /// The conditions that must all hold for the transaction to succeed.
     pub conditions: Vec<TxnCondition>,
-    /// Each key appears at most once. A deleted key needs a condition that implies it exists.
+    /// The transaction's writes. Each key appears at most once. A deleted key needs a condition that implies
+    /// it exists.
     pub writes: Vec<TxnWrite>,
 }
 
@@ -182,7 +183,7 @@ pub enum TxnWrite {
 pub enum ClientResponse {
     /// Response to a put, delete, grant, revoke or compaction.
     Done {
-        /// Revision in the header.
+        /// The revision in the response header.
         revision: i64,
         /// Keys deleted by a delete; 0 for everything else.
         deleted: i64,
@@ -191,7 +192,7 @@ pub enum ClientResponse {
     },
     /// Response to a transaction.
     Txn {
-        /// Revision in the header.
+        /// The revision in the response header.
         revision: i64,
         /// Whether the conditions held, so that the writes were made.
         succeeded: bool,
@@ -200,7 +201,7 @@ pub enum ClientResponse {
     },
     /// Response to a read.
     Pairs {
-        /// Revision in the header.
+        /// The revision in the response header.
         revision: i64,
         /// The key-value pairs that were read.
         pairs: Vec<KeyValuePair>,
@@ -273,14 +274,14 @@ pub struct WatcherHistory {
     pub start_revision: i64,
     /// The event type to exclude.
     pub filter: WatchFilter,
-    /// Messages in order.
+    /// The messages that the watcher received, in order.
     pub messages: Vec<WatchMessage>,
 }
 
 /// The event type a watcher excludes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WatchFilter {
-    /// No filter.
+    /// The watcher receives all event types.
     #[default]
     AllEvents,
     /// Excludes put events.
@@ -296,7 +297,7 @@ pub enum WatchMessage {
     Events(Vec<(i64, RecordedKeyChange)>),
     /// Revision, key and `prev_kv` of each event in the preceding message.
     PreviousValues(Vec<(i64, Bytes, Option<KeyValuePair>)>),
-    /// Everything up to this revision was delivered.
+    /// A progress notification: all events up to this revision were delivered.
     Progress(i64),
     /// The watch was canceled because history is compacted to this revision.
     Compacted(i64),
@@ -315,7 +316,7 @@ pub struct RevisionSample {
     pub pairs: Vec<KeyValuePair>,
 }
 
-/// Everything that happened in a run.
+/// The requests, watch messages and published changes of a simulation run.
 #[derive(Clone, Debug, Default)]
 pub struct RunHistory {
     /// All requests, in the order they were sent.

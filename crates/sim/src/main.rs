@@ -29,7 +29,7 @@ const LINES_SHOWN: usize = 400;
 const LINE_CHARACTERS_MAX: usize = 400;
 /// Runs of the `x` that pads values are shortened to this length.
 const PADDING_SHOWN: usize = 3;
-/// Lines of context on each side of the requested line.
+/// Lines of the event log shown on each side of the requested line.
 const LINES_AROUND: usize = 60;
 
 fn main() -> ExitCode {
@@ -184,7 +184,7 @@ enum CliMode {
 }
 
 impl CliOptions {
-    /// Returns `None` if help was requested.
+    /// Parses the command line. Returns `None` if help was requested.
     ///
     /// # Errors
     ///
@@ -312,7 +312,7 @@ fn abbreviate_line(line: &str) -> String {
     short
 }
 
-/// Ignores write errors, such as a closed pipe.
+/// Prints a line to stdout, ignoring write errors such as a closed pipe.
 fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -37,18 +37,18 @@ impl SimRng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`.
+    /// A random number below `bound`.
     ///
     /// # Panics
     ///
     /// If `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "bound must be positive");
-        // The bias is under 2^-32 for the small bounds used here.
+        // The modulo bias is under 2^-32 for the small bounds used here.
         self.next_u64() % bound
     }
 
-    /// A number in `low..=high`.
+    /// A random number in `low..=high`.
     ///
     /// # Panics
     ///

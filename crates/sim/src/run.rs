@@ -9,7 +9,7 @@ use crate::world::{EventCounts, FaultCoverage, RunOptions, Simulation};
 /// Property name under which panics are reported. `cargo xtask sim --planted` matches this text.
 pub const PANIC: &str = "no machine panics";
 
-/// The result of one run.
+/// The result of one simulation run.
 #[derive(Debug)]
 pub struct RunReport {
     /// The run's random seed.

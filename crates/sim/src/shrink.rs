@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::run::{RunReport, run_with_options};
 use crate::world::RunOptions;
 
-/// Maximum number of runs per shrink.
+/// Maximum number of simulation runs spent on minimizing one failure.
 const RUNS_MAX: usize = 120;
 
 /// The smallest failing run found.
@@ -56,7 +56,7 @@ impl Shrinker {
         })
     }
 
-    /// Keeps the change if the same property still fails.
+    /// Tries a simpler run configuration, and keeps it if the same property still fails.
     fn try_reduction(&mut self, change: impl FnOnce(&mut RunOptions)) -> bool {
         let mut options = self.best.options.clone();
         change(&mut options);

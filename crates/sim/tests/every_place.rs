@@ -11,7 +11,7 @@ const COMPACTION_CRASHES_MIN: u64 = 20;
 /// Seeds of additional histories.
 const MORE_HISTORIES: std::ops::RangeInclusive<u64> = 2..=4;
 
-/// Runs the history without disk faults.
+/// Runs the trial without disk faults, to count its disk calls and jobs.
 fn count_disk_calls_and_jobs(seed: u64) -> (u64, u64) {
     let trial = SingleFaultTrial {
         seed,
@@ -41,7 +41,7 @@ fn run_trial(trial: SingleFaultTrial, counter: &str) -> u64 {
     compacting.copied().unwrap_or_default()
 }
 
-/// Covers every call before recovery. Returns the number of crashes during a compaction.
+/// Injects a fault at each disk call before recovery. Returns the number of crashes during a compaction.
 fn inject_at_each_call_of_seed(
     seed: u64,
     fault: DiskFault,

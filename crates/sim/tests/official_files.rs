@@ -520,7 +520,7 @@ fn state_directory(disk: &Disk) -> CheckpointDir<Disk> {
     CheckpointDir::new(disk.clone(), member_directory().join("state"))
 }
 
-/// Small, so that loading a snapshot writes several segments.
+/// A small segment size, so that loading a snapshot writes several segments.
 const SEGMENT_BYTES: u64 = 200;
 
 /// A resent snapshot must not collide with the segments of its first copy. If consensus discarded that copy,
@@ -625,7 +625,7 @@ enum SnapshotBytes<'a> {
     Files(&'a [u8]),
 }
 
-/// Performs the same steps, in the same order, as a running member.
+/// Installs a snapshot with the same steps, in the same order, as a running member.
 fn install_snapshot(
     disk: &Disk,
     sent: SnapshotBytes<'_>,

@@ -1,4 +1,4 @@
-//! Runs are deterministic.
+//! Tests that simulation runs are deterministic.
 
 use std::time::Duration;
 

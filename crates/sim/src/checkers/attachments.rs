@@ -24,7 +24,7 @@ pub(super) fn check_keys_deleted_with_lease(history: &RunHistory) -> Result<(), 
     let mut revokes = acknowledged_revokes(history);
     let mut attached = LeaseAttachments::default();
     for (revision, (at, changes)) in &history.published {
-        // Check the revokes acknowledged at earlier revisions first.
+        // First check the lease revokes that were acknowledged at earlier revisions.
         let later = revokes.split_off(revision);
         attached.end_revoked_leases(std::mem::replace(&mut revokes, later))?;
         let mut ended = BTreeSet::new();
@@ -73,7 +73,7 @@ impl<'a> LeaseAttachments<'a> {
         self.keys_of.entry(lease).or_default().insert(key);
         if self.ended.contains(&lease) {
             return Err(format!(
-                "{key:?} is attached to lease {lease}, which has ended"
+                "key {key:?} is attached to lease {lease}, which has ended"
             ));
         }
         Ok(())
@@ -91,7 +91,7 @@ impl<'a> LeaseAttachments<'a> {
         self.ended.insert(lease);
         match self.keys_of.remove(&lease) {
             Some(left) if !left.is_empty() => Err(format!(
-                "lease {lease} has ended, but {left:?} are still attached"
+                "lease {lease} has ended, but the keys {left:?} are still attached"
             )),
             Some(_) | None => Ok(()),
         }

@@ -94,7 +94,7 @@ pub(super) fn check_no_lost_writes(history: &RunHistory) -> Result<(), String> {
             && txn.writes.len() != changes.len()
         {
             return Err(format!(
-                "revision {revision} contains {changes:?}, which does not match {operation:?}"
+                "number of changes at revision {revision} differs from the transaction's number of writes: {changes:?}, {operation:?}"
             ));
         }
         if let (ClientRequest::Delete(keys), ClientResponse::Done { deleted, .. }) =

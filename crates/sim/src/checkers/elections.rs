@@ -5,7 +5,7 @@ use crate::history::{KeySpan, RecordedKeyChange, RunHistory};
 use crate::workload::elections::{CANDIDATES, PROCLAMATION_KEY};
 use crate::workload::value_payload;
 
-/// Every proclamation comes from the candidate with the lowest create revision.
+/// Checks that only the election candidate with the lowest create revision writes as the leader.
 pub(super) fn check_oldest_candidate_leads(history: &RunHistory) -> Result<(), String> {
     let candidates = KeySpan {
         start: CANDIDATES.into(),

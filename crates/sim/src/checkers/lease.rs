@@ -127,7 +127,7 @@ impl<'a> LeaseHistoryIndex<'a> {
         self.revokes.get(&lease).is_some_and(|asked| *asked <= at)
     }
 
-    /// Returns the latest-expiring guarantee acknowledged by `known_by`.
+    /// Returns the lease's latest-expiring TTL guarantee among those acknowledged by `known_by`.
     pub(super) fn longest_guarantee(
         &self,
         lease: i64,

@@ -143,7 +143,7 @@ pub(super) fn check_txn_conditions(history: &RunHistory) -> Result<(), String> {
         });
         if held != *succeeded || (!held && *found != actual) {
             return Err(format!(
-                "revision {revision} contains {actual:?}, which contradicts the result of transaction {operation:?}"
+                "at revision {revision} the compared keys were {actual:?}, which contradicts the result of transaction {operation:?}"
             ));
         }
     }

@@ -44,7 +44,7 @@ pub(super) fn check_fencing_tokens(history: &RunHistory) -> Result<(), String> {
 /// No client acquires the lock until the holder releases it or the holder's lease may have ended.
 pub(super) fn check_mutual_exclusion(history: &RunHistory) -> Result<(), String> {
     let leases = LeaseHistoryIndex::new(history);
-    // Earliest possible release time, keyed by the lock's create revision.
+    // The earliest time at which each lock may have been released, keyed by its create revision.
     let mut releases: BTreeMap<i64, Moment> = BTreeMap::new();
     let mut acquisitions: Vec<(i64, i64)> = Vec::new();
     for operation in &history.operations {

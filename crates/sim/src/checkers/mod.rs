@@ -24,7 +24,7 @@ use crate::history::RunHistory;
 /// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Name of the property.
+    /// The name of the violated correctness property.
     pub property: &'static str,
     /// Observed and expected behaviour.
     pub details: String,

@@ -24,7 +24,7 @@ impl<'a> ModelStore<'a> {
         }
     }
 
-    /// Seeking backwards replays from the start.
+    /// Moves the model store to a revision. Seeking backwards replays from the start.
     pub(super) fn seek_to_revision(&mut self, revision: i64) {
         if revision < self.revision {
             *self = Self::new(self.history);

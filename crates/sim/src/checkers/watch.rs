@@ -148,7 +148,7 @@ pub(super) fn check_prev_kv(history: &RunHistory) -> Result<(), String> {
                 let expected = state.get(key);
                 if actual.as_ref() != expected && (actual.is_some() || *revision > compacted) {
                     return Err(format!(
-                        "revision {revision}, key {key:?}: expected prev_kv {expected:?}, got {actual:?}"
+                        "watch event at revision {revision}, key {key:?}: expected prev_kv {expected:?}, got {actual:?}"
                     ));
                 }
             }

@@ -26,7 +26,7 @@ pub(super) struct Inode {
     /// are rewritten. They may or may not be on disk.
     failed_sync_sectors: BTreeSet<usize>,
     reserved_bytes: u64,
-    /// How many handles the running process has.
+    /// The number of open handles to this file.
     pub(super) handles: u64,
     /// The handle that holds the exclusive lock.
     pub(super) locked_by: Option<u64>,
@@ -160,7 +160,8 @@ impl Inode {
         survivor.resize(length as usize, 0);
         let mut unsure = std::mem::take(&mut self.dirty);
         unsure.append(&mut self.failed_sync_sectors);
-        // Includes 0 and 4, so that writes are also lost or kept entirely.
+        // The share of unsynced sectors to keep, in quarters. Includes 0 and 4, so that writes are also lost
+        // or kept entirely.
         let kept_of_four = random.below(5);
         let (mut kept, mut lost) = (0, 0);
         for sector in unsure {

@@ -39,13 +39,13 @@ pub enum DiskFault {
 /// Number of injected faults, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
-    /// Crashes at a disk call.
+    /// The number of power losses injected at a disk call.
     pub crashes: u64,
     /// File or directory reads that failed with an I/O error.
     pub failed_reads: u64,
     /// Syncs that failed with an I/O error.
     pub failed_syncs: u64,
-    /// Other calls that failed with an I/O error.
+    /// Disk calls other than reads and syncs that failed with an I/O error.
     pub failed_writes: u64,
     /// Syncs that were acknowledged and made nothing durable.
     pub ignored_syncs: u64,
@@ -59,7 +59,7 @@ pub struct FaultCounts {
     pub files_torn: u64,
     /// Directory changes lost in a crash.
     pub names_lost: u64,
-    /// Bits flipped at rest.
+    /// The number of bits flipped in stored files.
     pub bits_flipped: u64,
 }
 
@@ -78,7 +78,7 @@ struct DiskState {
     scheduled_faults: Vec<(u64, DiskFault)>,
     capacity_bytes: u64,
     crashed: bool,
-    /// Syncs are acknowledged and do nothing.
+    /// Whether the disk acknowledges syncs without making anything durable.
     ignores_syncs: bool,
     /// Incremented at each restart to invalidate the old process's handles.
     boot: u64,
@@ -128,7 +128,7 @@ impl Disk {
         self.lock().calls
     }
 
-    /// Injects `fault` into the call with this zero-based number.
+    /// Injects `fault` into the disk call with this zero-based number.
     pub fn schedule_fault(&self, call: u64, fault: DiskFault) {
         self.lock().scheduled_faults.push((call, fault));
     }
@@ -294,8 +294,8 @@ impl DiskState {
             .sum()
     }
 
-    /// Also counts the sync if it is ignored.
-    fn should_ignore_sync(&mut self) -> bool {
+    /// Returns whether the disk ignores this sync, and counts it if so.
+    fn check_and_count_ignored_sync(&mut self) -> bool {
         self.counts.ignored_syncs += u64::from(self.ignores_syncs);
         self.ignores_syncs
     }
@@ -388,8 +388,8 @@ impl Vfs for Disk {
 
     fn sync_directory(&self, directory: &Path) -> io::Result<()> {
         self.call_with_faults("sync directory", directory, |state| {
-            if !state.should_ignore_sync() && state.names.sync(directory) {
-                // Otherwise a long run keeps every file that it ever had in memory.
+            if !state.check_and_count_ignored_sync() && state.names.sync(directory) {
+                // Free unlinked files, or a long run keeps every file that it ever had in memory.
                 state
                     .content
                     .free_unreferenced(&state.names.linked_inodes());
@@ -474,7 +474,7 @@ impl VfsFile for DiskFile {
         self.write_at(offset, bytes)?;
         let synced = self.call_with_faults("sync range", |state, file| {
             let end = offset as usize + bytes.len();
-            if !state.should_ignore_sync() {
+            if !state.check_and_count_ignored_sync() {
                 let inode = state.content.inode_mut(file.inode);
                 inode.sync_range(offset as usize, end);
             }
@@ -504,7 +504,7 @@ impl VfsFile for DiskFile {
 
     fn sync(&mut self) -> io::Result<()> {
         let synced = self.call_with_faults("sync", |state, file| {
-            if !state.should_ignore_sync() {
+            if !state.check_and_count_ignored_sync() {
                 state.content.inode_mut(file.inode).sync();
             }
             Ok(())

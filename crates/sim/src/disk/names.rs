@@ -17,7 +17,7 @@ enum DirectoryEntry {
 enum DirectoryChange {
     Set(PathBuf, DirectoryEntry),
     Remove(PathBuf),
-    /// Atomic across a crash. Both paths are in the same directory.
+    /// A rename within one directory, which is atomic across a crash.
     Rename(PathBuf, PathBuf, DirectoryEntry),
 }
 
@@ -109,8 +109,8 @@ impl DirectoryTree {
         Ok(())
     }
 
-    /// Makes the names in one directory durable. A rename is covered by a sync of either side. Returns whether a file
-    /// may have lost its last name.
+    /// Makes one directory's entries durable. A rename is covered by a sync of either side. Returns whether a
+    /// file may have lost its last link.
     pub(super) fn sync(&mut self, directory: &Path) -> bool {
         let changes = self.pending.remove(directory).unwrap_or_default();
         for change in &changes {
@@ -121,7 +121,7 @@ impl DirectoryTree {
             .any(|it| !matches!(it, DirectoryChange::Set(..)))
     }
 
-    /// Files that have a name, or may have one after a crash.
+    /// Files that have a directory entry, or may have one after a crash.
     pub(super) fn linked_inodes(&self) -> BTreeSet<u64> {
         let snapshot_index = self.current.values().chain(self.durable.values());
         let pending = self.pending.values().flatten();

@@ -10,7 +10,7 @@ use crate::history::{
 use crate::random::SimRng;
 
 const LISTS: u64 = 2;
-/// A list restarts when it reaches this length.
+/// The append workload restarts a list when it reaches this length.
 const ELEMENTS_MAX: usize = 40;
 /// First letter of the list keys.
 pub(crate) const KEYS: char = 'a';

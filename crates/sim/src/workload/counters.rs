@@ -15,7 +15,7 @@ pub(crate) const KEYS: char = 'c';
 
 #[derive(Default)]
 pub(super) struct CounterWorkload {
-    /// Counter number, mod revision and value.
+    /// The counter that was last read: its number, mod revision and value.
     last_read: Option<(u64, i64, u64)>,
     counter_number: u64,
 }

@@ -13,7 +13,7 @@ use crate::random::SimRng;
 
 /// Prefix of the candidates' keys.
 pub(crate) const CANDIDATES: &str = "e/";
-/// The leader writes the name of its candidate key here.
+/// The key under which the election leader writes the name of its candidate key.
 pub(crate) const PROCLAMATION_KEY: &str = "speech";
 const TTL_SECONDS_MAX: u64 = 5;
 

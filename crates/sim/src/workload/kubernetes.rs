@@ -24,7 +24,7 @@ pub(super) struct KubernetesWorkload {
     /// Last known mod revision of each object.
     mod_revisions: BTreeMap<Bytes, i64>,
     revision: i64,
-    /// Revision and next start key of the list in progress.
+    /// Revision and next start key of the paginated list in progress.
     list: Option<(i64, Bytes)>,
 }
 

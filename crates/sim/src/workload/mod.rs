@@ -38,25 +38,25 @@ pub trait ClientWorkload {
 /// The available workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkloadKind {
-    /// All kinds of reads and writes, including two-key transactions.
+    /// A workload with all kinds of reads and writes, including two-key transactions.
     Registers,
-    /// Compare-and-swap increments.
+    /// A workload that increments counters with compare-and-swap.
     Counters,
-    /// Inserts, removals and reads of the whole set.
+    /// A workload that inserts and removes set elements and reads the whole set.
     Sets,
-    /// Append-only lists.
+    /// A workload that appends to lists.
     Appends,
-    /// A lock with fencing tokens.
+    /// A workload that contends for a lock with fencing tokens.
     Locks,
-    /// Leader election.
+    /// A workload in which clients run a leader election.
     Elections,
-    /// Keys that live as long as their lease.
+    /// A workload that attaches keys to leases.
     Leases,
-    /// Conditional writes, paginated lists and frequent compaction.
+    /// A Kubernetes-like workload: conditional writes, paginated lists and frequent compaction.
     Kubernetes,
-    /// Values of 4 to 40 KiB.
+    /// A workload that writes values of 4 to 40 KiB.
     BigValues,
-    /// Contention on a single key.
+    /// A workload in which all clients contend for one key.
     HotKeys,
 }
 
@@ -75,7 +75,7 @@ impl WorkloadKind {
         WorkloadKind::HotKeys,
     ];
 
-    /// The name used in reports.
+    /// The workload's name in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -6,9 +6,9 @@ use super::{
 use crate::history::{ClientOperation, ClientRequest, ExpectedRevision, TxnWrite};
 use crate::random::SimRng;
 
-/// Prefix of the elements' keys.
+/// Key prefix of the set's elements.
 pub(crate) const ELEMENTS: &str = "s/";
-/// A client removes its oldest element when it has added more than this.
+/// A client removes its oldest set element when it has added more than this many.
 const OWN_MAX: usize = 12;
 
 #[derive(Default)]

@@ -10,7 +10,7 @@ use super::Simulation;
 use super::node::NodeIndex;
 use super::process::MemberProcess;
 
-/// States are compared at log indexes that are multiples of this.
+/// Members' states are compared at log indexes that are multiples of this.
 const COMPARED_ONE_IN: u64 = 64;
 
 /// The first entry, digest and leader observed for each index or term. All members must match them.

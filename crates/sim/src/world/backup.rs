@@ -17,7 +17,7 @@ use super::process::member_record;
 use crate::disk::Disk;
 use crate::random::SimRng;
 
-/// Records sized, and bytes encoded, in one step.
+/// Records measured, or bytes encoded, per step of exporting a backup.
 const STEP: usize = 1 << 16;
 /// The only member of the restored cluster.
 const MEMBER: MemberId = MemberId(1);

@@ -23,7 +23,8 @@ use super::drill::FaultDrill;
 use super::node::NodeIndex;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Longer than the poll interval, so that renewed partitions have no gap.
+/// How long each partition lasts. Longer than the drill's poll interval, so that renewed partitions have no
+/// gap.
 const PARTITION_DURATION: Duration = Duration::from_millis(150);
 /// Enough time for a follower to persist and acknowledge an entry.
 const REPLICATION_TIME: Duration = Duration::from_millis(600);
@@ -40,13 +41,13 @@ enum ComebackStage {
     Isolated,
     /// A second leader was elected, and the first is connected to a bare majority.
     Reconnected(OtherParticipants),
-    /// Since this time, only the first leader's old entries get through.
+    /// From this time on, the network delivers only the first leader's old log entries.
     Replicating(OtherParticipants, Moment),
-    /// The second leader is connected to that majority.
+    /// The second leader is connected to the same majority, so that it can overwrite the old entries.
     Overwritten(OtherParticipants),
 }
 
-/// The participants other than the first leader.
+/// The members in the drill other than the first leader.
 #[derive(Clone)]
 struct OtherParticipants {
     second: NodeIndex,
@@ -61,7 +62,7 @@ impl OtherParticipants {
 }
 
 impl Simulation {
-    /// Advances the stage and renews the partition.
+    /// Advances the leader comeback drill and renews its network partition.
     pub(super) fn advance_comeback_drill(&mut self) {
         let Some(mut comeback) = self.drill_state.comeback.take() else {
             return self.start_comeback_drill();
@@ -143,7 +144,7 @@ impl Simulation {
         }
     }
 
-    /// Returns `None` if too few voters are running.
+    /// Picks the drill's other members. Returns `None` if too few voters are running.
     fn pick_other_participants(
         &mut self,
         first: NodeIndex,

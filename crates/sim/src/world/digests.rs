@@ -1,4 +1,5 @@
-//! Checks that the digest per entry raises no false alarm. It draws no random numbers, so it does not change a run.
+//! Checks that per-entry digests never report a false divergence. Uses no randomness, so it does not change a
+//! run.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use kvorum_proto::ids::LogIndex;
 use super::Simulation;
 use super::node::NodeIndex;
 
-/// A member audits its peers once in this many entries.
+/// A member compares digests with its peers once per this many log entries.
 const ENTRIES_PER_AUDIT: u64 = 32;
 
 const NO_FALSE_ALARM: &str = "healthy members have equal digests";
@@ -17,7 +18,7 @@ const NO_FALSE_ALARM: &str = "healthy members have equal digests";
 pub(super) struct DigestChecker {
     /// The digest of each entry on the first member that applied it.
     first_seen: BTreeMap<LogIndex, EntryChecksums>,
-    /// The audit of each process, by its boot number.
+    /// The divergence audit of each process, by boot number.
     audits: BTreeMap<u64, DivergenceAudit>,
 }
 
@@ -44,7 +45,7 @@ impl Simulation {
         }
     }
 
-    /// Runs one round of the server's audit against the members that are up.
+    /// Runs one round of the server's divergence audit against the running members.
     fn audit_peer_digests(&mut self, node_index: NodeIndex) {
         let node = &self.nodes[node_index];
         let Some(process) = &node.process else {

@@ -19,7 +19,8 @@ use crate::random::SimRng;
 
 /// Number of leadership transfers requested from an isolated leader.
 const LEADER_TRANSFER_ATTEMPTS: u32 = 7;
-/// The attempts span the one to two seconds a leader needs to notice its isolation.
+/// Spaces the leadership transfer attempts over the one to two seconds a leader needs to notice its
+/// isolation.
 const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A scripted fault sequence.
@@ -324,7 +325,7 @@ impl Simulation {
         }
     }
 
-    /// Called before each disk job.
+    /// Called before each disk job, to trigger a power loss that was scheduled for a snapshot install.
     pub(super) fn trigger_armed_install_crash(&mut self, node_index: NodeIndex, lane: usize) {
         if self.is_recovering {
             return;
@@ -334,7 +335,7 @@ impl Simulation {
             Some((at, _)) if *at == node_index && lane == 0 => {
                 self.drill_state.install = None;
                 let disk = &self.nodes[node_index].disk;
-                // The first call writes and the second syncs. Usually crash between them.
+                // The job's first disk call writes and the second syncs. Usually crash between them.
                 let late = u64::from(self.drill_state.random.chance(1, 4));
                 disk.schedule_fault(disk.call_count() + late, DiskFault::CrashAfter);
             }

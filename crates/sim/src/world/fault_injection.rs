@@ -41,7 +41,7 @@ impl Simulation {
         }
         self.schedule_next_fault();
         let node_index = self.fault_rng.below(self.nodes.len() as u64) as NodeIndex;
-        if !self.should_inject_fault(node_index) {
+        if !self.count_and_admit_fault(node_index) {
             return;
         }
         let kinds = match (self.config.intensity, self.nodes.len()) {
@@ -56,7 +56,7 @@ impl Simulation {
     }
 
     /// Numbers the next fault. Returns false if the shrinker skips it or it exceeds the fault budget.
-    pub(super) fn should_inject_fault(&mut self, node_index: NodeIndex) -> bool {
+    pub(super) fn count_and_admit_fault(&mut self, node_index: NodeIndex) -> bool {
         let number = self.disturbances;
         self.disturbances += 1;
         self.count_event("disturbances");
@@ -296,7 +296,7 @@ impl Simulation {
         }
     }
 
-    /// A disk that ignored syncs may open or be rejected, but must not cause a panic.
+    /// Starting on a disk that ignored syncs may succeed or fail, but must not panic.
     fn try_start_after_ignored_syncs(&mut self, node_index: NodeIndex) {
         let disk = self.nodes[node_index].disk.deep_copy();
         disk.restart();
@@ -431,7 +431,7 @@ impl Simulation {
         }
     }
 
-    /// Retries after an injected disk fault. Any other startup error is a violation.
+    /// Retries a member's startup after an injected disk fault. Any other startup error is a violation.
     fn on_start_failure(&mut self, node_index: NodeIndex, error: &ProcessStartError) {
         self.log.write_line(self.now, || {
             format!("member {node_index}: boot {} failed: {error:?}", self.boots)

@@ -27,7 +27,7 @@ const REMOVED: &str = "the member has been permanently removed from the cluster"
 const POLL_BUDGET_MAX: u64 = 20;
 /// Steps between invariant checks. Sampling is enough because a broken invariant stays broken.
 const INVARIANTS_ONE_IN: u64 = 32;
-/// A check reads the whole store, so the interval grows each time this many revisions are added.
+/// An invariant check reads the whole store, so its interval grows each time this many revisions are added.
 const INVARIANTS_REVISIONS: u64 = 200;
 
 impl MemberProcess {
@@ -132,7 +132,7 @@ impl Simulation {
                 CoreOutput::ReadRefused { token, error } => {
                     self.respond_by_token(node_index, token.0, Err(wire::refusal_reason(&error)));
                 }
-                CoreOutput::Watch(input) => self.send_to_watch_hub(node_index, input),
+                CoreOutput::Watch(input) => self.check_and_queue_watch_input(node_index, input),
                 CoreOutput::Lease(answer) => self.on_lease_output(node_index, &answer),
                 CoreOutput::Leadership(leadership) => {
                     self.log.write_line(self.now, || {
@@ -286,7 +286,7 @@ impl Simulation {
         }
     }
 
-    fn send_to_watch_hub(&mut self, node_index: NodeIndex, input: watch::WatchHubInput) {
+    fn check_and_queue_watch_input(&mut self, node_index: NodeIndex, input: watch::WatchHubInput) {
         if let watch::WatchHubInput::Events { batches, .. } = &input {
             for batch in batches {
                 let changes = wire::changes_in_batch(batch);

@@ -78,7 +78,7 @@ pub struct Simulation {
     nodes: Vec<SimNode>,
     /// The initial members.
     founders: Vec<MemberId>,
-    /// Cut links, and when each heals.
+    /// The network links that are cut, and when each heals.
     cuts: BTreeMap<(NodeIndex, NodeIndex), Moment>,
     /// Lagging links: when the lag ends, and the extra delay.
     lags: BTreeMap<(NodeIndex, NodeIndex), (Moment, Duration)>,
@@ -141,7 +141,7 @@ enum SimEvent {
         operation: OperationId,
         forwarded: bool,
     },
-    /// The member answers a confirmed read.
+    /// A member serves a read whose read index is confirmed.
     Read {
         boot: u64,
         operation: OperationId,
@@ -165,7 +165,7 @@ enum SimEvent {
         message: watch::EncodedWatchResponse,
     },
     InjectFault,
-    /// The next fault of a drill.
+    /// Injects the next fault of a scripted fault sequence.
     Drill,
     /// Cuts all links of a member.
     Isolate {
@@ -208,7 +208,7 @@ enum SimEvent {
     Kill {
         node_index: NodeIndex,
     },
-    /// A message reaches a member.
+    /// A peer's Raft message reaches a member.
     Deliver {
         to: NodeIndex,
         message: Box<Message>,
@@ -227,7 +227,7 @@ enum SimEvent {
     SnapshotChunk {
         transfer: TransferId,
     },
-    /// The receiver takes the next step with a complete snapshot.
+    /// The receiver loads or persists a fully received snapshot.
     LoadSnapshot {
         transfer: TransferId,
     },
@@ -236,12 +236,12 @@ enum SimEvent {
         boot: u64,
         transfer: TransferId,
     },
-    /// The receiver checks whether a transfer has stalled.
+    /// The receiver checks whether a snapshot transfer has stalled.
     TransferTimeout {
         boot: u64,
         transfer: TransferId,
     },
-    /// The sender learns the result of a transfer.
+    /// The sender learns the result of a snapshot transfer.
     SnapshotSent {
         boot: u64,
         number: SnapshotNumber,
@@ -287,7 +287,7 @@ impl Simulation {
             world.nodes[0].disk.schedule_fault(call, fault);
         }
         world.hanging_job = trial.hanging_job;
-        // One kill, so that the history includes a WAL replay.
+        // Kill the process once, so that the history includes a WAL replay.
         world.schedule_next_fault();
         world
     }
@@ -695,7 +695,7 @@ impl Simulation {
         self.nodes[node_index].process.as_mut()
     }
 
-    /// Finds the node that runs this boot; `None` if that process has exited.
+    /// Finds the node whose process has this boot number; `None` if that process has exited.
     fn node_index_by_boot(&self, boot: u64) -> Option<NodeIndex> {
         let is_it = |process: &MemberProcess| process.boot == boot;
         self.nodes

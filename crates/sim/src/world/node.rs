@@ -20,7 +20,7 @@ pub(super) struct SimNode {
     pub(super) disk: Disk,
     pub(super) process: Option<MemberProcess>,
     pub(super) clock: DriftingClock,
-    /// Whether it joins a cluster that exists, instead of founding one.
+    /// Whether the member joins an existing cluster instead of founding one.
     pub(super) joins: bool,
     /// Whether the member's first start has been scheduled.
     pub(super) is_launched: bool,

@@ -21,14 +21,14 @@ use crate::random::SimRng;
 const MEMBERS_MAX: usize = 7;
 /// Maximum number of members in a run, including removed ones.
 const NODES_MAX: usize = 14;
-/// The same limit for drills that change the membership often.
+/// Maximum number of members in a run whose drill changes the membership often.
 const DRILLED_NODES_MAX: usize = 24;
 /// Share of the leader's log that a learner needs before it can be promoted.
 /// Source: etcd 3.7.1 `server/etcdserver/server.go`, `readyPercentThreshold`.
 const READY_PERCENT: u64 = 90;
 
-/// A requested change applies within this time or never: the time a member may hold a proposal, plus time to
-/// commit it.
+/// A requested membership change applies within this time or never: the time a member may hold a proposal,
+/// plus time to commit it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -37,9 +37,9 @@ pub(super) struct OperatorState {
     wiped: Option<MemberId>,
     /// The wiped member has been removed, but not yet replaced.
     needs_replacement: bool,
-    /// Counter name of the last successful change.
+    /// The event counter's name for the last successful membership change.
     last_change: Option<&'static str>,
-    /// A requested removal may still apply until this time.
+    /// A requested member removal may still apply until this time.
     removal_pending_until: Moment,
 }
 
@@ -248,7 +248,7 @@ impl Simulation {
         self.count_fault(counter);
     }
 
-    /// Returns whether the addition was attempted.
+    /// Proposes adding a member, if that is safe. Returns whether it was attempted.
     pub(super) fn try_add_member(
         &mut self,
         node_index: NodeIndex,

@@ -33,7 +33,7 @@ pub const LOG_DIRECTORY: &str = "/wal";
 pub const STATE_DIRECTORY: &str = "/state";
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
-/// Size of the request ID range of each boot.
+/// The number of request IDs reserved for each process start.
 const REQUESTS_PER_BOOT: u64 = 1 << 24;
 
 /// Index of a client operation in the history.
@@ -45,7 +45,7 @@ pub(super) enum SimProposalWaiter {
     Client(OperationId),
     /// Counter name of the membership change, or `None` when a member publishes its name.
     Operator(Option<&'static str>),
-    /// Counter name for raising or clearing an alarm.
+    /// A proposal that raises or clears an alarm, with the name of its event counter.
     Alarm(&'static str),
     /// A change to users or permissions.
     Administrator,
@@ -69,7 +69,7 @@ pub(super) struct MemberProcess {
     pub(super) compacts_at: Moment,
     /// Queued disk jobs, by lane.
     pub(super) lanes: [DiskJobQueue; LANES],
-    /// `None` until the WAL is replayed and clients are admitted.
+    /// The watch hub; `None` until the WAL is replayed and clients are admitted.
     pub(super) hub: Option<WatchHub>,
     pub(super) hub_inputs: VecDeque<watch::WatchHubInput>,
     /// The view that serves reads.
@@ -87,14 +87,14 @@ pub(super) struct MemberProcess {
     next_token: u64,
 }
 
-/// The jobs of one lane; one runs at a time.
+/// A queue of disk jobs that run one at a time.
 #[derive(Default)]
 pub(super) struct DiskJobQueue {
     pub(super) waiting: VecDeque<DiskJob>,
     pub(super) busy: bool,
 }
 
-/// WAL foreground, WAL background, checkpoints and segment merges.
+/// The number of disk job queues: WAL foreground, WAL background, checkpoints and segment merges.
 pub(super) const LANES: usize = 4;
 
 #[derive(Debug)]
@@ -146,11 +146,11 @@ impl From<WalError> for ProcessStartError {
 /// Describes the state recovered from disk at startup.
 pub(super) struct RecoveryReport {
     pub(super) entries: usize,
-    /// Where the log is replayed from.
+    /// The checkpoint's log index, from which the WAL is replayed.
     pub(super) checkpoint: LogIndex,
     /// Whether a received snapshot replaced the member's checkpoint.
     pub(super) adopted: bool,
-    /// Whether a torn tail was cut.
+    /// Whether recovery truncated a torn tail of the WAL.
     pub(super) repaired: bool,
 }
 
@@ -329,7 +329,7 @@ impl MemberProcess {
         )
     }
 
-    /// Returns `None` if the snapshot is not needed.
+    /// Starts receiving a snapshot stream. Returns `None` if the snapshot is not needed.
     pub(super) fn begin_receiving_files(
         &self,
         snapshot_index: LogIndex,

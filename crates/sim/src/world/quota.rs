@@ -14,7 +14,7 @@ use super::process::SimProposalWaiter;
 use super::{SimEvent, Simulation, wire};
 use crate::history::{ClientRequest, KeySpan};
 
-/// Delay between recovery steps.
+/// Delay between the steps that recover from an exceeded quota.
 const PAUSE: Duration = Duration::from_millis(700);
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -25,17 +25,17 @@ use super::{LOG_DIRECTORY, STATE_DIRECTORY, Simulation, agreement, backup, clien
 use crate::disk::Disk;
 use crate::history::{KeySpan, KeyValuePair, RequestOutcome, RevisionSample};
 
-/// Exceeds the longest pause, hang, lease TTL and revoke retry combined.
+/// Time for the cluster to settle. Exceeds the longest pause, hang, lease TTL and revoke retry combined.
 const SETTLE_TIME: Duration = Duration::from_secs(40);
 /// Enough time for a member to restart without faults.
 const RESTART: Duration = Duration::from_secs(8);
-/// How many single bits are flipped in copies of the log.
+/// The number of single-bit corruptions tried on copies of a member's data files.
 const FLIPS: u64 = 3;
 
 /// Time limit for electing a leader after faults stop.
 const RECOVERY_MAX: Duration = Duration::from_secs(15);
-/// Time limit for the first write after that. Allows for a hung disk job, request timeouts and quota
-/// recovery.
+/// Time limit for the first successful write after faults stop and a leader is elected. Allows for a hung
+/// disk job, request timeouts and quota recovery.
 const WRITE_MAX: Duration = Duration::from_secs(30);
 
 impl Simulation {
@@ -68,7 +68,7 @@ impl Simulation {
         };
         self.history.final_revision = Some(before.0);
         for node_index in self.current_members() {
-            // Trials always end with a power loss, the stricter test.
+            // Single-fault trials always end with a power loss, which is stricter than a kill.
             if self.config.has_random_faults && self.scheduler_rng.chance(1, 2) {
                 self.kill_with_reason(node_index, "killed for the final restart");
             } else {
@@ -214,7 +214,7 @@ impl Simulation {
         if Some(process.view.applied) < last {
             let status = process.core.status();
             return Err(recovers(format!(
-                "log is not applied up to {last:?}: {status:?}"
+                "the member's raft log is not applied up to {last:?}: {status:?}"
             )));
         }
         if !process.core.applied_state().grants().is_empty() {

@@ -15,9 +15,9 @@ use prost::Message as _;
 
 use crate::history::KeySpan;
 
-/// The rights at every index so far, and the verdicts on the writes.
+/// The modeled permissions at every log index so far, and whether each write should be allowed.
 pub(super) struct AuthModelHistory {
-    /// Keyed by the index at which each version takes effect.
+    /// The versions of the auth model, keyed by the log index at which each takes effect.
     versions: BTreeMap<LogIndex, AuthModel>,
     /// Whether each write is allowed. Allowed writes with a lease are missing: the lease's keys may still forbid them.
     pub(super) verdicts: BTreeMap<RequestId, bool>,
@@ -25,7 +25,7 @@ pub(super) struct AuthModelHistory {
     pub(super) denied_values: BTreeSet<Bytes>,
 }
 
-/// Users and roles at one index.
+/// A model of the users and roles at one log index.
 #[derive(Clone, Default)]
 pub(super) struct AuthModel {
     pub(super) enabled: bool,
@@ -47,7 +47,7 @@ impl AuthModelHistory {
         }
     }
 
-    /// The rights after the entry at `index`.
+    /// The modeled permissions after the log entry at `index`.
     pub(super) fn at_index(&self, index: LogIndex) -> &AuthModel {
         let newest = self.versions.range(..=index).next_back();
         newest
@@ -149,7 +149,7 @@ impl AuthModel {
             .filter(|it| [right, Type::Readwrite].contains(&it.perm_type()))
             .map(|it| key_span(&it.key, &it.range_end))
             .collect();
-        // A gap begins at the first wanted key or where a permission ends.
+        // An uncovered part of the range can begin only at its first key or where a permission ends.
         let ends = granted
             .iter()
             .map(|it| &it.end)
@@ -163,7 +163,7 @@ impl AuthModel {
         self.users.get(user).is_some_and(|it| it.contains("root"))
     }
 
-    /// Makes a change, or returns `None` if it has no effect.
+    /// Applies a user or role change to the model, or returns `None` if it has no effect.
     fn apply_change(&mut self, change: Payload) -> Option<()> {
         let is_changed = match change {
             Payload::AuthEnable(_) => return self.is_root("root").then(|| self.enabled = true),
@@ -182,7 +182,7 @@ impl AuthModel {
                 }
                 self.roles.remove(&it.role).is_some()
             }
-            // The administrator uses one range per first key.
+            // The simulated administrator grants only one range per start key.
             Payload::AuthRoleGrantPermission(it) => {
                 let (role, new) = (self.roles.get_mut(&it.name)?, it.perm?);
                 role.retain(|old| old.key != new.key);

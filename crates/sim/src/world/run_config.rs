@@ -39,7 +39,7 @@ pub struct RunConfig {
     pub snapshot_count: u64,
     /// Entries retained for slow followers.
     pub catch_up_entries: u64,
-    /// Maximum total size of the retained entries.
+    /// Maximum total size of the log entries retained for slow followers.
     pub catch_up_bytes_max: u64,
     /// Bytes of committed entries that may be in flight to apply. Small values cause backpressure.
     pub apply_credit_bytes: u64,
@@ -104,11 +104,11 @@ pub struct RunOptions {
     pub intensity: Option<FaultIntensity>,
     /// Overrides the number of initial members.
     pub members: Option<u32>,
-    /// Disables the operator.
+    /// Disables the simulated operator's membership changes and leadership transfers.
     pub no_operator: bool,
-    /// Disables the drill.
+    /// Disables the scripted fault sequence.
     pub no_drill: bool,
-    /// Overrides the drill.
+    /// Overrides the scripted fault sequence.
     pub drill: Option<FaultDrill>,
     /// Number of clients to remove. At least one remains.
     pub removed_clients: u32,
@@ -181,7 +181,7 @@ impl RunConfig {
         let (compact_step, compact_pause_micros) =
             *paces.pick(&[(1_000, 0), (1_000, 0), (20, 5_000), (3, 20_000)]);
         if members > 1 && intensity == FaultIntensity::Hostile {
-            // An election takes a second or two.
+            // Leave time between faults for an election, which takes a second or two.
             fault_gap_millis = (200, 4_000);
         }
         let drawn = *random.derive_rng("drill").pick(&FaultDrill::ALL);

@@ -509,7 +509,8 @@ impl Simulation {
         *self.counts.entry("watch streams lost").or_default() += broken;
     }
 
-    /// The client later reconnects to a random member.
+    /// Cancels a watch stream because its member has no leader. The client later reconnects to a random
+    /// member.
     pub(super) fn cancel_leaderless_stream(&mut self, id: StreamId) {
         self.count_event("watch streams ended without a leader");
         for client in &mut self.watch_clients {

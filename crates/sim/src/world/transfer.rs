@@ -32,7 +32,7 @@ use super::process::MemberProcess;
 use super::{FaultIntensity, STATE_DIRECTORY, SimEvent, Simulation};
 use crate::disk::{Disk, DiskFault};
 
-/// Pairs that are sized, and bytes that are encoded, in one step.
+/// Pairs measured, or bytes encoded, per step of exporting a snapshot.
 const STEP: usize = 1 << 16;
 /// TCP retransmission interval.
 const RETRANSMISSION: Duration = Duration::from_millis(200);
@@ -45,15 +45,15 @@ const CHUNKS_MAX: usize = 64;
 /// One connection in this many breaks mid-transfer.
 const BREAKS_ONE_IN: u64 = 10;
 
-/// One transfer of files in this many has a bit flipped.
+/// One native snapshot stream in this many has a bit flipped.
 const CORRUPTED_ONE_IN: u64 = 8;
 
-/// One transfer in this many gets a targeted fault.
+/// One snapshot transfer in this many gets a targeted fault.
 const FAULT_ONE_IN: u64 = 3;
 
 pub(super) type TransferId = u64;
 
-/// One transfer, from the sender's side.
+/// The sender's state of one snapshot transfer.
 pub(super) struct SnapshotTransfer {
     from: NodeIndex,
     to: NodeIndex,
@@ -67,12 +67,12 @@ pub(super) struct SnapshotTransfer {
     form: SimSnapshotFormat,
     file: SnapshotPayload,
     is_corrupted: bool,
-    /// Bytes the receiver has written.
+    /// Snapshot bytes that the receiver has written.
     sent: usize,
     sent_at: Moment,
     /// Digest of the sender's state.
     digest: Option<StateDigest>,
-    /// Progress at which the connection breaks, in thousandths.
+    /// The share of the snapshot, in thousandths, after which the connection breaks.
     breaks_at: Option<u64>,
 }
 
@@ -97,7 +97,7 @@ pub(super) enum IncomingSnapshot {
         transfer: TransferId,
         term: Term,
         last_chunk_at: Moment,
-        /// The writer, if the snapshot is sent as files.
+        /// The stream decoder, if the snapshot is sent as segment files.
         files: Option<Box<SnapshotStreamDecoder<Disk>>>,
     },
     /// The snapshot has fully arrived, but is not yet durable.
@@ -108,15 +108,15 @@ pub(super) enum IncomingSnapshot {
 
 /// A complete snapshot that is not yet durable.
 pub(super) enum ReceivedSnapshot {
-    /// A database file that is not loaded yet.
+    /// A snapshot received as a database file, not loaded yet.
     Database,
-    /// Files that are not loaded yet.
+    /// A snapshot received as segment files, not loaded yet.
     Files(Box<SnapshotStreamDecoder<Disk>>),
     Loaded(Box<Apply>),
 }
 
 impl Simulation {
-    /// Starts a transfer. The sender is notified of its result later.
+    /// Starts a snapshot transfer. The sender is notified of its result later.
     pub(super) fn send_snapshot(
         &mut self,
         from: NodeIndex,
@@ -243,7 +243,7 @@ impl Simulation {
         }
     }
 
-    /// Accepts the transfer if no other is in progress, or if the other can be preempted.
+    /// Accepts a snapshot transfer if no other is in progress, or if the other can be preempted.
     fn try_accept_transfer(&mut self, id: TransferId, boot: Option<u64>) -> bool {
         let transfer = self
             .transfers
@@ -298,7 +298,7 @@ impl Simulation {
         true
     }
 
-    /// Transfers are too short for random faults to hit them often.
+    /// Sometimes injects a fault into a snapshot transfer, which is too short for random faults to hit often.
     fn maybe_inject_transfer_fault(&mut self, from: NodeIndex, to: NodeIndex) {
         let spared = self.is_recovering || self.config.intensity == FaultIntensity::Quiet;
         if spared || !self.fault_rng.chance(1, FAULT_ONE_IN) {
@@ -316,7 +316,7 @@ impl Simulation {
         } else {
             to
         };
-        if !self.should_inject_fault(node_index) {
+        if !self.count_and_admit_fault(node_index) {
             return;
         }
         match self.fault_rng.below(4) {
@@ -542,7 +542,7 @@ impl Simulation {
     }
 
     fn remove_received_database(&mut self, node_index: NodeIndex) {
-        // Best effort, as in the server.
+        // Removing the received database file is best effort, as in the server.
         let _ = self.nodes[node_index]
             .disk
             .remove(&received_database_path());
@@ -569,7 +569,7 @@ impl Simulation {
         );
     }
 
-    /// Breaks the connection and notifies both sides.
+    /// Breaks a snapshot transfer's connection and notifies both sides.
     fn break_transfer(&mut self, id: TransferId) {
         let Some(transfer) = self.transfers.get(&id) else {
             return;
@@ -625,8 +625,8 @@ impl Simulation {
         }
     }
 
-    /// Fails the complete transfers to a crashed member. Without a connection reset, senders only notice
-    /// through TCP keep-alive.
+    /// Fails snapshot transfers whose receiver crashed before acknowledging them. Without a connection reset,
+    /// senders only notice through TCP keep-alive.
     pub(super) fn fail_unacknowledged_transfers(&mut self, node_index: NodeIndex, is_reset: bool) {
         let delay = if is_reset { Duration::ZERO } else { KEEPALIVE };
         for id in self.transfers_involving(node_index) {
@@ -674,7 +674,7 @@ impl Simulation {
 }
 
 pub(super) enum ChunkWriteError {
-    /// The receiver's state is at least as new.
+    /// The snapshot is not needed: the receiver's state is at least as new.
     NotNeeded,
     /// The chunk is invalid, or the receiver's disk failed.
     Failed(ReceiveError),

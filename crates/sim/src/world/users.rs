@@ -25,7 +25,7 @@ use crate::random::SimRng;
 const PROPERTY: &str = "access matches the permissions at each log index";
 const USERS: [&str; 2] = ["ann", "bob"];
 const ROLES: [&str; 2] = ["red", "blue"];
-/// Ranges that touch, overlap, and split the keys of some workloads.
+/// Key ranges for permissions. They touch, overlap, and split the keys of some workloads.
 const RANGES: [(&str, &str); 5] = [
     ("\0", "k03"),
     ("k03", "registry/pods/03"),
@@ -47,7 +47,7 @@ impl AuthAdministrator {
         }
     }
 
-    /// Draws a few changes. Most of them grant, so that clients get some work done.
+    /// Generates a few random auth changes. Most are grants, so that clients get some work done.
     fn random_auth_changes(&mut self) -> Vec<Payload> {
         let random = &mut self.random;
         let (name, role) = (
@@ -138,7 +138,8 @@ impl Simulation {
         }
     }
 
-    /// The user of a request, as the member at `place` identifies it. The world's own requests come from root.
+    /// The user of a request, as the receiving member identifies it. The simulator's own requests come from
+    /// root.
     pub(super) fn principal(
         &self,
         node_index: NodeIndex,
@@ -161,7 +162,7 @@ impl Simulation {
         }
     }
 
-    /// Checks a read as the server does, and compares the verdict with the model's.
+    /// Checks a read's permissions as the server does, and compares the result with the auth model's.
     pub(super) fn authorize_read(
         &mut self,
         node_index: NodeIndex,
@@ -189,7 +190,7 @@ impl Simulation {
         verdict
     }
 
-    /// Compares the result of a write with the model's verdict.
+    /// Checks that a write was allowed or denied as the auth model predicts.
     pub(super) fn check_write_access(
         &mut self,
         id: RequestId,

@@ -112,7 +112,7 @@ impl WatchClient {
             .collect()
     }
 
-    /// Records a message. Returns a new create request if compaction canceled the watcher.
+    /// Records a watch response. Returns a new create request if compaction canceled the watcher.
     ///
     /// # Errors
     ///
@@ -133,7 +133,7 @@ impl WatchClient {
         }
         let id = message.watch_id;
         let Some(watcher) = self.watchers.iter_mut().find(|watcher| watcher.id == id) else {
-            return Err(format!("message for unknown watcher {id}: {message:?}"));
+            return Err(format!("watch message for unknown watcher {id}: {message:?}"));
         };
         if !message.fragment && message.events.is_empty() && !watcher.partial_events.is_empty() {
             return Err(format!(
@@ -205,7 +205,7 @@ impl SimWatcher {
     ) -> Result<Option<Vec<Event>>, String> {
         if message.fragment && !self.fragment {
             return Err(format!(
-                "fragment for a watcher that did not enable fragments: {message:?}"
+                "watch response fragment for a watcher that did not enable fragments: {message:?}"
             ));
         }
         self.partial_events.extend(message.events);

@@ -196,7 +196,7 @@ pub(super) fn round_trip_response(
     response.encode(&header, &mut bytes);
     if bytes.len() != response.encoded_len(&header) {
         return Err(format!(
-            "encoded_len is {}, but {} bytes were written",
+            "the response's encoded_len is {}, but {} bytes were written",
             response.encoded_len(&header),
             bytes.len()
         ));

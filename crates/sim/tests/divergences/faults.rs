@@ -13,7 +13,7 @@ use kvorum_proto::etcdserverpb::{
 use crate::replicas::{EntryContent, StateCorruption, add_member, member_id_at};
 
 pub(crate) enum DivergenceCause {
-    /// The member applies this instead of the entry.
+    /// The faulty member applies this content instead of the committed entry.
     Misapplied(EntryContent),
     /// The member restarted with a damaged state some time before the entry, which is the first to depend on the damage.
     Dormant(StateCorruption),

@@ -66,7 +66,7 @@ fn every_divergence_is_detected_at_the_right_entry() {
             let faulty = cluster.random.below(voters as u64 + 1) as usize;
             cluster.commit(&grant(1));
             cluster.commit(&put("k", "v", 1));
-            // Each member's digest trail starts at a different entry.
+            // Each member's digest history starts at a different log entry.
             for node_index in 0..=voters {
                 commit_random_requests(&mut cluster);
                 cluster.members[node_index].apply_entries(usize::MAX);

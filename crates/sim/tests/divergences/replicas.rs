@@ -17,7 +17,7 @@ use kvorum_proto::raftpb::{Entry, EntryType};
 use kvorum_sim::random::SimRng;
 use prost::Message as _;
 
-/// Virtual time between two audit rounds.
+/// Virtual time between two rounds of digest comparison.
 pub(crate) const ROUND: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
@@ -37,11 +37,11 @@ impl EntryContent {
     }
 }
 
-/// Damage to a state while it is loaded.
+/// Corruption injected into a member's state while it is loaded.
 #[derive(Clone, Copy)]
 pub(crate) enum StateCorruption {
     None,
-    /// Applied to every put of the key `k`.
+    /// Corrupts every stored put of the key `k` with this function.
     Key(fn(&mut KeyValue)),
     Metadata(fn(&mut BackendMetadata)),
 }
@@ -49,11 +49,12 @@ pub(crate) enum StateCorruption {
 pub(crate) struct Replica {
     pub(crate) apply: Apply,
     pub(crate) audit: DivergenceAudit,
-    /// Its copy of the log. A bug in apply is simulated by an entry with other content under the same request ID.
+    /// This member's copy of the log. An apply bug is simulated by an entry with other content under the same
+    /// request ID.
     pub(crate) log: Vec<EntryContent>,
     /// Added to request IDs. Members that differ here have unrelated logs.
     pub(crate) request_id_offset: u64,
-    /// False for an official member, and for one that is down.
+    /// Whether the member answers digest requests; false for an etcd member and for one that is down.
     pub(crate) has_digests: bool,
     pub(crate) findings: Vec<(DisputeOutcome, LogIndex)>,
 }
@@ -72,7 +73,7 @@ pub(crate) fn add_member(node_index: usize, is_learner: bool) -> EntryContent {
 }
 
 impl Replica {
-    /// Applies up to `count` more entries of its log as one batch.
+    /// Applies up to `count` more entries of the member's log as one batch.
     pub(crate) fn apply_entries(&mut self, count: usize) {
         let applied = self.apply.applied_index().0;
         let steps = (applied + 1..).zip(&self.log[applied as usize..]);
@@ -114,7 +115,7 @@ impl Replica {
         }
     }
 
-    /// Its state as a member would load it from a database file.
+    /// Returns the member's state as if reloaded from a database file.
     pub(crate) fn reload_state(&self, local: LocalIdentity, damage: StateCorruption) -> Apply {
         let view = self.apply.read_view();
         let leases = self.apply.grants().iter().map(|(id, grant)| Lease {
@@ -223,7 +224,7 @@ impl ReplicaSet {
         self.run_audit_round(10);
     }
 
-    /// Lets all members catch up, and runs rounds without losses.
+    /// Lets all members catch up, and runs audit rounds without message loss.
     pub(crate) fn run_for(&mut self, time: Duration) {
         for member in &mut self.members {
             member.apply_entries(usize::MAX);
@@ -278,7 +279,7 @@ impl ReplicaSet {
         findings.extend(found.map(|(finding, dispute)| (finding, dispute.index)));
     }
 
-    /// The members that found themselves outvoted, with the entry.
+    /// The members whose digest the majority contradicted, each with the log index.
     pub(crate) fn outvoted_members(&self) -> BTreeMap<usize, LogIndex> {
         let members = self.members.iter().enumerate();
         members
@@ -286,7 +287,7 @@ impl ReplicaSet {
             .collect()
     }
 
-    /// The members that have reported this finding.
+    /// The members that have reported this outcome of a digest mismatch.
     pub(crate) fn members_reporting(&self, finding: &DisputeOutcome) -> BTreeSet<usize> {
         let reports = |node_index: &usize| {
             self.members[*node_index]
