@@ -55,7 +55,7 @@ pub(crate) fn probe_read(
     Ok(response.count)
 }
 
-/// Counts only the benchmark's keys.
+/// Returns the number of benchmark keys and the current revision.
 pub(crate) fn key_count_and_revision(endpoint: &ServerEndpoint) -> Result<(u64, i64)> {
     let request = RangeRequest {
         key: keys::PREFIX.as_bytes().to_vec().into(),
@@ -178,11 +178,11 @@ pub(crate) fn download_snapshot(endpoint: &ServerEndpoint) -> Result<u64> {
             Ok(())
         },
     )?;
-    ensure!(bytes > 0, "the snapshot is empty");
+    ensure!(bytes > 0, "the downloaded snapshot is empty");
     Ok(bytes)
 }
 
-/// Returns `None` if the server does not export the metric.
+/// Reads a Prometheus metric. Returns `None` if the server does not export it.
 pub(crate) fn read_metric(endpoint: &ServerEndpoint, name: &str) -> Result<Option<f64>> {
     let mut stream = TcpStream::connect_timeout(&endpoint.address, CALL_TIMEOUT)?;
     stream.set_read_timeout(Some(CALL_TIMEOUT))?;

@@ -1,4 +1,4 @@
-//! The command line.
+//! The benchmark's command-line arguments.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -73,7 +73,7 @@ pub(crate) enum BenchCommand {
 }
 
 impl BenchCommand {
-    /// Returns `None` unless the command runs a single load.
+    /// Returns the load kind and its arguments, or `None` if the subcommand does not run a single load.
     pub(crate) fn as_load(&self) -> Option<(LoadKind, &LoadArguments)> {
         Some(match self {
             Self::Put(load) => (LoadKind::Put, load),
@@ -150,7 +150,7 @@ impl TargetArguments {
         Ok(target)
     }
 
-    /// Returns `None` if no TLS flag was given.
+    /// Builds the TLS settings. Returns `None` if no TLS flag was given.
     fn tls_config(&self) -> Result<Option<Tls>> {
         let options = TlsOptions {
             ca_file: self.cacert.clone(),
@@ -308,7 +308,7 @@ impl ExpireArguments {
         Ok(Duration::try_from_secs_f64(self.lead)?)
     }
 
-    /// The warm-up and measurement time of each of the two phases.
+    /// The warm-up and measurement time, both before and during the lease expiry.
     pub(crate) fn durations(&self) -> Result<RunDurations> {
         Ok(RunDurations {
             warm_up: Duration::from_secs(1),
@@ -453,7 +453,7 @@ impl Suite {
 }
 
 impl SuiteSize {
-    /// The size's name on the command line.
+    /// The suite size's name on the command line.
     pub(crate) fn name(self) -> String {
         value_name(self)
     }

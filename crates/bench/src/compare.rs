@@ -30,7 +30,8 @@ pub(crate) struct ComparisonPlan {
     pub(crate) notes: Vec<String>,
 }
 
-/// Runs all groups and prints progress to stderr. A failed round is recorded and does not stop the others.
+/// Runs all scenario groups and prints progress to stderr. A failed round is recorded and does not stop the
+/// others.
 pub(crate) fn run_comparison(
     plan: &ComparisonPlan,
     groups: &[ScenarioGroup],
@@ -113,7 +114,7 @@ fn describe_scenario(spec: &ScenarioSpec, fixture: &ServerFixture) -> ScenarioIn
     }
 }
 
-/// Owns the running servers of each side for one scenario group.
+/// Owns the running servers of both compared binaries for one scenario group.
 struct GroupRunner<'a> {
     plan: &'a ComparisonPlan,
     fixture: &'a ServerFixture,
@@ -148,7 +149,7 @@ impl<'a> GroupRunner<'a> {
             self.running[index] = Some(self.start_and_preload(index)?);
         }
         let Some(servers) = &mut self.running[index] else {
-            anyhow::bail!("no servers are running");
+            anyhow::bail!("no servers are running for this benchmark round");
         };
         let mut context = ScenarioContext {
             servers,

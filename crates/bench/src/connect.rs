@@ -1,4 +1,4 @@
-//! The load that measures handshakes.
+//! A benchmark load that measures connection handshakes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -69,7 +69,7 @@ impl ServerEndpoint {
         self.tls.is_some()
     }
 
-    /// Returns `None` for a plaintext endpoint.
+    /// Creates a TLS session, or returns `None` for a plaintext endpoint.
     pub(crate) fn new_tls_session(&self) -> Result<Option<ClientConnection>> {
         let Some(tls) = &self.tls else {
             return Ok(None);
@@ -77,7 +77,7 @@ impl ServerEndpoint {
         let host = self.authority.rsplit_once(':');
         let host = host.map_or(self.authority.as_str(), |(host, _)| host);
         let name = tls.server_name(host).map_err(anyhow::Error::msg)?;
-        // Like etcd's client, it never resumes a session, so every server does a full handshake.
+        // Like etcd's client, never resume a TLS session, so that every server does a full handshake.
         let mut config = ClientConfig::clone(&tls.config());
         config.resumption = Resumption::disabled();
         Ok(Some(ClientConnection::new(config.into(), name)?))

@@ -8,12 +8,12 @@ use anyhow::{Context, Result, bail};
 pub(crate) enum FieldValue<'a> {
     /// A varint, or a fixed number of 4 or 8 bytes.
     Number(u64),
-    /// Bytes, a string or a message.
+    /// A length-delimited protobuf field: bytes, a string or a message.
     Bytes(&'a [u8]),
 }
 
 impl<'a> FieldValue<'a> {
-    /// Returns 0 for a length-delimited field.
+    /// The protobuf field's numeric value; 0 for a length-delimited field.
     pub(crate) fn as_number(self) -> u64 {
         match self {
             Self::Number(number) => number,
@@ -21,7 +21,7 @@ impl<'a> FieldValue<'a> {
         }
     }
 
-    /// Returns an empty slice for a number.
+    /// The protobuf field's bytes; empty for a numeric field.
     pub(crate) fn as_bytes(self) -> &'a [u8] {
         match self {
             Self::Number(_) => &[],
@@ -30,7 +30,7 @@ impl<'a> FieldValue<'a> {
     }
 }
 
-/// The fields of a message in order.
+/// Iterates over the fields of a protobuf message in order.
 pub(crate) struct ProtobufFields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> ProtobufFields<'a> {
@@ -66,14 +66,14 @@ impl<'a> ProtobufFields<'a> {
                 return Ok(value);
             }
         }
-        bail!("response has a truncated varint")
+        bail!("response has a truncated protobuf varint")
     }
 
     fn read_bytes(&mut self, bytes: usize) -> Result<&'a [u8]> {
         let (taken, rest) = self
             .0
             .split_at_checked(bytes)
-            .context("response has a truncated field")?;
+            .context("response has a truncated protobuf field")?;
         self.0 = rest;
         Ok(taken)
     }

@@ -150,9 +150,9 @@ impl JsonWorkload {
         &self.requests[rng.next_below(self.requests.len() as u64) as usize]
     }
 
-    /// Counts objects instead of parsing, which would cost more than the server spends.
+    /// Validates a JSON response by counting its objects. Parsing would cost more CPU than the server spends.
     fn check_response(&self, body: &str) -> Result<()> {
-        // The response itself, its header, and one for each pair.
+        // Expect one JSON object for the response, one for its header, and one per key-value pair.
         let is_complete = body.matches('}').count() == 2 + self.pairs;
         ensure!(
             is_complete && body.len() > self.pairs * self.pair_bytes_min,

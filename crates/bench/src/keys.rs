@@ -108,7 +108,7 @@ impl XorshiftRng {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
-    /// A number below `end`, which must not be 0.
+    /// A random number below `end`, which must not be 0.
     pub(crate) fn next_below(&mut self, end: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Buckets per doubling, as a power of two.
+/// The base-2 logarithm of the number of histogram buckets per doubling of latency.
 const BUCKET_BITS: u32 = 7;
 const BUCKETS: usize = 1 << BUCKET_BITS;
 
@@ -59,7 +59,7 @@ impl LatencyHistogram {
         self.total
     }
 
-    /// All zero if the histogram is empty.
+    /// Returns the latency percentiles; all zero if the histogram is empty.
     pub(crate) fn percentiles(&self) -> Percentiles {
         let microseconds = |nanoseconds: u64| nanoseconds as f64 / 1000.0;
         let at = |per_mille: u64| microseconds(self.quantile_nanos(per_mille));

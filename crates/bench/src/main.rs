@@ -209,7 +209,7 @@ fn write_results_and_report(results: &BenchmarkResults, folder: &Path) -> Result
     write_report(results, folder)
 }
 
-/// Writes the Markdown page and its charts.
+/// Writes the Markdown benchmark report and its charts.
 fn write_report(results: &BenchmarkResults, folder: &Path) -> Result<()> {
     let page = folder.join(format!("{}.md", results.name));
     fs::write(&page, page::markdown(results)).with_context(|| page.display().to_string())?;

@@ -18,7 +18,7 @@ use crate::usage::{CpuTime, MemoryUsage, cpu_steal_ms, load_average};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunDurations {
     pub(crate) warm_up: Duration,
-    /// The measured period.
+    /// The duration of the measurement, after the warm-up.
     pub(crate) window: Duration,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct RunResult {
     pub(crate) latency_us: Percentiles,
     /// Failed calls by gRPC code. Not included in `operations`.
     pub(crate) refused: BTreeMap<u32, u64>,
-    /// One of the server's error messages.
+    /// A sample error message from the failed calls.
     pub(crate) refusal: Option<String>,
     /// Requests still outstanding at the end.
     pub(crate) unanswered: u64,
@@ -38,12 +38,12 @@ pub(crate) struct RunResult {
     pub(crate) conflicts: u64,
     /// Rate of events received by background watchers.
     pub(crate) events_per_second: f64,
-    /// Per-slice results, if enabled.
+    /// Results per time slice, if enabled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) timeline: Vec<TimeSlice>,
-    /// None if the server's process is not known.
+    /// The servers' CPU and memory usage; `None` if their process IDs are unknown.
     pub(crate) server: Option<ServerUsage>,
-    /// CPU of this tool per operation, in microseconds.
+    /// The load generator's CPU time per operation, in microseconds.
     pub(crate) generator_cpu_us: f64,
     /// The one-minute load average, which reveals other activity on the machine.
     pub(crate) load_average: f64,
@@ -56,15 +56,15 @@ pub(crate) struct RunResult {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CpuSteal {
     pub(crate) total_ms: u64,
-    /// Largest increase between two samples, which are normally 50 ms apart.
+    /// The largest increase in CPU steal between two samples, which are normally 50 ms apart.
     pub(crate) burst_ms: u64,
-    /// End of that burst, in seconds since the start of the window.
+    /// When the largest CPU steal burst ended, in seconds since the measurement began.
     pub(crate) burst_at: f64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct TimeSlice {
-    /// Its end, in seconds after the start of the window.
+    /// The end of the time slice, in seconds since the measurement began.
     pub(crate) until: f64,
     pub(crate) operations: u64,
     pub(crate) latency_us: Percentiles,
@@ -100,7 +100,7 @@ impl CpuSample {
     }
 }
 
-/// Any keys the load needs must be preloaded.
+/// Runs and measures a load. Any keys it needs must be preloaded.
 pub(crate) fn measure_load(
     load: &LoadConfig,
     target: &TargetServers,

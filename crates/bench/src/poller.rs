@@ -12,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, epoll};
 /// Maximum events per `epoll_wait`.
 const READY_MAX: usize = 256;
 
-/// Shorter timeouts are precise. Longer ones may overshoot by a millisecond.
+/// Poll timeouts below this are precise. Longer ones may overshoot by a millisecond.
 const EXACT_MAX: Duration = Duration::from_millis(100);
 
 /// Reports readable sockets, and writable ones on request.
@@ -70,7 +70,7 @@ impl Poller {
             Err(error) => return Err(error.into()),
         };
         indexes.extend(ready.iter().map(|event| {
-            // The event is packed: its data is copied before it is used.
+            // The epoll event is a packed struct, so copy its data before use.
             let data = event.data;
             data.u64() as usize
         }));
@@ -91,7 +91,7 @@ impl PreciseTimerGuard {
 
 impl Drop for PreciseTimerGuard {
     fn drop(&mut self) {
-        // Restore the default, because child processes inherit the slack.
+        // Restore the default timer slack, because child processes inherit it.
         let _ = rustix::thread::set_current_timer_slack(None);
     }
 }

@@ -11,7 +11,7 @@ use crate::load::LoadConfig;
 use crate::measure::RunResult;
 use crate::usage::MachineInfo;
 
-/// The results of one command.
+/// The results of one invocation of the benchmark tool.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct BenchmarkResults {
     /// Base name of the output files.
@@ -36,7 +36,7 @@ pub(crate) struct BenchmarkResults {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ComparedServer {
-    /// The label used in reports.
+    /// The server's label in reports.
     pub(crate) name: String,
     /// Output of `--version`.
     pub(crate) version: Vec<String>,
@@ -100,7 +100,7 @@ pub(crate) struct PhaseResult {
 pub(crate) struct TimeSeries {
     pub(crate) name: String,
     pub(crate) unit: String,
-    /// Time in seconds, and value.
+    /// The data points, as time in seconds and value.
     pub(crate) points: Vec<(f64, f64)>,
 }
 
@@ -187,7 +187,7 @@ impl BenchmarkResults {
             .map(|turn| &turn.outcome)
     }
 
-    /// Returns `None` if the phase was never measured on this side.
+    /// The median of a metric over all rounds; `None` if the phase was never measured on this server.
     pub(crate) fn median_over_rounds(
         &self,
         scenario: &str,
@@ -214,7 +214,7 @@ impl BenchmarkResults {
     }
 }
 
-/// Returns `None` if `numbers` is empty.
+/// Returns the median, or `None` if `numbers` is empty.
 pub(crate) fn median(mut numbers: Vec<f64>) -> Option<f64> {
     numbers.sort_by(f64::total_cmp);
     let middle = numbers.len() / 2;

@@ -26,7 +26,7 @@ pub(crate) struct RunStats {
     pub(crate) latencies: LatencyHistogram,
     /// How many calls failed, by gRPC code.
     pub(crate) refused: BTreeMap<u32, u64>,
-    /// One of the server's error messages.
+    /// A sample error message from the failed calls.
     pub(crate) refusal: Option<String>,
     /// Requests that were due but got no response in time.
     pub(crate) unanswered: u64,

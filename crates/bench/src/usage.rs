@@ -85,7 +85,7 @@ impl ThreadCpuTimes {
         Ok(times)
     }
 
-    /// Ignores threads that have exited since `earlier`.
+    /// Returns the CPU time used since `earlier`, ignoring threads that have exited.
     pub(crate) fn nanos_since(&self, earlier: &Self) -> u64 {
         let used = |(thread, now): (&u32, &u64)| {
             now.saturating_sub(earlier.0.get(thread).copied().unwrap_or(0))
@@ -150,7 +150,7 @@ impl MemoryUsage {
 /// The unit of `st_blocks`, in bytes.
 const BLOCK: u64 = 512;
 
-/// Returns the allocated size, recursively. Ignores files deleted during the scan.
+/// Returns a directory's disk usage, recursively. Ignores files deleted during the scan.
 pub(crate) fn directory_disk_bytes(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let of_entry = |entry: fs::DirEntry| match entry.metadata() {
@@ -161,7 +161,7 @@ pub(crate) fn directory_disk_bytes(folder: &Path) -> u64 {
     entries.map(of_entry).sum()
 }
 
-/// Returns the allocated size, or 0 if the file does not exist.
+/// Returns a file's disk usage, or 0 if it does not exist.
 pub(crate) fn file_disk_bytes(file: &Path) -> u64 {
     fs::metadata(file).map_or(0, |data| data.blocks() * BLOCK)
 }

@@ -1,4 +1,4 @@
-//! One connection with its requests.
+//! One load generator connection and its outstanding requests.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -131,7 +131,7 @@ impl LoadConnection {
                     in_order.then_some(stream)
                 }
                 ConnectionEvent::End { stream, end } if end.code != 0 => {
-                    ensure!(!in_order, "the workload's gRPC stream {end}");
+                    ensure!(!in_order, "the workload's gRPC stream unexpectedly {end}");
                     waiting.remove(stream)?;
                     record_failed_call(state, wanted, end);
                     None
@@ -142,7 +142,7 @@ impl LoadConnection {
             if let Some(stream) = ended {
                 let request = waiting.remove(stream)?;
                 match request.step {
-                    None => bail!("call succeeded without a response message"),
+                    None => bail!("gRPC call succeeded without a response message"),
                     Some(OperationProgress::Done) => {
                         state.record_completion(request.since);
                         if state.is_closed_loop {
@@ -166,7 +166,7 @@ impl LoadConnection {
     }
 }
 
-/// In a closed loop, also queues a replacement.
+/// Counts a failed call and, in a closed-loop load, queues a replacement request.
 fn record_failed_call(
     state: &mut DriverState,
     queued: &mut VecDeque<QueuedRequest>,

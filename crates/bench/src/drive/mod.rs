@@ -33,9 +33,9 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RequestPacing {
-    /// Each response triggers a request.
+    /// Closed loop: each response triggers the next request.
     Closed,
-    /// One request per interval, across all connections of the thread.
+    /// Open loop: one request per interval, across all connections of the thread.
     Open(Duration),
 }
 
@@ -47,7 +47,7 @@ pub(crate) enum StopCondition {
     Count(u64),
 }
 
-/// The connections of one thread.
+/// Drives the connections of one load generator thread.
 pub(crate) struct LoadDriver {
     connections: Vec<LoadConnection>,
     poller: Poller,
@@ -69,7 +69,7 @@ impl LoadDriver {
             connection.register(&poller, connections.len())?;
             connections.push(connection);
         }
-        ensure!(!connections.is_empty(), "at least one connection is needed");
+        ensure!(!connections.is_empty(), "at least one connection is needed to generate load");
         Ok(Self {
             connections,
             poller,

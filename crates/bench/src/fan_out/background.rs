@@ -32,7 +32,7 @@ impl BackgroundWatchers {
         )?))
     }
 
-    /// Receives events until the window ends, and counts those within it.
+    /// Receives watch events until the measurement window ends, and counts those within it.
     pub(crate) fn count_events(mut self, window: MeasurementWindow) -> Result<RunStats> {
         let mut tally = RunStats::default();
         while Instant::now() < window.until {

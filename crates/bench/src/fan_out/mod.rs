@@ -19,7 +19,7 @@ use crate::workload::{BenchWorkload, PutWorkload};
 pub(crate) use background::BackgroundWatchers;
 use stream::{IDLE_TIMEOUT, WatchConnections, WatchResponseSummary, all_keys};
 
-/// Streams with watchers, and a connection that puts.
+/// The connections of the fan-out benchmark: watch streams, and one that sends the puts.
 pub(crate) struct WatchFanOut {
     streams: WatchConnections,
     /// Number of the last put seen, by stream and watch ID.
@@ -63,7 +63,7 @@ impl WatchFanOut {
         })
     }
 
-    /// Puts until the window ends. Returns one latency per event.
+    /// Sends puts until the measurement window ends. Returns one latency per watch event.
     pub(crate) fn run(
         mut self,
         window: MeasurementWindow,
@@ -79,7 +79,7 @@ impl WatchFanOut {
                 self.streams.poller.wait(IDLE_TIMEOUT, &mut ready)?;
                 ensure!(
                     !ready.is_empty(),
-                    "put {number}: timed out after receiving {} of {} events",
+                    "put {number}: timed out after receiving {} of {} watch events",
                     round.events,
                     self.watchers
                 );
@@ -130,7 +130,7 @@ impl WatchFanOut {
                 .context("received an event for an unknown watcher")?;
             ensure!(
                 response.events == 1,
-                "expected one event per put, got {}",
+                "expected one watch event per put, got {}",
                 response.events
             );
             ensure!(

@@ -33,7 +33,7 @@ pub(super) struct WatchConnections {
 
 pub(super) struct WatchConnection {
     pub(super) connection: GrpcConnection,
-    /// Number of create requests sent.
+    /// Number of watch create requests sent.
     requested: usize,
     created: usize,
     wanted: usize,
@@ -137,7 +137,7 @@ impl WatchConnection {
             ensure!(response.created, "received a watch event before any put");
             ensure!(
                 response.watch == *created,
-                "expected watch ID {}, got {}",
+                "expected watch ID {} in the create response, got {}",
                 *created,
                 response.watch
             );

@@ -19,7 +19,7 @@ pub(super) const PING: u8 = 6;
 pub(super) const GOAWAY: u8 = 7;
 pub(super) const WINDOW_UPDATE: u8 = 8;
 
-/// Error code of a graceful reset.
+/// The HTTP/2 error code of a graceful stream reset.
 pub(super) const NO_ERROR: u32 = 0;
 
 /// Flag that acknowledges a SETTINGS or PING frame.
@@ -56,7 +56,7 @@ impl ReceivedFrameHeader {
             payload_bytes: u32::from_be_bytes([0, a, b, c]) as usize,
             kind,
             flags,
-            // The highest bit is reserved.
+            // The highest bit of the stream ID is reserved.
             stream: u32::from_be_bytes(stream) & (u32::MAX >> 1),
         })
     }

@@ -10,16 +10,16 @@ use anyhow::{Context, Result, ensure};
 use super::huffman;
 use crate::endpoint::ServerEndpoint;
 
-/// Default size of a dynamic table.
+/// Default size of an HPACK dynamic table.
 pub(super) const TABLE_BYTES: usize = 4096;
 
-/// Added to the name and value lengths to get an entry's size.
+/// Added to the name and value lengths to get an HPACK table entry's size.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// Identifies this tool in the server's metrics.
 const USER_AGENT: &str = concat!("kvorum-bench/", env!("CARGO_PKG_VERSION"));
 
-/// The names of the static table, from index 1.
+/// The header names in HPACK's static table, from index 1.
 const STATIC_NAMES: &[&str] = &[
     ":authority",
     ":method",
@@ -99,13 +99,13 @@ pub(super) struct RequestHeaderEncoder {
     scheme: u8,
     /// Headers common to all calls, other than method and scheme.
     shared: Vec<SharedHeader>,
-    /// Indexes into `paths`, in the order they entered the table.
+    /// Indexes into `paths`, in the order they entered the HPACK dynamic table.
     added: Vec<usize>,
-    /// The cached block for each path that is in the table.
+    /// The cached header block for each method path that is in the HPACK dynamic table.
     blocks: Vec<Option<Vec<u8>>>,
 }
 
-/// The newest entry of a dynamic table.
+/// The HPACK index of the newest dynamic table entry.
 const NEWEST: usize = STATIC_NAMES.len() + 1;
 const METHOD_POST: u8 = 0x83;
 const SCHEME_HTTP: u8 = 0x86;
@@ -120,7 +120,7 @@ struct SharedHeader {
 }
 
 enum HeaderName {
-    /// Index in the static table.
+    /// The header name's index in HPACK's static table.
     Static(u8),
     Literal(&'static str),
 }
@@ -293,7 +293,7 @@ impl DynamicTableEntry {
     }
 }
 
-/// Blocks must be decoded in order, because each may change the dynamic table.
+/// Decodes HPACK header blocks. They must be decoded in order, because each may change the dynamic table.
 pub(super) struct ResponseHeaderDecoder {
     /// The HPACK dynamic table, newest entry first.
     table: VecDeque<DynamicTableEntry>,
@@ -327,7 +327,7 @@ impl ResponseHeaderDecoder {
                 let size = read_integer(&mut rest, 5)?;
                 ensure!(
                     size <= TABLE_BYTES,
-                    "header table size {size} exceeds {TABLE_BYTES} bytes"
+                    "HPACK header table size {size} exceeds {TABLE_BYTES} bytes"
                 );
                 self.table_bytes_max = size;
                 self.evict_excess_entries();
@@ -412,7 +412,7 @@ fn read_integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
             return Ok(value);
         }
     }
-    anyhow::bail!("header block has an oversized integer")
+    anyhow::bail!("HPACK header block has an oversized integer")
 }
 
 fn read_string(rest: &mut &[u8]) -> Result<String> {
@@ -420,7 +420,7 @@ fn read_string(rest: &mut &[u8]) -> Result<String> {
     let bytes = read_integer(rest, 7)?;
     let (text, after) = rest
         .split_at_checked(bytes)
-        .context("header block has a truncated string")?;
+        .context("HPACK header block has a truncated string")?;
     *rest = after;
     if is_huffman {
         huffman::decode(text).context("invalid or unsupported Huffman code in a header")
@@ -503,7 +503,7 @@ mod tests {
             &endpoint,
             &["127.0.0.1:1", "application/grpc", USER_AGENT, "trailers"],
         );
-        // A long token needs a multi-byte length.
+        // A long auth token needs a multi-byte HPACK string length.
         let token = "t".repeat(700);
         endpoint.token = Some(token.clone());
         let shared = [
@@ -532,7 +532,7 @@ mod tests {
             blocks.write_block(path, &mut block);
             decoder.decode(&block).unwrap();
             lengths.push(block.len());
-            // Indexes must resolve to the path and the shared headers.
+            // The HPACK indexes must resolve to the path and the shared headers.
             let values = block.iter().filter(|byte| **byte >= 0xbe);
             let values: Vec<_> = values
                 .map(|byte| {

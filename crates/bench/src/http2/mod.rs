@@ -29,7 +29,7 @@ pub(crate) use writer::FrameWriter;
 /// How long a server may take to accept a connection and to send its settings.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection that calls a fixed set of methods.
+/// A gRPC connection that calls a fixed set of methods.
 pub(crate) struct GrpcConnection {
     wire: MaybeTlsSocket,
     inbox: reader::FrameReader,

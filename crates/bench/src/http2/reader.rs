@@ -129,7 +129,7 @@ impl FrameReader {
         let has = |flag| header.flags & flag != 0;
         match header.kind {
             frame::DATA => {
-                ensure!(!has(frame::PADDED), "padded frames are not supported");
+                ensure!(!has(frame::PADDED), "padded HTTP/2 DATA frames are not supported");
                 outbox.on_data_received(stream, payload.len());
                 self.handle_data(stream, payload, outbox, on_event)?;
                 if has(frame::END_STREAM) {
@@ -149,7 +149,8 @@ impl FrameReader {
             }
             frame::RST_STREAM => {
                 let code = read_u32(payload)?;
-                // Follows a complete response if the server replied before it saw the end of the request.
+                // This stream reset follows a complete response if the server replied before it saw the end
+                // of the request.
                 if code == frame::NO_ERROR {
                     return Ok(());
                 }
@@ -210,7 +211,7 @@ impl FrameReader {
     ) -> Result<()> {
         ensure!(
             !self.partial.contains_key(&stream),
-            "call ended in the middle of a message"
+            "gRPC call ended in the middle of a message"
         );
         let code = head
             .grpc_status
@@ -230,7 +231,7 @@ impl FrameReader {
             match name {
                 frame::SETTING_HEADER_TABLE_SIZE => ensure!(
                     value as usize >= hpack::TABLE_BYTES,
-                    "the server has a header table of {value} bytes; at least {} are needed",
+                    "the server has an HPACK header table of {value} bytes; at least {} are needed",
                     hpack::TABLE_BYTES
                 ),
                 frame::SETTING_MAX_CONCURRENT_STREAMS => outbox.set_streams_max(value),
@@ -244,7 +245,7 @@ impl FrameReader {
     }
 }
 
-/// Returns the number of bytes consumed.
+/// Emits each complete gRPC message in `bytes`, and returns the number of bytes consumed.
 fn emit_complete_messages(
     bytes: &[u8],
     stream: u32,
@@ -261,12 +262,12 @@ fn emit_complete_messages(
     Ok(done)
 }
 
-/// Returns `None` if the prefix is incomplete.
+/// Reads a gRPC message's length prefix. Returns `None` if the prefix is incomplete.
 fn prefixed_message_length(bytes: &[u8]) -> Result<Option<usize>> {
     let Some([compressed, length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
-    ensure!(*compressed == 0, "compressed messages are not supported");
+    ensure!(*compressed == 0, "compressed gRPC messages are not supported");
     let length = u32::from_be_bytes(*length) as usize;
     ensure!(
         length <= MESSAGE_BYTES_MAX,

@@ -48,7 +48,7 @@ impl MaybeTlsSocket {
         self.tls.as_ref().is_some_and(|tls| tls.unread_bytes > 0)
     }
 
-    /// Returns 0 if the server closed the connection.
+    /// Reads from the socket. Returns 0 if the server closed the connection.
     pub(super) fn read(&mut self, space: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else {
             return self.socket.read(space);

@@ -94,14 +94,14 @@ impl FrameWriter {
         stream
     }
 
-    /// Returns the stream ID. A connection has at most one streaming call.
+    /// Starts a streaming call and returns its stream ID. A connection has at most one.
     pub(crate) fn start_streaming_call(&mut self) -> u32 {
         let stream = self.write_headers(0);
         self.streaming_call = Some((stream, self.initial_window));
         stream
     }
 
-    /// Sends one request. The response stream may exceed the receive window.
+    /// Starts a server-streaming call with one request. The response stream may exceed the receive window.
     pub(crate) fn start_server_streaming_call(&mut self, message: &[u8]) {
         let stream = self.start_streaming_call();
         self.write_data_frames(stream, message, frame::END_STREAM);
@@ -183,7 +183,7 @@ impl FrameWriter {
         };
         header.write(&mut self.bytes);
         self.blocks.write_block(path, &mut self.bytes);
-        // Patch in the length, which is only known now.
+        // Patch in the frame's payload length, which is only known now.
         header.payload_bytes = self.bytes.len() - start - frame::HEADER_BYTES;
         let mut written = Vec::with_capacity(frame::HEADER_BYTES);
         header.write(&mut written);
@@ -274,7 +274,7 @@ impl FrameWriter {
         self.send_pending();
     }
 
-    /// Also adjusts the windows of open streams by the difference.
+    /// Sets the initial send window, and adjusts the windows of open streams by the difference.
     pub(super) fn set_initial_window(&mut self, bytes: u32) {
         let difference = i64::from(bytes) - self.initial_window;
         self.initial_window = i64::from(bytes);

@@ -23,7 +23,7 @@ pub(super) struct ChartLine {
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// Bars start at 1 and extend left or right on a logarithmic scale.
+/// Renders ratios as bars that start at 1 and extend left or right on a logarithmic scale.
 pub(super) fn render_bar_chart(title: &str, bars: &[RatioBar]) -> String {
     const LABELS: f64 = 470.0;
     const ROW: f64 = 20.0;
@@ -65,7 +65,7 @@ pub(super) fn render_bar_chart(title: &str, bars: &[RatioBar]) -> String {
     drawing.finish()
 }
 
-/// The x axis is in seconds.
+/// Renders a line chart whose x axis is in seconds.
 pub(super) fn render_line_chart(
     title: &str,
     unit: &str,

@@ -49,7 +49,7 @@ pub(crate) fn all_charts(results: &BenchmarkResults) -> Vec<Chart> {
     charts
 }
 
-/// Skips open loops, where both servers run at the same rate.
+/// Builds the bars of A/B ratios. Skips open-loop loads, where both servers run at the same rate.
 fn ratio_bars(
     results: &BenchmarkResults,
     metric: impl Fn(&RunResult) -> Option<f64>,
@@ -81,7 +81,7 @@ fn ratio_bars(
     found
 }
 
-/// Plots all phases of each server's first round.
+/// Plots p99 latency over time for all phases of each server's first round.
 fn p99_timeline_charts(results: &BenchmarkResults) -> Vec<Chart> {
     let mut charts = Vec::new();
     for scenario in &results.scenarios {
@@ -121,7 +121,7 @@ fn p99_timeline_charts(results: &BenchmarkResults) -> Vec<Chart> {
     charts
 }
 
-/// Plots each server's first round.
+/// Plots the time series of each server's first round.
 fn time_series_charts(results: &BenchmarkResults) -> Vec<Chart> {
     let mut charts = Vec::new();
     for scenario in &results.scenarios {

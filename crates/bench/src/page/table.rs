@@ -116,7 +116,7 @@ fn write_introduction(results: &BenchmarkResults, page: &mut MarkdownBuilder) {
     page.add_line(&format!("\n```\n{}\n```\n", results.command));
 }
 
-/// Returns the ratio A/B and its scenario. Skips fixed-rate loads.
+/// Returns the lowest A/B throughput ratio and its scenario. Skips fixed-rate loads.
 fn lowest_throughput_ratio(results: &BenchmarkResults) -> Option<(f64, String)> {
     let rows = report_rows(results).filter_map(|row| {
         let rate = |side| {
@@ -131,7 +131,7 @@ fn lowest_throughput_ratio(results: &BenchmarkResults) -> Option<(f64, String)> 
     rows.min_by(|(one, _), (other, _)| one.total_cmp(other))
 }
 
-/// One phase of a scenario.
+/// A report table row: one phase of a scenario.
 struct ReportRow<'a> {
     scenario: &'a ScenarioInfo,
     phase: &'a str,
@@ -156,7 +156,7 @@ fn report_rows(results: &BenchmarkResults) -> impl Iterator<Item = ReportRow<'_>
     })
 }
 
-/// Keeps about three significant digits.
+/// Formats a number with about three significant digits.
 pub(super) fn format_number(number: f64) -> String {
     match number {
         number if number >= 100.0 => format!("{number:.0}"),
@@ -169,7 +169,7 @@ fn format_cell(number: Option<f64>) -> String {
     number.map_or_else(|| "-".to_owned(), format_number)
 }
 
-/// One title per server, plus one for the ratio if requested.
+/// One column title per server, plus one for the ratio if requested.
 fn column_titles(results: &BenchmarkResults, what: &str, has_ratio: bool) -> Vec<String> {
     if results.sides.len() == 1 {
         return vec![what.to_owned()];
@@ -200,7 +200,7 @@ fn metric_cells(
     cells
 }
 
-/// The title, whether to show the A/B ratio, and the metric.
+/// A report column: its title, whether to show the A/B ratio, and the metric.
 type MetricColumn<'a> = (&'a str, bool, fn(&RunResult) -> Option<f64>);
 const RATIO: bool = true;
 const PLAIN: bool = false;

@@ -83,7 +83,7 @@ fn merges_only_results_from_the_same_setup() {
     assert!(BenchmarkResults::merge(Vec::new()).is_err());
 }
 
-/// Two scenarios, two sides, two rounds; the second round of B failed.
+/// Sample results with two scenarios, two servers and two rounds; server B's second round failed.
 fn sample_results() -> BenchmarkResults {
     let scenario = |name: &str, load| ScenarioInfo {
         name: name.to_owned(),

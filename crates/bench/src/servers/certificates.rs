@@ -7,7 +7,8 @@ use anyhow::Result;
 use kvorum_client::{Tls, TlsOptions};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
-/// Writes a CA and one certificate for both sides into `folder`. Returns the servers' flags and the client's settings.
+/// Writes a CA and one certificate for both client and servers into `folder`. Returns the servers' flags and
+/// the client's settings.
 pub(super) fn create_certificates(folder: &Path) -> Result<(Vec<String>, Tls)> {
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -26,7 +27,7 @@ pub(super) fn create_certificates(folder: &Path) -> Result<(Vec<String>, Tls)> {
         cert_file: write("cert-file", leaf.pem())?,
         key_file: write("key-file", key.serialize_pem())?,
         server_name: None,
-        // Saves generator CPU on the shared machine, without changing the server's work.
+        // Skipping certificate verification saves load generator CPU without changing the server's work.
         skip_verify: true,
     })?;
     Ok((flags, tls))

@@ -49,7 +49,7 @@ impl MemoryCgroup {
 
 impl Drop for MemoryCgroup {
     fn drop(&mut self) {
-        // Fails harmlessly if the cgroup still has processes.
+        // Removing the cgroup fails harmlessly if it still has processes.
         let _ = fs::remove_dir(&self.0);
     }
 }

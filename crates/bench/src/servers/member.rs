@@ -15,7 +15,7 @@ use super::limit::MemoryCgroup;
 use crate::api;
 use crate::endpoint::ServerEndpoint;
 
-/// Generous, because a server may have to load a large store before it serves reads.
+/// The startup timeout is generous, because a server may have to load a large store before it serves reads.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);

@@ -222,10 +222,10 @@ impl LocalCluster {
         let index = self.members.len() - 1;
         let status = api::status(&self.members[index].client, START_TIMEOUT)?;
         let id = status.header.unwrap_or_default().member_id;
-        // Any member forwards this to the leader.
+        // Any member forwards the removal to the leader.
         api::member_remove(&self.members[0].client, id)?;
         let mut member = self.members.remove(index);
-        // It may already have exited after learning of its removal.
+        // The member may already have exited after learning of its removal.
         let _ = member.kill();
         Ok(())
     }

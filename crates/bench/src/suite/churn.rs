@@ -33,7 +33,7 @@ pub(super) fn scenario_group(size: SuiteSize) -> ScenarioGroup {
         sample_every: Duration::from_millis(size.pick(100, 500, 2000)),
         retained: size.pick(50, 10_000, 20_000),
     };
-    // A lower rate, because new keys already add 190 MB of live data in an hour.
+    // Use a lower put rate, because new keys already add 190 MB of live data in an hour.
     let hour = ChurnConfig {
         rate: 500.0,
         length: Duration::from_secs(3600),
@@ -61,7 +61,7 @@ struct ChurnConfig {
     retained: i64,
 }
 
-/// Sizes in megabytes at one point in time.
+/// Storage sizes in megabytes at one point in time.
 #[derive(Default)]
 struct ChurnSample {
     seconds: f64,
@@ -70,7 +70,7 @@ struct ChurnSample {
     /// Database size as reported by the server.
     size: f64,
     in_use: f64,
-    /// Live pairs plus uncompacted old versions.
+    /// The size of the live key-value pairs plus uncompacted old versions.
     kept: f64,
     resident: f64,
 }

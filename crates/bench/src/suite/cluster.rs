@@ -1,4 +1,4 @@
-//! Three members on one machine. CPU and memory are added up over them.
+//! Benchmark scenarios for three members on one machine. CPU and memory are summed over them.
 
 use std::time::Duration;
 
@@ -151,7 +151,7 @@ fn leader_sigterm_scenario(size: SuiteSize) -> ScenarioSpec {
         .single_round()
 }
 
-/// Adds the median, the maximum and the individual values.
+/// Adds the median, maximum and individual values of a measurement to the round's outcome.
 fn with_distribution(mut outcome: RoundOutcome, name: &str, numbers: &[f64]) -> RoundOutcome {
     let points = numbers.iter().enumerate();
     outcome.series.push(TimeSeries {
@@ -181,7 +181,7 @@ fn member_join_group(name: &str, keys: u64, rate: f64) -> ScenarioGroup {
             slice_seconds: Some(0.1),
             ..fixed_rate_puts(keys, rate)
         };
-        // Use equal windows, so that a machine stall is equally likely in both phases.
+        // Use equally long measurement windows, so that a machine stall is equally likely in both phases.
         let window = context.times.window.max(context.size.pick(
             Duration::from_secs(1),
             Duration::from_secs(10),

@@ -12,10 +12,10 @@ use crate::keys::KeySpace;
 use crate::poller::Poller;
 use crate::workload::{BenchWorkload, PutWorkload};
 
-/// Time limit for one measurement.
+/// Time limit for one failover measurement.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time between puts.
+/// Interval between the puts that probe for recovery.
 const PROBE_EVERY: Duration = Duration::from_millis(5);
 const USER_EVERY: Duration = Duration::from_millis(2);
 
@@ -26,9 +26,9 @@ const AFTER: Duration = Duration::from_secs(4);
 /// A connection and its outstanding puts.
 struct PutConnection {
     address: SocketAddr,
-    /// `None` after the connection has failed.
+    /// The gRPC connection; `None` after it has failed.
     connection: Option<GrpcConnection>,
-    /// Send times by stream ID.
+    /// Send times of the outstanding puts, by stream ID.
     waiting: BTreeMap<u32, Instant>,
     /// The server sent GOAWAY.
     is_closing: bool,
@@ -124,7 +124,7 @@ pub(super) struct RecoveryProbe {
 }
 
 impl RecoveryProbe {
-    /// Connects before the failure, as real clients would have.
+    /// Connects to the surviving members before the leader fails, as real clients would have.
     pub(super) fn open(survivors: &[ServerEndpoint]) -> Result<Self> {
         let (put, poller) = (put_workload(), Poller::new()?);
         let mut connections = Vec::new();
@@ -220,7 +220,7 @@ impl FailoverClient {
             let now = Instant::now();
             ensure!(
                 now < started + TIMEOUT,
-                "timed out waiting for puts to resume: {impact:?}"
+                "timed out waiting for puts to resume after the leader was stopped: {impact:?}"
             );
             if now >= started + BEFORE
                 && let Some(disrupt) = disrupt.take()

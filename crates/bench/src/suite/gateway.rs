@@ -1,4 +1,4 @@
-//! One member, called through the JSON gateway.
+//! Benchmark scenarios for one member's JSON gateway.
 
 use super::{ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize};
 use crate::keys::KeySpace;

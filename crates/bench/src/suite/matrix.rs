@@ -12,8 +12,8 @@ use crate::results::RoundOutcome;
 
 const READ_PERCENTS: [u64; 3] = [2, 50, 98];
 
-/// With more bytes in flight, no disk can finish requests within their 7 s timeout. Such cells count refusals
-/// instead of failing, and get one round in quick mode.
+/// With more bytes in flight, no disk can finish requests within their 7 s timeout. Such scenarios count
+/// rejected requests instead of failing, and get one round in quick mode.
 const OVERLOAD_BYTES: usize = 1 << 30;
 
 /// From this value size on, each round starts new servers. Keeping both would exhaust memory and disk, and
@@ -30,7 +30,7 @@ const SIZES: [(usize, &str); 4] = [
 pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
     let connections: &[usize] = size.pick(&[1, 3], &[1, 16, 256, 2048], &[1, 16, 256, 2048]);
     let group = |(value_bytes, label): &(usize, &str)| {
-        // Keeps preloading shorter than the measurement.
+        // Limits the preloaded data, so that preloading is shorter than the measurement.
         const FILL_BYTES: u64 = 64 << 20;
         let count = FILL_BYTES / *value_bytes as u64;
         let keys =

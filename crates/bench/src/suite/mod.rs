@@ -55,7 +55,7 @@ pub(crate) enum SuiteSize {
 }
 
 impl SuiteSize {
-    /// Returns the argument that corresponds to this size.
+    /// Picks the smoke, quick or full value according to the suite size.
     pub(crate) fn pick<T>(self, smoke: T, quick: T, full: T) -> T {
         match self {
             Self::Smoke => smoke,
@@ -93,7 +93,7 @@ pub(crate) struct ServerFixture {
     pub(crate) keys: Option<KeySpace>,
     /// Extra server flags.
     pub(crate) flags: Vec<String>,
-    /// Memory limit for each side's servers.
+    /// Memory limit for the servers of each compared binary.
     pub(crate) memory_bytes: Option<u64>,
     /// Whether clients need TLS and a certificate.
     pub(crate) has_tls: bool,
@@ -106,7 +106,7 @@ pub(crate) struct ScenarioSpec {
     /// Describes the data the scenario itself preloads.
     pub(crate) written_before: String,
     pub(crate) figures: Vec<FigureInfo>,
-    /// Set for scenarios that take too long to repeat.
+    /// Whether the scenario runs only one round because it takes too long to repeat.
     pub(crate) is_single_round: bool,
     pub(crate) run_round: RunRoundFn,
 }
@@ -241,7 +241,7 @@ impl ScenarioContext<'_> {
 pub(crate) fn ensure_no_failed_calls(run: RunResult) -> Result<RunResult> {
     if !run.refused.is_empty() {
         bail!(
-            "calls failed (count by gRPC code: {:?}); server error: {:?}",
+            "benchmark calls failed (count by gRPC code: {:?}); server error: {:?}",
             run.refused,
             run.refusal
         );

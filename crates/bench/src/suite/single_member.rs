@@ -228,7 +228,7 @@ fn lease_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
 fn idle_scenario() -> ScenarioSpec {
     let run_round = |context: &mut ScenarioContext<'_>| {
         const SETTLE_TIME: Duration = Duration::from_millis(500);
-        // Long at every suite size, because an idle process wakes rarely.
+        // The measurement window is long at every suite size, because an idle process wakes rarely.
         const WINDOW: Duration = Duration::from_secs(10);
         let pids = context.servers.target_all_members().pids;
         // Let startup work finish, then sleep through the measurement window.

@@ -1,4 +1,4 @@
-//! One member, called through the v2 API.
+//! Benchmark scenarios for one member's v2 API.
 
 use super::{ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize};
 use crate::json_load;

@@ -58,7 +58,7 @@ impl BenchWorkload for KeepAliveWorkload {
         let (id, ttl) = parse_id_and_ttl(response)?;
         ensure!(
             id == number && ttl == TTL_SECONDS as u64,
-            "keep-alive for lease {number:x} returned lease {id:x} with TTL {ttl} s"
+            "unexpected response: keep-alive for lease {number:x} returned lease {id:x} with TTL {ttl} s"
         );
         Ok(OperationProgress::Done)
     }

@@ -18,7 +18,7 @@ pub(crate) struct MixedWorkload {
 }
 
 impl MixedWorkload {
-    /// The keys must be preloaded.
+    /// Creates a mixed read and write workload. Its keys must be preloaded.
     pub(crate) fn new(keys: KeySpace, read_percent: u64, serializable: bool, seed: u64) -> Self {
         Self {
             put: PutWorkload::random_keys(keys, seed),
@@ -45,7 +45,7 @@ impl BenchWorkload for MixedWorkload {
         } else {
             (PUT, self.put.next_request())
         };
-        // The lowest bit records which inner workload made the request.
+        // The lowest bit of the request number records which inner workload made the request.
         EncodedRequest {
             path,
             number: inner.number << 1 | path as u64,

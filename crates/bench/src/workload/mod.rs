@@ -21,7 +21,7 @@ pub(crate) use txn::CompareAndPutWorkload;
 pub(crate) struct EncodedRequest<'a> {
     /// Index into [`BenchWorkload::method_paths`].
     pub(crate) path: usize,
-    /// Passed back to the workload together with the response.
+    /// The request's number, which is passed back to the workload with the response.
     pub(crate) number: u64,
     pub(crate) message: &'a [u8],
 }
@@ -36,7 +36,7 @@ pub(crate) enum OperationProgress {
     Retry,
 }
 
-/// The requests of one connection.
+/// Generates the requests of one connection and validates their responses.
 pub(crate) trait BenchWorkload: Send {
     /// The methods, such as `/etcdserverpb.KV/Put`.
     fn method_paths(&self) -> &'static [&'static str];

@@ -18,7 +18,7 @@ pub(crate) struct PointReadWorkload {
 }
 
 impl PointReadWorkload {
-    /// The keys must be preloaded.
+    /// Creates a workload of single-key reads. Its keys must be preloaded.
     pub(crate) fn new(keys: KeySpace, serializable: bool, seed: u64) -> Self {
         let request = RangeRequest {
             key: keys.key(0).into(),

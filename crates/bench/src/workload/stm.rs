@@ -208,7 +208,7 @@ mod tests {
             stm.check_response(number, &won.encode_to_vec()).unwrap(),
             OperationProgress::Done
         );
-        // The slot is reused.
+        // The finished operation's request number is reused.
         assert_eq!(stm.next_request().number, number);
         assert!(
             stm.check_response(number, &RangeResponse::default().encode_to_vec())
