@@ -39,7 +39,7 @@ pub(crate) fn seed_inputs() -> Vec<Vec<u8>> {
     (0..).zip(SAMPLES).map(seed).collect()
 }
 
-/// Returns whether the body was accepted.
+/// Fuzzes the gateway's JSON parser. Returns whether the body was accepted.
 pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
     let Some((selector, body)) = input.split_first() else {
         return false;
@@ -82,7 +82,7 @@ pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
     true
 }
 
-/// The objects of a body that arrives in small chunks.
+/// Splits a body into JSON objects, feeding it in small chunks.
 fn split_json_objects(body: &[u8]) -> Vec<Vec<u8>> {
     let (mut splitter, mut objects) = (JsonObjectSplitter::default(), Vec::new());
     for chunk in body.chunks(3) {

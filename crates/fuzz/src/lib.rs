@@ -31,7 +31,7 @@ const RANDOM_INPUT_ONE_IN: u64 = 16;
 const RANDOM_INPUT_BYTES_MAX: u64 = 4096;
 
 impl Fuzzer {
-    /// The same seed generates the same inputs.
+    /// Creates a fuzzer. The same seed generates the same inputs.
     #[must_use]
     pub fn new(target: FuzzTarget, seed: u64) -> Self {
         Self {
@@ -41,7 +41,7 @@ impl Fuzzer {
         }
     }
 
-    /// The next input.
+    /// Generates the next fuzz input.
     pub fn next_input(&mut self) -> Vec<u8> {
         if self.random.next_below(RANDOM_INPUT_ONE_IN) == 0 {
             let length = self.random.next_below(RANDOM_INPUT_BYTES_MAX);
@@ -68,7 +68,7 @@ impl Fuzzer {
             0 => file[at] ^= 1 << self.random.next_below(8),
             1 => file[at] = self.random.next_byte(),
             2 => file.truncate(at),
-            // Boundary values.
+            // Mutate the input with a boundary value.
             3 => {
                 let number = *self
                     .random
@@ -96,7 +96,7 @@ impl Fuzzer {
 mod tests {
     use super::*;
 
-    /// Inputs per target. See `docs/testing.md` for longer runs.
+    /// Fuzz inputs per target. See `docs/testing.md` for longer runs.
     const INPUTS: usize = 4_000;
 
     #[test]

@@ -9,10 +9,10 @@ use kvorum_proto::raftpb::{Entry, Message, MessageType};
 use kvorum_transport::{fuzzing, gzip};
 use prost::Message as _;
 
-/// Header blocks. The first adds its content type to the table, and the second refers to it.
+/// HPACK header blocks. The first adds its content type to the dynamic table, and the second refers to it.
 const UNARY: &[u8] = b"\x83\x86\x04\x08/f/Unary\x5f\x10application/grpc\x00\x0cgrpc-timeout\x029H";
 const BIDI: &[u8] = b"\x83\x86\x04\x07/f/Bidi\xbe\x00\x0dgrpc-encoding\x04gzip\x10\x05a-bin\x03AAE";
-/// A table size, then a POST with a `content-length` of 2 and a Huffman-coded authority.
+/// An HPACK table size update, then a POST with a `content-length` of 2 and a Huffman-coded authority.
 const PAGE: &[u8] = b"\x3f\x45\x83\x87\x84\x41\x82\x18\xc7\x0f\x0d\x012";
 
 /// Splits the data of a call into messages and checks each as a transaction, which can hold every key-value request.

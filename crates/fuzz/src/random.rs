@@ -8,7 +8,7 @@ impl FuzzRng {
     /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        // A state of 0 would stay 0.
+        // An xorshift state of 0 would stay 0 forever.
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
@@ -19,7 +19,7 @@ impl FuzzRng {
         self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
-    /// A number below `bound`; 0 for a bound of 0.
+    /// A random number below `bound`; 0 for a bound of 0.
     pub fn next_below(&mut self, bound: u64) -> u64 {
         (self.next_u64() >> 11) % bound.max(1)
     }

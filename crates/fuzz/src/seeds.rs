@@ -6,7 +6,7 @@ use kvorum_storage::bolt::{BoltWriter, LayoutPlanner};
 use kvorum_storage::checkpoint::{ListedSegment, Manifest};
 use kvorum_storage::segment::{ChangeRevision, Segment, SegmentBuilder, SegmentEntry, SegmentId};
 
-/// The ID of every seed segment.
+/// The ID of every segment in the fuzzer's seed corpus.
 pub(crate) const SEGMENT: SegmentId = SegmentId(3);
 
 /// Builds a segment with `changes` puts and deletes.

@@ -11,31 +11,31 @@ use kvorum_transport::fuzzing;
 
 use crate::{json, network, seeds};
 
-/// A parser of files or network bytes.
+/// A parser of files or network input that can be fuzzed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FuzzTarget {
-    /// A segment file.
+    /// Fuzzes the segment file parser.
     Segment,
-    /// The manifest of a checkpoint.
+    /// Fuzzes the checkpoint manifest parser.
     Manifest,
-    /// A database file of etcd.
+    /// Fuzzes the parser of etcd's database file.
     Bolt,
-    /// An HTTP/1 connection.
+    /// Fuzzes an HTTP/1 connection.
     Http1,
-    /// An HTTP/2 connection.
+    /// Fuzzes an HTTP/2 connection.
     Http2,
-    /// A compressed header block.
+    /// Fuzzes the HPACK header decoder.
     Hpack,
-    /// The messages of a gRPC call.
+    /// Fuzzes the messages of a gRPC call.
     Grpc,
-    /// A stream of raft messages from a peer.
+    /// Fuzzes the decoder of Raft messages from a peer.
     Peer,
-    /// A request body of the JSON gateway.
+    /// Fuzzes the JSON gateway's request parser.
     Json,
 }
 
 impl FuzzTarget {
-    /// Every target.
+    /// All fuzz targets.
     pub const ALL: [FuzzTarget; 9] = [
         FuzzTarget::Segment,
         FuzzTarget::Manifest,
@@ -88,7 +88,7 @@ impl FuzzTarget {
         }
     }
 
-    /// Fixes the checksums that a parser verifies first.
+    /// Recomputes a mutated file's checksums, so that the parser gets past them.
     pub(crate) fn repair_checksums(self, file: &mut [u8]) {
         let sealed = match self {
             FuzzTarget::Segment => repair_segment_checksum(file),
@@ -143,7 +143,7 @@ fn fuzz_segment(bytes: &[u8]) -> bool {
     true
 }
 
-/// Iterates as the server does at startup.
+/// Iterates over a segment's key table as the server does at startup.
 fn walk_key_table(segment: &Segment) -> Result<(), SegmentDamage> {
     let mut rows = MergedKeyTables::new(std::slice::from_ref(segment))?;
     let mut count = 0;
@@ -224,7 +224,7 @@ fn read_u64_at(file: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.try_into().ok()?))
 }
 
-/// The checksum of header and tables; `docs/formats/segment.md`.
+/// Recomputes the checksum of a segment's header and tables; see `docs/formats/segment.md`.
 fn repair_segment_checksum(file: &mut [u8]) -> Option<()> {
     let end = file.len().checked_sub(12)?;
     let rows = read_u64_at(file, end.checked_sub(24)?)?;
@@ -236,7 +236,7 @@ fn repair_segment_checksum(file: &mut [u8]) -> Option<()> {
     Some(())
 }
 
-/// The checksums of head and body; `docs/formats/checkpoint.md`.
+/// Recomputes the checksums of a manifest's head and body; see `docs/formats/checkpoint.md`.
 fn repair_manifest_checksums(file: &mut [u8]) -> Option<()> {
     let count = u32::from_le_bytes(file.get(12..16)?.try_into().ok()?) as usize;
     let head = count.checked_mul(44)?.checked_add(48)?;
@@ -251,7 +251,7 @@ fn repair_manifest_checksums(file: &mut [u8]) -> Option<()> {
     Some(())
 }
 
-/// The checksums (FNV-1a) of both meta pages; `docs/formats/bolt.md`.
+/// Recomputes the FNV-1a checksums of both bolt meta pages; see `docs/formats/bolt.md`.
 fn repair_bolt_checksums(file: &mut [u8]) -> Option<()> {
     for page in [0, 4096] {
         let meta = page + 16..page + 16 + 56;
