@@ -12,7 +12,7 @@ use crate::source::Source;
 
 const TESTS_FILE: &str = "xtask/compat-tests.txt";
 
-/// Reports rows without a test, tests without a row, and tests that do not exist.
+/// Reports COMPAT.md rows without a test, tests without a row, and tests that do not exist.
 pub(crate) fn rows_without_a_test(sources: &[Source]) -> Result<Vec<String>> {
     let functions = sources
         .iter()

@@ -91,7 +91,8 @@ fn module_path(file: &str) -> Vec<&str> {
     module_path
 }
 
-/// The first name of a path, relative to the crate root. `None` for other crates and for paths within the same module.
+/// The top-level module that a Rust path refers to. `None` for other crates and for paths within the same
+/// module.
 fn top_level_name<'a>(module_path: &[&str], path: &'a [String]) -> Option<&'a str> {
     let up = path.iter().take_while(|name| *name == "super").count();
     let is_rooted = path.first().is_some_and(|name| name == "crate");
@@ -103,7 +104,7 @@ fn top_level_name<'a>(module_path: &[&str], path: &'a [String]) -> Option<&'a st
     .map(String::as_str)
 }
 
-/// Returns all paths that a file mentions outside its tests.
+/// Returns all Rust paths that a file mentions outside its tests.
 fn mentioned_paths(text: &str) -> Result<Vec<Vec<String>>> {
     let mut paths = PathCollector::default();
     paths.visit_file(&syn::parse_file(text)?);

@@ -65,7 +65,7 @@ pub(crate) fn apt_install(packages: &[&str]) -> Result<()> {
 pub(crate) fn unpack_debian_packages(directory: &Path, packages: &[&str]) -> Result<PathBuf> {
     ensure!(
         is_on_path("apt-get") && is_on_path("dpkg"),
-        "Debian packages need apt-get and dpkg"
+        "unpacking Debian packages needs apt-get and dpkg"
     );
     let mut download = Command::new("apt-get");
     download
@@ -96,7 +96,7 @@ pub(crate) fn create_venv(directory: &Path) -> Result<()> {
     let mut venv = Command::new("python3");
     venv.args(["-m", "venv"]).arg(directory);
     if run(&mut venv).is_err() {
-        // Debian ships the module in a package of its own.
+        // Debian ships Python's `venv` module in a separate package.
         apt_install(&["python3-venv"])?;
         run(&mut venv)?;
     }

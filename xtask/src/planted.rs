@@ -16,7 +16,7 @@ use crate::root;
 
 mod bugs;
 
-/// Each bug must be detected twice within this many seeds.
+/// Each planted bug must be detected twice within this many seeds.
 const SEEDS_MAX: u64 = 300;
 /// Number of seeds that must pass with all bugs disabled.
 const BASELINE_SEEDS: u64 = 5;
@@ -26,7 +26,7 @@ const PARALLEL_JOBS: usize = 2;
 const PANIC: &str = "no machine panics";
 /// The simulator and its dependencies.
 const CRATES: &[&str] = &["proto", "storage", "mvcc", "v2-store", "member", "sim"];
-/// Code added to the copy to select a bug through `PLANTED`.
+/// Code added to the copied source tree to enable one planted bug through `PLANTED`.
 const SWITCH: &str = r#"
 /// Whether the given bug is enabled.
 #[must_use]
@@ -59,7 +59,7 @@ pub(crate) fn run(name: &str) -> Result<()> {
     let baseline = first_failing_seeds(0, BASELINE_SEEDS, None)?;
     ensure!(
         baseline.is_empty(),
-        "simulation fails with all bugs disabled: {baseline:?}"
+        "simulation fails with all planted bugs disabled: {baseline:?}"
     );
     println!("| bug | seeds to first detection | to second detection | violated property |");
     println!("|---|---|---|---|");
@@ -173,12 +173,12 @@ fn plant_bug(files: &mut Files, bug: &Bug, number: u32) -> Result<()> {
 /// Replaces a string that must occur exactly once.
 fn replace_once(files: &mut Files, file: &Path, (from, to): (&str, &str)) -> Result<()> {
     let bytes = files.get_mut(file);
-    let bytes = bytes.with_context(|| format!("{} does not exist", file.display()))?;
+    let bytes = bytes.with_context(|| format!("file to patch {} does not exist", file.display()))?;
     let text = String::from_utf8(std::mem::take(bytes))?;
     let matches = text.matches(from).count();
     ensure!(
         matches == 1,
-        "patch matches {matches} times in {}, expected once",
+        "source patch matches {matches} times in {}, expected once",
         file.display()
     );
     *bytes = text.replace(from, to).into();
@@ -193,7 +193,7 @@ fn sync_tree(files: &Files, tree: &Path) -> Result<()> {
         if fs::read(&path).is_ok_and(|existing| existing == *bytes) {
             continue;
         }
-        let parent = path.parent().context("path has no parent")?;
+        let parent = path.parent().context("source file path has no parent directory")?;
         fs::create_dir_all(parent)?;
         fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
     }

@@ -60,7 +60,7 @@ impl Programs {
         for line in output.stdout.split(|byte| *byte == b'\n') {
             if !line.is_empty() {
                 programs.record_artifact(
-                    &serde_json::from_slice(line).context("cannot read cargo's messages")?,
+                    &serde_json::from_slice(line).context("cannot parse cargo's JSON messages")?,
                 )?;
             }
         }
@@ -76,7 +76,7 @@ impl Programs {
         let target = json_string(&message["target"]["name"])?;
         if message["profile"]["test"] == true {
             let manifest = PathBuf::from(json_string(&message["manifest_path"])?);
-            let directory = manifest.parent().context("manifest path has no parent")?;
+            let directory = manifest.parent().context("Cargo.toml path has no parent directory")?;
             self.tests.push(TestProgram {
                 package: package_name(&json_string(&message["package_id"])?),
                 target,

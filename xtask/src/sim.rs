@@ -11,7 +11,7 @@ use crate::{planted, root};
 
 /// One job per core of a CI machine.
 const DEFAULT_JOBS: u64 = 2;
-/// The time limit is checked between batches.
+/// Seeds per simulator invocation. The time limit is checked between invocations.
 const SEEDS_PER_BATCH: u64 = 20;
 /// Separators in the simulator's output: `FAULT / WORKLOAD` and `never FAULT during WORKLOADS`.
 const PAIR_SEPARATOR: &str = " / ";
@@ -25,7 +25,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     let mut arguments = arguments.to_vec();
     if let Some(minutes) = take_numeric_option(&mut arguments, "--minutes")? {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now = now.context("the clock is before 1970")?.as_secs();
+        let now = now.context("the system clock is before 1970")?.as_secs();
         // By default, every run uses new seeds.
         let from = take_numeric_option(&mut arguments, "--from")?.unwrap_or(now * 1_000);
         let jobs = take_numeric_option(&mut arguments, "--jobs")?
@@ -113,7 +113,8 @@ impl Coverage {
         }
     }
 
-    /// Merges a finished run: a pair stays uncovered only if this run missed it too.
+    /// Merges a finished run's coverage: a fault and workload pair stays uncovered only if this run missed it
+    /// too.
     fn finish_run(&mut self) {
         let mut here = std::mem::take(&mut self.uncovered_in_run);
         self.uncovered = Some(match self.uncovered.take() {
@@ -146,7 +147,7 @@ impl Coverage {
     }
 }
 
-/// Uses the release profile, which runs three times as fast.
+/// Builds the simulator with the release profile, which runs three times as fast.
 fn build_simulator() -> Result<()> {
     let status = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--release", "--package=kvorum-sim"])

@@ -27,7 +27,7 @@ pub(crate) fn read_project_files(suffix: &str) -> Result<Vec<Source>> {
         .lines()
         .filter(|path| path.ends_with(suffix))
     {
-        // The index may still list a deleted file.
+        // Git's index may still list a deleted file.
         if let Ok(text) = fs::read_to_string(root().join(path)) {
             sources.push(Source {
                 path: path.to_owned(),

@@ -20,7 +20,7 @@ use crate::{compat, root};
 /// Skipped tests append a line `NAME: REASON` to this file.
 const SKIP_LOG: &str = "target/skips.log";
 
-/// A program that runs longer is killed and counted as failed.
+/// A test program that runs longer than this is killed and counted as failed.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// How often to check whether a program has exited.
@@ -175,7 +175,7 @@ impl FailedTests {
     }
 }
 
-/// Runs the given stages, or all if `only` is empty.
+/// Runs the given test stages, or all if `only` is empty.
 pub(crate) fn run(only: &[&str]) -> Result<()> {
     if let Some(unknown) = only
         .iter()

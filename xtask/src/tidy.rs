@@ -8,7 +8,7 @@ use crate::{arrows, codegen, compat, cycles, planted};
 /// Maximum length of a source file, including tests. [`LONG_FILES`] lists the exceptions.
 const FILE_LINES_MAX: usize = 1_000;
 
-/// Flat tables and generated code that may exceed the limit.
+/// Flat tables and generated code that may exceed the file length limit.
 const LONG_FILES: &[&str] = &["crates/proto/src/generated/etcdserverpb.rs"];
 
 /// Markers of unfinished work, split in two so that this file passes the check.

@@ -6,17 +6,17 @@ use protox::prost_reflect::{
     DescriptorPool, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor,
 };
 
-/// Starts a comment line that gives a method a path.
+/// Starts a `.proto` comment line that gives a gRPC method an HTTP path.
 const PATH_PREFIX: &str = "POST ";
 
-/// A method with its HTTP paths.
+/// A gRPC method with its HTTP paths.
 pub(super) struct Route {
     pub(super) method: MethodDescriptor,
     pub(super) paths: Vec<String>,
     pub(super) summary: String,
 }
 
-/// All methods that have a path, grouped by file.
+/// All gRPC methods that have an HTTP path, grouped by `.proto` file.
 pub(super) fn routes(pool: &DescriptorPool) -> Vec<Route> {
     let mut routes = Vec::new();
     for service in pool.services() {

@@ -38,7 +38,7 @@ pub(crate) fn check_up_to_date() -> Result<()> {
     Ok(())
 }
 
-/// Writes all files into the source tree at `tree`.
+/// Writes all generated files into the source tree at `tree`.
 fn generate(tree: &Path) -> Result<()> {
     let protos = root().join("proto");
     let mut files: Vec<PathBuf> = fs::read_dir(&protos)?

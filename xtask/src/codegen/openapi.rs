@@ -47,7 +47,7 @@ fn document(name: &str, routes: &[Route]) -> Result<Value> {
     }))
 }
 
-/// The operation for the route's path number `index`.
+/// The OpenAPI operation for the route's path number `index`.
 fn operation(route: &Route, index: usize) -> Value {
     let (method, service) = (&route.method, route.method.parent_service().name());
     let mut id = format!("{service}_{}", method.name());
@@ -125,7 +125,7 @@ fn field_schema(field: &FieldDescriptor) -> Result<Value> {
         Kind::Bytes => json!({ "type": "string", "format": "byte" }),
         Kind::Enum(inner) => schema_reference(inner.full_name()),
         Kind::Message(inner) => schema_reference(inner.full_name()),
-        other => bail!("{}: no OpenAPI type for {other:?}", field.full_name()),
+        other => bail!("protobuf field {}: no OpenAPI type for {other:?}", field.full_name()),
     };
     Ok(if field.is_list() {
         json!({ "type": "array", "items": schema })
@@ -135,7 +135,7 @@ fn field_schema(field: &FieldDescriptor) -> Result<Value> {
 }
 
 fn with_description(mut schema: Value, description: String) -> Value {
-    // A reference may not have siblings.
+    // An OpenAPI `$ref` may not have sibling fields.
     if !description.is_empty() && schema.get("$ref").is_none() {
         schema["description"] = description.into();
     }
@@ -146,7 +146,8 @@ fn schema_reference(full_name: &str) -> Value {
     json!({ "$ref": format!("#/definitions/{}", definition_name(full_name)) })
 }
 
-/// The last two parts of a name: `etcdserverpbPutRequest`, `RangeRequestSortOrder`.
+/// The OpenAPI name of a protobuf type, from the last two parts of its name: `etcdserverpbPutRequest`,
+/// `RangeRequestSortOrder`.
 fn definition_name(full_name: &str) -> String {
     let parts: Vec<&str> = full_name.split('.').collect();
     parts[parts.len().saturating_sub(2)..].concat()

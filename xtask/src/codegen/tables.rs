@@ -16,7 +16,7 @@ pub(super) fn render(routes: &[Route]) -> Result<String> {
             (false, false) => "Unary",
             (false, true) => "ServerStream",
             (true, true) => "Bidi",
-            (true, false) => bail!("{name}: the gateway does not support client streams"),
+            (true, false) => bail!("gRPC method {name}: the gateway does not support client streams"),
         };
         let (request, response) = (table_name(&method.input()), table_name(&method.output()));
         for path in paths {
@@ -31,7 +31,7 @@ pub(super) fn render(routes: &[Route]) -> Result<String> {
     for message in api::messages_used_by(routes) {
         ensure!(
             message.fields().len() <= 64 && message.oneofs().len() <= 1,
-            "{}: the gateway supports at most 64 fields and one oneof",
+            "protobuf message {}: the gateway supports at most 64 fields and one oneof",
             message.full_name()
         );
         writeln!(
@@ -63,7 +63,7 @@ fn render_field(field: &FieldDescriptor) -> Result<String> {
         }
         Kind::Message(inner) if !field.is_map() => format!("Message(&{})", table_name(&inner)),
         other => bail!(
-            "{}: the gateway does not support {other:?}",
+            "protobuf field {}: the gateway does not support the type {other:?}",
             field.full_name()
         ),
     };

@@ -22,7 +22,7 @@ enum Origin {
     Staged(&'static str),
 }
 
-/// The formats that contain a file, and its path in them.
+/// The package formats that contain a file, and its path in them.
 type Destination = (&'static [Format], &'static str);
 
 const TAR: &[Format] = &[Tarball];

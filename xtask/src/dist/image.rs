@@ -88,7 +88,7 @@ fn minimal_file_system(release: &Release, debian: &Path) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Concatenates Mozilla's roots. The build machine's own bundle may contain private CAs.
+/// Concatenates Mozilla's root certificates. The build machine's own bundle may contain private CAs.
 fn ca_bundle(debian: &Path) -> Result<String> {
     let mut certificates = BTreeSet::new();
     for entry in fs::read_dir(debian.join("usr/share/ca-certificates/mozilla"))? {

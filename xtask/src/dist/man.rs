@@ -102,7 +102,8 @@ impl ManPage {
         for section in &help {
             match section.title.as_str() {
                 "Flags" => self.add_definitions(&section.lines),
-                // The tools list these once under OPTIONS, but the server has no such section for its proxies.
+                // The command-line tools list global flags once under OPTIONS, but the server has no such
+                // section for its proxies.
                 "Global Flags" if self.binary.ends_with("etcd") && path.len() > 1 => {
                     self.add_definitions(&section.lines);
                 }
@@ -180,14 +181,14 @@ impl ManPage {
         let text = String::from_utf8([output.stderr, output.stdout].concat())?;
         ensure!(
             output.status.success(),
-            "{} {arguments:?} failed: {text}",
+            "cannot get help text: {} {arguments:?} failed: {text}",
             self.binary.display()
         );
         let mut sections = Vec::new();
         let mut current = Section::default();
         let mut lines = text.lines().peekable();
         while let Some(line) = lines.next() {
-            // The command groups of etcdctl have no colon.
+            // The headings of etcdctl's command groups have no colon.
             let is_group = line.ends_with("commands")
                 && lines.peek().is_some_and(|next| next.starts_with(' '));
             if let Some(title) = line.strip_suffix(':').or(is_group.then_some(line))

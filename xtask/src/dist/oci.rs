@@ -24,7 +24,7 @@ pub(super) struct Image {
     pub(super) name: String,
     /// The image configuration without `rootfs`.
     pub(super) config: Value,
-    /// A tar archive. It stays uncompressed so that digests do not depend on a compressor.
+    /// The image layer as a tar archive. It stays uncompressed so that digests do not depend on a compressor.
     pub(super) layer: Vec<u8>,
 }
 
@@ -33,7 +33,7 @@ impl Image {
         let (_, tag) = self
             .name
             .rsplit_once(':')
-            .context("image name has no tag")?;
+            .context("container image name has no tag")?;
         let mut layout = Layout::default();
         let layer = layout.add_blob(LAYER, self.layer);
         self.config["rootfs"] = json!({ "type": "layers", "diff_ids": [layer["digest"]] });

@@ -38,7 +38,7 @@ pub(super) fn generate(release: &Release) -> Result<Value> {
     }))
 }
 
-/// Both maps are keyed by package URL.
+/// The SBOM's components and their dependencies, both keyed by package URL.
 #[derive(Default)]
 struct DependencyGraph {
     components: BTreeMap<String, Value>,
@@ -89,7 +89,7 @@ impl DependencyGraph {
         )?)?;
         for (path, package) in lock["packages"]
             .as_object()
-            .context("invalid package-lock.json")?
+            .context("invalid package-lock.json: no `packages` object")?
         {
             if let Some((_, name)) = path.rsplit_once("node_modules/")
                 && package["dev"] != true

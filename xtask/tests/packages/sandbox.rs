@@ -18,7 +18,7 @@ pub(crate) enum System {
     FreshDebian,
 }
 
-/// Returns the script's output. Its working directory has links to all artifacts.
+/// Runs a script in the sandbox and returns its output. Its working directory has links to all artifacts.
 pub(crate) fn run_script(system: System, artifacts: &Path, script: &str) -> Result<String> {
     let scratch = TempDir::new()?;
     fs::write(scratch.path().join("script"), script)?;

@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result, ensure};
 
-/// Printed before and after each exit status.
+/// A separator that the transcript script prints before and after each exit status.
 const SEPARATOR: char = '\x1e';
 
 pub(crate) struct Step<'a> {
