@@ -212,8 +212,15 @@ fn unsupported_range_stream_options_are_rejected(subject: ServerUnderTest) {
         (sorted(SortTarget::Key, none), Ok(())),
         (sorted(SortTarget::Key, up), Ok(())),
         (sorted(SortTarget::Key, down), order()),
-        // A sort target without an order is accepted.
-        (sorted(SortTarget::Mod, none), Ok(())),
+        // etcd accepts a sort target without an order, and then loses keys.
+        (
+            sorted(SortTarget::Mod, none),
+            if subject == ServerUnderTest::Kvorum {
+                order()
+            } else {
+                Ok(())
+            },
+        ),
         (sorted(SortTarget::Mod, up), order()),
         (sorted(SortTarget::Value, down), order()),
         (with(&|r| r.min_mod_revision = 2), filter()),
@@ -352,7 +359,7 @@ async fn memory_growth_with_stalled_readers(server: &SingleMemberServer, method:
 }
 
 #[test]
-fn stalled_readers_use_bounded_memory() {
+fn stalled_range_readers_use_bounded_server_memory() {
     for method in [RANGE_STREAM, RANGE] {
         let server =
             SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");

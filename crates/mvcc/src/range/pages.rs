@@ -69,9 +69,8 @@ impl RangePageIter {
         chunk_bytes_target: usize,
     ) -> Result<Self, RangeStreamError> {
         let plan = RangePlan::new(request, usize::MAX);
-        let natural = request.sort_order == SortOrder::None as i32
-            || (request.sort_order == SortOrder::Ascend as i32 && plan.target == SortTarget::Key);
-        if !natural {
+        // A sort target without an order means ascending, so it is a custom order too.
+        if plan.target != SortTarget::Key || request.sort_order == SortOrder::Descend as i32 {
             return Err(RangeStreamError::SortOrder);
         }
         if has_revision_filter(request) {

@@ -69,7 +69,7 @@ fn hash_skips_compacted_record_overwritten_later() {
 
 /// The sample is two records from an etcd 3.4.23 database, compacted at its current revision 26.
 #[test]
-fn hash_matches_etcd_database_sample() {
+fn hashkv_matches_etcd_on_sample_database() {
     let mut store = Store::new();
     while store.current_revision() < 12 {
         put(&mut store, "gone", "");
@@ -176,7 +176,7 @@ fn compaction_removes_only_unreadable_records() {
 }
 
 #[test]
-fn watch_from_compacted_revision_sees_its_delete() {
+fn watch_from_compaction_revision_sees_delete_at_that_revision() {
     let mut store = example_store();
     store.compact(5).expect("revision exists");
     finish_compaction(&mut store);
@@ -245,7 +245,7 @@ fn txn_range_below_compacted_revision_is_rejected() {
 
 /// As in etcd, only the first limit + 1 pairs in key order are sorted.
 #[test]
-fn sort_target_without_order_sorts_only_first_keys() {
+fn sort_target_without_order_applies_limit_before_sorting() {
     let mut store = Store::new();
     for key in ["s1", "s1", "s1", "s2", "s2", "s3"] {
         put(&mut store, key, "");
@@ -277,11 +277,7 @@ fn range_stream_rejects_custom_sort_and_revision_filters() {
         sort_target: 4,
         ..request.clone()
     };
-    assert_eq!(
-        error(&by_value),
-        None,
-        "a sort target without an order means key order"
-    );
+    assert_eq!(error(&by_value), Some(RangeStreamError::SortOrder));
     let sorted = RangeRequest {
         sort_order: 2,
         min_mod_revision: 1,
@@ -377,7 +373,7 @@ fn compaction_and_defragmentation_free_a_small_quota() {
 }
 
 #[test]
-fn hot_key_is_readable_at_every_revision() {
+fn frequently_overwritten_key_is_readable_at_every_revision() {
     let mut store = Store::new();
     for value in 0..500 {
         put(&mut store, "hot", &value.to_string());
