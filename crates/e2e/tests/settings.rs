@@ -110,6 +110,9 @@ fn data_directory_path_may_be_non_utf8(subject: ServerUnderTest) {
     let mut process = BackgroundProcess::spawn(command.arg("--data-dir").arg(name));
     let ready = process.wait_for_output_line(subject.ready_log_message(), 0, TIMEOUT);
     assert!(ready.is_some(), "{}", process.output_lines().join("\n"));
+    // This page shows the command line.
+    let page = kvorum_e2e::http::get(server.port(), "/debug/vars").expect("an HTTP response");
+    assert!(page.body.contains("\"caf"), "{}", page.body);
     process.kill();
     let names: Vec<OsString> = fs::read_dir(folder)
         .expect("the directory exists")

@@ -161,8 +161,8 @@ impl StatusPagesRouter {
         let (reply, raft_status) = tokio::sync::oneshot::channel();
         self.health.report_raft_status(reply);
         let raft_status = raft_status.await;
-        let arguments: Vec<String> = std::env::args()
-            .map(|argument| http_responses::json_string(&argument))
+        let arguments: Vec<String> = std::env::args_os()
+            .map(|argument| http_responses::json_string(&argument.to_string_lossy()))
             .collect();
         let limit = metrics::descriptor_limit().unwrap_or(0);
         format!(
