@@ -103,7 +103,7 @@ impl<C> Http2Session<C> {
         payload: &'a [u8],
     ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         let (stream, bytes) = (header.stream, payload.len() as u32);
-        if stream == 0 || stream > self.last_stream {
+        if stream == 0 || self.is_unopened(stream) {
             return Err(PROTOCOL);
         }
         if !self.receive_window.try_consume(bytes) {
@@ -329,7 +329,7 @@ impl<C> Http2Session<C> {
         if payload.len() != 4 {
             return Err(FRAME_SIZE);
         }
-        if header.stream == 0 || header.stream > self.last_stream {
+        if header.stream == 0 || self.is_unopened(header.stream) {
             return Err(PROTOCOL);
         }
         Ok(self.remove_stream(header.stream).map(Http2Event::Reset))
@@ -424,7 +424,7 @@ impl<C> Http2Session<C> {
     ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         let payload: [u8; 4] = payload.try_into().map_err(|_| FRAME_SIZE)?;
         let bytes = i64::from(u32::from_be_bytes(payload) & 0x7fff_ffff);
-        if header.stream > self.last_stream {
+        if self.is_unopened(header.stream) {
             return Err(PROTOCOL);
         }
         if header.stream == 0 {
@@ -483,6 +483,11 @@ impl<C> Http2Session<C> {
         if let Some(increment) = self.receive_window.release(bytes) {
             self.outbox.write_window_update(0, increment);
         }
+    }
+
+    /// Whether the client cannot have opened `stream`. Streams opened after the final GOAWAY are not tracked.
+    fn is_unopened(&self, stream: u32) -> bool {
+        stream > self.last_stream && self.shutdown != ShutdownPhase::Closed
     }
 }
 
