@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use kvorum_cli::ParsedArgs;
 use kvorum_client::TlsOptions;
+use kvorum_transport::{PortRole, enable_tcp_keepalive};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -95,7 +96,11 @@ impl TcpGateway {
             match dialed {
                 Ok(mut member) => {
                     // Both sides learn of a failure when their connection closes.
-                    let _ = client.set_nodelay(true).and(member.set_nodelay(true));
+                    for socket in [&client, &member] {
+                        let _ = socket
+                            .set_nodelay(true)
+                            .and(enable_tcp_keepalive(socket, PortRole::Client));
+                    }
                     let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
                     return;
                 }

@@ -95,6 +95,7 @@ pub use stream::{
     RequestPermit, STREAM_QUEUED_BYTES_MAX, STREAM_QUEUED_MESSAGES_MAX, STREAM_REQUESTS_MAX,
     SendCapacity, StreamReplyReceiver, StreamSink,
 };
+pub use tcp::enable_tcp_keepalive;
 pub use tls::{
     AllowedCertNames, CertKeyFiles, CertificateFile, TlsClient, TlsError, TlsServer, TlsVersions,
     TransportTlsOptions,

@@ -24,7 +24,10 @@ const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 const PEER_USER_TIMEOUT_MILLIS: u32 = 10_000;
 
 /// Accepted connections inherit the TCP keepalive options from their listening socket.
-pub(super) fn enable_tcp_keepalive(socket: impl AsFd, side: PortRole) -> io::Result<()> {
+///
+/// # Errors
+/// If the socket is not a TCP socket.
+pub fn enable_tcp_keepalive(socket: impl AsFd, side: PortRole) -> io::Result<()> {
     match side {
         PortRole::Client => {
             sockopt::set_tcp_keepidle(&socket, CLIENT_KEEPALIVE_IDLE)?;
