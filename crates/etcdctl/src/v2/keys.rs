@@ -192,6 +192,7 @@ async fn watch_key(
                             .iter()
                             .map(|word| input::bytes_to_path(word)),
                     )
+                    .stdin(std::process::Stdio::null())
                     .env("ETCD_WATCH_ACTION", action)
                     .env("ETCD_WATCH_MODIFIED_INDEX", index.to_string())
                     .env("ETCD_WATCH_KEY", key)

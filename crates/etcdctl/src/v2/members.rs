@@ -96,7 +96,7 @@ async fn update_member(line: &ParsedArgs) -> Result<(), CommandError> {
     let usage = "Provide an ID and a list of comma separated peerURL (0xabcd http://example.com,http://example1.com)";
     let [id, urls] = exact_arguments(line, usage)?;
     let api = V2HttpClient::connect(line).await?;
-    let body = peer_urls_body(&urls.split(',').collect::<Vec<_>>())?;
+    let body = peer_urls_body(&kvorum_proto::list::items(&urls))?;
     api.admin_request(
         "PUT",
         &format!("{MEMBERS}/{}", encode_path(id.as_bytes())),
