@@ -93,14 +93,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_run_on_kvorum_proves_a_row() {
+    fn compat_check_counts_only_tests_run_against_kvorum() {
         assert_eq!(test_function_name("config::tests::flag"), "flag");
         assert_eq!(test_function_name("page::kvorum"), "page");
         assert_eq!(test_function_name("page::official"), "official");
     }
 
     #[test]
-    fn unmatched_rows_and_tests_are_reported() {
+    fn compat_check_reports_unmatched_rows_and_tests() {
         let page = "| a | same |  |\n| b | different | x |\n| c | missing |  |\n| d | odd |  |";
         let list = "# Heading\na\n    one\nb\ne\n    two\n";
         assert_eq!(

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn submodules_and_tests_are_exempt() {
+    fn import_cycle_check_ignores_submodules_and_tests() {
         let files = [
             ("lib.rs", "mod a; mod b;"),
             (
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn violation_names_crate_and_modules() {
+    fn import_cycle_message_names_crate_and_modules() {
         let source = |path: &str, text: &str| Source {
             path: path.to_owned(),
             text: text.to_owned(),

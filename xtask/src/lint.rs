@@ -30,7 +30,10 @@ pub(crate) fn run() -> Result<()> {
             .arg("-l")
             .args(source_paths(".go")?),
     )?;
-    ensure!(unformatted.is_empty(), "Go files are not formatted; run gofmt -w on:\n{unformatted}");
+    ensure!(
+        unformatted.is_empty(),
+        "Go files are not formatted; run gofmt -w on:\n{unformatted}"
+    );
     // Run `go vet` with the same options as the build, to reuse its cache.
     for module in ["crates/e2e/clients/go", "examples/go"] {
         run_verbose(

@@ -173,7 +173,8 @@ fn plant_bug(files: &mut Files, bug: &Bug, number: u32) -> Result<()> {
 /// Replaces a string that must occur exactly once.
 fn replace_once(files: &mut Files, file: &Path, (from, to): (&str, &str)) -> Result<()> {
     let bytes = files.get_mut(file);
-    let bytes = bytes.with_context(|| format!("file to patch {} does not exist", file.display()))?;
+    let bytes =
+        bytes.with_context(|| format!("file to patch {} does not exist", file.display()))?;
     let text = String::from_utf8(std::mem::take(bytes))?;
     let matches = text.matches(from).count();
     ensure!(
@@ -193,7 +194,9 @@ fn sync_tree(files: &Files, tree: &Path) -> Result<()> {
         if fs::read(&path).is_ok_and(|existing| existing == *bytes) {
             continue;
         }
-        let parent = path.parent().context("source file path has no parent directory")?;
+        let parent = path
+            .parent()
+            .context("source file path has no parent directory")?;
         fs::create_dir_all(parent)?;
         fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
     }

@@ -76,7 +76,9 @@ impl Programs {
         let target = json_string(&message["target"]["name"])?;
         if message["profile"]["test"] == true {
             let manifest = PathBuf::from(json_string(&message["manifest_path"])?);
-            let directory = manifest.parent().context("Cargo.toml path has no parent directory")?;
+            let directory = manifest
+                .parent()
+                .context("Cargo.toml path has no parent directory")?;
             self.tests.push(TestProgram {
                 package: package_name(&json_string(&message["package_id"])?),
                 target,
@@ -118,7 +120,7 @@ mod tests {
     use super::package_name;
 
     #[test]
-    fn package_name_is_parsed_from_both_id_formats() {
+    fn package_name_is_parsed_from_both_cargo_id_formats() {
         let named = "path+file:///src/crates/member#kvorum-member@0.1.0";
         assert_eq!(package_name(named), "kvorum-member");
         assert_eq!(package_name("path+file:///src/xtask#0.1.0"), "xtask");

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pair_is_covered_if_any_run_covers_it() {
+    fn fault_coverage_is_the_union_of_all_runs() {
         let mut coverage = Coverage::default();
         for line in [
             "           3 kills",

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flag_tolerates_whitespace_extra_commas_and_unusual_paths() {
+    fn auth_token_flag_tolerates_spaces_commas_and_unusual_paths() {
         let flag = OsStr::from_bytes(b"jwt, sign-method = RS256,,priv-key=/a=b/\xe9, ttl=90s,\r");
         let Ok(TokenOptions::Jwt(options)) = parse_auth_token_flag(flag) else {
             panic!("not parsed as JWT options");

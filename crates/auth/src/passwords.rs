@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn cache_is_bounded_and_keeps_logins_in_progress() {
+    fn password_cache_is_bounded_and_keeps_logins_in_progress() {
         let passwords = PasswordHasher::new(4, Arc::new(Metrics::new(false)));
         let in_progress = passwords.login_cache_for_user("ann");
         for user in 0..2 * CACHED_USERS_MAX {

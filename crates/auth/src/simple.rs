@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn token_expires_when_unused_for_its_ttl() {
+    fn simple_token_expires_when_unused_for_its_ttl() {
         let tokens = SimpleTokens::new(Duration::from_secs(10));
         let token = issue_token_at(&tokens, 0);
         let valid = [9, 18, 29, 30].map(|second| validate_and_refresh_at(&tokens, &token, second));

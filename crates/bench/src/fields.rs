@@ -106,7 +106,7 @@ mod tests {
     use super::{ProtobufFields, header_revision};
 
     #[test]
-    fn iterates_over_all_fields_in_order() {
+    fn protobuf_reader_yields_all_fields_in_order() {
         let response = RangeResponse {
             header: Some(ResponseHeader {
                 revision: 300,
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_messages_are_errors() {
+    fn truncated_protobuf_messages_are_rejected() {
         for bytes in [
             &[0x08][..],
             &[0x08, 0x80],

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn template_patches_every_occurrence_of_the_key() {
+    fn request_template_patches_every_occurrence_of_key() {
         assert_patched_key(0, 47, "/bench/000000000047");
         assert_patched_key(19, 5, "/bench/000000000005");
         assert_patched_key(24, 123_456, "/bench/kkkkk000000123456");

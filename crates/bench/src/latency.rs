@@ -107,7 +107,7 @@ mod tests {
     use super::{LatencyHistogram, bucket_index, bucket_upper_bound};
 
     #[test]
-    fn buckets_are_ordered_and_within_one_percent() {
+    fn latency_buckets_are_ordered_and_within_one_percent() {
         let mut last = 0;
         let below: Vec<u64> = (0..128).collect();
         let above =

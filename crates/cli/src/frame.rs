@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_fit_their_widest_cell() {
+    fn table_columns_fit_their_widest_cell() {
         let rows = [vec!["1".to_owned(), "long cell".to_owned()]];
         let text = "┌──────┬───────────┐\n\
                     │ HEAD │     B     │\n\

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_padded_base64() {
+    fn json_encodes_bytes_as_padded_base64() {
         for (bytes, text) in [
             (&b""[..], r#""""#),
             (b"f", r#""Zg==""#),

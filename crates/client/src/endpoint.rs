@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn scheme_takes_precedence_over_tls_config() {
+    fn endpoint_scheme_takes_precedence_over_tls_config() {
         for (text, without, with) in [
             ("a:1", false, true),
             ("http://a:1", false, false),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn surrounding_quotes_and_whitespace_are_ignored() {
+    fn quotes_and_whitespace_around_endpoints_are_ignored() {
         for text in ["\"http://node:1\"", " http://node:1\n", "'http://node:1'"] {
             let endpoint: Endpoint = text.parse().expect(text);
             assert_eq!(endpoint.to_string(), "http://node:1");
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn authority_omits_zone_and_adds_default_port() {
+    fn endpoint_authority_omits_ipv6_zone_and_adds_default_port() {
         for (text, authority, host) in [
             ("node", "node:2379", "node"),
             ("[::1]", "[::1]:2379", "::1"),

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn token_is_cached_until_rejected() {
+    fn auth_token_is_cached_until_rejected() {
         block_on(async {
             let identity = root_token_cache();
             let first = identity

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_confined_to_the_prefix() {
+    fn ranges_are_confined_to_the_namespace_prefix() {
         assert_prefixed_range(b"app/", (b"k", b""), (b"app/k", b""));
         assert_prefixed_range(b"app/", (b"a", b"c"), (b"app/a", b"app/c"));
         assert_prefixed_range(b"app/", (b"a", b"\0"), (b"app/a", b"app0"));

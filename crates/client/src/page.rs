@@ -95,7 +95,9 @@ where
     }
     let response = String::from_utf8_lossy(&response);
     let Some((head, body)) = response.split_once("\r\n\r\n") else {
-        return Err(io::Error::other("malformed HTTP response: no end of headers"));
+        return Err(io::Error::other(
+            "malformed HTTP response: no end of headers",
+        ));
     };
     let status = head.lines().next().unwrap_or_default();
     if status.split(' ').nth(1) != Some("200") {

@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn fragments_are_buffered_until_complete() {
+    fn watch_response_fragments_are_buffered_until_complete() {
         let mut watcher = test_watcher(5);
         assert_delivers(&mut watcher, watch_response(9, &[8], true), None, 5);
         assert_delivers(&mut watcher, watch_response(9, &[8, 8], true), None, 5);

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_may_have_quotes_and_extra_commas() {
+    fn feature_gate_lists_tolerate_quotes_and_extra_commas() {
         let list = |text| {
             parse_gates(text)
                 .all()
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn explicit_gate_overrides_its_group() {
+    fn explicit_feature_gate_overrides_its_group() {
         let gates = parse_gates("AllAlpha=true,LeaseCheckpoint=false,AllBeta=0");
         assert!(gates.enabled(FeatureGate::CompactHashCheck));
         assert!(!gates.enabled(FeatureGate::LeaseCheckpoint));
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_gates_without_effect_are_reported() {
+    fn changed_feature_gates_without_effect_are_reported() {
         let check = |text: &str, without_effect: &[&str]| {
             let gates = parse_gates(text);
             let names: Vec<_> = gates.without_effect().map(|(name, _)| name).collect();

@@ -73,7 +73,7 @@ mod tests {
     use super::{closest_name, eq_ignoring_case_and_separators, is_within_one_typo};
 
     #[test]
-    fn suggests_the_closest_known_name() {
+    fn misspelled_setting_gets_closest_known_name_suggested() {
         let known = ["name", "data-dir", "wal-dir", "initial-cluster-token"];
         for (written, expected) in [
             ("data_dir", Some("data-dir")),

@@ -755,7 +755,9 @@ fn nonexistent_paths_with_stray_characters_are_rejected() {
         ("/var/lib/etcd # the disk", "a trailing comment"),
     ] {
         let exit = parse(&[], &[("ETCD_DATA_DIR", path)]).expect_err(path);
-        let error = format!("invalid value {path:?} for ETCD_DATA_DIR: the path has {reason}");
+        let error = format!(
+            "invalid value {path:?} for ETCD_DATA_DIR: the path does not exist and looks mistyped: it has {reason}"
+        );
         assert_eq!(validation_error(&exit), error);
     }
     assert_validation_error(

@@ -174,7 +174,9 @@ impl FlagValueType {
 /// directory. An existing path is always accepted.
 fn reject_path_with_stray_characters(path: &OsStr) -> Result<(), String> {
     match describe_stray_characters(path) {
-        Some(what) if !Path::new(path).exists() => Err(format!("the path has {what}")),
+        Some(what) if !Path::new(path).exists() => Err(format!(
+            "the path does not exist and looks mistyped: it has {what}"
+        )),
         _ => Ok(()),
     }
 }

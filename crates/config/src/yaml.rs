@@ -339,7 +339,12 @@ impl YamlTreeBuilder {
                 YamlNode::Scalar(scalar) => {
                     open.key = Some((YamlMapKey::Name(scalar.text.clone()), line));
                 }
-                _ => return Err(syntax_error(line, "a list or map cannot be a key in a YAML map")),
+                _ => {
+                    return Err(syntax_error(
+                        line,
+                        "a list or map cannot be a key in a YAML map",
+                    ));
+                }
             },
             (YamlNode::Scalar(_), _) => {}
         }
@@ -373,7 +378,10 @@ fn build_scalar(
             "str" => false,
             "int" | "float" | "bool" | "null" | "timestamp" => true,
             other => {
-                return Err(syntax_error(line, format!("unsupported YAML tag !!{other}")));
+                return Err(syntax_error(
+                    line,
+                    format!("unsupported YAML tag !!{other}"),
+                ));
             }
         },
     };

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_mode_needs_a_loopback_source() {
+    fn local_dashboard_accepts_only_loopback_clients() {
         let guard = HostAndSourceGuard::new(&Config::defaults());
         for (source, is_admitted) in [
             ("127.0.0.1:1", true),

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_are_merged_and_clipped() {
+    fn key_spans_are_merged_and_clipped_to_bounds() {
         let spans = KeySpanSet::new([
             KeyInterval::single_key(b"x"),
             KeyInterval::prefix(b"b"),

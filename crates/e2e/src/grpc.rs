@@ -171,8 +171,9 @@ impl RawGrpcConnection {
         let mut stream = self.start_call(method, &[]).await?;
         stream.send_raw(frame(request), true)?;
         let message = stream.next_bytes().await?;
-        let message = message
-            .ok_or_else(|| RawGrpcError::Transport("unary gRPC response has no message".to_owned()))?;
+        let message = message.ok_or_else(|| {
+            RawGrpcError::Transport("unary gRPC response has no message".to_owned())
+        })?;
         match stream.next_bytes().await? {
             None => Ok(message),
             Some(_) => Err(RawGrpcError::Transport(

@@ -93,13 +93,13 @@ mod tests {
     use crate::grpc::block_on;
 
     #[test]
-    fn long_stall_counts_as_one_clock_step() {
+    fn long_machine_stall_advances_stopwatch_by_one_step() {
         assert_eq!(cap_step_duration(STEP), STEP);
         assert_eq!(cap_step_duration(Duration::from_secs(3)), STEP_MAX);
     }
 
     #[test]
-    fn timeout_steps_sum_to_the_limit() {
+    fn waits_of_split_timeout_sum_to_its_limit() {
         let millis = |limit| {
             let steps = split_timeout(Duration::from_millis(limit));
             steps.map(|step| step.as_millis()).collect::<Vec<_>>()
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn stall_does_not_exhaust_the_timeout() {
+    fn machine_stall_does_not_exhaust_the_timeout() {
         // The stall lasts the whole timeout but uses only the first step. The future completes in the second.
         let ready = async {
             thread::sleep(2 * WAIT_STEP);

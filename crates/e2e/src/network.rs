@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn injected_reset_reaches_both_ends() {
+    fn proxy_injected_connection_reset_reaches_both_ends() {
         let network = FaultInjectingProxy::new(2);
         let (mut near, mut far) = connect_through_proxy(&network);
         assert_delivers(&mut near, &mut far);
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn reset_probability_of_one_resets_on_first_chunk() {
+    fn proxy_with_reset_probability_one_resets_connection_immediately() {
         let network = FaultInjectingProxy::new(2);
         let (mut near, mut far) = connect_through_proxy(&network);
         let path = LinkFaults {

@@ -122,7 +122,7 @@ fn member_update_validates_and_normalizes_peer_urls() {
 
 /// Committed entries are applied unchanged, even if we would have rejected the request.
 #[test]
-fn mistyped_url_in_official_wal_is_preserved() {
+fn mistyped_peer_url_committed_by_etcd_is_applied_unchanged() {
     const URL: &str = "http://10.255.0. 2:2380";
     let Some(mut official) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;

@@ -94,14 +94,14 @@ fn run_every_workload(server: &SingleMemberServer, flags: &[&str]) {
 }
 
 #[test]
-fn every_workload_runs_on_official_etcd() {
+fn every_benchmark_workload_runs_on_official_etcd() {
     if let Some(server) = SingleMemberServer::start(ServerUnderTest::Official351, &[]) {
         run_every_workload(&server, &[]);
     }
 }
 
 #[test]
-fn every_workload_runs_on_kvorum() {
+fn every_benchmark_workload_runs_on_kvorum() {
     if let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) {
         run_every_workload(&server, &[]);
     }
@@ -262,7 +262,7 @@ fn smoke_test_scenarios(a: ServerUnderTest, b: Option<ServerUnderTest>, scenario
     let outcome = run_to_completion(&mut command, "", TIMEOUT);
     let output = format!("{}\n{}", outcome.stdout, outcome.stderr);
     assert_eq!(outcome.code, Some(0), "{output}");
-    let page = fs::read_to_string(folder.join("smoke.md")).expect("an HTTP response");
+    let page = fs::read_to_string(folder.join("smoke.md")).expect("the report");
     assert_eq!(outcome.stdout, page);
     let raw = fs::read_to_string(folder.join("smoke.json")).expect("raw results");
     let raw: Value = serde_json::from_str(&raw).expect("raw results are JSON");
@@ -280,7 +280,7 @@ fn smoke_test_scenarios(a: ServerUnderTest, b: Option<ServerUnderTest>, scenario
 }
 
 #[test]
-fn compare_runs_basic_scenarios() {
+fn bench_compare_command_runs_basic_scenarios() {
     let scenarios =
         "put,put-steady,page,watch-streams,put-watched,watchers-memory,mass-expiry,idle";
     smoke_test_scenarios(
@@ -291,7 +291,7 @@ fn compare_runs_basic_scenarios() {
 }
 
 #[test]
-fn compare_runs_tls_and_auth_scenarios() {
+fn bench_compare_command_runs_tls_and_auth_scenarios() {
     let scenarios = "tls-put,tls-range,tls-handshake,put-user";
     smoke_test_scenarios(
         ServerUnderTest::Kvorum,
@@ -301,7 +301,7 @@ fn compare_runs_tls_and_auth_scenarios() {
 }
 
 #[test]
-fn compare_runs_large_data_scenarios() {
+fn bench_compare_command_runs_large_data_scenarios() {
     let scenarios =
         "memory,list-wide,page-wide,snapshot,restart,put-compaction,put-snapshot,put-reclaim,churn";
     smoke_test_scenarios(
@@ -312,7 +312,7 @@ fn compare_runs_large_data_scenarios() {
 }
 
 #[test]
-fn compare_runs_json_gateway_scenarios() {
+fn bench_compare_command_runs_json_gateway_scenarios() {
     smoke_test_scenarios(
         ServerUnderTest::Kvorum,
         Some(ServerUnderTest::Official371),
@@ -321,7 +321,7 @@ fn compare_runs_json_gateway_scenarios() {
 }
 
 #[test]
-fn compare_runs_v2_scenarios() {
+fn bench_compare_command_runs_v2_scenarios() {
     smoke_test_scenarios(
         ServerUnderTest::Kvorum,
         Some(ServerUnderTest::Official3423),
@@ -330,7 +330,7 @@ fn compare_runs_v2_scenarios() {
 }
 
 #[test]
-fn compare_runs_cluster_scenarios() {
+fn bench_compare_command_runs_cluster_scenarios() {
     let scenarios = "cluster-put,leader-kill,leader-term,member-join,member-join-gb";
     smoke_test_scenarios(
         ServerUnderTest::Kvorum,

@@ -129,7 +129,7 @@ fn check_bolt_round_trip(release: &SourceAndRestoreReleases) {
 
 /// `etcdutl snapshot status` verifies every page and hashes every pair.
 #[test]
-fn official_tools_accept_every_tree_shape() {
+fn etcdutl_accepts_our_bolt_files_of_every_tree_shape() {
     let folder = create_temp_dir();
     for tools in ["etcd-3.5.1", "etcd-3.7.1"] {
         let Some(etcdutl) = third_party_file(tools, "etcdutl") else {

@@ -63,7 +63,7 @@ async fn hash_kv(connection: &RawGrpcConnection) -> HashKvResponse {
 }
 
 #[test]
-fn unavailable_pages_return_404() {
+fn http_paths_not_served_by_default_return_404() {
     let server = start_kvorum(&[]);
     for path in MISSING_PAGES {
         let page = get(server.port(), path).expect("an HTTP response");
@@ -116,7 +116,7 @@ fn kvorum_version_is_reported_alongside_etcd_version() {
 }
 
 #[test]
-fn hash_rpc_covers_only_keys() {
+fn hash_rpc_equals_hashkv_and_ignores_leases() {
     let server = start_kvorum(&[]);
     block_on(async {
         let connection = RawGrpcConnection::open(server.port())

@@ -156,7 +156,7 @@ fn disk_usage_bytes(folder: &Path) -> u64 {
 const NEW_MEMBER_BYTES_MAX: u64 = 62 << 20;
 
 #[test]
-fn new_member_takes_little_space() {
+fn new_member_uses_little_disk_space() {
     let mut cluster =
         TestCluster::new_unstarted(&[ServerUnderTest::Kvorum], &[]).expect("Kvorum is built");
     cluster.launch(0);

@@ -376,7 +376,7 @@ fn last_restored_member_may_start_late() {
 }
 
 #[test]
-fn last_restored_member_joins_official_ones() {
+fn late_restored_member_joins_restored_etcd_members() {
     let official = ServerUnderTest::Official371;
     check_whole_cluster_restore(
         [official, official, ServerUnderTest::Kvorum],
@@ -391,7 +391,7 @@ fn empty_member_catches_up_with_restored_cluster() {
 
 /// The leader has acknowledged the write, but the follower has not yet learned that it is committed.
 #[test]
-fn survivor_keeps_the_last_acknowledged_write() {
+fn force_new_cluster_on_follower_keeps_last_acknowledged_write() {
     let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 2], &[]) else {
         return;
     };
@@ -477,7 +477,7 @@ fn old_member_exits_cleanly_after_forced_new_cluster() {
 
 /// A joining member responds to peers before there is a leader, but has an empty membership until then.
 #[test]
-fn early_joiner_does_not_block_first_election() {
+fn member_joining_before_first_election_does_not_block_it() {
     let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &[]) else {
         return;
     };

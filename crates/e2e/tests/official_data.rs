@@ -23,22 +23,22 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const TAKEOVER_LOG_LINE: &str = "took over the data directory of an official etcd server";
 
 #[test]
-fn data_directory_of_3_4_round_trips() {
+fn etcd_3_4_data_migrates_to_kvorum_and_back() {
     check_migration_round_trip(ServerUnderTest::Official3423, "3.4");
 }
 
 #[test]
-fn data_directory_of_3_5_round_trips() {
+fn etcd_3_5_data_migrates_to_kvorum_and_back() {
     check_migration_round_trip(ServerUnderTest::Official351, "3.5.1");
 }
 
 #[test]
-fn data_directory_of_3_6_round_trips() {
+fn etcd_3_6_data_migrates_to_kvorum_and_back() {
     check_migration_round_trip(ServerUnderTest::Official3614, "3.6");
 }
 
 #[test]
-fn data_directory_of_3_7_round_trips() {
+fn etcd_3_7_data_migrates_to_kvorum_and_back() {
     check_migration_round_trip(ServerUnderTest::Official371, "3.7.1");
 }
 
@@ -450,7 +450,7 @@ fn rolling_migration_works_in_both_directions() {
 }
 
 #[test]
-fn failed_restore_leaves_no_files() {
+fn failed_snapshot_restore_leaves_no_files() {
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };

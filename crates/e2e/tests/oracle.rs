@@ -49,17 +49,17 @@ fn assert_matches_oracle(second: ServerToCompare<'_>) {
 }
 
 #[test]
-fn oracle_agrees_with_itself() {
+fn two_etcd_servers_respond_identically_to_random_requests() {
     assert_matches_oracle(ORACLE);
 }
 
 #[test]
-fn kvorum_agrees_with_the_oracle() {
+fn kvorum_and_etcd_respond_identically_to_random_requests() {
     assert_matches_oracle(KVORUM);
 }
 
 #[test]
-fn difference_is_reported_with_shrunk_history() {
+fn differential_test_reports_mismatch_with_minimized_request_history() {
     let stricter = ServerToCompare {
         subject: ServerUnderTest::Official371,
         flags: &["--max-txn-ops=2"],

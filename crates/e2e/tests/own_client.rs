@@ -216,7 +216,7 @@ fn mirror_yields_existing_keys_then_changes(subject: ServerUnderTest) {
         put(&client, "other").await.expect("a put");
         let mut mirror = Mirror::new(&client, "k/");
         let mut pages = Vec::new();
-        while let Some(page) = mirror.next_page().await.expect("an HTTP response") {
+        while let Some(page) = mirror.next_page().await.expect("a page of keys") {
             pages.push(page.len());
             // Writes made during a paginated read do not appear in its pages.
             put(&client, "k/later").await.expect("a put");

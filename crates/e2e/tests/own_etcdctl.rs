@@ -49,14 +49,14 @@ fn auth_commands_match_official_etcdctl(subject: ServerUnderTest) {
 
 /// Our etcdctl and the official one must report missing server features the same way.
 #[test]
-fn api_commands_match_on_older_servers() {
+fn etcdctl_commands_match_official_tool_on_older_servers() {
     for subject in [ServerUnderTest::Official351, ServerUnderTest::Official3423] {
         compare_tools(subject, "others", API_SCRIPT);
     }
 }
 
 #[test]
-fn formats_and_auth_match_on_older_servers() {
+fn etcdctl_formats_and_auth_match_official_on_older_servers() {
     for subject in [ServerUnderTest::Official351, ServerUnderTest::Official3423] {
         compare_tools(subject, "forms", FORMATS_SCRIPT);
         compare_tools(subject, "authentication", AUTH_SCRIPT);
@@ -157,7 +157,7 @@ fn all_leaf_commands() -> Vec<String> {
 }
 
 #[test]
-fn scripts_cover_every_command_in_every_format() {
+fn test_scripts_cover_every_etcdctl_command_and_output_format() {
     let scripts = [
         CLI_SCRIPT,
         API_SCRIPT,
@@ -501,7 +501,7 @@ fn invalid_consistency_flag_is_reported() {
 }
 
 #[test]
-fn debug_shows_every_flag() {
+fn etcdctl_debug_prints_flag_values_but_no_secrets() {
     let flags = "get a --debug -w bogus --user=a:hush --password=hush --auth-jwt-token=hush";
     let outcome = run_our_etcdctl(&[], &flags.split(' ').collect::<Vec<_>>());
     assert!(!outcome.stderr.contains("hush"), "{}", outcome.stderr);

@@ -235,7 +235,7 @@ fn last_key_page_offset(image: &[u8]) -> usize {
 }
 
 #[test]
-fn a_damaged_file_is_refused_with_file_and_offset() {
+fn etcdutl_rejects_damaged_database_with_path_and_offset() {
     let Some((server, saved)) = populated_server_and_snapshot(ServerUnderTest::Official371) else {
         return;
     };

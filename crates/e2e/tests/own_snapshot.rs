@@ -232,7 +232,7 @@ fn signal_or_timeout_leaves_no_file(subject: ServerUnderTest) {
 }
 
 #[test]
-fn unwritable_path_and_multiple_endpoints_are_reported() {
+fn snapshot_save_rejects_unwritable_path_and_multiple_endpoints() {
     let nowhere = run_etcdctl("127.0.0.1:1", &["snapshot", "save", "/no/such/folder/file"]);
     assert_eq!(nowhere.code, Some(5));
     let expected = "Error: could not open /no/such/folder/file.part (open /no/such/folder/file.part: \

@@ -460,7 +460,7 @@ fn canceled_snapshots_release_their_resources() {
 }
 
 #[test]
-fn clients_that_do_not_read_cost_little_memory() {
+fn stalled_snapshot_downloads_use_little_server_memory() {
     const VALUES: usize = 64;
     const VALUE_BYTES: usize = 1_000_000;
     const STALLED_STREAMS: usize = 15;

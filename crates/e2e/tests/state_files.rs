@@ -144,7 +144,7 @@ fn read_memory_maps(server: &SingleMemberServer) -> String {
 }
 
 #[test]
-fn segments_are_mapped_after_sealing_and_restart() {
+fn segments_are_memory_mapped_after_sealing_and_restart() {
     let mut server =
         SingleMemberServer::start(ServerUnderTest::Kvorum, &FLAGS).expect("Kvorum is built");
     let listed_are_mapped = |server: &SingleMemberServer| {
@@ -211,7 +211,7 @@ fn background_scrub_detects_corrupt_segment() {
 }
 
 #[test]
-fn corrupt_manifest_is_rewritten() {
+fn running_server_rewrites_corrupt_manifest() {
     let mut server = start_with_scrubbed_checkpoint();
     let manifest = state_files_with_suffix(&server, "manifest").remove(0);
     let text = "the manifest is damaged; rewriting it";

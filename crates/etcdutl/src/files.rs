@@ -52,7 +52,10 @@ pub(crate) fn open_locked_database(
         match lock.try_lock() {
             Ok(()) => return Ok((open_database(path)?, lock)),
             Err(TryLockError::WouldBlock) if !timeout.is_zero() && start.elapsed() >= timeout => {
-                return Err(file_error(path, &"database is in use by another process: timeout waiting for its lock"));
+                return Err(file_error(
+                    path,
+                    &"database is in use by another process: timeout waiting for its lock",
+                ));
             }
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_INTERVAL),
             Err(TryLockError::Error(error)) => return Err(io_error("lock", path, &error)),

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn seed_inputs_and_some_mutated_inputs_are_accepted() {
+    fn fuzz_targets_accept_seeds_and_some_mutated_inputs() {
         for target in FuzzTarget::ALL {
             for seed in target.seed_inputs() {
                 assert!(target.run(&seed), "{target:?}");
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn same_seed_generates_same_inputs() {
+    fn same_seed_generates_same_fuzz_inputs() {
         let first = |seed| Fuzzer::new(FuzzTarget::Segment, seed).next_input();
         assert_eq!(first(5), first(5));
         assert_ne!(first(5), first(6));

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn streams_may_idle_between_requests() {
+    async fn json_request_streams_may_idle_between_requests() {
         let mut requests = reader_with_tiny_limits(RequestProtocol::Http, "{}\n");
         requests.next_request().await.unwrap();
         assert!(

@@ -158,7 +158,7 @@ mod tests {
     use crate::{LogLevel, LogLine};
 
     #[test]
-    fn times_are_utc_with_microseconds() {
+    fn log_timestamps_are_utc_with_microseconds() {
         let check = |seconds: u64, micros: u32, text: &str| {
             let time = UNIX_EPOCH + Duration::new(seconds, micros * 1000);
             assert_eq!(format_timestamp(time), text);

@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tiny_period_does_not_spin() {
+    fn tiny_compaction_retention_does_not_cause_busy_loop() {
         assert_eq!(
             Retention::Time(Duration::from_nanos(1)).sample_interval(),
             INTERVAL_MIN

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_is_released_when_low_and_reallocated_after_recovery() {
+    fn disk_reserve_is_released_when_low_then_reallocated() {
         let reserve = Some(ReserveAction::Reserve(128 * MIB));
         let expected = [
             (reserve, false),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_is_released_only_once() {
+    fn disk_space_reserve_is_released_only_once() {
         let polls = simulate_polls(1000, &[0, -850, -100, -50]);
         assert_eq!(polls[1], (Some(ReserveAction::Release), true));
         assert_eq!(polls[2..], [(None, true), (None, true)]);
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_is_capped_on_small_disks() {
+    fn space_reserve_is_capped_on_small_disks() {
         let on_disk = |mebibytes| {
             let disk = free_mebibytes(mebibytes);
             let needs = SpaceRequirements::new(disk, u64::MAX);
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_doubles_as_stored_data_grows() {
+    fn disk_reserve_doubles_as_stored_data_grows() {
         let (mut space, mut taken) = (DiskSpaceTracker::new(false), Vec::new());
         for stored in 0..100 {
             let needs = SpaceRequirements::new(free_mebibytes(1 << 20), stored * MIB);

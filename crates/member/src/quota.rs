@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn txn_cost_is_that_of_its_costlier_branch() {
+    fn txn_quota_cost_is_that_of_costlier_branch() {
         let nested = TxnRequest {
             success: vec![txn_op(Request::RequestPut(put_with_sizes(1, 0)))],
             failure: vec![txn_op(Request::RequestPut(put_with_sizes(1, 10)))],
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn only_requests_with_a_cost_are_refused() {
+    fn exceeded_quota_rejects_only_requests_that_add_data() {
         let check = |stored, quota, cost| check(stored, quota, cost).is_ok();
         assert!(check(100, Quota::Bytes(400), 299));
         assert!(
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn clearing_the_alarm_is_retried_if_lost() {
+    fn lost_proposal_to_clear_nospace_alarm_is_retried() {
         let shrunk = QuotaUsage {
             total_bytes: 900,
             ..FREED
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn alarm_after_one_oversized_put_stays() {
+    fn nospace_alarm_from_oversized_put_never_clears_automatically() {
         let nearly_empty = QuotaUsage {
             total_bytes: 100,
             in_use_bytes: 100,

@@ -121,7 +121,9 @@ pub enum RequestError {
     #[error("invalid auth token")]
     InvalidAuthToken,
     /// Users or permissions have changed since the request was checked.
-    #[error("auth revision is old: users or permissions changed after the request was authenticated")]
+    #[error(
+        "auth revision is old: users or permissions changed after the request was authenticated"
+    )]
     AuthOldRevision,
     /// The user is unknown or the password is wrong.
     #[error("authentication failed, invalid user ID or password")]

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn survivor_keeps_whole_log_and_removes_other_members() {
+    fn force_new_cluster_keeps_log_and_removes_other_members() {
         let three = membership_with(&[1, 2, 3], &[]);
         assert_plan(&three, &[], 10, (0, 0, 0, &[1, 3]));
         assert_plan(&three, &[None, None, None], 12, (3, 1, 0, &[1, 3]));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn single_voter_keeps_all_entries() {
+    fn force_new_cluster_on_single_voter_keeps_all_entries() {
         assert_plan(
             &membership_with(&[2], &[]),
             &[None, None],
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn uncommitted_removal_of_the_survivor_is_dropped() {
+    fn force_new_cluster_drops_uncommitted_removal_of_itself() {
         let three = membership_with(&[1, 2, 3], &[]);
         let removal = [None, Some(MembershipChange::Remove(SURVIVOR)), None];
         assert_plan(&three, &removal, 10, (1, 1, 2, &[1, 3]));
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn uncommitted_promotion_makes_the_survivor_a_voter() {
+    fn force_new_cluster_honors_own_uncommitted_promotion() {
         let learns = membership_with(&[1], &[2]);
         let promotion = [Some(MembershipChange::Promote(SURVIVOR))];
         assert_plan(&learns, &promotion, 10, (1, 1, 0, &[1]));

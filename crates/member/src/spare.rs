@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_allocations_are_reused_and_large_ones_freed() {
+    fn reusable_vec_keeps_small_and_frees_large_allocations() {
         let mut spare = ReusableVec::default();
         let mut list = spare.take();
         list.extend([7_u64; 100]);

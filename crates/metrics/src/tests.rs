@@ -7,7 +7,7 @@ use super::value::{Counter, ExponentialBuckets, Gauge, Histogram};
 use crate::{Code, GrpcMethod, MethodKind};
 
 #[test]
-fn floats_are_written_as_go_writes_them() {
+fn metric_values_are_formatted_like_go_floats() {
     let cases = [
         (0.0, "0"),
         (1.0, "1"),

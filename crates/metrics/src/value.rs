@@ -192,7 +192,7 @@ mod tests {
     use super::{Counter, ExponentialBuckets, Histogram};
 
     #[test]
-    fn concurrent_updates_are_summed_across_shards() {
+    fn concurrent_metric_updates_are_summed_across_shards() {
         let counter = Counter::default();
         let histogram = Histogram::new(ExponentialBuckets {
             first: 1.0,

@@ -137,7 +137,8 @@ fn measure_range_reads(store: &Store) {
 
 /// Returns this thread's CPU time, which unlike wall time does not depend on other load on the machine.
 fn thread_cpu_time() -> Duration {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("reading the thread's CPU time requires Linux");
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat")
+        .expect("reading the thread's CPU time requires Linux");
     let nanoseconds = text.split(' ').next().map(str::parse);
     Duration::from_nanos(
         nanoseconds
@@ -147,7 +148,8 @@ fn thread_cpu_time() -> Duration {
 }
 
 fn anonymous_rss_bytes() -> i64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("reading memory use requires Linux");
+    let status =
+        std::fs::read_to_string("/proc/self/status").expect("reading memory use requires Linux");
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:"));

@@ -63,7 +63,7 @@ mod tests {
     use super::{CHUNK_BYTES, RecordArena, SMALL_BYTES_MAX};
 
     #[test]
-    fn small_records_share_a_chunk_and_keep_their_bytes() {
+    fn arena_packs_small_records_into_one_chunk_intact() {
         let mut arena = RecordArena::default();
         let lengths = [0, 1, 300, SMALL_BYTES_MAX, SMALL_BYTES_MAX + 1, CHUNK_BYTES];
         let numbers = 0..200_u8;

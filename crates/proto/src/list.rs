@@ -50,7 +50,7 @@ mod tests {
     use super::items;
 
     #[test]
-    fn extra_separators_quotes_and_whitespace_are_stripped() {
+    fn comma_list_parser_strips_extra_separators_quotes_and_whitespace() {
         for text in [
             "a:1,b:2",
             "a:1,b:2,",
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn inner_spaces_and_ipv6_brackets_are_kept() {
+    fn comma_list_items_keep_inner_spaces_and_ipv6_brackets() {
         for (text, expected) in [
             ("10.0.0. 2:1", vec!["10.0.0. 2:1"]),
             ("a:1 b:2", vec!["a:1 b:2"]),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_list_has_no_items() {
+    fn empty_comma_separated_list_has_no_items() {
         for text in ["", ",", " ,, ", "\"\"", "\n", "[]"] {
             assert!(items(text).is_empty(), "{text:?}");
         }

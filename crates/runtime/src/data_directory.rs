@@ -376,7 +376,7 @@ mod tests {
     use tempfile::TempDir;
 
     #[test]
-    fn new_directory_is_private_and_empty() {
+    fn new_data_directory_is_owner_only_and_empty() {
         let scratch = TempDir::new().expect("create temp directory");
         let path = scratch.path().join("a/b");
         let (contents, _) = detect_directory_kind(&path).expect("inspect missing directory");
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_lock_is_exclusive() {
+    fn data_directory_lock_is_exclusive() {
         let scratch = TempDir::new().expect("create temp directory");
         let directory = DataDirectory::open(scratch.path()).expect("open data directory");
         let member = directory.member_path().to_owned();

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrapping_client_bytes_equals_reencoding_the_request() {
+    fn entry_built_from_client_bytes_equals_reencoded_request() {
         let put = PutRequest {
             key: b"key".as_slice().into(),
             value: vec![7; 300].into(),

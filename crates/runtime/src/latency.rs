@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_samples_start_at_new_entries_only() {
+    fn commit_latency_is_timed_only_for_new_entries() {
         let (latency, metrics, at) = leader_fixture();
         for (now, last, committed) in [(0, 5, 4), (1, 6, 4), (3, 6, 5), (4, 6, 6)] {
             latency.track_commit_latency(LogIndex(last), LogIndex(committed), at(now), &metrics);

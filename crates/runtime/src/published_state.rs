@@ -239,7 +239,7 @@ mod tests {
     use crate::watch_thread;
 
     #[test]
-    fn publishing_a_view_leaves_existing_views_unchanged() {
+    fn publishing_read_view_leaves_earlier_views_unchanged() {
         let mut store = Store::new();
         let view = |store: &Store| ReadView {
             keys: store.view(),

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pool_reuses_lists_up_to_capacity_limit() {
+    fn command_list_pool_reuses_lists_up_to_capacity_limit() {
         let pool = CommandListPool::default();
         let list = Vec::with_capacity(100);
         let pointer = list.as_ptr();

@@ -78,7 +78,7 @@ mod tests {
     use super::SimRng;
 
     #[test]
-    fn same_seed_gives_the_same_draws() {
+    fn same_seed_gives_same_random_numbers() {
         let draw = |seed| {
             let mut random = SimRng::new(seed);
             (0..100).map(|_| random.next_u64()).collect::<Vec<_>>()
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn split_generators_are_independent() {
+    fn derived_random_generators_are_independent() {
         let root = SimRng::new(1);
         let mut disk = root.derive_rng("disk");
         let mut network = root.derive_rng("network");

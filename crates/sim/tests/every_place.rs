@@ -126,7 +126,7 @@ fn survives_hang_of_each_disk_job() {
 }
 
 #[test]
-fn bit_flip_in_any_byte_is_detected_or_harmless() {
+fn bit_flips_in_data_files_are_detected_or_harmless() {
     // With other seeds, the last WAL record may extend into an all-zero sector. Neither we nor etcd can tell
     // damage to such a record from a torn tail.
     let trial = SingleFaultTrial {

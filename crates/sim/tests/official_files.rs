@@ -372,7 +372,7 @@ fn failed_takeover_leaves_etcd_files_unchanged() {
 }
 
 #[test]
-fn failed_restore_leaves_nothing_behind() {
+fn failed_snapshot_restore_leaves_no_files() {
     let prepared = empty_disk();
     write_synced_file(
         &prepared,
@@ -435,7 +435,7 @@ fn restore_with_log(disk: &Disk, log: Option<&Path>) -> Result<(), Box<dyn std::
 }
 
 #[test]
-fn restore_is_atomic_across_power_loss() {
+fn snapshot_restore_is_atomic_across_power_loss() {
     let prepared = empty_disk();
     write_synced_file(
         &prepared,
@@ -526,7 +526,7 @@ const SEGMENT_BYTES: u64 = 200;
 /// A resent snapshot must not collide with the segments of its first copy. If consensus discarded that copy,
 /// the new one must replace it, or the follower never catches up.
 #[test]
-fn resent_snapshot_is_accepted_only_until_adopted() {
+fn resent_snapshot_is_accepted_until_first_copy_is_installed() {
     let database = &etcd_database(sample_entries().len())[..];
     let disk = lagging_member_disk();
     let executor = checkpoint::StateJobExecutor::new(state_directory(&disk));
@@ -722,7 +722,7 @@ fn assert_install_is_atomic(sent: SnapshotBytes<'_>) {
 }
 
 #[test]
-fn corrupt_database_is_rejected_and_left_in_place() {
+fn takeover_rejects_corrupt_database_and_leaves_it_untouched() {
     let disk = disk_with_etcd_directory();
     let path = member_directory().join("snap/db");
     disk.flip_bit(&path, 2 * 4096 + 3, 1);

@@ -230,7 +230,7 @@ fn coverage_gaps(sum: &SeedTotals) -> Vec<String> {
 }
 
 #[test]
-fn regression_seeds_pass() {
+fn simulation_passes_on_regression_seeds() {
     let list = include_str!("../seeds/clusters.txt");
     let lines = list.lines().filter(|line| !line.starts_with('#'));
     for line in lines {

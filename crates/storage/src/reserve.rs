@@ -83,7 +83,7 @@ mod tests {
     use crate::vfs::crash_disk::CrashDisk;
 
     #[test]
-    fn reserve_can_be_allocated_reallocated_and_released() {
+    fn disk_reserve_can_be_allocated_reallocated_and_released() {
         let reserve = DiskReserve::new(CrashDisk::new(), Path::new("/"));
         assert!(!reserve.is_allocated().unwrap());
         reserve.release().unwrap();

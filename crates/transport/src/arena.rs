@@ -45,7 +45,7 @@ mod tests {
     use super::{BLOCK_BYTES, SMALL_BYTES_MAX, allocate, copy};
 
     #[test]
-    fn copies_of_any_size_equal_their_source() {
+    fn arena_copies_of_any_size_equal_their_source() {
         let lengths = [0, 1, 300, SMALL_BYTES_MAX, SMALL_BYTES_MAX + 1, 70_000];
         let sources: Vec<Vec<u8>> = (0..200)
             .map(|number| vec![number as u8; lengths[number % lengths.len()]])
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn small_buffers_share_a_block_and_can_grow() {
+    fn small_arena_buffers_share_a_block_and_can_grow() {
         let first = copy(&[1; 10]);
         let second = allocate(10, |buffer| buffer.extend_from_slice(&[2; 10]));
         assert_eq!(first.as_ptr().wrapping_add(10), second.as_ptr());

@@ -48,7 +48,7 @@ mod tests {
     use super::decode;
 
     #[test]
-    fn decodes_padded_and_unpadded_and_rejects_invalid_input() {
+    fn base64_accepts_optional_padding_and_rejects_invalid_input() {
         let cases: &[(&str, Result<&[u8], usize>)] = &[
             ("", Ok(b"")),
             ("AA==", Ok(&[0])),

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn pushes_wake_only_a_sleeping_task_and_only_once() {
+    fn completion_queue_wakes_only_a_sleeping_task_once() {
         let task = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&task));
         let completions = CompletionQueue::default();

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn decoding_is_independent_of_chunk_size() {
+    fn grpc_message_decoding_is_independent_of_chunk_size() {
         assert_decodes_to(b"\0\0\0\0\x03foo", &["foo"], Ok(false));
         assert_decodes_to(b"\0\0\0\0\0\0\0\0\0\0", &["", ""], Ok(false));
         assert_decodes_to(
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn fast_path_accepts_exactly_one_uncompressed_message() {
+    fn decoder_fast_path_accepts_exactly_one_uncompressed_message() {
         let cases: &[(&[u8], Option<&[u8]>)] = &[
             (b"\0\0\0\0\x03foo", Some(b"foo")),
             (b"\0\0\0\0\0", Some(b"")),

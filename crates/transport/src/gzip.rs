@@ -66,7 +66,7 @@ mod tests {
     use super::{Code, accepts_gzip, compress, decompress};
 
     #[test]
-    fn decompression_stops_at_the_limit() {
+    fn gzip_decompression_stops_at_the_size_limit() {
         let code = |message: &[u8], bytes_max| decompress(message, bytes_max).unwrap_err().code();
         let message = compress(&[7; 100_000]);
         assert_eq!(decompress(&message, 100_000).unwrap(), vec![7; 100_000]);

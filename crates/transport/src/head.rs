@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_compression_is_refused() {
+    fn unknown_grpc_encoding_is_rejected() {
         let cases = [
             (None, None),
             (Some(""), None),
@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_percent_encoded() {
+    fn grpc_status_messages_are_percent_encoded() {
         let cases = [
             ("etcdserver: no leader", "etcdserver: no leader"),
             ("100%", "100%25"),

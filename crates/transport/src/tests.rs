@@ -57,7 +57,7 @@ fn concurrent_calls_get_replies_from_another_thread() {
 }
 
 #[test]
-fn messages_of_every_size_pass_in_both_directions() {
+fn grpc_messages_of_every_size_are_echoed_intact() {
     block_on_with_timeout(async {
         let server = start_server(|_| {});
         let client = server.connect().await;
@@ -394,7 +394,7 @@ fn unix_listener_replaces_stale_file_and_cleans_up() {
 }
 
 #[test]
-fn shutdown_drains_calls() {
+fn shutdown_waits_for_in_flight_calls() {
     block_on_with_timeout(async {
         // The shutdown's wait for in-flight calls must not time out, even on a slow machine.
         let server = start_server(|settings| settings.drain_timeout = TEST_TIMEOUT);
@@ -439,7 +439,7 @@ fn shutdown_aborts_calls_after_drain_timeout() {
 }
 
 #[test]
-fn connections_over_the_limit_wait() {
+fn connections_over_the_limit_wait_to_be_accepted() {
     block_on_with_timeout(async {
         let server = start_server(|settings| settings.max_connections = 1);
         let first = server.connect().await;

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn batching_does_not_change_any_sequence_of_four_writes() {
+    fn batched_v2_writes_match_sequential_writes() {
         let choices = ["/1/a", "/1/a/b", "/1/a/b/c"].map(|path| {
             [
                 V2Write::new("PUT", path),

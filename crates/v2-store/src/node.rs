@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_no_trailing_zeros() {
+    fn v2_timestamps_are_formatted_without_trailing_zeros() {
         for text in [
             "2030-01-01T00:00:00Z",
             "2030-01-01T00:00:10.5Z",

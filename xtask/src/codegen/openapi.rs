@@ -125,7 +125,10 @@ fn field_schema(field: &FieldDescriptor) -> Result<Value> {
         Kind::Bytes => json!({ "type": "string", "format": "byte" }),
         Kind::Enum(inner) => schema_reference(inner.full_name()),
         Kind::Message(inner) => schema_reference(inner.full_name()),
-        other => bail!("protobuf field {}: no OpenAPI type for {other:?}", field.full_name()),
+        other => bail!(
+            "protobuf field {}: no OpenAPI type for {other:?}",
+            field.full_name()
+        ),
     };
     Ok(if field.is_list() {
         json!({ "type": "array", "items": schema })

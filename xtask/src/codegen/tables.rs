@@ -16,7 +16,9 @@ pub(super) fn render(routes: &[Route]) -> Result<String> {
             (false, false) => "Unary",
             (false, true) => "ServerStream",
             (true, true) => "Bidi",
-            (true, false) => bail!("gRPC method {name}: the gateway does not support client streams"),
+            (true, false) => {
+                bail!("gRPC method {name}: the gateway does not support client streams")
+            }
         };
         let (request, response) = (table_name(&method.input()), table_name(&method.output()));
         for path in paths {

@@ -53,7 +53,8 @@ fn check_install(arguments: &[&str], binaries: &[&str]) -> Result<()> {
 /// Builds the last commit in a fresh clone, and compares the checksums with those in `target/dist`.
 pub(crate) fn check_reproducible(dist_flags: &[&str]) -> Result<()> {
     let read_checksums = |tree: &Path| fs::read_to_string(tree.join("target/dist/SHA256SUMS"));
-    let expected = read_checksums(&root()).context("cannot read target/dist/SHA256SUMS: run `cargo xtask dist` first")?;
+    let expected = read_checksums(&root())
+        .context("cannot read target/dist/SHA256SUMS: run `cargo xtask dist` first")?;
     let clone = TempDir::new()?;
     run_verbose(
         Command::new("git")

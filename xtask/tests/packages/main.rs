@@ -20,7 +20,7 @@ fn run_and_verify_transcript(system: System, text: &str) -> Result<()> {
 }
 
 #[test]
-fn install_page_works_as_written() -> Result<()> {
+fn install_guide_commands_work_on_fresh_debian() -> Result<()> {
     let page = include_str!("../../../docs/manual/install.md");
     run_and_verify_transcript(System::FreshDebian, &transcript::console_blocks(page))
 }
@@ -56,7 +56,7 @@ fn deb_keeps_data_through_upgrade_removal_and_purge() -> Result<()> {
 }
 
 #[test]
-fn data_from_debian_etcd_survives_purging_it() -> Result<()> {
+fn migrated_data_survives_purging_debian_etcd_package() -> Result<()> {
     run_and_verify_transcript(
         System::FreshDebian,
         include_str!("transcripts/takeover.txt"),
@@ -74,21 +74,21 @@ fn image_runs_unprivileged_on_a_read_only_root() -> Result<()> {
 }
 
 #[test]
-fn shell_image_runs_scripts() -> Result<()> {
+fn container_image_with_shell_runs_scripts() -> Result<()> {
     run_and_verify_transcript(System::Host, include_str!("transcripts/image-shell.txt"))
 }
 
 #[test]
-fn merge_combines_architectures_and_rejects_mismatches() -> Result<()> {
+fn image_merge_combines_architectures_and_rejects_mismatches() -> Result<()> {
     run_and_verify_transcript(System::Host, include_str!("transcripts/merge.txt"))
 }
 
 #[test]
-fn manifests_match_the_chart_and_start_a_tls_cluster() -> Result<()> {
+fn kubernetes_manifests_match_helm_chart_and_start_tls_cluster() -> Result<()> {
     run_and_verify_transcript(System::Host, include_str!("transcripts/manifests.txt"))
 }
 
 #[test]
-fn chart_values_configure_the_cluster() -> Result<()> {
+fn helm_chart_values_configure_the_cluster() -> Result<()> {
     run_and_verify_transcript(System::Host, include_str!("transcripts/chart.txt"))
 }

@@ -84,7 +84,7 @@ fn lines_match(expected: &[&str], actual: &[&str]) -> bool {
 }
 
 #[test]
-fn wrong_output_and_failed_commands_are_reported() -> Result<()> {
+fn transcript_check_reports_wrong_output_and_failed_commands() -> Result<()> {
     for (text, passes) in [
         ("$ seq 4\n1\n...\n4", true),
         ("$ seq 4\n...\n3", false),

@@ -36,7 +36,7 @@ fn percent_decode(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn queries_are_decoded() {
+    fn query_strings_are_split_and_percent_decoded() {
         let pairs: Vec<_> = super::parse_pairs("a=1&b&&c=%2Bx+y&d=%zz&%61=2&e=%").collect();
         let expected = [
             ("a", "1"),

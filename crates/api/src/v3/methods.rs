@@ -206,7 +206,7 @@ mod tests {
     use super::{METHODS, RPCS};
 
     #[test]
-    fn every_method_has_one_entry_and_one_path() {
+    fn every_grpc_method_has_unique_table_entry_and_path() {
         assert_eq!(METHODS.len(), RPCS.len());
         let mut paths: Vec<_> = METHODS.iter().map(|method| method.path).collect();
         paths.sort_unstable();

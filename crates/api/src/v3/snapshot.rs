@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn stalled_client_aborts_snapshot() {
+    fn stalled_client_aborts_snapshot_download() {
         let (replies, output) = StreamSink::channel();
         let mut reader = test_recipient(replies, Duration::ZERO, wait_without_reading);
         let Err(SnapshotSendError::Failed(failure)) =

@@ -98,7 +98,7 @@ mod tests {
     use super::InFlightRequests;
 
     #[test]
-    fn responses_match_requests_in_any_order() {
+    fn out_of_order_responses_are_matched_to_requests() {
         let now = Instant::now();
         let mut waiting = InFlightRequests::for_unary_calls();
         for (stream, number) in [(1, 10), (3, 30), (5, 50)] {

@@ -69,7 +69,10 @@ impl LoadDriver {
             connection.register(&poller, connections.len())?;
             connections.push(connection);
         }
-        ensure!(!connections.is_empty(), "at least one connection is needed to generate load");
+        ensure!(
+            !connections.is_empty(),
+            "at least one connection is needed to generate load"
+        );
         Ok(Self {
             connections,
             poller,

@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn detects_http_error_status() {
+    fn header_decoder_detects_http_error_status() {
         assert!(
             ResponseHeaderDecoder::default()
                 .decode(&[0x8d])
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn shrinking_the_table_evicts_entries() {
+    fn shrinking_hpack_dynamic_table_evicts_entries() {
         let mut decoder = ResponseHeaderDecoder::default();
         decoder.decode(&[0x40, 1, b'a', 1, b'b']).unwrap();
         decoder.decode(&[0xbe]).unwrap();
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_blocks_are_errors() {
+    fn truncated_hpack_header_blocks_are_rejected() {
         let whole = [0x40, 1, b'a', 1, b'b'];
         for end in 1..whole.len() {
             assert!(

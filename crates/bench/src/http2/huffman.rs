@@ -68,7 +68,7 @@ mod tests {
     use super::decode;
 
     #[test]
-    fn examples_of_the_rfc_decode() {
+    fn huffman_decoder_matches_rfc_7541_examples() {
         for (bytes, text) in [
             (
                 &[
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_must_be_ones_and_short() {
+    fn huffman_padding_must_be_short_and_all_ones() {
         assert_eq!(decode(&[0b0000_0111]).as_deref(), Some("0"));
         assert_eq!(decode(&[0b0000_0101]), None);
         assert_eq!(decode(&[0b0000_0111, 0xff, 0xff, 0xff, 0xff]), None);

@@ -129,7 +129,10 @@ impl FrameReader {
         let has = |flag| header.flags & flag != 0;
         match header.kind {
             frame::DATA => {
-                ensure!(!has(frame::PADDED), "padded HTTP/2 DATA frames are not supported");
+                ensure!(
+                    !has(frame::PADDED),
+                    "padded HTTP/2 DATA frames are not supported"
+                );
                 outbox.on_data_received(stream, payload.len());
                 self.handle_data(stream, payload, outbox, on_event)?;
                 if has(frame::END_STREAM) {
@@ -267,7 +270,10 @@ fn prefixed_message_length(bytes: &[u8]) -> Result<Option<usize>> {
     let Some([compressed, length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
-    ensure!(*compressed == 0, "compressed gRPC messages are not supported");
+    ensure!(
+        *compressed == 0,
+        "compressed gRPC messages are not supported"
+    );
     let length = u32::from_be_bytes(*length) as usize;
     ensure!(
         length <= MESSAGE_BYTES_MAX,
@@ -335,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn parses_responses_regardless_of_chunk_size() {
+    fn frame_reader_parses_responses_regardless_of_chunk_size() {
         let mut bytes = Vec::new();
         write_frame(frame::SETTINGS, 0, 0, &[], &mut bytes);
         write_frame(frame::HEADERS, frame::END_HEADERS, 1, &[0x88], &mut bytes);
@@ -361,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_or_unsupported_frames_are_errors() {
+    fn invalid_or_unsupported_http2_frames_are_rejected() {
         let ends = frame::END_HEADERS | frame::END_STREAM;
         for (kind, flags, payload) in [
             (frame::DATA, frame::END_STREAM, &b"\0\0\0\0\0"[..]),

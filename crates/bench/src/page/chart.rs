@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_stay_within_the_plot() {
+    fn chart_lines_stay_within_the_plot_area() {
         let line = ChartLine {
             label: "p99".to_owned(),
             colour: 0,

@@ -56,7 +56,7 @@ fn sample_run(per_second: f64) -> RunResult {
 }
 
 #[test]
-fn merges_only_results_from_the_same_setup() {
+fn benchmark_results_merge_only_if_setup_matches() {
     let whole = sample_results();
     let part = |name: &str| {
         let mut part = whole.clone();
@@ -153,7 +153,7 @@ fn sample_results() -> BenchmarkResults {
 }
 
 #[test]
-fn results_round_trip_through_json() {
+fn benchmark_results_round_trip_through_json() {
     let written = serde_json::to_string_pretty(&sample_results()).unwrap();
     let read: BenchmarkResults = serde_json::from_str(&written).unwrap();
     assert_eq!(read, sample_results());
@@ -213,7 +213,7 @@ fn single_server_report_has_no_ratios() {
 }
 
 #[test]
-fn charts_are_named_after_the_results() {
+fn chart_file_names_start_with_results_name() {
     let charts = charts(&sample_results());
     let files: Vec<_> = charts.iter().map(|chart| chart.file.as_str()).collect();
     let expected = [

@@ -113,7 +113,7 @@ mod tests {
     use super::{FRESH_BYTES, SuiteSize, scenario_groups};
 
     #[test]
-    fn large_values_get_new_servers_each_round() {
+    fn large_value_scenarios_get_new_servers_each_round() {
         for size in [SuiteSize::Smoke, SuiteSize::Quick, SuiteSize::Full] {
             for group in scenario_groups(size) {
                 let bytes = group.fixture.keys.map_or(0, |keys| keys.value_bytes);

@@ -69,7 +69,7 @@ mod tests {
     use crate::keys::KeySpace;
 
     #[test]
-    fn read_share_matches_configured_percentage() {
+    fn mixed_workload_read_share_matches_configured_percentage() {
         for percent in [0, 2, 50, 98, 100] {
             let mut mixed = MixedWorkload::new(KeySpace::with_short_keys(10, 1), percent, false, 3);
             let reads = (0..10_000)

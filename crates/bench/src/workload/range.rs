@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn point_read_rejects_wrong_key_value_or_count() {
+    fn read_workload_rejects_wrong_key_value_or_count() {
         let mut range = PointReadWorkload::new(KeySpace::with_short_keys(10, 3), false, 1);
         assert!(
             range
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn list_rejects_wrong_key_counts() {
+    fn list_workload_rejects_response_with_wrong_key_count() {
         let keys = KeySpace::with_short_keys(5, 1);
         let mut list = ListWorkload::new(keys, 3, false);
         assert!(

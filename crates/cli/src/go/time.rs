@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn timestamps_have_correct_calendar_dates() {
+    fn formatted_log_timestamps_have_correct_calendar_dates() {
         for (seconds, text) in [
             (0, "1970-01-01T00:00:00.000000Z"),
             (951_782_400, "2000-02-29T00:00:00.000000Z"),

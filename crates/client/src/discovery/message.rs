@@ -218,7 +218,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn malformed_responses_are_rejected() {
+    fn malformed_dns_responses_are_rejected() {
         let question = sample_query();
         let good = srv_response(question.bytes(), &[(1, 1, 1, "a")]);
         assert_eq!(
@@ -263,7 +263,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn empty_response_error_depends_on_flags() {
+    fn empty_dns_response_error_depends_on_header_flags() {
         let mut empty = srv_response(sample_query().bytes(), &[]);
         for (flags, refusal) in [
             (0x8180, DnsError::NoSuchHost),
@@ -282,7 +282,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn response_to_another_query_does_not_match() {
+    fn dns_response_to_another_query_does_not_match() {
         let question = sample_query();
         let good = srv_response(question.bytes(), &[(1, 1, 1, "a")]);
         assert!(question.is_answered_by(&good));

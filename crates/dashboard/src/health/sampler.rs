@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn only_steady_growth_is_forecast() {
+    fn only_steady_storage_growth_is_forecast() {
         assert_eq!(
             sampler_with_history(1000, |second| 3 * second).sustained_storage_growth_rate(),
             Some(3.0)
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_limited_to_one_hour() {
+    fn dashboard_sample_history_is_limited_to_one_hour() {
         assert_eq!(sampler_with_history(10_000, |_| 0).history().len(), 720);
     }
 }

@@ -326,7 +326,7 @@ mod tests {
     use super::generate_history;
 
     #[test]
-    fn same_seed_gives_same_history() {
+    fn same_seed_generates_same_request_history() {
         let text = |seed| format!("{:?}", generate_history(seed, 300));
         assert_eq!(text(1), text(1));
         assert_ne!(text(1), text(2));

@@ -184,7 +184,10 @@ pub(super) async fn read_all_events(connection: &RawGrpcConnection) -> Result<Ve
         ..RangeRequest::default()
     };
     let range: RangeResponse = connection.call("etcdserverpb.KV/Range", &all).await?;
-    let current = range.header.context("range response has no header")?.revision;
+    let current = range
+        .header
+        .context("range response has no header")?
+        .revision;
     match read_events_between(connection, 1, current).await? {
         Ok(events) => Ok(events),
         Err(compacted) => read_events_between(connection, compacted, current)
@@ -233,7 +236,10 @@ async fn read_events_between(
             .filter_map(|event| Some(event.kv.as_ref()?.mod_revision));
         let (first, last) = (revisions.clone().next(), revisions.last());
         let split = first.is_some_and(|first| first <= reached && !events.is_empty());
-        ensure!(!split, "revision {reached} is split across two watch responses");
+        ensure!(
+            !split,
+            "revision {reached} is split across two watch responses"
+        );
         reached = last.unwrap_or(reached);
         events.extend(response.events);
     }

@@ -461,7 +461,9 @@ async fn record_events_from_member(
         // Poll, because no event wakes a watcher that has already caught up.
         let Ok(response) = timeout(POLL_INTERVAL, stream.next::<WatchResponse>()).await else {
             if shared.elapsed() > last_response_at + grpc::LIMIT {
-                return Err(RawGrpcError::Transport("watch timed out waiting for a response".to_owned()));
+                return Err(RawGrpcError::Transport(
+                    "watch timed out waiting for a response".to_owned(),
+                ));
             }
             continue;
         };

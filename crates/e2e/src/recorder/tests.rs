@@ -365,7 +365,7 @@ fn checker_reports_watchers_with_different_events() {
 }
 
 #[test]
-fn checker_reports_early_expiry_seen_by_second_watcher() {
+fn checker_reports_early_lease_expiry_seen_by_second_watcher() {
     assert_lease_violation("early", |evidence| {
         evidence.other_watchers.push(evidence.events.clone());
         for event in &mut evidence.other_watchers[0][7..] {
@@ -516,7 +516,7 @@ fn checker_reports_key_outliving_expired_lease() {
 }
 
 #[test]
-fn checker_reports_expiry_deleting_only_some_keys() {
+fn checker_reports_lease_expiry_deleting_only_some_keys() {
     assert_lease_violation("sent", |evidence| {
         evidence.events.pop();
     });
@@ -530,7 +530,7 @@ fn checker_reports_expiry_deleting_a_detached_key() {
 }
 
 #[test]
-fn checker_reports_expiry_before_renewed_ttl() {
+fn checker_reports_lease_expiring_before_renewed_ttl_ends() {
     assert_lease_violation("early", |evidence| {
         for event in &mut evidence.events[7..] {
             event.at = Duration::from_secs(13);

@@ -110,7 +110,7 @@ fn auth_enable_and_grant_permission_check_preconditions(subject: ServerUnderTest
 }
 
 #[test]
-fn denied_and_oversized_requests_stay_out_of_the_log() {
+fn denied_and_oversized_requests_never_reach_raft_log() {
     let (_server, root) =
         client::start_with_auth(ServerUnderTest::Kvorum, &["--quota-backend-bytes=1"])
             .expect("Kvorum is built");
@@ -135,7 +135,7 @@ fn denied_and_oversized_requests_stay_out_of_the_log() {
 }
 
 #[test]
-fn logs_and_pages_leak_no_passwords_or_tokens() {
+fn logs_and_http_pages_leak_no_passwords_or_tokens() {
     let verbose = [
         "--log-level=debug",
         "--metrics=extensive",

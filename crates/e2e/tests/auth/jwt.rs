@@ -190,7 +190,7 @@ fn invalid_token_options_fail_startup(subject: ServerUnderTest) {
 }
 
 #[test]
-fn verify_only_member_is_healthy_and_expires_leases() {
+fn health_and_lease_expiry_work_without_jwt_signing_key() {
     let keys = JwtKeyFiles::new("ES256");
     let (_issuer, issued) = keys
         .start_server(ServerUnderTest::Kvorum, &["priv-key"])

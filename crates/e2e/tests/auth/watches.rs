@@ -67,7 +67,7 @@ fn anonymous_watcher_is_canceled_when_authentication_is_enabled() {
 }
 
 #[test]
-fn each_lock_waiter_has_its_own_permissions() {
+fn each_lock_waiter_is_authorized_with_its_own_permissions() {
     let (server, root) =
         client::start_with_auth(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
     let await_keys = |count| {

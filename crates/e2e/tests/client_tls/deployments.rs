@@ -120,7 +120,7 @@ fn systemd_units_start_three_members(subject: ServerUnderTest) {
 }
 
 #[test]
-fn systemd_units_may_repeat_their_variables_as_flags() {
+fn systemd_units_may_repeat_environment_variables_as_flags() {
     check_systemd_units(
         ServerUnderTest::Kvorum,
         &format!("{REPEATED_VARIABLES} {EXEC_START}"),

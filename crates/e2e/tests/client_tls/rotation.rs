@@ -53,7 +53,7 @@ fn certificates_can_be_replaced_step_by_step() {
 }
 
 #[test]
-fn no_request_fails_while_files_are_rewritten() {
+fn no_request_fails_while_tls_files_are_rewritten() {
     let (folder, ca) = create_ca_and_certificates();
     ca.write_revocation_list("crl", &[]);
     let write_bundle =
@@ -83,7 +83,7 @@ fn no_request_fails_while_files_are_rewritten() {
 }
 
 #[test]
-fn revocation_closes_connections_and_survives_corrupt_crl() {
+fn certificate_revocation_closes_connections_and_survives_corrupt_crl() {
     let (folder, ca) = create_ca_and_certificates();
     ca.write_revocation_list("crl", &[]);
     let server =

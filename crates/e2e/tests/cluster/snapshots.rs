@@ -146,7 +146,7 @@ fn received_snapshot_count(cluster: &TestCluster, member: usize) -> f64 {
 // A transfer from a partitioned leader must not block the next leader's snapshot, or the cluster can lose its
 // quorum. Not run on official members, which receive several snapshots at once.
 #[test]
-fn stalled_snapshot_does_not_block_the_next() {
+fn stalled_snapshot_transfer_does_not_block_the_next() {
     let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &SHORT_LOG)
     else {
         return;
@@ -263,7 +263,7 @@ fn snapshots_interoperate_with_official_members() {
 /// The first transfer is interrupted. The second snapshot includes the receiver's own publish entry, which
 /// therefore gets no response. The receiver must propose it again instead of waiting for the timeout.
 #[test]
-fn native_snapshot_is_retried_and_receiver_starts_promptly() {
+fn interrupted_snapshot_is_resent_and_receiver_starts_promptly() {
     let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &SHORT_LOG)
     else {
         return;

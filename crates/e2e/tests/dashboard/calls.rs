@@ -23,7 +23,7 @@ fn send_http_request(port: u16, target: &str, headers: &str, body: &str) -> Stri
 }
 
 #[test]
-fn dashboard_refuses_other_hosts_and_sites() {
+fn dashboard_rejects_unlisted_hosts_and_cross_origin_requests() {
     let (page, call) = ("GET /dashboard/", "POST /dashboard/api/keys");
     let foreign = format!("{DASHBOARD_HEADERS}\r\nOrigin: http://other.test");
     let cases = [
@@ -68,7 +68,7 @@ fn dashboard_refuses_other_hosts_and_sites() {
 }
 
 #[test]
-fn folders_of_a_million_keys_have_exact_counts() {
+fn dashboard_counts_keys_per_folder_exactly_among_a_million() {
     let server =
         SingleMemberServer::start(ServerUnderTest::Kvorum, &["--max-txn-ops=4000"]).unwrap();
     block_on(async {
@@ -101,7 +101,7 @@ fn folders_of_a_million_keys_have_exact_counts() {
 }
 
 #[test]
-fn leader_exports_latency_of_official_followers_too() {
+fn leader_exports_round_trip_metrics_for_etcd_followers() {
     let Some(cluster) = TestCluster::start(
         &[ServerUnderTest::Kvorum, ServerUnderTest::Official371],
         &[],
@@ -136,7 +136,7 @@ fn leader_exports_latency_of_official_followers_too() {
 }
 
 #[test]
-fn alert_rules_are_valid() {
+fn prometheus_alert_rules_are_valid() {
     let Some(promtool) = third_party_file("promtool", "promtool") else {
         return;
     };

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use crate::browser::Browser;
 
 #[test]
-fn dashboard_names_the_worst_fault() {
+fn dashboard_diagnosis_reports_most_severe_of_several_faults() {
     let Some((mut browser, mut cluster)) =
         Browser::launch_with_cluster(&["--quota-backend-bytes=1000000"])
     else {
@@ -81,7 +81,7 @@ fn dashboard_names_the_worst_fault() {
 }
 
 #[test]
-fn dashboard_shows_an_election() {
+fn dashboard_shows_leader_election() {
     let slow_election = [
         "--election-timeout=50000",
         "--initial-election-tick-advance=false",
@@ -103,7 +103,7 @@ fn dashboard_shows_an_election() {
 }
 
 #[test]
-fn dashboard_names_the_slow_disk() {
+fn dashboard_identifies_member_with_slow_disk() {
     let Some((mut browser, mut cluster)) =
         Browser::launch_with_cluster(&["--warning-unary-request-duration=100ms"])
     else {

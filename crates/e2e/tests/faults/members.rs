@@ -6,7 +6,7 @@ use crate::trial::{ClusterUnderLoad, FaultyMember};
 use crate::{fault_repetitions, servers_under_test};
 
 #[test]
-fn a_wiped_member_is_replaced() {
+fn member_with_wiped_data_is_replaced_under_load() {
     for &subject in servers_under_test() {
         let Some(mut trial) = ClusterUnderLoad::start("wiped member", subject, 3, &[]) else {
             return;

@@ -128,7 +128,7 @@ fn websockets_take_tokens_from_subprotocol_or_cookie(subject: ServerUnderTest) {
 }
 
 #[test]
-fn the_gateway_works_with_an_allowed_hostname() {
+fn gateway_works_with_client_cert_allowed_hostname_flag() {
     let setup = GatewayFixture::start_kvorum(
         HttpProtocol::Http1Tls,
         &["--client-cert-allowed-hostname=client.example"],
@@ -137,7 +137,7 @@ fn the_gateway_works_with_an_allowed_hostname() {
 }
 
 #[test]
-fn only_a_token_identifies_a_caller() {
+fn gateway_never_identifies_users_by_client_certificate() {
     // Without `--client-cert-auth`, the certificate is still verified, but not refused for its common name.
     for (flag, certificate) in [
         ("--client-cert-auth=false", "root"),
@@ -160,7 +160,7 @@ fn only_a_token_identifies_a_caller() {
 }
 
 #[test]
-fn the_cors_list_applies_to_requests_and_websockets() {
+fn cors_allowlist_applies_to_gateway_requests_and_websockets() {
     let setup = GatewayFixture::start_kvorum(
         HttpProtocol::Http1,
         &["--cors=https://app.example:443,http://app.example:8080"],

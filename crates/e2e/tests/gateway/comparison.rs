@@ -31,17 +31,17 @@ const COMPARED_HEADERS: [&str; 7] = [
 ];
 
 #[test]
-fn responses_over_http1_equal_those_of_etcd() {
+fn gateway_responses_over_http1_match_etcd() {
     compare_script_with_etcd("requests.txt", HttpProtocol::Http1);
 }
 
 #[test]
-fn responses_over_http2_equal_those_of_etcd() {
+fn gateway_responses_over_http2_match_etcd() {
     compare_script_with_etcd("requests.txt", HttpProtocol::Http2Tls);
 }
 
 #[test]
-fn responses_with_users_equal_those_of_etcd() {
+fn gateway_responses_with_authentication_match_etcd() {
     for protocol in [
         HttpProtocol::Http1,
         HttpProtocol::Http1Tls,
@@ -52,7 +52,7 @@ fn responses_with_users_equal_those_of_etcd() {
 }
 
 #[test]
-fn scripts_cover_every_path_of_the_openapi_files() {
+fn gateway_test_scripts_cover_every_openapi_path() {
     let scripts = read_script("requests.txt") + &read_script("users.txt");
     let cases = parse_script(&scripts);
     let openapi = OpenApi::fetch(&GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]).client);

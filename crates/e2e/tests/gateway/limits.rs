@@ -23,7 +23,7 @@ fn heap_bytes(setup: &GatewayFixture) -> usize {
 }
 
 #[test]
-fn unread_lists_are_not_held_in_memory() {
+fn gateway_does_not_buffer_large_unread_range_responses() {
     const KEYS: usize = 200;
     const READERS: usize = 16;
     let value = "ABCD".repeat(25_000);

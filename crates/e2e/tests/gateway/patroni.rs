@@ -21,7 +21,7 @@ const NOBODY: u32 = 65534;
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
-fn patroni_replaces_its_leader_while_a_member_is_down() {
+fn patroni_fails_over_while_one_etcd_member_is_down() {
     let (Some(packages), Some(postgresql)) = (
         third_party_file("patroni", "packages"),
         third_party_file("patroni", "postgresql"),

@@ -150,7 +150,7 @@ fn invalid_request_mid_stream_ends_it_with_error() {
 }
 
 #[test]
-fn each_reply_of_a_long_stream_is_one_chunk() {
+fn gateway_sends_each_stream_response_as_one_http_chunk() {
     let setup = GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]);
     let requests: Vec<_> = (1..=500).map(|id| format!(r#"{{"ID":{id}}}"#)).collect();
     let response = setup.client.post("/v3/lease/keepalive", &requests.concat());
@@ -179,7 +179,7 @@ fn a_waiter_that_disconnects_leaves_the_lock_queue() {
 }
 
 #[test]
-fn a_member_without_a_leader_answers_503() {
+fn gateway_responds_503_when_member_has_no_leader() {
     let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 2], &[]) else {
         return;
     };

@@ -181,7 +181,7 @@ fn watch_lock_elect_and_mirror_accept_binary_keys(subject: ServerUnderTest) {
 
 /// The API requires UTF-8 names. A lossy conversion could refer to a different user or role.
 #[test]
-fn non_utf8_names_are_rejected() {
+fn non_utf8_user_and_role_names_are_rejected() {
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
         return;
     };
@@ -233,7 +233,7 @@ fn non_utf8_names_are_rejected() {
 }
 
 #[test]
-fn non_utf8_paths_work() {
+fn command_line_tools_accept_non_utf8_file_paths() {
     let folder = ScratchDir::new();
     let authority = TestCa::new(&folder.0, "authority");
     authority.issue_certificate("server", "server", &["127.0.0.1"]);

@@ -65,7 +65,7 @@ fn check_child_is_terminated_on_lock_loss(lose: impl FnOnce(&mut SingleMemberSer
 }
 
 #[test]
-fn child_is_terminated_when_lock_lease_is_revoked() {
+fn etcdctl_lock_terminates_its_command_when_lease_is_revoked() {
     check_child_is_terminated_on_lock_loss(|server| {
         let leases = lossy_string(&run_etcdctl(&server.endpoint(), &[b"lease", b"list"]));
         let lease = leases.lines().nth(1).expect("the lease of the lock");
@@ -74,6 +74,6 @@ fn child_is_terminated_when_lock_lease_is_revoked() {
 }
 
 #[test]
-fn child_is_terminated_when_lock_renewal_fails() {
+fn etcdctl_lock_terminates_its_command_when_renewal_fails() {
     check_child_is_terminated_on_lock_loss(SingleMemberServer::kill);
 }

@@ -50,7 +50,7 @@ fn assert_restorable_snapshot(folder: &ScratchDir, bytes: &[u8]) {
 }
 
 #[test]
-fn save_writes_to_fifo_without_replacing_it() {
+fn snapshot_save_writes_to_fifo_without_replacing_it() {
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
@@ -84,7 +84,7 @@ fn save_writes_to_fifo_without_replacing_it() {
 
 /// Status messages must not mix with the snapshot, whichever path names stdout.
 #[test]
-fn save_to_descriptor_writes_only_the_snapshot() {
+fn snapshot_save_to_file_descriptor_writes_only_snapshot_bytes() {
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };
@@ -133,7 +133,7 @@ fn save_to_descriptor_writes_only_the_snapshot() {
 }
 
 #[test]
-fn save_follows_symlinks_without_replacing_them() {
+fn snapshot_save_follows_symlinks_without_replacing_them() {
     let Some(server) = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]) else {
         return;
     };

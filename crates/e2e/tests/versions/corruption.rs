@@ -116,14 +116,14 @@ fn assert_alarm_names_culprit(
 }
 
 #[test]
-fn periodic_check_names_the_corrupt_member() {
+fn periodic_hash_check_identifies_the_corrupt_member() {
     assert_alarm_names_culprit(&PERIODIC, [Kvorum, Kvorum, Official351], 2);
     assert_alarm_names_culprit(&PERIODIC, [Kvorum, Kvorum, Official371], 0);
     assert_alarm_names_culprit(&PERIODIC, [Official371, Kvorum, Kvorum], 1);
 }
 
 #[test]
-fn compaction_check_names_the_corrupt_member() {
+fn compaction_hash_check_identifies_the_corrupt_member() {
     assert_alarm_names_culprit(&COMPACTION, [Kvorum, Kvorum, Official371], 2);
     assert_alarm_names_culprit(&COMPACTION, [Kvorum, Kvorum, Official371], 0);
     assert_alarm_names_culprit(&COMPACTION, [Official371, Kvorum, Kvorum], 1);
@@ -170,7 +170,7 @@ fn logged_second_of_day(line: &str) -> Option<f64> {
 }
 
 #[test]
-fn hash_tie_raises_recurring_alarm_without_member_id() {
+fn hash_mismatch_without_majority_keeps_raising_cluster_wide_alarm() {
     let Some(cluster) = corrupt_member_and_wait_for_alarm(&COMPACTION, &[Kvorum; 2], 1) else {
         return;
     };
@@ -208,7 +208,7 @@ fn corrupt_alarm_refuses_writes_and_allows_reads(subject: ServerUnderTest) {
 }
 
 #[test]
-fn initial_check_stops_the_corrupt_member_only() {
+fn startup_corruption_check_stops_only_the_corrupt_member() {
     const GATE: &str = "--feature-gates=InitialCorruptCheck=true";
     for culprit in [Kvorum, Official371] {
         let Some(mut cluster) = TestCluster::start(&[culprit, Kvorum, Official371], &[]) else {

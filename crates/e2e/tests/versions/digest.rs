@@ -56,7 +56,7 @@ fn trigger_and_verify_divergence(cluster: &TestCluster) {
 }
 
 #[test]
-fn diverged_member_names_the_entry_and_stops_serving() {
+fn diverged_member_reports_first_differing_entry_and_stops_serving() {
     let Some(cluster) = start_with_latent_corruption(Kvorum) else {
         return;
     };
@@ -94,7 +94,7 @@ fn diverged_member_names_the_entry_and_stops_serving() {
 }
 
 #[test]
-fn official_member_breaks_a_tie_by_its_hash() {
+fn etcd_member_hashkv_decides_which_kvorum_member_diverged() {
     if let Some(cluster) = start_with_latent_corruption(Official371) {
         trigger_and_verify_divergence(&cluster);
     }

@@ -52,7 +52,7 @@ fn peers_are_dialed_from_the_advertised_address(subject: ServerUnderTest) {
 
 /// Not run on official servers, whose health watch may skip a short-lived status.
 #[test]
-fn health_watchers_see_a_defragmentation() -> Result<(), RawGrpcError> {
+fn grpc_health_watch_reports_not_serving_during_defragmentation() -> Result<(), RawGrpcError> {
     let flags = ["--feature-gates=StopGRPCServiceOnDefrag=true"];
     let server =
         SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built");
@@ -79,7 +79,7 @@ fn health_watchers_see_a_defragmentation() -> Result<(), RawGrpcError> {
 }
 
 #[test]
-fn start_defragments_only_above_the_threshold() {
+fn startup_defragments_only_if_reclaimable_space_exceeds_threshold() {
     const MEGABYTE: u64 = 1 << 20;
     let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum], &[]) else {
         return;

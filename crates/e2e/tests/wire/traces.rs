@@ -190,7 +190,7 @@ fn collect_normalized_spans(subject: ServerUnderTest) -> Option<Vec<Value>> {
 }
 
 #[test]
-fn spans_equal_those_of_official_etcd() {
+fn trace_spans_match_official_etcd() {
     let [Some(official), Some(ours)] =
         [ServerUnderTest::Official371, ServerUnderTest::Kvorum].map(collect_normalized_spans)
     else {
@@ -203,7 +203,7 @@ fn spans_equal_those_of_official_etcd() {
 }
 
 #[test]
-fn spans_hold_no_secrets_and_survive_binary_keys() {
+fn trace_spans_omit_secrets_and_handle_binary_keys() {
     let Some(traced) = ServerWithCollector::start(
         ServerUnderTest::Kvorum,
         &["--distributed-tracing-sampling-rate=1000000"],

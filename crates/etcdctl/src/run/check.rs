@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn verdict_reports_each_missed_threshold() {
+    fn check_perf_reports_each_missed_threshold() {
         assert_verdict(
             vec![0.01; 150],
             1.0,
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_read_from_the_metrics() {
+    fn resident_memory_is_parsed_from_metrics_text() {
         let page =
             "# TYPE process_resident_memory_bytes gauge\nprocess_resident_memory_bytes 2.5e+07\n";
         assert_eq!(parse_resident_memory(page), Some(25_000_000.0));
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn generated_keys_are_distinct_and_correctly_sized() {
+    fn load_test_keys_are_distinct_and_correctly_sized() {
         let mut source = PutGenerator::new(b"/p/", PERFORMANCE_BYTES);
         let (one, two) = (source.next_put(), source.next_put());
         assert_eq!((one.key.len(), one.value.len()), (259, 1024));

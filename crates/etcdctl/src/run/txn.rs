@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn comparisons_parse_and_malformed_ones_are_rejected() {
+    fn txn_comparisons_parse_and_malformed_ones_are_rejected() {
         let error = |text: &str| parse_comparison(text.as_bytes()).expect_err(text);
         assert!(parse_comparison(br#"lease("k") = "1f""#).is_ok());
         assert!(parse_comparison(br#"val("k")   !=   "v""#).is_ok());

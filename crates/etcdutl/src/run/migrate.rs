@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn target_must_be_major_minor_and_supported() {
+    fn migrate_requires_supported_major_minor_target_version() {
         let check = |text: &str, expected: Result<Version, &str>| {
             let found = parse_target_version(text).map_err(|failure| failure.text);
             let expected = expected.map_err(|text| format!("Error: {text}"));

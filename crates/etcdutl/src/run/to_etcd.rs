@@ -69,9 +69,10 @@ fn lock_member_directory(member: &Path) -> Result<File, CommandError> {
     let file = File::open(member).map_err(|error| files::io_error("open", member, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => {
-            Err(files::file_error(member, &"data directory is in use by another process"))
-        }
+        Err(TryLockError::WouldBlock) => Err(files::file_error(
+            member,
+            &"data directory is in use by another process",
+        )),
         Err(TryLockError::Error(error)) => Err(files::io_error("lock", member, &error)),
     }
 }

@@ -61,7 +61,7 @@ fn large_replies_are_transcoded_in_bounded_chunks() {
 }
 
 #[test]
-fn truncated_replies_are_errors() {
+fn truncated_protobuf_replies_fail_json_encoding() {
     let (bytes, _) = txn_reply_as_protobuf_and_json(2);
     // The last two bytes are a complete protobuf field, so dropping both leaves a valid message.
     for length in 1..bytes.len() - 2 {
@@ -71,7 +71,7 @@ fn truncated_replies_are_errors() {
 }
 
 #[test]
-fn integers_are_exact_in_every_notation() {
+fn json_integers_parse_exactly_in_every_notation() {
     for (text, expected) in [
         ("-0.0e99999999999", 0),
         ("1200e-2", 12),
@@ -98,7 +98,7 @@ fn integers_are_exact_in_every_notation() {
 }
 
 #[test]
-fn strings_must_be_unicode() {
+fn json_strings_with_invalid_unicode_are_rejected() {
     let text = unquote(br#""a\\u\u00e4\u00e4\ud83d\ude00\/\n""#);
     assert_eq!(text.as_deref(), Some("a\\uää😀/\n"));
     for raw in [
@@ -112,7 +112,7 @@ fn strings_must_be_unicode() {
 }
 
 #[test]
-fn nesting_is_limited_in_known_and_unknown_fields() {
+fn json_nesting_is_limited_in_known_and_unknown_fields() {
     let nested = |open: &str, close: &str, times| {
         let text = format!("{}{{}}{}", open.repeat(times), close.repeat(times));
         decode(txn_route().request, text.as_bytes())
@@ -134,7 +134,7 @@ fn nesting_is_limited_in_known_and_unknown_fields() {
 }
 
 #[test]
-fn errors_truncate_long_invalid_values() {
+fn json_errors_truncate_long_invalid_values() {
     let text = format!(r#"{{"success":"{}"}}"#, "x".repeat(10_000));
     let error = decode(txn_route().request, text.as_bytes()).unwrap_err().0;
     assert!(error.len() < 400 && error.ends_with("xxx..."), "{error}");

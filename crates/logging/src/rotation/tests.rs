@@ -18,7 +18,7 @@ fn sorted_files(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn rotation_preserves_lines_and_file_mode() {
+fn log_rotation_preserves_lines_and_file_mode() {
     let scratch = TempDir::new().unwrap();
     let directory = scratch.path().join("new");
     let policy = RotationPolicy {
@@ -40,7 +40,7 @@ fn rotation_preserves_lines_and_file_mode() {
 }
 
 #[test]
-fn cleanup_removes_only_surplus_and_expired_backups() {
+fn cleanup_removes_only_surplus_and_expired_log_backups() {
     let names = [
         "a-2020-01-01T00-00-00.000.log.gz",
         "a-2020-01-05T00-00-00.000.log",
@@ -77,7 +77,7 @@ fn cleanup_removes_only_surplus_and_expired_backups() {
 }
 
 #[test]
-fn invalid_rotation_settings_name_the_cause() {
+fn invalid_log_rotation_settings_name_the_cause() {
     for (json, cause) in [
         ("{maxsize: 1}", "improperly formatted log rotation config"),
         ("[]", "expected a JSON object"),

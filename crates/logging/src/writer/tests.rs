@@ -49,7 +49,7 @@ fn read_until_drop_warning(lines: &mut impl Iterator<Item = std::io::Result<Stri
 }
 
 #[test]
-fn lines_dropped_by_full_queue_are_reported() {
+fn log_lines_dropped_by_full_queue_are_reported() {
     let (writer, reader) = writer_to_pipe();
     let before = dropped_lines();
     let pushed = push_until_lines_drop(&writer);
@@ -81,7 +81,7 @@ fn one_hour_from_now() -> Instant {
 }
 
 #[test]
-fn flush_waits_until_the_queue_is_drained() {
+fn flush_waits_until_the_log_queue_is_drained() {
     let (writer, reader) = writer_to_pipe();
     let pushed = push_until_lines_drop(&writer);
     let reading =
@@ -92,7 +92,7 @@ fn flush_waits_until_the_queue_is_drained() {
 }
 
 #[test]
-fn second_flush_skips_waiting_for_a_stalled_output() {
+fn second_flush_skips_waiting_for_stalled_log_output() {
     let (writer, reader) = writer_to_pipe();
     let hung = writer.shared.output.lock().expect("lock poisoned");
     push_numbered_line(&writer, LogLevel::Info, 0);
@@ -107,7 +107,7 @@ fn second_flush_skips_waiting_for_a_stalled_output() {
 }
 
 #[test]
-fn lines_lost_to_full_disk_are_reported_later() {
+fn log_lines_lost_to_full_disk_are_reported_later() {
     let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("log").display().to_string();
     let writer =

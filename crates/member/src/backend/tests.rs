@@ -252,7 +252,7 @@ fn metadata_buckets_are_exported_in_byte_order() {
 }
 
 #[test]
-fn file_format_follows_the_cluster_version() {
+fn exported_database_format_follows_the_cluster_version() {
     let check = |version: Option<&str>, expected: &[&str]| {
         let mut fixture = ExportFixture::new();
         if let Some(ver) = version.map(str::to_owned) {
@@ -330,7 +330,7 @@ fn key_bucket_omits_compacted_revisions() {
 }
 
 #[test]
-fn chunk_size_does_not_change_the_file() {
+fn chunk_size_does_not_change_exported_database() {
     let mut fixture = ExportFixture::new();
     for length in [3, 70_000, 0, 5_000] {
         fixture.put("k", &vec![length as u8; length]);
@@ -347,7 +347,7 @@ fn chunk_size_does_not_change_the_file() {
 }
 
 #[test]
-fn export_excludes_entries_applied_later() {
+fn database_export_excludes_entries_applied_after_capture() {
     let mut fixture = ExportFixture::new();
     fixture.grant_lease(1, 10);
     for number in 0..200_u8 {

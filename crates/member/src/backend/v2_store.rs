@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn encoded_store_has_members_but_no_client_keys() {
+    fn encoded_v2_store_has_members_but_no_client_keys() {
         let mut membership = Membership::new();
         for (id, is_learner) in [(0xab, false), (0xc, true), (0xd, false)] {
             let url = format!("http://p:{id}");

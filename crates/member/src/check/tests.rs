@@ -109,7 +109,7 @@ fn invalid_requests_return_etcd_errors() {
 }
 
 #[test]
-fn short_ttls_are_raised_and_excessive_ttls_rejected() {
+fn lease_grant_raises_short_and_rejects_excessive_ttls() {
     let check = |ttl: i64| {
         let mut request = LeaseGrantRequest { ttl, id: 1 };
         lease_grant(&mut request, Duration::from_secs(1)).map(|()| request.ttl)
@@ -192,7 +192,7 @@ fn the_deepest_accepted_transaction_decodes_in_a_log_entry() {
 }
 
 #[test]
-fn duplicate_keys_in_a_branch_are_rejected() {
+fn duplicate_keys_in_a_txn_branch_are_rejected() {
     let check = |success: Vec<RequestOp>, is_accepted: bool| {
         let expected = if is_accepted {
             Ok(())
@@ -262,7 +262,7 @@ fn duplicate_keys_in_a_branch_are_rejected() {
 
 /// etcd accepts these overlapping writes in a transaction, and clients may rely on that.
 #[test]
-fn duplicate_check_allows_the_same_overlaps_as_etcd() {
+fn txn_duplicate_key_check_allows_overlaps_etcd_allows() {
     let check = |success: Vec<RequestOp>| txn(&txn_with_branches(success, vec![]), 99);
     assert_eq!(check(vec![delete_op("a", "\0"), put_op("b")]), Ok(()));
     assert_eq!(check(vec![delete_op("c", "a"), put_op("b")]), Ok(()));

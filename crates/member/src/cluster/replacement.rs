@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_have_id_name_urls_and_endpoints() {
+    fn member_replacement_instructions_include_id_name_urls_endpoints() {
         let members = [member(1, "a", &["http://m1:2379"]), member(3, "", &[])];
         let text =
             ReplacementInstructions::for_member(MemberId(3), &members, "it's", &[]).to_string();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_member_uses_configured_name_and_urls() {
+    fn replacement_instructions_for_unknown_member_use_configured_values() {
         let urls = ["http://[::1]:2380".to_owned()];
         let text = ReplacementInstructions::for_member(MemberId(0xab), [], "n", &urls).to_string();
         assert!(text.contains("`etcdctl member remove ab`"), "{text}");

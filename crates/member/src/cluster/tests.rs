@@ -210,7 +210,7 @@ fn set_attributes_updates_members_and_ignores_removed_ids() {
 }
 
 #[test]
-fn changes_keep_a_quorum_of_started_members() {
+fn membership_changes_must_keep_quorum_of_started_members() {
     let alone = membership_with(&[member(1, "a", false)]);
     assert!(
         ready_to_add_voter(&alone),

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_queue_pauses_when_credit_is_used_up() {
+    fn commit_queue_pauses_at_limit_of_unapplied_bytes() {
         let mut flow = CommitQueue::new(LogIndex(0), APPLY_CREDIT_BYTES);
         flow.push(entries(1, 40, 1024 * 1024));
         let mut delivered = 0;
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_ends_at_the_replay_boundary() {
+    fn commit_batch_never_mixes_replayed_and_new_entries() {
         let mut flow = CommitQueue::new(LogIndex(3), APPLY_CREDIT_BYTES);
         flow.push(entries(1, 5, 10));
         assert_eq!(last_index(flow.next_batch()), Some(3));

@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_round_trip_through_conversion() {
+    fn log_entries_round_trip_through_raft_rs_types() {
         let v2 = raftpb::ConfChangeV2 {
             changes: vec![raftpb::ConfChangeSingle {
                 r#type: Some(3),
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_enum_values_are_errors() {
+    fn raft_conversion_rejects_unknown_enum_values() {
         let normal = |kind| raftpb::Entry {
             r#type: Some(kind),
             ..Default::default()
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_would_panic_are_errors() {
+    fn messages_that_would_panic_raft_rs_are_rejected() {
         for (kind, count) in [(2, 0), (15, 0), (15, 2), (8, 1)] {
             let entries = vec![raftpb::Entry::default(); count];
             assert_eq!(
@@ -555,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn conf_changes_are_numbered_as_etcd_numbers_them() {
+    fn conf_change_type_numbers_match_etcd() {
         let kind = |number, node| {
             conf_change_from_wire(&conf_change(number, node))
                 .expect("known type")

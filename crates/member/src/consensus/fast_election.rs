@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_campaign_one_at_a_time_for_three_rounds() {
+    fn fast_election_members_take_turns_for_three_rounds() {
         let voters = [1, 2, 3, 4, 5];
         let schedule =
             |member| FastElection::new(7, Term(4), MemberId(member), MemberId(3), &voters);

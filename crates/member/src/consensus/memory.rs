@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn append_replaces_the_tail() {
+    fn raft_log_append_replaces_overlapping_tail() {
         let mut log = log(&[(1, 1), (2, 1), (3, 1)]);
         log.append(&[entry(2, 2)]);
         assert_eq!((log.last_entry_index(), log.term(2)), (2, Ok(2)));
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn trim_keeps_the_term_of_the_last_dropped_entry() {
+    fn log_trim_keeps_term_of_last_dropped_entry() {
         let mut log = log(&[(1, 1), (2, 2), (3, 2)]);
         log.trim(2);
         assert_eq!(
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn size_limited_reads_return_at_least_one_entry() {
+    fn size_limited_log_reads_return_at_least_one_entry() {
         let log = log(&[(1, 1), (2, 1), (3, 1)]);
         assert_eq!(read_entry_indexes(&log, 1, 4, 0), Ok(vec![1]));
         assert_eq!(read_entry_indexes(&log, 1, 4, 200), Ok(vec![1, 2]));

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn read_round_covers_only_reads_queued_before_it() {
+    fn read_index_request_covers_only_earlier_reads() {
         let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
         push(&mut reads, 0, 2);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn late_response_to_abandoned_read_round_is_ignored() {
+    fn response_to_abandoned_read_index_request_is_ignored() {
         let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
         let old = reads.start_round(0, Term(3)).expect("reads are pending");

@@ -16,7 +16,7 @@ use cluster::RaftTestCluster;
 use member::{TestMember, config};
 
 #[test]
-fn unusable_logs_are_rejected() {
+fn restore_rejects_inconsistent_raft_log() {
     let entry = |index, term| raftpb::Entry {
         index: Some(index),
         term: Some(term),
@@ -90,7 +90,7 @@ fn leader_messages_after_read_request(
 }
 
 #[test]
-fn read_skips_heartbeats_when_requester_completes_a_quorum() {
+fn read_index_skips_heartbeats_when_requester_completes_quorum() {
     use raftpb::MessageType::{MsgHeartbeat, MsgReadIndexResp};
     assert_eq!(
         leader_messages_after_read_request(2, |_| {}),
@@ -126,7 +126,7 @@ fn read_skips_heartbeats_when_requester_completes_a_quorum() {
 }
 
 #[test]
-fn the_same_inputs_give_the_same_outputs() {
+fn consensus_outputs_are_deterministic() {
     let run = || {
         let mut cluster = RaftTestCluster::new(3);
         let leader = cluster.elect_leader();

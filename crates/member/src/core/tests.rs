@@ -328,7 +328,7 @@ fn put_is_acknowledged_once_after_it_is_durable() {
 }
 
 #[test]
-fn the_view_is_published_before_the_reply() {
+fn read_view_is_published_before_write_is_acknowledged() {
     let mut fixture = CoreFixture::single_leader();
     fixture.trace.clear();
     fixture.put("a", "1");
@@ -465,7 +465,7 @@ fn interrupted_bootstrap_is_retried() {
 }
 
 #[test]
-fn flush_persists_the_commit_index() {
+fn wal_flush_persists_the_commit_index() {
     let mut fixture = CoreFixture::single_leader();
     fixture.put("a", "1");
     fixture.run_until_idle();
@@ -616,7 +616,7 @@ fn compaction_honors_the_configured_step_size() {
 }
 
 #[test]
-fn too_many_requests_are_refused_with_etcds_error() {
+fn apply_backlog_rejects_proposals_with_too_many_requests() {
     let mut fixture = CoreFixture::single_leader();
     for _ in 0..=consensus::PENDING_APPLY_ENTRIES_MAX + 1 {
         fixture.put("a", "1");
@@ -690,7 +690,7 @@ fn run_random_schedule(seed: u64) -> CoreFixture {
 }
 
 #[test]
-fn any_step_order_replies_to_every_request_once() {
+fn requests_get_one_reply_under_any_scheduling_order() {
     for seed in 0..8 {
         let fixture = run_random_schedule(seed);
         let proposed = fixture.next_request - (1 << 48);
@@ -711,6 +711,6 @@ fn any_step_order_replies_to_every_request_once() {
 }
 
 #[test]
-fn the_same_steps_give_the_same_outputs() {
+fn core_outputs_are_deterministic_for_same_schedule() {
     assert_eq!(run_random_schedule(3).trace, run_random_schedule(3).trace);
 }

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn revoke_returns_sorted_keys_and_detaches_them() {
+    fn lease_revoke_returns_sorted_keys_and_detaches_them() {
         let mut grants = LeaseTable::new();
         grants.grant(LeaseId(7), 5);
         for text in ["b", "a", "c"] {

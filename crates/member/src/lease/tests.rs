@@ -70,7 +70,7 @@ fn assert_outputs(
 
 /// A paused, deposed leader must not acknowledge renewals that its successor knows nothing about.
 #[test]
-fn keep_alive_renews_from_arrival_after_quorum_confirmation() {
+fn confirmed_keep_alive_counts_ttl_from_request_arrival() {
     let mut leases = leader_deadlines();
     assert_outputs(&mut leases, 0, granted_input(7, 10), &[]);
     for (arrived, token) in [(4_000, 1), (4_500, 2)] {
@@ -197,7 +197,7 @@ fn keep_alive_for_expired_lease_waits_for_revoke() {
 }
 
 #[test]
-fn unapplied_revoke_is_retried() {
+fn unapplied_lease_revoke_is_retried() {
     let mut leases = leader_deadlines();
     assert_outputs(&mut leases, 0, granted_input(7, 2), &[]);
     assert_outputs(&mut leases, 2_000, LeaseInput::Tick, &[revoke_output(7)]);
@@ -256,7 +256,7 @@ fn remaining_ttl_is_rounded_down_to_seconds() {
 }
 
 #[test]
-fn revokes_are_bounded_per_check_and_in_flight() {
+fn lease_revokes_respect_rate_and_in_flight_limits() {
     let count = EXPIRED_PER_CHECK_MAX + 100;
     let mut leases = leader_deadlines();
     for id in 0..count as i64 {

@@ -122,14 +122,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn tree_and_snapshots_match_btreemap(steps in ops_strategy()) {
+    fn cow_btree_and_its_snapshots_behave_like_btreemap(steps in ops_strategy()) {
         run_against_model::<false>(&steps);
         run_against_model::<true>(&steps);
     }
 }
 
 #[test]
-fn ascending_inserts_fill_the_leaves() {
+fn ascending_inserts_leave_btree_leaves_full() {
     let mut tree = CowBTree::<Vec<u16>, TestValue>::default();
     for key in 0..10_000u16 {
         tree.insert(&key, TestValue(1));
@@ -231,7 +231,7 @@ fn count_unshared_nodes(
 }
 
 #[test]
-fn write_batch_copies_each_node_once() {
+fn write_batch_copies_each_shared_btree_node_once() {
     let mut tree = CowBTree::<Vec<u16>, TestValue>::default();
     for key in 0..5_000u16 {
         tree.insert(&key, TestValue(0));

@@ -500,7 +500,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 120, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn random_history_matches_model(
+    fn store_matches_reference_model_after_random_operations(
         segment_bytes in prop_oneof![Just(u64::MAX), 1..400u64],
         steps in prop::collection::vec(action_strategy(), 0..70),
         requests in prop::collection::vec(range_request_strategy(), 4..8),
@@ -553,7 +553,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn hash_from_cached_segment_hashes_matches_model(
+    fn hashkv_from_cached_segment_hashes_matches_reference_model(
         segment_bytes in 60..300u64,
         steps in prop::collection::vec(compaction_heavy_strategy(), 150..250),
     ) {

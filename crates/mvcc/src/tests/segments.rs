@@ -65,7 +65,7 @@ fn all_keys_request() -> RangeRequest {
 }
 
 #[test]
-fn merged_segments_are_kept_while_checkpoint_lists_them() {
+fn merge_source_segments_are_kept_while_checkpoint_lists_them() {
     let mut disk = FakeSegmentDisk::default();
     let mut store = store_with_written_segments(&mut disk);
     write_checkpoint(&mut disk, &mut store);
@@ -178,7 +178,7 @@ fn restore_corrupted_view(
 
 /// Each flipped bit is detected either when the segment is opened or when it is read.
 #[test]
-fn flipped_bit_is_detected_and_never_served() {
+fn flipped_segment_bit_is_detected_and_never_served() {
     let mut disk = FakeSegmentDisk::default();
     let mut store = Store::new();
     for round in 0..2 {
@@ -248,7 +248,7 @@ fn restore_with_corrupt_values_in(
 }
 
 #[test]
-fn first_put_lengths_are_computed_without_reading_records() {
+fn record_lengths_of_new_keys_come_from_segment_tables() {
     let mut disk = FakeSegmentDisk::default();
     let mut store = Store::new();
     (0..200).for_each(|key| put(&mut store, key, 0));
@@ -470,7 +470,7 @@ fn restore_rejects_segments_that_do_not_match_checkpoint() {
 }
 
 #[test]
-fn import_preserves_hash_and_contents() {
+fn importing_etcd_records_preserves_hashkv_and_contents() {
     let mut disk = FakeSegmentDisk::default();
     let mut store = store_with_written_segments(&mut disk);
     for compacted in [-1, 90, store.current_revision()] {

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_response_is_fragmented_at_event_boundaries() {
+    fn oversized_watch_response_is_fragmented_at_event_boundaries() {
         assert_events_per_fragment(&[10, 10, 10], 5, 36, &[3]);
         assert_events_per_fragment(&[10, 10, 10], 5, 35, &[2, 1]);
         assert_events_per_fragment(&[10, 10, 10], 5, 28, &[2, 1]);

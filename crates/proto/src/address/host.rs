@@ -218,7 +218,7 @@ mod tests {
     use super::{Authority, Host};
 
     #[test]
-    fn valid_names_and_ip_addresses_are_parsed() {
+    fn valid_host_names_and_ip_addresses_are_parsed() {
         for (text, resolvable, written) in [
             ("10.0.0.2", "10.0.0.2", "10.0.0.2"),
             ("0.0.0.0", "0.0.0.0", "0.0.0.0"),
@@ -264,7 +264,7 @@ mod tests {
 
     /// Where Go also rejects a host, the error text is the same.
     #[test]
-    fn typos_and_unexpanded_template_variables_are_rejected() {
+    fn host_parser_rejects_typos_and_unexpanded_template_variables() {
         for (text, error) in [
             ("10.0.0. 2", r#"invalid character " " in host name"#),
             ("${HOST}", r#"invalid character "{" in host name"#),
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn authority_parses_valid_ports_and_rejects_others() {
+    fn host_port_parser_accepts_only_valid_ports() {
         for (text, host, port) in [
             ("a", "a", None),
             ("a:2379", "a", Some("2379")),

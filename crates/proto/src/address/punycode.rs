@@ -92,7 +92,7 @@ mod tests {
 
     /// The expected texts are those of Go's `golang.org/x/net/idna`.
     #[test]
-    fn encoding_matches_go_idna() {
+    fn punycode_encoding_matches_go_idna() {
         for (text, expected) in [
             ("plain", "plain"),
             ("Bücher", "xn--bcher-kva"),

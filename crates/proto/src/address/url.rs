@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn parse_extracts_address_host_and_port() {
+    fn url_parser_extracts_address_host_and_port() {
         assert_parses_to(
             "http://127.0.0.1:2379",
             "127.0.0.1:2379",

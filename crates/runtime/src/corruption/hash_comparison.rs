@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_ahead_of_linearizable_read_is_flagged() {
+    fn hash_check_flags_peer_ahead_of_linearizable_read() {
         let mut store = Store::new();
         put_test_key(&mut store);
         let (keys, ours) = (store.view(), peer_hash_at(&store, 0).hash);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn compacting_last_key_deletion_is_not_a_mismatch() {
+    fn compacting_last_key_deletion_causes_no_hash_mismatch() {
         let mut store = Store::new();
         put_test_key(&mut store);
         store.compact(2).unwrap();

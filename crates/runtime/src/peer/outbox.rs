@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn queued_messages_are_batched_into_one_chunk() {
+    async fn queued_raft_messages_are_batched_into_one_chunk() {
         let (outbox, mut body) = PeerOutbox::new(
             StreamKind::Messages,
             Duration::from_secs(3600),

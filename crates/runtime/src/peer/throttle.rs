@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn send_burst_after_a_stall_is_limited() {
+    fn snapshot_send_burst_after_a_stall_is_limited() {
         let mut schedule = ThrottleSchedule::new(WalLatency::default());
         let minute = Duration::from_secs(60);
         schedule.delay_before_sending(CHUNK_BYTES, Duration::ZERO);

@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn message_stream_round_trips() {
+    fn raft_messages_round_trip_through_stream_encoding() {
         let vote = raftpb::Message {
             r#type: Some(raftpb::MessageType::MsgVote as i32),
             from: Some(1),
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_frames_are_decode_errors() {
+    fn malformed_raft_stream_frames_are_decode_errors() {
         let cases: [(StreamKind, &[u8], WireError); 4] = [
             (
                 StreamKind::Messages,

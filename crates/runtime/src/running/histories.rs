@@ -100,7 +100,7 @@ mod tests {
     use super::peer_formed_separate_cluster;
 
     #[test]
-    fn split_requires_member_list_that_omits_local_member() {
+    fn peer_formed_separate_cluster_only_if_list_omits_us() {
         let (own, other) = (MemberId(1), MemberId(2));
         assert!(peer_formed_separate_cluster(Some(vec![other]), own));
         assert!(!peer_formed_separate_cluster(Some(vec![other, own]), own));

@@ -202,12 +202,12 @@ fn assert_phantom_change_violates(change: RecordedKeyChange, property: &str) {
 }
 
 #[test]
-fn valid_history_passes() {
+fn valid_history_passes_all_checkers() {
     assert_eq!(check_history(&valid_history()), []);
 }
 
 #[test]
-fn reports_lost_write() {
+fn checker_reports_lost_acknowledged_write() {
     assert_violates(
         |h| drop(h.published.remove(&3)),
         "no acknowledged write is lost",
@@ -215,19 +215,19 @@ fn reports_lost_write() {
 }
 
 #[test]
-fn reports_phantom_write() {
+fn checker_reports_write_that_no_client_requested() {
     let change = RecordedKeyChange::Put(pair("b", "nobody", 4, 4, 1));
     assert_phantom_change_violates(change, "no phantom writes");
 }
 
 #[test]
-fn reports_write_applied_twice() {
+fn checker_reports_write_applied_twice() {
     let change = RecordedKeyChange::Put(pair("a", "1", 2, 4, 3));
     assert_phantom_change_violates(change, "no phantom writes");
 }
 
 #[test]
-fn reports_unrequested_delete() {
+fn checker_reports_unrequested_delete() {
     assert_phantom_change_violates(
         RecordedKeyChange::Delete("a".into()),
         "leases never expire early",
@@ -235,12 +235,12 @@ fn reports_unrequested_delete() {
 }
 
 #[test]
-fn reports_revision_gap() {
+fn checker_reports_revision_gap() {
     assert_violates(|h| drop(h.published.remove(&2)), "revisions have no gap");
 }
 
 #[test]
-fn reports_stale_future_and_inconsistent_reads() {
+fn checker_reports_stale_future_and_inconsistent_reads() {
     let (older, newer) = (pair("a", "1", 2, 2, 1), pair("a", "2", 2, 3, 2));
     let wrong =
         |read: ClientOperation, property| assert_violates(|h| h.operations.push(read), property);
@@ -256,7 +256,7 @@ fn reports_stale_future_and_inconsistent_reads() {
 }
 
 #[test]
-fn reports_watcher_that_never_catches_up() {
+fn checker_reports_watcher_that_never_catches_up() {
     let rested = |newest: i64| {
         let mut history = valid_history();
         history.final_revision = Some(3);
@@ -268,7 +268,7 @@ fn reports_watcher_that_never_catches_up() {
 }
 
 #[test]
-fn reports_watch_canceled_without_compaction() {
+fn checker_reports_watch_canceled_without_compaction() {
     assert_violates(
         |h| h.watchers[0].messages.push(WatchMessage::Compacted(3)),
         "only compaction cancels watches",
@@ -276,7 +276,7 @@ fn reports_watch_canceled_without_compaction() {
 }
 
 #[test]
-fn reports_failed_keep_alive_of_live_lease() {
+fn checker_reports_failed_keep_alive_of_live_lease() {
     let denied_at = |asked| {
         let mut history = valid_history();
         history
@@ -289,7 +289,7 @@ fn reports_failed_keep_alive_of_live_lease() {
 }
 
 #[test]
-fn reports_wrongly_evaluated_txn_condition() {
+fn checker_reports_wrongly_evaluated_txn_condition() {
     let request = conditional_put("a", ExpectedRevision::Modified(2), "a", "3");
     assert_violates(
         |h| {
@@ -307,7 +307,7 @@ fn reports_wrongly_evaluated_txn_condition() {
 }
 
 #[test]
-fn reports_missing_duplicated_or_reordered_watch_events() {
+fn checker_reports_missing_duplicated_or_reordered_watch_events() {
     let property = "watch events are ordered, unique, complete, atomic";
     assert_violates(|h| drop(h.watchers[0].messages.remove(0)), property);
     assert_violates(
@@ -321,7 +321,7 @@ fn reports_missing_duplicated_or_reordered_watch_events() {
 }
 
 #[test]
-fn reports_revision_split_across_watch_messages() {
+fn checker_reports_revision_split_across_watch_messages() {
     assert_violates(
         |h| {
             let other = RecordedKeyChange::Put(pair("b", "x", 3, 3, 1));
@@ -335,7 +335,7 @@ fn reports_revision_split_across_watch_messages() {
 }
 
 #[test]
-fn reports_progress_notification_ahead_of_events() {
+fn checker_reports_progress_notification_ahead_of_events() {
     assert_violates(
         |h| h.watchers[0].messages.insert(1, WatchMessage::Progress(3)),
         "progress notifications are correct",
@@ -343,7 +343,7 @@ fn reports_progress_notification_ahead_of_events() {
 }
 
 #[test]
-fn reports_early_lease_expiry() {
+fn checker_reports_early_lease_expiry() {
     let deleted_at = |seconds| {
         let mut history = valid_history();
         let request = ClientRequest::Put {
@@ -372,7 +372,7 @@ fn reports_early_lease_expiry() {
 }
 
 #[test]
-fn reports_keys_that_outlive_their_lease() {
+fn checker_reports_keys_that_outlive_their_lease() {
     let run = |changes: [Vec<RecordedKeyChange>; 2]| {
         let mut history = valid_history();
         let attached = ["k", "l"].map(|key| RecordedKeyChange::Put(leased_pair(key, 4)));
@@ -418,7 +418,7 @@ fn violations_after_two_writes(
 }
 
 #[test]
-fn reports_broken_workload_invariants() {
+fn checker_reports_broken_workload_invariants() {
     let wrong = |property| vec![property];
     assert_eq!(
         violations_after_two_writes(("c0", "1.1|1"), ("c0", "1.2|2")),
@@ -455,7 +455,7 @@ fn reports_broken_workload_invariants() {
 }
 
 #[test]
-fn reports_set_element_missing_from_read() {
+fn checker_reports_set_element_missing_from_read() {
     let request = conditional_put("s/1", ExpectedRevision::Created(0), "s/1", "1.1");
     let added = operation(9, 11, request, successful_txn_reply(4));
     let missed = read_all_operation(12, 13, 3, vec![pair("a", "2", 2, 3, 2)]);
@@ -474,7 +474,7 @@ fn reports_set_element_missing_from_read() {
 }
 
 #[test]
-fn reports_lock_with_two_holders() {
+fn checker_reports_lock_with_two_holders() {
     let taken_again_at = |second_at| {
         let mut history = valid_history();
         history.operations.push(grant_operation());
@@ -502,7 +502,7 @@ fn reports_lock_with_two_holders() {
 }
 
 #[test]
-fn reports_compaction_that_removes_too_much() {
+fn checker_reports_compaction_that_removes_too_much() {
     let kept = |pairs, compacted| RevisionSample {
         member: 1,
         compacted,
@@ -521,7 +521,7 @@ fn reports_compaction_that_removes_too_much() {
 }
 
 #[test]
-fn reports_watch_event_with_wrong_prev_kv() {
+fn checker_reports_watch_event_with_wrong_prev_kv() {
     let before = |there| WatchMessage::PreviousValues(vec![(3, "a".into(), there)]);
     let mut history = valid_history();
     history.watchers[0]
@@ -535,7 +535,7 @@ fn reports_watch_event_with_wrong_prev_kv() {
 }
 
 #[test]
-fn reports_event_that_bypasses_watch_filter() {
+fn checker_reports_event_that_bypasses_watch_filter() {
     assert_violates(
         |h| h.watchers[0].filter = WatchFilter::NoPuts,
         "watch events are ordered, unique, complete, atomic",

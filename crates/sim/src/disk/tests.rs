@@ -34,7 +34,7 @@ fn contents_after_crash(act: impl Fn(&Disk, &mut DiskFile)) -> Vec<Option<Vec<u8
 }
 
 #[test]
-fn synced_bytes_and_names_survive_crash() {
+fn synced_data_and_directory_entries_survive_crash() {
     let outcomes = contents_after_crash(|disk, file| {
         file.write_at(0, b"abc").unwrap();
         file.sync().unwrap();
@@ -61,7 +61,7 @@ fn write_through_makes_bytes_and_length_durable() {
 }
 
 #[test]
-fn unsynced_bytes_are_lost_kept_or_torn() {
+fn crash_loses_keeps_or_tears_unsynced_writes() {
     let outcomes = contents_after_crash(|disk, file| {
         disk.sync_directory(Path::new("/")).unwrap();
         file.write_at(0, &[7; 1500]).unwrap();
@@ -108,7 +108,7 @@ fn rename_is_atomic_across_crash() {
 }
 
 #[test]
-fn calls_fail_after_crash_until_restart() {
+fn disk_calls_fail_after_crash_until_restart() {
     for fault in [DiskFault::CrashBefore, DiskFault::CrashAfter] {
         let disk = disk(1);
         let mut file = disk.open(Path::new("/f"), NEW).unwrap();
@@ -135,7 +135,7 @@ fn a_failed_sync_makes_nothing_durable() {
 }
 
 #[test]
-fn retried_sync_covers_only_rewritten_sectors() {
+fn sync_after_failed_sync_persists_only_rewritten_sectors() {
     let outcomes = contents_after_crash(|disk, file| {
         file.write_at(0, &[0; 1024]).unwrap();
         file.sync().unwrap();
@@ -154,7 +154,7 @@ fn retried_sync_covers_only_rewritten_sectors() {
 }
 
 #[test]
-fn a_full_disk_refuses_growth_only() {
+fn full_disk_rejects_only_writes_that_grow_files() {
     let disk = disk(1);
     let mut file = disk.open(Path::new("/f"), NEW).unwrap();
     file.write_at(0, b"abc").unwrap();
@@ -179,7 +179,7 @@ fn file_lock_is_exclusive_until_dropped() {
 }
 
 #[test]
-fn same_seed_leaves_the_same_bytes() {
+fn same_seed_gives_same_disk_contents_after_crash() {
     let run = |seed| {
         let disk = disk(seed);
         let mut file = disk.open(Path::new("/f"), NEW).unwrap();
@@ -194,7 +194,7 @@ fn same_seed_leaves_the_same_bytes() {
 }
 
 #[test]
-fn removed_files_are_freed_once_unreferenced() {
+fn removed_file_is_freed_after_close_and_directory_sync() {
     let disk = disk(1);
     let held = || disk.lock().content.inode_count();
     let root = Path::new("/");

@@ -133,7 +133,9 @@ impl WatchClient {
         }
         let id = message.watch_id;
         let Some(watcher) = self.watchers.iter_mut().find(|watcher| watcher.id == id) else {
-            return Err(format!("watch message for unknown watcher {id}: {message:?}"));
+            return Err(format!(
+                "watch message for unknown watcher {id}: {message:?}"
+            ));
         };
         if !message.fragment && message.events.is_empty() && !watcher.partial_events.is_empty() {
             return Err(format!(

@@ -111,7 +111,7 @@ fn entry_skipped_before_restart_is_detected_at_next_request() {
 }
 
 #[test]
-fn majority_counts_all_voters_and_no_learners() {
+fn digest_vote_majority_counts_all_voters_but_no_learners() {
     let mut cluster = ReplicaSet::new(5, 1, 0);
     cluster.members[3].has_digests = false;
     cluster.members[4].has_digests = false;
@@ -143,7 +143,7 @@ fn majority_counts_all_voters_and_no_learners() {
 }
 
 #[test]
-fn dispute_ends_when_the_peer_is_removed() {
+fn digest_mismatch_ends_when_differing_peer_is_removed() {
     let mut cluster = ReplicaSet::new(2, 0, 0);
     commit_divergent_put(&mut cluster, &[1]);
     cluster.run_for(ROUND);
@@ -176,7 +176,7 @@ fn divergence_repaired_by_snapshot_is_not_reported() {
 }
 
 #[test]
-fn members_with_unrelated_logs_are_not_compared() {
+fn divergence_audit_skips_members_with_unrelated_logs() {
     let mut cluster = ReplicaSet::new(3, 0, 0);
     cluster.members[0].request_id_offset = 1 << 20;
     cluster.commit_with_divergence(&put("k", "v", 0), &[0], &grant(1));
@@ -216,7 +216,7 @@ fn harmless_differences_between_official_databases_raise_no_alarm() {
 }
 
 #[test]
-fn full_digest_trail_drops_old_entries_and_stays_comparable() {
+fn divergence_is_detected_after_digest_history_overflows() {
     let mut cluster = ReplicaSet::new(3, 0, 0);
     for _ in 0..DIGEST_HISTORY_ENTRIES_MAX {
         cluster.commit(&EntryContent::Empty);

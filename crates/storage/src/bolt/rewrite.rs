@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn rewrite_applies_patch_and_preserves_other_pairs() {
+    fn bolt_rewrite_applies_patch_and_preserves_other_pairs() {
         let original = build_file(&vec![
             parse_bucket("a", "b=1 d=1 f=1"),
             parse_bucket("c", "x=1 y=1"),

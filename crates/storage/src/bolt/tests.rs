@@ -139,7 +139,7 @@ fn bucket_with_sizes(sizes: impl IntoIterator<Item = (usize, usize)>) -> BucketC
 }
 
 #[test]
-fn empty_file_and_empty_bucket_round_trip() {
+fn empty_bolt_file_and_empty_bucket_round_trip() {
     assert_round_trips(&Vec::new());
     assert_round_trips(&bucket_with_sizes([]));
     assert_eq!(write_file(&Vec::new()).len(), 3 * PAGE_BYTES);
@@ -157,14 +157,14 @@ fn bucket_is_inline_up_to_quarter_page() {
 }
 
 #[test]
-fn many_small_pairs_round_trip() {
+fn bolt_file_round_trips_many_small_pairs() {
     assert_round_trips(&bucket_with_sizes(
         (0..100_000).map(|number| (17, number % 60)),
     ));
 }
 
 #[test]
-fn multi_page_values_round_trip() {
+fn bolt_file_round_trips_values_spanning_several_pages() {
     assert_round_trips(&bucket_with_sizes([(17, 10_000_000)]));
     assert_round_trips(&bucket_with_sizes([
         (17, 1),
@@ -175,7 +175,7 @@ fn multi_page_values_round_trip() {
 }
 
 #[test]
-fn values_near_page_boundary_round_trip() {
+fn bolt_file_round_trips_values_near_page_boundary() {
     for pages in 1..=2 {
         for size in pages * PAGE_BYTES - 60..=pages * PAGE_BYTES + 10 {
             assert_round_trips(&bucket_with_sizes([(8, size)]));
@@ -186,7 +186,7 @@ fn values_near_page_boundary_round_trip() {
 }
 
 #[test]
-fn long_keys_round_trip() {
+fn bolt_file_round_trips_long_keys() {
     assert_round_trips(&bucket_with_sizes(vec![(KEY_BYTES_MAX, 3); 50]));
     assert_round_trips(&bucket_with_sizes(
         (0..300).map(|number| (8 + number * 20, 0)),
@@ -194,7 +194,7 @@ fn long_keys_round_trip() {
 }
 
 #[test]
-fn many_buckets_round_trip() {
+fn bolt_file_round_trips_many_buckets() {
     let one = |number: u32| {
         let name = format!("{number:08}").into_bytes();
         (name, pairs_with_sizes(vec![(8, 50); number as usize % 40]))
@@ -225,13 +225,13 @@ fn contents_strategy() -> impl Strategy<Value = BucketContents> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, cases: 60, ..Default::default() })]
     #[test]
-    fn random_contents_round_trip(content in contents_strategy()) {
+    fn bolt_file_round_trips_random_contents(content in contents_strategy()) {
         assert_round_trips(&content);
     }
 }
 
 #[test]
-fn output_can_be_drained_between_pairs() {
+fn bolt_writer_output_can_be_drained_while_writing() {
     let content = bucket_with_sizes(vec![(17, 500); 1_000]);
     let whole = write_file(&content);
     let mut sizer = LayoutPlanner::new();
@@ -278,7 +278,7 @@ fn huge_values_split_pages_before_offsets_overflow_u32() {
 type WriteFn<'a> = &'a dyn Fn(&mut BoltWriter<Vec<u8>>) -> Result<(), BoltWriteError>;
 
 #[test]
-fn writer_rejects_invalid_and_unordered_pairs() {
+fn bolt_writer_rejects_invalid_and_unordered_pairs() {
     let layout = {
         let mut sizer = LayoutPlanner::new();
         sizer.begin_bucket(b"b").unwrap();
@@ -343,7 +343,7 @@ fn writer_rejects_invalid_and_unordered_pairs() {
 }
 
 #[test]
-fn finish_fails_if_fewer_pages_than_planned() {
+fn bolt_writer_fails_on_fewer_pages_than_planned() {
     let mut sizer = LayoutPlanner::new();
     sizer.begin_bucket(b"b").unwrap();
     sizer.add_pair(1, 5_000).unwrap();

@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn renumbered_file_equals_one_built_with_that_id() {
+    fn renumbered_segment_equals_one_built_with_that_id() {
         let (old, new) = (SegmentId(3), SegmentId(1 << 40));
         let segment = Segment::open(old, sample_file(old)).expect("segment is valid");
         assert_eq!(segment.file_parts_with_id(new).concat(), sample_file(new));

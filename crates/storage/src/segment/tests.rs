@@ -305,7 +305,7 @@ fn is_corruption_detected(file: Vec<u8>, changes: &[TestChange]) -> bool {
 }
 
 #[test]
-fn every_flipped_bit_is_detected() {
+fn every_flipped_bit_in_a_segment_is_detected() {
     let changes = sample_changes();
     let file = encode_segment(3, &changes);
     assert!(!is_corruption_detected(file.to_vec(), &changes));
@@ -346,7 +346,7 @@ fn merge_without_live_changes_outputs_nothing() {
 }
 
 #[test]
-fn merge_detects_corruption_since_open() {
+fn segment_merge_detects_corruption_that_occurred_after_open() {
     let changes = sample_changes();
     let mut segment = build_and_open(3, &changes);
     let mut file = encode_segment(3, &changes).to_vec();
@@ -378,7 +378,10 @@ fn corruption_errors_report_file_and_offset() {
             .to_string()
     };
     for (error, expected) in [
-        (with(0, 0), "at offset 0: not a segment file (wrong magic number)"),
+        (
+            with(0, 0),
+            "at offset 0: not a segment file (wrong magic number)",
+        ),
         (
             with(8, 9),
             "at offset 8: segment format version 9 is newer than the supported version 1",
@@ -401,7 +404,7 @@ fn corruption_errors_report_file_and_offset() {
 }
 
 #[test]
-fn file_names_are_sixteen_hex_digits() {
+fn segment_file_names_are_sixteen_hex_digits() {
     for id in [0, 1, 0xabc, u64::MAX] {
         let id = SegmentId(id);
         assert_eq!(SegmentId::from_file_name(&id.file_name()), Some(id));

@@ -110,7 +110,7 @@ mod tests {
     use super::{BLOCK_BYTES, block_aligned_range};
 
     #[test]
-    fn aligned_range_excludes_only_partial_blocks() {
+    fn direct_io_range_excludes_only_partial_blocks() {
         let block = BLOCK_BYTES as u64;
         for offset in [0, 8, 4088, 4096, 4104, 63_999_992] {
             for length in [0, 8, 4088, 4096, 8192, 70_000, 1 << 20] {

@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn mapping_works_for_empty_and_deleted_files() {
+    fn mmap_works_for_empty_and_deleted_files() {
         let dir = TestDir::new();
         let disk = OsVfs::default();
         let mut file = disk.open(&dir.file_path(), CREATE).unwrap();
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn lock_is_exclusive_until_file_is_dropped() {
+    fn file_lock_is_exclusive_until_file_is_closed() {
         let dir = TestDir::new();
         let disk = OsVfs::default();
         let mut first = disk.open(&dir.file_path(), CREATE).unwrap();

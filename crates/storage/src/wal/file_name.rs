@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_name_matches_etcd_format() {
+    fn wal_file_name_matches_etcd_format() {
         let name = WalFileName {
             sequence: 3,
             first_index: LogIndex(0xabc),
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn parse_rejects_other_file_names() {
+    fn wal_file_name_parser_rejects_other_names() {
         for name in [
             "",
             "0.tmp",

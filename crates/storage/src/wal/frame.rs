@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn encoder_output_matches_documented_example() {
+    fn wal_encoder_output_matches_documented_example() {
         let mut head = WalEncoder::new(0);
         head.write_crc_record();
         head.write_metadata(&METADATA);
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn decoder_reads_documented_example() {
+    fn wal_decoder_reads_documented_example() {
         let file = from_hex(HEAD);
         let mut seen = Vec::new();
         let mut at = 0;
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_encoding_matches_prost() {
+    fn wal_entry_encoding_matches_prost() {
         for data in [None, Some(vec![]), Some(vec![7; 300])] {
             let entry = Entry {
                 r#type: Some(0),
@@ -541,7 +541,7 @@ mod tests {
     }
 
     #[test]
-    fn length_field_with_wrong_padding_bits_is_rejected() {
+    fn wal_frame_length_with_wrong_padding_bits_is_rejected() {
         for (field, size) in [
             (0x8400_0000_0000_0004, Some(4)),
             (8, Some(8)),

@@ -270,10 +270,14 @@ impl WalReplayer {
 
     fn apply_hard_state(&mut self, state: HardState) -> Result<(), WalDamage> {
         if state.term.unwrap_or(0) < self.state.term.unwrap_or(0) {
-            return Err(WalDamage::Contradiction("Raft term decreased between two WAL records"));
+            return Err(WalDamage::Contradiction(
+                "Raft term decreased between two WAL records",
+            ));
         }
         if state.commit.unwrap_or(0) < self.commit_index() {
-            return Err(WalDamage::Contradiction("commit index decreased between two WAL records"));
+            return Err(WalDamage::Contradiction(
+                "commit index decreased between two WAL records",
+            ));
         }
         self.state = state;
         self.apply_committed_snapshots(true);

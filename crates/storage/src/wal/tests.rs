@@ -39,7 +39,7 @@ fn opening_absent_wal_reports_missing() {
 }
 
 #[test]
-fn second_open_fails_while_locked() {
+fn second_wal_open_fails_while_locked() {
     let disk = CrashDisk::new();
     let owner = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
     let second = open(&disk, Path::new("/wal"), OPTIONS);
@@ -61,7 +61,7 @@ fn wal_stays_locked_after_rotation() {
 }
 
 #[test]
-fn sequence_gap_error_names_neighbouring_files() {
+fn missing_wal_file_error_names_neighbouring_files() {
     let disk = CrashDisk::new();
     let mut wal = WalHarness::create(&disk, 7).unwrap();
     while wal.counters().rotations < 2 {
@@ -78,7 +78,7 @@ fn sequence_gap_error_names_neighbouring_files() {
 }
 
 #[test]
-fn appends_during_a_write_are_batched() {
+fn wal_appends_during_a_write_are_batched() {
     let disk = CrashDisk::new();
     let opened = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
     let OpenWal {
@@ -112,7 +112,7 @@ fn appends_during_a_write_are_batched() {
 }
 
 #[test]
-fn write_buffers_are_reused() {
+fn wal_write_buffers_are_reused() {
     let disk = CrashDisk::new();
     let OpenWal { mut log, .. } = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
     let mut addresses = Vec::new();
@@ -140,7 +140,7 @@ fn write_buffers_are_reused() {
 /// A leader's snapshot discards the local entries after its index. The next file must not be named after
 /// those discarded entries.
 #[test]
-fn received_snapshot_resets_last_index() {
+fn received_snapshot_resets_last_index_of_wal() {
     let disk = CrashDisk::new();
     let mut opened = create(&disk, Path::new("/wal"), METADATA, OPTIONS).unwrap();
     let filling = OPTIONS.file_bytes as usize;
@@ -284,7 +284,7 @@ fn flush_persists_buffered_commit_index() {
 }
 
 #[test]
-fn released_files_are_removed_down_to_retention_limit() {
+fn obsolete_wal_files_are_removed_down_to_retention_limit() {
     let disk = CrashDisk::new();
     let mut wal = WalHarness::create(&disk, 7).unwrap();
     while wal.counters().rotations < 6 {
@@ -311,7 +311,7 @@ fn released_files_are_removed_down_to_retention_limit() {
 }
 
 #[test]
-fn rotation_truncates_file_to_used_length() {
+fn wal_rotation_truncates_old_file_to_used_length() {
     let disk = CrashDisk::new();
     let mut wal = WalHarness::create(&disk, 7).unwrap();
     while wal.counters().rotations == 0 {
@@ -343,7 +343,7 @@ fn wal_keeps_working_when_preallocation_fails() {
 }
 
 #[test]
-fn create_in_existing_directory_keeps_other_files() {
+fn creating_wal_in_existing_directory_keeps_other_files() {
     let disk = CrashDisk::new();
     let directory = Path::new("/volume/wal");
     disk.create_directory(Path::new("/volume"), DIRECTORY_MODE)
@@ -358,7 +358,7 @@ fn create_in_existing_directory_keeps_other_files() {
 }
 
 #[test]
-fn create_makes_missing_parent_directories() {
+fn creating_wal_makes_missing_parent_directories() {
     let disk = CrashDisk::new();
     let directory = Path::new("/volumes/fast/wal/");
     drop(create(&disk, directory, METADATA, OPTIONS).unwrap());
@@ -367,7 +367,7 @@ fn create_makes_missing_parent_directories() {
 }
 
 #[test]
-fn concurrent_create_fails_and_keeps_the_other_file() {
+fn second_wal_creator_fails_and_keeps_locked_temp_file() {
     let disk = CrashDisk::new();
     let directory = Path::new("/wal");
     disk.create_directory(directory, DIRECTORY_MODE).unwrap();
@@ -382,7 +382,7 @@ fn concurrent_create_fails_and_keeps_the_other_file() {
 }
 
 #[test]
-fn create_removes_temp_directory_left_by_etcd() {
+fn creating_wal_removes_temp_directory_left_by_etcd() {
     let disk = CrashDisk::new();
     let abandoned = Path::new("/wal.tmp");
     disk.create_directory(abandoned, DIRECTORY_MODE).unwrap();

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn table_version_changes_only_on_insert_or_resize() {
+    fn hpack_table_version_changes_only_on_insert_or_resize() {
         let mut decoder = HpackDecoder::new(1000);
         let mut changes = Vec::new();
         for block in [
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_blocks_are_refused() {
+    fn malformed_hpack_blocks_are_rejected() {
         let cases: &[&[u8]] = &[
             // Malformed blocks: unknown index, index 0, size update after a field, size above the limit.
             b"\xbe",

@@ -283,7 +283,7 @@ mod tests {
     }
     /// Source: RFC 7541, section 4.2.
     #[test]
-    fn next_block_announces_smallest_and_latest_table_size() {
+    fn header_block_announces_smallest_and_latest_hpack_table_size() {
         // Each case has table size limits, and the bytes expected before `:status` 200 in the next header
         // block.
         let cases: [(&[usize], &[u8]); 10] = [

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_value_round_trips() {
+    fn every_byte_value_round_trips_through_huffman_coding() {
         let all: Vec<u8> = (0..=u8::MAX).collect();
         assert_eq!(decode(&encode(&all)), Some(all));
         for byte in 0..=u8::MAX {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_padding_is_refused() {
+    fn invalid_huffman_padding_is_rejected() {
         // A whole byte of padding, padding that is not all ones, and the code that ends a string.
         for coded in [&[0x1f, 0xff][..], &[0x18], &[0xff, 0xff, 0xff, 0xff]] {
             assert_eq!(decode(coded), None, "{coded:x?}");

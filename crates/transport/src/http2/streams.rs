@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn capacity_shrinks_to_baseline_after_a_burst() {
+    fn stream_table_capacity_shrinks_after_a_burst() {
         let mut streams = StreamTable::default();
         let burst = 100 * STREAMS_KEPT as u32;
         (0..burst).for_each(|number| streams.insert(number, new_stream(number)));

@@ -145,7 +145,7 @@ fn reply_of_size(bytes: usize) -> ReplyBody {
 }
 
 #[test]
-fn small_reply_takes_three_compact_frames() {
+fn small_reply_takes_one_headers_data_and_trailers_frame() {
     let mut fixture = Http2Fixture::new();
     let bytes = [
         request_frame(1, END_STREAM),
@@ -197,7 +197,7 @@ fn small_reply_takes_three_compact_frames() {
 }
 
 #[test]
-fn messages_of_a_stream_share_a_frame() {
+fn consecutive_stream_messages_share_one_data_frame() {
     let mut fixture = Http2Fixture::new();
     fixture.send_from_client(&request_frame(1, 0)).unwrap();
     fixture.http2.send_headers_once(1);
@@ -216,7 +216,7 @@ fn messages_of_a_stream_share_a_frame() {
 }
 
 #[test]
-fn streams_respect_both_windows_and_send_round_robin() {
+fn streams_respect_flow_control_windows_and_send_round_robin() {
     let mut fixture = Http2Fixture::new();
     fixture
         .send_from_client(&settings_frame(INITIAL_WINDOW_SIZE, 50_000))
@@ -388,7 +388,7 @@ fn trailers_are_sent_after_buffered_data() {
 }
 
 #[test]
-fn outbox_is_bounded_when_client_stops_reading() {
+fn output_buffer_is_bounded_when_client_stops_reading() {
     let mut fixture = Http2Fixture::new();
     fixture
         .send_from_client(
@@ -495,7 +495,7 @@ fn shutdown_accepts_in_flight_streams_but_no_later_ones() {
 }
 
 #[test]
-fn header_cache_is_invalidated_by_table_changes() {
+fn header_cache_is_invalidated_by_hpack_table_changes() {
     let mut fixture = Http2Fixture::new();
     fixture
         .send_from_client(&request_frame(1, END_STREAM))
@@ -530,7 +530,7 @@ fn header_cache_is_invalidated_by_table_changes() {
 
 /// Source: RFC 9113, section 6.5.2, and RFC 7541, section 4.2.
 #[test]
-fn next_header_block_acknowledges_a_smaller_table() {
+fn next_header_block_acknowledges_a_smaller_hpack_table() {
     let mut fixture = Http2Fixture::new();
     let calls = [1, 3, 5]
         .map(|stream| request_frame(stream, END_STREAM))
@@ -601,7 +601,7 @@ fn errors_are_truncated_to_client_header_list_limit() {
 const PAGE: &[u8] = b"\x82\x87\x04\x07/health\x01\x01a";
 
 #[test]
-fn pages_are_sent_within_the_clients_windows() {
+fn http_responses_respect_client_flow_control_windows() {
     let page = |bytes: usize| HttpResponse {
         status: 200,
         headers: vec![("Content-Type", "text/plain".to_owned())],

@@ -44,7 +44,7 @@ mod tests {
     use super::ReceiveWindow;
 
     #[test]
-    fn window_is_enforced_and_updates_are_batched() {
+    fn receive_window_is_enforced_and_updates_are_batched() {
         let mut window = ReceiveWindow::new(100);
         assert!(window.try_consume(60));
         assert!(!window.try_consume(41));

@@ -44,7 +44,7 @@ fn context_with_short_deadline() -> CallContext {
 }
 
 #[test]
-fn unary_calls_return_replies_and_errors() {
+fn in_process_unary_calls_return_replies_and_errors() {
     block_on_with_timeout(async {
         let (caller, _, metrics) = echo_caller();
         let message = || Bytes::from_static(b"hello");
@@ -89,7 +89,7 @@ fn unary_calls_return_replies_and_errors() {
 }
 
 #[test]
-fn reads_run_in_the_callers_task() {
+fn deferred_reply_is_computed_in_the_callers_task() {
     block_on_with_timeout(async {
         let (caller, recorded, _) = echo_caller();
         let call = caller.call("/test.Echo/Hold", default_context(), Bytes::new());
@@ -136,7 +136,7 @@ fn deadlines_end_calls_and_notify_the_service() {
 }
 
 #[test]
-fn streams_deliver_replies_and_the_final_status() {
+fn in_process_streams_deliver_replies_and_final_status() {
     block_on_with_timeout(async {
         let (caller, _, _) = echo_caller();
         let mut stream = caller
@@ -158,7 +158,7 @@ fn streams_deliver_replies_and_the_final_status() {
 }
 
 #[test]
-fn requests_wait_while_the_service_is_busy() {
+fn stream_requests_wait_while_service_holds_all_permits() {
     block_on_with_timeout(async {
         let (caller, recorded, _) = echo_caller();
         let mut stream = caller
@@ -180,7 +180,7 @@ fn requests_wait_while_the_service_is_busy() {
 }
 
 #[test]
-fn full_stream_resumes_when_client_reads() {
+fn full_reply_queue_resumes_when_client_reads() {
     block_on_with_timeout(async {
         let (caller, recorded, _) = echo_caller();
         let mut stream = caller

@@ -51,7 +51,7 @@ fn unread_stream_uses_bounded_memory() {
 }
 
 #[test]
-fn replies_beyond_the_unsent_limit_are_eventually_delivered() {
+fn replies_beyond_unsent_byte_limit_are_eventually_delivered() {
     block_on_with_timeout(async {
         let server = start_server(|_| {});
         let client = server.connect().await;
@@ -68,7 +68,7 @@ fn replies_beyond_the_unsent_limit_are_eventually_delivered() {
 }
 
 #[test]
-fn inline_replies_respect_the_unsent_limit() {
+fn inline_replies_respect_the_unsent_byte_limit() {
     block_on_with_timeout(async {
         let server = start_server(|_| {});
         let (client, other) = (server.connect().await, server.connect().await);
@@ -104,7 +104,7 @@ fn inline_replies_respect_the_unsent_limit() {
 /// Guards against buffering twice the limit of unsent reply bytes when requests arrive with the preface or
 /// deferred reads precede inline ones.
 #[test]
-fn reply_limit_holds_for_any_order_of_reads() {
+fn unsent_byte_limit_covers_mixed_inline_and_deferred_replies() {
     const FIRST: &[u8] = b"\x83\x86\x44\x0f/test.Echo/Here\x5f\x10application/grpc";
     const INDEXED: &[u8] = b"\x83\x86\xbf\xbe";
     block_on_with_timeout(async {

@@ -199,7 +199,7 @@ fn go_client_request(authority: &'static str) -> RequestSpec {
 }
 
 #[test]
-fn calls_with_any_authority_are_answered() {
+fn calls_with_any_authority_header_are_answered() {
     const CALLS: u32 = 3;
     block_on_with_timeout(async {
         let server = start_server(|_| {});

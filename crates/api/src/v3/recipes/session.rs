@@ -234,7 +234,7 @@ mod tests {
     use super::prefix_end;
 
     #[test]
-    fn prefix_end_is_the_next_prefix() {
+    fn prefix_end_is_first_key_after_the_prefix() {
         let cases: [(&[u8], &[u8]); 4] = [
             (b"a/", b"a0"),
             (b"a\xff", b"b"),

@@ -172,7 +172,7 @@ fn search_domains_are_tried_until_one_resolves() {
 }
 
 #[test]
-fn truncated_response_is_retried_over_tcp() {
+fn truncated_dns_response_is_retried_over_tcp() {
     let knows = [ServerBehavior::ResolvesOverTcp(ABSOLUTE); 2];
     let by_tcp = "tcp _etcd._tcp.x.";
     assert_lookup(knows, "", Ok("a."), [&[ABSOLUTE, by_tcp], &[]]);
@@ -180,7 +180,7 @@ fn truncated_response_is_retried_over_tcp() {
 }
 
 #[test]
-fn server_failure_falls_back_to_next_server() {
+fn dns_failure_falls_back_to_next_name_server() {
     for code in [1, 2, 4, 5] {
         let behaviors = [
             ServerBehavior::Refuses(code),
@@ -194,7 +194,7 @@ fn server_failure_falls_back_to_next_server() {
 }
 
 #[test]
-fn unresponsive_server_gets_configured_number_of_attempts() {
+fn unresponsive_name_server_gets_configured_number_of_attempts() {
     let late = Err("lookup _etcd._tcp.x on SECOND: i/o timeout");
     let asked: &[&str] = &[ABSOLUTE, ABSOLUTE, ABSOLUTE];
     assert_lookup(
@@ -206,7 +206,7 @@ fn unresponsive_server_gets_configured_number_of_attempts() {
 }
 
 #[test]
-fn rotate_option_spreads_queries_across_servers() {
+fn rotate_option_spreads_queries_across_name_servers() {
     // The round-robin counter is global, so check the counts, not which server goes first.
     let behaviors = [ServerBehavior::Refuses(3), ServerBehavior::Refuses(3)];
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn checksum_is_verified_across_any_chunk_boundaries() {
+    fn snapshot_checksum_is_verified_across_any_chunk_boundaries() {
         let data = [7u8; 1024];
         let sum: [u8; CHECKSUM_BYTES] = Sha256::digest(data).into();
         assert_eq!(verify_chunks(&[&data, &sum]), Ok(1056));

@@ -50,7 +50,7 @@ fn apply_error_as_user(
 }
 
 #[test]
-fn entries_are_checked_against_the_user_in_their_header() {
+fn apply_checks_permissions_of_user_in_entry_header() {
     let mut fixture = fixture_with_auth_enabled();
     for (name, revision, error) in [
         ("", 0, Some(RequestError::UserEmpty)),
@@ -85,7 +85,7 @@ fn plaintext_password_in_old_entry_hashes_deterministically() {
 }
 
 #[test]
-fn tokens_are_revoked_before_the_view_is_published() {
+fn auth_tokens_are_revoked_before_view_is_published() {
     let mut fixture = fixture_with_auth_enabled();
     let delete = Payload::AuthUserDelete(AuthUserDeleteRequest {
         name: "ann".to_owned(),

@@ -198,7 +198,7 @@ fn authentication_starts_disabled() {
 }
 
 #[test]
-fn invalid_entries_stop_the_process() {
+fn applying_invalid_log_entries_stops_the_process() {
     use EntryType::{EntryConfChange, EntryConfChangeV2, EntryNormal};
     let empty = InternalRaftRequest {
         id: 5,

@@ -254,7 +254,7 @@ fn compare_version_equals(key: &str, version: i64) -> Compare {
 }
 
 #[test]
-fn range_comparison_requires_every_key_to_match() {
+fn txn_range_comparison_requires_every_key_to_match() {
     let mut fixture = ApplyFixture::new();
     for key in ["a", "b", "b"] {
         fixture.apply_ok(Payload::Put(put(key, "1")));

@@ -46,7 +46,7 @@ fn invalid_lease_requests_return_etcd_errors() {
 }
 
 #[test]
-fn revoke_deletes_keys_in_order_in_one_revision() {
+fn lease_revoke_deletes_sorted_keys_in_one_revision() {
     let mut fixture = ApplyFixture::new();
     fixture.grant_lease(7);
     fixture.grant_lease(8);

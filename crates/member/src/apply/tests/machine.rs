@@ -30,7 +30,7 @@ fn put_entry(index: u64) -> raftpb::Entry {
 }
 
 #[test]
-fn batch_publishes_one_view_before_events_and_replies() {
+fn applied_batch_publishes_view_before_events_and_replies() {
     let mut apply = Apply::new(local_identity());
     apply.input(ApplyInput::Committed(vec![put_entry(1), put_entry(2)]));
     let expected = ["published", "events", "reply", "events", "reply", "applied"];

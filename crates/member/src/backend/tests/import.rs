@@ -98,7 +98,7 @@ fn exported_state_round_trips_through_import() {
 }
 
 #[test]
-fn scheduled_compaction_raises_compact_and_current_revision() {
+fn imported_scheduled_compaction_raises_compact_and_current_revision() {
     let at = |main| {
         let (sub, tombstone) = (0, false);
         let key = RevisionKey {
@@ -138,7 +138,7 @@ fn non_utf8_role_names_survive_import_and_export() {
 }
 
 #[test]
-fn invalid_pairs_are_rejected_with_their_position() {
+fn database_import_reports_position_of_invalid_pair() {
     let revision = |main, tombstone| RevisionKey {
         main,
         sub: 0,

@@ -22,12 +22,12 @@ fn proposals_are_queued_committed_or_rejected() {
 }
 
 #[test]
-fn reads_wait_for_their_index() {
+fn linearizable_reads_wait_for_their_read_index() {
     assert_script_output(include_str!("../testdata/reads.txt"));
 }
 
 #[test]
-fn the_log_in_memory_is_trimmed() {
+fn in_memory_raft_log_is_trimmed() {
     assert_script_output(include_str!("../testdata/memory.txt"));
 }
 
@@ -37,7 +37,7 @@ fn membership_changes_go_through_the_log() {
 }
 
 #[test]
-fn messages_wait_for_disk_only_when_required() {
+fn raft_messages_wait_for_wal_sync_only_when_required() {
     assert_script_output(include_str!("../testdata/messages.txt"));
 }
 

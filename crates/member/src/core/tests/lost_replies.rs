@@ -55,7 +55,7 @@ fn count_lost_reply_notices(fixture: &CoreFixture) -> usize {
 }
 
 #[test]
-fn lost_replies_are_reported_after_later_entries_apply() {
+fn replies_skipped_by_snapshot_are_reported_after_catchup() {
     let mut fixture = follower_with_uncommitted_entry();
     let (covered, later) = (fixture.put("overtaken", "1"), fixture.put("behind", "1"));
     fixture.run_until_idle();
@@ -116,7 +116,7 @@ fn lost_replies_are_reported_after_later_entries_apply() {
 }
 
 #[test]
-fn lost_replies_are_reported_on_timeout_without_leader() {
+fn replies_skipped_by_snapshot_are_reported_on_leaderless_timeout() {
     let mut fixture = follower_with_uncommitted_entry();
     let overtaken = fixture.put("overtaken", "1");
     fixture.run_until_idle();

@@ -198,7 +198,7 @@ fn disk_filling_during_snapshot_transfer_leaves_no_files() {
 }
 
 #[test]
-fn truncated_or_overlong_stream_is_rejected_without_leftovers() {
+fn truncated_or_overlong_snapshot_is_rejected_without_leftovers() {
     let fixture = populated_sender(20, None);
     let (index, stream) = (
         fixture.core.applied_state().applied_index(),
@@ -222,7 +222,7 @@ fn truncated_or_overlong_stream_is_rejected_without_leftovers() {
 }
 
 #[test]
-fn any_corrupt_byte_is_rejected_without_leftovers() {
+fn snapshot_with_corrupt_byte_is_rejected_without_leftovers() {
     let fixture = populated_sender(5, None);
     let (index, mut stream) = (
         fixture.core.applied_state().applied_index(),
@@ -245,7 +245,7 @@ fn any_corrupt_byte_is_rejected_without_leftovers() {
 }
 
 #[test]
-fn leftovers_of_interrupted_transfer_do_not_block_retry() {
+fn interrupted_snapshot_leftovers_do_not_block_retry() {
     let fixture = populated_sender(60, None);
     let (index, stream) = (
         fixture.core.applied_state().applied_index(),
@@ -264,7 +264,7 @@ fn leftovers_of_interrupted_transfer_do_not_block_retry() {
 }
 
 #[test]
-fn sender_refuses_to_stream_a_corrupt_segment() {
+fn snapshot_sender_refuses_to_stream_corrupt_segment() {
     let fixture = populated_sender(60, None);
     let names = fixture
         .disk

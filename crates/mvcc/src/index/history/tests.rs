@@ -88,7 +88,7 @@ fn assert_matches_model(history: &KeyHistory, model: &[ChangeMeta]) {
 
 proptest! {
     #[test]
-    fn history_and_snapshots_match_vec_model(steps in ops_strategy()) {
+    fn key_history_and_its_snapshots_match_vec_model(steps in ops_strategy()) {
         let first = test_change(2, true);
         let (mut history, mut model) = (KeyHistory::new(first), vec![first]);
         let mut snapshots: Vec<(KeyHistory, Vec<ChangeMeta>)> = Vec::new();
@@ -159,7 +159,7 @@ proptest! {
 }
 
 #[test]
-fn extreme_field_values_round_trip() {
+fn key_history_preserves_extreme_field_values() {
     let far = i64::from(u32::MAX) + 3;
     let at = |main, sub| Revision { main, sub };
     let wide = i64::from(u16::MAX) + 1;

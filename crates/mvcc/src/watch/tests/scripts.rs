@@ -11,37 +11,37 @@ use super::super::{MessagesAndBytes, StreamId, WatchHubInput};
 use super::harness::{WatchHarness, WriteOp};
 
 #[test]
-fn watch_creation_matches_script() {
+fn watchers_get_unique_ids_and_are_canceled_once() {
     assert_script_output(include_str!("../testdata/creating.txt"));
 }
 
 #[test]
-fn event_delivery_matches_script() {
+fn watchers_receive_matching_events_of_each_revision_once() {
     assert_script_output(include_str!("../testdata/events.txt"));
 }
 
 #[test]
-fn flow_control_matches_script() {
+fn full_flow_control_window_pauses_only_its_watch_stream() {
     assert_script_output(include_str!("../testdata/flow_control.txt"));
 }
 
 #[test]
-fn watch_after_compaction_matches_script() {
+fn watchers_that_need_compacted_revisions_are_canceled() {
     assert_script_output(include_str!("../testdata/compaction.txt"));
 }
 
 #[test]
-fn progress_notifications_match_script() {
+fn watch_progress_is_reported_only_for_synced_watchers() {
     assert_script_output(include_str!("../testdata/progress.txt"));
 }
 
 #[test]
-fn response_fragmentation_matches_script() {
+fn large_watch_responses_are_fragmented_if_watcher_allows() {
     assert_script_output(include_str!("../testdata/fragments.txt"));
 }
 
 #[test]
-fn leader_loss_handling_matches_script() {
+fn watch_streams_requiring_leader_end_after_leader_loss() {
     assert_script_output(include_str!("../testdata/leader.txt"));
 }
 

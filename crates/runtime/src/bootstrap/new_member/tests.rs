@@ -47,7 +47,7 @@ async fn serve_member_list_once(listener: TcpListener, members: &str) -> TcpStre
 
 /// Sequential member list requests would wait an hour for the unresponsive peer.
 #[tokio::test]
-async fn unresponsive_peer_does_not_delay_other_responses() {
+async fn unresponsive_peer_does_not_delay_other_peers_member_lists() {
     let mut listeners = [bind_loopback().await, bind_loopback().await];
     listeners.sort_by_key(listener_url);
     let urls: BTreeSet<String> = listeners.iter().map(listener_url).collect();

@@ -323,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_snapshot_format_is_used_only_if_advertised() {
+    fn checkpoint_file_snapshots_require_peer_to_advertise_support() {
         for (status, text, form) in [
             (200, "1\n", SnapshotFormat::Files),
             (200, "2", SnapshotFormat::Files),

@@ -41,9 +41,11 @@ fn corrupt_leaf_errors_report_page_and_offset() {
     );
     let kind = "corrupt database page 2 at offset 8192: unexpected bbolt page type, flags 0x10";
     assert_error_after_overwrite(2, 8, &[0x10], kind);
-    let count = "corrupt database page 2 at offset 8192: invalid element count 0 in the page header";
+    let count =
+        "corrupt database page 2 at offset 8192: invalid element count 0 in the page header";
     assert_error_after_overwrite(2, 10, &[0, 0], count);
-    let count = "corrupt database page 2 at offset 8192: invalid element count 65535 in the page header";
+    let count =
+        "corrupt database page 2 at offset 8192: invalid element count 65535 in the page header";
     assert_error_after_overwrite(2, 10, &[255, 255], count);
     let overflow =
         "corrupt database page 2 at offset 8192: 5 overflow pages extend past the end of the file";
@@ -51,14 +53,12 @@ fn corrupt_leaf_errors_report_page_and_offset() {
     let long = "corrupt database page 2 at offset 8192: 4294967295 overflow pages extend past the end of the file";
     assert_error_after_overwrite(2, 12, &[255; 4], long);
     // Offset, key length and value length of the first pair.
-    let element =
-        "corrupt database page 2 at offset 8192: element 0 extends past the page or overlaps another element";
+    let element = "corrupt database page 2 at offset 8192: element 0 extends past the page or overlaps another element";
     assert_error_after_overwrite(2, 16 + 4, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 4, &[31], element);
     assert_error_after_overwrite(2, 16 + 8, &[255; 4], element);
     assert_error_after_overwrite(2, 16 + 12, &[255; 4], element);
-    let overlap =
-        "corrupt database page 2 at offset 8192: element 1 extends past the page or overlaps another element";
+    let overlap = "corrupt database page 2 at offset 8192: element 1 extends past the page or overlaps another element";
     assert_error_after_overwrite(2, 16 + 12, &[0xdd, 5], overlap);
     assert_error_after_overwrite(
         2,
@@ -79,7 +79,7 @@ fn corrupt_leaf_errors_report_page_and_offset() {
 }
 
 #[test]
-fn bad_branch_pointers_are_reported() {
+fn bolt_reader_reports_bad_child_pointers_in_branch_pages() {
     let at = 16 + 16 + 8;
     let outside = "corrupt database page 5 at offset 20480: child pointer refers to page 7, which is outside of the file";
     assert_error_after_overwrite(5, at, &[7], outside);
@@ -132,8 +132,7 @@ fn corrupt_bucket_entries_are_reported() {
     let inline = root + 16 + 6 + 16;
     let kind = "corrupt database page 6 at offset 24576: unexpected bbolt page type, flags 0x1";
     assert_error_after_overwrite(6, inline + 8, &[1, 0, 0, 0], kind);
-    let element =
-        "corrupt database page 6 at offset 24576: element 1 extends past the page or overlaps another element";
+    let element = "corrupt database page 6 at offset 24576: element 1 extends past the page or overlaps another element";
     assert_error_after_overwrite(6, inline + 16 + 16 + 12, &[2], element);
 }
 
@@ -161,8 +160,7 @@ fn corrupt_meta_pages_are_reported() {
     check(&|file| both(file, 50, 3), checksum);
     let cut = "database file is truncated: 28671 bytes, expected 28672";
     check(&|file| file.truncate(7 * PAGE_BYTES - 1), cut);
-    let size =
-        "database file has no valid meta page (page 0: invalid bbolt page size 5000; page 1: meta page not found)";
+    let size = "database file has no valid meta page (page 0: invalid bbolt page size 5000; page 1: meta page not found)";
     let uneven = |file: &mut Vec<u8>| {
         replace_meta(file, 5000, 7, 2);
         file[PAGE_BYTES + 16] = 0;
@@ -207,7 +205,7 @@ fn meta_page_at_wrong_offset_is_ignored() {
 }
 
 #[test]
-fn oversized_keys_are_rejected() {
+fn bolt_reader_rejects_oversized_keys() {
     let mut file = write_file(&bucket_with_sizes([(KEY_BYTES_MAX, 10)]));
     let lengths = 2 * PAGE_BYTES + 16 + 8;
     file[lengths] += 1;
@@ -235,7 +233,7 @@ fn oversized_inline_buckets_are_rejected() {
 }
 
 #[test]
-fn excessively_deep_trees_are_rejected() {
+fn bolt_reader_rejects_excessively_deep_trees() {
     const PAGES: u64 = 100;
     let mut file = vec![0; PAGES as usize * PAGE_BYTES];
     for id in 2..PAGES {
@@ -262,7 +260,7 @@ fn excessively_deep_trees_are_rejected() {
 }
 
 #[test]
-fn cursor_ends_after_an_error() {
+fn bolt_cursor_yields_nothing_after_an_error() {
     let mut file = sample_file();
     file[3 * PAGE_BYTES] = 9;
     let reader = BoltReader::open(&file[..]).unwrap();
@@ -318,7 +316,7 @@ fn read_all_ignoring_errors(file: &[u8]) {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, cases: 400, ..Default::default() })]
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..20_000)) {
+    fn bolt_reader_never_panics_on_arbitrary_bytes(bytes in vec(any::<u8>(), 0..20_000)) {
         read_all_ignoring_errors(&bytes);
     }
 
@@ -338,7 +336,7 @@ proptest! {
     }
 
     #[test]
-    fn single_bit_flip_never_panics(at in any::<Index>(), bit in 0..8_u32) {
+    fn bolt_reader_never_panics_on_flipped_bit(at in any::<Index>(), bit in 0..8_u32) {
         let mut file = sample_file();
         let at = at.index(file.len());
         file[at] ^= 1 << bit;

@@ -16,7 +16,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn written_bytes_match_documented_example() {
+fn bolt_writer_output_matches_documented_example() {
     let pair = |key: &str, value: &[u8]| (key.as_bytes().to_vec(), value.to_vec());
     let file = write_file(&vec![
         (b"key".to_vec(), vec![]),
@@ -166,7 +166,7 @@ fn revision_keys_round_trip_and_reject_bad_input() {
 }
 
 #[test]
-fn number_lease_and_member_keys_round_trip() {
+fn integer_lease_id_and_member_id_encodings_round_trip() {
     assert_eq!(hex(&encode_number(0x26)), "0000000000000026");
     assert_eq!(decode_number(&encode_number(u64::MAX)), Ok(u64::MAX));
     assert_eq!(decode_number(b"123"), Err(SchemaError::Number(3)));
@@ -193,6 +193,6 @@ fn number_lease_and_member_keys_round_trip() {
 }
 
 #[test]
-fn bucket_names_are_sorted() {
+fn list_of_etcd_bucket_names_is_sorted() {
     assert!(BUCKETS.is_sorted());
 }

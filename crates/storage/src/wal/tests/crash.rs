@@ -102,7 +102,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, cases: 100, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_workload_is_recovered_after_reopen(seed: u64, rounds in 1_usize..6, steps in 1_usize..80) {
+    fn wal_recovers_random_appends_after_reopen(seed: u64, rounds in 1_usize..6, steps in 1_usize..80) {
         let disk = CrashDisk::new();
         let mut history = WalHarness::create(&disk, seed).unwrap();
         for _ in 0..rounds {

@@ -56,7 +56,7 @@ fn open_expecting_damage(disk: &CrashDisk) -> (u64, WalDamage) {
 }
 
 #[test]
-fn every_flipped_bit_is_detected_or_harmless() {
+fn every_flipped_wal_bit_is_detected_or_harmless() {
     let disk = CrashDisk::new();
     let mut wal = WalHarness::create(&disk, 3).unwrap();
     while wal.counters().rotations == 0 {
@@ -379,7 +379,7 @@ fn replay_drops_entries_conflicting_with_leader_snapshot() {
 }
 
 #[test]
-fn gap_in_entry_indexes_is_rejected() {
+fn wal_with_gap_in_entry_indexes_is_rejected() {
     assert_replay_result(
         |log| {
             for index in [1, 2, 4] {
@@ -394,7 +394,7 @@ fn gap_in_entry_indexes_is_rejected() {
 }
 
 #[test]
-fn conflicting_metadata_is_rejected() {
+fn wal_with_conflicting_metadata_records_is_rejected() {
     let other = crate::wal::WalMetadata {
         node: kvorum_proto::ids::MemberId(1),
         ..METADATA
@@ -433,7 +433,7 @@ fn records_violating_raft_invariants_are_rejected() {
 }
 
 #[test]
-fn empty_file_is_rejected() {
+fn empty_wal_file_is_rejected() {
     for bytes in [vec![], vec![0; 4096]] {
         assert_eq!(
             open_expecting_damage(&disk_with_wal_file(&bytes)),
@@ -446,7 +446,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn opening_arbitrary_bytes_never_panics(
+    fn opening_wal_of_arbitrary_bytes_never_panics(
         bytes in proptest::collection::vec(any::<u8>(), 0..600),
         at in 0_usize..2000,
         from in 0_usize..2000,

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn protocol_violations_close_the_connection() {
+fn http2_protocol_violations_close_the_connection() {
     let open = request_frame(1, 0);
     let ended = request_frame(1, END_STREAM);
     let first_half = frame(HEADERS, 0, 1, REQUEST);
@@ -252,7 +252,7 @@ fn protocol_violations_close_the_connection() {
 }
 
 #[test]
-fn valid_frames_are_accepted() {
+fn valid_http2_frames_are_accepted() {
     let padded = [&b"\x03\0\0\0\0\x10"[..], REQUEST, &[0; 3]].concat();
     let cases: Vec<(&str, Vec<u8>, &[&str])> = vec![
         ("unknown frame", frame(77, 0xff, 9, b"anything"), &[]),
@@ -389,7 +389,7 @@ fn in_flight_frames_after_server_reset_are_ignored() {
 }
 
 #[test]
-fn data_must_match_the_content_length() {
+fn request_body_size_must_match_content_length() {
     let mut fixture = Http2Fixture::new();
     let block = [REQUEST, b"\x0f\x0d\x012"].concat();
     for (stream, data, event) in [
