@@ -94,7 +94,10 @@ fn check_flags(args: &ParsedArgs) -> Result<()> {
     let has_prefix = !args.bytes_flag("resolver-prefix").is_empty();
     let ttl = args.int_flag("resolver-ttl");
     ensure!(!has_prefix || ttl >= 1, "invalid resolver-ttl {ttl}");
-    ensure!(has_prefix || ttl < 1, "invalid resolver-prefix \"\"");
+    ensure!(
+        has_prefix || ttl < 1,
+        "invalid resolver-prefix \"\": --resolver-ttl requires --resolver-prefix"
+    );
     if !args.bytes_flag("experimental-leasing-prefix").is_empty() {
         warn!(
             flag = "--experimental-leasing-prefix",

@@ -6,7 +6,7 @@ use kvorum_metrics::Code;
 
 /// A gRPC error. Clients recognize errors by both code and message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}: {message}", code.name())]
+#[error("{code_name}: {message}", code_name = code.name())]
 pub struct Status {
     code: Code,
     message: Cow<'static, str>,
