@@ -23,7 +23,8 @@ pub struct ChangeMeta {
 }
 
 impl ChangeMeta {
-    /// `create_revision`, `version` and `lease` are 0 for a tombstone.
+    /// Creates the index metadata of one change. `create_revision`, `version` and `lease` are 0 for a
+    /// tombstone.
     pub(crate) fn new(
         mod_revision: Revision,
         create_revision: i64,

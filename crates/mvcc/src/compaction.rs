@@ -202,7 +202,8 @@ impl Store {
         else {
             return Ok(0);
         };
-        // Only segments below the previous compaction can have the same hash next time.
+        // Only the hashes of segments at or below the previous compaction are cached: others can differ at
+        // the next compaction.
         let old = Revision::end_of(hasher.compact_revision());
         let run = self.view.log.first_segment_from(*next);
         let run = run.filter(|segment| Revision::from(segment.last_revision()) <= old);

@@ -39,7 +39,7 @@ fn multiply_polynomials(a: u32, mut b: u32) -> u32 {
         if a & (ONE >> power) != 0 {
             sum ^= b;
         }
-        // Multiply by x. The lowest bit holds the highest power.
+        // Multiply the polynomial `b` by x. In the CRC's bit order, the lowest bit holds the highest power.
         let carry = b & 1 == 1;
         b >>= 1;
         if carry {

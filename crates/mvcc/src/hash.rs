@@ -48,7 +48,7 @@ pub struct HashKv {
 pub(crate) struct HashKvBuilder {
     revision: i64,
     compacted: i64,
-    /// A compaction's own hash treats tombstones exactly at `revision` as visible.
+    /// Whether a compaction computes this hash. If so, tombstones exactly at `revision` count as visible.
     at_compaction: bool,
     /// The hash to report if any key is visible at `revision`. Excludes `segment_hash`.
     visible_hash: u32,

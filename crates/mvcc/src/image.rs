@@ -174,7 +174,7 @@ impl View {
             sizes: self.sizes,
             hashes: self.compaction_hashes.finished_hashes(),
             segments: images.iter().map(SegmentEncoder::id).collect(),
-            // Views do not have the store's cached hashes.
+            // The export has no cached segment hashes: only the store keeps them, not its views.
             segment_hashes: Vec::new(),
             next_segment: SegmentId(first.0 + images.len() as u64),
         };

@@ -90,7 +90,7 @@ impl DecodedFields {
 }
 
 impl KvRecord {
-    /// `version` is 1 for the put that creates the key.
+    /// Encodes the record of a put. `version` is 1 for the put that creates the key.
     pub(crate) fn new_put(
         key: &[u8],
         value: &[u8],

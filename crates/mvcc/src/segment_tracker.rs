@@ -129,7 +129,8 @@ impl SegmentTracker {
         self.cached_hashes.remove(&id);
     }
 
-    /// A merged segment has the same live records as its sources, so its hash is their concatenation.
+    /// Derives a merged segment's cached hash from those of its sources, which have the same live records.
+    /// Caches nothing if a source has no hash.
     pub(crate) fn merge_cached_hashes(&mut self, sources: &[SegmentId], id: SegmentId) {
         let mut joined = Some(SegmentHash::default());
         for source in sources {

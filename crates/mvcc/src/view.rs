@@ -358,7 +358,7 @@ impl View {
         {
             return Ok(kept);
         }
-        // A negative revision is used as is and covers no records.
+        // HashKV uses a negative revision as is, and then covers no records.
         // Source: etcd v3.7.1, `server/storage/mvcc/kvstore.go` (`hashByRev`).
         let revision = match revision {
             ..0 => revision,

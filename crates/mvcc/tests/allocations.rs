@@ -131,7 +131,8 @@ fn steady_writes_take_few_allocations() {
         }
     });
     check("long-lived reader", held_views, 0.3);
-    // Deletes allocate a result list, and so do batches of two events.
+    // This case has a higher allocation limit: deletes allocate a result list, and so do batches of two
+    // events.
     let mut mixed = WriteWorkload::new(64, 100);
     let puts_and_deletes = allocations_per_write(|| mixed.run_puts_and_deletes(WRITES, 64));
     check("puts and deletes", puts_and_deletes, 3.0);

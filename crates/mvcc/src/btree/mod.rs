@@ -42,7 +42,8 @@ pub(crate) use packed::PackedKeys;
 /// A value's contribution to the weight of a range. The weight may change only inside [`CowBTree::update`] and
 /// [`CowBTree::insert`], which maintain the totals.
 pub(crate) trait Weighted {
-    /// Whether entries are always appended. If so, leaves fill quickly and are allocated at full capacity.
+    /// Whether the tree's entries are always inserted in ascending key order. If so, leaves fill quickly and
+    /// are allocated at full capacity.
     const APPEND_ONLY: bool = false;
 
     /// Whether to reuse the memory of tree nodes that copy-on-write has replaced. Pays off only for trees

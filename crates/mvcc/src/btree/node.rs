@@ -147,7 +147,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
             (BTreeNode::Leaf(leaf), BTreeNode::Leaf(other)) => {
                 leaf.values.extend_from_slice(&other.values);
                 match Arc::get_mut(&mut leaf.keys) {
-                    // Reuse the allocation: it has capacity for the next key.
+                    // Reuse the pooled leaf's key list: it has capacity for the next key.
                     Some(keys) if V::APPEND_ONLY => keys.clone_from(&other.keys),
                     _ => leaf.keys = Arc::clone(&other.keys),
                 }
@@ -221,7 +221,8 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
         }
     }
 
-    /// Inserts into this subtree and sets `delta` to the change in its entry count and weight.
+    /// Inserts into this subtree and sets `delta` to the change in its entry count and weight. Returns the
+    /// replaced value, and the right half if this node had to split.
     pub(super) fn insert(
         this: &mut Arc<Self>,
         key: &Ks::Key,

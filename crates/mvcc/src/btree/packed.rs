@@ -238,7 +238,7 @@ impl KeyList for PackedKeys {
     }
 
     fn clone_with_capacity(&self, _: usize) -> Self {
-        // The length of future keys is unknown, so nothing is reserved.
+        // The length of future keys is unknown, so the cloned key list gets no spare capacity.
         self.clone()
     }
 

@@ -104,7 +104,7 @@ impl InlineDeltas {
         self.changes_after(base).last().unwrap_or(base)
     }
 
-    /// The newest change at or below `at`, including `base`.
+    /// The key's newest change at or below revision `at`, among `base` and the inline deltas.
     fn floor(self, base: ChangeMeta, at: Revision) -> Option<ChangeMeta> {
         let all = std::iter::once(base).chain(self.changes_after(base));
         all.take_while(|change| change.mod_revision() <= at).last()
@@ -358,7 +358,8 @@ impl KeyHistory {
                             slots,
                         }
                     }
-                    // One chunk per change that cannot be delta-encoded would be larger than an array.
+                    // Keep the history in an array: each change that cannot be delta-encoded would need a
+                    // chunk of its own, which takes more memory.
                     None if changes.len() < ARRAY_CHANGES_MAX => {
                         KeyHistory::from_array(all.collect())
                     }

@@ -85,7 +85,7 @@ impl KeyIndex {
         inclusive: bool,
         on_removed: impl FnMut(&ChangeMeta),
     ) {
-        // Usually there is nothing to remove. Check first, to avoid copying nodes.
+        // Usually the key has no changes to remove. Check first, because an update copies shared tree nodes.
         let Some(history) = self.history(key) else {
             return;
         };

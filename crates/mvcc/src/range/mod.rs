@@ -110,7 +110,8 @@ impl View {
     }
 }
 
-/// Returns the reply and the size of its pairs. The pairs are omitted if they exceed `bytes_max`.
+/// Evaluates a range request. Returns the reply and the encoded size of its pairs. The pairs may be omitted
+/// if they exceed `bytes_max`.
 fn evaluate_range(
     view: &View,
     request: &RangeRequest,
@@ -208,7 +209,7 @@ struct RangePlan<'a> {
     /// Maximum number of pairs to fetch; `usize::MAX` for all.
     fetch_max: usize,
     content: ReturnedFields,
-    /// Reading stops once the pairs exceed this size.
+    /// The range read stops loading records once their encoded size exceeds this many bytes.
     bytes_max: usize,
 }
 
@@ -221,7 +222,8 @@ impl<'a> RangePlan<'a> {
             Ok(0) | Err(_) => usize::MAX,
             Ok(limit) => limit,
         };
-        // Only pairs that pass the filter count as fetched.
+        // The index scan can stop after limit + 1 pairs if they are sorted by key, or if the request has no
+        // sort order and no revision filter. Only pairs that pass the filter count.
         let ends_early = target == SortTarget::Key || (order == SortOrder::None && !filtered);
         let fetch_max = if ends_early {
             limit.saturating_add(1)
@@ -230,7 +232,7 @@ impl<'a> RangePlan<'a> {
         };
         let content = match (request.keys_only, target) {
             (false, _) => ReturnedFields::Full,
-            // etcd reads whole pairs to sort by value, so the lease is included.
+            // etcd reads whole pairs to sort by value, so this `keys_only` response includes the lease ID.
             (true, SortTarget::Value) => ReturnedFields::WithoutValue,
             (true, _) => ReturnedFields::KeyOnly,
         };
@@ -356,7 +358,7 @@ impl<'a> RangePlan<'a> {
     /// Sorts the range results. The sort is stable, so ties stay in key order.
     fn sort(&self, found: &mut [KeyAndChange<'_>]) {
         let by: fn(&ChangeMeta) -> i64 = match self.target {
-            // Keys are already sorted, and values are handled by `sorted_by_value`.
+            // The pairs are already in key order, and sorting by value happens where the records are loaded.
             SortTarget::Key | SortTarget::Value => return,
             SortTarget::Version => ChangeMeta::version,
             SortTarget::Create => ChangeMeta::create_revision,

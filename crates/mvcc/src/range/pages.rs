@@ -58,7 +58,7 @@ pub struct RangePageIter {
 }
 
 impl RangePageIter {
-    /// Begins a stream. `chunk_bytes_target` is `--max-request-bytes`.
+    /// Prepares the responses to a RangeStream request. `chunk_bytes_target` is `--max-request-bytes`.
     ///
     /// # Errors
     ///
@@ -165,7 +165,7 @@ impl Iterator for RangePageIter {
     }
 }
 
-/// The smallest key after `key` is `key` plus a zero byte.
+/// Returns the part of `interval` after `key`. It starts at `key` plus a zero byte, the next possible key.
 fn interval_after_key(key: KeyRef<'_>, interval: &Interval) -> Interval {
     let mut start = BytesMut::with_capacity(key.len() + 1);
     key.parts().iter().for_each(|part| start.put_slice(part));

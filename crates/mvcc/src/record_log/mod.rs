@@ -39,7 +39,7 @@ pub(crate) struct RecordLog {
 }
 
 impl RecordLog {
-    /// `segments` must be in revision order.
+    /// Creates a record log from segment files, which must be in revision order.
     pub(crate) fn from_segments(segments: Vec<Segment>) -> Self {
         RecordLog {
             sealed: Arc::new(segments.into_iter().map(SealedRun::from_segment).collect()),
@@ -47,7 +47,8 @@ impl RecordLog {
         }
     }
 
-    /// `frees_bytes` is the size that a compaction past this record will free.
+    /// Appends a record to the active run. `frees_bytes` is the size that a compaction past this record will
+    /// free.
     pub(crate) fn append(&mut self, record: KvRecord, frees_bytes: u64) {
         let revision = record.mod_revision();
         assert!(

@@ -48,7 +48,8 @@ fn example_store() -> Store {
     store
 }
 
-/// Seen on 3.4.23 and 3.5.1: `a@4` survives the compaction in the database but is not hashed.
+/// Observed on etcd 3.4.23 and 3.5.1: the put of `a` at revision 4 survives the compaction, but HashKV skips
+/// it once `a` is overwritten.
 #[test]
 fn hash_skips_compacted_record_overwritten_later() {
     let mut store = example_store();

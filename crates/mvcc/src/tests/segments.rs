@@ -397,7 +397,7 @@ fn corruption_stops_compaction_merge_and_watch_hub() {
     assert!(steps.any(|step| step.is_err()));
 }
 
-/// The segment is corrupted, so any read of it would fail.
+/// The test corrupts a segment, so a compaction that reads it again would fail.
 #[test]
 fn compaction_does_not_reread_unaffected_segments() {
     let mut disk = FakeSegmentDisk::default();

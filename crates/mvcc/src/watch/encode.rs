@@ -67,7 +67,8 @@ pub(super) struct EncodedEvents {
     bytes: Bytes,
     /// Where each event ends in `bytes`; never empty.
     ends: Vec<usize>,
-    /// The last response built. Watchers on different streams often have the same ID, and thus the same head.
+    /// The last watch response encoded with these events, cached because watchers on different streams often
+    /// have the same ID and can share it.
     cached_response: Option<(WatchResponse, HeadAndBody)>,
 }
 

@@ -311,8 +311,8 @@ impl WatchHub {
         self.streams[watcher.stream].watchers.remove(&watcher.id);
     }
 
-    /// The watcher lags if `next` is at or below the live revision, and is synced otherwise. All cursor
-    /// changes go through here.
+    /// Sets the next revision that a watcher needs. It becomes lagging if `next` is at or below the live
+    /// revision, and synced otherwise. All cursor changes go through here.
     pub(super) fn set_cursor(&mut self, slot: SlabKey<WatcherState>, next: i64) {
         let watcher = &mut self.watchers[slot];
         let stream = &mut self.streams[watcher.stream];

@@ -23,7 +23,7 @@ impl WatchHub {
         self.check_timers();
     }
 
-    /// Each watcher is either in its target's synced set or in its stream's lagging set.
+    /// Checks that each watcher is either in its key range's synced set or in its stream's lagging set.
     fn check_watcher_cursors(&self) {
         let mut slow = 0;
         for (slot, watcher) in self.watchers.iter() {
@@ -118,7 +118,8 @@ impl WatchHub {
         );
     }
 
-    /// Timers match streams, and every stream with a `progress_notify` watcher has one.
+    /// Checks that each progress timer belongs to a watch stream, and that every stream with a
+    /// `progress_notify` watcher has one.
     fn check_timers(&self) {
         let mut timers = 0;
         for (slot, stream) in self.streams.iter() {

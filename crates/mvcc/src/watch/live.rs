@@ -70,8 +70,8 @@ impl WatchHub {
         events + self.outputs.len() - outputs_before
     }
 
-    /// Watchers that needed one of the skipped revisions are marked as lagging, and catch-up then cancels
-    /// them.
+    /// Advances the watch hub past revisions that were compacted before it delivered them. Watchers that
+    /// needed one are marked as lagging, and catch-up then cancels them. Returns their number.
     fn skip_compacted_revisions(&mut self) -> usize {
         let compacted = self.view.compact_revision();
         let first_lost = self.live_revision + 1;

@@ -83,7 +83,8 @@ impl WatchHub {
         }
     }
 
-    /// Jitter spreads out the notifications of clients that connected together.
+    /// Returns the progress notification interval plus jitter, which spreads out the notifications of clients
+    /// that connected together.
     fn jittered_progress_interval(&mut self) -> Duration {
         let interval = match self.config.progress_interval {
             Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,

@@ -18,7 +18,7 @@ use super::stream::WatcherState;
 /// Source: etcd v3.7.1, `server/etcdserver/api/v3rpc/watch.go` (`recvLoop`).
 pub(super) fn interval_from_request(key: &[u8], range_end: &[u8]) -> Option<Interval> {
     let start = if key.is_empty() { &[0] } else { key };
-    // Copy, because a slice would keep the whole request alive as long as the watcher.
+    // Copy the watched key, because a slice would keep the whole request alive as long as the watcher.
     let start = Bytes::copy_from_slice(start);
     let interval = Interval::from_wire(start, Bytes::copy_from_slice(range_end));
     (!interval.is_empty()).then_some(interval)

@@ -410,7 +410,7 @@ impl WatchModelChecker {
         })
     }
 
-    /// All events up to the notification's revision must have been sent.
+    /// Checks a watch progress notification: all events up to its revision must have been sent.
     fn check_progress_response(&self, connection: &ClientSideStream, response: &WatchResponse) {
         assert!(response.events.is_empty() && !response.canceled && !response.created);
         let revision = response.header.unwrap().revision;

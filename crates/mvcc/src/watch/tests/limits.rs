@@ -1,4 +1,4 @@
-//! Bounds on memory for slow clients and on work per step.
+//! Tests that the watch hub bounds its memory for slow clients and its work per step.
 
 use bytes::Bytes;
 use kvorum_proto::etcdserverpb::WatchCreateRequest;

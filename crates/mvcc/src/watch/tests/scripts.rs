@@ -165,7 +165,7 @@ fn run_script_command(world: &mut WatchHarness, command: &str, output: &mut Stri
     }
 }
 
-/// Reads `KEY`, `KEY..END` or `KEY..` and options.
+/// Parses a script's watch create command: `KEY`, `KEY..END` or `KEY..`, and options.
 fn parse_create_request(words: &[&str]) -> WatchCreateRequest {
     let mut request = WatchCreateRequest::default();
     for word in words {
