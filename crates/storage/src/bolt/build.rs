@@ -197,7 +197,8 @@ impl<O: PageSink> PageAllocator<O> {
 #[derive(Debug, Default)]
 struct TreeLevel {
     page: PageBuilder,
-    /// An element that did not fit. It starts the next page only if another follows, since a page needs two.
+    /// An element that did not fit in the bbolt page. It starts the next page only if another follows, since
+    /// a page needs two.
     deferred: PageBuilder,
 }
 
@@ -223,7 +224,8 @@ impl TreeLevel {
         full
     }
 
-    /// Returns the last page, preceded by another if the deferred element could not be added to it.
+    /// Returns the tree level's last bbolt page, preceded by another if the deferred element could not be
+    /// added to it.
     fn into_last_pages(mut self) -> (Option<PageBuilder>, PageBuilder) {
         if self.page.unpadded_len() > ELEMENT_START_MAX && !self.deferred.elements.is_empty() {
             return (Some(self.page), self.deferred);

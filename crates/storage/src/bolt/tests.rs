@@ -62,7 +62,8 @@ fn assert_round_trips(content: &BucketContents) {
     check_pages(&file);
 }
 
-/// Every page after the meta pages must belong to exactly one tree and be properly filled.
+/// Checks a bbolt file's structure: every page after the meta pages must belong to exactly one tree and be
+/// properly filled.
 fn check_pages(file: &[u8]) {
     let reader = BoltReader::open(file).unwrap();
     assert_eq!(reader.database_bytes(), file.len() as u64);

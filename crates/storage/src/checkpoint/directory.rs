@@ -274,8 +274,8 @@ impl<V: Vfs> CheckpointDir<V> {
         self.write_manifest(NEXT_MANIFEST_NAME, MANIFEST_NAME, manifest)
     }
 
-    /// Each manifest needs its own temporary name, because a checkpoint and a received snapshot can be
-    /// written concurrently.
+    /// Writes a manifest atomically through a temporary file. Each manifest needs its own temporary name,
+    /// because a checkpoint and a received snapshot can be written concurrently.
     fn write_manifest(
         &self,
         temp_name: &str,

@@ -156,7 +156,7 @@ fn write_checkpoint(
     Ok(())
 }
 
-/// Returns the number of completed checkpoints.
+/// Writes up to seven checkpoints, until the disk crashes. Returns the number completed.
 fn write_checkpoints_until_crash(disk: &CrashDisk) -> u64 {
     let created = disk
         .create_directory(&state_dir(), DIRECTORY_MODE)
@@ -172,7 +172,7 @@ fn write_checkpoints_until_crash(disk: &CrashDisk) -> u64 {
     completed.last().unwrap_or(0)
 }
 
-/// The disk must hold the last completed checkpoint or the next one.
+/// Asserts that after a crash the disk holds the last completed checkpoint or the next one.
 fn assert_checkpoint_recovers(disk: &CrashDisk, completed: u64, context: &str) {
     let directory = CheckpointDir::new(disk.clone(), state_dir());
     let manifest = directory

@@ -33,7 +33,8 @@ pub(super) struct KeyTableWriter {
 }
 
 impl KeyTableWriter {
-    /// `first_main` is the segment's first store revision.
+    /// Creates an empty key table. Its revisions are stored relative to `first_main`, the segment's first
+    /// store revision.
     pub(super) fn new(first_main: i64) -> Self {
         KeyTableWriter {
             first_main,

@@ -14,8 +14,8 @@ use super::layout::{
 use super::{ChangeRevision, SegmentId, StoredChange};
 use crate::vfs::MappedFile;
 
-/// Larger changes are prefetched. Up to four cached pages, the page faults are cheaper than the `madvise`
-/// call.
+/// A segment record larger than this is prefetched before it is read. Up to four cached pages, the page
+/// faults are cheaper than the `madvise` call.
 const PREFETCH_BYTES_MIN: usize = 16 << 10;
 
 /// An open segment: the bytes of its file, normally mapped. A clone shares them.

@@ -14,7 +14,8 @@ pub struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Reports that the scan has reached `row`, which must exist.
+    /// Prefetches more of the segment if a scan at `row` is near the end of the prefetched range. The row
+    /// must exist.
     pub fn prefetch_from(&mut self, segment: &Segment, row: usize) {
         let at = segment.frame_offset(row);
         if at + AHEAD_BYTES <= self.until {

@@ -285,7 +285,8 @@ fn recompute_table_checksum(file: &mut [u8]) {
     file[end..end + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Panics if a read returns wrong data instead of an error.
+/// Returns whether opening the segment or reading its changes fails. Panics if a read returns wrong data
+/// instead of an error.
 fn is_corruption_detected(file: Vec<u8>, changes: &[TestChange]) -> bool {
     let Ok(segment) = Segment::open(SegmentId(3), file.into()) else {
         return true;
@@ -350,7 +351,7 @@ fn segment_merge_detects_corruption_that_occurred_after_open() {
     let changes = sample_changes();
     let mut segment = build_and_open(3, &changes);
     let mut file = encode_segment(3, &changes).to_vec();
-    // The last byte of the key table, which no other read verifies again.
+    // Corrupt the last byte of the key table, which no other read verifies again.
     let at = file.len() - 45;
     file[at] ^= 1;
     segment.replace_bytes(file.into());
@@ -420,7 +421,7 @@ fn segment_file_names_are_sixteen_hex_digits() {
     }
 }
 
-/// Returns the number of bytes verified.
+/// Runs the scrubber over a whole segment and returns the number of bytes verified.
 fn scrub_to_end(segment: &Segment, step_bytes: usize) -> Result<usize, SegmentDamage> {
     let mut scrub = SegmentScrubber::new(segment.clone());
     let mut read = 0;
@@ -494,7 +495,7 @@ fn read_ahead_issues_few_prefetches_from_any_start() {
             ahead.prefetch_from(&segment, row);
             prefetches += u64::from(before != ahead);
         }
-        // 3 MB in prefetches of 256 to 512 KiB.
+        // The scan covers up to 3 MB, and each prefetch should cover 256 to 512 KiB of it.
         let scanned = (changes.len() - first) as u64 * 3000;
         assert!(
             (1..=scanned / (256 << 10) + 1).contains(&prefetches),

@@ -109,7 +109,7 @@ fn power_loss_error() -> io::Error {
 }
 
 impl CrashDiskState {
-    /// Returns `true` if the power fails during this call.
+    /// Counts a mutating disk call. Returns `true` if the simulated power loss occurs during it.
     fn count_call_and_check_crash(&mut self) -> io::Result<bool> {
         self.calls += 1;
         match self.crash_at {

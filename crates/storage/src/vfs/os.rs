@@ -116,7 +116,7 @@ impl Vfs for OsVfs {
 
     fn inode_counts(&self, directory: &Path) -> io::Result<InodeCounts> {
         let disk = rustix::fs::statvfs(directory)?;
-        // File systems with dynamic inodes report zero.
+        // File systems that allocate inodes dynamically report a total of zero inodes.
         if disk.f_files == 0 {
             return Ok(InodeCounts::UNBOUNDED);
         }
@@ -245,7 +245,7 @@ fn try_flock(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Returns `false` if `RWF_DSYNC` is unsupported.
+/// Writes all bytes durably with `RWF_DSYNC`. Returns `false` if that flag is unsupported.
 ///
 /// `O_DSYNC` would need a second file handle, and thus a second lock.
 #[cfg(target_os = "linux")]

@@ -63,7 +63,7 @@ pub(super) struct WalEncoder {
 }
 
 impl WalEncoder {
-    /// `crc` is the previous record's checksum; 0 for a new WAL.
+    /// Creates a WAL record encoder. `crc` is the previous record's checksum; 0 for a new WAL.
     pub(super) fn new(crc: u32) -> Self {
         Self {
             bytes: Vec::new(),
@@ -170,7 +170,7 @@ impl WalEncoder {
 
 /// Encodes the protobuf fields that precede a payload, without allocating.
 struct InlineProtoBuffer {
-    /// Enough for four varint fields.
+    /// The encoded protobuf fields. Large enough for four varint fields.
     bytes: [u8; 48],
     length: usize,
 }
@@ -395,10 +395,11 @@ pub(super) fn decode_metadata(data: &[u8]) -> Result<WalMetadata, WalDamage> {
     })
 }
 
-/// Copies the entry's data, so that it does not keep the file's buffer alive.
+/// Decodes a Raft entry from a WAL record. Copies the entry's data, so that it does not keep the file's
+/// buffer alive.
 pub(super) fn decode_entry(data: &[u8]) -> Result<Entry, WalDamage> {
     let entry: Entry = decode_rejecting_unknown_fields(data, "entry", Entry::encoded_len)?;
-    // A configuration change always has data. A hard state misread as one does not.
+    // Reject a configuration change without data: it may be a hard state whose WAL record type is corrupt.
     match (entry.r#type.unwrap_or(0), &entry.data) {
         (0, _) | (1 | 2, Some(_)) => Ok(entry),
         _ => Err(WalDamage::Message("entry")),
@@ -413,7 +414,8 @@ pub(super) fn decode_snapshot(data: &[u8]) -> Result<Snapshot, WalDamage> {
     decode_rejecting_unknown_fields(data, "snapshot", Snapshot::encoded_len)
 }
 
-/// The checksum does not cover the record type, so unknown fields indicate a corrupt type.
+/// Decodes a WAL record's payload and rejects unknown protobuf fields. They indicate a corrupt record type,
+/// which the checksum does not cover.
 fn decode_rejecting_unknown_fields<M: Message + Default>(
     data: &[u8],
     name: &'static str,

@@ -273,7 +273,7 @@ impl WriteAheadLog {
         self.schedule_jobs();
     }
 
-    /// While disk space is low, only the files needed for recovery are kept.
+    /// Tells the WAL whether disk space is low. While it is, only the files needed for recovery are kept.
     pub fn set_disk_space_low(&mut self, is_low: bool) {
         self.is_disk_space_low = is_low;
         self.schedule_jobs();
@@ -422,7 +422,8 @@ impl WriteAheadLog {
         }
     }
 
-    /// Term and vote must be durable; the commit index need not be.
+    /// Whether a hard state must be synced to the WAL. A new term or vote must be durable; a new commit index
+    /// need not be.
     ///
     /// Source: raft v3.7 line, `node.go`, `MustSync`.
     fn hard_state_needs_sync(&self, state: &HardState) -> bool {
@@ -630,7 +631,7 @@ impl WriteAheadLog {
         })
     }
 
-    /// Prepares the next file early, but not for a nearly empty WAL.
+    /// Returns the job that preallocates the next WAL file, once the current one is a quarter full.
     fn next_file_preparation_job(&self) -> Option<WalDiskOp> {
         let zeros = self.initial_zero_fill_bytes();
         let is_wanted = self.offset >= self.options.file_bytes / FULL_ALLOCATION_DIVISOR;
@@ -684,7 +685,7 @@ impl WriteAheadLog {
     }
 }
 
-/// etcd does not write an all-zero hard state.
+/// Whether term, vote and commit index are all zero. etcd does not write such a hard state to the WAL.
 fn is_empty_hard_state(state: &HardState) -> bool {
     [state.term, state.vote, state.commit]
         .iter()

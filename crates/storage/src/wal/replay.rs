@@ -91,7 +91,8 @@ impl WalReplayer {
         }
     }
 
-    /// Any file but the last was synced before its successor was created, so it cannot be torn.
+    /// Replays a WAL file other than the last. It was synced before its successor was created, so any damage
+    /// is corruption, not a torn tail.
     pub(super) fn replay_rotated_file(&mut self, file: &[u8]) -> Result<(), DamageAtOffset> {
         let scan = self.replay_records(file)?;
         match scan.damage {

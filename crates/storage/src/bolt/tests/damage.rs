@@ -87,14 +87,15 @@ fn bolt_reader_reports_bad_child_pointers_in_branch_pages() {
     assert_error_after_overwrite(5, at, &[1], meta);
     let cycle = "corrupt database page 5 at offset 20480: child pointer refers to page 5, which forms a cycle";
     assert_error_after_overwrite(5, at, &[5], cycle);
-    // The same child twice: its keys are below the second element's key.
+    // The branch page points to the same child twice, so the child's keys are below the second element's key.
     assert_error_after_overwrite(
         5,
         at,
         &[2],
         "corrupt database page 2 at offset 8192: key of element 0 is out of order, empty or too long",
     );
-    // A child out of order: its keys reach the next element's key.
+    // The branch page points to a later leaf too early, so the leaf's keys are not below the next element's
+    // key.
     assert_error_after_overwrite(
         5,
         at - 16,
@@ -193,7 +194,7 @@ fn replace_meta(file: &mut [u8], page_bytes: u32, pages: u64, root: u64) {
 fn meta_page_at_wrong_offset_is_ignored() {
     let mut file = sample_file();
     file[16] ^= 1;
-    // A value may look like a meta page.
+    // Plant a copy of a meta page at the wrong offset: stored data may look like one.
     let stale = sample_file();
     file[1024..1024 + META_PAGE_BYTES].copy_from_slice(&stale[..META_PAGE_BYTES]);
     let reader = BoltReader::open(&file[..]).unwrap();

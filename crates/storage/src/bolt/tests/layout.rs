@@ -71,7 +71,7 @@ fn bolt_writer_output_matches_documented_example() {
     assert_eq!(file.len(), 3 * PAGE_BYTES);
 }
 
-/// A file without buckets.
+/// Builds a bbolt file without buckets.
 fn empty_file(page_bytes: u32, freelist: u64) -> Vec<u8> {
     let meta = |transaction| MetaPage {
         page_bytes,

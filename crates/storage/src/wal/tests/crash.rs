@@ -32,7 +32,8 @@ fn reopen_and_verify(disk: &CrashDisk, model: WalModel, context: &str) -> WalHar
     }
 }
 
-/// Each crash is followed by a second one, during or soon after recovery.
+/// Crashes a WAL workload at each disk call and verifies recovery. Each crash is followed by a second one,
+/// during or soon after recovery.
 fn assert_recovers_from_crash_at_every_call(seed: u64) {
     let disk = CrashDisk::new();
     run_workload_on_new_wal(&disk, seed);

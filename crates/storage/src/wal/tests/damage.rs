@@ -158,7 +158,8 @@ fn torn_write_missing_its_first_sector_is_truncated() {
     assert!(opened.repair.is_some());
 }
 
-/// Returns the file and the damaged record's offset. With `separate_groups`, each entry is its own group.
+/// Builds a WAL file with one sector zeroed. Returns it and the damaged record's offset. With
+/// `separate_groups`, each entry is its own write.
 fn wal_with_zeroed_sector(mut log: WalEncoder, separate_groups: bool) -> (Vec<u8>, u64) {
     let mut at = 0;
     for index in 1..5 {
@@ -332,7 +333,8 @@ fn replay_accepts_leader_snapshot_beyond_last_entry() {
     );
 }
 
-/// The member discarded the snapshot after the crash and caught up through the log. Its next start must not need it.
+/// A crash tore the write of a snapshot record, so the member discarded the snapshot and caught up through
+/// the log. Its next start must not need that snapshot.
 #[test]
 fn snapshot_record_from_torn_write_is_ignored() {
     assert_replay_result(

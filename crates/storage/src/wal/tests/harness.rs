@@ -136,7 +136,8 @@ impl WalHarness {
         Ok(Self::new(opened, model))
     }
 
-    /// Creates the WAL if the crash happened before it existed.
+    /// Reopens the WAL and checks the recovered state against the model. Creates the WAL if the crash
+    /// happened before it existed.
     pub(super) fn open(disk: &CrashDisk, mut model: WalModel) -> Result<Self, WalError> {
         if !exists(disk, Path::new("/wal"))? {
             assert_eq!(model.durable, 0, "WAL with acknowledged records is missing");
