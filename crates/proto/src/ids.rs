@@ -57,7 +57,7 @@ impl Moment {
 impl std::ops::Add<Duration> for Moment {
     type Output = Self;
 
-    /// Saturates, so an overflowing deadline never fires.
+    /// Adds a duration to a timestamp. Saturates, so an overflowing deadline never fires.
     fn add(self, span: Duration) -> Self {
         Self(self.0.saturating_add(span))
     }

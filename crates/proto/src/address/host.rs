@@ -113,7 +113,8 @@ fn parse_name_or_ipv4(text: &str) -> Result<Host, String> {
     })
 }
 
-/// Returns `None` if the name is not valid for DNS.
+/// Converts a host name to ASCII, with Punycode for non-ASCII labels. Returns `None` if the name is not valid
+/// for DNS.
 fn to_ascii_name(name: &str) -> Option<String> {
     // Check the length first, because Punycode encoding is quadratic.
     if name.chars().count() > NAME_LENGTH_MAX + 1 {

@@ -10,7 +10,8 @@ const DAMP: u32 = 700;
 const INITIAL_BIAS: u32 = 72;
 const INITIAL_CODE: u32 = 128;
 
-/// ASCII labels are unchanged; others are lower-cased and encoded. Returns `None` on overflow.
+/// Converts one label of a host name to ASCII. Non-ASCII labels are lower-cased and Punycode-encoded. Returns
+/// `None` on overflow.
 pub(super) fn label_to_ascii(label: &str) -> Option<String> {
     if label.is_ascii() {
         return Some(label.to_owned());
