@@ -62,7 +62,7 @@ pub(super) enum CoreCommand {
     },
     /// Run a callback with read access to the state machines.
     Inspect(InspectFn),
-    /// Return unused space to the file system.
+    /// Shrink the reported database size to the size in use, then run the callback.
     Defragment(Box<dyn FnOnce() + Send>),
     /// A WAL job has finished.
     WalJobDone(WalJob),

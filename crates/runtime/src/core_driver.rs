@@ -5,10 +5,10 @@
 //! itself: it proposes, writes the WAL, applies, and finds the response in its own queue. Commands that
 //! arrive meanwhile are queued, and the core thread takes them as one batch.
 //!
-//! Only the core thread waits for the lock. It alone does what may take long: membership changes, defragmentation,
-//! compaction, inspection. It also does everything while writes to the log are slow
-//! ([`WRITE_MAX`](super::core_thread::INLINE_WRITE_LATENCY_MAX)) or the process has a single worker, because other connections of a
-//! worker must not wait for its disk write.
+//! Only the core thread waits for the lock on the state machines. It alone runs slow work: membership
+//! changes, defragmentation, compaction, inspection. It also runs everything while WAL writes are slow
+//! ([`WRITE_MAX`](super::core_thread::INLINE_WRITE_LATENCY_MAX)) or the process has a single worker, because
+//! a worker's other connections must not wait for its disk write.
 //!
 //! # Invariants
 //!

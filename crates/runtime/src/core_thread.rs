@@ -100,7 +100,8 @@ pub(super) struct CoreThread {
     heartbeats: LateHeartbeatDetector,
     /// The cluster state last exported to the metrics.
     last_reported_cluster: Option<Arc<ClusterState>>,
-    /// No peer depends on this member's messages, so it may block on its disk.
+    /// Whether this is a single-member cluster. If so, the core thread may block on a WAL write, since no
+    /// peer awaits its messages.
     has_no_peers: bool,
     commands_in_iteration: usize,
     /// Whether this iteration has already written a WAL group on this thread.

@@ -75,7 +75,7 @@ pub enum DirectoryError {
     },
 }
 
-/// Whether a data directory is already in use.
+/// Whether a data directory is empty or already holds a member's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataDirectoryKind {
     /// The data directory is missing or has no member data.

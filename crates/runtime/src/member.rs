@@ -125,7 +125,8 @@ impl MemberHandle {
         times.record_request_duration(self.metrics(), since.elapsed());
     }
 
-    /// Runs `requests` as a turn of its own, for code outside a connection's task.
+    /// Calls `requests` with a new turn and submits the commands it adds as one batch. For code outside a
+    /// connection's task.
     pub fn run_in_new_turn(&self, requests: impl FnOnce(&mut Turn)) {
         let mut turn = Turn::default();
         requests(&mut turn);

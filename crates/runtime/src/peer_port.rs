@@ -235,7 +235,7 @@ async fn handle_promote_request(member: &MemberHandle, request: &HttpRequest) ->
     with_cluster_id_header(member.identity(), response)
 }
 
-/// Checks the client's token that a follower has forwarded.
+/// Checks that the client's auth token, forwarded by a follower, grants the root role.
 fn check_root_token(member: &MemberHandle, request: &HttpRequest) -> Result<(), RequestError> {
     let credentials = CallCredentials {
         token: request.header("authorization").map(str::as_bytes),

@@ -201,7 +201,8 @@ pub async fn promote_learner(
     token: Option<&[u8]>,
 ) -> Result<UpdatedMemberList, RequestError> {
     let outcome = match promote_as_leader(member, id).await {
-        // The leader checks the caller's token. A certificate cannot be forwarded.
+        // Forward the promotion only if the leader can authenticate the caller: a token can be forwarded, a
+        // client certificate cannot.
         Err(RequestError::NotLeader) if token.is_some() || !member.is_auth_enabled() => {
             forward_promotion_to_leader(member, id, token).await
         }

@@ -155,7 +155,8 @@ impl WatchHandle {
         });
     }
 
-    /// Cancels the watchers that these users and roles no longer allow.
+    /// Sends updated users and roles to the watch thread, which cancels watchers that have lost their read
+    /// permission.
     pub(super) fn permissions_changed(&self, store: Arc<AuthStore>) {
         self.send(WatchCommand::Permissions(store));
     }

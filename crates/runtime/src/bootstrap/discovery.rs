@@ -250,7 +250,8 @@ impl DiscoveryRegistry {
         })
     }
 
-    /// Retries until the service responds. A wrong password or an error about the keys is not retried.
+    /// Retries until the discovery service responds. A wrong password, a full cluster or an invalid
+    /// registration or size key is not retried.
     async fn retry_with_backoff<T, F: Future<Output = Result<T, DiscoveryServiceError>>>(
         &self,
         call: impl Fn() -> F,

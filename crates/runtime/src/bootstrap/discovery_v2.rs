@@ -144,7 +144,8 @@ impl DiscoveryDirectory {
             &format!("value={}", escaped.concat()),
         )
         .await?;
-        // A retried registration finds its own key, so only a different value indicates a conflict.
+        // A retried discovery registration finds its own key, so only a different value means that another
+        // member has the same ID.
         let stored = self
             .request_with_retry("GET", &format!("/{own}?quorum=true"), "")
             .await?;

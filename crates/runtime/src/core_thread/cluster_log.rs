@@ -29,8 +29,8 @@ pub(super) fn log_cluster_version_change(from: Option<Version>, to: Version) {
     }
 }
 
-/// Logs cluster state changes that need an operator's attention. `before` is `None` after startup. Not called
-/// during replay.
+/// Logs readiness for a downgrade and new CORRUPT alarms. `before` is `None` after startup. Not called during
+/// WAL replay.
 pub(super) fn log_cluster_state_change(before: Option<&ClusterState>, now: &ClusterState) {
     let reached = |cluster: &ClusterState| cluster.downgrade.reached_target(cluster.version);
     if let Some(target) = reached(now)

@@ -148,7 +148,8 @@ impl CoreThread {
             Err(RequestError::Timeout) => Err(self.timeout_error(received_at)),
             result => result,
         };
-        // As in etcd, a request rejected at apply time still counts as a success.
+        // As in etcd, the request duration metric labels a request as successful even if applying it returned
+        // an error.
         let took = applied.saturating_duration_since(received_at);
         self.request_histograms
             .record_request_duration(self.published.metrics(), kind, true, took);
@@ -233,8 +234,8 @@ impl CoreThread {
         );
     }
 
-    /// If the message is dropped, the peer is reported to consensus as unreachable, at most once per
-    /// iteration.
+    /// Sends a Raft message. If it is dropped, the peer is reported to consensus as unreachable, at most once
+    /// per iteration.
     fn send_to_peer(&mut self, message: Box<raftpb::Message>, now: Instant) {
         let to = MemberId(message.to());
         if message.r#type() == raftpb::MessageType::MsgApp {

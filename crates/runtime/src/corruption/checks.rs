@@ -28,7 +28,7 @@ pub struct DataInconsistencyError(MemberId);
 /// Compares data with all reachable peers after WAL replay (`InitialCorruptCheck`).
 ///
 /// # Errors
-/// The member must not serve clients.
+/// This member's data is inconsistent with its peers', so it must not serve clients.
 pub async fn run_initial_corruption_check(
     member: &MemberHandle,
 ) -> Result<(), DataInconsistencyError> {

@@ -16,7 +16,7 @@ impl MemberHandle {
         let _ = self.0.links.set(links);
     }
 
-    /// Whether the link to a peer works.
+    /// Whether the latest attempt to communicate with the peer succeeded.
     #[must_use]
     pub fn is_peer_reachable(&self, peer: MemberId) -> bool {
         self.peer_links()

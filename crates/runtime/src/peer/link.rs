@@ -35,7 +35,8 @@ const MESSAGE_OVERHEAD_BYTES: usize = 256;
 /// not sent after the client has given up.
 const UNSENT_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Proposals that were never sent, with the time of the attempt.
+/// Proposals that could not be forwarded because the peer had no connection, each with the time of the
+/// attempt.
 type UnsentProposals = VecDeque<(Instant, Box<raftpb::Message>)>;
 
 pub(super) struct PeerLink {
@@ -101,7 +102,7 @@ impl PeerLink {
         }
         let task = probe::probe_peer_periodically(Arc::clone(&link));
         tasks.push(runtime.spawn(task).abort_handle());
-        // Cannot fail: the link was just created.
+        // Setting the task handles cannot fail: the peer link was just created.
         let _ = link.tasks.set(tasks);
         info!("remote-peer-id" = %id, "remote-peer-urls" = ?urls, "started remote peer");
         link

@@ -188,7 +188,7 @@ impl PeerLinks {
         }
     }
 
-    /// Called once the state machines have finished with the last received snapshot.
+    /// Allows the next snapshot to be received, once the state machines have finished with the previous one.
     pub(crate) fn release_snapshot_slot(&self) {
         self.0.snapshot_slot.release_after_install();
     }

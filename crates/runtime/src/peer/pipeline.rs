@@ -106,7 +106,8 @@ async fn post_raft_message(
     Ok(connection)
 }
 
-/// Checks that the peer accepted a posted message or snapshot.
+/// Checks that the peer accepted a posted Raft message or snapshot. Stops this member if the peer reports
+/// that it was removed.
 pub(super) fn handle_post_response(link: &PeerLink, status: u16, text: &[u8]) -> io::Result<()> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim();

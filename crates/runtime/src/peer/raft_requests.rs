@@ -19,7 +19,7 @@ use kvorum_transport::{
     HttpBody, HttpRequest, HttpResponse, OutgoingHttpBody, StreamingHttpResponse,
 };
 
-/// A posted message has the same size limit as a streamed one.
+/// Size limit of a Raft message sent by HTTP POST, the same as on a Raft stream.
 const MESSAGE_BYTES_MAX: usize = wire::MESSAGE_BYTES_MAX as usize;
 
 /// Whether requests with this path are raft traffic.
@@ -241,7 +241,7 @@ fn handle_stream_request(links: &PeerLinks, request: &HttpRequest) -> StreamingH
     };
     let to = request.header("x-raft-to").unwrap_or_default();
     if to != local.identity.member.to_string() {
-        // Bitnami's start script waits for this message.
+        // Bitnami's start script waits for this log message, so its text must not change.
         warn!(
             "local-member-id" = %local.identity.member,
             "remote-peer-id-header" = to,

@@ -111,7 +111,8 @@ pub(in crate::peer) async fn handle_snapshot_request(
     }
 }
 
-/// Counts a snapshot as in flight, and records its outcome on drop so that canceled requests are counted too.
+/// Counts an incoming snapshot as in flight, and records its outcome in the metrics on drop, so that canceled
+/// transfers are counted too.
 struct ReceiveMetricsGuard {
     metrics: Arc<Metrics>,
     label: String,

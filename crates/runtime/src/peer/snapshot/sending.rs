@@ -68,7 +68,8 @@ async fn wait_for_transfer_timeout(mut progress: watch::Receiver<bool>) {
     while !*progress.borrow_and_update() {
         match timeout(IDLE_TIMEOUT, progress.changed()).await {
             Ok(Ok(())) => {}
-            // The body was dropped with the connection. The request reports the error.
+            // The snapshot's HTTP body was dropped with its connection. The pending HTTP request reports the
+            // error.
             Ok(Err(_)) => break,
             Err(_) => return,
         }
@@ -107,7 +108,8 @@ pub(in crate::peer) fn spawn_snapshot_sender(
     }
 }
 
-/// Reports the result of sending a snapshot to the log, the metrics and consensus.
+/// Logs the result of sending a snapshot, and reports it to the metrics and consensus. If the peer's disk is
+/// full, sleeps before telling consensus, which delays the retry.
 fn report_send_result(
     link: &PeerLink,
     number: SnapshotNumber,
@@ -295,7 +297,7 @@ fn encode_database(
     Ok(out.bytes_sent)
 }
 
-/// Like `encode_database`, for checkpoint files.
+/// Streams `head` and then the checkpoint files at the pace of the peer. Stops if the peer disconnects.
 fn encode_files(
     snapshot: &BackendExport,
     head: Bytes,
