@@ -46,7 +46,7 @@ impl HealthSource for MemberHealthSource {
     fn start_probe_read(&self, read: ProbeConsistency, done: ProbeResultSender) {
         let member = self.0.clone();
         let read_key = move || {
-            // Only completion matters, not the result.
+            // The health probe only checks that the read completes, so its result is ignored.
             let _ = member
                 .keys_view()
                 .count(&Interval::single(bytes::Bytes::new()), 0);

@@ -7,7 +7,8 @@ use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
 /// Checks the `Host` header against `--host-whitelist`.
 pub(super) fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<(), HttpResponse> {
     let host = request.host_name();
-    // The whitelist protects against DNS rebinding, which certificates prevent on their own.
+    // The host whitelist protects against DNS rebinding. TLS requests skip it, because certificate
+    // verification already prevents that.
     if request.is_secure || allowlist_matches(whitelist, host) {
         return Ok(());
     }

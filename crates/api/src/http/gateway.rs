@@ -14,7 +14,7 @@ use super::{StatusPagesHandler, access};
 /// Source: v3.7.1 `server/embed/serve.go`, `accessController.ServeHTTP`.
 const COMMON_NAME_IGNORED: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
 
-/// A client port with the JSON gateway.
+/// The HTTP handler of a client port that serves the JSON gateway as well as the status pages.
 pub struct GatewayHttpHandler {
     /// Handles requests that are not for the JSON gateway.
     pub pages: StatusPagesHandler,

@@ -15,7 +15,7 @@ use kvorum_transport::{gzip, http_responses};
 /// Determines which paths a port serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpPortKind {
-    /// Everything, behind the host whitelist and with CORS headers: client ports.
+    /// A client port: serves all status pages, checks the host whitelist and adds CORS headers.
     Client,
     /// Serves only health and metrics, without access checks (`--listen-metrics-urls`).
     Metrics,

@@ -1,4 +1,4 @@
-//! `/health`: a single verdict with a reason.
+//! The `/health` endpoint: reports whether the member is healthy, and the reason if it is not.
 //!
 //! Source: v3.7.1 `server/etcdserver/api/etcdhttp/health.go`.
 

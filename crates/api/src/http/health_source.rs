@@ -53,7 +53,7 @@ impl ProbeResultSender {
     }
 }
 
-/// The error is the message shown in health responses.
+/// Runs a health check's test read. The error is the message shown in health responses.
 pub(super) async fn run_probe_read(
     source: &dyn HealthSource,
     read: ProbeConsistency,

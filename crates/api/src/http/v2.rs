@@ -9,7 +9,7 @@ use kvorum_v2::V2Service;
 
 use super::{HttpOptions, access};
 
-/// A client port with the v2 API.
+/// The HTTP handler of a client port that serves the v2 API.
 pub struct V2HttpHandler {
     /// Handles requests under `/v2/`.
     pub service: Arc<V2Service>,

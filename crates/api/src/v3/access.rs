@@ -93,7 +93,8 @@ pub(super) fn authorize_and_propose(
             .member
             .propose(turn, user.principal(), (payload, message), limit, reply);
     }
-    // The permission may have been granted a moment ago through another member.
+    // Catch up with the log before denying the request: the permission may have just been granted through
+    // another member.
     let payload = payload.clone();
     resume_after_catching_up(
         api,

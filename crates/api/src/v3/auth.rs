@@ -64,7 +64,8 @@ fn decode_request(rpc: AuthRpc, message: Bytes) -> Result<Payload, Status> {
     })
 }
 
-/// Without v3 authentication anyone can download a snapshot, with all v2 keys and password hashes.
+/// Refuses to disable v3 authentication while v2 users exist, because anyone could then download a snapshot
+/// with all v2 keys and password hashes.
 ///
 /// This is checked before the request enters the log, because official members would apply it regardless.
 async fn require_no_v2_users(

@@ -235,7 +235,7 @@ pub(super) struct RangeStream {
     request: Option<RangeRequest>,
 }
 
-/// Shared between the sending task and the stream's callbacks.
+/// Sends the pages of a streamed range. Shared between the sending task and the stream's callbacks.
 struct RangeStreamSender {
     api: Arc<GrpcApi>,
     call: Call,

@@ -1,4 +1,5 @@
-//! The Lease service. Grants and revokes go through the log; keep-alives go to the leader's deadlines.
+//! The Lease gRPC service. Grants and revokes go through the Raft log; keep-alives only extend a deadline in
+//! the leader's memory.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

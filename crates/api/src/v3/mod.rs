@@ -91,7 +91,7 @@ impl RequestStream for IgnoresRequests {
     fn on_close(&mut self) {}
 }
 
-/// The handle through which the transport reaches the services.
+/// Dispatches gRPC calls from the transport to the services.
 pub struct GrpcDispatcher(pub Arc<GrpcApi>);
 
 /// The metric label for unary calls.

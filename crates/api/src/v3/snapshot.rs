@@ -260,7 +260,7 @@ fn encode_snapshot_response(remaining_bytes: u64, version: &str, blob: Bytes) ->
     ReplyBody::encode_with_tail(front.encoded_len() + FIELD_HEAD_BYTES, write, blob.clone())
 }
 
-/// Reusing buffers avoids the page faults of a fresh allocation per chunk.
+/// Pools the buffers of snapshot chunks, which avoids the page faults of a fresh allocation per chunk.
 #[derive(Default)]
 struct ChunkBufferPool(Mutex<Vec<Vec<u8>>>);
 
