@@ -19,7 +19,8 @@ use kvorum_runtime::data_directory::DataDirectory;
 /// older release.
 const CONVERT: &str = "kvorum-convert-for-downgrade";
 
-/// Path of the running executable, valid, even if its file has already been replaced by the older release.
+/// Path of the running executable. It stays valid even if the file has already been replaced by the older
+/// release.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// Replaces this process with one that converts the data directory. Returns only if that fails.

@@ -60,7 +60,7 @@ fn run_proxy_command(mode: ProxyMode, args: &ParsedArgs) -> anyhow::Result<()> {
 }
 
 pub(crate) fn run_v2_proxy(config: &Config) -> anyhow::Result<StopSignal> {
-    // A proxy only dials peers.
+    // A proxy has no peer listeners, so it needs peer TLS only for outgoing connections.
     let mut dialing = Config {
         listen_peer_urls: Vec::new(),
         ..config.clone()
@@ -95,13 +95,13 @@ pub(crate) fn fall_back_to_v2_proxy(
         return Err(error);
     }
     tracing::warn!("discovery cluster is full, falling back to proxy");
-    // With this directory, the next start would be that of a member.
+    // Remove the empty `member` directory, or the next start would run as a member instead of a proxy.
     let member = config.member_directory();
     remove_empty_directories(&member).with_context(|| format!("remove {}", member.display()))?;
     run_v2_proxy(config)
 }
 
-/// Fails if the tree contains a file.
+/// Removes a directory and its subdirectories. Fails if any of them contains a file.
 fn remove_empty_directories(directory: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;

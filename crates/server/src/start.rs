@@ -235,7 +235,8 @@ async fn serve_until_shutdown(
     let stopped = tokio::select! {
         published = joining => match published? {
             Ok(()) => None,
-            // The proposal only learns that the member stopped, so fetch the reason.
+            // Publishing the member's attributes fails only if the member has stopped, so wait for the stop
+            // reason.
             Err(_) => Some(running.wait_until_stopped().await),
         },
         signal = signals.wait_for_signal() => {
