@@ -78,7 +78,7 @@ impl Authenticator {
     /// authentication is disabled.
     ///
     /// # Errors
-    /// `InvalidAuthToken`, even if the call also has a certificate.
+    /// `InvalidAuthToken` if the token is unknown or expired, even if the call also has a valid certificate.
     pub fn identify_user(
         &self,
         credentials: CallCredentials<'_>,

@@ -99,7 +99,8 @@ impl PasswordHasher {
     /// Checks the password of an existing user. Dropping the future gives up its place in the queue.
     ///
     /// # Errors
-    /// `AuthFailed`, or `TooManyRequests`.
+    /// `AuthFailed` if the password is wrong, or `TooManyRequests` if too many logins are waiting or no
+    /// thread can be started.
     pub async fn verify(
         &self,
         user: &str,

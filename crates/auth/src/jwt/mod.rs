@@ -78,7 +78,7 @@ impl JwtTokens {
     /// Issues a JWT for a user at an auth revision.
     ///
     /// # Errors
-    /// `VerifyOnlyKey`.
+    /// `VerifyOnlyKey` if no private key is configured.
     pub fn issue(
         &self,
         user: &str,
