@@ -1,4 +1,4 @@
-//! Keeps other machines, host names and web sites away from the dashboard.
+//! Access checks for the dashboard: client address, `Host` header and same-origin policy.
 
 use std::net::{IpAddr, SocketAddr};
 

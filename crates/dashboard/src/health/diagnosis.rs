@@ -167,7 +167,8 @@ impl ClusterObservations {
             })
     }
 
-    /// Writes wait for the slowest member of the fastest majority.
+    /// Blames slow commits on the disk or network of the slowest member of the fastest majority, which is the
+    /// one that writes wait for.
     fn diagnose_slow_writes(&self, needed: usize) -> Option<Diagnosis> {
         let leader = &self
             .leader_report()
