@@ -1,5 +1,5 @@
-//! Address parsing: mistyped URLs are rejected with a specific error before they reach the log, and
-//! unambiguous variants are accepted.
+//! Tests for URL parsing: mistyped URLs are rejected with a specific error before they reach the Raft log,
+//! and unambiguous variants are accepted.
 
 use std::fs;
 use std::process::Command;

@@ -841,7 +841,7 @@ fn raw_cases(subject: ServerUnderTest) -> Vec<RawGrpcCase> {
     ]
 }
 
-/// Case names and the status that Kvorum returns for them.
+/// The cases where Kvorum deliberately differs from etcd, with the status that Kvorum returns.
 const INTENDED_DIFFERENCES: [(&str, &str); 1] = [(
     "field of the wrong wire type",
     "13 grpc: error unmarshalling request: *",

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 on_each_server!(every_workload_runs_with_tls_and_auth);
 
-/// Every workload, with flags that keep it small.
+/// The benchmark workloads, each with flags that keep it small.
 const WORKLOADS: [(&str, &[&str]); 13] = [
     ("range", &[]),
     ("txn", &[]),

@@ -148,7 +148,7 @@ fn etcdutl_accepts_our_bolt_files_of_every_tree_shape() {
     let _ = fs::remove_dir_all(folder);
 }
 
-/// Lengths of keys and values.
+/// The key length and value length of each pair in a test bucket.
 type KeyValueLengths = Vec<(usize, usize)>;
 
 fn tree_shapes() -> Vec<(&'static str, KeyValueLengths)> {

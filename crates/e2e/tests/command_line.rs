@@ -1,4 +1,4 @@
-//! Flags, environment and version lines, as packages, scripts and test suites use them.
+//! Tests that the server's flags, environment variables and `--version` output behave as in etcd.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Known differences from official etcd. `COMPAT.md` lists each one with its reason.
+//! Tests for the known differences from official etcd. `COMPAT.md` lists each one with its reason.
 
 use std::fs;
 use std::process::Command;
@@ -14,7 +14,7 @@ use kvorum_proto::etcdserverpb::{
     HashResponse, LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse,
 };
 
-/// Paths that are not served by default.
+/// HTTP paths that are not served by default.
 const MISSING_PAGES: [&str; 4] = ["/v2/keys", "/debug/pprof/", "/debug/requests", "/members"];
 
 /// etcd metrics that stay at zero because Kvorum does not do the work that they measure.

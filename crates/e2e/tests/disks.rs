@@ -1,4 +1,4 @@
-//! Disk setups: existing directories, mount points, and small or full disks.
+//! Tests for unusual disk setups: existing directories, mount points, and small or full disks.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
@@ -71,7 +71,7 @@ fn wal_dir_may_be_existing_missing_or_symlinked(subject: ServerUnderTest) {
     check(&link);
 }
 
-/// Official members replace a symlink with a directory and delete existing contents.
+/// Official members replace a symlinked WAL directory with a real one and delete existing contents.
 #[test]
 fn wal_creation_preserves_symlinks_and_other_files() {
     let make = |log: &Path| {
@@ -152,7 +152,7 @@ fn disk_usage_bytes(folder: &Path) -> u64 {
     taken.sum()
 }
 
-/// An official member uses 62 MiB when stopped, and twice that when running.
+/// A new official member uses 62 MiB of disk space when stopped, and twice that when running.
 const NEW_MEMBER_BYTES_MAX: u64 = 62 << 20;
 
 #[test]
@@ -186,7 +186,7 @@ fn read_metric(cluster: &TestCluster, name: &str) -> f64 {
 /// Number of puts and value size. All puts overwrite the same key.
 const SMALL_DISK_PUTS: (usize, usize) = (3_000, 32 << 10);
 
-/// 64 MiB is barely enough for official etcd to start.
+/// A 64 MiB disk is barely enough for official etcd to start.
 #[test]
 fn small_disk_reclaims_space_under_sustained_writes() {
     let test = "small_disk_reclaims_space_under_sustained_writes";

@@ -1,4 +1,4 @@
-//! Our etcdctl in v2 mode, compared with official etcdctl 3.4.23.
+//! Compares our etcdctl in v2 mode with official etcdctl 3.4.23.
 
 use std::fs;
 use std::net::TcpListener;
@@ -114,7 +114,7 @@ fn v2_connection_errors_match_official() {
     });
 }
 
-/// The descriptions are our own, so only the commands and flags are compared.
+/// Our help descriptions differ from etcd's, so only the command and flag names are compared.
 #[test]
 fn v2_help_lists_the_official_commands_and_flags() {
     let script = ";help;h ls;help backup;help cluster-health;help mk;help mkdir;help rm;help rmdir;help get;set -h;help setdir

@@ -1,4 +1,4 @@
-//! Flags whose effect is visible only on a running server.
+//! Tests for flags whose effect is visible only on a running server.
 
 use std::time::{Duration, Instant};
 

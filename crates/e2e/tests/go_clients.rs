@@ -1,4 +1,4 @@
-//! Programs that use the official Go client.
+//! Tests that run programs built on the official Go client.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -215,7 +215,7 @@ impl BackgroundJob {
     }
 }
 
-/// Keeps background jobs running constantly, and slows compaction down.
+/// Flags that keep background jobs running constantly and slow compaction down.
 const STATE_FLAGS: [&str; 6] = [
     "--log-level=debug",
     "--snapshot-count=20",

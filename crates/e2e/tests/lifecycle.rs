@@ -1,4 +1,4 @@
-//! Startup, shutdown and recovery.
+//! Tests for server startup, shutdown and recovery from the WAL.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};

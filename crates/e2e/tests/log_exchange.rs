@@ -1,4 +1,4 @@
-//! Official servers on Kvorum's data directory, and vice versa.
+//! Tests that start official servers on Kvorum's data directory, and vice versa.
 //!
 //! Our WAL uses etcd's format and is complete in these tests. Official 3.7.1 replays it to the same state;
 //! older releases reject the 3.7 entries. Files they leave in `member/snap` are imported, or moved aside if

@@ -1,4 +1,4 @@
-//! Members that restart with a different disk: empty, stale, or restored from a snapshot.
+//! Tests for members that restart with a different disk: empty, stale, or restored from a snapshot.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -205,7 +205,8 @@ fn wiped_member_started_first_exits_when_peers_return() {
     replace_member_as_suggested(&mut cluster, 2, &error);
 }
 
-/// Restores one member of a running cluster under its old name.
+/// Restores one member of a running cluster from a snapshot under its old name, and checks that it is
+/// rejected.
 fn check_restored_member_is_rejected(others: ServerUnderTest, flags: &[&str]) {
     let subjects = [others, others, ServerUnderTest::Kvorum];
     let Some(mut cluster) = TestCluster::start(&subjects, &[]) else {

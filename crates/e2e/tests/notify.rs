@@ -1,4 +1,5 @@
-//! systemd notification for each kind of `NOTIFY_SOCKET`. `service_rules` covers file system sockets.
+//! Tests systemd readiness notification for each kind of `NOTIFY_SOCKET`. `service_rules` covers file system
+//! sockets.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

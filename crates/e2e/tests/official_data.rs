@@ -1,4 +1,4 @@
-//! Migration of data directories and snapshots between official etcd and Kvorum, verified with HashKV.
+//! Tests migration of data directories and snapshots between official etcd and Kvorum, verified with HashKV.
 
 use std::fs;
 use std::path::Path;
@@ -304,7 +304,8 @@ fn stale_members_from_3_4_restore_are_ignored() {
     assert_eq!((u64::from(hash), revision), before);
 }
 
-/// The database still marks the old members as started, and the new ones have the same IDs.
+/// After a restore by etcd 3.4, the database still marks the old members as started, and the new ones have
+/// the same IDs.
 #[test]
 fn kvorum_cluster_bootstraps_from_3_4_restore() {
     let subject = ServerUnderTest::Official3423;
@@ -515,7 +516,7 @@ fn takeover_replays_user_changes_from_wal() {
             continue;
         };
         block_on(async {
-            // A compaction in the middle writes the database.
+            // A compaction partway through the sample data makes etcd flush its database.
             official::populate_with_sample_data(theirs.port())
                 .await
                 .expect("the test data is written");

@@ -1,4 +1,4 @@
-//! Mixed clusters with several official releases: snapshots in both directions, restarts and takeovers.
+//! Tests mixed clusters with several official releases: snapshots in both directions, restarts and takeovers.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! Programs that use client libraries for Python, Node and Rust.
+//! Tests that run programs built on third-party client libraries for Python, Node and Rust.
 
 use std::path::PathBuf;
 use std::process::Command;

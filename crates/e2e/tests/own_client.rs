@@ -1,4 +1,4 @@
-//! `kvorum-client` against real servers, including across restarts.
+//! Tests `kvorum-client` against real servers, including across restarts.
 
 use std::time::Duration;
 

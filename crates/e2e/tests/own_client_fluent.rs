@@ -1,4 +1,4 @@
-//! `FluentClient`, and the ten tasks of `docs/client.md`.
+//! Tests `FluentClient` and the ten example tasks of `docs/client.md`.
 
 #[path = "../../client/docs/tasks.rs"]
 #[expect(unreachable_pub, reason = "an example is for other crates")]

@@ -1,4 +1,4 @@
-//! Timeouts, retry limits and lost leases in `kvorum-client`.
+//! Tests for timeouts, retry limits and lost leases in `kvorum-client`.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ async fn reject_calls(listener: TcpListener, message: &str, requests: &mut Vec<h
     }
 }
 
-/// Polling the finished keep-alive task a second time used to panic.
+/// Guards against a panic from polling the finished keep-alive task a second time.
 #[test]
 fn session_expiry_can_be_awaited_repeatedly() {
     let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("our server");

@@ -264,7 +264,7 @@ fn etcdutl_rejects_damaged_database_with_path_and_offset() {
     let _ = fs::remove_dir_all(folder);
 }
 
-/// Scripts wait for the log lines of a restore.
+/// The log lines of a restore must match etcd's, because scripts wait for them.
 #[test]
 fn restore_log_matches_official_etcdutl() {
     let Some(tools) = EtcdutlBinaries::new() else {

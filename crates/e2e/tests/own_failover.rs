@@ -1,4 +1,4 @@
-//! Our etcdctl against a three-member cluster whose leader changes.
+//! Tests our etcdctl against a three-member cluster whose leader changes.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Terminal features of our etcdctl: progress bars, hints, password prompts and completion. Piped output
-//! stays plain.
+//! Tests the terminal features of our etcdctl: progress bars, hints, password prompts and completion. Piped
+//! output stays plain.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};

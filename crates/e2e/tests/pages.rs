@@ -1,4 +1,4 @@
-//! HTTP endpoints: health, version and metrics.
+//! Tests for the health, version and metrics HTTP endpoints.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

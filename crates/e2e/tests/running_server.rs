@@ -1,4 +1,4 @@
-//! Operational behavior: logging, HTTP endpoints before there is a quorum, and TCP keepalive.
+//! Tests for operational behavior: logging, HTTP endpoints before there is a quorum, and TCP keepalive.
 
 use std::io::{BufRead as _, BufReader, PipeReader, PipeWriter, Write as _, pipe};
 use std::os::unix::process::ExitStatusExt as _;

@@ -1,4 +1,4 @@
-//! Lock, election, health and downgrade RPCs, and metrics for infrequent operations.
+//! Tests for the lock, election, health and downgrade RPCs, and for the metrics of infrequent operations.
 
 use bytes::Bytes;
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, RawGrpcStream, block_on};

@@ -1,4 +1,4 @@
-//! Configuration edge cases: YAML syntax, non-UTF-8 paths and the file size limit.
+//! Tests for configuration edge cases: YAML syntax, non-UTF-8 paths and the file size limit.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -110,7 +110,7 @@ fn data_directory_path_may_be_non_utf8(subject: ServerUnderTest) {
     let mut process = BackgroundProcess::spawn(command.arg("--data-dir").arg(name));
     let ready = process.wait_for_output_line(subject.ready_log_message(), 0, TIMEOUT);
     assert!(ready.is_some(), "{}", process.output_lines().join("\n"));
-    // This page shows the command line.
+    // `/debug/vars` shows the command line, including the non-UTF-8 argument.
     let page = kvorum_e2e::http::get(server.port(), "/debug/vars").expect("an HTTP response");
     assert!(page.body.contains("\"caf"), "{}", page.body);
     process.kill();

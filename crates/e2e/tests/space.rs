@@ -1,4 +1,4 @@
-//! Running out of quota or disk space, and recovering.
+//! Tests that writes are refused when the quota or the disk is full, and resume once space is reclaimed.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Checkpoint files: their metrics, and the handling of corruption.
+//! Tests for the metrics of checkpoint files and for the handling of corruption in them.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt as _;

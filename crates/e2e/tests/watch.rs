@@ -1,4 +1,4 @@
-//! The watch protocol, response by response. The expected responses are those of official etcd 3.7.1.
+//! Tests the watch protocol response by response. The expected responses are those of official etcd 3.7.1.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,5 @@
-//! Authentication across members, snapshots, restarts, and data directories of official releases.
+//! Tests that authentication works across members, snapshots, restarts, and migrations from and to official
+//! etcd.
 
 use std::process::Command;
 
@@ -60,7 +61,8 @@ fn mixed_cluster_led_by_etcd_agrees_on_permissions() {
     check_mixed_cluster([Official371, Official371, Kvorum]);
 }
 
-/// The last member learns of all users from a snapshot.
+/// Checks that all members of a mixed cluster enforce the same permissions. The last member learns of all
+/// users from a snapshot.
 fn check_mixed_cluster(subjects: [ServerUnderTest; 3]) {
     let flags = [
         FAST_HASHES,
@@ -185,7 +187,7 @@ fn authentication_survives_migration_from_and_to_etcd() {
         (Official3614, "3.6"),
         (Official371, "3.7"),
     ] {
-        // Enabling authentication writes the database. Later changes are only in the log.
+        // Enabling authentication makes etcd flush its database. Later changes are only in its WAL.
         let Some((mut theirs, root)) =
             client::start_with_auth(subject, &["--backend-batch-interval=1h"])
         else {

@@ -1,4 +1,4 @@
-//! Requests that must be refused, and secrets that must not leak.
+//! Tests that unauthorized requests are refused and that passwords and tokens do not leak.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! JSON Web Tokens.
+//! Tests for authentication with JSON Web Tokens: signing methods, invalidation and key rotation.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,10 +19,10 @@ on_each_server!(
 );
 
 const OLD_REVISION: &str = "code 3: etcdserver: revision of auth store is old";
-/// Official servers wait for an election timeout before they serve.
+/// Flags that shorten the election timeout, which official servers wait for before they serve.
 const QUICK_START: [&str; 2] = ["--heartbeat-interval=10", "--election-timeout=100"];
 
-/// A folder with the files `priv-key` and `pub-key`.
+/// A temporary folder with the JWT key files `priv-key` and `pub-key`.
 struct JwtKeyFiles {
     method: &'static str,
     folder: PathBuf,

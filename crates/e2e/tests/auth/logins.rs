@@ -1,4 +1,4 @@
-//! Passwords and simple tokens.
+//! Tests for password logins and for the expiry and revocation of simple tokens.
 
 use std::time::{Duration, Instant};
 
@@ -90,7 +90,8 @@ fn unused_simple_token_expires() {
     assert_eq!(root.call_status(&status_request()), INVALID_TOKEN);
 }
 
-/// Prints the time. For the figure in `docs/manual/users.md`, run it on a release build with `--nocapture`.
+/// Also prints how long the logins took. For the figure in `docs/manual/users.md`, run it on a release build
+/// with `--nocapture`.
 #[test]
 fn login_storm_hashes_each_password_once_per_member() {
     const USERS: usize = 100;

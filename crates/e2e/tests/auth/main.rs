@@ -1,4 +1,4 @@
-//! Users, roles and tokens, compared with official etcd wherever both are meant to agree.
+//! Tests for users, roles and tokens, compared with official etcd wherever both are meant to agree.
 
 mod client;
 mod clusters;

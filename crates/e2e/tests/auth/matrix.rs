@@ -1,4 +1,5 @@
-//! Every RPC, as every kind of caller, with every kind of credentials: code and text equal those of official etcd.
+//! Calls every RPC as every kind of user, with every kind of credentials. The status codes and messages must
+//! equal those of official etcd.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -81,7 +82,7 @@ fn compare_authorization_with_etcd(credentials: CredentialKind) {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// The differences that COMPAT.md lists.
+/// Whether the two outcomes differ in a way that COMPAT.md lists.
 fn is_intended_difference(call: &str, official: &str, ours: &str) -> bool {
     call.contains("Election/Observe")
         && official == "ended without a response"

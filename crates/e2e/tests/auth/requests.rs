@@ -1,4 +1,4 @@
-//! Short forms of the requests that these tests send.
+//! Builders for the gRPC requests that the auth tests send.
 
 use bytes::Bytes;
 use kvorum_proto::authpb::permission::Type;

@@ -1,4 +1,4 @@
-//! Watchers and lock waiters last exactly as long as their permissions.
+//! Tests that watchers and lock waiters are canceled when their user loses the permission.
 
 use kvorum_e2e::grpc::RawGrpcStream;
 use kvorum_e2e::peers::ServerUnderTest;

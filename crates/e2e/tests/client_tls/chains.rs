@@ -1,4 +1,5 @@
-//! Certificates as OpenSSL recipes produce them. The official server shows which ones Go accepts.
+//! Tests certificate chain validation with certificates from common OpenSSL recipes. The official server
+//! shows which ones Go accepts.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The command lines of common installations, with their certificates. Only paths and ports differ.
+//! Tests that start TLS clusters with the flags and certificates of kubeadm and of common systemd units. Only
+//! paths and ports differ from real installations.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -23,7 +24,8 @@ const SERVER_AND_CLIENT_EXTENSIONS: &str = "keyUsage=critical,digitalSignature,k
     basicConstraints=critical,CA:FALSE\n\
     subjectAltName=DNS:localhost,IP:127.0.0.1,IP:::1";
 
-/// Fills `/etc/kubernetes/pki/etcd`: RSA keys in PKCS 1, certificates named `*.crt`.
+/// Creates the files that kubeadm keeps in `/etc/kubernetes/pki/etcd`: RSA keys in PKCS 1, certificates named
+/// `*.crt`.
 fn create_kubeadm_certificates(folder: &Path) {
     for (name, extensions) in [
         ("ca", CA),
@@ -40,7 +42,8 @@ fn create_kubeadm_certificates(folder: &Path) {
     }
 }
 
-/// Starts a member with kubeadm's flags and returns its metrics port. `Cluster` adds name, data directory and the other URLs.
+/// Starts a member with kubeadm's flags and returns its metrics port. `TestCluster` adds the name, the data
+/// directory and the other URLs.
 fn start_like_kubeadm(cluster: &mut TestCluster, member: usize) -> u16 {
     let metrics = free_port();
     let urls = format!(

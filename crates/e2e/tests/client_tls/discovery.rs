@@ -1,4 +1,4 @@
-//! A discovery service that requires TLS, a client certificate and a password.
+//! Tests bootstrap through a discovery service that requires TLS, a client certificate and a password.
 
 use std::fs;
 

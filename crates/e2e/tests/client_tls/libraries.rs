@@ -1,4 +1,5 @@
-//! Client libraries for Go, Python, Node and Rust over TLS, as a user.
+//! Tests that Go, Python, Node and Rust client libraries, logged in over TLS, survive token invalidation and
+//! failover.
 //!
 //! Each program takes a lock on a lease, watches `/events` and prints `ready`. For each event it renews the lease, checks the
 //! lock and prints one line. Its certificate names no user, so every call needs a valid token.

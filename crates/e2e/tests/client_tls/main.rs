@@ -1,4 +1,4 @@
-//! TLS on the client ports: client certificates, ALPN, and the log lines for rejected clients.
+//! Tests for TLS on the client ports: client certificates, ALPN, and the log lines for rejected clients.
 
 mod chains;
 mod deployments;

@@ -1,4 +1,4 @@
-//! Rules of TLS ports: time limit, versions, cipher suites, revocation and the host whitelist.
+//! Tests for TLS ports: handshake timeout, versions, cipher suites, revocation and the host whitelist.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! Replacing, revoking and monitoring certificates while the server runs.
+//! Tests for replacing, revoking and monitoring certificates while the server runs.
 
 use std::fs;
 use std::thread;
@@ -16,7 +16,8 @@ use super::{
 
 const WITH_CRL: [&str; 3] = [CLIENT_AUTH[0], CLIENT_AUTH[1], "--client-crl-file={}/crl"];
 
-/// Official servers fail handshakes between the steps of a replacement, and do not reload the CA bundle.
+/// Official servers fail handshakes between the replacement of the certificate and that of its key, and do
+/// not reload the CA bundle.
 #[test]
 fn certificates_can_be_replaced_step_by_step() {
     let (folder, old) = create_ca_and_certificates();

@@ -1,4 +1,4 @@
-//! Official releases of etcdctl, and ours, with certificates and users.
+//! Tests that official etcdctl releases and ours authenticate with client certificates, passwords and tokens.
 
 use std::fs;
 use std::path::PathBuf;

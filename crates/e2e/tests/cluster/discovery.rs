@@ -1,4 +1,4 @@
-//! Cluster bootstrap through a discovery service or DNS.
+//! Tests for cluster bootstrap through a discovery service or DNS SRV records.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A new member whose disk has too little free space for the leader's snapshot.
+//! Tests a new member whose disk has too little free space for the leader's snapshot.
 
 use std::time::Duration;
 
@@ -40,7 +40,8 @@ fn write_large_values(cluster: &TestCluster) {
     });
 }
 
-/// The transfer must not fill the disk or raise NOSPACE, which would block writes in the whole cluster.
+/// The snapshot transfer must not fill the disk or raise NOSPACE, which would block writes in the whole
+/// cluster.
 #[test]
 fn snapshot_is_rejected_until_disk_space_is_freed() {
     let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];

@@ -1,4 +1,4 @@
-//! Clusters with fixed membership: failover, leadership transfer and quorum loss.
+//! Tests for failover, leadership transfer and quorum loss in clusters with fixed membership.
 
 use std::thread;
 use std::time::{Duration, Instant};

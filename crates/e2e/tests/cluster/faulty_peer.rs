@@ -1,4 +1,5 @@
-//! A fake peer that sends oversized frames, garbage, and messages with the wrong sender or recipient.
+//! Tests that a cluster tolerates a fake peer that sends oversized frames, garbage, and messages with the
+//! wrong sender or recipient.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Multi-member clusters: elections, replication and membership changes.
+//! Tests for multi-member clusters: elections, replication and membership changes.
 
 mod discovery;
 mod disk_space;

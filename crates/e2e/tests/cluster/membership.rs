@@ -1,4 +1,4 @@
-//! Membership changes.
+//! Tests for adding, updating, promoting and removing members.
 
 use std::thread;
 use std::time::Duration;
@@ -138,7 +138,7 @@ fn wiped_member_cannot_rejoin_with_old_id(subject: ServerUnderTest) {
     assert_eq!(status.code(), Some(1));
     cluster.put("k", "w");
 
-    // The fix is to add the member again. IDs are never reused.
+    // To recover, remove the wiped member and add it again. It gets a new ID.
     let list = cluster.etcdctl_ok(&["member", "list"]);
     let lost = list.lines().find(|line| line.contains(", n2, "));
     let old = lost.and_then(|line| line.split(',').next());

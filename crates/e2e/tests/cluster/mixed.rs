@@ -1,4 +1,4 @@
-//! Clusters that mix official etcd and Kvorum members.
+//! Tests for clusters that mix official etcd and Kvorum members.
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371};

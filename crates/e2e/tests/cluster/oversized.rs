@@ -1,5 +1,5 @@
-//! Oversized length prefixes on the peer port: in streams, posted messages and snapshot headers. Also frames
-//! that announce the maximum length and are then truncated.
+//! Tests that members survive oversized length prefixes in peer streams, posted messages and snapshot
+//! headers, and frames that announce the maximum length but are truncated.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

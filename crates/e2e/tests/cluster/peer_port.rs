@@ -1,4 +1,4 @@
-//! The peer port: responses, error messages and handling of invalid input.
+//! Tests for the peer port: responses, error messages and handling of invalid input.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -299,7 +299,8 @@ fn snapshot_request_prefix(from: u64, to: u64, cluster: &str, term: u64) -> Vec<
     bytes
 }
 
-/// Snapshots can be large, so one from an earlier term is rejected before it is written.
+/// While one snapshot is being received, another from an earlier term is rejected before it is written to
+/// disk.
 #[test]
 fn only_one_snapshot_is_received_at_a_time() {
     let Some(cluster) = TestCluster::start(&[ServerUnderTest::Kvorum; 2], &[]) else {

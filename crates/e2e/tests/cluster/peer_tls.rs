@@ -1,4 +1,4 @@
-//! TLS between members.
+//! Tests for TLS between members: certificate checks, rotation, revocation and auto TLS.
 
 use std::fs;
 use std::net::TcpStream;

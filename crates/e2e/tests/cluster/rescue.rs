@@ -1,4 +1,4 @@
-//! Recovery with `--force-new-cluster` after two of three members are permanently lost.
+//! Tests recovery with `--force-new-cluster` after two of three members are permanently lost.
 
 use std::fs;
 use std::path::Path;

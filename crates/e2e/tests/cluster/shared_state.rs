@@ -1,4 +1,4 @@
-//! Cluster-wide state: alarms, compaction and the cluster version.
+//! Tests that alarms, compactions and the cluster version reach every member.
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::http::get;

@@ -1,4 +1,4 @@
-//! Followers that lag so far behind that they need a snapshot.
+//! Tests for followers that lag so far behind that they need a snapshot.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -29,7 +29,8 @@ const PUTS: usize = 5;
 /// Keeps only a few entries in the in-memory raft log.
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
-/// Also avoids elections when the machine stalls, so that the snapshot's sender is predictable.
+/// Flags for a short Raft log and a long election timeout, so that the snapshot's sender stays the same when
+/// the machine stalls.
 const SHORT_LOG_STABLE_LEADER: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=5000"];
 
 /// Writes more entries than the in-memory raft log retains.

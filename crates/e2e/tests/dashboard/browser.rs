@@ -1,4 +1,4 @@
-//! Chromium, driven by the steps in `crates/dashboard/web/test`.
+//! Drives Chromium through the dashboard test steps in `crates/dashboard/web/test`.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The dashboard of real members, in Chromium and over plain HTTP.
+//! Tests the dashboard of real members, in Chromium and over plain HTTP.
 
 mod browser;
 mod calls;

@@ -1,4 +1,4 @@
-//! The programs in `/examples`, during a failover and with lost leases.
+//! Tests that the programs in `/examples` survive a failover and lost leases.
 
 mod runner;
 

@@ -12,9 +12,10 @@ use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::BackgroundProcess;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// In seconds. A slow machine may let such a lease expire at any time, so assertions must allow for that.
+/// A short lease TTL, in seconds. On a slow machine the lease may expire at any time, so assertions must
+/// allow for that.
 pub(crate) const SHORT_TTL: u32 = 2;
-/// In seconds. Such a lease ends only when the test revokes it.
+/// A lease TTL, in seconds, so long that the lease ends only when the test revokes it.
 pub(crate) const LONG_TTL: u32 = 3600;
 
 static RUST_EXAMPLES: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -31,15 +32,15 @@ static RUST_EXAMPLES: LazyLock<PathBuf> = LazyLock::new(|| {
 
 pub(crate) enum Language {
     Rust,
-    /// With the path of any Go example.
+    /// Holds the path of one compiled Go example. The others are in the same directory.
     Go(PathBuf),
-    /// With the path of the interpreter.
+    /// Holds the path of the Python interpreter.
     Python(PathBuf),
 }
 
 pub(crate) struct ExampleRunner {
     pub(crate) cluster: TestCluster,
-    /// Includes killed members.
+    /// The client endpoints of all members, including killed ones.
     endpoints: Vec<String>,
     language: Language,
 }

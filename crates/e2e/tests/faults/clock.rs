@@ -1,4 +1,5 @@
-//! Wall clock jumps of more than a year in both directions, on the leader and then on all members.
+//! Tests that the cluster tolerates wall clock jumps of more than a year in both directions, on the leader
+//! and then on all members.
 
 use std::collections::BTreeSet;
 use std::fs;

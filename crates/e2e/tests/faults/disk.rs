@@ -1,4 +1,5 @@
-//! One member's disk fills up suddenly. `space.rs` covers gradual exhaustion, which members survive.
+//! Tests a cluster in which one member's disk fills up suddenly. `space.rs` covers gradual exhaustion, which
+//! members survive.
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::http;

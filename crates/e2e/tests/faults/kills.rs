@@ -1,4 +1,4 @@
-//! Members that are killed, paused or shut down.
+//! Tests that kill, pause or shut down members while the cluster is under load.
 
 use rustix::process::Signal;
 

@@ -1,4 +1,4 @@
-//! Membership changes under load.
+//! Tests that add, replace and remove members while the cluster is under load.
 
 use kvorum_e2e::cluster::TestCluster;
 

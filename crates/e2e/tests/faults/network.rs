@@ -1,4 +1,4 @@
-//! Partitions, delays and broken connections between members.
+//! Tests that inject partitions, delays and broken connections between members.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Who may use the gateway: ports, hosts, origins, certificates and tokens.
+//! Tests access control in the JSON gateway: ports, hosts, origins, certificates and tokens.
 
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;

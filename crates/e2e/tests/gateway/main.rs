@@ -1,4 +1,4 @@
-//! The JSON gateway: compared with official etcd, and used by third-party programs.
+//! Tests the JSON gateway by comparing it with official etcd and by running third-party programs against it.
 
 mod access;
 mod client;

@@ -1,4 +1,5 @@
-//! Patroni manages two PostgreSQL servers through the gateways of three members.
+//! Tests that Patroni can fail over between two PostgreSQL servers through the JSON gateways of three
+//! members.
 
 use std::fs;
 use std::os::unix::fs::chown;

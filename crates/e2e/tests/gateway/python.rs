@@ -1,4 +1,5 @@
-//! Python programs that use the gateway: the client library of OpenStack, and a generator of requests.
+//! Tests the JSON gateway with two Python programs: OpenStack's etcd3gw client and the Schemathesis request
+//! generator.
 
 use std::process::Command;
 use std::time::Duration;

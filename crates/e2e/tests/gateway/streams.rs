@@ -1,4 +1,4 @@
-//! Streams that stay open: live events, requests sent later, cancellation, WebSocket.
+//! Tests for long-lived JSON gateway streams: live events, later requests, cancellation and WebSocket.
 
 use std::io::Write as _;
 

@@ -25,7 +25,7 @@ set +e --
 "#;
 /// Printed after each command, followed by its exit status.
 const STATUS_MARKER: &str = "@@ exit status ";
-/// `etcdctl check perf` alone takes a minute.
+/// Timeout for one command of a manual page. `etcdctl check perf` alone takes a minute.
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 /// Lines of each server log that a failure shows.
 const LOG_LINES: &str = "15";

@@ -1,4 +1,4 @@
-//! Our etcdctl and client library with TLS and authentication, including token renewal.
+//! Tests our etcdctl and client library with TLS and authentication, including token renewal.
 
 #[path = "../../../client/docs/secure.rs"]
 #[expect(unreachable_pub, reason = "an example is for other crates")]

@@ -1,4 +1,4 @@
-//! The flags of `etcd grpc-proxy start` and `etcd gateway start`.
+//! Tests for the flags of `etcd grpc-proxy start` and `etcd gateway start`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -48,7 +48,7 @@ fn proxy_flags_and_defaults_match_official_help() {
         );
         assert!(official.contains_key("endpoints"));
         assert_eq!(Vec::from_iter(ours.keys()), Vec::from_iter(official.keys()));
-        // Ours follows --listen-addr.
+        // Our default for `--advertise-client-url` differs from etcd's: it follows `--listen-addr`.
         official.remove("advertise-client-url");
         for (flag, line) in official {
             if let Some((_, default)) = line
@@ -107,7 +107,7 @@ fn grpc_proxy_rejects_inconsistent_flags() {
 
 on_each_server!(namespace_confines_keys_and_proxies_list_each_other);
 
-/// `subject` is the proxy.
+/// `subject` selects the proxy's implementation. The member behind it is always Kvorum.
 fn namespace_confines_keys_and_proxies_list_each_other(subject: ServerUnderTest) {
     let Some(binary) = subject.etcd_binary() else {
         return;

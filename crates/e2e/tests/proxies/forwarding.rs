@@ -1,4 +1,4 @@
-//! Calls reach a member, also under load and after a member has failed.
+//! Tests that the proxies forward calls to a member, including under load and after a member has failed.
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
@@ -33,7 +33,7 @@ fn proxies_forward_calls_and_streams() {
 
 on_each_server!(pipelined_calls_get_their_own_responses);
 
-/// The values exceed the member's flow control window together, and some exceed a frame.
+/// Together, the values put exceed the member's HTTP/2 flow control window, and some exceed one frame.
 fn pipelined_calls_get_their_own_responses(subject: ServerUnderTest) {
     let Some(server) = SingleMemberServer::start(subject, &["--max-concurrent-streams=50"]) else {
         return;

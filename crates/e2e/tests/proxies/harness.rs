@@ -1,4 +1,4 @@
-//! Starts proxies and talks to them.
+//! Test helpers that start proxies and send requests through them.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -48,7 +48,8 @@ pub(crate) fn spawn_until_ready(command: &mut Command) -> BackgroundProcess {
     proxy
 }
 
-/// Returns the proxy and its port. A gRPC proxy already uses its pipeline.
+/// Starts a proxy and returns it with its port. For a gRPC proxy, also waits until it has connected to a
+/// member.
 pub(crate) fn start_proxy(kind: &str, endpoints: &str, flags: &str) -> (BackgroundProcess, u16) {
     let port = free_port();
     let proxy =

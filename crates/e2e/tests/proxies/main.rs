@@ -1,4 +1,4 @@
-//! The gRPC proxy, the TCP gateway and the v2 proxy in front of members.
+//! Tests for the gRPC proxy, the TCP gateway and the v2 proxy.
 
 mod flags;
 mod forwarding;

@@ -1,4 +1,4 @@
-//! The gRPC proxy's cache and shared watches.
+//! Tests for the gRPC proxy's read cache and shared watches.
 
 use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
 use kvorum_e2e::on_each_server;

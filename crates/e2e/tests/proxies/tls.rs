@@ -1,4 +1,4 @@
-//! TLS on both sides of a proxy, and verified SRV discovery.
+//! Tests for TLS on both sides of a proxy, and for verification of endpoints found through SRV records.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! `etcd --proxy`. Every test also runs on official 3.4.23.
+//! Tests for the v2 proxy mode (`etcd --proxy`). Every test also runs on official 3.4.23.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,4 +1,4 @@
-//! The gRPC health service, and request metadata.
+//! Tests for the gRPC health service and for the handling of request metadata.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! Listeners and readiness notification.
+//! Tests for Unix sockets, dedicated and shared ports, and systemd readiness notification.
 
 use std::fs;
 use std::io::ErrorKind;

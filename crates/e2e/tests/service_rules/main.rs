@@ -1,5 +1,5 @@
-//! Locks, elections, maintenance, health and range streams, plus slow-request warnings, shutdown, listeners
-//! and readiness. The expected responses are those of official etcd 3.7.1.
+//! Tests for locks, elections, maintenance, health and range streams, plus slow-request warnings, shutdown,
+//! listeners and readiness. The expected responses are those of official etcd 3.7.1.
 
 mod election;
 mod health;

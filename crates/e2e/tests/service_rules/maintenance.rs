@@ -1,4 +1,4 @@
-//! The Maintenance service: leadership, downgrades, alarms, status and hashes.
+//! Tests for the Maintenance service: leadership, downgrades, alarms, status and hashes.
 
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http::get;

@@ -1,4 +1,4 @@
-//! Shutdown while clients have open calls.
+//! Tests server shutdown while clients have open calls.
 
 use std::time::Duration;
 

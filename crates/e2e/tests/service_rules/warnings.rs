@@ -1,4 +1,4 @@
-//! Log warnings about slow requests.
+//! Tests that the server logs warnings about slow requests.
 
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;

@@ -1,4 +1,4 @@
-//! Keys, values, names and paths that are not UTF-8: binary, Latin-1, GB18030.
+//! Tests that our tools handle keys, values, names and paths that are not UTF-8: binary, Latin-1, GB18030.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

@@ -1,4 +1,4 @@
-//! Child processes of `etcdctl lock` and `etcdctl watch`.
+//! Tests for the child processes of `etcdctl lock` and `etcdctl watch`.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Write failures: closed pipes and file size limits.
+//! Tests how etcdctl and etcdutl handle write failures: closed pipes and file size limits.
 
 use std::io::pipe;
 use std::os::unix::process::ExitStatusExt as _;

@@ -1,4 +1,4 @@
-//! Byte-exact input and output of our command line tools: arguments, files, pipes, limits and child
+//! Tests the byte-exact input and output of our command line tools: arguments, files, pipes, limits and child
 //! processes.
 
 mod bytes;

@@ -1,4 +1,4 @@
-//! Destinations of `snapshot save`: pipes, symlinks and inherited file descriptors.
+//! Tests `snapshot save` to pipes, symlinks and inherited file descriptors.
 
 use std::fs::{self, File};
 use std::io::Read as _;

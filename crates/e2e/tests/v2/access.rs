@@ -1,4 +1,4 @@
-//! v2 users, and the guard on the reserved keys.
+//! Tests v2 authentication, and that v3 clients cannot access the reserved keys that hold v2 data.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kvorum_e2e::cluster::TestCluster;

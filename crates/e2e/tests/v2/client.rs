@@ -1,4 +1,4 @@
-//! A blocking client. A request is a line of method, path and optional body.
+//! A blocking HTTP client for the v2 API. A request is written as one line: method, path and optional body.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -12,7 +12,7 @@ use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::SingleMemberServer;
 use serde_json::Value;
 
-/// Only a hung process takes this long.
+/// A timeout so long that only a hung process reaches it.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) fn start_v2_server(subject: ServerUnderTest) -> Option<(SingleMemberServer, V2Client)> {

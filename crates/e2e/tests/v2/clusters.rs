@@ -1,4 +1,4 @@
-//! The v2 API in multi-member clusters.
+//! Tests for the v2 API in multi-member clusters.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! The same requests, sent to etcd 3.4.23 and to our server.
+//! Sends the same v2 requests to etcd 3.4.23 and to our server, and compares the responses.
 
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::rng::TestRng;

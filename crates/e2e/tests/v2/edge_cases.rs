@@ -1,4 +1,4 @@
-//! Headers, limits and loss of quorum.
+//! Tests for edge cases of the v2 API: response headers, the NOSPACE alarm and loss of quorum.
 
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::free_port;

@@ -1,4 +1,4 @@
-//! The v2 API: compared with etcd 3.4.23, and used by its clients.
+//! Tests the v2 API by comparing it with etcd 3.4.23 and by running third-party clients against it.
 
 mod access;
 mod client;

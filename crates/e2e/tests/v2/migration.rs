@@ -1,4 +1,4 @@
-//! Importing v2 data from etcd 3.4 and 3.5, and exporting it again.
+//! Tests importing v2 data from etcd 3.4 and 3.5, and exporting it again.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Third-party v2 clients.
+//! Tests that run third-party v2 clients against our server.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Typical uses of the v2 API.
+//! Tests for typical uses of the v2 API, such as service registries, locks and queues.
 
 use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest;

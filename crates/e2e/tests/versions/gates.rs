@@ -1,4 +1,4 @@
-//! Feature gates and flags around defragmentation and peer connections.
+//! Tests for the feature gates and flags that affect defragmentation and peer connections.
 
 use std::net::TcpListener;
 

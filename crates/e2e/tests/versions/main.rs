@@ -1,4 +1,4 @@
-//! Upgrades, downgrades and corruption checks, in clusters of official members and ours.
+//! Tests for upgrades, downgrades and corruption checks, in clusters of official members and ours.
 
 mod corruption;
 mod digest;

@@ -1,4 +1,4 @@
-//! What a member reports about consensus.
+//! Tests the Raft status in `/debug/vars` and the metric that counts leader changes.
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371};
@@ -30,7 +30,8 @@ fn debug_vars_report_the_same_raft_status_as_etcd() {
     }
 }
 
-/// Counting losses too would fire etcd's standard alert after half as many elections.
+/// If losing the leader counted as a leader change, etcd's standard alert would fire after half as many
+/// elections.
 #[test]
 fn losing_the_leader_is_not_a_leader_change() {
     let mut cluster = TestCluster::start(&[Kvorum; 2], &[]).unwrap();

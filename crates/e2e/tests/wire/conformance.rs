@@ -1,4 +1,4 @@
-//! h2spec, the conformance suite of HTTP/2 and HPACK.
+//! Runs h2spec, the conformance suite for HTTP/2 and HPACK, against our server.
 
 use kvorum_e2e::certificates::TestCertificates;
 use kvorum_e2e::peers::ServerUnderTest;

@@ -1,4 +1,5 @@
-//! The server as standard tools see it: h2spec, gzip clients, `go tool pprof`, an OpenTelemetry collector.
+//! Tests the server with standard tools: h2spec, gzip clients, `go tool pprof` and an OpenTelemetry
+//! collector.
 
 mod conformance;
 mod gzip;

@@ -1,4 +1,4 @@
-//! Traces as the OpenTelemetry Collector receives them.
+//! Tests the trace spans that the server exports to an OpenTelemetry Collector.
 
 use kvorum_e2e::grpc::{RawGrpcConnection, block_on, frame};
 use kvorum_e2e::peers::ServerUnderTest;
