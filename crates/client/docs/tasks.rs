@@ -1,4 +1,4 @@
-//! The ten tasks of `docs/client.md`.
+//! Example code for the ten common client tasks in `docs/client.md`.
 
 use bytes::Bytes;
 use kvorum_client::{

@@ -1,4 +1,4 @@
-//! Users, roles and permissions.
+//! Client calls that enable authentication and manage users, roles and permissions.
 
 use kvorum_proto::authpb::permission::Type as PermissionType;
 use kvorum_proto::authpb::{Permission, UserAddOptions};

@@ -30,9 +30,9 @@ const SIGNATURES_MAX: usize = 64;
 /// The key usage that a certificate is verified for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Client authentication.
+    /// The certificate must be valid for authenticating a TLS client.
     Client,
-    /// Server authentication.
+    /// The certificate must be valid for authenticating a TLS server.
     Server,
 }
 
@@ -202,7 +202,8 @@ struct ChainSearch<'a> {
 }
 
 impl ChainSearch<'_> {
-    /// `below`: the number of intermediates between this certificate and the leaf.
+    /// Whether `certificate` chains to a trusted root. `below` is the number of intermediates between it and
+    /// the leaf.
     fn leads_to_root(&mut self, certificate: &X509Certificate<'_>, below: usize) -> bool {
         let (roots, intermediates) = (&self.authorities.roots, self.intermediates);
         if roots
@@ -231,7 +232,7 @@ impl ChainSearch<'_> {
             // A CA that is restricted to servers must not sign client certificates.
             && allows_purpose(&parsed, self.purpose)
             && is_supported_certificate(&parsed, issuer)
-            // Version 1 cannot say whether it is a CA, so it signs only if it is trusted directly.
+            // An X.509 v1 certificate has no CA flag, so it may sign only if it is a trusted root.
             && (may_sign(&parsed, below) || is_v1(&parsed) && self.authorities.is_root(issuer));
         if !is_issuer || self.signatures_checked == SIGNATURES_MAX {
             return None;

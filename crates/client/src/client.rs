@@ -352,7 +352,7 @@ impl Client {
         self.open_stream(method, first, false).await
     }
 
-    /// With `last`, half-closes the stream after the first request.
+    /// Opens a gRPC stream and sends the first request. With `last`, also half-closes the stream.
     async fn open_stream<Q: Message, A>(
         &self,
         method: &RpcMethod<Q, A>,

@@ -31,8 +31,8 @@ const FRAME_HEADER_BYTES: usize = 5;
 /// Flow control window of each stream and of the connection.
 const WINDOW_BYTES: u32 = 4 << 20;
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
-/// Minimum interval between the client's pings. Servers close connections that ping more often than every 5
-/// s.
+/// Minimum interval between HTTP/2 pings. Servers disconnect clients that ping more often than every five
+/// seconds.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// TCP keepalive idle time and probe interval. Also keeps NAT entries of idle watch connections alive.
@@ -247,7 +247,7 @@ async fn drive_connection<S>(
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let Some(mut pings) = connection.ping_pong() else {
-        // Calls on the connection report the error.
+        // Ignore the connection's error here: the calls that use the connection report it.
         let _ = connection.await;
         return;
     };
@@ -297,8 +297,8 @@ impl Drop for GrpcCall {
 }
 
 impl GrpcCall {
-    /// A server that does not know the method may close the stream before reading anything. The send error is
-    /// ignored in that case, because the response has the real status.
+    /// Sends a call's first request. A server that does not know the method may close the stream before
+    /// reading it. That send error is ignored, because the response has the real status.
     pub(crate) fn send_first_message(
         &mut self,
         message: &impl Message,
@@ -315,7 +315,7 @@ impl GrpcCall {
         self.send_frame(message, false)
     }
 
-    /// With `last`, half-closes the stream after the message.
+    /// Encodes and sends one gRPC message. With `last`, also half-closes the stream.
     fn send_frame(&mut self, message: &impl Message, last: bool) -> Result<(), CallError> {
         self.send_encoded(&message.encode_to_vec(), last)
     }

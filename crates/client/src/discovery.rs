@@ -118,13 +118,13 @@ async fn discover_endpoints_with_config(
     Ok(endpoints)
 }
 
-/// Returns the records sorted by priority.
+/// Looks up SRV records and sorts them by priority, then by descending weight.
 async fn look_up_srv_records(
     configuration: &ResolverConfig,
     name: &str,
 ) -> Result<Vec<SrvRecord>, String> {
     let mut services = look_up_records(configuration, name, SRV, SrvRecord::parse_at).await?;
-    // The root as a target says that the domain does not offer the service (RFC 2782).
+    // An SRV target of "." means that the domain does not offer the service (RFC 2782).
     services.retain(|service| !service.target.is_empty());
     if services.is_empty() {
         return Err(format!("lookup {name}: no such host"));

@@ -75,9 +75,9 @@ const ETCD_ERROR_MESSAGES: [&str; 63] = [
 
 pub(crate) const NO_LEADER: &str = "etcdserver: no leader";
 pub(crate) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
-/// The token predates the latest change to users or roles.
+/// The server's error for an auth token that predates the latest change to users or roles.
 pub(crate) const OLD_AUTH_REVISION: &str = "etcdserver: revision of auth store is old";
-/// Authentication is enabled, but the call had no token.
+/// The server's error for a call without a token while authentication is enabled.
 pub(crate) const NO_USER: &str = "etcdserver: user name is empty";
 pub(crate) const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 pub(crate) const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
@@ -149,7 +149,7 @@ impl Code {
     pub const OK: Code = Code(0);
     /// The caller canceled the call.
     pub const CANCELED: Code = Code(1);
-    /// No other code applies.
+    /// An error to which no other gRPC status code applies.
     pub const UNKNOWN: Code = Code(2);
     /// The call timed out.
     pub const DEADLINE_EXCEEDED: Code = Code(4);
@@ -157,7 +157,7 @@ impl Code {
     pub const NOT_FOUND: Code = Code(5);
     /// The caller lacks permission.
     pub const PERMISSION_DENIED: Code = Code(7);
-    /// A limit was exceeded.
+    /// The call exceeded a quota, a rate limit or a message size limit.
     pub const RESOURCE_EXHAUSTED: Code = Code(8);
     /// The cluster's state does not allow the operation.
     pub const FAILED_PRECONDITION: Code = Code(9);

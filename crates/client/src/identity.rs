@@ -63,7 +63,8 @@ impl TokenCache {
         }
     }
 
-    /// Returns `None` if no token is needed. `fetch` exchanges the user name and password for a token.
+    /// Returns the cached auth token, or `None` if none is needed. On a cache miss, `fetch` exchanges the
+    /// user name and password for a token.
     pub(crate) async fn get_or_fetch(
         &self,
         fetch: impl AsyncFnOnce(&str, &str) -> Result<String, Status>,
@@ -94,7 +95,7 @@ impl TokenCache {
         message: &str,
     ) -> bool {
         match &self.credentials {
-            // Users changed while a certificate-authenticated call was in flight.
+            // Retry if users or roles changed while a certificate-authenticated call was in flight.
             None => message == OLD_AUTH_REVISION,
             Some(Credentials::Token(_)) => false,
             Some(Credentials::Password { .. }) => {

@@ -1,4 +1,4 @@
-//! Keys and values.
+//! Client calls that read, write, delete and compact keys.
 //!
 //! Requests are the protobuf messages of etcd's API. [`KeyRange`] builds `key` and `range_end`, which are
 //! easy to get wrong.

@@ -1,4 +1,4 @@
-//! The Cluster and Maintenance services.
+//! Client calls for membership changes, alarms, status and other cluster maintenance.
 //!
 //! Status, hash, defragmentation and leadership transfer apply to one member, so use a client with only that
 //! member's endpoint.

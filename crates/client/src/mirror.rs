@@ -1,4 +1,4 @@
-//! Copying keys and following their changes.
+//! Mirrors a key prefix: copies its keys, then follows their changes.
 //!
 //! A mirror reads all keys at one revision, page by page, and then watches from the next revision, so there
 //! are no gaps or overlaps. Concurrent writes do not affect the pages.
@@ -74,7 +74,7 @@ impl Mirror {
             self.count = page.count.max(0).unsigned_abs();
         }
         self.next_key = match page.kvs.last() {
-            // The smallest key after `last`.
+            // The next page starts at the smallest key after this page's last key.
             Some(last) if page.more => Some([&last.key[..], &[0]].concat().into()),
             _ => None,
         };

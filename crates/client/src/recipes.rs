@@ -40,11 +40,11 @@ impl Session {
     /// # Errors
     /// The server rejects the request.
     pub async fn open(client: &Client, ttl_seconds: i64) -> Result<Self, Error> {
-        // Recipes only write the session's own key, and those writes are idempotent.
+        // Locks and elections only write the session's own key, so retrying their writes is safe.
         let client = &client.with_write_retries();
         let lease = LeaseId(client.lease_grant(ttl_seconds).await?.id);
         let mut keeper = client.lease_keep_alive(lease);
-        // The task exits when the lease is lost, which `expired` waits for.
+        // The keep-alive task exits when the lease is lost; `expired` waits for that exit.
         let keeper = tokio::spawn(async move { while let Ok(Some(_)) = keeper.next().await {} });
         Ok(Self {
             client: client.clone(),
@@ -64,7 +64,7 @@ impl Session {
         if self.keep_alive_task.is_finished() {
             return;
         }
-        // An aborted task no longer renews the lease either.
+        // Ignore the join error: an aborted keep-alive task no longer renews the lease either.
         let _ = (&mut self.keep_alive_task).await;
     }
 
@@ -141,7 +141,7 @@ impl Mutex {
         let queued = tokio::select! {
             queued = Self::enqueue_and_wait(session, name, &key) => queued,
             stopped = stop => {
-                // The key may have been written. If the delete fails, the key expires with the lease.
+                // Our lock key may already exist. If deleting it fails, it expires with the lease.
                 let _ = client.delete(&delete_request(&key)).await;
                 return Ok(Err(stopped));
             }
@@ -160,7 +160,8 @@ impl Mutex {
         }
     }
 
-    /// Returns the confirming header and the key's create revision.
+    /// Queues for the lock and waits until it is acquired. Returns the confirming response's header and the
+    /// lock key's create revision.
     async fn enqueue_and_wait(
         session: &Session,
         name: &[u8],
@@ -204,7 +205,7 @@ impl Mutex {
         &self.key
     }
 
-    /// The header of the response that confirmed the acquisition.
+    /// The header of the response that confirmed that the lock was acquired.
     pub fn header(&self) -> &ResponseHeader {
         &self.header
     }
@@ -236,7 +237,7 @@ pub struct Election {
     client: Client,
     lease: LeaseId,
     key: Bytes,
-    /// Create revision of the key. Together they prove leadership.
+    /// Create revision of the leader's key. Leadership lasts while the key has this create revision.
     create_revision: i64,
 }
 
@@ -399,7 +400,8 @@ impl ElectionObserver {
         }
     }
 
-    /// Returns the response for the caller, the leader's key, and the revision at which it was read.
+    /// Waits until the election has a leader. Returns the response for the caller, the leader's key, and the
+    /// revision at which it was read.
     async fn wait_for_leader(&self) -> Result<(RangeResponse, Bytes, i64), Error> {
         let answer = self.client.range(&oldest_key_request(&self.prefix)).await?;
         let header = answer.header.unwrap_or_default();

@@ -111,7 +111,7 @@ pub fn server_verifier(
             Some(_) => Err(Error::Tls(
                 "no usable certificate in the CA file".to_owned(),
             )),
-            // The system has no root certificates.
+            // The system has no root certificates, so reject every server.
             None => Ok(verifier_override::wrap_server(
                 accept_any_server_verifier(provider),
                 |_, _, _| Err(CertificateError::UnknownIssuer.into()),

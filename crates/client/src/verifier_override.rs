@@ -19,7 +19,7 @@ pub type VerificationResult = Result<(), Error>;
 pub struct PresentedChain<'a> {
     /// The certificate of the client or server itself.
     pub leaf: &'a CertificateDer<'a>,
-    /// The other certificates, in any order.
+    /// The presented certificates other than the leaf, in any order.
     pub intermediates: &'a [CertificateDer<'a>],
     /// The time at which the certificates must be valid.
     pub now: UnixTime,

@@ -159,7 +159,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns `None` if the watch stream broke and must be reopened.
+    /// Receives the next watch response. Returns `None` if the stream broke and must be reopened.
     async fn receive_response(&mut self) -> Result<Option<WatchResponse>, Error> {
         let Some(stream) = &mut self.stream else {
             return Ok(None);

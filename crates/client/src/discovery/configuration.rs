@@ -32,7 +32,7 @@ pub(super) struct ResolverConfig {
 }
 
 impl ResolverConfig {
-    /// Falls back to a name server on localhost if `/etc/resolv.conf` is missing.
+    /// Reads `/etc/resolv.conf`. Falls back to a name server on localhost if the file is missing.
     pub(super) fn from_system() -> Self {
         // The resolver's configuration files are tiny, so blocking reads are fine.
         let text = std::fs::read(RESOLV_CONF).unwrap_or_default();
@@ -40,7 +40,8 @@ impl ResolverConfig {
         Self::parse(&String::from_utf8_lossy(&text), host.trim())
     }
 
-    /// `host` is the local host name. Its domain is the default search list.
+    /// Parses the text of `resolv.conf`. The domain of `host`, the local host name, is the default search
+    /// list.
     pub(super) fn parse(text: &str, host: &str) -> Self {
         let mut this = Self {
             servers: Vec::new(),
@@ -110,7 +111,7 @@ impl ResolverConfig {
     }
 }
 
-/// Returns 0 if there are no leading digits, like Go.
+/// Parses the number at the start of `text`. Returns 0 if there is none, like Go.
 fn parse_leading_digits(text: &str) -> usize {
     let end = text.find(|letter: char| !letter.is_ascii_digit());
     let digits = &text[..end.unwrap_or(text.len())];
@@ -128,7 +129,7 @@ fn normalize_domains<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<String
         .collect()
 }
 
-/// Link-local addresses include their interface: `fe80::1%eth0`.
+/// Parses the address on a `nameserver` line. Link-local addresses include their interface: `fe80::1%eth0`.
 fn parse_name_server(word: &str) -> Option<SocketAddr> {
     let Some((address, zone)) = word.split_once('%') else {
         return Some(SocketAddr::new(word.parse().ok()?, DNS_PORT));

@@ -53,7 +53,7 @@ pub(super) struct DnsQuery {
 }
 
 impl DnsQuery {
-    /// Returns `None` if `name` is not a valid DNS name.
+    /// Encodes a DNS query, or returns `None` if `name` is not a valid DNS name.
     pub(super) fn new(id: u16, name: &str, kind: u16) -> Option<Self> {
         const RECURSION_DESIRED: u16 = 0x0100;
         let mut bytes = Vec::with_capacity(HEADER_BYTES + name.len() + 17);

@@ -16,7 +16,7 @@ use crate::kv::KeyRange;
 use crate::txn::{Operation, Txn};
 use crate::watch::Watcher;
 
-/// Defines a builder that evaluates `$send` when it is awaited.
+/// Defines a request builder type that sends its request, by evaluating `$send`, when it is awaited.
 macro_rules! builder {
     ($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty, |$this:ident| $send:expr) => {
         $(#[$doc])*
@@ -126,7 +126,7 @@ impl GetBuilder {
         self
     }
 
-    /// Omits the values.
+    /// Returns the keys without their values.
     pub fn keys_only(mut self) -> Self {
         self.request.keys_only = true;
         self
@@ -210,7 +210,7 @@ builder!(
 );
 
 impl TxnBuilder {
-    /// Adds a condition.
+    /// Adds a condition to the transaction.
     pub fn when(mut self, condition: Compare) -> Self {
         self.request = self.request.when(condition);
         self

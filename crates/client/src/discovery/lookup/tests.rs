@@ -13,7 +13,7 @@ use super::*;
 enum ServerBehavior {
     /// The mock server resolves only this name.
     Resolves(&'static str),
-    /// Like `Resolves`, but UDP responses are truncated.
+    /// The mock server resolves this name over TCP and truncates its UDP responses.
     ResolvesOverTcp(&'static str),
     /// The mock name server responds with this RCODE.
     Refuses(u8),
