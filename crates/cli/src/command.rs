@@ -24,7 +24,7 @@ pub struct CommandSpec<A: 'static> {
     pub usage: &'static str,
     /// The command's one-line description in help.
     pub short: &'static str,
-    /// Full description. If empty, `short` is used.
+    /// The command's full description in help. If empty, `short` is used.
     pub long: &'static str,
     /// Examples for the help text, if any.
     pub example: &'static str,
@@ -89,11 +89,11 @@ pub const HELP: FlagSpec = FlagSpec::new("help", FlagType::Bool, "false", "").sh
 pub struct FlagSpec {
     /// The flag's long name, without dashes.
     pub name: &'static str,
-    /// One-letter shorthand.
+    /// The flag's one-letter shorthand, such as `h` for `-h`.
     pub short: Option<char>,
     /// The type of the flag's value.
     pub kind: FlagType,
-    /// The default value, unparsed.
+    /// The flag's default value, as it would be typed on the command line.
     pub default: &'static str,
     /// The flag's help text.
     pub usage: &'static str,

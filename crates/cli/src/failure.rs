@@ -32,7 +32,7 @@ pub struct CommandError {
 }
 
 impl CommandError {
-    /// Prints `Error: MESSAGE` and exits with `code`.
+    /// Creates an error with the text `Error: MESSAGE` and the exit code `code`.
     pub fn new(code: u8, message: impl Into<String>) -> Self {
         Self {
             code,
@@ -40,17 +40,17 @@ impl CommandError {
         }
     }
 
-    /// Prints `Error: MESSAGE` and exits with [`ERROR`].
+    /// Creates an error with the text `Error: MESSAGE` and the exit code [`ERROR`].
     pub fn error(message: impl Into<String>) -> Self {
         Self::new(ERROR, message)
     }
 
-    /// Prints `Error: MESSAGE` and exits with [`BAD_ARGS`].
+    /// Creates an error with the text `Error: MESSAGE` and the exit code [`BAD_ARGS`].
     pub fn bad_arguments(message: impl Into<String>) -> Self {
         Self::new(BAD_ARGS, message)
     }
 
-    /// Exits without a message, for errors that were already printed.
+    /// Creates an error with only an exit code, for failures that were already printed.
     pub fn silent(code: u8) -> Self {
         Self {
             code,

@@ -1,6 +1,6 @@
 //! Tables with box-drawing borders.
 
-/// Centers the headers and right-aligns the cells. Short rows omit their trailing cells.
+/// Renders a table with centered headers and right-aligned cells. Short rows omit their trailing cells.
 pub fn render_table(header: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));

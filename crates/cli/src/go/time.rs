@@ -8,7 +8,7 @@ const SECOND: u128 = 1_000_000_000;
 const MINUTE: u128 = 60 * SECOND;
 const HOUR: u128 = 60 * MINUTE;
 
-/// `time.Duration.String`: the largest fitting unit, as many digits as needed.
+/// Formats a duration like Go's `time.Duration.String`: the largest fitting unit, as many digits as needed.
 pub fn format_duration(duration: Duration) -> String {
     let nanoseconds = duration.as_nanos();
     let fraction = |value: u128, unit: u128| {
@@ -40,7 +40,7 @@ pub fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// `time.ParseDuration`, except that negative durations become zero.
+/// Parses a duration like Go's `time.ParseDuration`, except that negative durations become zero.
 ///
 /// # Errors
 /// Invalid input. The message matches Go's.
@@ -112,7 +112,8 @@ pub fn parse_duration(text: impl AsRef<[u8]>) -> Result<Duration, String> {
 pub fn format_timestamp(now: SystemTime) -> String {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (days, second) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
-    // Uses 400-year eras and years that start in March, so that the leap day comes last.
+    // Convert days to a date using 400-year eras and years that start in March, so that the leap day comes
+    // last.
     let days = days + 719_468;
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
