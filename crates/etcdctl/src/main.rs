@@ -58,7 +58,8 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
     result
 }
 
-/// For these commands etcdctl 3.7 prints its help and exits with 0, which a script takes for a successful restore or check.
+/// Rejects the `snapshot` subcommands that moved to etcdutl. For them, etcdctl 3.7 prints its help and exits
+/// with 0, which a script mistakes for success.
 fn reject_moved_command(command: &str, subcommand: Option<&[u8]>) -> Result<(), CommandError> {
     let moved = match (command, subcommand) {
         ("snapshot", Some(b"restore")) => "snapshot restore",

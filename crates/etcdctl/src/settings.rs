@@ -19,9 +19,9 @@ use kvorum_cli::{go, input};
 use kvorum_proto::list;
 
 const ENV_PREFIX: &str = "ETCDCTL_";
-/// Recognized by `watch`, although they do not correspond to flags.
+/// Environment variables that `watch` reads, although they do not correspond to flags.
 const WATCH_ENV_VARS: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
-/// Passing an empty value to these flags is an error.
+/// Flags that name TLS files. Passing an empty value to them is an error.
 const TLS_FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
 
 /// Connection and output settings shared by all commands that contact a server.
@@ -33,10 +33,10 @@ pub(crate) struct GlobalSettings {
 }
 
 impl GlobalSettings {
-    /// Reads environment and flags.
+    /// Builds the settings from the global flags and `ETCDCTL_*` environment variables.
     ///
     /// # Errors
-    /// A conflict, a flag that is not supported, an unknown output format.
+    /// A flag conflicts with an environment variable, a setting is invalid, or endpoint discovery fails.
     pub(crate) async fn from_flags_and_env(
         line: &mut ParsedArgs,
         is_watch: bool,
@@ -193,7 +193,7 @@ fn apply_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), CommandEr
     Ok(())
 }
 
-/// `--debug` shows every flag with its value.
+/// Prints every global flag with its value for `--debug`, with secrets redacted.
 fn print_global_flags(line: &ParsedArgs) {
     let mut flags = line.known_flags().to_vec();
     flags.sort_by_key(|flag| flag.name);

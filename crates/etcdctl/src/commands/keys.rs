@@ -1,4 +1,4 @@
-//! Key-value and lease commands.
+//! Command definitions for keys, transactions, watches and leases.
 
 use kvorum_cli::{CommandSpec, FlagSpec};
 

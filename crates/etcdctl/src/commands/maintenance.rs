@@ -1,4 +1,4 @@
-//! Cluster maintenance commands.
+//! Command definitions for members, endpoints, alarms, snapshots and other cluster maintenance.
 
 use kvorum_cli::{CommandSpec, FlagSpec};
 

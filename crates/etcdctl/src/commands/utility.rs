@@ -1,4 +1,4 @@
-//! Utility commands.
+//! Command definitions for `check`, `completion`, `help`, `make-mirror`, `options` and `version`.
 
 use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
 

@@ -14,7 +14,7 @@ use kvorum_proto::mvccpb::KeyValue;
 use super::{EndpointHealth, PrintableReply, Printer};
 use kvorum_cli::go;
 
-/// Returns `None` if the `fields` output format does not support the reply.
+/// Renders a reply in the `fields` output format, or returns `None` if the format does not support it.
 pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<String> {
     let mut fields = FieldsWriter {
         hex: printer.hex,
@@ -139,7 +139,7 @@ impl FieldsWriter {
         self.text.push('\n');
     }
 
-    /// Writes the ID of a cluster or member.
+    /// Writes the ID in hex with `--hex`, otherwise in decimal.
     fn write_id(&mut self, name: &str, id: u64) {
         if self.hex {
             self.write_field(name, format_args!("{id:x}"));

@@ -1,4 +1,4 @@
-//! `auth`, `user` and `role`.
+//! The `auth`, `user` and `role` commands.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/auth_command.go`, `user_command.go`, `role_command.go`.
 
@@ -35,13 +35,13 @@ fn name_arguments<const N: usize>(
     Ok(names)
 }
 
-/// The error message must not include the password.
+/// Decodes a password as UTF-8. The error message must not include the password.
 fn password_from_utf8(bytes: &[u8]) -> Result<String, CommandError> {
     let text = str::from_utf8(bytes).map(str::to_owned);
     text.map_err(|_| CommandError::bad_arguments("the password is not valid UTF-8"))
 }
 
-/// User and role commands have no timeout.
+/// Connects without the command timeout, which does not apply to user and role commands.
 async fn load_settings_and_connect(
     line: &mut ParsedArgs,
 ) -> Result<(GlobalSettings, Client), CommandError> {
@@ -201,7 +201,7 @@ pub(super) async fn user_revoke_role(mut line: ParsedArgs) -> Result<(), Command
         .print(&PrintableReply::confirmation(text, response.header))
 }
 
-/// Prompts twice or, with `--interactive=false`, takes the first word on stdin.
+/// Prompts for a new password twice or, with `--interactive=false`, takes the first word on stdin.
 async fn read_new_password(line: &ParsedArgs, user: &str) -> Result<String, CommandError> {
     if !line.bool_flag("interactive") {
         let mut text = Vec::new();
@@ -316,7 +316,8 @@ pub(super) async fn role_revoke_permission(mut line: ParsedArgs) -> Result<(), C
 const REVOKE_USAGE: &str =
     "role revoke-permission command requires role name and key [endkey] as its argument";
 
-/// An empty key means the smallest key or, with `--prefix` or `--from-key`, all keys.
+/// Builds a permission's key range. An empty key means the smallest key or, with `--prefix` or `--from-key`,
+/// all keys.
 fn permission_range(line: &ParsedArgs, keys: &[Vec<u8>]) -> Result<KeyRange, CommandError> {
     let (prefix, from_key) = (line.bool_flag("prefix"), line.bool_flag("from-key"));
     let [key, rest @ ..] = keys else {

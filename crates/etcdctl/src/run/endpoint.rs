@@ -1,4 +1,4 @@
-//! `endpoint`, `defrag`, `alarm` and `move-leader`.
+//! The `endpoint`, `defrag`, `alarm` and `move-leader` commands.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/ep_command.go`, `defrag_command.go`, `alarm_command.go`,
 //! `move_leader_command.go`.
@@ -186,8 +186,8 @@ pub(super) async fn endpoint_hashkv(mut line: ParsedArgs) -> Result<(), CommandE
     }
 }
 
-/// If the endpoint is invalid, prints an error and returns `None`, so that the caller can continue with the
-/// others.
+/// Connects to one endpoint. If its address is invalid, prints an error and returns `None`, so that the
+/// caller can continue with the others.
 async fn connect_or_report_invalid(
     settings: &GlobalSettings,
     endpoint: &str,

@@ -1,4 +1,4 @@
-//! `put`, `get`, `del` and `compaction`.
+//! The `put`, `get`, `del` and `compaction` commands.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/put_command.go`, `get_command.go`, `del_command.go`,
 //! `compaction_command.go`.

@@ -23,7 +23,7 @@ use super::load_settings;
 use crate::failure::from_client_error;
 use crate::settings::{ClientTlsFlags, optional_path_flag, password_credentials};
 
-/// How often the number of copied pairs is shown.
+/// How often `make-mirror` prints the number of mirrored keys.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent puts during the initial copy.
 const PUTS_MAX: usize = 64;
@@ -96,7 +96,7 @@ struct MirrorWriter {
     dest_prefix: Bytes,
     /// Maximum operations per transaction; 0 means unlimited.
     max_operations: usize,
-    /// Pairs written and deleted so far.
+    /// Number of puts and deletes mirrored so far.
     total: Arc<AtomicU64>,
 }
 
@@ -130,7 +130,7 @@ impl MirrorWriter {
         }
     }
 
-    /// Order does not matter, so the puts run concurrently.
+    /// Writes a page of keys to the destination cluster. Order does not matter, so the puts run concurrently.
     async fn copy_page(&self, page: Vec<KeyValue>) -> Result<(), Error> {
         let mut puts: JoinSet<Result<(), Error>> = JoinSet::new();
         for kv in page {

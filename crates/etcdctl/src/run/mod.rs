@@ -110,7 +110,7 @@ pub(crate) async fn dispatch_command(
     }
 }
 
-/// The shell name was validated during parsing.
+/// Prints the completion script. The shell's name was validated during parsing.
 fn print_completion_script(line: &ParsedArgs) {
     let shell = line
         .arguments
@@ -144,7 +144,7 @@ async fn load_settings(line: &mut ParsedArgs) -> Result<GlobalSettings, CommandE
     GlobalSettings::from_flags_and_env(line, false).await
 }
 
-/// Parses `--consistency`.
+/// Whether `--consistency` selects serializable rather than linearizable reads.
 fn is_serializable(line: &ParsedArgs) -> Result<bool, CommandError> {
     let text = line.string_flag("consistency");
     match text.as_str() {
@@ -158,7 +158,8 @@ fn is_serializable(line: &ParsedArgs) -> Result<bool, CommandError> {
     }
 }
 
-/// The child gets no stdin, which may be feeding the shell loop that runs etcdctl.
+/// Starts the command that `lock` or `watch` runs. It does not inherit stdin, which may be feeding a shell
+/// loop around etcdctl.
 fn spawn_user_command(
     words: &[Vec<u8>],
     variables: Vec<(&str, OsString)>,

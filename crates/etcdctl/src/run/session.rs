@@ -1,4 +1,4 @@
-//! `lock` and `elect`.
+//! The `lock` and `elect` commands.
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/lock_command.go`, `elect_command.go`.
 
@@ -21,7 +21,7 @@ use kvorum_cli::ParsedArgs;
 use kvorum_cli::failure::ERROR;
 use kvorum_cli::{go, print_stderr};
 
-/// Time to live of an election's session, in seconds.
+/// Session TTL in seconds for `elect`, and for `lock` if `--ttl` is not positive.
 const ELECT_TTL: i64 = 60;
 const LOCK_LOST: &str =
     "Error: the lock is lost because its lease expired or was revoked; terminating the command";

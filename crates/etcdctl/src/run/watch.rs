@@ -122,7 +122,8 @@ fn build_watch_request(
     })
 }
 
-/// Each message on `progress` requests a progress notification.
+/// Prints watch events and runs `command` for each. Each message on `progress` requests a progress
+/// notification.
 async fn print_events_until_canceled(
     watcher: Result<Watcher, Error>,
     printer: &Printer,

@@ -22,7 +22,7 @@ pub(super) const MEMBERS: &str = "/v2/members";
 pub(super) struct V2HttpClient {
     pub(super) endpoints: Vec<String>,
     tls: TlsClient,
-    /// The name that certificates must have, if it is not the endpoint's host.
+    /// The name to verify in server certificates, if it is not the endpoint's host.
     server_name: Option<String>,
     /// User name and password.
     pub(super) login: Option<(String, String)>,
@@ -32,13 +32,13 @@ pub(super) struct V2HttpClient {
 pub(super) struct V2JsonResponse {
     pub(super) status: u16,
     pub(super) index: u64,
-    /// Null if the body is empty, or is an error page.
+    /// The response's JSON body. Null if it is empty or is an error page that is not JSON.
     pub(super) body: Value,
 }
 
 /// Reasons a request got no usable response.
 pub(super) enum SendError {
-    /// `--total-timeout` has passed.
+    /// The request did not finish within `--total-timeout`.
     DeadlineExceeded,
     /// The error of each endpoint that was tried.
     Unavailable(Vec<EndpointError>),
@@ -58,7 +58,8 @@ enum RequestStage {
 }
 
 impl V2HttpClient {
-    /// Asks the cluster for its client URLs, unless `--no-sync` is set.
+    /// Creates a v2 client and, unless `--no-sync` is set, replaces its endpoints with the cluster's client
+    /// URLs.
     pub(super) async fn connect(line: &ParsedArgs) -> Result<Self, CommandError> {
         let mut api = Self::with_given_endpoints(line).await?;
         if !line.bool_flag("no-sync") {
@@ -128,7 +129,8 @@ impl V2HttpClient {
             .map_err(|_| SendError::DeadlineExceeded)?
     }
 
-    /// A request about members, users or roles.
+    /// Sends a v2 request about members, users or roles and returns the JSON body. Fails on an HTTP error
+    /// status.
     pub(super) async fn admin_request(
         &self,
         method: &'static str,
@@ -207,14 +209,14 @@ impl V2HttpClient {
         })
     }
 
-    /// Zero means no timeout.
+    /// Returns the timeout that `flag` sets. A value of zero means no timeout.
     pub(super) fn timeout_from_flag(&self, flag: &str) -> Duration {
         Some(self.line.duration_flag(flag))
             .filter(|limit| !limit.is_zero())
             .unwrap_or(Duration::MAX)
     }
 
-    /// Watches have no time limit.
+    /// Returns the timeout that `flag` sets, except for watch requests, which have none.
     fn time_limit(&self, flag: &str, path: &str) -> Duration {
         if path.contains("&wait=true") {
             Duration::MAX
@@ -223,7 +225,8 @@ impl V2HttpClient {
         }
     }
 
-    /// Errors other than an unreachable cluster are left for the command's own request to report.
+    /// Replaces the endpoints with the members' client URLs. Errors other than an unreachable cluster are
+    /// left for the command's own request to report.
     async fn sync_endpoints(&mut self) -> Result<(), CommandError> {
         self.debug(format_args!(
             "start to sync cluster using endpoints({})",
@@ -317,7 +320,7 @@ impl V2JsonResponse {
 }
 
 impl SendError {
-    /// Lists the endpoints' errors a second time, as etcdctl 3.4 does.
+    /// Builds the command's error. It lists each endpoint's error twice, as etcdctl 3.4 does.
     pub(super) fn with_exit_code(&self, code: u8) -> CommandError {
         match self {
             Self::DeadlineExceeded => prefixed_error(code, self),
@@ -358,7 +361,7 @@ fn numbered_lines(errors: &[EndpointError]) -> Vec<String> {
         .collect()
 }
 
-/// The `-d` option that sends `body`, with any password masked.
+/// Formats curl's `-d` option for `body` in `--debug` output, with any password masked.
 fn curl_data_option(method: &str, path: &str, body: &str) -> String {
     let has_form = matches!(method, "PUT" | "POST") && path.starts_with("/v2/keys");
     let shown = match serde_json::from_str::<Value>(body) {

@@ -97,7 +97,8 @@ impl Invocation {
         Ok(())
     }
 
-    /// etcdctl 3.4 ignores a trailing global flag. Ignoring `--endpoints` would send a write to the wrong cluster.
+    /// Whether a word after a positional argument is a known flag. etcdctl 3.4 ignores global flags there,
+    /// but ignoring `--endpoints` would send a write to the wrong cluster.
     fn is_trailing_flag(&self, word: &[u8]) -> bool {
         let (name, _) = split_flag(word);
         let is_own = self
@@ -135,7 +136,7 @@ impl Invocation {
                 FlagType::Int | FlagType::Duration => {
                     format!("invalid value {value} for flag -{name}: parse error")
                 }
-                // The value may be a password.
+                // Omit the flag's value from the message, because it may be a password.
                 _ => format!("invalid value for flag -{name}: {cause}"),
             });
         }

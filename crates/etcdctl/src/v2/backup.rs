@@ -99,7 +99,7 @@ pub(super) fn run_backup(line: &ParsedArgs) -> BackupResult {
     write_wal(&target_wal, log)
 }
 
-/// Waits until no server has the database open.
+/// Takes a shared lock on the database, waiting until no server has it open.
 fn lock_database(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     if file.try_lock_shared().is_err() {
@@ -112,7 +112,8 @@ fn lock_database(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Entries about the old cluster's members never do.
+/// Whether a WAL entry is kept in the backup. Membership entries never are, and v3 requests only with
+/// `with_v3`.
 fn belongs_in_backup(entry: &Entry, with_v3: bool) -> bool {
     if entry.r#type() != EntryType::EntryNormal {
         return false;
@@ -126,7 +127,8 @@ fn belongs_in_backup(entry: &Entry, with_v3: bool) -> bool {
     }
 }
 
-/// Copies `source` without its members. Without a source, writes a database that has only the applied index.
+/// Writes the backup's database: a copy of `source` without its membership or, without a source, only the
+/// applied index.
 fn write_database(target: &Path, source: Option<&Path>, applied: u64) -> BackupResult {
     let file = File::options()
         .write(true)
@@ -166,7 +168,8 @@ fn write_database(target: &Path, source: Option<&Path>, applied: u64) -> BackupR
     Ok(file.sync_all()?)
 }
 
-/// New IDs keep the copy from joining the old cluster.
+/// Writes the backup's WAL with random member and cluster IDs, which keep the copy from joining the old
+/// cluster.
 fn write_wal(directory: &Path, log: RecoveredRaftState) -> BackupResult {
     let random_id = || RandomState::new().hash_one(()).max(1);
     let identity = WalMetadata {

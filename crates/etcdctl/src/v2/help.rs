@@ -4,7 +4,7 @@ use kvorum_cli::{CommandSpec, FlagSpec, FlagType};
 
 use crate::run::VERSION;
 
-/// `path` leads from the root to the command.
+/// Renders the v2 help page of the last command in `path`, which starts at the root command.
 pub(super) fn render_help(path: &[&CommandSpec<()>]) -> String {
     let names: Vec<_> = path.iter().map(|command| command.name).collect();
     let (name, command, is_root) = (names.join(" "), path[path.len() - 1], path.len() == 1);

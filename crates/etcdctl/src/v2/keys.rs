@@ -1,4 +1,4 @@
-//! Commands on keys and directories.
+//! The v2 commands that read, write, delete and watch keys and directories.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Read as _};
@@ -128,7 +128,7 @@ async fn send_key_request(
     Err(prefixed_error(SERVER_ERROR, message))
 }
 
-/// Flags override the parameters in `defaults`.
+/// Builds the URL path and query of a v2 key request. Flags override the query parameters in `defaults`.
 fn path_and_query(line: &ParsedArgs, defaults: &str) -> String {
     let defaults = defaults.split('&').filter_map(|pair| pair.split_once('='));
     let mut query: BTreeMap<_, _> = defaults

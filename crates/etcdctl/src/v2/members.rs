@@ -1,4 +1,4 @@
-//! `member` and `cluster-health`.
+//! The `member` and `cluster-health` commands of v2 mode.
 
 use std::time::Duration;
 
@@ -173,7 +173,7 @@ pub(super) async fn run_cluster_health(line: &ParsedArgs) -> Result<(), CommandE
     }
 }
 
-/// Returns the IDs and client URLs in the format of the v2 API.
+/// Lists the members through the v3 API and returns their IDs and client URLs in the v2 API's JSON format.
 async fn list_members_through_v3(
     api: &V2HttpClient,
     line: &ParsedArgs,
@@ -205,7 +205,7 @@ async fn list_members_through_v3(
     Ok(json!({"members": list.members.iter().map(to_json).collect::<Value>()}))
 }
 
-/// Returns whether the member is healthy.
+/// Queries a member's `/health` page, prints the result and returns whether the member is healthy.
 async fn print_member_health(api: &V2HttpClient, member: &Value) -> bool {
     let (id, urls) = (json_str(&member["id"]), json_strings(&member["clientURLs"]));
     for &url in &urls {

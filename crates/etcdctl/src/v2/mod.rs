@@ -1,4 +1,4 @@
-//! v2 mode, with the output and exit codes of etcdctl 3.4.
+//! etcdctl's mode for the v2 API, with the output and exit codes of etcdctl 3.4.
 
 mod api;
 mod arguments;
@@ -34,7 +34,8 @@ fn is_valid_v3_command(arguments: &[Vec<u8>]) -> bool {
         .is_ok_and(|found| found.command.action.is_some() && found.parse_args().is_ok())
 }
 
-/// A typo in a v3 command must not select v2 mode, which has other keys.
+/// Whether the command or one of its flags exists only in v2. A typo in a v3 command must not select v2 mode,
+/// which has a separate keyspace.
 fn has_v2_only_name(invocation: &Invocation) -> bool {
     if invocation.command().action.is_none() {
         return false;
@@ -98,7 +99,7 @@ pub(crate) fn run_v2_command(arguments: &[Vec<u8>]) -> Result<(), CommandError> 
     result
 }
 
-/// `verb` is the subcommand, or `command` itself if it has none.
+/// Runs a v2 command. `verb` is the subcommand, or `command` itself if it has none.
 async fn dispatch_command(
     command: &str,
     verb: &str,

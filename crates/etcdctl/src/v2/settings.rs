@@ -68,7 +68,7 @@ pub(super) fn tls_options(line: &ParsedArgs) -> Result<TlsOptions, CommandError>
     })
 }
 
-/// The user name and password, if a user is given.
+/// Returns the user name and password if a user is given, prompting for a missing password.
 pub(super) async fn login(line: &ParsedArgs) -> Result<Option<(String, String)>, CommandError> {
     let Some(user) = text_setting(line, "username")? else {
         return Ok(None);

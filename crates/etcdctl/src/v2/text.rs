@@ -1,4 +1,4 @@
-//! Text in and out: arguments, URL encoding, JSON fields and error messages.
+//! Text helpers for v2 mode: reading arguments and JSON fields, URL encoding and formatting errors.
 
 use std::fmt::Display;
 

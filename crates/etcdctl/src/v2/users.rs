@@ -1,4 +1,4 @@
-//! `user`, `role` and `auth`.
+//! The `user`, `role` and `auth` commands of v2 mode.
 
 use kvorum_cli::{CommandError, ParsedArgs};
 use serde_json::{Value, json};
@@ -79,7 +79,7 @@ pub(super) async fn run_user_or_role_command(
     print_line(match verb {
         "get" if kind == "user" => describe_user(&name, &response),
         "get" => describe_role(&name, &response),
-        // etcdctl 3.4 omits the line break.
+        // etcdctl 3.4 prints these two messages without a line break between them.
         "revoke" if before.as_ref() == Some(&response) => {
             format!("Role unchanged; already revokedRole {name} updated")
         }
@@ -91,7 +91,7 @@ pub(super) async fn run_user_or_role_command(
     Ok(())
 }
 
-/// For these commands, etcdctl 3.4 prints the endpoints twice.
+/// Connects for an auth command. With `--debug`, prints the endpoints a second time, as etcdctl 3.4 does.
 async fn connect(line: &ParsedArgs) -> Result<V2HttpClient, CommandError> {
     V2HttpClient::connect(line)
         .await

@@ -83,7 +83,7 @@ impl SnapshotDestination {
         other.is_ok_and(|other| (other.st_dev, other.st_ino) == (target.dev(), target.ino()))
     }
 
-    /// Opening a FIFO blocks until it has a reader.
+    /// Opens the snapshot's destination. Opening a FIFO blocks until it has a reader.
     ///
     /// # Errors
     /// It cannot be opened or created.
