@@ -94,6 +94,8 @@ pub(crate) fn validate_initial_cluster(
     ))
 }
 
+/// Describes how the advertised peer URLs differ from those in `--initial-cluster`.
+///
 /// Source: v3.7.1 `client/pkg/netutil/netutil.go` (`urlsEqual`).
 fn describe_url_mismatch(own: &[String], listed: &[String]) -> String {
     let quoted = |urls: &[String]| {

@@ -63,7 +63,7 @@ fn last_changes_up_to<S: ReadAt>(
     Ok(newest)
 }
 
-/// A streaming version of the hash in `kvorum_mvcc`.
+/// Computes the same key-value history hash as `kvorum_mvcc`, by streaming the database file.
 fn hash_at_revision<S: ReadAt>(
     file: &BoltReader<S>,
     revision: i64,

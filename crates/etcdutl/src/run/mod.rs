@@ -100,7 +100,7 @@ fn require_flags(
     Err(usage_error(resolved, &text))
 }
 
-/// Like etcd, prints the error both before and after the usage text.
+/// Builds an error that, as in etcd, shows the message both before and after the usage text.
 fn usage_error(resolved: &ResolvedCommand<EtcdutlAction>, error: &str) -> CommandError {
     let usage = usage::render_usage(&TOOL, &resolved.path);
     let text = format!("Error: {error}\n{usage}\nError: {error}");

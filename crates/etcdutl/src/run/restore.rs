@@ -77,7 +77,7 @@ pub(super) fn run_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     verify_snapshot_checksum(path, line.bool_flag("skip-hash-check"))?;
     let reader = files::open_database(path)?;
     make_directory(data)?;
-    // A bare file name has no parent directory to sync.
+    // Prefix `./`, because a bare WAL directory name has no parent directory to sync.
     let wal_path = Path::new(".").join(&log);
     let site = RestorePaths {
         data,
