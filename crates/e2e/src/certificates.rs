@@ -11,7 +11,7 @@ use rcgen::{
     SerialNumber, date_time_ymd,
 };
 
-/// The common name, which the server uses as the user name.
+/// The common name in the test certificates, which the server uses as the user name.
 const USER: &str = "worker";
 
 const FIRST_SERIAL: u64 = 200;

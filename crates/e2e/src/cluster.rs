@@ -108,7 +108,8 @@ impl TestCluster {
         }
     }
 
-    /// Adds a member without starting it and returns its index.
+    /// Assigns a name and ports to a new member without starting it or changing the membership. Returns its
+    /// index.
     fn allocate_member(&mut self, subject: ServerUnderTest) -> Option<usize> {
         let binary = subject.etcd_binary()?;
         let peer_port = free_port();
@@ -222,7 +223,7 @@ impl TestCluster {
         self.client_tls = etcdctl_flags;
     }
 
-    /// Runs each member in its own network namespace. Call it before the first start.
+    /// Configures each member to run in its own network namespace. Call it before the first start.
     pub fn assign_hosts(&mut self, hosts: &NamespaceHosts) {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             node.host = hosts.address(index);

@@ -72,12 +72,13 @@ impl NamespaceHosts {
         format!("{}.{}", self.net, index + 1)
     }
 
-    /// The address at which the hosts reach the test.
+    /// The IP address at which the simulated hosts reach the test process.
     pub fn test_process_address(&self) -> String {
         format!("{}.{OWN}", self.net)
     }
 
-    /// Adds and returns a secondary address, which the kernel never picks as the default source.
+    /// Adds and returns a secondary IP address for a simulated host. The kernel never picks it as the default
+    /// source.
     ///
     /// # Panics
     /// If `ip` fails.

@@ -34,11 +34,11 @@ use crate::socket_inode;
 const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks in flight per direction before the sender gets backpressure.
 const CHUNKS_MAX: usize = 64;
-/// A member may dial before its PID is registered, so lookups are retried.
+/// Delay between attempts to identify a dialing member, which may dial before its PID is registered.
 const LOOKUP_RETRY_DELAY: Duration = Duration::from_millis(2);
 const LOOKUP_ATTEMPTS: u32 = 100;
-/// Connections whose dialer is looked up at the same time. Without a bound, a busy machine collapses: slow lookups make
-/// members give up and dial again.
+/// Maximum number of concurrent lookups of a connection's dialing member. Without a limit, slow lookups on a
+/// busy machine make members redial, which adds more lookups.
 const LOOKUPS_AT_ONCE: usize = 8;
 
 /// Faults injected in one direction between two members.
@@ -147,7 +147,7 @@ impl FaultInjectingProxy {
                     (Arc::clone(&identify_dialer), TestRng::new(rng.next_u64()));
                 let (paths, broken) = (paths.clone(), Arc::clone(&broken));
                 tokio::spawn(async move {
-                    // The lookup reads `/proc` and must not block the runtime.
+                    // Identifying the dialing member reads `/proc`, which must not block the runtime.
                     let from = spawn_blocking(move || identify_dialer(dialer, proxy_address)).await;
                     if let Ok(Some(from)) = from {
                         let direction = LinkDirection { from, to: index };

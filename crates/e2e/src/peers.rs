@@ -101,7 +101,7 @@ pub fn record_skip(name: &str, reason: &str) {
         .expect("failed to write target/skips.log");
 }
 
-/// Returns `KVORUM_ETCD`, or builds our server.
+/// Returns the path in `KVORUM_ETCD`, or builds our server and returns its path.
 ///
 /// # Panics
 /// If it does not build.
@@ -115,7 +115,7 @@ fn kvorum_server_binary() -> PathBuf {
         .clone()
 }
 
-/// Returns `KVORUM_ETCDCTL`, or builds our etcdctl.
+/// Returns the path in `KVORUM_ETCDCTL`, or builds our etcdctl and returns its path.
 ///
 /// # Panics
 /// If it does not build.
@@ -129,7 +129,7 @@ pub fn kvorum_etcdctl_binary() -> PathBuf {
         .clone()
 }
 
-/// Returns `KVORUM_ETCDUTL`, or builds our etcdutl.
+/// Returns the path in `KVORUM_ETCDUTL`, or builds our etcdutl and returns its path.
 ///
 /// # Panics
 /// If it does not build.
@@ -143,7 +143,7 @@ pub fn kvorum_etcdutl_binary() -> PathBuf {
         .clone()
 }
 
-/// Returns `KVORUM_BENCH`, or builds our load generator.
+/// Returns the path in `KVORUM_BENCH`, or builds our load generator and returns its path.
 ///
 /// # Panics
 /// If it does not build.

@@ -84,7 +84,8 @@ impl BackgroundProcess {
     }
 
     /// Waits for an output line at index `from` or later that contains `text`, and returns its index. Returns
-    /// `None` if the process exits or `limit` (in [`StallTolerantStopwatch`]) passes first.
+    /// `None` if the process exits or `limit` passes first, not counting machine stalls (see
+    /// [`StallTolerantStopwatch`]).
     pub fn wait_for_output_line(&self, text: &str, from: usize, limit: Duration) -> Option<usize> {
         let find = |output: &CapturedOutput| {
             let later = output.lines.iter().enumerate().skip(from);
@@ -97,7 +98,8 @@ impl BackgroundProcess {
         find(&output)
     }
 
-    /// Blocks while `waiting` holds, for at most `limit` in [`StallTolerantStopwatch`].
+    /// Blocks while `waiting` holds for the captured output, for at most `limit`, not counting machine stalls
+    /// (see [`StallTolerantStopwatch`]).
     fn wait_while(
         &self,
         limit: Duration,
@@ -132,7 +134,8 @@ impl BackgroundProcess {
         let _ = kill_process(Pid::from_child(&self.child), signal);
     }
 
-    /// Returns the exit status and the time waited, in [`StallTolerantStopwatch`], or `None` on timeout.
+    /// Waits for the process to exit. Returns its status and the time waited, measured by a
+    /// [`StallTolerantStopwatch`], or `None` on timeout.
     pub fn wait_exit(&mut self, limit: Duration) -> Option<(ExitStatus, Duration)> {
         let took = StallTolerantStopwatch::start();
         if !self.wait_while(limit, |written| !written.ended).ended {

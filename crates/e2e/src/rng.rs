@@ -19,7 +19,7 @@ impl TestRng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `end`, which must not be 0.
+    /// Returns a random number below `end`, which must not be 0.
     pub fn random_below(&mut self, end: u64) -> u64 {
         self.next_u64() % end
     }
@@ -29,7 +29,7 @@ impl TestRng {
         self.random_below(times) == 0
     }
 
-    /// One of `choices`, which must not be empty.
+    /// Returns a random element of `choices`, which must not be empty.
     pub fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[self.random_below(choices.len() as u64) as usize].clone()
     }

@@ -206,7 +206,7 @@ impl EtcdctlScriptRunner {
             Some("lease") if words.get(1).is_some_and(|word| word == "grant") => {
                 mask_number_after(&text, "\"ID\" : ")
             }
-            // The official tool appends a dump of its in-memory struct.
+            // Strip the dump of a Go struct that the official etcdctl appends to this error.
             Some("lease") if text.contains("marshal unsupported for type ") => {
                 let shown = text.lines().map(|line| line.split(" (&{").next());
                 shown.flatten().map(|line| format!("{line}\n")).collect()

@@ -9,7 +9,7 @@ use crate::process::{ProcessOutput, run_to_completion};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Membership changes fail with this until the member has been connected to all peers for five seconds.
+/// The error for a membership change until the member has been connected to all peers for five seconds.
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
 /// A member's response to `endpoint status`.

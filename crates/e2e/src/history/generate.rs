@@ -13,7 +13,8 @@ use kvorum_proto::etcdserverpb::{
 use super::HistoryRequest;
 use crate::rng::TestRng;
 
-/// Adjacent keys, including the bytes that are special at range boundaries.
+/// The keys that generated requests use: close neighbors, including bytes that are special at range
+/// boundaries.
 const KEYS: [&[u8]; 12] = [
     b"a",
     b"aa",

@@ -111,8 +111,8 @@ impl ServerToCompare<'_> {
     }
 }
 
-/// Runs a history on both servers and returns the first difference, shrunk. The outer `None` means that a
-/// binary is unavailable.
+/// Runs a request history on both servers and returns the first response mismatch, with the history
+/// minimized. The outer `None` means that a binary is unavailable.
 ///
 /// # Errors
 /// A server is unreachable.

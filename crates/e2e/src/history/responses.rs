@@ -80,7 +80,7 @@ pub(super) async fn execute_step(
     }
 }
 
-/// Servers may choose different chunk boundaries, so compare the merged response.
+/// Reads a streamed range and merges its chunks, because servers may choose different chunk boundaries.
 async fn read_merged_range_stream(
     connection: &RawGrpcConnection,
     request: &RangeRequest,
@@ -137,7 +137,8 @@ fn normalize_time_to_live(
     (response.encode_to_vec().into(), format!("{response:?}"))
 }
 
-/// Leases are listed by expiry, so the order of leases granted together is arbitrary.
+/// Sorts a lease list by ID. Servers list leases by expiry, so the order of leases granted together is
+/// arbitrary.
 fn normalize_lease_list(
     response: Result<LeaseLeasesResponse, prost::DecodeError>,
 ) -> (Bytes, String) {
@@ -159,7 +160,7 @@ fn decode_error(error: prost::DecodeError) -> RawGrpcError {
     RawGrpcError::Transport(error.to_string())
 }
 
-/// Removes the header, so that the rest can be compared byte for byte.
+/// Splits the `ResponseHeader` off an encoded response, so that the rest can be compared byte for byte.
 fn take_header(bytes: &mut Bytes) -> Result<ResponseHeader, RawGrpcError> {
     if bytes.first() != Some(&HEADER_TAG) {
         return Ok(ResponseHeader::default());

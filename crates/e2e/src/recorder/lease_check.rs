@@ -98,7 +98,8 @@ fn summarize_leases(evidence: &RecordedHistory) -> BTreeMap<i64, ObservedLease> 
     leases
 }
 
-/// Returns the keys attached to each lease at the end of the history.
+/// Replays the history to find early lease expiries, keys that outlive a revoke and writes that no worker
+/// sent. Returns the keys attached to each lease at the end.
 fn check_lease_events(
     evidence: &RecordedHistory,
     history: &ChangesByRevision<'_>,

@@ -414,7 +414,7 @@ async fn record_all_events(
     {
         match record_events_from_member(index, &shared, number, &mut seen, &mut events).await {
             Ok(()) | Err(RawGrpcError::Transport(_)) => sleep(RECONNECT_DELAY).await,
-            // The member is shutting down.
+            // `Unavailable` means that the member is shutting down, so watch on the next one.
             Err(RawGrpcError::Status {
                 code: UNAVAILABLE, ..
             }) => sleep(RECONNECT_DELAY).await,

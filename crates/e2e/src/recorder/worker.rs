@@ -22,9 +22,9 @@ use super::{CasCondition, KeepAliveOutcome, PutOrDelete, RecordedOperation};
 use crate::grpc::{RawGrpcConnection, RawGrpcError};
 use crate::rng::TestRng;
 
-/// Private keys per worker. Two more are shared.
+/// Number of keys that only one worker writes. Two more keys are shared by all workers.
 const KEYS: u64 = 6;
-/// Keys per short lease, and keys shared by a worker's long leases.
+/// Number of keys per short-TTL lease, and of keys shared by a worker's long-TTL leases.
 const LEASED_KEYS: u64 = 3;
 /// The substring that identifies keys attached to short-TTL leases.
 const SHORT_KEYS: &str = "/short-";
@@ -149,7 +149,7 @@ impl RecordingWorker {
         format!("{}-{}", self.id, self.count)
     }
 
-    /// Puts a unique value to a private, shared or leased key.
+    /// Generates a put of a unique value to a private, shared or leased key.
     fn random_change(&mut self) -> PutOrDelete {
         let value = Some(self.unique_value());
         if let Some(lease) = self.pick_lease().filter(|_| self.rng.once_in(3)) {
@@ -168,8 +168,8 @@ impl RecordingWorker {
         }
     }
 
-    /// Short leases have dedicated keys, which would otherwise be reassigned before they expire. Keys of long
-    /// leases move between leases and are sometimes detached.
+    /// Generates a put to one of a lease's keys. Short leases have dedicated keys, which would otherwise be
+    /// reassigned before they expire. Keys of long leases move between leases and are sometimes detached.
     fn random_leased_change(&mut self, lease: GrantedLease, value: Option<String>) -> PutOrDelete {
         let number = self.rng.random_below(LEASED_KEYS);
         let GrantedLease { id, short } = lease;
@@ -532,7 +532,8 @@ fn put_request(change: &PutOrDelete) -> PutRequest {
     }
 }
 
-/// Converts a key or value to its recorded form. Damaged padding yields a value that matches no write.
+/// Converts a key or value to a string without its size padding. Corrupt padding yields a value that matches
+/// no write.
 pub(super) fn strip_padding(bytes: &Bytes) -> String {
     let text = String::from_utf8_lossy(bytes);
     match text.split_once(FILL_MARK) {
@@ -576,7 +577,7 @@ pub(super) async fn read_all_keys(
     })
 }
 
-/// Puts the key if its mod revision is `changed_at`, and reads it otherwise.
+/// Builds a transaction that puts the key if its mod revision is `changed_at`, and reads it otherwise.
 fn compare_and_swap_request(change: &PutOrDelete, changed_at: i64) -> TxnRequest {
     let compare = Compare {
         key: change.key.clone().into(),
