@@ -246,7 +246,7 @@ impl ReplyBody {
         )
     }
 
-    /// Returns a cheap clone, or `None` if the reply is encoded lazily.
+    /// Returns a clone of the reply that shares its buffers, or `None` if the reply is encoded lazily.
     #[must_use]
     pub fn try_clone(&self) -> Option<Self> {
         self.lazy_chunks.is_none().then(|| Self {

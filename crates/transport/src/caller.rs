@@ -228,7 +228,7 @@ impl Drop for PendingReply {
     }
 }
 
-/// An event of a streaming call.
+/// An event that the caller of an in-process streaming call receives: a reply, readiness to send, or the end.
 #[derive(Debug)]
 pub enum StreamEvent {
     /// A reply message from the service.
@@ -249,7 +249,7 @@ pub struct StreamingCall {
     /// Requests that wait until the service has finished earlier ones.
     requests: VecDeque<Bytes>,
     half_close: HalfClose,
-    /// An error detected on the caller's side, which ends the call.
+    /// An error detected outside the service (a missing request), which ends the streaming call.
     failure: Option<Status>,
     call_metrics: CallMetrics,
 }

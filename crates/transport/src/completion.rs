@@ -94,7 +94,8 @@ pub(super) enum Completion {
 
 /// An event from the task that serves a non-gRPC HTTP request.
 pub(super) enum PageEvent {
-    /// The handler has read this many bytes of the request body.
+    /// The HTTP handler has read this many bytes of the request body, so their flow control window can be
+    /// released.
     Consumed(usize),
     /// A complete HTTP response.
     Whole(HttpResponse),
@@ -108,7 +109,7 @@ pub(super) enum PageEvent {
         data: Bytes,
         unsent: oneshot::Sender<Infallible>,
     },
-    /// The end of a streamed response.
+    /// The end of a streamed HTTP response.
     End,
 }
 

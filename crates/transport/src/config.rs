@@ -19,7 +19,7 @@ pub enum SocketAddress {
 /// Configuration of one listener.
 #[derive(Clone)]
 pub struct ListenerConfig {
-    /// Where to listen.
+    /// The TCP address or Unix socket path to listen on.
     pub address: SocketAddress,
     /// Whether this is a client or a peer port.
     pub port_role: PortRole,
@@ -62,7 +62,7 @@ pub struct TransportSettings {
     pub gate: Option<ReadinessGate>,
     /// Whether the port serves clients or peers, for log messages.
     pub port_role: PortRole,
-    /// Call and traffic metrics.
+    /// The registry in which connections record gRPC call and traffic metrics.
     pub metrics: Arc<Metrics>,
 }
 
@@ -95,7 +95,7 @@ pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 pub const RESERVED_DESCRIPTORS: usize = 150;
 
 impl TransportSettings {
-    /// The defaults of etcd's flags.
+    /// Creates transport settings with the default values of etcd's flags.
     #[must_use]
     pub fn new(metrics: Arc<Metrics>) -> Self {
         Self {

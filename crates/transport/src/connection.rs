@@ -69,7 +69,7 @@ pub(super) enum CallState {
     AwaitingReply(UnaryAwaitingReply),
     /// The reply is complete, but part of it is blocked by flow control.
     Draining,
-    /// A streaming call.
+    /// A streaming gRPC call is in progress on this HTTP/2 stream.
     Streaming(Box<Http2StreamingCall>),
     /// A task serves a request that is not gRPC.
     Page(PageCall),
@@ -612,7 +612,7 @@ impl Http2ServerConnection {
         self.next_deadline = deadlines.min();
     }
 
-    /// Returns whether the deadline timer has fired.
+    /// Polls the deadline timer and fails the calls that have expired. Returns whether the timer has fired.
     fn poll_deadlines(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(deadline) = self.next_deadline else {
             return false;
@@ -633,7 +633,7 @@ impl Http2ServerConnection {
         true
     }
 
-    /// Reads from the socket, unless backpressure applies.
+    /// Reads from the socket once and processes the received frames, unless backpressure applies.
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> SocketReadResult {
         if !self.http2.outbox.has_capacity() || self.abandoned_calls > ABANDONED_MAX {
             return SocketReadResult::Paused;
@@ -766,7 +766,7 @@ impl CallState {
     }
 }
 
-/// Streaming calls record their own metrics when dropped.
+/// Counts a unary call as canceled in the metrics. Streaming calls record their own metrics when dropped.
 fn record_canceled_call(metrics: &GrpcMetrics, call: &CallState) {
     let (index, started) = match call {
         CallState::ReceivingRequest(receiving) => (receiving.index, receiving.started),

@@ -19,7 +19,7 @@ use super::{HttpBody, OutgoingHttpBody, PortRole, SocketAddress, TlsClient};
 /// A request to send. `Host` and `Content-Length` (or chunked encoding) are added automatically.
 #[derive(Debug)]
 pub struct OutgoingRequest {
-    /// Method, such as `GET`.
+    /// The HTTP method, such as `GET`.
     pub method: &'static str,
     /// The request path, including the query string.
     pub path: String,
@@ -32,7 +32,7 @@ pub struct OutgoingRequest {
 /// The response to an [`OutgoingRequest`].
 #[derive(Debug)]
 pub struct IncomingResponse {
-    /// Status code, such as 200.
+    /// The HTTP status code, such as 200.
     pub status: u16,
     headers: http::HeaderMap,
     /// The response body; read it before dropping the connection.

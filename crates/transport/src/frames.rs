@@ -2,10 +2,10 @@
 //!
 //! Source: RFC 9113, sections 4, 6 and 7.
 
-/// Length of a frame header.
+/// Length of an HTTP/2 frame header in bytes.
 pub(super) const HEADER_BYTES: usize = 9;
 
-/// The client connection preface.
+/// The bytes with which a client opens every HTTP/2 connection.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The default maximum frame payload, used in both directions.
@@ -29,12 +29,12 @@ pub(super) const ACK: u8 = 1;
 /// Marks the sender's last frame on a stream.
 pub(super) const END_STREAM: u8 = 0x1;
 
-/// Flags of header frames.
+/// Flag bits of HTTP/2 HEADERS frames.
 pub(super) const END_HEADERS: u8 = 0x4;
 pub(super) const PADDED: u8 = 0x8;
 pub(super) const PRIORITY: u8 = 0x20;
 
-/// Parameters of a SETTINGS frame.
+/// Identifiers of the parameters in an HTTP/2 SETTINGS frame.
 pub(super) const HEADER_TABLE_SIZE: u16 = 1;
 pub(super) const ENABLE_PUSH: u16 = 2;
 pub(super) const MAX_CONCURRENT_STREAMS: u16 = 3;

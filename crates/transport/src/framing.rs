@@ -109,7 +109,7 @@ fn parse_message_length(
 mod tests {
     use super::MessageDecoder;
 
-    /// Feeds `data` in chunks of every size; the result must always be the same.
+    /// Feeds `data` to the gRPC message decoder in chunks of every size; the result must always be the same.
     fn assert_decodes_to(data: &[u8], expected: &[&str], end: Result<bool, &str>) {
         for size in 1..=data.len() {
             let mut decoder = MessageDecoder::new(10, false);

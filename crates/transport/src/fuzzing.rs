@@ -170,7 +170,7 @@ fn run_connection_with_input(input: &[u8], serve: impl AsyncFnOnce(AcceptedSocke
             let mut serving = pin!(serve(AcceptedSocket::Unix(server)));
             let mut output = Vec::new();
             for chunk in input.chunks(CHUNK_BYTES).chain([&[][..]; IDLE_TURNS]) {
-                // Fails only if the server has stopped reading.
+                // The write to the socket pair fails only if the fuzzed server has stopped reading.
                 let _ = rustix::io::write(&client, chunk);
                 tokio::task::yield_now().await;
                 let progress = poll_fn(|cx| Poll::Ready(serving.as_mut().poll(cx))).await;

@@ -48,7 +48,7 @@ pub(super) enum ParsedHeaders {
 }
 
 impl ParsedHeaders {
-    /// Whether this is a call whose messages may be compressed.
+    /// Whether the headers start a gRPC call whose messages may be compressed with gzip.
     pub(super) fn uses_gzip(&self) -> bool {
         matches!(self, Self::Call(call) if call.uses_gzip)
     }
@@ -72,7 +72,7 @@ pub(super) struct HeaderRejection {
 }
 
 impl HeaderRejection {
-    /// Uses HTTP status 200, so gRPC clients see an ordinary failed call.
+    /// Creates a rejection with HTTP status 200, so that gRPC clients see an ordinary failed call.
     pub(super) fn from_status(status: Status) -> Self {
         Self {
             http_status: OK,
@@ -357,7 +357,7 @@ fn parse_timeout(value: &[u8]) -> Result<Duration, String> {
     })
 }
 
-/// Escapes `%` and everything except printable ASCII.
+/// Percent-encodes a gRPC status message: escapes `%` and everything except printable ASCII.
 pub(super) fn percent_encode(text: &str) -> std::borrow::Cow<'_, str> {
     let plain = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'%';
     if text.bytes().all(plain) {

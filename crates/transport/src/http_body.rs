@@ -58,7 +58,7 @@ impl HttpBody {
         };
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(io::Error::other)?;
-            // Trailers are skipped.
+            // HTTP trailers and empty chunks are skipped.
             if let Ok(chunk) = frame.into_data()
                 && !chunk.is_empty()
             {

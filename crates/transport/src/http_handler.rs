@@ -11,7 +11,7 @@ use super::{HttpBody, OutgoingHttpBody, RemoteClient};
 /// An HTTP request without its body.
 #[derive(Clone, Debug)]
 pub struct HttpRequest {
-    /// Method, such as `GET`.
+    /// The HTTP method, such as `GET`.
     pub method: String,
     /// The request path, still percent-encoded.
     pub path: String,
@@ -50,7 +50,7 @@ impl HttpRequest {
 /// A complete response. The transport adds `Content-Length` and `Date`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpResponse {
-    /// Status code, such as 200.
+    /// The HTTP status code, such as 200.
     pub status: u16,
     /// The response headers, as names and values.
     pub headers: Vec<(&'static str, String)>,
@@ -64,7 +64,7 @@ pub type HttpResponseFuture = Pin<Box<dyn Future<Output = HttpResponse> + Send>>
 /// A response whose body may be streamed. The transport adds `Date` and `Content-Length` or chunked encoding.
 #[derive(Debug)]
 pub struct StreamingHttpResponse {
-    /// Status code, such as 200.
+    /// The HTTP status code, such as 200.
     pub status: u16,
     /// The response headers, as names and values.
     pub headers: Vec<(&'static str, String)>,

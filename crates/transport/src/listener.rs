@@ -77,7 +77,8 @@ impl Listener {
         self.config.tls.is_none() || self.config.accepts_plaintext
     }
 
-    /// The address bound, with the real port.
+    /// The address that the listener is bound to. If port 0 was requested, it has the port that the kernel
+    /// chose.
     #[must_use]
     pub fn local_address(&self) -> SocketAddress {
         match &self.bound {
@@ -115,7 +116,8 @@ impl std::fmt::Debug for Listener {
     }
 }
 
-/// As in Go, a wildcard address gets a dual-stack socket. Otherwise IPv4 is preferred.
+/// Resolves `address` and listens on it. As in Go, a wildcard gets a dual-stack socket; otherwise IPv4 is
+/// preferred.
 fn bind_tcp(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
     // In Go, an empty host means the wildcard address.
     let full = if address.starts_with(':') {

@@ -90,7 +90,8 @@ impl ConnectionOpener {
         let (protocol, first) =
             match timeout(self.sniff_timeout, sniff::sniff_protocol(&mut socket)).await {
                 Ok(Ok(Some(sniffed))) => sniffed,
-                // Not logged: load balancer health checks connect and close like this.
+                // A connection that closes before its first request is not logged: load balancer health
+                // checks do this.
                 Ok(Ok(None) | Err(_)) => return None,
                 Err(_) => {
                     self.log_rejection(address, "timed out waiting for the client's first request");
@@ -125,7 +126,8 @@ impl ConnectionOpener {
             client_closed,
         } = rejection;
         let side = self.port_role.name();
-        // Load balancer health checks connect and close like this.
+        // A client that closes during the TLS handshake is logged only at debug level: load balancer health
+        // checks do this.
         if *client_closed {
             tracing::debug!(
                 "remote-addr" = address,

@@ -160,7 +160,7 @@ impl PageCallState {
         while let Some(data) = poll_fn(|cx| chunks.poll_chunk(cx)).await {
             let (unsent, sent) = oneshot::channel();
             self.notify_connection(PageEvent::Chunk { data, unsent });
-            // Nothing is sent on this channel; dropping the sender is the signal.
+            // Wait until the chunk has been sent, which the connection signals by dropping the sender.
             let _ = sent.await;
         }
         self.notify_connection(PageEvent::End);

@@ -85,7 +85,7 @@ impl ReplySink {
     pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
         let (sender, receiver) = oneshot::channel::<()>();
         self.observe_result(move |_| drop(sender));
-        // Nothing is sent on this channel; dropping the sender is the signal.
+        // The sender is dropped when the call ends, which completes this future.
         async move { _ = receiver.await }
     }
 

@@ -65,7 +65,7 @@ impl AcceptedSocket {
         }
     }
 
-    /// Only TLS buffers output: the part of a record that did not fit the socket buffer.
+    /// Flushes the socket. Only TLS buffers output: the part of a record that did not fit the socket buffer.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(_) | Self::Unix(_) => Poll::Ready(Ok(())),
@@ -103,7 +103,8 @@ impl AsyncRead for RewoundSocket {
         buffer.put_slice(&this.first[..taken]);
         this.first.advance(taken);
         if this.first.is_empty() {
-            // Free the allocation, which an empty `Bytes` still holds.
+            // The bytes from protocol detection have been replayed. Free their allocation, which an empty
+            // `Bytes` still holds.
             this.first = Bytes::new();
         }
         Poll::Ready(Ok(()))

@@ -4,6 +4,6 @@ use tokio::sync::watch;
 
 /// Waits until the server stops.
 pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // Fails when the server is dropped, which stops it too.
+    // Waiting for the stop signal fails if the server was dropped, which also counts as stopped.
     let _ = stop.wait_for(|stop| *stop).await;
 }

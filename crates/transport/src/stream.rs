@@ -78,7 +78,7 @@ impl ReplyQueue {
     }
 }
 
-/// The next thing to write on a stream.
+/// The next output of a streaming call: a reply, its final status, or nothing yet.
 pub(super) enum NextStreamOutput {
     Message(ReplyBody),
     Finish(Result<(), Status>),

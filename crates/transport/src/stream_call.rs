@@ -15,7 +15,7 @@ pub(super) enum StreamCallProgress {
     Finished,
 }
 
-/// A streaming call. Dropping it notifies the service.
+/// The connection's side of a streaming gRPC call. Dropping it tells the service that the call has closed.
 pub(super) struct Http2StreamingCall {
     stream: u32,
     index: usize,

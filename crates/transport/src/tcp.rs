@@ -23,7 +23,8 @@ const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a peer's host may take to acknowledge data or probes.
 const PEER_USER_TIMEOUT_MILLIS: u32 = 10_000;
 
-/// Accepted connections inherit the TCP keepalive options from their listening socket.
+/// Enables TCP keepalive with the timers for a client or peer port. Accepted connections inherit them from
+/// their listener.
 ///
 /// # Errors
 /// If the socket is not a TCP socket.

@@ -1,4 +1,4 @@
-//! A server and clients over real sockets in one process.
+//! Tests that run a transport server and its clients in one process, over real sockets.
 
 mod caller;
 mod client;
@@ -280,7 +280,7 @@ fn transport_enforces_call_deadlines() {
         let (call, sink) = held.pop().unwrap();
         assert!(call.deadline.is_some() && sink.deadline() == call.deadline);
         sink.closed().await;
-        // A late reply is ignored.
+        // A reply sent after the call's deadline is ignored.
         sink.send(Ok(ReplyBody::from_encoded(Bytes::new())));
         client.assert_usable().await;
         assert_eq!(server.recorded.closed.load(Ordering::SeqCst), 2);
@@ -433,7 +433,7 @@ fn shutdown_aborts_calls_after_drain_timeout() {
         assert!(read_response(hung).await.is_err());
         let mut rest = Vec::new();
         http.read_to_end(&mut rest).await.unwrap();
-        // The port can be reused immediately.
+        // After shutdown, the server's port can be bound again immediately.
         TcpListener::bind(&server.address).await.unwrap();
     });
 }

@@ -46,7 +46,8 @@ impl UnaryReceivingRequest {
         }
     }
 
-    /// Returns the request or an error, or `None` if more data is needed.
+    /// Decodes the data of a unary request. Returns the request or an error, or `None` if more data is
+    /// needed.
     pub(super) fn receive_data(
         &mut self,
         data: &[u8],
@@ -68,7 +69,8 @@ impl UnaryReceivingRequest {
             Err(status) => Some(Err(status)),
             Ok(None) if !ended => None,
             Ok(None) => {
-                // etcd passes on the raw I/O error here, which maps to `Unknown`.
+                // For a missing or truncated unary request, etcd passes on the raw I/O error, which maps to
+                // `Unknown`.
                 let text = if decoder.has_partial_message() {
                     "unexpected EOF"
                 } else {

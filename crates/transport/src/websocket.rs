@@ -103,7 +103,8 @@ pub(super) async fn run_session(io: Upgraded, session: WebSocketSession) {
     let close = async {
         let reason = "".into();
         let frame = Message::Close(Some(CloseFrame { code, reason }));
-        // Closing a socket with unread data could destroy the last messages.
+        // Wait for the client's close frame: closing a socket with unread data could discard our last
+        // messages.
         if writer.sink.send(frame).await.is_ok() && is_reading {
             reading.await;
         }
@@ -145,7 +146,8 @@ struct WebSocketWriter {
 }
 
 impl WebSocketWriter {
-    /// Sends a body in which line feeds occur only at the end of a chunk.
+    /// Sends each line of a response body as a WebSocket text message. Line feeds may occur only at the end
+    /// of a chunk.
     async fn send_body(&mut self, body: OutgoingHttpBody) -> Result<(), Error> {
         match body {
             OutgoingHttpBody::Whole(text) => self.send_text_fragments(text, true).await,

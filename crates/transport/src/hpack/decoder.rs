@@ -21,7 +21,8 @@ pub(crate) struct MalformedBlock;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HeaderList {
     pub(crate) list: Vec<HeaderField>,
-    /// Total size of the names and values, plus [`ENTRY_OVERHEAD_BYTES`] per field.
+    /// The size of the decoded HTTP/2 header list: all names and values, plus [`ENTRY_OVERHEAD_BYTES`] per
+    /// header.
     pub(crate) bytes: usize,
     /// The header list size limit was exceeded and `list` is truncated.
     pub(crate) too_large: bool,
@@ -68,19 +69,19 @@ impl HpackDecoder {
         let mut reader = HeaderBlockReader { block, position: 0 };
         while let Some(first) = block.get(reader.position) {
             match first.leading_zeros() {
-                // Indexed field.
+                // An HPACK indexed field: name and value both come from a table.
                 0 => {
                     let index = reader.read_integer(7)?;
                     let field = self.table_entry(index)?;
                     self.append_field(&mut fields, field);
                 }
-                // Literal with incremental indexing.
+                // An HPACK literal field that is also added to the dynamic table.
                 1 => {
                     let field = self.read_literal(&mut reader, 6)?;
                     self.append_field(&mut fields, field.clone());
                     self.insert_into_table(field);
                 }
-                // Table size update, allowed only at the start of a block.
+                // An HPACK dynamic table size update, allowed only at the start of a header block.
                 2 => {
                     let size = reader.read_integer(5)?;
                     if size > TABLE_BYTES_MAX || fields.bytes > 0 {
@@ -90,7 +91,7 @@ impl HpackDecoder {
                     self.table_version += 1;
                     self.evict(0);
                 }
-                // Literal without indexing, or never indexed.
+                // An HPACK literal field that is not added to the dynamic table.
                 _ => {
                     let field = self.read_literal(&mut reader, 4)?;
                     self.append_field(&mut fields, field);

@@ -14,7 +14,7 @@ use super::{ENTRY_OVERHEAD_BYTES, TABLE_BYTES_MAX, write_integer, write_string};
 const STATUS_200: usize = 8;
 const STATUS: usize = 8;
 const CONTENT_TYPE: usize = 31;
-/// Index of the newest entry of the dynamic table.
+/// HPACK index of the newest entry of the dynamic table.
 const NEWEST: usize = 62;
 
 /// Response headers kept in the dynamic table: static index of the name (or 0), name and value.

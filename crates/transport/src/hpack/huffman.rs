@@ -71,7 +71,7 @@ impl HuffmanTable {
 pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(coded.len() * 8 / CODE_BITS_MIN);
     let mut rest = coded.iter();
-    // The low `bits` bits of `pending` are not decoded yet.
+    // The low `bits` bits of `pending` are Huffman-coded input that is not decoded yet.
     let (mut pending, mut bits) = (0_u64, 0_usize);
     loop {
         while bits <= 32 {
@@ -79,7 +79,7 @@ pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
             pending = pending << 8 | u64::from(*byte);
             bits += 8;
         }
-        // The next 32 bits, padded with ones past the end of the input.
+        // The next 32 bits of Huffman-coded input, padded with ones past its end.
         let window = if bits >= 32 {
             pending >> (bits - 32)
         } else {
@@ -94,7 +94,8 @@ pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
                 bits -= length;
                 pending &= (1 << bits) - 1;
             }
-            // The rest must be padding: at most seven bits, all set.
+            // No complete Huffman code is left, so the remaining bits must be padding: at most seven, all
+            // set.
             _ => return (bits < 8 && pending + 1 == 1 << bits).then_some(decoded),
         }
     }
@@ -161,7 +162,7 @@ mod tests {
 
     #[test]
     fn invalid_huffman_padding_is_rejected() {
-        // A whole byte of padding, padding that is not all ones, and the code that ends a string.
+        // Invalid Huffman input: a whole byte of padding, padding that is not all ones, and the EOS code.
         for coded in [&[0x1f, 0xff][..], &[0x18], &[0xff, 0xff, 0xff, 0xff]] {
             assert_eq!(decode(coded), None, "{coded:x?}");
         }

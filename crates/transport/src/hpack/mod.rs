@@ -37,7 +37,7 @@ pub(super) fn write_integer(mark: u8, prefix_bits: u32, value: usize, block: &mu
     block.push(rest as u8);
 }
 
-/// Writes a string as it is, without a Huffman code.
+/// Writes an HPACK string literal without Huffman coding.
 pub(super) fn write_string(text: &[u8], block: &mut Vec<u8>) {
     write_integer(0, STRING_PREFIX_BITS, text.len(), block);
     block.extend_from_slice(text);

@@ -85,7 +85,7 @@ pub(super) enum Http2Event<'a, C> {
         /// The client has half-closed the stream.
         ended: bool,
     },
-    /// Data of an open stream. Release its window after processing it.
+    /// Request data received on an open HTTP/2 stream. Release its flow control window after processing it.
     Data {
         stream: u32,
         data: &'a [u8],
@@ -142,15 +142,15 @@ pub(super) struct Http2Session<C> {
     streams: StreamTable<C>,
     /// The highest stream ID that the client has used.
     last_stream: u32,
-    /// The `content-length` of the newest request.
+    /// The `content-length` header of the request whose headers were parsed last.
     content_length: Option<u64>,
     block: Option<PartialHeaderBlock>,
     header_cache: VecDeque<CachedHeaders>,
     receive_window: ReceiveWindow,
     send_window: i64,
-    /// Send window of a new stream.
+    /// The flow control send window with which each new HTTP/2 stream starts.
     initial_window: i64,
-    /// Streams with data and send window, served round-robin.
+    /// HTTP/2 streams that have buffered data and an open send window, served round-robin.
     send_queue: VecDeque<u32>,
     /// Streams whose send buffer has emptied since the last `take_drained_streams`.
     drained: Vec<u32>,

@@ -115,7 +115,7 @@ impl FrameOutbox {
         }
     }
 
-    /// Ends a stream without trailers.
+    /// Ends an HTTP/2 stream with an empty DATA frame instead of trailers.
     pub(super) fn write_end_stream(&mut self, stream: u32) {
         self.wrote_response = true;
         self.write(|out| frames::write_frame(out, frames::DATA, frames::END_STREAM, stream, &[]));

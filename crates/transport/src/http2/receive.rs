@@ -1,4 +1,4 @@
-//! Handles incoming frames.
+//! Handles the HTTP/2 frames that a client sends.
 
 use std::sync::Arc;
 
@@ -296,7 +296,7 @@ impl<C> Http2Session<C> {
             } else if stream == self.last_stream {
                 Err(ConnectionError(ErrorCode::StreamClosed))
             } else {
-                // Stream numbers must increase.
+                // HTTP/2 stream IDs must increase, so a request on a lower ID is a protocol error.
                 Err(PROTOCOL)
             };
         };

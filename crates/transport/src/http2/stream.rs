@@ -33,7 +33,7 @@ pub(super) struct Http2Stream<C> {
     pub(super) send_buffer: Option<Box<SendBuffer>>,
 }
 
-/// Data blocked by flow control.
+/// The response data of one HTTP/2 stream that is blocked by flow control.
 #[derive(Debug, Default)]
 pub(super) struct SendBuffer {
     chunks: VecDeque<BufferedChunk>,

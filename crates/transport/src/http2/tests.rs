@@ -1,4 +1,4 @@
-//! Protocol tests. Section numbers refer to RFC 9113.
+//! Tests of the HTTP/2 session: framing, flow control and shutdown. Section numbers refer to RFC 9113.
 
 mod validation;
 
@@ -77,7 +77,7 @@ impl Http2Fixture {
         fixture
     }
 
-    /// Accepts all calls and returns a description of each event.
+    /// Feeds client frames to the HTTP/2 session, accepts all calls, and returns a description of each event.
     fn send_from_client(&mut self, mut bytes: &[u8]) -> Result<Vec<String>, ConnectionError> {
         let mut events = Vec::new();
         while let Some(event) = self.http2.next_event(&mut bytes, &self.routes)? {
@@ -119,7 +119,7 @@ impl Http2Fixture {
         bytes
     }
 
-    /// The headers of the frames that wait to be written.
+    /// Drains the session's output and returns the header of each HTTP/2 frame in it.
     fn take_frames(&mut self) -> Vec<FrameHeader> {
         let bytes = self.take_output();
         let mut rest = &bytes[..];
@@ -173,7 +173,7 @@ fn small_reply_takes_one_headers_data_and_trailers_frame() {
         frame(HEADERS, END_HEADERS | END_STREAM, 3, TRAILERS),
     ];
     assert_eq!(fixture.take_output(), expected.concat());
-    // A client that is still sending gets a reset.
+    // A client that is still sending its request when the reply ends gets RST_STREAM.
     assert!(
         fixture
             .http2
@@ -372,7 +372,7 @@ fn trailers_are_sent_after_buffered_data() {
         (frames[0].kind, frames[1].kind, frames[1].flags),
         (DATA, HEADERS, END_HEADERS | END_STREAM)
     );
-    // A stream that stays open is reported as drained.
+    // An HTTP/2 stream that stays open is reported as drained once its send buffer has emptied.
     fixture
         .send_from_client(&request_frame(3, END_STREAM))
         .unwrap();

@@ -162,7 +162,7 @@ pub(super) fn with_grpc_prefix(message: &[u8]) -> Bytes {
 }
 
 impl H2TestClient {
-    /// `name` is a method of `test.Echo` or a full path.
+    /// Sends the headers of a gRPC call. `name` is a method of `test.Echo` or a full path.
     pub(super) async fn start_call(
         &self,
         name: &str,

@@ -102,7 +102,7 @@ impl ClientHpackEncoder {
         }
     }
 
-    /// The frames of a request without a body.
+    /// Encodes a request without a body as HEADERS and CONTINUATION frames.
     pub(super) fn encode_request(&mut self, request: &RequestSpec, stream: u32) -> Vec<u8> {
         let mut block = Vec::new();
         if let Some(bytes) = request.framing.table_bytes {

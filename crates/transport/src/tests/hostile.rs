@@ -75,7 +75,7 @@ fn broken_frames_close_their_connection() {
             let answer =
                 send_and_read_to_end(server.connect_tcp().await, &preface_then_repeated(frame, 1))
                     .await;
-            // Type 7 is GOAWAY.
+            // The server must answer with a GOAWAY frame, which has type 7.
             assert!(
                 contains(&answer, &[7, 0, 0, 0, 0, 0]),
                 "{}",

@@ -28,7 +28,7 @@ pub struct TlsClient {
 }
 
 impl TlsClient {
-    /// Creates a client that loads its files on first use.
+    /// Creates a TLS client configuration that loads its certificate and CA files on first use.
     #[must_use]
     pub fn new(options: TransportTlsOptions) -> Self {
         Self {
@@ -37,7 +37,7 @@ impl TlsClient {
         }
     }
 
-    /// Loads the files now, to report errors early.
+    /// Loads the client's certificate and CA files now, to report errors early.
     ///
     /// # Errors
     /// A file cannot be used.
@@ -57,7 +57,7 @@ impl TlsClient {
         });
         let pair = pair.transpose()?;
         let loaded = Reloadable::new(files, move || build_client_config(&options, pair.clone()))?;
-        // If another thread won the race, it has loaded the same files.
+        // If another thread initialized the TLS configuration first, it has loaded the same files.
         Ok(self.config.get_or_init(|| loaded).get())
     }
 

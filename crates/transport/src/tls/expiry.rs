@@ -10,7 +10,8 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::reload::Reloadable;
 use super::{CertKeyFiles, TransportTlsOptions, pair};
 
-/// A certificate chain or CA bundle. As for handshakes, a new certificate counts only once its key is in place.
+/// Tracks when a certificate chain or CA bundle expires. As for handshakes, a new certificate counts only
+/// once its key is in place.
 #[derive(Debug)]
 pub struct CertificateFile {
     path: PathBuf,

@@ -61,7 +61,7 @@ impl CertKeyFiles {
     }
 }
 
-/// A certificate and its key, in PEM.
+/// Generates a self-signed certificate for `hosts` and returns it with its private key, both in PEM.
 fn generate_self_signed_pem(
     hosts: &[&str],
     validity: Duration,

@@ -13,10 +13,10 @@ use tokio::net::lookup_host;
 
 use super::certificate::CertificateIdentity;
 
-/// An allowlist that applies to otherwise valid certificates.
+/// The names that a TLS certificate must have, in addition to being valid.
 #[derive(Clone, Debug, Default)]
 pub enum AllowedCertNames {
-    /// Any name is allowed.
+    /// A certificate with any name is allowed.
     #[default]
     All,
     /// The certificate's common name must be in this list.

@@ -93,7 +93,8 @@ fn pem_error(path: &Path, expected: &str, error: pem::Error) -> TlsError {
     }
 }
 
-/// Uses Go's wording for common errors, because people and scripts search for it.
+/// The error for a TLS file that cannot be opened. Uses Go's wording, because people and scripts search for
+/// it.
 pub(super) fn open_error(path: &Path, error: &io::Error) -> TlsError {
     TlsError::Open {
         path: path.to_owned(),

@@ -32,7 +32,7 @@ struct LoadedValue<T> {
 /// A file changed within this time may change again and keep its time stamp: some kernels count in steps of 10 ms.
 const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(50);
 
-/// Identifies a version of a file.
+/// File metadata that changes whenever the file is modified or replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FileVersion {
     device: u64,

@@ -1,4 +1,4 @@
-//! Tests of which frames and requests a session accepts.
+//! Tests of which HTTP/2 frames and requests the server accepts or rejects.
 
 use super::*;
 
@@ -378,7 +378,7 @@ fn in_flight_frames_after_server_reset_are_ignored() {
     let late = [frame(DATA, 0, 1, b"x"), frame(HEADERS, 5, 1, b"")];
     assert_eq!(fixture.send_from_client(&late.concat()), Ok(vec![]));
     assert!(fixture.take_output().is_empty());
-    // The client itself has ended the other stream.
+    // The client has already ended stream 3, so more data on it is answered with RST_STREAM.
     fixture
         .send_from_client(&frame(DATA, 0, 3, b"x").repeat(2))
         .unwrap();
