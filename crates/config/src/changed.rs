@@ -16,7 +16,7 @@ impl Config {
             if value == format_flag_value(&flag.kind, &mut defaults) {
                 return None;
             }
-            // The URL of `--discovery` ends in a token.
+            // `--discovery` is masked like a password, because its URL ends in a token.
             let is_secret = ["token", "password", "discovery"]
                 .iter()
                 .any(|end| flag.name.ends_with(end));

@@ -11,7 +11,8 @@ pub const STATUS_FAILED: u8 = 1;
 /// Exit status for a command-line syntax error.
 pub const STATUS_USAGE: u8 = 2;
 
-/// Why the process ends before the member is started.
+/// The output and exit status of a process that ends before the member starts, as after `--help` or a flag
+/// error.
 #[derive(Debug)]
 pub struct EarlyExit {
     /// The exit status.
@@ -25,7 +26,7 @@ pub struct EarlyExit {
 }
 
 impl EarlyExit {
-    /// Exits successfully with text on standard output, as for `--help` and `--version`.
+    /// An early exit with status 0 and text on standard output, as for `--help` and `--version`.
     #[must_use]
     pub fn success(stdout: String) -> Self {
         Self {
@@ -36,7 +37,7 @@ impl EarlyExit {
         }
     }
 
-    /// Fails with a command-line error followed by the usage text.
+    /// An early exit that prints a command-line error followed by the usage text.
     #[must_use]
     pub fn usage_error(error: &str, usage: &str) -> Self {
         Self {
@@ -47,7 +48,7 @@ impl EarlyExit {
         }
     }
 
-    /// Exits with a failure status and text on standard error.
+    /// An early exit with a failure status and text on standard error.
     #[must_use]
     pub fn fail_with_stderr(stderr: String) -> Self {
         Self {
@@ -58,7 +59,7 @@ impl EarlyExit {
         }
     }
 
-    /// Exits with a failure status after logging these lines.
+    /// An early exit with a failure status that logs these lines.
     #[must_use]
     pub fn fail_with_log(lines: Vec<LogLine>) -> Self {
         Self {
@@ -71,7 +72,8 @@ impl EarlyExit {
 
     /// Prints and logs the output, and returns the exit status.
     pub fn write_output(&self) -> u8 {
-        // There is nowhere to report a failure of these writes.
+        // Errors from writing to standard output or standard error are ignored: there is nowhere to report
+        // them.
         let _ = std::io::stdout().lock().write_all(self.stdout.as_bytes());
         let _ = std::io::stdout().lock().flush();
         let _ = std::io::stderr().lock().write_all(self.stderr.as_bytes());

@@ -29,9 +29,9 @@ pub enum FlagSupport {
 
 /// The definition of a server flag.
 pub struct ServerFlag {
-    /// Name without leading dashes.
+    /// The flag's name without leading dashes.
     pub name: &'static str,
-    /// Default as text; empty means that nothing is set.
+    /// The flag's default value as text; empty means unset.
     pub default: &'static str,
     /// Whether the flag has an effect.
     pub support: FlagSupport,
@@ -111,7 +111,8 @@ const NO_SNAPSHOTS: &str = "this server keeps one checkpoint instead of snapshot
 const NO_BACKEND: &str = "Kvorum does not use etcd's bbolt backend";
 const OLD: &str = "it is a legacy flag";
 
-/// The flags by section: name, kind and field, default, class; then the help.
+/// The server flags by help section. Each row has the name, type and `Config` field, default, support level
+/// and help text.
 #[rustfmt::skip]
 pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
     ("Member", &[

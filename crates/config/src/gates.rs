@@ -164,7 +164,7 @@ pub enum GateError {
     NotBool {
         /// The feature gate's name.
         name: String,
-        /// The invalid value.
+        /// The feature gate value that is not a boolean.
         value: String,
     },
     /// An unknown feature gate.

@@ -26,7 +26,7 @@ pub(super) fn read_variables(
         .parse()
         .ok();
     if threads.is_none() {
-        // Go ignores an invalid value too.
+        // An invalid `GOMAXPROCS` only causes a warning, because Go ignores it too.
         warn("GOMAXPROCS", "not a positive integer");
     }
     threads

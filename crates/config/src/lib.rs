@@ -183,7 +183,7 @@ fn read_environment(
 
 fn read_file(config: &mut Config) -> Result<SourceDiagnostics, EarlyExit> {
     let path = std::mem::take(&mut config.config_file);
-    // Discard all command-line flags.
+    // A configuration file replaces all command-line flags, so start again from the defaults.
     *config = Config::defaults();
     config.config_file.clone_from(&path);
     let mut sources = SourceDiagnostics::default();

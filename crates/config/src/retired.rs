@@ -63,7 +63,7 @@ pub(super) const WITHOUT_EFFECT: [&str; 4] = [
 pub(super) fn rejection_reason(key: &str, value: &str) -> Option<&'static str> {
     let name = key.rsplit_once('.').map_or(key, |(_, name)| name);
     match (name, value) {
-        // Templates often list every key with an empty value.
+        // A removed setting with an empty value is harmless: templates often list every key that way.
         (_, "") => None,
         ("ca-file" | "peer-ca-file", _) => Some("use trusted-ca-file and client-cert-auth"),
         _ => None,

@@ -45,17 +45,17 @@ pub struct Config {
     pub election_timeout_ms: u64,
     /// Whether the first election after boot may come early.
     pub initial_election_tick_advance: bool,
-    /// Listeners for peers.
+    /// URLs to listen on for peer traffic.
     pub listen_peer_urls: Vec<Url>,
-    /// Listeners for gRPC, and for HTTP unless `listen_client_http_urls` is set.
+    /// URLs to listen on for client gRPC traffic, and for HTTP unless `listen_client_http_urls` is set.
     pub listen_client_urls: Vec<Url>,
-    /// HTTP-only listeners; may be empty.
+    /// URLs to listen on for client HTTP traffic only; may be empty.
     pub listen_client_http_urls: Vec<Url>,
     /// Extra listeners for metrics and health; may be empty.
     pub listen_metrics_urls: Vec<Url>,
     /// `--memory-mlock`, which is accepted but ignored.
     pub memory_mlock: bool,
-    /// Quota in bytes; zero means [`QUOTA_BYTES_DEFAULT`], negative means none.
+    /// Database size quota in bytes; zero means [`QUOTA_BYTES_DEFAULT`], negative means unlimited.
     pub quota_backend_bytes: i64,
     /// `--backend-bbolt-freelist-type`, which is accepted but ignored.
     pub backend_bbolt_freelist_type: String,
@@ -177,7 +177,7 @@ pub struct Config {
     pub warning_unary_request_duration: GoDuration,
     /// Defragment at startup if that frees at least this many megabytes; zero disables it.
     pub bootstrap_defrag_threshold_megabytes: u64,
-    /// Learners allowed in the cluster.
+    /// Maximum number of learners in the cluster.
     pub max_learners: i64,
 
     /// Whether to restart as the only member of the cluster.
@@ -213,7 +213,7 @@ pub struct ServerTlsFlags {
     pub trusted_ca_file: OsString,
     /// Allowed subject alternative names; empty allows all.
     pub allowed_hostnames: Vec<String>,
-    /// Common names allowed; empty allows all.
+    /// Common names allowed in certificates; empty allows all.
     pub allowed_cns: Vec<String>,
     /// Generate a self-signed certificate at startup.
     pub auto: bool,
@@ -238,11 +238,11 @@ pub struct DiscoveryConfig {
     pub url: String,
     /// HTTP proxy for the v2 discovery service.
     pub proxy: String,
-    /// Domain of the SRV records.
+    /// DNS domain whose SRV records list the founding members.
     pub srv: String,
     /// Suffix of the SRV service names.
     pub srv_name: String,
-    /// Token of the discovery service.
+    /// Token that identifies the cluster to the discovery service.
     pub token: String,
     /// Endpoints of the discovery service.
     pub endpoints: BTreeSet<String>,
@@ -252,17 +252,17 @@ pub struct DiscoveryConfig {
     pub request_timeout: GoDuration,
     /// Interval between pings to the discovery service.
     pub keepalive_time: GoDuration,
-    /// Timeout for a ping's acknowledgment.
+    /// Timeout for the discovery service's response to a ping.
     pub keepalive_timeout: GoDuration,
     /// Whether the discovery service is called without TLS.
     pub insecure_transport: bool,
-    /// Skips verification of the service's certificate.
+    /// Skips verification of the discovery service's certificate.
     pub insecure_skip_tls_verify: bool,
     /// Client certificate for the discovery service.
     pub cert: OsString,
     /// Private key for `cert`.
     pub key: OsString,
-    /// CA bundle for verifying the service's certificate.
+    /// CA bundle for verifying the discovery service's certificate.
     pub cacert: OsString,
     /// User name, or `user:password`, for the discovery service.
     pub user: String,
@@ -281,24 +281,24 @@ pub struct TracingConfig {
     pub service_name: String,
     /// Name of this process in the traces.
     pub instance_id: String,
-    /// Samples per million calls, 0 to 1,000,000.
+    /// Number of calls traced per million, from 0 to 1,000,000.
     pub sampling_rate: i64,
 }
 
 /// Settings of the v2 proxy. A timeout of zero means none.
 #[derive(Clone, Debug, Default)]
 pub struct V2ProxyConfig {
-    /// `on`, `readonly`, or a word for off.
+    /// The value of `--proxy`: `on`, `readonly` or `off` (also `false`, `no` or empty).
     pub mode: String,
-    /// How long a failed endpoint is not used.
+    /// How long the v2 proxy avoids a failed endpoint, in milliseconds.
     pub failure_wait_ms: u64,
-    /// Interval between requests for the member list.
+    /// Interval between the v2 proxy's requests for the member list, in milliseconds.
     pub refresh_interval_ms: u64,
-    /// Timeout for connecting to a member.
+    /// Timeout for the v2 proxy to connect to a member, in milliseconds.
     pub dial_timeout_ms: u64,
-    /// Timeout for each write to a member.
+    /// Timeout for each write from the v2 proxy to a member, in milliseconds.
     pub write_timeout_ms: u64,
-    /// Timeout for each read from a member.
+    /// Timeout for each read by the v2 proxy from a member, in milliseconds.
     pub read_timeout_ms: u64,
 }
 
@@ -323,7 +323,7 @@ impl Config {
         self.discovery_fallback == "proxy" && !self.discovery.url.is_empty()
     }
 
-    /// The quota in bytes; `None` when there is none.
+    /// The database size quota in bytes, or `None` if it is unlimited.
     #[must_use]
     pub fn quota_bytes(&self) -> Option<u64> {
         match self.quota_backend_bytes {

@@ -50,7 +50,8 @@ pub(super) fn raise_raft_timeouts_to_minimum(config: &mut Config, lines: &mut Ve
     }
 }
 
-/// Also overwrites `v2_deprecation`, whose value is enforced.
+/// Applies the default to settings where zero or empty means "default". Also overwrites `v2_deprecation`,
+/// whose value is enforced.
 pub(super) fn replace_zeros_with_defaults(config: &mut Config) {
     let defaults = Config::defaults();
     let durations = [
@@ -133,13 +134,13 @@ pub(super) fn derive_unset_values(
         let line = LogLine::warn("'data-dir' was empty; using default");
         lines.push(line.display_field("data-dir", config.data_dir.display()));
     }
-    // Strip quotes as in `--initial-cluster`. This comes last, because an existing data directory may have
-    // them in its name.
+    // Strip quotes from the member name, as in `--initial-cluster`. This comes last, because an existing data
+    // directory may have them in its name.
     config.name = list::bare(&config.name).to_owned();
 }
 
-/// Applies only if the advertised URL is the default and the listener is on `0.0.0.0`. Returns whether it
-/// did.
+/// Advertises `host` instead of the default `localhost` if the listener is on `0.0.0.0`. Returns whether the
+/// URL was replaced.
 fn advertise_default_host(
     advertised: &mut [Url],
     default: &[Url],
@@ -227,7 +228,7 @@ impl Config {
             .filter(|_| self.feature_gates.enabled(FeatureGate::SetMemberLocalAddr))
     }
 
-    /// The line at the start of a member: its versions and its configuration.
+    /// The log line written when a member starts, with its versions and configuration.
     ///
     /// If `member_initialized`, the member restarts from its WAL and the initial cluster flags are left
     /// blank.

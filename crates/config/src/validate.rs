@@ -51,7 +51,8 @@ pub(super) fn validate_config(
     if !config.v2_proxy.is_enabled() && !matches!(mode, "off" | "false" | "no" | "") {
         return invalid_config(format!("--proxy must be off, readonly or on, not {mode:?}"));
     }
-    // etcd's sample configuration file has this value without a discovery URL.
+    // Configuration files may set `discovery-fallback: proxy` without a discovery URL, because etcd's sample
+    // file does.
     if config.discovery_fallback == "proxy"
         && config.discovery.url.is_empty()
         && config.config_file.is_empty()

@@ -20,7 +20,7 @@ pub(super) enum FlagValueType {
     Bool(fn(&mut Config) -> &mut bool),
     /// A Go `uint` or `uint64`.
     Uint(fn(&mut Config) -> &mut u64),
-    /// A Go `uint32`, which has longer error messages.
+    /// A flag of Go type `uint32`. Its parse errors use the longer wording of `strconv`.
     Uint32(fn(&mut Config) -> &mut u32),
     /// A Go `int` or `int64`.
     Int(fn(&mut Config) -> &mut i64),
@@ -28,7 +28,7 @@ pub(super) enum FlagValueType {
     Text(fn(&mut Config) -> &mut String),
     /// The path of a file or directory: any bytes.
     Path(fn(&mut Config) -> &mut OsString),
-    /// A comma list of unique paths and names; a list in a configuration file.
+    /// Comma-separated unique paths or names such as `stderr`; a list in a configuration file.
     Paths(fn(&mut Config) -> &mut BTreeSet<OsString>),
     /// One of a fixed set of strings.
     Choice(&'static [&'static str], fn(&mut Config) -> &mut String),
@@ -36,7 +36,7 @@ pub(super) enum FlagValueType {
     EnforcedChoice(&'static [&'static str]),
     /// Comma-separated unique URLs. An empty string keeps the current value.
     Urls(fn(&mut Config) -> &mut Vec<Url>),
-    /// `*` or comma-separated URLs, stored as strings.
+    /// Allowed CORS origins: `*` or comma-separated URLs, stored as strings.
     Origins(fn(&mut Config) -> &mut BTreeSet<String>),
     /// Comma-separated unique strings; a single string in a configuration file.
     Hosts(fn(&mut Config) -> &mut BTreeSet<String>),
