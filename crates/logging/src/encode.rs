@@ -21,7 +21,7 @@ use super::line::{LogLevel, LogLine};
 pub(super) enum LogFormat {
     /// One JSON object per line.
     Json,
-    /// Columns with tabs between them, the fields as one JSON object at the end.
+    /// The console log format: tab-separated columns, with the fields as one JSON object at the end.
     Console,
 }
 
@@ -112,7 +112,7 @@ fn push_json_string(out: &mut String, text: &str) {
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
-/// A time as `2006-01-02T15:04:05.000000Z`.
+/// Formats a log timestamp in UTC, such as `2006-01-02T15:04:05.000000Z`.
 pub(super) fn format_timestamp(time: SystemTime) -> String {
     let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let seconds = since_epoch.as_secs();

@@ -81,7 +81,7 @@ pub enum LogError {
     AlreadyInitialized,
 }
 
-/// Checks a value of `--log-level`.
+/// Parses a value of `--log-level`.
 ///
 /// # Errors
 /// The level is unknown.
@@ -234,7 +234,7 @@ pub fn current_timestamp() -> String {
     encode::format_timestamp(SystemTime::now())
 }
 
-/// Exits immediately, before another thread can act on inconsistent state.
+/// The panic hook: logs the panic and exits immediately, before another thread can act on inconsistent state.
 fn log_panic_and_exit(info: &PanicHookInfo<'_>) {
     static PANICKED: AtomicBool = AtomicBool::new(false);
     if PANICKED.swap(true, Ordering::SeqCst) {

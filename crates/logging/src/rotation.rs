@@ -19,7 +19,7 @@ use std::sync::mpsc::{self, SyncSender};
 use backups::LogBackups;
 pub(super) use policy::RotationPolicy;
 
-/// The rotation of one log file.
+/// Rotates one log file when it reaches its size limit, and triggers the cleanup of its backups.
 #[derive(Debug)]
 pub(super) struct LogRotator {
     backups: LogBackups,

@@ -222,7 +222,8 @@ impl WriterState {
         }
     }
 
-    /// `unreported` counts earlier log lines whose write failed, for example on a full disk.
+    /// Writes a log line, after a warning about `unreported`: earlier lines whose write failed, for example
+    /// on a full disk.
     fn write_line(&self, entry: &Arc<EncodedLogLine>, unreported: &mut Option<DroppedLines>) {
         let output = self.output.lock();
         let mut output = output.unwrap_or_else(PoisonError::into_inner);

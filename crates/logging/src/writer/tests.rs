@@ -34,7 +34,7 @@ fn read_json_line(lines: &mut impl Iterator<Item = std::io::Result<String>>) -> 
     serde_json::from_str(&line).expect("valid JSON line")
 }
 
-/// Returns the number of log lines read plus the number reported as dropped.
+/// Reads log lines up to the warning about dropped lines. Returns the number read plus the number dropped.
 fn read_until_drop_warning(lines: &mut impl Iterator<Item = std::io::Result<String>>) -> u64 {
     for number in 0.. {
         let line = read_json_line(lines);
