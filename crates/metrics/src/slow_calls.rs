@@ -17,7 +17,7 @@ pub struct SlowCall {
     pub method: GrpcMethod,
     /// How long the call took.
     pub duration: Duration,
-    /// The size of the response.
+    /// The size of the slow call's response in bytes.
     pub response_bytes: usize,
     /// The call's gRPC status code.
     pub code: Code,

@@ -43,7 +43,8 @@ impl Counter {
             .fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Mirrors a monotonic count that is kept elsewhere. Do not combine with `add`.
+    /// Raises the counter to `count`, to mirror a monotonic count that is kept elsewhere. Do not combine with
+    /// `add`.
     pub fn raise_to(&self, count: u64) {
         self.shards()[0].0.fetch_max(count, Ordering::Relaxed);
     }
@@ -183,7 +184,7 @@ impl Histogram {
 
 fn add_float(cell: &AtomicU64, delta: f64) {
     let add = |bits| Some((f64::from_bits(bits) + delta).to_bits());
-    // Cannot fail: the closure always returns `Some`.
+    // The atomic update cannot fail: the closure always returns `Some`.
     let _ = cell.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
 }
 
