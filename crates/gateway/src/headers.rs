@@ -10,7 +10,8 @@ use crate::json::decode_base64;
 /// The WebSocket subprotocol that is followed by a token.
 pub(crate) const BEARER: &str = "Bearer";
 
-/// The context for the call that `request` asks for. `token` takes precedence over the `Authorization` header.
+/// Builds a gRPC call's metadata, deadline and client from HTTP headers. `token` takes precedence over
+/// `Authorization`.
 pub(crate) fn call_context(
     request: &HttpRequest,
     token: Option<&str>,
@@ -60,7 +61,7 @@ pub(crate) fn subprotocol_token(request: &HttpRequest) -> Option<&str> {
     )
 }
 
-/// The value of the cookie `token`.
+/// The auth token in the request's `token` cookie.
 pub(crate) fn cookie_token(request: &HttpRequest) -> Option<&str> {
     let mut cookies = request.header("cookie")?.split(';');
     let token = cookies.find_map(|cookie| cookie.trim().strip_prefix("token="))?;

@@ -48,7 +48,7 @@ pub(crate) fn route_or_direct_response(
     }
 }
 
-/// Form posts can override the method with `X-HTTP-Method-Override`.
+/// Whether the request is a POST. A form post can override its method with `X-HTTP-Method-Override`.
 fn is_post(request: &HttpRequest) -> bool {
     let is_overridden = request
         .header("x-http-method-override")

@@ -46,7 +46,7 @@ pub(crate) struct ChunkedJsonEncoder<I> {
 }
 
 impl<I: Iterator<Item = Bytes>> ChunkedJsonEncoder<I> {
-    /// `source` yields `length` bytes in total.
+    /// Creates a JSON encoder for a protobuf message of `length` bytes, which `source` yields in chunks.
     pub(crate) fn new(message: &'static Message, length: usize, source: I) -> Self {
         Self {
             encoder: ProtobufToJson::new(message, length),

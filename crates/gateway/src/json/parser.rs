@@ -11,7 +11,7 @@ pub struct DecodeError(pub(super) String);
 
 pub(super) type Result<T> = std::result::Result<T, DecodeError>;
 
-/// A scalar, or the opening bracket of an object or array.
+/// A JSON token: a scalar, or the opening bracket of an object or array.
 #[derive(Clone, Copy)]
 pub(super) struct JsonToken<'a> {
     pub(super) kind: TokenKind,

@@ -1,4 +1,4 @@
-//! The values of JSON strings and numbers.
+//! Converts JSON scalars: unescapes strings, parses integers, and encodes and decodes base64.
 
 use std::borrow::Cow;
 

@@ -24,7 +24,8 @@ impl JsonObjectSplitter {
     /// has arrived.
     pub fn next_object(&mut self) -> Option<BytesMut> {
         if self.scanned == 0 {
-            // etcd serves a hand-typed request with a stray brace or comma after it.
+            // Skip stray commas and closing braces between JSON objects: etcd accepts hand-typed requests
+            // that have them.
             let is_filler = |byte: &&u8| byte.is_ascii_whitespace() || b",}".contains(byte);
             let filler = self.buffer.iter().take_while(is_filler).count();
             self.buffer.advance(filler);
