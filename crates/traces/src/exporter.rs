@@ -23,15 +23,16 @@ const INTERNAL_SCOPE: &str = "go.etcd.io/etcd";
 const QUEUED_SPANS_MAX: usize = 8192;
 const BATCH_SPANS_MAX: usize = 512;
 
-/// Longest wait for a batch to fill, and the pause after a failed export.
+/// Longest wait for a batch of spans to fill, and the pause after a failed export.
 const EXPORT_INTERVAL: Duration = Duration::from_secs(5);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the collector may delay the end of the process.
+/// How long shutdown waits for the collector to accept the remaining spans.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Exporter {
-    /// Locked during an export, so that the last one waits for a batch in flight.
+    /// The client for the trace collector. Locked during an export, so that the final flush waits for a batch
+    /// in flight.
     client: tokio::sync::Mutex<Client>,
     resource: Resource,
     queue: Mutex<SpanQueue>,

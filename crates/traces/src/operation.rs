@@ -107,7 +107,7 @@ impl RequestSpan {
             });
             span.data.events = events.into();
         }
-        // Most clients let the server choose the lease ID.
+        // Record the granted lease ID in the span, because most clients let the server choose it.
         if span.data.name == "lease_grant"
             && let Some(reply) = reply.try_clone()
             && let Ok(granted) = pb::LeaseGrantResponse::decode(reply.into_message())
