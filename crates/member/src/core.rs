@@ -376,7 +376,8 @@ impl Core {
         self.unflushed_at_last_tick = waiting;
     }
 
-    /// Whether ticks have any effect. While they do not, the shell may skip them and need not catch up later.
+    /// Whether Raft ticks have any effect. While they do not, the shell may skip them and need not catch up
+    /// later.
     pub fn needs_ticks(&self) -> bool {
         self.consensus.needs_ticks() || self.log.buffered_bytes() > 0
     }

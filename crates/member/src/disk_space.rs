@@ -46,7 +46,7 @@ const RECOVERY_MARGIN_DIVISOR: u64 = 8;
 /// On a nearly full disk, cleanup repeats whenever free space drops by the minimum divided by this.
 const CLEANUP_STEP_DIVISOR: u64 = 4;
 
-/// Free space of a file system, or of the smaller of two.
+/// The free bytes and inodes of a file system, or the minimum over two file systems.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreeSpace {
     /// Free bytes.

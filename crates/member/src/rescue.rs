@@ -26,13 +26,13 @@ use crate::cluster::{ClusterMember, Membership, MembershipChange};
 /// Reasons a member cannot force a new cluster. Nothing is changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForceNewClusterError {
-    /// The member is a learner, so it could not become the leader.
+    /// The member is a learner, so a new cluster forced from its data would have no voter.
     #[error(
         "member {0} is a learner and cannot form a single-member cluster; force a new cluster with the data of a voter, \
          or restore a snapshot of this one"
     )]
     Learner(MemberId),
-    /// The member is not in its own membership list.
+    /// The member is missing from the membership in its own data directory, so it cannot force a new cluster.
     #[error(
         "member {0} is not in the member list stored in its data directory; force a new cluster with the data \
          of another member, or restore a snapshot of this one"
@@ -50,9 +50,9 @@ pub struct ForceNewClusterPlan {
     pub changes: Vec<Entry>,
     /// Number of entries dropped, starting at an uncommitted removal of this member.
     pub discarded: usize,
-    /// How many entries were kept that were not known to be committed.
+    /// The number of log entries that the forced cluster keeps although they were not known to be committed.
     pub adopted: usize,
-    /// The removed members, by ascending ID.
+    /// The other members, which forcing a new cluster removes, by ascending ID.
     pub removed: Vec<MemberId>,
 }
 

@@ -3,7 +3,7 @@
 use kvorum_proto::etcdserverpb::TxnRequest;
 use prost::Message as _;
 
-/// Larger allocations, left by a burst, are freed instead of reused.
+/// A reusable list that a burst has grown beyond this many bytes is freed instead of kept.
 const SPARE_BYTES_MAX: usize = 512 << 10;
 
 /// Holds an empty `Vec` so that its allocation, up to [`SPARE_BYTES_MAX`], can be reused.

@@ -45,7 +45,7 @@ impl Apply {
         self.files = files;
     }
 
-    /// This member's identity.
+    /// The local member's ID and the first request ID of this process.
     pub fn local_identity(&self) -> LocalIdentity {
         self.local
     }
@@ -66,7 +66,7 @@ impl Apply {
         metadata.conf_state.unwrap_or_default()
     }
 
-    /// Whether applying should pause until pending segments are written.
+    /// Whether applying log entries should pause until pending segment files are written.
     pub fn is_backlogged(&self) -> bool {
         self.state.store.is_backlogged()
     }

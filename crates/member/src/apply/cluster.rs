@@ -99,7 +99,7 @@ pub(super) fn set_downgrade(
     empty_response(state)
 }
 
-/// The response to internal proposals.
+/// The revision-only response to an internal proposal, such as setting the cluster version.
 pub(super) fn empty_response(state: &ReplicatedState) -> ApplyResponse {
     ApplyResponse::Done {
         revision: state.store.current_revision(),

@@ -15,7 +15,8 @@ use crate::divergence::{DigestHistory, EntryChecksums};
 /// The part of the replicated state, other than keys, that a log entry affects.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum EntrySubject {
-    /// The entry is empty. Two unrelated logs may both have it at one index, so its digest covers no state.
+    /// The log entry is empty. Two unrelated logs may both have it at one index, so its digest covers no
+    /// state.
     Empty,
     KeysOnly,
     Compaction,

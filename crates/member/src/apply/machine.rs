@@ -112,10 +112,10 @@ pub struct Apply {
     /// Linearizable reads whose read index is not applied yet.
     reads: BTreeMap<LogIndex, Vec<ReadToken>>,
     pub(super) compactions: PendingCompactions,
-    /// Set after a fatal error; further inputs are ignored.
+    /// Set after a log entry or snapshot could not be applied; further inputs are ignored.
     stopped: bool,
     pub(super) effects: VecDeque<ApplyEffect>,
-    /// Allocations reused across batches.
+    /// Buffers reused across batches of log entries, to avoid allocations.
     spare_effects: ReusableVec<ApplyEffect>,
     spare_txn: ReusableTxn,
 }
@@ -190,7 +190,7 @@ impl Apply {
         self.state.applied
     }
 
-    /// The size of the store.
+    /// The database size in bytes: total and in use.
     pub fn store_sizes(&self) -> DbSize {
         self.state.store.view().sizes()
     }

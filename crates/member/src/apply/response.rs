@@ -149,7 +149,7 @@ pub enum TxnOpResult {
     DeleteRange(DeleteRangeResult),
     /// Result of a nested transaction.
     Txn(Box<TxnResult>),
-    /// Result of an empty operation, which Kvorum never proposes.
+    /// Result of a transaction operation that holds no request. Kvorum never proposes one.
     Empty,
 }
 

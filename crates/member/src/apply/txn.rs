@@ -35,7 +35,7 @@ struct TxnPlan<'a> {
     steps: SmallList<PlannedOp<'a>>,
 }
 
-/// An operation of the transaction branch that will run.
+/// An operation of the transaction branch that the comparisons selected.
 #[derive(Debug)]
 enum PlannedOp<'a> {
     Plain(&'a Request),

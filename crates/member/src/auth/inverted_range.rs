@@ -76,7 +76,7 @@ fn insert(tree: &mut RedBlackTree, range: GrantedRange) {
     set_root_color(tree, false);
 }
 
-/// Makes the child on `side` the root of `tree`.
+/// Rotates the red-black tree so that the child on `side` becomes its root.
 fn rotate_up(tree: &mut RedBlackTree, side: usize) {
     let mut parent = tree.take().expect("a rotated subtree has a root");
     let mut child = parent.children[side]

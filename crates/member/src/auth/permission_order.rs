@@ -14,21 +14,22 @@ use kvorum_proto::authpb::Permission;
 
 const UNSTABLE_LENGTHS: Range<usize> = 13..50;
 
-/// Adds a permission to a sorted list.
+/// Adds a permission to a role's sorted list, ordering equal keys exactly as etcd does.
 pub(super) fn insert_sorted(list: &mut Vec<Permission>, new: Permission) {
     list.push(new);
     sort_like_go(list, None, PartitionHistory::default());
 }
 
-/// The outcome of the sort's previous partitioning step.
+/// The outcome of the previous quicksort partition, which steers the next step of Go's sort.
 #[derive(Clone, Copy, Default)]
 struct PartitionHistory {
     was_unbalanced: bool,
     has_exchanged: bool,
 }
 
-/// `floor` is the key just before `list`. Go's last resort, heapsort, needs five lopsided partitions of these few, nearly
-/// sorted elements and is left out.
+/// Sorts permissions by key with the same swaps as Go's quicksort. `floor` is the key just before `list`.
+/// Go's heapsort fallback needs five unbalanced partitions of these few, nearly sorted elements and is left
+/// out.
 fn sort_like_go(list: &mut [Permission], floor: Option<Bytes>, history: PartitionHistory) {
     let length = list.len();
     if !UNSTABLE_LENGTHS.contains(&length) {

@@ -81,7 +81,8 @@ pub struct BackendEncoder<'a> {
     items: BorrowedItemIter<'a>,
     /// `None` once the whole database is encoded.
     writer: Option<BoltWriter<Vec<u8>>>,
-    /// Length of the output prefix that has been returned already. Large values span several chunks.
+    /// Bytes at the start of the output buffer that earlier chunks have returned. Large values span several
+    /// chunks.
     returned_bytes: usize,
     /// The last bytes of the database file, set once all items are encoded.
     tail: Vec<u8>,

@@ -54,13 +54,13 @@ pub enum BackendImportError {
 /// Reasons a key-value pair in a bucket is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidPair {
-    /// A key or number is malformed.
+    /// A revision, ID or number in the etcd database has an invalid binary encoding.
     #[error(transparent)]
     Schema(#[from] SchemaError),
-    /// Invalid protobuf.
+    /// A value in the etcd database is not valid protobuf.
     #[error(transparent)]
     Message(#[from] DecodeError),
-    /// Invalid JSON.
+    /// A value in the etcd database is not valid JSON.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     /// A string is not UTF-8 or cannot be parsed.
@@ -86,7 +86,7 @@ pub struct BackendMetadata {
     pub finished_compact: i64,
     /// The leases, in database file order.
     pub leases: Vec<leasepb::Lease>,
-    /// Members, alarms, versions, authentication.
+    /// The database's membership, alarms, cluster version, users and roles.
     pub cluster: ClusterState,
 }
 

@@ -112,7 +112,7 @@ pub(crate) enum BorrowedItem<'a> {
     },
 }
 
-/// The size of a [`BackendItem`].
+/// The size of a [`BackendItem`], used to plan the database file's layout without copying the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ItemLength {
     Bucket(&'static [u8]),
@@ -231,7 +231,8 @@ impl BackendExport {
             .chain(self.items_after_key_bucket().map(wrap))
     }
 
-    /// The lengths of all items. Checksums are not verified, so lengths of corrupt records may be wrong.
+    /// The key and value lengths of all database items, for sizing the file. Checksums are not verified, so
+    /// lengths of corrupt records may be wrong.
     pub(crate) fn item_lengths(
         &self,
     ) -> impl Iterator<Item = Result<ItemLength, SegmentDamage>> + Send {

@@ -31,7 +31,7 @@ pub const REQUEST_BYTES_MAX_DEFAULT: usize = 1_572_864;
 /// recursion levels, and an accepted request must still decode when wrapped in a log entry.
 pub const TXN_DEPTH_MAX: usize = 32;
 
-/// How a request is served.
+/// Whether a request is served as a serializable read, a linearizable read or a Raft proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestRoute {
     /// Served from the local published state, which may be stale.

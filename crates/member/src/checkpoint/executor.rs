@@ -64,7 +64,7 @@ impl StateJob {
     }
 }
 
-/// Callbacks from a running disk job. Both may block.
+/// Callbacks that throttle a segment or manifest write and decide on retries. Both may block.
 pub trait JobObserver {
     /// Called after each step of writing a segment; `bytes` is 0 if the step only read.
     fn on_bytes_written(&mut self, bytes: usize);

@@ -16,14 +16,14 @@ use super::seal::CapturedCheckpoint;
 pub struct CheckpointPolicy {
     /// Minimum number of entries between checkpoints (`--snapshot-count`).
     pub entries_min: u64,
-    /// Bytes of entries since the last checkpoint. Bounds the replay at startup.
+    /// A checkpoint is due after this many bytes of log entries. Bounds the replay at startup.
     pub log_bytes_max: u64,
-    /// Time since the last checkpoint started. Limits checkpoint overhead under load.
+    /// A checkpoint is due this long after the last one started. Limits checkpoint overhead under load.
     pub interval: Duration,
 }
 
 impl Default for CheckpointPolicy {
-    /// 10,000 entries is etcd's default; 32 MiB replay in a fraction of a second.
+    /// 10,000 entries between checkpoints is etcd's default; 32 MiB of log replay in a fraction of a second.
     fn default() -> Self {
         CheckpointPolicy {
             entries_min: 10_000,

@@ -75,7 +75,7 @@ pub struct OpenedCheckpoint {
     pub recovered: RecoveredRaftState,
     /// Whether a received snapshot replaced the previous checkpoint.
     pub adopted: bool,
-    /// Leftover files that were removed.
+    /// The leftover files that opening the checkpoint deleted from the state directory.
     pub removed: Vec<String>,
 }
 

@@ -23,7 +23,7 @@ pub struct ClusterMember {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub is_learner: bool,
-    /// The name; empty until the member has published its attributes.
+    /// The member's name; empty until it has published its attributes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
     /// Client URLs; empty until the member has published its attributes.
@@ -52,7 +52,7 @@ impl ClusterMember {
         MemberId(self.id)
     }
 
-    /// Whether the member has published its attributes.
+    /// Whether the member has started at least once and published its name and client URLs.
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
     }
@@ -93,7 +93,7 @@ pub(super) struct ConfChangeContext {
     pub(super) is_promote: bool,
 }
 
-/// Go encodes a nil slice as `null`.
+/// Deserializes JSON `null`, which Go writes for a nil slice, as an empty list.
 fn null_is_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }

@@ -24,7 +24,7 @@ pub enum RaftRestoreError {
     /// acknowledged, so it is safe to bootstrap again.
     #[error("the log ends before its bootstrap was finished")]
     BootstrapUnfinished,
-    /// The recorded commit index is not covered by the entries.
+    /// The commit index recorded in the WAL lies outside the range of its log entries.
     #[error("commit index {commit} is outside the log, which has entries {first} to {last}")]
     Commit {
         /// The recorded commit index.

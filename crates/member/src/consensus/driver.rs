@@ -50,7 +50,7 @@ pub struct Consensus {
     /// The index of the last snapshot, whose configuration includes all earlier changes.
     conf_snapshot_index: LogIndex,
     fast_election: Option<FastElection>,
-    /// The commit index at startup.
+    /// The commit index at startup, up to which the log is replayed.
     replay_end: LogIndex,
     /// The first WAL write of a new or forced new cluster. Raft does nothing else until it is durable.
     bootstrap_ticket: Option<AppendTicket>,
@@ -64,7 +64,7 @@ pub struct Consensus {
     halted: bool,
     /// Whether `poll` has run, which is needed once at startup.
     polled: bool,
-    /// Numbers outgoing snapshots. The map holds the latest one in flight per peer.
+    /// Counts the snapshots sent so far. The map holds the number of the latest one in flight to each peer.
     snapshots_sent: u64,
     snapshots_in_flight: BTreeMap<MemberId, SnapshotNumber>,
     spare_proposals: ReusableVec<Proposal>,
@@ -374,7 +374,7 @@ impl Consensus {
         }
     }
 
-    /// Whether ticks have any effect. An idle leader without peers needs none: it has no heartbeats,
+    /// Whether Raft ticks have any effect. An idle leader without peers needs none: it has no heartbeats,
     /// elections or timeouts.
     pub fn needs_ticks(&self) -> bool {
         let has_peers = self.node.raft.prs().iter().count() > 1;

@@ -15,7 +15,7 @@ const SLOT_TICKS: u64 = 2;
 /// Campaign slots per member before falling back to election timeouts.
 const ROUNDS: u64 = 3;
 
-/// One member's campaign schedule.
+/// The time slots in which one member campaigns after the leader has disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FastElection {
     /// The term whose leader is gone.

@@ -34,7 +34,7 @@ pub(super) struct MemoryLog {
 }
 
 impl MemoryLog {
-    /// A log that starts after `(index, term)`.
+    /// Creates an in-memory Raft log whose entries follow the trimmed `(index, term)`.
     pub(super) fn new(
         trimmed: (u64, u64),
         entries: Vec<Entry>,

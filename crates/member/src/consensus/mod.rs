@@ -221,7 +221,7 @@ pub enum ConsensusInput {
     AdvanceElection,
     /// Transfers leadership to the given member.
     TransferLeader(MemberId),
-    /// Try to become leader now.
+    /// Starts an election now, without waiting for the election timeout.
     Campaign,
     /// Whether this peer lists the local member as started; see [`Consensus::require_peer_records`].
     PeerRecord(MemberId, StartStatusAtPeer),
@@ -236,7 +236,7 @@ pub enum HistoryCheck {
     Matches(MemberId),
     /// A peer has a different committed entry at this index.
     Differs(LogIndex),
-    /// The comparison of Raft logs has queried every peer.
+    /// The startup comparison of Raft logs with all peers has finished.
     Compared,
 }
 
@@ -245,9 +245,9 @@ pub enum HistoryCheck {
 pub enum StartStatusAtPeer {
     /// The peer is not responding.
     Unreachable,
-    /// This member has never published its attributes.
+    /// The peer lists this member as never started: it has no name or client URLs for it.
     NotStarted,
-    /// This member has published its attributes before.
+    /// The peer lists this member as having started before.
     Started,
 }
 

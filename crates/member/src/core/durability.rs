@@ -31,7 +31,7 @@ impl Core {
         self.checkpoints.request_checkpoint();
     }
 
-    /// No checkpoints are taken during replay.
+    /// Whether a checkpoint should start now. None is taken during log replay.
     pub(super) fn checkpoint_is_due(&self, now: Moment) -> bool {
         self.may_checkpoint() && self.checkpoints.is_due(self.apply.applied_index(), now)
     }

@@ -145,7 +145,8 @@ pub enum CoreOutput {
     },
     /// The term, the leader or the role has changed.
     Leadership(Leadership),
-    /// Memory to free, including the previous view. Drop it off the critical path.
+    /// In-memory key history that the store has replaced, including the previous view. Drop it off the
+    /// critical path.
     Free(ReplacedRuns),
     /// An event for operators or metrics. The published view already contains it.
     Notice(ApplyEffect),

@@ -42,7 +42,7 @@ const OPTIONS: WalOptions = WalOptions {
     max_wals: 2,
 };
 
-/// A member, its disk and its recorded outputs.
+/// A test fixture: one member's state machines, its in-memory disk and its recorded outputs.
 struct CoreFixture {
     disk: MemoryDisk,
     core: Core,

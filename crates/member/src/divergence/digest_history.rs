@@ -11,7 +11,7 @@ pub const DIGEST_SCHEME: u32 = 1;
 /// Capacity of the digest history, at 8 bytes per entry.
 pub const DIGEST_HISTORY_ENTRIES_MAX: usize = 1 << 18;
 
-/// Consecutive log entries.
+/// An inclusive range of Raft log indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntrySpan {
     /// The first log index of the span.

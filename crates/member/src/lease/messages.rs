@@ -67,7 +67,7 @@ pub enum LeaseInput {
     Unconfirmed(LeadershipCheckId),
     /// The client has canceled its lease request.
     Cancel(LeaseRequestToken),
-    /// Prompts a check of the lease timers.
+    /// Prompts a check for expired leases, overdue retries and due TTL checkpoints.
     Tick,
 }
 

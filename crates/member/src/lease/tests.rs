@@ -432,7 +432,7 @@ fn renewal_clears_pending_ttl_checkpoint() {
     );
 }
 
-/// The lease's revoke may already be in the log.
+/// An expired lease must not be renewed, because its revoke may already be in the log.
 #[test]
 fn lease_expiring_during_checkpoint_clear_is_not_renewed() {
     let mut leases = LeaseDeadlines::new(ELECTION);

@@ -246,7 +246,8 @@ fn remove_directory<V: Vfs>(vfs: &V, directory: &Path) -> Result<(), ConversionE
     for name in vfs.list(directory).map_err(failed())? {
         let path = directory.join(name);
         if let Err(error) = vfs.remove(&path) {
-            // Only a directory can be listed.
+            // Removing the path as a file failed. If it can be listed, it is a subdirectory, so remove it
+            // recursively.
             vfs.list(&path).map_err(|_| failed()(error))?;
             remove_directory(vfs, &path)?;
         }

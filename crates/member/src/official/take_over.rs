@@ -24,19 +24,19 @@ use crate::cluster::{Membership, SERVER_VERSION, Version};
 use crate::consensus::FOUNDING_TERM;
 use crate::legacy_v2::has_v2_store;
 
-/// Where an official server keeps its state, below `member`.
+/// The directory below `member` in which etcd keeps its database and `.snap` files.
 const SNAP: &str = "snap";
 const DATABASE: &str = "db";
-/// Our state directory.
+/// The directory below `member` that holds Kvorum's checkpoint.
 pub(super) const STATE: &str = "state";
 /// Staging name of the state directory.
 const NEW_STATE: &str = "state.new";
 /// Temporary name of the state directory that a takeover replaces.
 const OLD_STATE: &str = "state.old";
-/// After a takeover, `snap` is kept as `official-N`.
+/// After a takeover, etcd's `snap` directory is kept as a backup named `official-N`.
 const BACKUP_PREFIX: &str = "official";
 
-/// The outcome of a takeover.
+/// The outcome of converting etcd's data directory to Kvorum's format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TakeoverOutcome {
     /// etcd's database was imported.

@@ -24,7 +24,7 @@ use crate::cluster::Version;
 /// Staging name of etcd's `snap` directory.
 pub(super) const NEW_SNAP: &str = "snap.new";
 const SNAP: &str = "snap";
-/// Our state directory is kept as `kvorum-N`.
+/// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
 /// Step sizes for encoding the database.
 const STEP_ITEMS: usize = 10_000;

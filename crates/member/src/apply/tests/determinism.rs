@@ -244,7 +244,7 @@ proptest! {
     }
 }
 
-/// The compared Raft logs differ only in their last entry.
+/// Raft logs that differ only in their last entry must produce different state digests.
 #[test]
 fn different_states_have_different_digests() {
     let lease = |id, ttl| Payload::LeaseGrant(LeaseGrantRequest { ttl, id });

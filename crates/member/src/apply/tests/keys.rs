@@ -147,7 +147,8 @@ fn deleting_missing_keys_keeps_the_revision() {
     );
 }
 
-/// Compares `k` (value "b", created at 2, modified at 3, version 2, lease 7) and a missing key.
+/// Runs transaction comparisons against `k` (value "b", created at 2, modified at 3, version 2, lease 7) and
+/// a missing key.
 #[test]
 fn txn_comparisons_match_etcd() {
     use CompareResult::{Equal, Greater, Less, NotEqual};

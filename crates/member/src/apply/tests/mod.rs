@@ -56,7 +56,7 @@ fn encode_request(id: RequestId, payload: Payload) -> Vec<u8> {
 struct ApplyFixture {
     apply: Apply,
     next_id: u64,
-    /// Effects other than replies that have not been taken yet.
+    /// Apply effects, other than replies, that the test has not inspected yet.
     effects: Vec<ApplyEffect>,
 }
 

@@ -65,7 +65,7 @@ impl RaftTestCluster {
         }
     }
 
-    /// A tick passes for all members.
+    /// Advances every member by one Raft tick, then runs the test cluster until it is idle.
     pub(super) fn tick(&mut self) {
         for member in &mut self.members {
             member.input(ConsensusInput::Tick);

@@ -91,7 +91,7 @@ impl<'a> ScriptCommand<'a> {
             .collect()
     }
 
-    /// Returns `None` if the command is not a consensus input.
+    /// Converts a test script command to a consensus input; `None` for other commands.
     pub(super) fn to_input(&self) -> Option<ConsensusInput> {
         let input = match self.verb {
             "propose" => ConsensusInput::Propose(self.parse_proposals()),

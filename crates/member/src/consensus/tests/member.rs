@@ -12,7 +12,7 @@ use super::super::{
     Consensus, ConsensusInput, ConsensusOutput, InitialMember, Proposal, RaftConfig,
 };
 
-/// The members of a restored cluster.
+/// The member IDs of the test cluster that is restored from a snapshot.
 pub(super) const FOUNDERS: [u64; 3] = [1, 2, 3];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -26,7 +26,7 @@ pub(super) fn format_outputs(member: u64, outputs: Vec<ConsensusOutput>) -> Stri
     text
 }
 
-/// Leaves out appends, messages and all but the last change of leadership.
+/// Shortens a test script's output: drops WAL appends, sent messages and all but the last leadership change.
 pub(super) fn drop_verbose_outputs(outputs: &mut Vec<ConsensusOutput>) {
     let is_leadership = |output: &ConsensusOutput| matches!(output, ConsensusOutput::Leadership(_));
     let last = outputs.iter().rposition(is_leadership);

@@ -79,7 +79,7 @@ fn run_command(cluster: &mut RaftTestCluster, command: &ScriptCommand<'_>, text:
     match command.verb {
         "settle" => cluster.run_until_idle(),
         "wait" => (0..command.numeric_argument(0)).for_each(|_| cluster.tick()),
-        // Proposes one at a time, running until idle after each.
+        // The `write` command submits its proposals one at a time, running the cluster until idle after each.
         "write" => {
             let index = command.numeric_argument(0) as usize - 1;
             for proposal in command.parse_proposals() {

@@ -37,7 +37,7 @@ pub(super) fn put_entry(index: u64, request: u64, key: &str) -> Entry {
     }
 }
 
-/// A follower on which `a` and `b` are committed and `c` is only appended.
+/// A follower whose log has committed puts of the keys `a` and `b`, and an uncommitted put of `c`.
 pub(super) fn follower_with_uncommitted_entry() -> CoreFixture {
     let disk = MemoryDisk::default();
     let metadata = WalMetadata {

@@ -172,7 +172,7 @@ fn oversized_snapshot_is_rejected_without_leftovers() {
     }
 }
 
-/// The free space check passes, but a later sync fails.
+/// The disk fills up while a snapshot is received: the free space check passes, but a later sync fails.
 #[test]
 fn disk_filling_during_snapshot_transfer_leaves_no_files() {
     let fixture = populated_sender(60, None);
