@@ -16,7 +16,7 @@ const CACHE_BYTES_MAX: usize = 64 << 20;
 #[derive(Default)]
 pub(crate) struct RangeCache(Mutex<CachedResponses>);
 
-/// Responses by encoded request, all of one revision.
+/// Cached range responses, keyed by the encoded request. All are from the same revision.
 #[derive(Default)]
 struct CachedResponses {
     revision: i64,

@@ -1,4 +1,4 @@
-//! The subcommands and their flags.
+//! The subcommands `etcd gateway` and `etcd grpc-proxy`, and their flags.
 
 use kvorum_cli::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 
@@ -11,7 +11,7 @@ pub enum ProxyMode {
     Grpc,
 }
 
-/// The command table.
+/// The command-line definition of `etcd gateway` and `etcd grpc-proxy`.
 pub static TOOL: ToolSpec<ProxyMode> = ToolSpec {
     root: CommandSpec {
         name: "etcd",

@@ -20,7 +20,8 @@ pub(crate) fn listen_address_flag(args: &ParsedArgs) -> String {
     address
 }
 
-/// `tls` verifies discovered endpoints.
+/// Returns the cluster's endpoints from DNS discovery, or else from `--endpoints`. `tls` verifies discovered
+/// ones.
 pub(crate) async fn find_endpoints(
     args: &ParsedArgs,
     tls: &TlsOptions,
@@ -54,7 +55,7 @@ async fn discover_endpoints(args: &ParsedArgs, tls: &TlsOptions) -> Result<Vec<S
     if args.bool_flag("insecure-discovery") {
         return Ok(discovered);
     }
-    // DNS is not trusted, so the certificate must name the domain.
+    // DNS answers are not trusted, so a discovered endpoint's certificate must name the discovery domain.
     let tls = Tls::new(&TlsOptions {
         server_name: Some(domain.clone()),
         ..tls.clone()
@@ -137,7 +138,7 @@ pub(crate) async fn is_own_url(url: &str, listen_addresses: &[SocketAddr]) -> bo
 /// Whether a connection to `target` would reach the listener at `own`.
 pub(crate) fn points_to_own_listener(target: SocketAddr, own: SocketAddr) -> bool {
     let ip = target.ip().to_canonical();
-    // Only this machine's addresses can be bound.
+    // A successful bind shows that the target IP address belongs to this machine.
     target.port() == own.port()
         && (ip == own.ip().to_canonical()
             || ip.is_unspecified()

@@ -9,7 +9,8 @@ use crate::namespace::KeyNamespace;
 #[derive(Clone)]
 pub(crate) struct MessageFilter {
     pub(crate) namespace: Option<KeyNamespace>,
-    /// Contents are never logged, because they include passwords and tokens.
+    /// Whether to log each message's method and size. Contents are never logged, because they include
+    /// passwords and tokens.
     pub(crate) logs_messages: bool,
 }
 

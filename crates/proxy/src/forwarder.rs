@@ -11,13 +11,13 @@ use crate::ordering::RevisionFloor;
 use crate::registry::ProxyRegistry;
 use crate::upstream::{ForwardedHeaders, MEMBER_LIST, RANGE, TXN, UpstreamCluster};
 
-/// Smaller replies are copied, which saves two allocations.
+/// Replies up to this size are copied into the arena, which saves two allocations.
 const ARENA_REPLY_BYTES_MAX: usize = 512;
 
 pub(crate) struct UnaryCall {
     pub(crate) path: &'static str,
     pub(crate) metadata: Metadata,
-    /// Has already passed the [`MessageFilter`].
+    /// The encoded request, to which the [`MessageFilter`] has already added the namespace.
     pub(crate) request: Bytes,
     pub(crate) reply: ReplySink,
 }

@@ -17,7 +17,7 @@ use crate::endpoints;
 use crate::tls::optional_path_flag;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Keeps a lack of file descriptors from turning into a busy loop.
+/// Pause after a failed accept, so that a lack of file descriptors does not turn into a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 struct UpstreamEndpoint {
@@ -32,7 +32,7 @@ struct TcpGateway {
     retry_delay: Duration,
 }
 
-/// Starts forwarding in the background.
+/// Starts the TCP gateway, which forwards client connections to the cluster in the background.
 ///
 /// # Errors
 /// The listen address or an endpoint cannot be used.
@@ -95,7 +95,8 @@ impl TcpGateway {
             *target.failed_at.lock().await = dialed.is_err().then(Instant::now);
             match dialed {
                 Ok(mut member) => {
-                    // Both sides learn of a failure when their connection closes.
+                    // Forwarding errors are ignored: client and member notice a failure when their connection
+                    // closes.
                     for socket in [&client, &member] {
                         let _ = socket
                             .set_nodelay(true)

@@ -25,7 +25,7 @@ use crate::{endpoints, listeners, tls};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts serving in the background.
+/// Starts the gRPC proxy, which serves clients in the background.
 ///
 /// # Errors
 /// A flag is invalid, or an address or a certificate cannot be used.

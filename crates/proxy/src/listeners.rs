@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use kvorum_config::Url;
 use kvorum_transport::{Listener, ListenerConfig, PortRole, SocketAddress, TlsServer};
 
-/// Uses `tls` only if the URL's scheme asks for it.
+/// Binds a listener at `url`. Uses `tls` only if the URL's scheme asks for it.
 pub(crate) fn bind_url(url: &Url, tls: Option<&Arc<TlsServer>>) -> Result<Listener> {
     ensure!(
         tls.is_some() || !url.is_tls(),

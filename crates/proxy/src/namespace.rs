@@ -25,7 +25,7 @@ pub(crate) struct KeyNamespace {
 
 impl KeyNamespace {
     pub(crate) fn add_to_request(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
-        // Members reject an empty key in these requests, and a prefix would hide it.
+        // Leave an empty key without the namespace prefix, so that the member still rejects the request.
         let add_unless_empty = |key: &mut Bytes, range_end: &mut Bytes| {
             if key.is_empty() {
                 range_end.clear();
@@ -116,7 +116,7 @@ impl KeyNamespace {
         }
     }
 
-    /// Returns whether the key is in the namespace.
+    /// Strips the namespace prefix from a key. Returns whether the key had it.
     fn strip_from_key(&self, key: &mut Bytes) -> bool {
         let is_inside = key.starts_with(&self.prefix);
         if is_inside {

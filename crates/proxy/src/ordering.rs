@@ -18,7 +18,7 @@ const STALE_READ_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(crate) struct RevisionFloor(AtomicI64);
 
-/// The field that all responses share.
+/// Decodes only the header of a response, which all response types have as field 1.
 #[derive(prost::Message)]
 struct AnyResponse {
     #[prost(message, optional, tag = "1")]
@@ -26,7 +26,8 @@ struct AnyResponse {
 }
 
 impl RevisionFloor {
-    /// `request` is a range or transaction. Retries bypass the cache, and writes are never repeated.
+    /// Repeats a range or read-only transaction until its revision is at least the highest one returned so
+    /// far. Retries bypass the cache, and writes are never repeated.
     pub(crate) async fn retry_stale_reads(
         &self,
         cluster: &UpstreamCluster,
@@ -38,7 +39,8 @@ impl RevisionFloor {
         let ranges = ranges_if_read_only(path, request.clone())?;
         let mut floor = self.0.load(Ordering::SeqCst);
         if let (0, Some([range, ..])) = (floor, ranges.as_deref()) {
-            // Clients may have seen newer revisions before this process started.
+            // Get the first minimum revision from a linearizable read: clients may have seen newer revisions
+            // before the proxy started.
             let range = RangeRequest {
                 serializable: false,
                 ..range.clone()

@@ -40,7 +40,8 @@ impl ProxyHttpHandler {
         }
     }
 
-    /// Keeps the previous count while a shared watch is being opened.
+    /// Updates the gauge of coalesced watchers. Keeps the previous value while a shared watch is being
+    /// opened.
     fn count_coalesced_watchers(&self) {
         if let Ok(watches) = self.watches.try_lock() {
             let joined = watches

@@ -26,7 +26,8 @@ const REGISTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct ProxyRegistry {
     pub(crate) host_name: String,
     pub(crate) advertised_url: String,
-    /// Includes the namespace and the final slash. `None` without `--resolver-prefix`.
+    /// The key prefix under which proxies register, with the namespace and a final slash. `None` without
+    /// `--resolver-prefix`.
     pub(crate) key_prefix: Option<Bytes>,
 }
 

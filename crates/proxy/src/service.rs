@@ -14,7 +14,7 @@ use crate::upstream::{
 };
 use crate::watch::{ClientWatchStream, SharedWatches};
 
-/// Per forwarded header, so that all of them fit in one frame.
+/// Maximum size of each forwarded header of a pipelined call, so that all of them fit in one HTTP/2 frame.
 const PIPELINED_HEADER_BYTES_MAX: usize = 4 << 10;
 
 pub(crate) struct GrpcProxyService {

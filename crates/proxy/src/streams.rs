@@ -11,7 +11,8 @@ use tokio::task::AbortHandle;
 use crate::filter::MessageFilter;
 use crate::upstream::to_server_status;
 
-/// Bounded in practice by the transport's request permits.
+/// Receives the requests of a client's stream. The channel is bounded in practice by the transport's request
+/// permits.
 pub(crate) type RequestReceiver = mpsc::UnboundedReceiver<FilteredRequest>;
 type FilteredRequest = (Result<Bytes, Status>, RequestPermit);
 
@@ -97,7 +98,7 @@ where
     })
 }
 
-/// Each response releases the permit of one request.
+/// Relays a streaming call between a client and a member. Each response releases the permit of one request.
 pub(crate) async fn relay_stream(
     mut call: RelayedCall,
     mut requests: RequestReceiver,

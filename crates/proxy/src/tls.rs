@@ -15,7 +15,8 @@ pub(crate) fn optional_path_flag(args: &ParsedArgs, flag: &str) -> Option<PathBu
     Some(args.path_flag(flag)).filter(|path| !path.as_os_str().is_empty())
 }
 
-/// Returns `None` if the proxy listens in plaintext.
+/// Builds the TLS configuration of the proxy's listener from the flags. Returns `None` if it listens in
+/// plaintext.
 pub(crate) fn listener_tls(
     args: &ParsedArgs,
     listen_address: &str,

@@ -51,7 +51,7 @@ impl ForwardedHeaders {
 }
 
 pub(crate) struct UpstreamCluster {
-    /// Replaced when the endpoints change.
+    /// The shared client for the cluster and its configuration, replaced when the endpoints change.
     current: watch::Sender<(Client, Config)>,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -70,7 +70,7 @@ impl UpstreamCluster {
         self.current.borrow().1.clone()
     }
 
-    /// Open calls stay on their connections.
+    /// Sends future calls to the new endpoints. Open calls stay on their connections.
     pub(crate) fn replace_endpoints(&self, endpoints: Vec<String>) -> anyhow::Result<()> {
         let config = Config {
             endpoints,
@@ -84,7 +84,8 @@ impl UpstreamCluster {
         self.current.subscribe()
     }
 
-    /// For streams whose slow reader would stall other calls on the shared connection.
+    /// Creates a client with its own connection, for streams whose slow reader would stall other calls on the
+    /// shared one.
     pub(crate) fn new_dedicated_client(&self) -> Client {
         Client::new(&self.config()).expect("the shared client has the same configuration")
     }

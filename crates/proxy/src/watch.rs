@@ -134,7 +134,8 @@ impl ClientWatchStream {
         {
             return Ok(shared);
         }
-        // If sharing was rejected, this also obtains the member's error message.
+        // Open a dedicated upstream watch. If the member rejected the shared one, this also obtains its error
+        // message.
         let (call, created) =
             open_upstream_watch(&self.caller, &self.dedicated_client, request).await?;
         Ok((WatchEventSource::Dedicated(Box::new(call)), created))
@@ -170,7 +171,8 @@ impl ClientWatchStream {
             receiver
         };
         drop(watches);
-        // Linearizable and after subscribing, so the receiver gets every event after this revision.
+        // Read the revision linearizably and after subscribing, so that the watcher gets every event after
+        // it.
         let range = RangeRequest {
             key: request.key.clone(),
             range_end: request.range_end.clone(),
@@ -230,7 +232,8 @@ impl ClientWatchStream {
                 request.start_revision = delivered_revision + 1;
                 let (mut call, created) =
                     open_upstream_watch(&self.caller, &self.dedicated_client, &request).await?;
-                // The client resumes on a new stream, with a fresh token if that was the reason.
+                // If the member rejects the dedicated watch, fail the stream. The client resumes on a new
+                // one, with a fresh token if needed.
                 if created.canceled {
                     return Err(Status::new(Code::Unavailable, created.cancel_reason));
                 }
@@ -259,7 +262,8 @@ impl ClientWatchStream {
     }
 }
 
-/// Also advances `delivered`. Returns whether the response still needs to be sent.
+/// Removes events up to revision `delivered` from a watch response and advances `delivered`. Returns whether
+/// the response still needs to be sent.
 fn drop_delivered_events(response: &mut WatchResponse, delivered: &mut i64) -> bool {
     let last = response
         .events
@@ -292,7 +296,8 @@ async fn broadcast_responses(
             .await
             .and_then(decode::<WatchResponse>)
         {
-            // Watchers that joined after the compaction can still continue on their own.
+            // The shared watch was compacted. End it silently: watchers that joined later can continue with
+            // dedicated watches.
             Ok(response) if response.compact_revision != 0 => return,
             Ok(response) if response.canceled => return drop(feed.send(Ok(response))),
             Ok(mut response) => {
@@ -319,7 +324,8 @@ async fn broadcast_responses(
     }
 }
 
-/// Returns `None` if the clients have to handle the `failure`, for example with a new token.
+/// Reopens a shared watch after its member failed. Returns `None` if the clients have to handle the
+/// `failure`, for example with a new token.
 async fn resume_watch(
     cluster: &UpstreamCluster,
     caller: &ForwardedHeaders,

@@ -26,9 +26,9 @@ use crate::forwarder::{Forwarder, UnaryCall};
 const QUEUED_BATCHES_MAX: usize = 1024;
 const READ_BYTES: usize = 64 << 10;
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
-/// Members close connections that ping more often than every 5 s.
+/// Minimum interval between the proxy's pings. Members close connections that ping more often than every 5 s.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// Idle time and probe interval, as in official clients.
+/// TCP keepalive idle time and probe interval for connections to members, as in official clients.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -41,7 +41,7 @@ pub(super) struct EndpointPipeline {
     pub(super) forwarder: Arc<Forwarder>,
 }
 
-/// The calls of one connection, in the order in which they pass through it.
+/// The calls on one connection to a member: queued in batches, waiting to be sent, and in flight.
 struct ConnectionCalls {
     batches: mpsc::Receiver<Vec<UnaryCall>>,
     unsent: VecDeque<UnaryCall>,
@@ -49,7 +49,8 @@ struct ConnectionCalls {
 }
 
 impl EndpointPipeline {
-    /// Publishes each connection's queue, until `published` has no receiver.
+    /// Connects and reconnects to the endpoint and publishes each connection's call queue, until `published`
+    /// has no receiver.
     pub(super) async fn stay_connected(self, published: watch::Sender<PipelineQueue>) {
         while !published.is_closed() {
             let dialed = timeout(self.config.dial_timeout, self.dial()).await;
@@ -142,7 +143,8 @@ impl EndpointPipeline {
         }
     }
 
-    /// Publishes `queue` once the member has sent its settings. Returns `Ok` only if no call is open.
+    /// Sends calls and pings to the member and reads its responses until the connection ends. Publishes
+    /// `queue` once the member has sent its settings. Returns `Ok` only if no call is open.
     async fn exchange_frames(
         &self,
         socket: Box<dyn Socket>,
@@ -264,7 +266,7 @@ impl ConnectionCalls {
     }
 }
 
-/// Cancel safe: written bytes are removed from `output`.
+/// Writes and flushes all of `output`. Cancel-safe: written bytes are removed from it.
 async fn write_all_and_flush(
     writer: &mut (impl AsyncWrite + Unpin),
     output: &mut BytesMut,

@@ -30,7 +30,7 @@ pub(super) fn write_request_headers(
     }
 }
 
-/// Returns the result in a call's last header block, or `None` if it is malformed or has none.
+/// Parses the gRPC status in a call's trailers. Returns `None` if they are malformed or have no status.
 pub(super) fn parse_trailers(mut block: &[u8]) -> Option<Result<(), Status>> {
     let (mut code, mut message) = (None, Vec::new());
     while let Some(first) = block.first() {
@@ -44,7 +44,7 @@ pub(super) fn parse_trailers(mut block: &[u8]) -> Option<Result<(), Status>> {
         if !is_literal {
             continue;
         }
-        // The static table has no gRPC headers.
+        // Headers with an indexed name can be ignored: the HPACK static table has no gRPC headers.
         let name = if index == 0 {
             read_string(&mut block)?
         } else {
@@ -66,7 +66,7 @@ pub(super) fn parse_trailers(mut block: &[u8]) -> Option<Result<(), Status>> {
     })
 }
 
-/// After its prefix, an HPACK integer continues like a protobuf varint.
+/// Writes an HPACK string literal. After its prefix, the length continues like a protobuf varint.
 fn write_string(text: &[u8], block: &mut Vec<u8>) {
     block.push(text.len().min(0x7f) as u8);
     if let Some(excess) = text.len().checked_sub(0x7f) {

@@ -13,17 +13,17 @@ use super::headers::parse_trailers;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
 const PAYLOAD_BYTES_MAX: usize = 16 << 10;
-/// gRPC's compression flag and message length.
+/// Size of the gRPC message prefix: the compression flag and the message length.
 const MESSAGE_PREFIX_BYTES: usize = 5;
 pub(crate) const PIPELINED_REQUEST_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - MESSAGE_PREFIX_BYTES;
 const PIPELINED_CALLS_MAX: usize = 4096;
 const TRAILER_BYTES_MAX: usize = 1 << 20;
 const INITIAL_WINDOW: u32 = 65_535;
-/// The largest window and the largest stream ID.
+/// The largest HTTP/2 flow control window, which is also the largest stream ID.
 const U31_MAX: u32 = (1 << 31) - 1;
 const WINDOW_UPDATE_BYTES: u32 = 1 << 20;
 
-// Frame types.
+// HTTP/2 frame types.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -33,20 +33,20 @@ const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 
-// Frame flags.
+// HTTP/2 frame flags.
 const ACK: u8 = 0x1;
 const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 
-// Settings.
+// Identifiers of HTTP/2 SETTINGS parameters.
 const HEADER_TABLE_SIZE: u16 = 1;
 const ENABLE_PUSH: u16 = 2;
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 
-// Error codes.
+// HTTP/2 error codes.
 const REFUSED_STREAM: u32 = 7;
 const CANCEL: u32 = 8;
 
@@ -56,12 +56,12 @@ pub(super) enum CallOutcome {
     NotExecuted,
 }
 
-/// `C` is the caller's state for a call.
+/// The HTTP/2 state of the proxy's connection to a member. `C` is the caller's state for a call.
 pub(super) struct ClientSession<C> {
-    /// Bytes to send.
+    /// Encoded HTTP/2 frames that wait to be sent to the member.
     pub(super) output: BytesMut,
     pub(super) finished: Vec<(C, CallOutcome)>,
-    /// By stream ID, with the response received so far.
+    /// The calls that await a response, by stream ID, each with the response bytes received so far.
     open_calls: HashMap<u32, (C, BytesMut)>,
     next_stream: u32,
     calls_max: usize,
@@ -70,7 +70,7 @@ pub(super) struct ClientSession<C> {
     unacknowledged_bytes: u32,
     has_settings: bool,
     is_draining: bool,
-    /// Reused for every request.
+    /// A buffer for encoding request headers, reused for every request.
     request_block: Vec<u8>,
     /// Trailers that wait for a CONTINUATION frame.
     partial_trailers: Option<BytesMut>,
@@ -123,7 +123,7 @@ impl<C> ClientSession<C> {
         self.open_calls.is_empty()
     }
 
-    /// Whether the session only finishes its open calls.
+    /// Whether the session accepts no new calls and only finishes its open ones.
     pub(super) fn is_draining(&self) -> bool {
         self.is_draining || self.next_stream > U31_MAX
     }
@@ -138,7 +138,8 @@ impl<C> ClientSession<C> {
             && MESSAGE_PREFIX_BYTES + request_bytes <= self.send_window
     }
 
-    /// Requires [`Self::has_capacity`]. Returns the stream ID for [`Self::await_response`].
+    /// Encodes a unary request as HTTP/2 frames. Requires [`Self::has_capacity`]. Returns the stream ID for
+    /// [`Self::await_response`].
     pub(super) fn write_request(
         &mut self,
         request: &[u8],

@@ -60,7 +60,8 @@ async fn look_up_peer_urls(
     Ok(urls)
 }
 
-/// Returns the members as `--initial-cluster` would list them.
+/// Waits until all founding members have registered with the v2 discovery service. Returns them in the format
+/// of `--initial-cluster`.
 async fn wait_for_registered_members(discovery: &DiscoveryConfig) -> Result<String> {
     let (mut server, mut target) = split_url(&discovery.url).context("invalid --discovery")?;
     if !discovery.proxy.is_empty() {
@@ -108,7 +109,7 @@ async fn wait_for_registered_members(discovery: &DiscoveryConfig) -> Result<Stri
     }
 }
 
-/// Returns the origin, with an explicit port, and the path.
+/// Splits a URL into its origin, with an explicit port, and its path.
 fn split_url(url: &str) -> Result<(String, String)> {
     let default_scheme = if url.contains("://") { "" } else { "http://" };
     let url: Uri = format!("{default_scheme}{}", url.trim()).parse()?;
@@ -132,7 +133,7 @@ async fn fetch_node_with_retry(server: &str, target: &str) -> Value {
     }
 }
 
-/// Returns null if the response is not JSON.
+/// Sends a GET request and parses the response body as JSON. Returns null if it is not JSON.
 pub(super) async fn fetch_json(
     dialer: &Dialer,
     server: &str,

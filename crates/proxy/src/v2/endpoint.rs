@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::timeout_from_flag;
 
 const IDLE_CONNECTIONS_MAX: usize = 128;
-/// Larger bodies are streamed.
+/// HTTP bodies larger than this are streamed in chunks instead of being sent at once.
 const CHUNK_BYTES: usize = 64 << 10;
 const RESPONSE_HEADERS: [&str; 11] = [
     "Allow",
@@ -162,7 +162,8 @@ fn upload_large_body(
     }
     async move {
         for chunk in unsent.chunks(CHUNK_BYTES) {
-            // If the member has stopped reading, its response says why.
+            // A closed upload channel is ignored: if the member has stopped reading the body, its response
+            // says why.
             let _ = timeout(write_timeout, sender.send(unsent.slice_ref(chunk)))
                 .await
                 .context("write timed out")?;

@@ -60,7 +60,8 @@ impl HttpHandler for V2ProxyHandler {
                 }
                 .into();
             }
-            // A preflight applies the host whitelist and yields the CORS headers.
+            // Handle the request as a CORS preflight first, which applies the host whitelist and yields the
+            // CORS headers.
             let preflight = proxy
                 .pages
                 .handle(HttpRequest {
@@ -121,7 +122,8 @@ impl V2Proxy {
         for endpoint in self.available_endpoints() {
             attempts += 1;
             let connected = endpoint.connect(&self.dialer, &self.flags).await;
-            // A write that was sent may have been executed.
+            // Retry on another endpoint only for reads and failed connects: a write that was sent may have
+            // been executed.
             let may_retry = connected.is_err() || matches!(method, "GET" | "HEAD");
             let outgoing = outgoing_request(method, request, body.clone());
             let exchange = async {

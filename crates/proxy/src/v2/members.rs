@@ -27,7 +27,7 @@ const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(10);
 struct MemberTracker {
     file: PathBuf,
     peer_urls: Vec<String>,
-    /// Whether the file has `peer_urls`.
+    /// Whether the current `peer_urls` have been saved in the cluster file.
     is_saved: bool,
     dialer: Dialer,
     dial_timeout: Duration,
@@ -35,7 +35,8 @@ struct MemberTracker {
     endpoints: watch::Sender<Vec<Arc<MemberEndpoint>>>,
 }
 
-/// Asks for the member list now and then in the background. Returns the endpoints in the order in which to try them.
+/// Fetches the member list once, then periodically in the background. Returns the endpoints in the order in
+/// which to try them.
 pub(super) async fn track_members(
     config: &Config,
     dialer: Dialer,
@@ -80,7 +81,7 @@ pub(super) async fn track_members(
 }
 
 impl MemberTracker {
-    /// Keeps the previous endpoints if no peer answers.
+    /// Updates the endpoints from the first peer that returns its member list. Keeps them if no peer answers.
     async fn refresh(&mut self) {
         for url in self.peer_urls.clone() {
             match self.refresh_from_peer(&url).await {

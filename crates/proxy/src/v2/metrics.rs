@@ -18,9 +18,9 @@ pub(super) struct RequestMetrics(Mutex<Series>);
 
 #[derive(Default)]
 struct Series {
-    /// By name and formatted labels.
+    /// Counter values, by metric name and formatted labels.
     counters: BTreeMap<&'static str, BTreeMap<String, u64>>,
-    /// By method.
+    /// Request duration histograms, by HTTP method.
     durations: BTreeMap<&'static str, Histogram>,
 }
 

@@ -22,9 +22,9 @@ use tracing::info;
 use crate::listeners;
 use crate::process_pages::process_pages;
 
-/// TLS for the three kinds of connections.
+/// The v2 proxy's TLS settings for its listeners, the members' client URLs and their peer URLs.
 pub struct V2ProxySecurity {
-    /// For https URLs in `--listen-client-urls`.
+    /// The TLS configuration for https URLs in `--listen-client-urls`.
     pub listener: Option<Arc<TlsServer>>,
     /// Connects to the members' client URLs.
     pub client_dialer: Dialer,
@@ -39,7 +39,7 @@ pub fn is_selected(config: &Config) -> bool {
         && (config.v2_proxy.is_enabled() || cluster_file(config).exists())
 }
 
-/// Starts serving in the background.
+/// Starts the v2 proxy, which serves clients in the background.
 ///
 /// # Errors
 /// A listen URL or the data directory cannot be used, or discovery fails.
@@ -78,7 +78,7 @@ fn cluster_file(config: &Config) -> PathBuf {
     Path::new(&config.data_dir).join("proxy/cluster")
 }
 
-/// Zero means no timeout.
+/// Converts a timeout flag in milliseconds to a duration. Zero means no timeout.
 fn timeout_from_flag(milliseconds: u64) -> Duration {
     match milliseconds {
         0 => Duration::MAX,
