@@ -1,4 +1,4 @@
-//! Follows the events of all members' writes through one v3 watch.
+//! Follows the v2 events of all members' writes through one v3 watch.
 
 use bytes::Bytes;
 use kvorum_auth::CallUser;

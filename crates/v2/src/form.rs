@@ -36,7 +36,7 @@ impl KeyRequest {
         write.previous_index = form.number("prevIndex", V2ErrorCode::InvalidIndex)?;
         let wait_index = form.number("waitIndex", V2ErrorCode::InvalidIndex)?;
         write.is_recursive = form.flag("recursive")?;
-        // Listings are always sorted.
+        // The `sorted` parameter is validated but ignored, because directory listings are always sorted.
         form.flag("sorted")?;
         let wait = form.flag("wait")?;
         write.is_directory = form.flag("dir")?;

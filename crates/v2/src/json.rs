@@ -101,7 +101,7 @@ pub(crate) fn encode_error(error: &Error) -> Bytes {
     out.finish()
 }
 
-/// One JSON object on a line. Writing to a `Vec` cannot fail.
+/// Builds one JSON object, ending in a newline, in memory. Writing to a `Vec` cannot fail.
 struct JsonLineWriter(Vec<u8>);
 
 impl JsonLineWriter {
@@ -123,7 +123,7 @@ impl JsonLineWriter {
         self.0.into()
     }
 
-    /// Writes the fields that come before a directory's children.
+    /// Starts a v2 node's JSON object, with the fields that come before a directory's children.
     fn open_node(&mut self, path: &[u8], node: &V2Node, now: i64) {
         self.write_raw("{");
         if path != path::KEYS {

@@ -1,4 +1,4 @@
-//! `/v2/keys`.
+//! HTTP handlers that read, write and watch v2 keys (`/v2/keys`).
 
 use std::task::{Context, Poll, ready};
 

@@ -1,4 +1,4 @@
-//! `/v2/members` and `/v2/machines`.
+//! HTTP handlers that list, add, update and remove members (`/v2/members`, `/v2/machines`).
 
 use kvorum_member::apply::RequestError;
 use kvorum_proto::etcdserverpb;

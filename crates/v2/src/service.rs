@@ -1,4 +1,4 @@
-//! Routes requests and runs the background tasks.
+//! Routes v2 HTTP requests and runs the background tasks for import, events, expiry and compaction.
 
 use std::sync::Arc;
 

@@ -19,7 +19,8 @@ use crate::writer::V2Writer;
 pub(crate) enum ServicePhase {
     /// The member has not caught up with its cluster yet.
     Starting,
-    /// Members and statistics are served; keys and users wait for the import.
+    /// The v2 member and statistics endpoints work; requests for keys and users wait for the import of etcd's
+    /// v2 data.
     Importing,
     Serving,
 }

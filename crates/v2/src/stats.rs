@@ -1,4 +1,4 @@
-//! `/v2/stats`.
+//! HTTP handlers for the v2 statistics of the member, the store and the leader (`/v2/stats`).
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! v3 transactions on the reserved keys.
+//! Builds and proposes the v3 transactions that write v2 data to the reserved keys.
 
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;

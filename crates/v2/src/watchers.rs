@@ -1,4 +1,4 @@
-//! The watchers of one member.
+//! Registers a member's v2 watchers and delivers events to them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -50,7 +50,7 @@ struct WatcherTable {
 }
 
 impl V2Watchers {
-    /// Starts a watch. Also returns the current index.
+    /// Starts a v2 watch, replaying matching events from the history. Also returns the current v2 index.
     pub(crate) fn subscribe(
         &self,
         member: &MemberHandle,
@@ -127,7 +127,7 @@ impl V2Watchers {
         }
     }
 
-    /// Ends all watches after the events that they already have.
+    /// Closes all v2 watches. Each still delivers the events that are already queued for it.
     pub(crate) fn close_all(&self) {
         self.lock().by_path.clear();
     }

@@ -75,7 +75,7 @@ impl V2Writer {
     /// Queues a write. Dropping the receiver cancels it, unless it is already proposed.
     pub(crate) async fn enqueue(&self, write: V2Write) -> oneshot::Receiver<WriteResult> {
         let (reply, outcome) = oneshot::channel();
-        // A failure drops `reply`, which the receiver notices.
+        // If the writer task is gone, the send drops `reply`, so the caller's receiver reports an error.
         let _ = self.queue.send(PendingWrite { write, reply }).await;
         outcome
     }
@@ -83,7 +83,7 @@ impl V2Writer {
     async fn process_write_queue(self, mut requests: mpsc::Receiver<PendingWrite>) {
         let mut waiting = Vec::new();
         while !waiting.is_empty() || requests.recv_many(&mut waiting, WAITING_MAX).await > 0 {
-            // Lets connections with a request in their socket join this batch.
+            // Yield, so that connections with a v2 write already in their socket can join this batch.
             tokio::task::yield_now().await;
             let claims = self.wait_for_older_claims().await;
             let capacity = WAITING_MAX - waiting.len();

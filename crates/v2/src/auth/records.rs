@@ -14,7 +14,7 @@ pub(super) const GUEST: &str = "guest";
 
 const ENABLED: &str = "/2/enabled";
 
-/// Go writes `null` for a list that was never set.
+/// A JSON list of strings that may be `null`, as Go writes a list that was never set.
 pub(super) type NullableStrings = Option<Vec<String>>;
 
 pub(super) fn strings_or_empty(list: &NullableStrings) -> &[String] {
@@ -121,7 +121,7 @@ impl V2Role {
         }
     }
 
-    /// Returns a stored role or the built-in one.
+    /// Returns the stored v2 role with this name, or the built-in root role.
     pub(super) fn find(view: &View, name: &str) -> Option<Self> {
         if name == ROOT {
             Some(Self::unrestricted(ROOT))

@@ -1,4 +1,4 @@
-//! `/v2/auth/roles`.
+//! HTTP handlers that list, get, create, update and delete v2 roles (`/v2/auth/roles`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

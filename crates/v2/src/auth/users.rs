@@ -1,4 +1,4 @@
-//! `/v2/auth/users`.
+//! HTTP handlers that list, get, create, update and delete v2 users (`/v2/auth/users`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
