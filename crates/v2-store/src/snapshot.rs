@@ -15,7 +15,7 @@ use crate::node::{Action, V2Event, V2Node, format_time, parse_time};
 use crate::tree::V2Tree;
 use crate::{layout, path};
 
-/// The expiry time of a permanent node.
+/// The expiry time that etcd saves for a v2 node without a TTL: Go's zero time.
 pub const NEVER: &str = "0001-01-01T00:00:00Z";
 
 const MEMBERSHIP: &str = "/0";
