@@ -11,9 +11,9 @@ use kvorum_proto::ids::Moment;
 /// A key-value pair as a client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyValuePair {
-    /// The key.
+    /// The pair's key.
     pub key: Bytes,
-    /// The value.
+    /// The value stored under the key.
     pub value: Bytes,
     /// Revision at which the key was last created.
     pub create_revision: i64,
@@ -97,7 +97,7 @@ pub enum ClientRequest {
     },
     /// Delete keys.
     Delete(KeySpan),
-    /// A transaction.
+    /// A transaction that writes keys if its conditions hold.
     Txn(ClientTxn),
     /// Read keys.
     Range {
@@ -165,7 +165,7 @@ pub enum ExpectedRevision {
 /// One write of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnWrite {
-    /// A put.
+    /// Writes one key within a transaction.
     Put {
         /// The key to write.
         key: Bytes,
@@ -259,7 +259,7 @@ pub struct ClientOperation {
     pub invoked: Moment,
     /// When the response arrived, if it did.
     pub returned: Option<Moment>,
-    /// The request.
+    /// The request that the client sent.
     pub request: ClientRequest,
     /// The response, error or timeout.
     pub outcome: RequestOutcome,
@@ -306,7 +306,7 @@ pub enum WatchMessage {
 /// A member's contents at one revision, read directly from its store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevisionSample {
-    /// Member ID.
+    /// The ID of the sampled member.
     pub member: u64,
     /// The member's compaction revision.
     pub compacted: i64,

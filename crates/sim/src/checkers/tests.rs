@@ -196,7 +196,7 @@ fn assert_violates(break_it: impl FnOnce(&mut RunHistory), property: &str) {
     );
 }
 
-/// Publishes a change that no client requested.
+/// Publishes a change that no client requested, and asserts that the checkers report `property`.
 fn assert_phantom_change_violates(change: RecordedKeyChange, property: &str) {
     assert_violates(|h| publish_revision(h, 4, 9, vec![change]), property);
 }

@@ -7,7 +7,7 @@ use kvorum_storage::vfs::SECTOR_BYTES;
 use super::FaultCounts;
 use crate::random::SimRng;
 
-/// All files, including unlinked ones.
+/// All files of the simulated disk, including unlinked ones.
 #[derive(Clone, Default)]
 pub(super) struct InodeTable {
     inodes: BTreeMap<u64, Inode>,

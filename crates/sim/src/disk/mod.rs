@@ -39,7 +39,7 @@ pub enum DiskFault {
 /// Number of injected faults, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
-    /// The number of power losses injected at a disk call.
+    /// The number of simulated power losses.
     pub crashes: u64,
     /// File or directory reads that failed with an I/O error.
     pub failed_reads: u64,

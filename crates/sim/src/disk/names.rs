@@ -109,8 +109,8 @@ impl DirectoryTree {
         Ok(())
     }
 
-    /// Makes one directory's entries durable. A rename is covered by a sync of either side. Returns whether a
-    /// file may have lost its last link.
+    /// Makes one directory's entries durable. A rename is covered by a sync of its source directory. Returns
+    /// whether a file may have lost its last link.
     pub(super) fn sync(&mut self, directory: &Path) -> bool {
         let changes = self.pending.remove(directory).unwrap_or_default();
         for change in &changes {

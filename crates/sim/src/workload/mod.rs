@@ -131,7 +131,7 @@ impl UniqueValueGenerator {
         }
     }
 
-    /// Returns a new unique name.
+    /// Returns a string that is unique in the run, made of the client number and a counter.
     pub fn unique_name(&mut self) -> String {
         self.values += 1;
         format!("{}.{}", self.client, self.values)

@@ -95,7 +95,7 @@ pub struct Simulation {
     streams: u64,
     clients: Vec<SimClient>,
     watch_clients: Vec<WatchClient>,
-    /// Workloads and fault injection have stopped.
+    /// True in the final phase of a run, after workloads and fault injection have stopped.
     is_recovering: bool,
     /// Number of disk jobs started.
     jobs: u64,
@@ -485,7 +485,7 @@ impl Simulation {
         }
     }
 
-    /// One step of the scheduler.
+    /// Runs one ready member task, or else advances to the next timer deadline or scheduled event.
     fn step(&mut self, end: Moment) {
         let is_due = self
             .events

@@ -124,7 +124,8 @@ impl Simulation {
         process.core.input(CoreInput::Message(message));
     }
 
-    /// Notifies peers, as the kernel does when a process exits. Not called after a power loss.
+    /// Breaks a member's snapshot transfers and tells its peers that its connections closed. Not called after
+    /// a power loss, which peers cannot see.
     pub(super) fn close_connections(&mut self, node_index: NodeIndex) {
         self.break_transfers(node_index);
         let peer = self.nodes[node_index].id;

@@ -29,7 +29,7 @@ pub(super) struct SimNode {
     pub(super) paused_until: Moment,
     /// Disk and network are slow until this time.
     pub(super) slow_until: Moment,
-    /// Apply is stalled until this time.
+    /// The member applies no log entries until this time.
     pub(super) stalled_until: Moment,
     /// The next disk job hangs for this long.
     pub(super) hang: Option<Duration>,

@@ -308,7 +308,7 @@ impl RunConfig {
     }
 }
 
-/// About half of the clients share a workload, so that they conflict.
+/// Picks each client's workload. About half of the clients share one, so that they conflict.
 fn pick_workloads(random: &mut SimRng, clients: u32) -> Vec<WorkloadKind> {
     let theme = *random.pick(&WorkloadKind::ALL);
     let kind = |_| match random.chance(1, 2) {

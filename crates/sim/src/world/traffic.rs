@@ -276,7 +276,7 @@ impl Simulation {
         }
     }
 
-    /// The response is delivered even if the member crashes in the meantime.
+    /// Schedules a response to a client. It is delivered even if the member crashes in the meantime.
     pub(super) fn send_response(
         &mut self,
         operation: OperationId,
@@ -433,7 +433,7 @@ impl Simulation {
         process.hub_inputs.push_back(request);
     }
 
-    /// Drops the message if the client has closed the stream.
+    /// Schedules a watch message's delivery, or drops it if the client has closed the stream.
     pub(super) fn send_watch_message(&mut self, message: watch::EncodedWatchResponse) {
         let delay = self.random_client_latency();
         let now = self.now;

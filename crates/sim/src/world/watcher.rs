@@ -58,7 +58,8 @@ pub(super) struct SimWatcher {
 }
 
 impl WatchClient {
-    /// About half of the watchers start at revision 1, the others at the current revision.
+    /// Creates a watch client. About half of its watchers start at revision 1, the others at the current
+    /// revision.
     pub(super) fn with_random_watchers(
         is_storm: bool,
         random: &mut SimRng,

@@ -115,7 +115,7 @@ impl Replica {
         }
     }
 
-    /// Returns the member's state as if reloaded from a database file.
+    /// Returns the member's state as if reloaded from a database file, with `damage` applied.
     pub(crate) fn reload_state(&self, local: LocalIdentity, damage: StateCorruption) -> Apply {
         let view = self.apply.read_view();
         let leases = self.apply.grants().iter().map(|(id, grant)| Lease {
