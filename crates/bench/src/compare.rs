@@ -130,7 +130,7 @@ impl<'a> GroupRunner<'a> {
         }
     }
 
-    /// A failed round leaves the servers in an unknown state, so they are replaced.
+    /// Runs one benchmark round. A failed round leaves the servers in an unknown state, so they are replaced.
     fn run_round(&mut self, index: usize, spec: &ScenarioSpec) -> RoundOutcome {
         let result = self.try_run_round(index, spec);
         if self.fixture.is_fresh || result.is_err() {

@@ -1,4 +1,4 @@
-//! The keys and values that all loads use.
+//! The keys and values that all benchmark loads use.
 
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ impl KeySpace {
         format!("{PREFIX}{padding}{number:0DIGITS$}").into_bytes()
     }
 
-    /// The value shared by all keys.
+    /// The value that is written under every benchmark key.
     pub(crate) fn value(self) -> Vec<u8> {
         random_value(self.value_bytes)
     }
@@ -50,7 +50,7 @@ impl KeySpace {
     }
 }
 
-/// The end of the range that holds all keys.
+/// The exclusive end of the range that holds all benchmark keys.
 pub(crate) fn range_end() -> Vec<u8> {
     let mut end = PREFIX.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
@@ -59,7 +59,7 @@ pub(crate) fn range_end() -> Vec<u8> {
     end
 }
 
-/// Values are printable and random, so that they compress poorly.
+/// Benchmark values are printable and random, so that they compress poorly.
 fn random_value(bytes: usize) -> Vec<u8> {
     let mut rng = XorshiftRng::new(1);
     (0..bytes)

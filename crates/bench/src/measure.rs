@@ -110,7 +110,8 @@ pub(crate) fn measure_load(
     Ok(run)
 }
 
-/// Runs `background` concurrently. It starts during the warm-up and is given the measurement window.
+/// Measures a load while `background` runs. `background` starts during the warm-up and is given the
+/// measurement window.
 pub(crate) fn measure_load_during<T: Send>(
     load: &LoadConfig,
     target: &TargetServers,

@@ -88,7 +88,7 @@ pub(crate) struct RoundOutcome {
     pub(crate) series: Vec<TimeSeries>,
 }
 
-/// A run under one condition, such as "quiet" or "compaction".
+/// One phase of a benchmark scenario: a run under one condition, such as "quiet" or "compaction".
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PhaseResult {
     /// The phase's name; empty if the scenario has only one phase.

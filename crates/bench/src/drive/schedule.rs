@@ -11,7 +11,7 @@ pub(super) struct SendSchedule {
 }
 
 impl SendSchedule {
-    /// The first request is due at `start`.
+    /// Creates a send schedule whose first request is due at `start`.
     pub(super) fn new(pace: RequestPacing, start: Instant) -> Self {
         Self {
             interval: match pace {

@@ -25,7 +25,7 @@ pub(super) fn all_keys() -> WatchedRange {
     (keys::PREFIX.as_bytes().to_vec(), keys::range_end())
 }
 
-/// A stream's index is also its poller token.
+/// The benchmark's watch connections. A stream's index is also its poller token.
 pub(super) struct WatchConnections {
     pub(super) poller: Poller,
     pub(super) all: Vec<WatchConnection>,

@@ -1,4 +1,4 @@
-//! Parses frames from the server.
+//! Parses the HTTP/2 frames that the load generator receives.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Encodes frames for the server.
+//! Encodes the HTTP/2 frames that the load generator sends.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Tables in Markdown.
+//! Renders benchmark results as Markdown tables.
 
 use std::fmt::Write;
 

@@ -203,7 +203,8 @@ impl FailoverClient {
         })
     }
 
-    /// Keeps writing before and after calling `disrupt`.
+    /// Keeps writing before and after calling `disrupt`. Returns the longest gap between acknowledged puts,
+    /// and the errors.
     pub(super) fn measure_disruption(
         mut self,
         disrupt: impl FnOnce() -> Result<()>,

@@ -128,7 +128,7 @@ impl ServerFixture {
         }
     }
 
-    /// The servers are reused for all scenarios of the group.
+    /// A fixture with preloaded keys. Its servers are reused for all scenarios of the group.
     fn preloaded(members: usize, keys: KeySpace) -> Self {
         Self {
             members,
@@ -249,7 +249,7 @@ pub(crate) fn ensure_no_failed_calls(run: RunResult) -> Result<RunResult> {
     Ok(run)
 }
 
-/// A fixed rate puts the same load on both servers, regardless of their capacity.
+/// An open-loop put load. The fixed rate loads both servers equally, regardless of their capacity.
 fn fixed_rate_puts(keys: KeySpace, per_second: f64) -> LoadConfig {
     LoadConfig {
         connections: 10,

@@ -132,7 +132,7 @@ fn kv_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
     ]
 }
 
-/// Fewer connections for a smoke test.
+/// Sets a load's number of keys by suite size, and limits its connections in a smoke test.
 fn scale_to_size(load: LoadConfig, size: SuiteSize) -> LoadConfig {
     LoadConfig {
         connections: load.connections.min(size.pick(4, usize::MAX, usize::MAX)),

@@ -40,7 +40,7 @@ fn long_key_space(count: u64) -> KeySpace {
     }
 }
 
-/// Memory, reads, snapshots and restarts with many keys.
+/// Benchmark scenarios with many keys: memory, reads, snapshots and restarts.
 fn many_keys_group(size: SuiteSize) -> ScenarioGroup {
     let keys = long_key_space(size.pick(2000, 1_000_000, 1_000_000));
     let count_label = size.pick("2,000", "1 M", "1 M");

@@ -1,4 +1,4 @@
-//! Granting and renewing leases.
+//! Benchmark workloads that grant and renew leases.
 
 use anyhow::{Result, ensure};
 use kvorum_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};

@@ -1,4 +1,4 @@
-//! Reads and writes on the same connections.
+//! A benchmark workload that mixes reads and writes on the same connections.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! Reads of one key and of many.
+//! Benchmark workloads that read single keys, lists and pages.
 
 use anyhow::{Result, ensure};
 use kvorum_proto::etcdserverpb::RangeRequest;

@@ -1,4 +1,4 @@
-//! Transactions that compare and put.
+//! A benchmark workload of compare-and-put transactions.
 
 use anyhow::{Result, ensure};
 use kvorum_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
