@@ -13,7 +13,7 @@ use crate::source::Source;
 const TESTS_FILE: &str = "xtask/compat-tests.txt";
 
 /// Reports COMPAT.md rows without a test, tests without a row, and tests that do not exist.
-pub(crate) fn rows_without_a_test(sources: &[Source]) -> Result<Vec<String>> {
+pub(crate) fn find_row_and_test_mismatches(sources: &[Source]) -> Result<Vec<String>> {
     let functions = sources
         .iter()
         .flat_map(|source| function_names(&source.text))
@@ -25,7 +25,7 @@ pub(crate) fn rows_without_a_test(sources: &[Source]) -> Result<Vec<String>> {
 }
 
 /// Reports listed tests that are not in `ran`, which holds full test paths.
-pub(crate) fn rows_not_run(ran: &BTreeSet<String>) -> Result<Vec<String>> {
+pub(crate) fn find_listed_tests_not_run(ran: &BTreeSet<String>) -> Result<Vec<String>> {
     let functions = ran.iter().map(|path| test_function_name(path)).collect();
     let list = read_file(TESTS_FILE)?;
     Ok(absent_tests(&list, &functions, "did not run"))

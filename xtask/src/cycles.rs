@@ -23,8 +23,8 @@ pub(crate) fn import_cycle_violations(sources: &[Source]) -> Result<Vec<String>>
     }
     let mut found = Vec::new();
     for (directory, files) in crates {
-        let imports =
-            imports(&files).with_context(|| format!("cannot parse the imports in {directory}"))?;
+        let imports = build_import_graph(&files)
+            .with_context(|| format!("cannot parse the imports in {directory}"))?;
         found.extend(cycles(&imports).iter().map(|cycle| {
             let modules = cycle.join(", ");
             format!("{directory}: the modules {modules} form an import cycle")
@@ -34,7 +34,7 @@ pub(crate) fn import_cycle_violations(sources: &[Source]) -> Result<Vec<String>>
 }
 
 /// Builds the import graph of a crate's top-level modules. File names are relative to `src`.
-fn imports(files: &[(&str, &str)]) -> Result<Imports> {
+fn build_import_graph(files: &[(&str, &str)]) -> Result<Imports> {
     let module_files: Vec<(Vec<&str>, &str)> = files
         .iter()
         .map(|(file, text)| (module_path(file), *text))
@@ -117,10 +117,10 @@ struct PathCollector {
 }
 
 impl PathCollector {
-    fn add_tree(&mut self, before: &[String], tree: &syn::UseTree) {
+    fn add_use_tree_paths(&mut self, before: &[String], tree: &syn::UseTree) {
         let with = |name: &syn::Ident| [before, &[name.to_string()]].concat();
         match tree {
-            syn::UseTree::Path(path) => self.add_tree(&with(&path.ident), &path.tree),
+            syn::UseTree::Path(path) => self.add_use_tree_paths(&with(&path.ident), &path.tree),
             syn::UseTree::Name(name) => self.found.push(with(&name.ident)),
             syn::UseTree::Rename(rename) => self.found.push(with(&rename.ident)),
             syn::UseTree::Glob(_) => self.found.push(before.to_vec()),
@@ -128,7 +128,7 @@ impl PathCollector {
                 group
                     .items
                     .iter()
-                    .for_each(|tree| self.add_tree(before, tree));
+                    .for_each(|tree| self.add_use_tree_paths(before, tree));
             }
         }
     }
@@ -142,7 +142,7 @@ impl<'ast> Visit<'ast> for PathCollector {
     }
 
     fn visit_item_use(&mut self, item: &'ast syn::ItemUse) {
-        self.add_tree(&[], &item.tree);
+        self.add_use_tree_paths(&[], &item.tree);
     }
 
     fn visit_path(&mut self, path: &'ast syn::Path) {
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     fn cycles_in_files(files: &[(&str, &str)]) -> Vec<Vec<String>> {
-        cycles(&imports(files).expect("code that can be parsed"))
+        cycles(&build_import_graph(files).expect("code that can be parsed"))
     }
 
     #[test]

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use crate::{installer, root};
 
 pub(crate) fn run_npm_checks() -> Result<()> {
-    installer::ensure_command("npm", &["nodejs", "npm"])?;
+    installer::apt_install_if_command_missing("npm", &["nodejs", "npm"])?;
     for arguments in ["ci --ignore-scripts --no-audit", "run check"] {
         let status = Command::new("npm")
             .current_dir(root().join("crates/dashboard/web"))

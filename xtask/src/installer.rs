@@ -29,7 +29,7 @@ pub(crate) fn build_cached(
     Ok(true)
 }
 
-pub(crate) fn ensure_command(command: &str, packages: &[&str]) -> Result<()> {
+pub(crate) fn apt_install_if_command_missing(command: &str, packages: &[&str]) -> Result<()> {
     if is_on_path(command) {
         Ok(())
     } else {
@@ -92,7 +92,7 @@ pub(crate) fn unpack_debian_packages(directory: &Path, packages: &[&str]) -> Res
 }
 
 pub(crate) fn create_venv(directory: &Path) -> Result<()> {
-    ensure_command("python3", &["python3", "python3-venv"])?;
+    apt_install_if_command_missing("python3", &["python3", "python3-venv"])?;
     let mut venv = Command::new("python3");
     venv.args(["-m", "venv"]).arg(directory);
     if run(&mut venv).is_err() {

@@ -10,7 +10,7 @@ use crate::{peers, root, source};
 /// Runs ruff, mypy, gofmt and go vet. Installs them if they are missing.
 pub(crate) fn run() -> Result<()> {
     let tools = root().join("target/linters");
-    peers::python_packages(&tools, "linters.txt")?;
+    peers::create_venv_with_requirements(&tools, "linters.txt")?;
     let tool = |name: &str| {
         let mut command = Command::new(tools.join("bin").join(name));
         command.current_dir(root());

@@ -61,13 +61,13 @@ fn main() -> ExitCode {
         ["dashboard"] => dashboard::run_npm_checks(),
         ["dist", options @ ..] => dist::run(options),
         ["package-tools"] => dist::tools::install_for_tests(),
-        ["release-check", "install", flags @ ..] => dist::release_check::cargo_install(flags),
+        ["release-check", "install", flags @ ..] => dist::release_check::check_cargo_install(flags),
         ["release-check", "reproducible", flags @ ..] => {
             dist::release_check::check_reproducible(flags)
         }
         ["tidy"] => tidy::run(),
         ["lint"] => lint::run(),
-        ["peers"] => peers::set_up(),
+        ["peers"] => peers::install_third_party_programs(),
         ["sim", arguments @ ..] => sim::run(arguments),
         ["test", stages @ ..] => test::run(stages),
         _ => {

@@ -31,10 +31,11 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
         let jobs = take_numeric_option(&mut arguments, "--jobs")?
             .unwrap_or(DEFAULT_JOBS)
             .max(1);
-        return run_for(Duration::from_secs(60 * minutes), from, jobs, &arguments);
+        return run_new_seeds_for(Duration::from_secs(60 * minutes), from, jobs, &arguments);
     }
     build_simulator()?;
-    let failed = read_results(spawn_simulator(&arguments)?, |line| println!("{line}"))?;
+    let failed =
+        print_and_count_failed_seeds(spawn_simulator(&arguments)?, |line| println!("{line}"))?;
     ensure!(failed == 0, "{failed} simulation seeds failed");
     Ok(())
 }
@@ -53,7 +54,7 @@ fn take_numeric_option(arguments: &mut Vec<&str>, option: &str) -> Result<Option
 }
 
 /// Runs new seeds until the time is up. Prints failures immediately and coverage at the end.
-fn run_for(duration: Duration, first: u64, jobs: u64, arguments: &[&str]) -> Result<()> {
+fn run_new_seeds_for(duration: Duration, first: u64, jobs: u64, arguments: &[&str]) -> Result<()> {
     build_simulator()?;
     let started = Instant::now();
     let (mut next, mut failed) = (first, 0);
@@ -68,7 +69,7 @@ fn run_for(duration: Duration, first: u64, jobs: u64, arguments: &[&str]) -> Res
             )?);
         }
         for child in running {
-            failed += read_results(child, |line| coverage.parse_line(line))?;
+            failed += print_and_count_failed_seeds(child, |line| coverage.parse_line(line))?;
         }
         let minutes = started.elapsed().as_secs() / 60;
         println!(
@@ -105,7 +106,7 @@ impl Coverage {
             let workloads = workloads.split(", ").map(str::to_owned).collect();
             self.uncovered_in_run.insert(fault.to_owned(), workloads);
         } else if line.contains(" seeds, ") {
-            self.finish_run();
+            self.intersect_uncovered_pairs();
         } else if let Some((times, event)) = line.split_once(' ')
             && let Ok(times) = times.parse::<u64>()
         {
@@ -115,7 +116,7 @@ impl Coverage {
 
     /// Merges a finished run's coverage: a fault and workload pair stays uncovered only if this run missed it
     /// too.
-    fn finish_run(&mut self) {
+    fn intersect_uncovered_pairs(&mut self) {
         let mut here = std::mem::take(&mut self.uncovered_in_run);
         self.uncovered = Some(match self.uncovered.take() {
             None => here,
@@ -167,7 +168,7 @@ fn spawn_simulator(arguments: &[&str]) -> Result<Child> {
 }
 
 /// Prints failing seeds with the commit and passes other lines to `on_line`. Returns the number of failed seeds.
-fn read_results(mut child: Child, mut on_line: impl FnMut(&str)) -> Result<u64> {
+fn print_and_count_failed_seeds(mut child: Child, mut on_line: impl FnMut(&str)) -> Result<u64> {
     let commit = current_git_commit();
     let mut failed = BTreeSet::new();
     let output = child.stdout.take().context("simulator has no stdout")?;

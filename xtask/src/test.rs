@@ -129,7 +129,7 @@ fn is_package_test(test: &TestProgram) -> bool {
 }
 
 #[derive(Default)]
-struct Tally {
+struct TestResultTotals {
     passed: usize,
     failed: usize,
     ran: BTreeSet<String>,
@@ -188,7 +188,7 @@ pub(crate) fn run(only: &[&str]) -> Result<()> {
         );
     }
     let _ = std::fs::remove_file(root().join(SKIP_LOG));
-    let mut tally = Tally::default();
+    let mut tally = TestResultTotals::default();
     let built = OnceCell::new();
     for stage in STAGES
         .iter()
@@ -205,7 +205,7 @@ pub(crate) fn run(only: &[&str]) -> Result<()> {
     }
     let skips = report_skips(&mut tally)?;
     if only.is_empty() && skips == 0 {
-        for finding in compat::rows_not_run(&tally.ran)? {
+        for finding in compat::find_listed_tests_not_run(&tally.ran)? {
             tally.failures.push(finding);
             tally.failed += 1;
         }
@@ -219,7 +219,11 @@ pub(crate) fn run(only: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Result<()> {
+fn run_stage(
+    stage: &Stage,
+    built: &OnceCell<Programs>,
+    tally: &mut TestResultTotals,
+) -> Result<()> {
     let programs = || match built.get() {
         Some(programs) => Ok(programs),
         None => Programs::build().map(|programs| built.get_or_init(|| programs)),
@@ -231,7 +235,7 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
                 .args(*arguments)
                 .envs(environment.iter().copied())
                 .current_dir(root());
-            if run_program(stage.name, command, tally)? {
+            if run_and_tally_tests(stage.name, command, tally)? {
                 tally.passed += 1;
             }
             Ok(())
@@ -254,7 +258,7 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
                 command
                     .args(*arguments)
                     .envs(programs.binary_path_variables());
-                run_program(&name, command, tally)?;
+                run_and_tally_tests(&name, command, tally)?;
                 println!("-- {name}: {:.0} s --", started.elapsed().as_secs_f64());
             }
             Ok(())
@@ -263,7 +267,11 @@ fn run_stage(stage: &Stage, built: &OnceCell<Programs>, tally: &mut Tally) -> Re
 }
 
 /// Runs a program, forwards its output and counts its test results. Returns `true` if it succeeded and contained no tests.
-fn run_program(name: &str, mut command: Command, tally: &mut Tally) -> Result<bool> {
+fn run_and_tally_tests(
+    name: &str,
+    mut command: Command,
+    tally: &mut TestResultTotals,
+) -> Result<bool> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -357,7 +365,7 @@ fn wait_with_timeout(child: &mut Child) -> io::Result<ProgramExit> {
 }
 
 /// Prints the skipped tests and returns their number. In CI, unlisted skips count as failures.
-fn report_skips(tally: &mut Tally) -> Result<usize> {
+fn report_skips(tally: &mut TestResultTotals) -> Result<usize> {
     let log = std::fs::read_to_string(root().join(SKIP_LOG)).unwrap_or_default();
     let allowed = std::fs::read_to_string(root().join("skips.toml")).unwrap_or_default();
     let skips: BTreeSet<&str> = log.lines().filter(|line| !line.is_empty()).collect();
@@ -388,7 +396,7 @@ fn report_skips(tally: &mut Tally) -> Result<usize> {
 mod tests {
     use std::process::Command;
 
-    use super::{Tally, run_program};
+    use super::{TestResultTotals, run_and_tally_tests};
 
     #[test]
     fn failure_summary_includes_first_lines_of_output() {
@@ -407,15 +415,15 @@ mod tests {
         let mut program = Command::new("sh");
         let script = format!("printf '%s\\n' '{}'; exit 101", output.join("' '"));
         program.args(["-c", &script]);
-        let mut tally = Tally::default();
-        run_program("a shell", program, &mut tally).expect("sh starts");
+        let mut tally = TestResultTotals::default();
+        run_and_tally_tests("a shell", program, &mut tally).expect("sh starts");
         let summaries = "a shell: two\n    thread two panicked at x.rs:1:1:\n    2, not 1";
         assert_eq!((tally.passed, tally.failed), (1, 1));
         assert_eq!(tally.failures, [summaries]);
         let mut program = Command::new("sh");
         program.args(["-c", "echo 'test two ... FAILED'; kill -ABRT $$"]);
-        let mut tally = Tally::default();
-        run_program("a shell", program, &mut tally).expect("sh starts");
+        let mut tally = TestResultTotals::default();
+        run_and_tally_tests("a shell", program, &mut tally).expect("sh starts");
         assert_eq!(
             (tally.failed, tally.failures),
             (1, vec!["a shell".to_owned()])
@@ -426,8 +434,8 @@ mod tests {
     fn leftover_child_process_does_not_block_the_run() {
         let mut program = Command::new("sh");
         program.args(["-c", "sleep 1000 & echo 'test a::b ... ok'"]);
-        let mut tally = Tally::default();
-        run_program("a shell", program, &mut tally).expect("sh starts");
+        let mut tally = TestResultTotals::default();
+        run_and_tally_tests("a shell", program, &mut tally).expect("sh starts");
         assert_eq!((tally.passed, tally.failed), (1, 0));
     }
 }

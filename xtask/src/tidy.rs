@@ -35,10 +35,10 @@ pub(crate) fn run() -> Result<()> {
     let mut findings = arrows::forbidden_dependencies()?;
     let sources = source::read_project_files(".rs")?;
     for source in &sources {
-        check_file(source, &mut findings);
+        check_file_style_rules(source, &mut findings);
     }
     findings.extend(cycles::import_cycle_violations(&sources)?);
-    findings.extend(compat::rows_without_a_test(&sources)?);
+    findings.extend(compat::find_row_and_test_mismatches(&sources)?);
     findings.extend(check_architecture_length()?);
     for finding in &findings {
         eprintln!("tidy: {finding}");
@@ -49,7 +49,7 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-fn check_file(source: &Source, findings: &mut Vec<String>) {
+fn check_file_style_rules(source: &Source, findings: &mut Vec<String>) {
     let lines = source.text.lines().count();
     if lines > FILE_LINES_MAX && !LONG_FILES.contains(&source.path.as_str()) {
         findings.push(format!(

@@ -54,7 +54,7 @@ impl HealthSource for MemberHealthSource {
         };
         match read {
             ProbeConsistency::Serializable => done.send(read_key()),
-            ProbeConsistency::Linearizable => self.0.read_index_now(move |confirmed| {
+            ProbeConsistency::Linearizable => self.0.read_index_outside_turn(move |confirmed| {
                 done.send(
                     confirmed
                         .map_err(|error| error_message(error).to_owned())

@@ -11,7 +11,7 @@ use kvorum_metrics::Metrics;
 use kvorum_proto::ids::LogIndex;
 use tracing::warn;
 
-use crate::jwt::JwtTokens;
+use crate::jwt::JwtIssuerAndVerifier;
 use crate::options::{self, AuthConfigError, TokenOptions};
 use crate::passwords::PasswordHasher;
 use crate::simple::{self, SimpleTokens};
@@ -39,7 +39,7 @@ pub enum TokenProvider {
     /// Random tokens that members learn from the Raft log.
     Simple(SimpleTokens),
     /// Signed JSON Web Tokens.
-    Jwt(Box<JwtTokens>),
+    Jwt(Box<JwtIssuerAndVerifier>),
 }
 
 /// Authenticates the clients that call one member.
@@ -65,7 +65,9 @@ impl Authenticator {
         let tokens = match options::parse_auth_token_flag(&config.auth_token)? {
             TokenOptions::Disabled => TokenProvider::Disabled,
             TokenOptions::Simple => TokenProvider::Simple(SimpleTokens::new(simple_ttl)),
-            TokenOptions::Jwt(options) => TokenProvider::Jwt(Box::new(JwtTokens::open(options)?)),
+            TokenOptions::Jwt(options) => {
+                TokenProvider::Jwt(Box::new(JwtIssuerAndVerifier::open(options)?))
+            }
         };
         Ok(Self {
             tokens,
@@ -101,7 +103,10 @@ impl Authenticator {
             TokenProvider::Jwt(tokens) => tokens.verify_token(token, SystemTime::now()),
         };
         user.ok_or_else(|| {
-            warn!(token_fingerprint = fingerprint(token), "invalid auth token");
+            warn!(
+                token_fingerprint = token_fingerprint_for_log(token),
+                "invalid auth token"
+            );
             RequestError::InvalidAuthToken
         })
     }
@@ -123,7 +128,7 @@ impl Authenticator {
     }
 
     /// Keeps the JWT keys up to date with their files. Returns at once if there are none.
-    pub async fn watch_key_files(self: Arc<Self>) {
+    pub async fn reload_jwt_keys_periodically(self: Arc<Self>) {
         while let TokenProvider::Jwt(tokens) = &self.tokens {
             tokio::time::sleep(KEY_RELOAD_INTERVAL).await;
             tokens.reload_keys(SystemTime::now());
@@ -132,7 +137,7 @@ impl Authenticator {
 }
 
 /// Names a token in the log without revealing it: the first 12 hex digits of its SHA-256.
-fn fingerprint(token: &[u8]) -> String {
+fn token_fingerprint_for_log(token: &[u8]) -> String {
     let hash = digest::digest(&digest::SHA256, token);
     hash.as_ref()[..6]
         .iter()

@@ -14,7 +14,7 @@ mod simple;
 mod user;
 
 pub use authenticator::{Authenticator, CallCredentials, TokenProvider};
-pub use jwt::JwtTokens;
+pub use jwt::JwtIssuerAndVerifier;
 pub use options::AuthConfigError;
 pub use passwords::PasswordHasher;
 pub use simple::SimpleTokens;

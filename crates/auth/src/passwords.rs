@@ -107,7 +107,7 @@ impl PasswordHasher {
         stored_hash: &Bytes,
         password: &[u8],
     ) -> Result<(), RequestError> {
-        let login = self.cache_tag([user.as_bytes(), stored_hash, password]);
+        let login = self.login_cache_hmac([user.as_bytes(), stored_hash, password]);
         let logins = self.login_cache_for_user(user);
         if logins.is_verified(&login, Instant::now()) {
             return Ok(());
@@ -131,7 +131,7 @@ impl PasswordHasher {
             .ok_or(RequestError::AuthFailed)
     }
 
-    fn cache_tag(&self, parts: [&[u8]; 3]) -> hmac::Tag {
+    fn login_cache_hmac(&self, parts: [&[u8]; 3]) -> hmac::Tag {
         let mut context = hmac::Context::with_key(&self.cache_key);
         for part in parts {
             context.update(&part.len().to_be_bytes());
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn password_cache_matches_exact_credentials_for_one_minute() {
         let passwords = PasswordHasher::new(4, Arc::new(Metrics::new(false)));
-        let tag = |parts: [&str; 3]| passwords.cache_tag(parts.map(str::as_bytes));
+        let tag = |parts: [&str; 3]| passwords.login_cache_hmac(parts.map(str::as_bytes));
         let (logins, before) = (passwords.login_cache_for_user("ann"), Instant::now());
         let right = tag(["ann", "hash", "secret"]);
         logins.set_verified(right);

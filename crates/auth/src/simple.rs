@@ -68,7 +68,7 @@ impl SimpleTokens {
     }
 
     pub(crate) fn apply(&self, change: &TokenChange, now: Instant) {
-        let now = self.millis_since_epoch(now);
+        let now = self.millis_since_creation(now);
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         match change {
             TokenChange::Issue {
@@ -94,7 +94,7 @@ impl SimpleTokens {
     /// Returns the user of a valid token and extends the token's life.
     pub(crate) fn validate_and_refresh(&self, token: &[u8], now: Instant) -> Option<Arc<str>> {
         let (secret, suffix) = split_secret_and_index(token)?;
-        let now = self.millis_since_epoch(now);
+        let now = self.millis_since_creation(now);
         let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
         let token = table.by_secret.get(secret)?;
         let last_used = token.last_used.load(Ordering::Relaxed);
@@ -123,7 +123,7 @@ impl SimpleTokens {
         table.sweep_at = 2 * tokens.len();
     }
 
-    fn millis_since_epoch(&self, now: Instant) -> u64 {
+    fn millis_since_creation(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.epoch).as_millis() as u64
     }
 }

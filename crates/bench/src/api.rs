@@ -85,7 +85,7 @@ pub(crate) fn log_in(endpoint: &ServerEndpoint, name: &str, password: &str) -> R
 }
 
 /// Enables authentication on a throwaway server. Returns the token of a user who may use only the keys of the loads.
-pub(crate) fn enable_auth(endpoint: &ServerEndpoint) -> Result<String> {
+pub(crate) fn enable_auth_with_bench_user(endpoint: &ServerEndpoint) -> Result<String> {
     const USER: &str = "bench";
     const PASSWORD: &str = "bench";
     let auth = |method: &str, request: Vec<u8>| {
@@ -158,7 +158,7 @@ pub(crate) fn defragment(endpoint: &ServerEndpoint) -> Result<()> {
 }
 
 /// Reads a whole snapshot and returns its length in bytes.
-pub(crate) fn download_snapshot(endpoint: &ServerEndpoint) -> Result<u64> {
+pub(crate) fn download_snapshot_and_count_bytes(endpoint: &ServerEndpoint) -> Result<u64> {
     const BLOB: u64 = 3;
     let request = SnapshotRequest::default().encode_to_vec();
     let path = "/etcdserverpb.Maintenance/Snapshot";

@@ -154,7 +154,7 @@ impl LoadConfig {
     }
 
     /// Opens the connections and returns one job per thread.
-    pub(crate) fn connect_jobs(&self, target: &TargetServers) -> Result<Vec<LoadJob>> {
+    pub(crate) fn connect_and_build_jobs(&self, target: &TargetServers) -> Result<Vec<LoadJob>> {
         ensure!(
             self.keys.count > 0 && self.in_flight > 0,
             "--keys and --in-flight must be at least 1"

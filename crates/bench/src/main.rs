@@ -105,7 +105,7 @@ fn run_command(command: BenchCommand) -> Result<()> {
         BenchCommand::Table {
             results,
             into: Some(page),
-        } => write_summary(&read_results(&results)?, &page),
+        } => update_results_section_and_charts(&read_results(&results)?, &page),
         BenchCommand::Table {
             results,
             into: None,
@@ -216,7 +216,7 @@ fn write_report(results: &BenchmarkResults, folder: &Path) -> Result<()> {
     write_charts(results, folder)
 }
 
-fn write_summary(results: &BenchmarkResults, path: &Path) -> Result<()> {
+fn update_results_section_and_charts(results: &BenchmarkResults, path: &Path) -> Result<()> {
     let old =
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let new = page::replace_results_section(&old, results)

@@ -118,7 +118,7 @@ pub(crate) fn measure_load_during<T: Send>(
     times: RunDurations,
     background: impl FnOnce(MeasurementWindow) -> Result<T> + Send,
 ) -> Result<(RunResult, T)> {
-    let jobs = load.connect_jobs(target)?;
+    let jobs = load.connect_and_build_jobs(target)?;
     let progress = AtomicU64::new(0);
     let from = Instant::now() + times.warm_up;
     let window = MeasurementWindow {
@@ -132,7 +132,7 @@ pub(crate) fn measure_load_during<T: Send>(
         let spawn = |job: crate::load::LoadJob| scope.spawn(move || job(window, progress));
         let threads: Vec<_> = jobs.into_iter().map(spawn).collect();
         let failed = || threads.iter().any(ScopedJoinHandle::is_finished);
-        let samples = monitor_run(window, &target.pids, progress, failed);
+        let samples = sample_cpu_and_show_progress(window, &target.pids, progress, failed);
         let mut tally = RunStats::default();
         for thread in threads {
             tally.merge(thread.join().map_err(panicked)??);
@@ -174,7 +174,7 @@ impl CpuStealTracker {
 
 /// Waits out the run while showing progress. Samples CPU time at both ends of the window, and steal time
 /// throughout.
-fn monitor_run(
+fn sample_cpu_and_show_progress(
     window: MeasurementWindow,
     server: &[u32],
     progress: &AtomicU64,

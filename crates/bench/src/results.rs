@@ -53,12 +53,12 @@ pub(crate) struct ScenarioInfo {
     pub(crate) written_before: String,
     /// Set if the scenario consists of a single load.
     pub(crate) load: Option<LoadConfig>,
-    pub(crate) figures: Vec<FigureInfo>,
+    pub(crate) figures: Vec<ScenarioMetricInfo>,
 }
 
 /// Describes a scenario-specific metric, such as restart time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct FigureInfo {
+pub(crate) struct ScenarioMetricInfo {
     pub(crate) name: String,
     pub(crate) what: String,
     pub(crate) unit: String,
@@ -204,7 +204,12 @@ impl BenchmarkResults {
         median(numbers.collect())
     }
 
-    pub(crate) fn median_figure(&self, scenario: &str, name: &str, side: char) -> Option<f64> {
+    pub(crate) fn median_scenario_metric(
+        &self,
+        scenario: &str,
+        name: &str,
+        side: char,
+    ) -> Option<f64> {
         let turns = self.round_outcomes(scenario, side);
         median(
             turns

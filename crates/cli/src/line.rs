@@ -245,7 +245,7 @@ impl<A> ResolvedCommand<A> {
     /// Invalid flags or arguments. The message includes the usage text.
     pub fn parse_args(&self) -> Result<ParsedArgs, CommandError> {
         ParsedArgs::parse(accepted_flags(&self.path), &self.rest)
-            .and_then(|line| self.check_arguments(line))
+            .and_then(|line| self.check_argument_is_allowed_value(line))
             .map_err(|error| {
                 usage_error(
                     self.tool,
@@ -256,7 +256,7 @@ impl<A> ResolvedCommand<A> {
     }
 
     /// Checks the argument against `valid_args`, if the command has any.
-    fn check_arguments(&self, line: ParsedArgs) -> Result<ParsedArgs, String> {
+    fn check_argument_is_allowed_value(&self, line: ParsedArgs) -> Result<ParsedArgs, String> {
         let values = self.command.valid_args;
         if values.is_empty() || line.bool_flag(HELP.name) {
             return Ok(line);
@@ -338,7 +338,7 @@ impl ParsedArgs {
                 .next()
                 .ok_or_else(|| format!("flag needs an argument: --{name}"))?,
         };
-        self.set_from_argument(flag, value)
+        self.set_flag_from_command_line(flag, value)
     }
 
     fn parse_short_flags<'a>(
@@ -363,7 +363,7 @@ impl ParsedArgs {
             let value = match after {
                 [b'=', value @ ..] if !value.is_empty() => value,
                 _ if flag.kind == FlagType::Bool => {
-                    self.set_from_argument(flag, b"true")?;
+                    self.set_flag_from_command_line(flag, b"true")?;
                     left = after;
                     continue;
                 }
@@ -372,12 +372,16 @@ impl ParsedArgs {
                     .ok_or_else(|| format!("flag needs an argument: {}", at()))?,
                 _ => after,
             };
-            return self.set_from_argument(flag, value);
+            return self.set_flag_from_command_line(flag, value);
         }
         Ok(())
     }
 
-    fn set_from_argument(&mut self, flag: &'static FlagSpec, bytes: &[u8]) -> Result<(), String> {
+    fn set_flag_from_command_line(
+        &mut self,
+        flag: &'static FlagSpec,
+        bytes: &[u8],
+    ) -> Result<(), String> {
         let value = parse_flag_value(flag, bytes).map_err(|error| {
             let value = if flag.is_secret {
                 String::new()

@@ -74,13 +74,13 @@ impl Authorities {
     ) -> VerificationResult {
         use CertificateError::{InvalidPurposeContext, UnknownIssuer};
         let may_differ = match &result {
-            Ok(()) => self.has_pinned_issuer(chain),
+            Ok(()) => self.has_issuer_among_non_ca_roots(chain),
             Err(Error::InvalidCertificate(InvalidPurposeContext { .. })) => true,
             Err(Error::InvalidCertificate(UnknownIssuer)) => self.is_root(chain.leaf),
             Err(error) => is_version_error(error),
         };
         if may_differ {
-            self.verify(chain, purpose)
+            self.verify_chain_by_go_rules(chain, purpose)
         } else {
             self.verify_ca_leaf(chain, purpose, result)
         }
@@ -99,14 +99,14 @@ impl Authorities {
         if !is_ca_leaf_error(&result) {
             return result;
         }
-        self.verify(chain, purpose)
+        self.verify_chain_by_go_rules(chain, purpose)
     }
 
     fn is_root(&self, certificate: &CertificateDer<'_>) -> bool {
         self.roots.iter().any(|root| root == certificate)
     }
 
-    fn has_pinned_issuer(&self, chain: &PresentedChain<'_>) -> bool {
+    fn has_issuer_among_non_ca_roots(&self, chain: &PresentedChain<'_>) -> bool {
         self.pinned_subjects.iter().any(|subject| {
             let mut presented = chain.intermediates.iter().chain([chain.leaf]);
             presented.any(|der| {
@@ -117,7 +117,11 @@ impl Authorities {
         })
     }
 
-    fn verify(&self, chain: &PresentedChain<'_>, purpose: Purpose) -> VerificationResult {
+    fn verify_chain_by_go_rules(
+        &self,
+        chain: &PresentedChain<'_>,
+        purpose: Purpose,
+    ) -> VerificationResult {
         let mut search = ChainSearch {
             authorities: self,
             purpose,

@@ -304,7 +304,7 @@ impl GrpcCall {
         message: &impl Message,
         last: bool,
     ) -> Result<(), CallError> {
-        match self.send_frame(message, last) {
+        match self.encode_and_send(message, last) {
             Err(CallError::MaybeExecuted(status)) if status.code == Code::UNAVAILABLE => Ok(()),
             sent => sent,
         }
@@ -312,11 +312,11 @@ impl GrpcCall {
 
     /// Sends one request message; the stream stays open for more.
     pub(crate) fn send(&mut self, message: &impl Message) -> Result<(), CallError> {
-        self.send_frame(message, false)
+        self.encode_and_send(message, false)
     }
 
     /// Encodes and sends one gRPC message. With `last`, also half-closes the stream.
-    fn send_frame(&mut self, message: &impl Message, last: bool) -> Result<(), CallError> {
+    fn encode_and_send(&mut self, message: &impl Message, last: bool) -> Result<(), CallError> {
         self.send_encoded(&message.encode_to_vec(), last)
     }
 

@@ -89,11 +89,14 @@ impl Client {
         &self,
         lease: LeaseId,
     ) -> Result<LeaseKeepAliveResponse, Error> {
-        self.within_timeout(&KEEP_ALIVE, self.renew_with_retries(lease))
+        self.within_timeout(&KEEP_ALIVE, self.renew_lease_with_retries(lease))
             .await
     }
 
-    async fn renew_with_retries(&self, lease: LeaseId) -> Result<LeaseKeepAliveResponse, Error> {
+    async fn renew_lease_with_retries(
+        &self,
+        lease: LeaseId,
+    ) -> Result<LeaseKeepAliveResponse, Error> {
         let mut refreshes = 0;
         loop {
             let mut stream = self
@@ -168,14 +171,14 @@ impl LeaseKeeper {
     /// The server returns a permanent error.
     pub async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, Error> {
         let deadline = self.deadline;
-        match timeout_at(deadline, self.renew()).await {
+        match timeout_at(deadline, self.renew_when_due()).await {
             Ok(Ok(response)) if response.ttl > 0 => Ok(Some(response)),
             Ok(Ok(_)) | Err(_) => Ok(None),
             Ok(Err(error)) => Err(error),
         }
     }
 
-    async fn renew(&mut self) -> Result<LeaseKeepAliveResponse, Error> {
+    async fn renew_when_due(&mut self) -> Result<LeaseKeepAliveResponse, Error> {
         loop {
             if !self.renewal_in_flight {
                 sleep_until(self.next_renewal).await;

@@ -85,7 +85,7 @@ impl ConnectionPool {
             let mut wake = None;
             for step in 0..self.slots.len() {
                 let slot = first.wrapping_add(step) % self.slots.len();
-                match self.connect_slot(slot).await {
+                match self.reuse_or_open_connection(slot).await {
                     Ok(connection) => {
                         *last_error = None;
                         return PooledConnection { connection, slot };
@@ -101,7 +101,7 @@ impl ConnectionPool {
         }
     }
 
-    async fn connect_slot(&self, index: usize) -> Result<EndpointConnection, Backoff> {
+    async fn reuse_or_open_connection(&self, index: usize) -> Result<EndpointConnection, Backoff> {
         let slot = &self.slots[index];
         let mut state = slot.state.lock().await;
         if let Some(connection) = &state.connection {

@@ -77,7 +77,7 @@ impl Session {
         self.client.lease_revoke(self.lease).await.map(drop)
     }
 
-    fn queue_key(&self, name: &[u8]) -> Bytes {
+    fn contender_key(&self, name: &[u8]) -> Bytes {
         [name, format!("/{:x}", self.lease.0).as_bytes()]
             .concat()
             .into()
@@ -137,9 +137,9 @@ impl Mutex {
         stop: impl Future<Output = S>,
     ) -> Result<Result<Self, S>, Error> {
         let client = &session.client;
-        let key = session.queue_key(name);
+        let key = session.contender_key(name);
         let queued = tokio::select! {
-            queued = Self::enqueue_and_wait(session, name, &key) => queued,
+            queued = Self::enqueue_and_wait_for_lock(session, name, &key) => queued,
             stopped = stop => {
                 // Our lock key may already exist. If deleting it fails, it expires with the lease.
                 let _ = client.delete(&delete_request(&key)).await;
@@ -162,14 +162,14 @@ impl Mutex {
 
     /// Queues for the lock and waits until it is acquired. Returns the confirming response's header and the
     /// lock key's create revision.
-    async fn enqueue_and_wait(
+    async fn enqueue_and_wait_for_lock(
         session: &Session,
         name: &[u8],
         key: &Bytes,
     ) -> Result<(ResponseHeader, i64), Error> {
         let client = &session.client;
-        let prefix = queue_prefix(name);
-        let (response, own_revision) = create_queue_key(
+        let prefix = contender_key_prefix(name);
+        let (response, own_revision) = create_contender_key_if_absent(
             session,
             key,
             Bytes::new(),
@@ -268,8 +268,9 @@ impl Election {
         value: impl Into<Bytes>,
     ) -> Result<Self, Error> {
         let value = value.into();
-        let key = session.queue_key(name);
-        let (response, revision) = create_queue_key(session, &key, value.clone(), None).await?;
+        let key = session.contender_key(name);
+        let (response, revision) =
+            create_contender_key_if_absent(session, &key, value.clone(), None).await?;
         let election = Self {
             client: session.client.clone(),
             lease: session.lease,
@@ -279,7 +280,7 @@ impl Election {
         if !response.succeeded && first_kv(&response).is_some_and(|own| own.value != value) {
             election.proclaim(value).await?;
         }
-        wait_for_predecessors(&session.client, &queue_prefix(name), revision).await?;
+        wait_for_predecessors(&session.client, &contender_key_prefix(name), revision).await?;
         Ok(election)
     }
 
@@ -356,7 +357,7 @@ impl ElectionObserver {
     pub fn of_bytes(client: &Client, name: &[u8]) -> Self {
         Self {
             client: client.clone(),
-            prefix: queue_prefix(name),
+            prefix: contender_key_prefix(name),
             leader: None,
             pending: Vec::new(),
         }
@@ -437,7 +438,7 @@ fn leader_observation(header: ResponseHeader, leader: KeyValue) -> (RangeRespons
 
 /// Creates the session's key if it is absent, and runs `extra_read` in the same transaction. Also returns the
 /// key's create revision.
-async fn create_queue_key(
+async fn create_contender_key_if_absent(
     session: &Session,
     key: &Bytes,
     value: Bytes,
@@ -522,7 +523,7 @@ fn watch_request(range: KeyRange, start_revision: i64) -> WatchCreateRequest {
     }
 }
 
-fn queue_prefix(name: &[u8]) -> Bytes {
+fn contender_key_prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 

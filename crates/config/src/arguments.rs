@@ -72,7 +72,7 @@ pub(super) fn parse_command_line(
                 )));
             }
         };
-        let value = value.or_else(|| next_value(flag, &mut rest));
+        let value = value.or_else(|| implicit_true_or_next_argument(flag, &mut rest));
         let Some(value) = value else {
             return Err(CommandLineError::Usage(format!(
                 "flag needs an argument: -{name}"
@@ -96,7 +96,7 @@ fn strip_flag_dashes(argument: &OsStr) -> Option<&[u8]> {
 }
 
 /// The value of a flag without `=`: `true` for a boolean flag, otherwise the next argument.
-fn next_value<'a>(
+fn implicit_true_or_next_argument<'a>(
     flag: &ServerFlag,
     rest: &mut impl Iterator<Item = &'a OsStr>,
 ) -> Option<&'a OsStr> {

@@ -85,7 +85,7 @@ impl Config {
     ///
     /// # Errors
     /// The flags contradict each other.
-    pub fn founding_members(&self) -> Result<InitialCluster, BootstrapError> {
+    pub fn validated_founding_members(&self) -> Result<InitialCluster, BootstrapError> {
         let cluster = parse_initial_cluster(&self.initial_cluster)?;
         let listed = cluster
             .get(&self.name)
@@ -162,7 +162,7 @@ mod tests {
 
     fn assert_bootstrap_error(name: &str, cluster: &str, advertised: &str, text: &str) {
         let error = bootstrap_config(name, cluster, advertised)
-            .founding_members()
+            .validated_founding_members()
             .unwrap_err();
         assert_eq!(error.to_string(), text);
     }
@@ -206,8 +206,8 @@ mod tests {
 
     #[test]
     fn single_member_initial_cluster_is_accepted() {
-        let members =
-            bootstrap_config("a", "a=http://127.0.0.1:1", "http://127.0.0.1:1").founding_members();
+        let members = bootstrap_config("a", "a=http://127.0.0.1:1", "http://127.0.0.1:1")
+            .validated_founding_members();
         assert_eq!(members.expect("one member").len(), 1);
     }
 
@@ -252,7 +252,8 @@ mod tests {
     #[test]
     fn multi_member_initial_cluster_is_accepted() {
         let list = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,b=http://127.0.0.1:3";
-        let members = bootstrap_config("a", list, "http://127.0.0.1:1").founding_members();
+        let members =
+            bootstrap_config("a", list, "http://127.0.0.1:1").validated_founding_members();
         let members = members.expect("two members");
         assert_eq!(members.values().map(Vec::len).collect::<Vec<_>>(), [1, 2]);
     }
@@ -261,6 +262,6 @@ mod tests {
     fn joining_member_skips_the_advertised_url_check() {
         let mut config = bootstrap_config("a", "a=http://127.0.0.1:1", "http://127.0.0.1:9");
         config.initial_cluster_state = "existing".to_owned();
-        assert!(config.founding_members().is_ok());
+        assert!(config.validated_founding_members().is_ok());
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn non_empty_variable<'a>(
 }
 
 /// Reads the environment variables of all flags that are not in `already_set` into `config`.
-pub(super) fn apply_variables(
+pub(super) fn set_flags_from_environment(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
     config: &mut Config,
@@ -95,12 +95,12 @@ pub(super) fn apply_variables(
     let flags_win = already_set.contains("initial-cluster")
         && non_empty_variable(variables, "ETCD_INITIAL_CLUSTER")
             == Some(config.initial_cluster.as_ref());
-    report_unused_variables(variables, already_set, flags_win, &mut out);
+    report_shadowed_and_unknown_variables(variables, already_set, flags_win, &mut out);
     out
 }
 
 /// Reports environment variables that are shadowed by their flag, misspelled or unknown.
-fn report_unused_variables(
+fn report_shadowed_and_unknown_variables(
     variables: &[(OsString, OsString)],
     already_set: &BTreeSet<&'static str>,
     flags_win: bool,

@@ -142,7 +142,7 @@ impl ParsedConfigFile {
         } else if name.starts_with("x-") || entry.value.is_referenced_by_alias() {
             return Ok(());
         } else {
-            suggest_key(section, &name)
+            suggest_key_for_misspelling(section, &name)
                 .map_or_else(String::new, |key| format!("; did you mean {key:?}?"))
         };
         Err(ConfigFileError::UnknownKey {
@@ -153,7 +153,7 @@ impl ParsedConfigFile {
     }
 }
 
-fn suggest_key(section: &str, name: &str) -> Option<&'static str> {
+fn suggest_key_for_misspelling(section: &str, name: &str) -> Option<&'static str> {
     let flags = || flags::all().filter(|flag| !flag.file_key.is_empty());
     let last = |key: &'static str| key.rsplit('.').next().unwrap_or(key);
     let find_key = |is_match: &dyn Fn(&ServerFlag) -> bool| {
@@ -196,7 +196,7 @@ fn set_flag_from_yaml(
         error,
     };
     match &flag.kind {
-        FlagValueType::Bool(field) => match node.unquoted_value() {
+        FlagValueType::Bool(field) => match node.typed_value_ignoring_quotes() {
             Some(ScalarValue::Bool(switch)) => *field(config) = switch,
             _ => return Err(wrong_type_error(key, "a boolean", node)),
         },
@@ -251,7 +251,7 @@ fn expect_integer<T: TryFrom<i128>>(
     expected: &'static str,
     node: &YamlNode,
 ) -> Result<T, ConfigFileError> {
-    let Some(ScalarValue::Integer(number)) = node.unquoted_value() else {
+    let Some(ScalarValue::Integer(number)) = node.typed_value_ignoring_quotes() else {
         return Err(wrong_type_error(key, expected, node));
     };
     T::try_from(number).map_err(|_| wrong_type_error(key, expected, node))

@@ -50,15 +50,15 @@ impl ServerFlag {
         format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
-    const fn file_key(self, key: &'static str) -> Self {
+    const fn with_config_file_key(self, key: &'static str) -> Self {
         Self {
             file_key: key,
             ..self
         }
     }
 
-    const fn not_in_file(self) -> Self {
-        self.file_key("")
+    const fn without_config_file_key(self) -> Self {
+        self.with_config_file_key("")
     }
 }
 
@@ -80,7 +80,7 @@ const fn flag(
 }
 
 const fn ignored_legacy_flag(name: &'static str) -> ServerFlag {
-    flag(name, Ignored, "", NoEffect(OLD), "").not_in_file()
+    flag(name, Ignored, "", NoEffect(OLD), "").without_config_file_key()
 }
 
 /// All flags, in the order of the help text.
@@ -183,9 +183,9 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
             "true", Works,
             "Serve the API as JSON under /v3/."),
         flag("socket-reuse-port", Bool(|c| &mut c.socket_reuse_port), "false", Works,
-            "Set SO_REUSEPORT on listeners.").file_key("socket-options.reuse-port"),
+            "Set SO_REUSEPORT on listeners.").with_config_file_key("socket-options.reuse-port"),
         flag("socket-reuse-address", Bool(|c| &mut c.socket_reuse_address), "false", Works,
-            "Set SO_REUSEADDR on listeners.").file_key("socket-options.reuse-address"),
+            "Set SO_REUSEADDR on listeners.").with_config_file_key("socket-options.reuse-address"),
         flag("raft-read-timeout", Duration(|c| &mut c.raft_read_timeout), "5s", Works,
             "Read timeout for peer connections (minimum 5s)."),
         flag("raft-write-timeout", Duration(|c| &mut c.raft_write_timeout), "5s", NoEffect(NO_WRITES),
@@ -215,52 +215,52 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
         flag("discovery-srv-name", Text(|c| &mut c.discovery.srv_name), "", Works,
             "Suffix of the SRV service name."),
         flag("discovery-token", Text(|c| &mut c.discovery.token), "", Works,
-            "Token that identifies the cluster to the discovery service.").file_key("discovery-config.token"),
+            "Token that identifies the cluster to the discovery service.").with_config_file_key("discovery-config.token"),
         flag("discovery-endpoints", Set(|c| &mut c.discovery.endpoints), "", Works,
-            "Endpoints of the discovery service.").file_key("discovery-config.client.endpoints"),
+            "Endpoints of the discovery service.").with_config_file_key("discovery-config.client.endpoints"),
         flag("discovery-dial-timeout",
             Duration(|c| &mut c.discovery.dial_timeout),
             "2s", Works,
             "Timeout for connecting to the discovery service.")
-            .file_key("discovery-config.client.dial-timeout"),
+            .with_config_file_key("discovery-config.client.dial-timeout"),
         flag("discovery-request-timeout",
             Duration(|c| &mut c.discovery.request_timeout),
             "5s", Works,
             "Timeout for requests to the discovery service.")
-            .file_key("discovery-config.client.request-timeout"),
+            .with_config_file_key("discovery-config.client.request-timeout"),
         flag("discovery-keepalive-time",
             Duration(|c| &mut c.discovery.keepalive_time),
             "2s", Works,
             "Interval between pings to the discovery service.")
-            .file_key("discovery-config.client.keepalive-time"),
+            .with_config_file_key("discovery-config.client.keepalive-time"),
         flag("discovery-keepalive-timeout",
             Duration(|c| &mut c.discovery.keepalive_timeout),
             "6s", Works,
             "Time to wait for a ping response from the discovery service.")
-            .file_key("discovery-config.client.keepalive-timeout"),
+            .with_config_file_key("discovery-config.client.keepalive-timeout"),
         flag("discovery-insecure-transport",
             Bool(|c| &mut c.discovery.insecure_transport),
             "true", Works,
             "Use plaintext for discovery endpoints without a scheme, unless a TLS flag is set.")
-            .file_key("discovery-config.client.secure.insecure-transport"),
+            .with_config_file_key("discovery-config.client.secure.insecure-transport"),
         flag("discovery-insecure-skip-tls-verify",
             Bool(|c| &mut c.discovery.insecure_skip_tls_verify),
             "false", Works,
             "Do not verify the certificate of the discovery service. For tests only.")
-            .file_key("discovery-config.client.secure.insecure-skip-tls-verify"),
+            .with_config_file_key("discovery-config.client.secure.insecure-skip-tls-verify"),
         flag("discovery-cert", Path(|c| &mut c.discovery.cert), "", Works,
             "Client certificate for the discovery service.")
-            .file_key("discovery-config.client.secure.cert"),
+            .with_config_file_key("discovery-config.client.secure.cert"),
         flag("discovery-key", Path(|c| &mut c.discovery.key), "", Works,
-            "Private key for --discovery-cert.").file_key("discovery-config.client.secure.key"),
+            "Private key for --discovery-cert.").with_config_file_key("discovery-config.client.secure.key"),
         flag("discovery-cacert", Path(|c| &mut c.discovery.cacert), "", Works,
             "CA bundle for verifying the discovery service's certificate.")
-            .file_key("discovery-config.client.secure.cacert"),
+            .with_config_file_key("discovery-config.client.secure.cacert"),
         flag("discovery-user", Text(|c| &mut c.discovery.user), "", Works,
             "User name, or 'user:password', for the discovery service.")
-            .file_key("discovery-config.client.auth.username"),
+            .with_config_file_key("discovery-config.client.auth.username"),
         flag("discovery-password", Text(|c| &mut c.discovery.password), "", Works,
-            "Password for the discovery service.").file_key("discovery-config.client.auth.password"),
+            "Password for the discovery service.").with_config_file_key("discovery-config.client.auth.password"),
         flag("discovery-fallback",
             Choice(&["exit", "proxy"], |c| &mut c.discovery_fallback),
             "exit", Works,
@@ -306,65 +306,65 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
     ]),
     ("Security", &[
         flag("cert-file", Path(|c| &mut c.client_tls.cert_file), "", Works,
-            "TLS certificate for the client listeners.").file_key("client-transport-security.cert-file"),
+            "TLS certificate for the client listeners.").with_config_file_key("client-transport-security.cert-file"),
         flag("key-file", Path(|c| &mut c.client_tls.key_file), "", Works,
-            "Private key for --cert-file.").file_key("client-transport-security.key-file"),
+            "Private key for --cert-file.").with_config_file_key("client-transport-security.key-file"),
         flag("client-cert-file", Path(|c| &mut c.client_tls.client_cert_file), "", Works,
             "Client certificate for outgoing connections. Defaults to --cert-file.")
-            .file_key("client-transport-security.client-cert-file"),
+            .with_config_file_key("client-transport-security.client-cert-file"),
         flag("client-key-file", Path(|c| &mut c.client_tls.client_key_file), "", Works,
-            "Private key for --client-cert-file.").file_key("client-transport-security.client-key-file"),
+            "Private key for --client-cert-file.").with_config_file_key("client-transport-security.client-key-file"),
         flag("client-cert-auth",
             Bool(|c| &mut c.client_tls.client_cert_auth),
             "false", Works,
             "Require and verify client certificates.")
-            .file_key("client-transport-security.client-cert-auth"),
+            .with_config_file_key("client-transport-security.client-cert-auth"),
         flag("client-crl-file", Path(|c| &mut c.client_tls.crl_file), "", Works,
             "Revocation list for client certificates."),
         flag("client-cert-allowed-hostname",
             List(|c| &mut c.client_tls.allowed_hostnames),
             "", Works,
             "Host names allowed in client certificates.")
-            .file_key("client-transport-security.allowed-hostname"),
+            .with_config_file_key("client-transport-security.allowed-hostname"),
         flag("trusted-ca-file", Path(|c| &mut c.client_tls.trusted_ca_file), "", Works,
             "CA bundle for verifying client certificates.")
-            .file_key("client-transport-security.trusted-ca-file"),
+            .with_config_file_key("client-transport-security.trusted-ca-file"),
         flag("auto-tls", Bool(|c| &mut c.client_tls.auto), "false", Works,
-            "Use a generated self-signed certificate for client TLS.").file_key("client-transport-security.auto-tls"),
+            "Use a generated self-signed certificate for client TLS.").with_config_file_key("client-transport-security.auto-tls"),
         flag("peer-cert-file", Path(|c| &mut c.peer_tls.cert_file), "", Works,
-            "TLS certificate for the peer listeners.").file_key("peer-transport-security.cert-file"),
+            "TLS certificate for the peer listeners.").with_config_file_key("peer-transport-security.cert-file"),
         flag("peer-key-file", Path(|c| &mut c.peer_tls.key_file), "", Works,
-            "Private key for --peer-cert-file.").file_key("peer-transport-security.key-file"),
+            "Private key for --peer-cert-file.").with_config_file_key("peer-transport-security.key-file"),
         flag("peer-client-cert-file", Path(|c| &mut c.peer_tls.client_cert_file), "", Works,
             "Client certificate for connections to peers. Defaults to --peer-cert-file.")
-            .file_key("peer-transport-security.client-cert-file"),
+            .with_config_file_key("peer-transport-security.client-cert-file"),
         flag("peer-client-key-file", Path(|c| &mut c.peer_tls.client_key_file), "", Works,
-            "Private key for --peer-client-cert-file.").file_key("peer-transport-security.client-key-file"),
+            "Private key for --peer-client-cert-file.").with_config_file_key("peer-transport-security.client-key-file"),
         flag("peer-client-cert-auth",
             Bool(|c| &mut c.peer_tls.client_cert_auth),
             "false", Works,
             "Require and verify client certificates from peers.")
-            .file_key("peer-transport-security.client-cert-auth"),
+            .with_config_file_key("peer-transport-security.client-cert-auth"),
         flag("peer-crl-file", Path(|c| &mut c.peer_tls.crl_file), "", Works,
             "Revocation list for peer certificates."),
         flag("peer-cert-allowed-hostname",
             List(|c| &mut c.peer_tls.allowed_hostnames),
             "", Works,
             "Host names allowed in peer certificates.")
-            .file_key("peer-transport-security.allowed-hostname"),
+            .with_config_file_key("peer-transport-security.allowed-hostname"),
         flag("peer-cert-allowed-cn", List(|c| &mut c.peer_tls.allowed_cns), "", Works,
             "Common names allowed in peer certificates.")
-            .file_key("peer-transport-security.allowed-cn"),
+            .with_config_file_key("peer-transport-security.allowed-cn"),
         flag("peer-trusted-ca-file", Path(|c| &mut c.peer_tls.trusted_ca_file), "", Works,
             "CA bundle for verifying peer certificates.")
-            .file_key("peer-transport-security.trusted-ca-file"),
+            .with_config_file_key("peer-transport-security.trusted-ca-file"),
         flag("peer-auto-tls", Bool(|c| &mut c.peer_tls.auto), "false", Works,
-            "Use a generated self-signed certificate for peer TLS.").file_key("peer-transport-security.auto-tls"),
+            "Use a generated self-signed certificate for peer TLS.").with_config_file_key("peer-transport-security.auto-tls"),
         flag("peer-skip-client-san-verification",
             Bool(|c| &mut c.peer_tls.skip_client_san_verification),
             "false", Works,
             "Do not check a peer's address against the subject alternative names in its certificate.")
-            .file_key("peer-transport-security.skip-client-san-verification"),
+            .with_config_file_key("peer-transport-security.skip-client-san-verification"),
         flag("self-signed-cert-validity",
             Uint(|c| &mut c.self_signed_cert_validity),
             "1", Works,
@@ -504,9 +504,9 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
     ]),
     ("General", &[
         flag("config-file", Path(|c| &mut c.config_file), "", Works,
-            "Path to a configuration file. If set, all other flags and environment variables are ignored.").not_in_file(),
+            "Path to a configuration file. If set, all other flags and environment variables are ignored.").without_config_file_key(),
         flag("version", Bool(|c| &mut c.version), "false", Works,
-            "Print the version and exit.").not_in_file(),
+            "Print the version and exit.").without_config_file_key(),
     ]),
     ("Ignored legacy flags", &[
         ignored_legacy_flag("cluster-active-size"),

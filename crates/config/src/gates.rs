@@ -177,7 +177,7 @@ impl FeatureGates {
     ///
     /// # Errors
     /// The text is malformed or names an unknown gate.
-    pub fn set(&mut self, text: &str) -> Result<(), GateError> {
+    pub fn apply_gate_list(&mut self, text: &str) -> Result<(), GateError> {
         let mut requested: BTreeMap<&'static str, bool> = BTreeMap::new();
         for part in kvorum_proto::list::items(text) {
             let Some((name, value)) = part.split_once('=') else {
@@ -225,7 +225,9 @@ impl FeatureGates {
     }
 
     /// Non-default feature gates that have no effect, each with the reason.
-    pub fn without_effect(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+    pub fn changed_gates_without_effect(
+        &self,
+    ) -> impl Iterator<Item = (&'static str, &'static str)> {
         self.non_default_gates()
             .filter(|(_, effect)| *effect != GateEffect::Works)
             .map(|(name, effect)| (name, effect.reason()))
@@ -293,7 +295,7 @@ mod tests {
     fn parse_gates(text: &str) -> FeatureGates {
         let mut gates = FeatureGates::default();
         gates
-            .set(text)
+            .apply_gate_list(text)
             .unwrap_or_else(|error| panic!("{text:?}: {error}"));
         gates
     }
@@ -333,7 +335,10 @@ mod tests {
     fn changed_feature_gates_without_effect_are_reported() {
         let check = |text: &str, without_effect: &[&str]| {
             let gates = parse_gates(text);
-            let names: Vec<_> = gates.without_effect().map(|(name, _)| name).collect();
+            let names: Vec<_> = gates
+                .changed_gates_without_effect()
+                .map(|(name, _)| name)
+                .collect();
             assert_eq!(names, without_effect, "{text:?}");
         };
         check("AllBeta=true,CompactHashCheck=false", &[]);
@@ -353,7 +358,10 @@ mod tests {
     fn invalid_feature_gates_get_etcd_errors() {
         let check = |text: &str, error: &str| {
             assert_eq!(
-                FeatureGates::default().set(text).unwrap_err().to_string(),
+                FeatureGates::default()
+                    .apply_gate_list(text)
+                    .unwrap_err()
+                    .to_string(),
                 error
             );
         };

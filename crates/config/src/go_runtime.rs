@@ -8,7 +8,7 @@ use kvorum_logging::LogLine;
 use super::environment::non_empty_variable;
 
 /// Returns the value of `GOMAXPROCS`, and adds a warning for each variable that has no effect.
-pub(super) fn read_variables(
+pub(super) fn read_gomaxprocs_and_warn_about_gc_variables(
     variables: &[(OsString, OsString)],
     notices: &mut Vec<LogLine>,
 ) -> Option<NonZeroUsize> {

@@ -84,7 +84,7 @@ pub fn parse(
     variables: &[(OsString, OsString)],
 ) -> Result<ParsedConfig, EarlyExit> {
     let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
-    parse_with_default_host(&arguments, variables, startup::default_host())
+    parse_with_default_host(&arguments, variables, startup::local_ip_of_default_route())
 }
 
 /// Like [`parse`], on a machine with the given address.
@@ -104,15 +104,16 @@ fn parse_with_default_host(
     let mut sources = if config.config_file.is_empty() {
         read_environment(variables, set, &mut config)
     } else {
-        read_file(&mut config)
+        replace_config_from_file(&mut config)
     }?;
-    config.worker_threads_max = go_runtime::read_variables(variables, &mut sources.notices);
+    config.worker_threads_max =
+        go_runtime::read_gomaxprocs_and_warn_about_gc_variables(variables, &mut sources.notices);
     validate_and_derive(config, sources, arguments, host)
 }
 
 /// The outcome of reading the flags and environment, or the configuration file.
 #[derive(Default)]
-struct SourceDiagnostics {
+struct SettingsReadOutcome {
     /// Names of the flags that were set.
     set: BTreeSet<&'static str>,
     early_lines: Vec<LogLine>,
@@ -150,13 +151,13 @@ fn read_environment(
     variables: &[(OsString, OsString)],
     mut set: BTreeSet<&'static str>,
     config: &mut Config,
-) -> Result<SourceDiagnostics, EarlyExit> {
-    let mut read = environment::apply_variables(variables, &set, config);
+) -> Result<SettingsReadOutcome, EarlyExit> {
+    let mut read = environment::set_flags_from_environment(variables, &set, config);
     if read.conflict {
         return Err(EarlyExit::fail_with_log(read.lines));
     }
     set.append(&mut read.set);
-    let mut sources = SourceDiagnostics {
+    let mut sources = SettingsReadOutcome {
         set,
         early_lines: read.lines,
         notices: Vec::new(),
@@ -181,12 +182,12 @@ fn read_environment(
     Ok(sources)
 }
 
-fn read_file(config: &mut Config) -> Result<SourceDiagnostics, EarlyExit> {
+fn replace_config_from_file(config: &mut Config) -> Result<SettingsReadOutcome, EarlyExit> {
     let path = std::mem::take(&mut config.config_file);
     // A configuration file replaces all command-line flags, so start again from the defaults.
     *config = Config::defaults();
     config.config_file.clone_from(&path);
-    let mut sources = SourceDiagnostics::default();
+    let mut sources = SettingsReadOutcome::default();
     match file::apply_config_file(&path, config) {
         Ok(read) => {
             sources.set = read.set;
@@ -223,11 +224,11 @@ fn read_file(config: &mut Config) -> Result<SourceDiagnostics, EarlyExit> {
 
 fn validate_and_derive(
     mut config: Config,
-    sources: SourceDiagnostics,
+    sources: SettingsReadOutcome,
     arguments: &[&OsStr],
     host: Option<IpAddr>,
 ) -> Result<ParsedConfig, EarlyExit> {
-    let SourceDiagnostics {
+    let SettingsReadOutcome {
         set,
         early_lines: early,
         mut notices,

@@ -159,7 +159,7 @@ fn advertise_default_host(
 }
 
 /// This machine's address on its default route, if it has one.
-pub(super) fn default_host() -> Option<IpAddr> {
+pub(super) fn local_ip_of_default_route() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect(ROUTE_PROBE_ADDRESS).ok()?;
     socket
@@ -189,7 +189,7 @@ pub(super) fn deprecated_and_ignored_flag_warnings(
             lines.push(line.field("flag", flag.name).field("reason", reason));
         }
     }
-    for (gate, reason) in config.feature_gates.without_effect() {
+    for (gate, reason) in config.feature_gates.changed_gates_without_effect() {
         let line = LogLine::warn("feature gate is accepted but has no effect");
         lines.push(line.field("gate", gate).field("reason", reason));
     }
@@ -246,7 +246,7 @@ impl Config {
             .field("member-initialized", member_initialized);
         let line = self.add_member_log_fields(line);
         let line = self.add_cluster_log_fields(line, member_initialized);
-        self.add_feature_log_fields(line)
+        self.add_limit_and_feature_log_fields(line)
     }
 
     fn add_member_log_fields(&self, line: LogLine) -> LogLine {
@@ -304,7 +304,7 @@ impl Config {
         .field("initial-cluster-token", token)
     }
 
-    fn add_feature_log_fields(&self, line: LogLine) -> LogLine {
+    fn add_limit_and_feature_log_fields(&self, line: LogLine) -> LogLine {
         let quota = match self.quota_backend_bytes {
             0 => QUOTA_BYTES_DEFAULT,
             bytes => bytes,

@@ -630,7 +630,13 @@ fn name_without_initial_cluster_forms_single_member_cluster() {
     let config = parse_valid(&["--name=a"]);
     assert_eq!(config.initial_cluster, "a=http://localhost:2380");
     assert_eq!(config.data_dir, "a.etcd");
-    assert_eq!(config.founding_members().expect("one member").len(), 1);
+    assert_eq!(
+        config
+            .validated_founding_members()
+            .expect("one member")
+            .len(),
+        1
+    );
 }
 
 #[test]
@@ -659,7 +665,13 @@ fn wildcard_listener_advertises_the_default_host() {
 fn peer_listen_port_zero_is_accepted() {
     let config = parse_valid(&["--listen-peer-urls=http://127.0.0.1:0"]);
     assert_eq!(config.listen_peer_urls[0].port(), "0");
-    assert_eq!(config.founding_members().expect("one member").len(), 1);
+    assert_eq!(
+        config
+            .validated_founding_members()
+            .expect("one member")
+            .len(),
+        1
+    );
 }
 
 #[test]
@@ -768,7 +780,7 @@ fn nonexistent_paths_with_stray_characters_are_rejected() {
     let quoted = parse_valid(&["--name='a'", "--data-dir=d"]);
     assert_eq!(quoted.name, "a");
     quoted
-        .founding_members()
+        .validated_founding_members()
         .expect("unquoted name is in the initial cluster");
     let scratch = TempDir::new().expect("create temporary directory");
     let path = scratch.path().join("d ").display().to_string();

@@ -62,16 +62,16 @@ pub(super) fn validate_config(
         );
     }
     check_logging(config)?;
-    check_name(config)?;
+    check_name_for_stray_characters(config)?;
     check_urls(config)?;
-    check_bootstrap(config)?;
+    check_bootstrap_and_discovery_flags(config)?;
     check_raft_timing(config)?;
     if !config.listen_client_urls.is_empty() && config.advertise_client_urls.is_empty() {
         return invalid_config(InvalidConfig::ADVERTISE_MISSING);
     }
-    check_features(config, lines)?;
+    check_compaction_tracing_and_feature_gates(config, lines)?;
     check_tls_versions(config)?;
-    check_listeners(config)?;
+    check_listener_tls_and_url_conflicts(config)?;
     auto_compaction_retention(config)?;
     warn_about_large_limits(config, lines);
     Ok(())
@@ -111,12 +111,12 @@ fn check_logging(config: &Config) -> Result<(), InvalidConfig> {
              configured with 'default'; override 'default' value with something else"
         ));
     }
-    log::check_level(&settings.level).map_err(|error| InvalidConfig(error.to_string()))?;
+    log::parse_level_flag(&settings.level).map_err(|error| InvalidConfig(error.to_string()))?;
     log::check_format(&settings.format).map_err(|error| InvalidConfig(error.to_string()))
 }
 
 /// Stray characters in a name do no harm unless the data directory is named after it.
-fn check_name(config: &Config) -> Result<(), InvalidConfig> {
+fn check_name_for_stray_characters(config: &Config) -> Result<(), InvalidConfig> {
     let name = &config.name;
     match describe_stray_characters(name.as_ref()) {
         Some(what) if config.data_dir.is_empty() && !config.default_data_directory().exists() => {
@@ -129,10 +129,10 @@ fn check_name(config: &Config) -> Result<(), InvalidConfig> {
 }
 
 fn check_urls(config: &Config) -> Result<(), InvalidConfig> {
-    check_bind_urls(&config.listen_peer_urls)?;
-    check_bind_urls(&config.listen_client_urls)?;
-    check_bind_urls(&config.listen_client_http_urls)?;
-    check_bind_urls(&config.listen_metrics_urls)?;
+    check_listen_hosts_are_ips_or_localhost(&config.listen_peer_urls)?;
+    check_listen_hosts_are_ips_or_localhost(&config.listen_client_urls)?;
+    check_listen_hosts_are_ips_or_localhost(&config.listen_client_http_urls)?;
+    check_listen_hosts_are_ips_or_localhost(&config.listen_metrics_urls)?;
     let urls = &config.initial_advertise_peer_urls;
     if let Err(error) = check_hosts_not_empty(urls) {
         return invalid_config(format!(
@@ -152,7 +152,7 @@ fn check_urls(config: &Config) -> Result<(), InvalidConfig> {
 }
 
 /// Listeners need an IP address or `localhost`.
-fn check_bind_urls(urls: &[Url]) -> Result<(), InvalidConfig> {
+fn check_listen_hosts_are_ips_or_localhost(urls: &[Url]) -> Result<(), InvalidConfig> {
     for url in urls.iter().filter(|url| !url.is_unix()) {
         if url.host() != "localhost" && url.host().parse::<IpAddr>().is_err() {
             return invalid_config(format!("expected IP in URL for binding ({url})"));
@@ -178,7 +178,7 @@ fn join_urls(urls: &[Url]) -> String {
         .join(",")
 }
 
-fn check_bootstrap(config: &Config) -> Result<(), InvalidConfig> {
+fn check_bootstrap_and_discovery_flags(config: &Config) -> Result<(), InvalidConfig> {
     let discovery = &config.discovery;
     if !["new", "existing"].contains(&config.initial_cluster_state.as_str()) {
         return invalid_config(format!(
@@ -238,7 +238,10 @@ fn check_raft_timing(config: &Config) -> Result<(), InvalidConfig> {
     Ok(())
 }
 
-fn check_features(config: &Config, lines: &mut Vec<LogLine>) -> Result<(), InvalidConfig> {
+fn check_compaction_tracing_and_feature_gates(
+    config: &Config,
+    lines: &mut Vec<LogLine>,
+) -> Result<(), InvalidConfig> {
     match config.auto_compaction_mode.as_str() {
         "periodic" | "revision" => {}
         "" => return invalid_config("undefined auto-compaction-mode"),
@@ -317,7 +320,7 @@ fn check_tls_versions(config: &Config) -> Result<(), InvalidConfig> {
 }
 
 /// The checks that etcd makes when it sets up its listeners.
-fn check_listeners(config: &Config) -> Result<(), InvalidConfig> {
+fn check_listener_tls_and_url_conflicts(config: &Config) -> Result<(), InvalidConfig> {
     let (client, peer) = (&config.client_tls, &config.peer_tls);
     supported_cipher_suite_ids(&config.cipher_suites).map_err(InvalidConfig)?;
     if peer.auto && peer.is_empty() && config.self_signed_cert_validity == 0 {
@@ -370,8 +373,8 @@ fn check_listeners(config: &Config) -> Result<(), InvalidConfig> {
         );
     }
     check_auto_tls_conflicts(client)?;
-    check_certificates(client)?;
-    check_certificates(peer)
+    check_certificate_flags_are_consistent(client)?;
+    check_certificate_flags_are_consistent(peer)
 }
 
 /// Refuses `--auto-tls` with flags that restrict clients. etcd ignores those flags then and accepts every client.
@@ -394,7 +397,7 @@ fn check_auto_tls_conflicts(client: &ServerTlsFlags) -> Result<(), InvalidConfig
 }
 
 /// Source: v3.7.1 `client/pkg/transport/listener.go` (`TLSInfo.baseConfig`).
-fn check_certificates(tls: &ServerTlsFlags) -> Result<(), InvalidConfig> {
+fn check_certificate_flags_are_consistent(tls: &ServerTlsFlags) -> Result<(), InvalidConfig> {
     if tls.cert_file.is_empty() != tls.key_file.is_empty() {
         return invalid_config(format!(
             "KeyFile and CertFile must both be present[key: {}, cert: {}]",

@@ -134,7 +134,7 @@ impl FlagValueType {
             }
             Self::Gates => config
                 .feature_gates
-                .set(text)
+                .apply_gate_list(text)
                 .map_err(|error| error.to_string())?,
             Self::Ignored => {}
         }

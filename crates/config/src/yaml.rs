@@ -81,7 +81,7 @@ impl YamlNode {
     }
 
     /// Infers a scalar's type even if it is quoted, for settings that cannot be strings.
-    pub(super) fn unquoted_value(&self) -> Option<ScalarValue<'_>> {
+    pub(super) fn typed_value_ignoring_quotes(&self) -> Option<ScalarValue<'_>> {
         match self {
             Self::Scalar(scalar) => Some(Scalar::infer_type(scalar.text.trim())),
             Self::List(_) | Self::Map(_) => None,

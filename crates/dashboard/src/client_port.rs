@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::data::{ReadWorkers, keys, leases, users, values};
 use crate::guard::{self, HostAndSourceGuard};
 use crate::health::ClusterHealthMonitor;
-use crate::viewer::Viewer;
+use crate::viewer::DashboardUserContext;
 
 /// Size limit of a dashboard query: enough for two keys of the largest default size in base64.
 const QUERY_BYTES_MAX: usize = 4 << 20;
@@ -111,7 +111,8 @@ impl DashboardRouter {
             .read_to_end(QUERY_BYTES_MAX)
             .await
             .map_err(invalid_argument)?;
-        let viewer = Viewer::from_request(&self.member, &self.caller, &self.gate, request)?;
+        let viewer =
+            DashboardUserContext::from_request(&self.member, &self.caller, &self.gate, request)?;
         match name {
             "login" => users::log_in(&viewer, parse_json_body(&body)?).await,
             "overview" => Ok(self.health.overview(&viewer).await),
@@ -127,9 +128,9 @@ impl DashboardRouter {
         &self,
         name: &str,
         body: &[u8],
-        mut viewer: Viewer,
+        mut viewer: DashboardUserContext,
     ) -> Result<Value, Status> {
-        let is_current = viewer.refresh_view().await?;
+        let is_current = viewer.refresh_view_and_check_if_current().await?;
         let ReadWorkers { lookups, scans } = &self.workers;
         let mut reply = match name {
             "keys" => {

@@ -22,7 +22,7 @@ use crate::span::{KeyInterval, KeySpanSet};
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
-pub(crate) struct Viewer {
+pub(crate) struct DashboardUserContext {
     pub(crate) member: MemberHandle,
     pub(crate) view: ReadView,
     user: CallUser,
@@ -32,7 +32,7 @@ pub(crate) struct Viewer {
     context: CallContext,
 }
 
-impl Viewer {
+impl DashboardUserContext {
     pub(crate) fn from_request(
         member: &MemberHandle,
         caller: &InProcessCaller,
@@ -59,7 +59,7 @@ impl Viewer {
     }
 
     /// Switches to the latest view. Returns whether a quorum has confirmed that it is current.
-    pub(crate) async fn refresh_view(&mut self) -> Result<bool, Status> {
+    pub(crate) async fn refresh_view_and_check_if_current(&mut self) -> Result<bool, Status> {
         self.permission_checker()?
             .check_identified()
             .map_err(to_dashboard_status)?;
@@ -100,7 +100,8 @@ impl Viewer {
         self.permission_checker()?
             .check_identified()
             .map_err(to_dashboard_status)?;
-        let spans = readable_by(&self.view.cluster.auth, self.user.principal()).intersect(bounds);
+        let spans =
+            key_spans_readable_by(&self.view.cluster.auth, self.user.principal()).intersect(bounds);
         if spans.ranges().is_empty() {
             return Err(to_dashboard_status(RequestError::PermissionDenied));
         }
@@ -153,7 +154,7 @@ impl Viewer {
 }
 
 /// All keys that a user may read. The user's roles only suggest ranges; [`PermissionChecker`] decides on each.
-pub(crate) fn readable_by(store: &AuthStore, principal: Principal<'_>) -> KeySpanSet {
+pub(crate) fn key_spans_readable_by(store: &AuthStore, principal: Principal<'_>) -> KeySpanSet {
     let roles = store
         .user(principal.name)
         .into_iter()

@@ -79,7 +79,7 @@ impl TestCluster {
             member_pids: MemberPids::default(),
         };
         for &subject in subjects {
-            cluster.allocate_member(subject)?;
+            cluster.add_unstarted_member_locally(subject)?;
         }
         cluster.reset_initial_cluster_flags();
         Some(cluster)
@@ -110,7 +110,7 @@ impl TestCluster {
 
     /// Assigns a name and ports to a new member without starting it or changing the membership. Returns its
     /// index.
-    fn allocate_member(&mut self, subject: ServerUnderTest) -> Option<usize> {
+    fn add_unstarted_member_locally(&mut self, subject: ServerUnderTest) -> Option<usize> {
         let binary = subject.etcd_binary()?;
         let peer_port = free_port();
         self.nodes.push(TestClusterMember {
@@ -145,7 +145,7 @@ impl TestCluster {
     /// # Panics
     /// If the change is rejected.
     pub fn add_member(&mut self, subject: ServerUnderTest, learner: bool) -> Option<usize> {
-        let index = self.allocate_member(subject)?;
+        let index = self.add_unstarted_member_locally(subject)?;
         let (name, url) = (self.nodes[index].name.clone(), self.peer_url(index));
         let mut command = vec!["member", "add", &name, "--peer-urls", &url];
         if learner {
@@ -224,7 +224,7 @@ impl TestCluster {
     }
 
     /// Configures each member to run in its own network namespace. Call it before the first start.
-    pub fn assign_hosts(&mut self, hosts: &NamespaceHosts) {
+    pub fn assign_network_namespaces(&mut self, hosts: &NamespaceHosts) {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             node.host = hosts.address(index);
             node.wrapper = hosts.command_prefix(index);
@@ -311,7 +311,7 @@ impl TestCluster {
         fs::remove_dir_all(self.data_directory(index)).expect("failed to remove data directory");
     }
 
-    fn launch_command(&self, index: usize) -> Command {
+    fn build_launch_command(&self, index: usize) -> Command {
         let node = &self.nodes[index];
         let (client, peers) = (self.endpoint(index), self.peer_url(index));
         let listen = format!("{}://{}:{}", node.peer_scheme, node.host, node.peer_port);
@@ -347,7 +347,7 @@ impl TestCluster {
             self.nodes[index].process.is_none(),
             "member is already running"
         );
-        let process = BackgroundProcess::spawn(&mut self.launch_command(index));
+        let process = BackgroundProcess::spawn(&mut self.build_launch_command(index));
         self.lock_member_pids().insert(index, process.pid());
         self.nodes[index].process = Some(process);
     }

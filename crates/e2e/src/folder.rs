@@ -16,7 +16,7 @@ pub type DirectoryFingerprint = BTreeMap<PathBuf, (u32, Option<(usize, u32)>)>;
 /// If an entry cannot be read.
 pub fn fingerprint_directory(folder: &Path) -> DirectoryFingerprint {
     let mut fingerprint = DirectoryFingerprint::new();
-    walk(folder, &mut |path, is_file| {
+    walk_directory_tree(folder, &mut |path, is_file| {
         let mode = fs::metadata(path)?.permissions().mode();
         let content = match is_file {
             true => {
@@ -39,7 +39,7 @@ pub fn fingerprint_directory(folder: &Path) -> DirectoryFingerprint {
 pub fn copy_recursively(from: &Path, to: &Path) {
     let copy_all = || {
         create_dir_with_same_mode(from, to)?;
-        walk(from, &mut |path, is_file| {
+        walk_directory_tree(from, &mut |path, is_file| {
             let target = to.join(path.strip_prefix(from).map_err(io::Error::other)?);
             match is_file {
                 true => fs::copy(path, target).map(|_| ()),
@@ -57,13 +57,16 @@ fn create_dir_with_same_mode(from: &Path, to: &Path) -> io::Result<()> {
     fs::set_permissions(to, fs::metadata(from)?.permissions())
 }
 
-fn walk(folder: &Path, visit: &mut impl FnMut(&Path, bool) -> io::Result<()>) -> io::Result<()> {
+fn walk_directory_tree(
+    folder: &Path,
+    visit: &mut impl FnMut(&Path, bool) -> io::Result<()>,
+) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let is_folder = entry.file_type()?.is_dir();
         visit(&entry.path(), !is_folder)?;
         if is_folder {
-            walk(&entry.path(), visit)?;
+            walk_directory_tree(&entry.path(), visit)?;
         }
     }
     Ok(())

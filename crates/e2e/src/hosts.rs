@@ -82,7 +82,7 @@ impl NamespaceHosts {
     ///
     /// # Panics
     /// If `ip` fails.
-    pub fn add_address(&self, index: usize) -> String {
+    pub fn add_secondary_address(&self, index: usize) -> String {
         let address = format!("{}.{}", self.net, index + 101);
         let (name, network) = (self.namespace_name(index), format!("{address}/24"));
         assert!(run_ip_command(&[

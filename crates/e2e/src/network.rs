@@ -105,7 +105,7 @@ impl FaultInjectingProxy {
             let pids = cluster.member_pids();
             let identify_dialer =
                 move |dialer, proxy_address| find_dialing_member(dialer, proxy_address, &pids);
-            let port = network.listen_for_member(index, target, seed, identify_dialer);
+            let port = network.start_proxy_for_member(index, target, seed, identify_dialer);
             cluster.set_advertised_peer_port(index, port);
         }
         network
@@ -127,7 +127,7 @@ impl FaultInjectingProxy {
     }
 
     /// Proxies connections to a member's `target` port. Returns the proxy's port.
-    fn listen_for_member(
+    fn start_proxy_for_member(
         &self,
         index: usize,
         target: u16,
@@ -363,7 +363,7 @@ mod tests {
     fn connect_through_proxy(network: &FaultInjectingProxy) -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
         let target = listener.local_addr().expect("socket is bound").port();
-        let port = network.listen_for_member(1, target, 7, |_, _| Some(0));
+        let port = network.start_proxy_for_member(1, target, 7, |_, _| Some(0));
         let near = TcpStream::connect(("127.0.0.1", port)).expect("failed to connect to the proxy");
         let (far, _) = listener
             .accept()

@@ -120,7 +120,7 @@ pub async fn put_one(
 ///
 /// # Errors
 /// The server rejects the request.
-pub async fn raise_alarm(port: u16) -> Result<(), RawGrpcError> {
+pub async fn raise_nospace_alarm(port: u16) -> Result<(), RawGrpcError> {
     let server = RawGrpcConnection::open(port).await?;
     let status: StatusResponse = server
         .call("etcdserverpb.Maintenance/Status", &StatusRequest {})

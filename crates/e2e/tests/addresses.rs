@@ -145,7 +145,10 @@ fn mistyped_peer_url_committed_by_etcd_is_applied_unchanged() {
     assert_eq!(after[0].id, before[0].id);
 }
 
-fn run_server_until_exit(variables: &[(&str, &str)], arguments: &[&str]) -> ProcessOutput {
+fn run_server_expecting_exit_without_files(
+    variables: &[(&str, &str)],
+    arguments: &[&str],
+) -> ProcessOutput {
     let folder = create_temp_dir();
     let mut command = Command::new(
         ServerUnderTest::Kvorum
@@ -178,12 +181,14 @@ fn unexpanded_variable_in_url_fails_startup() {
             "listen-client-urls",
             "listen-peer-urls",
         ] {
-            let outcome = run_server_until_exit(&[], &[&format!("--{flag}={url}")]);
+            let outcome =
+                run_server_expecting_exit_without_files(&[], &[&format!("--{flag}={url}")]);
             assert!(outcome.code.is_some_and(|code| code != 0), "{outcome:?}");
             let names_setting = outcome.stderr.contains(flag) && outcome.stderr.contains(&url);
             assert!(names_setting, "{flag} {url}: {}", outcome.stderr);
         }
-        let outcome = run_server_until_exit(&[("ETCD_ADVERTISE_CLIENT_URLS", &url)], &[]);
+        let outcome =
+            run_server_expecting_exit_without_files(&[("ETCD_ADVERTISE_CLIENT_URLS", &url)], &[]);
         assert!(outcome.code.is_some_and(|code| code != 0), "{outcome:?}");
         let names_setting = outcome.stderr.contains("ETCD_ADVERTISE_CLIENT_URLS");
         assert!(
@@ -192,7 +197,7 @@ fn unexpanded_variable_in_url_fails_startup() {
             outcome.stderr
         );
         let list = format!("default={url}");
-        let outcome = run_server_until_exit(
+        let outcome = run_server_expecting_exit_without_files(
             &[],
             &["--initial-cluster", &list, "--data-dir=/dev/null/no"],
         );
@@ -349,7 +354,7 @@ fn etcdctl_accepts_sloppy_endpoint_lists() {
 }
 
 /// The labels and values of a metric at the first member.
-fn metric_series(cluster: &TestCluster, name: &str) -> Vec<String> {
+fn metric_series_on_first_member(cluster: &TestCluster, name: &str) -> Vec<String> {
     let page = http::get(cluster.client_port(0), "/metrics").expect("an HTTP response");
     let lines = page.body.lines();
     let lines = lines.filter_map(|line| line.strip_prefix(name));
@@ -370,7 +375,8 @@ fn known_peers_metric_lists_all_members_including_self(subject: ServerUnderTest)
             .collect();
         expected.sort();
         cluster.poll_until(&format!("known peers {expected:?}"), || {
-            (metric_series(cluster, "etcd_network_known_peers") == expected).then_some(())
+            (metric_series_on_first_member(cluster, "etcd_network_known_peers") == expected)
+                .then_some(())
         });
     };
     expect(&cluster, &[]);
@@ -385,8 +391,9 @@ fn known_peers_metric_lists_all_members_including_self(subject: ServerUnderTest)
     let expect_active = |cluster: &TestCluster, value: u8| {
         let expected = format!("{{Local=\"{own}\",Remote=\"{added}\"}} {value}");
         cluster.poll_until(&format!("active peer {expected}"), || {
-            (metric_series(cluster, "etcd_network_active_peers") == [expected.as_str()])
-                .then_some(())
+            (metric_series_on_first_member(cluster, "etcd_network_active_peers")
+                == [expected.as_str()])
+            .then_some(())
         });
     };
     cluster.launch(member);

@@ -168,7 +168,7 @@ fn request_case(
     (name, method, request.encode_to_vec(), expected)
 }
 
-fn key_cases() -> Vec<RequestCase> {
+fn key_value_request_cases() -> Vec<RequestCase> {
     let none = RangeRequest::default;
     vec![
         request_case("range with an empty key", RANGE, none(), EMPTY_KEY),
@@ -583,7 +583,12 @@ fn invalid_requests_get_specific_errors(subject: ServerUnderTest) {
     let Some(server) = start_server_with_history(subject) else {
         return;
     };
-    let cases = [key_cases(), transaction_cases(), lease_and_size_cases()].concat();
+    let cases = [
+        key_value_request_cases(),
+        transaction_cases(),
+        lease_and_size_cases(),
+    ]
+    .concat();
     let observed = block_on(async {
         let connection = RawGrpcConnection::open(server.port())
             .await
@@ -653,7 +658,7 @@ fn expected_wrong_wire_type_status(subject: ServerUnderTest) -> &'static str {
     }
 }
 
-fn raw_cases(subject: ServerUnderTest) -> Vec<RawGrpcCase> {
+fn malformed_grpc_cases(subject: ServerUnderTest) -> Vec<RawGrpcCase> {
     let good = || frame(&range_request("k").encode_to_vec());
     let with_header = |name, header, value: &str, expected| RawGrpcCase {
         headers: vec![(header, value.to_owned())],
@@ -863,7 +868,7 @@ fn malformed_grpc_is_rejected_and_connection_survives(subject: ServerUnderTest) 
     };
     let observed = block_on(async {
         let mut observed = Vec::new();
-        for case in raw_cases(subject) {
+        for case in malformed_grpc_cases(subject) {
             let connection = RawGrpcConnection::open(server.port())
                 .await
                 .expect("the server accepts connections");

@@ -41,7 +41,7 @@ const STM: (&str, &[&str]) = ("stm", &["--keys=1", "--in-flight=20"]);
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Retries with longer durations until `counter` is nonzero, which can take a while on a busy machine.
-fn run_workload(
+fn run_workload_until_counter_is_nonzero(
     server: &SingleMemberServer,
     name: &str,
     arguments: &[&str],
@@ -80,7 +80,12 @@ fn run_workload(
 
 fn run_every_workload(server: &SingleMemberServer, flags: &[&str]) {
     for (name, arguments) in WORKLOADS {
-        let report = run_workload(server, name, &[arguments, flags].concat(), "operations");
+        let report = run_workload_until_counter_is_nonzero(
+            server,
+            name,
+            &[arguments, flags].concat(),
+            "operations",
+        );
         assert_eq!(report["load"]["kind"], name);
         assert_eq!(report["run"]["unanswered"], 0, "{name}");
         let memory = &report["run"]["server"]["memory"];
@@ -90,7 +95,7 @@ fn run_every_workload(server: &SingleMemberServer, flags: &[&str]) {
         );
     }
     let (name, arguments) = STM;
-    run_workload(server, name, &[arguments, flags].concat(), "conflicts");
+    run_workload_until_counter_is_nonzero(server, name, &[arguments, flags].concat(), "conflicts");
 }
 
 #[test]
@@ -139,7 +144,7 @@ fn every_workload_runs_with_tls_and_auth(subject: ServerUnderTest) {
     run_every_workload(&server, &[&paths[..], &user[..]].concat());
     let leases = ["--leases=5", "--lead=5"];
     let all = [&paths[..], &user[..], &leases[..]].concat();
-    assert!(run_bench(&server, "expire", &all).contains("all 5 keys gone"));
+    assert!(run_bench_expecting_success(&server, "expire", &all).contains("all 5 keys gone"));
 
     for (flags, expected_error) in [
         (&user[..], "invalid peer certificate"),
@@ -198,7 +203,7 @@ fn try_run_bench(server: &SingleMemberServer, name: &str, flags: &[&str]) -> Pro
     run_to_completion(command.args(flags), "", TIMEOUT)
 }
 
-fn run_bench(server: &SingleMemberServer, name: &str, flags: &[&str]) -> String {
+fn run_bench_expecting_success(server: &SingleMemberServer, name: &str, flags: &[&str]) -> String {
     let outcome = try_run_bench(server, name, flags);
     assert_eq!(outcome.code, Some(0), "{name}: {}", outcome.stderr);
     outcome.stdout

@@ -101,10 +101,13 @@ fn check_bolt_round_trip(release: &SourceAndRestoreReleases) {
         );
     }
 
-    rewrite_bolt_file(&original, &copy);
-    assert_eq!(file_hash(&open_bolt_file(&copy)), file_hash(&original));
+    copy_bolt_file_through_our_writer(&original, &copy);
+    assert_eq!(
+        hash_all_buckets(&open_bolt_file(&copy)),
+        hash_all_buckets(&original)
+    );
     let status = snapshot_status(&etcdutl, &copy);
-    assert_eq!(status["hash"], u64::from(file_hash(&original)));
+    assert_eq!(status["hash"], u64::from(hash_all_buckets(&original)));
     let length = copy.metadata().expect("the file exists").len();
     assert_eq!(status["totalSize"], length, "the pages end with the file");
     let official = snapshot_status(&etcdutl, &written);
@@ -137,12 +140,12 @@ fn etcdutl_accepts_our_bolt_files_of_every_tree_shape() {
         };
         for (name, sizes) in tree_shapes() {
             let path = folder.join(format!("{name}-{tools}"));
-            let hash = write_bolt_file(&path, &sizes);
+            let hash = write_bolt_file_and_return_hash(&path, &sizes);
             let status = snapshot_status(&etcdutl, &path);
             assert_eq!(status["hash"], u64::from(hash), "{name}");
             let length = path.metadata().expect("the file exists").len();
             assert_eq!(status["totalSize"], length, "{name}");
-            assert_eq!(file_hash(&open_bolt_file(&path)), hash, "{name}");
+            assert_eq!(hash_all_buckets(&open_bolt_file(&path)), hash, "{name}");
         }
     }
     let _ = fs::remove_dir_all(folder);
@@ -172,7 +175,7 @@ fn tree_shapes() -> Vec<(&'static str, KeyValueLengths)> {
 }
 
 /// Fills one bucket, leaves the others empty, and returns the file's hash.
-fn write_bolt_file(path: &Path, sizes: &KeyValueLengths) -> u32 {
+fn write_bolt_file_and_return_hash(path: &Path, sizes: &KeyValueLengths) -> u32 {
     const BUCKET: &[u8] = b"alarm";
     let mut sizer = LayoutPlanner::new();
     for bucket in schema::BUCKETS {
@@ -347,7 +350,7 @@ fn for_each_pair(reader: &BoltReader<OsFile>, bucket: &[u8], mut visit: impl FnM
 }
 
 /// The hash that `snapshot status` shows: all buckets, with their names.
-fn file_hash(reader: &BoltReader<OsFile>) -> u32 {
+fn hash_all_buckets(reader: &BoltReader<OsFile>) -> u32 {
     let mut hash = 0;
     let mut buckets = reader.buckets().expect("a readable database");
     while let Some(bucket) = buckets.next().expect("a readable database") {
@@ -361,7 +364,7 @@ fn file_hash(reader: &BoltReader<OsFile>) -> u32 {
     hash
 }
 
-fn rewrite_bolt_file(original: &BoltReader<OsFile>, path: &Path) {
+fn copy_bolt_file_through_our_writer(original: &BoltReader<OsFile>, path: &Path) {
     let mut sizer = LayoutPlanner::new();
     for_each_bucket_and_pair(original, |item| match item {
         BucketOrPair::Bucket(name) => sizer.begin_bucket(name).expect("names in order"),

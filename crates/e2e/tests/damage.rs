@@ -53,7 +53,7 @@ fn put_numbered_keys(server: &SingleMemberServer, keys: std::ops::Range<u32>) {
 }
 
 /// Expects exit code 1, one fatal JSON log line containing all of `words`, and an unchanged directory.
-fn assert_startup_fails(server: &SingleMemberServer, words: &[&str]) {
+fn assert_startup_fails_without_changing_data(server: &SingleMemberServer, words: &[&str]) {
     let before = folder::fingerprint_directory(&server.data_directory());
     let ProcessOutput { code, stderr, .. } =
         run_to_completion(&mut server.launch_command(server.port()), "", TIMEOUT);
@@ -109,8 +109,11 @@ fn wal_bit_flip_fails_startup_and_reports_offset() {
     let bytes = fs::read(&path).expect("the WAL is readable");
     let at = find_bytes(&bytes, b"key-7.");
     write_at(&path, at, &[bytes[at] ^ 0x10]);
-    assert_startup_fails(&server, &[&file_name(&path), "at offset ", "crc mismatch"]);
-    let offset = offset_in_startup_error(&server);
+    assert_startup_fails_without_changing_data(
+        &server,
+        &[&file_name(&path), "at offset ", "crc mismatch"],
+    );
+    let offset = start_server_and_parse_corruption_offset(&server);
     assert!(
         offset <= at && at < offset + 400,
         "offset {offset} is not the record around {at}"
@@ -120,7 +123,7 @@ fn wal_bit_flip_fails_startup_and_reports_offset() {
     server.restart();
 }
 
-fn offset_in_startup_error(server: &SingleMemberServer) -> usize {
+fn start_server_and_parse_corruption_offset(server: &SingleMemberServer) -> usize {
     let ProcessOutput { stderr, .. } =
         run_to_completion(&mut server.launch_command(server.port()), "", TIMEOUT);
     let (_, rest) = stderr.split_once("at offset ").expect("an offset");
@@ -159,7 +162,7 @@ fn missing_or_truncated_middle_wal_file_fails_startup() {
 
     let elsewhere = server.data_directory().with_extension("taken-out");
     fs::rename(middle, &elsewhere).expect("the file can be moved");
-    assert_startup_fails(
+    assert_startup_fails_without_changing_data(
         &server,
         &["missing between", &file_name(first), &file_name(last)],
     );
@@ -172,7 +175,7 @@ fn missing_or_truncated_middle_wal_file_fails_startup() {
             .open(middle)
             .expect("open succeeds");
         file.set_len(length as u64).expect("the file is writable");
-        assert_startup_fails(&server, &[&file_name(middle), "at offset "]);
+        assert_startup_fails_without_changing_data(&server, &[&file_name(middle), "at offset "]);
         fs::write(middle, &bytes).expect("the file is writable");
     }
     server.restart();
@@ -233,12 +236,12 @@ fn newer_or_invalid_state_format_fails_startup() {
     let path = server.data_directory().join("member/state/format");
     let now = fs::read_to_string(&path).expect("the format file exists");
     fs::write(&path, "kvorum-state 9999\n").expect("the file is writable");
-    assert_startup_fails(
+    assert_startup_fails_without_changing_data(
         &server,
         &["member/state/format", "format 9999", "newer release"],
     );
     fs::write(&path, "rubbish\n").expect("the file is writable");
-    assert_startup_fails(
+    assert_startup_fails_without_changing_data(
         &server,
         &["member/state/format", "has no valid format version"],
     );

@@ -33,7 +33,7 @@ async fn connect(cluster: &TestCluster, member: usize) -> RawGrpcConnection {
 }
 
 /// Starts and kills a member with `--wal-dir` twice. `set_up` gets the path before that, `check` afterwards.
-fn check_wal_directory(
+fn check_writes_survive_restart_with_wal_dir(
     subject: ServerUnderTest,
     set_up: impl FnOnce(&Path),
     check: impl FnOnce(&Path),
@@ -59,7 +59,8 @@ fn check_wal_directory(
 fn wal_dir_may_be_existing_missing_or_symlinked(subject: ServerUnderTest) {
     let make = |path: &Path| fs::create_dir_all(path).expect("a directory");
     let link = |path: &Path| symlink("volume", path).expect("a link");
-    let check = |make: &dyn Fn(&Path)| check_wal_directory(subject, make, |_| ());
+    let check =
+        |make: &dyn Fn(&Path)| check_writes_survive_restart_with_wal_dir(subject, make, |_| ());
     check(&make);
     check(&|log| make(&log.join("lost+found")));
     check(&|log| {
@@ -78,7 +79,7 @@ fn wal_creation_preserves_symlinks_and_other_files() {
         fs::create_dir_all(log.with_file_name("volume").join("lost+found")).expect("a directory");
         symlink("volume", log).expect("a link");
     };
-    check_wal_directory(ServerUnderTest::Kvorum, make, |log| {
+    check_writes_survive_restart_with_wal_dir(ServerUnderTest::Kvorum, make, |log| {
         assert!(log.is_symlink());
         assert!(log.join("lost+found").is_dir());
     });
@@ -170,7 +171,7 @@ fn new_member_uses_little_disk_space() {
     });
     // Include the reserve file in the measurement.
     cluster.poll_until("reserve", || {
-        (read_metric(&cluster, RESERVE) > 0.0).then_some(())
+        (read_metric_on_first_member(&cluster, RESERVE) > 0.0).then_some(())
     });
     let taken = disk_usage_bytes(&cluster.data_directory(0));
     assert!(taken <= NEW_MEMBER_BYTES_MAX, "{taken}");
@@ -178,7 +179,7 @@ fn new_member_uses_little_disk_space() {
 
 const RESERVE: &str = "kvorum_disk_reserve_bytes";
 
-fn read_metric(cluster: &TestCluster, name: &str) -> f64 {
+fn read_metric_on_first_member(cluster: &TestCluster, name: &str) -> f64 {
     let page = get(cluster.client_port(0), "/metrics").expect("an HTTP response");
     parse_metric_samples(&page.body)[name]
 }

@@ -107,7 +107,7 @@ fn registration_disappears_after_a_kill(subject: ServerUnderTest) {
     }
     holder.kill();
     let (killed, late) = (Instant::now(), StallTolerantStopwatch::start());
-    let left = block_on(remaining_ttl(server.port()));
+    let left = block_on(remaining_ttl_of_only_lease(server.port()));
     let mut command = Command::new(&program);
     let gone = run_to_completion(
         command.args([server.endpoint().as_str(), "gone"]),
@@ -126,7 +126,7 @@ fn registration_disappears_after_a_kill(subject: ServerUnderTest) {
 }
 
 /// Returns the remaining TTL of the server's only lease, in whole seconds.
-async fn remaining_ttl(port: u16) -> Duration {
+async fn remaining_ttl_of_only_lease(port: u16) -> Duration {
     let connection = RawGrpcConnection::open(port)
         .await
         .expect("the server accepts connections");

@@ -64,7 +64,7 @@ fn repeated_kills_lose_no_acknowledged_writes(subject: ServerUnderTest) {
     for number in 1..=kills {
         wait_for_writes(&load, 1 + rng.random_below(WRITES_BETWEEN_KILLS));
         if number % KILLS_PER_EXPIRY == KILLS_PER_EXPIRY / 2 {
-            wait_for_expiry(&load);
+            wait_for_lease_expiry(&load);
         }
         server.kill();
         server.launch();
@@ -344,7 +344,7 @@ fn wait_for_writes(load: &RecordingWorkload, more: u64) {
 }
 
 /// Waits until an abandoned lease has expired and the renewed leases have outlived their original TTL.
-fn wait_for_expiry(load: &RecordingWorkload) {
+fn wait_for_lease_expiry(load: &RecordingWorkload) {
     let before = load.expired_key_count();
     let started = Instant::now();
     wait_until("lease expired", || {

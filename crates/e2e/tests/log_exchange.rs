@@ -111,7 +111,7 @@ fn check_official_wal_replay(subject: ServerUnderTest, expected: ExpectedReplayR
     );
     assert_same_state(&reference, &back, last);
     if matches!(expected, ExpectedReplayResult::Replays) {
-        assert_eq!(count_keys(&back, "by-official"), 1);
+        assert_eq!(count_keys_equal_to(&back, "by-official"), 1);
     }
 }
 
@@ -180,7 +180,7 @@ async fn range(connection: &RawGrpcConnection, key: &'static str) -> RangeRespon
     response.expect("range")
 }
 
-fn count_keys(server: &SingleMemberServer, key: &'static str) -> i64 {
+fn count_keys_equal_to(server: &SingleMemberServer, key: &'static str) -> i64 {
     block_on(async {
         let connection = RawGrpcConnection::open(server.port())
             .await

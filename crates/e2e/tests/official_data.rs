@@ -119,7 +119,7 @@ fn check_migration_round_trip(subject: ServerUnderTest, version: &str) {
         return;
     };
     block_on(official::populate_with_sample_data(theirs.port())).expect("the test data is written");
-    block_on(official::raise_alarm(theirs.port())).expect("an alarm");
+    block_on(official::raise_nospace_alarm(theirs.port())).expect("an alarm");
     let before = read_visible_state(&theirs);
     theirs.kill();
     official::append_torn_wal_record(&theirs.last_wal());

@@ -169,7 +169,7 @@ fn takeover_recovers_from_snapshot_without_membership() {
     force_snapshot_transfer(&mut cluster, 1, 0);
     cluster.kill(0);
     let snap = cluster.data_directory(0).join("member/snap");
-    remove_membership(&newest_snap_file(&snap));
+    remove_membership_from_snap_file(&newest_snap_file(&snap));
     cluster.launch(0);
     let (status, _) = cluster.wait_exit(0);
     assert!(
@@ -202,7 +202,7 @@ struct SnapFile {
     data: Option<Bytes>,
 }
 
-fn remove_membership(path: &Path) {
+fn remove_membership_from_snap_file(path: &Path) {
     let file = fs::read(path).expect("a file");
     let mut file = SnapFile::decode(&file[..]).expect("a .snap file");
     let snapshot = file.data.take().expect("a snapshot");

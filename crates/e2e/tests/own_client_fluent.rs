@@ -16,7 +16,7 @@ use kvorum_e2e::server::SingleMemberServer;
 
 on_each_server!(ten_common_tasks_work, builder_options_take_effect);
 
-fn with_client(
+fn run_with_new_server_and_client(
     subject: ServerUnderTest,
     check: impl AsyncFnOnce(&FluentClient) -> Result<(), Error>,
 ) {
@@ -38,7 +38,7 @@ async fn assert_reads(get: GetBuilder, expected: &str) {
 }
 
 fn ten_common_tasks_work(subject: ServerUnderTest) {
-    with_client(subject, async |client| {
+    run_with_new_server_and_client(subject, async |client| {
         assert_eq!(tasks::read_value(client).await?, None);
         tasks::write_key(client).await?;
         assert!(tasks::compare_and_swap(client).await?);
@@ -72,7 +72,7 @@ fn ten_common_tasks_work(subject: ServerUnderTest) {
 }
 
 fn builder_options_take_effect(subject: ServerUnderTest) {
-    with_client(subject, async |client| {
+    run_with_new_server_and_client(subject, async |client| {
         client.put("a", "1").await?;
         client.put("b", "2").await?;
         client.put(b"\xff", vec![0]).await?;

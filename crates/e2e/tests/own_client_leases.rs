@@ -23,7 +23,11 @@ async fn listener_with_client() -> (TcpListener, Client) {
 }
 
 /// Rejects every call of one connection with `message`, and records the request headers.
-async fn reject_calls(listener: TcpListener, message: &str, requests: &mut Vec<http::HeaderMap>) {
+async fn reject_calls_and_record_headers(
+    listener: TcpListener,
+    message: &str,
+    requests: &mut Vec<http::HeaderMap>,
+) {
     let (stream, _) = listener.accept().await.expect("a connection");
     let mut connection = h2::server::handshake(stream).await.expect("a handshake");
     // Dropping a request body would reset its stream.
@@ -79,7 +83,7 @@ fn single_keep_alive_stops_after_ten_token_refreshes() {
     let result = block_on(async {
         let (listener, client) = listener_with_client().await;
         tokio::select! {
-            () = reject_calls(listener, STALE_TOKEN, &mut requests) => panic!("the client disconnected"),
+            () = reject_calls_and_record_headers(listener, STALE_TOKEN, &mut requests) => panic!("the client disconnected"),
             result = timeout(TIMEOUT, client.lease_keep_alive_once(LeaseId(1))) => result,
         }
     });
@@ -101,7 +105,7 @@ fn call_timeout_is_not_sent_with_watch_and_keep_alive_streams() {
             while client.lease_keep_alive(LeaseId(1)).next().await.is_ok() {}
         };
         tokio::select! {
-            () = reject_calls(listener, "rejected", &mut requests) => panic!("the client disconnected"),
+            () = reject_calls_and_record_headers(listener, "rejected", &mut requests) => panic!("the client disconnected"),
             () = calls => {}
         }
     });

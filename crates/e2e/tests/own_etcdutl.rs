@@ -130,7 +130,7 @@ fn help_and_usage_errors_match_official_etcdutl() {
 }
 
 /// Returns a stopped server and the path of its snapshot.
-fn populated_server_and_snapshot(
+fn stopped_server_with_data_and_snapshot(
     subject: ServerUnderTest,
 ) -> Option<(SingleMemberServer, PathBuf)> {
     let mut server = SingleMemberServer::start(subject, &[])?;
@@ -154,7 +154,7 @@ fn status_and_hashkv_match_official_etcdutl() {
         return;
     };
     for subject in RELEASES {
-        let Some((server, saved)) = populated_server_and_snapshot(subject) else {
+        let Some((server, saved)) = stopped_server_with_data_and_snapshot(subject) else {
             continue;
         };
         let folder = create_temp_dir();
@@ -183,7 +183,7 @@ fn defrag_and_migrate_match_official_etcdutl() {
         return;
     };
     for subject in RELEASES {
-        let Some((server, _)) = populated_server_and_snapshot(subject) else {
+        let Some((server, _)) = stopped_server_with_data_and_snapshot(subject) else {
             continue;
         };
         let (theirs, ours) = (create_temp_dir(), create_temp_dir());
@@ -236,7 +236,8 @@ fn last_key_page_offset(image: &[u8]) -> usize {
 
 #[test]
 fn etcdutl_rejects_damaged_database_with_path_and_offset() {
-    let Some((server, saved)) = populated_server_and_snapshot(ServerUnderTest::Official371) else {
+    let Some((server, saved)) = stopped_server_with_data_and_snapshot(ServerUnderTest::Official371)
+    else {
         return;
     };
     let folder = create_temp_dir();
@@ -270,7 +271,9 @@ fn restore_log_matches_official_etcdutl() {
     let Some(tools) = EtcdutlBinaries::new() else {
         return;
     };
-    let Some((_server, saved)) = populated_server_and_snapshot(ServerUnderTest::Official371) else {
+    let Some((_server, saved)) =
+        stopped_server_with_data_and_snapshot(ServerUnderTest::Official371)
+    else {
         return;
     };
     let cluster = "b=http://127.0.0.1:2,a=http://127.0.0.1:1,a=http://127.0.0.1:3";
@@ -305,7 +308,8 @@ fn defrag_logs_its_completion() {
     let Some(tools) = EtcdutlBinaries::new() else {
         return;
     };
-    let Some((server, saved)) = populated_server_and_snapshot(ServerUnderTest::Official371) else {
+    let Some((server, saved)) = stopped_server_with_data_and_snapshot(ServerUnderTest::Official371)
+    else {
         return;
     };
     let folder = create_temp_dir();

@@ -288,7 +288,9 @@ fn metric_deltas_match_etcd(subject: ServerUnderTest) {
             .await
             .expect("the server accepts connections");
         // The watch stays open while `/metrics` is read.
-        let _watch = run_workload(&connection).await.expect("the workload runs");
+        let _watch = run_workload_and_return_open_watch(&connection)
+            .await
+            .expect("the workload runs");
         get(server.port(), "/health").expect("an HTTP response");
         // Some metrics are updated after the response is sent.
         let started = Instant::now();
@@ -413,7 +415,7 @@ fn samples_with_short_labels(page: &str) -> BTreeMap<String, f64> {
 
 /// 12 puts (2 in a transaction), 2 deletes (one by lease revocation), a read, a compaction and two failing
 /// requests. Returns the open watch that observed them.
-async fn run_workload(
+async fn run_workload_and_return_open_watch(
     connection: &RawGrpcConnection,
 ) -> Result<kvorum_e2e::grpc::RawGrpcStream, RawGrpcError> {
     let zero = bytes::Bytes::from_static(b"\0");

@@ -121,26 +121,26 @@ fn start_without_quorum(subject: ServerUnderTest, flags: &[&str]) -> Option<Test
     Some(cluster)
 }
 
-fn get_status_and_body(cluster: &TestCluster, port: u16, path: &str) -> (u16, String) {
+fn wait_for_http_status_and_body(cluster: &TestCluster, port: u16, path: &str) -> (u16, String) {
     let page = cluster.poll_until("HTTP response", || http::get(port, path).ok());
     (page.status, page.body)
 }
 
 fn check_probes_without_quorum(cluster: &TestCluster, port: u16) {
     assert_eq!(
-        get_status_and_body(cluster, port, "/livez"),
+        wait_for_http_status_and_body(cluster, port, "/livez"),
         (200, "ok\n".to_owned())
     );
-    let (status, ready) = get_status_and_body(cluster, port, "/readyz");
+    let (status, ready) = wait_for_http_status_and_body(cluster, port, "/readyz");
     assert_eq!(status, 503);
     assert!(ready.contains("[-]linearizable_read failed: "), "{ready}");
     assert!(ready.contains("[+]serializable_read ok"), "{ready}");
     let health = r#"{"health":"false","reason":"RAFT NO LEADER"}"#;
     assert_eq!(
-        get_status_and_body(cluster, port, "/health"),
+        wait_for_http_status_and_body(cluster, port, "/health"),
         (503, format!("{health}\n"))
     );
-    let (status, metrics) = get_status_and_body(cluster, port, "/metrics");
+    let (status, metrics) = wait_for_http_status_and_body(cluster, port, "/metrics");
     assert_eq!(status, 200);
     assert_eq!(
         http::parse_metric_samples(&metrics)["etcd_server_has_leader"],
@@ -183,7 +183,7 @@ fn client_port_serves_only_http_until_quorum() {
     };
     let port = cluster.client_port(0);
     check_probes_without_quorum(&cluster, port);
-    let (status, version) = get_status_and_body(&cluster, port, "/version");
+    let (status, version) = wait_for_http_status_and_body(&cluster, port, "/version");
     assert_eq!(status, 200);
     assert!(
         version.contains(r#""etcdcluster":"not_decided""#),
@@ -219,7 +219,7 @@ fn sigterm_stops_member_waiting_for_quorum() {
         return;
     };
     let port = cluster.client_port(0);
-    get_status_and_body(&cluster, port, "/livez");
+    wait_for_http_status_and_body(&cluster, port, "/livez");
     let probe = std::thread::spawn(move || http::get(port, "/readyz"));
     let (status, took) = block_on(async {
         let connection = RawGrpcConnection::open(port)

@@ -121,7 +121,7 @@ fn data_directory_path_may_be_non_utf8(subject: ServerUnderTest) {
     assert_eq!(names, [name]);
 }
 
-fn run_until_fatal_log_line(command: &mut Command) -> String {
+fn run_until_exit_and_return_fatal_line(command: &mut Command) -> String {
     let outcome = run_to_completion(command, "", TIMEOUT);
     assert_eq!(outcome.code, Some(1), "{outcome:?}");
     let last = outcome.stderr.lines().last().expect("a line").to_owned();
@@ -142,7 +142,8 @@ fn startup_errors_mention_their_cause_once() {
         ["--wal-dir", "file"],
         ["--peer-trusted-ca-file", "missing"],
     ] {
-        let line = run_until_fatal_log_line(server.launch_command(server.port()).args(flags));
+        let line =
+            run_until_exit_and_return_fatal_line(server.launch_command(server.port()).args(flags));
         assert_eq!(line.matches("(os error ").count(), 1, "{line}");
     }
 }
@@ -160,7 +161,7 @@ fn file_size_limit_is_reported_at_startup() {
     limited
         .args(["-c", "ulimit -f 8; exec \"$@\"", "sh"])
         .arg(command.get_program());
-    let line = run_until_fatal_log_line(limited.args(command.get_args()));
+    let line = run_until_exit_and_return_fatal_line(limited.args(command.get_args()));
     for text in [
         "File too large",
         "data/member/wal/",

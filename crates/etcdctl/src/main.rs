@@ -41,7 +41,7 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
         return v2::run_v2_command(arguments);
     }
     let resolved = line::resolve_command(&commands::TOOL, arguments)?;
-    reject_moved_command(resolved.command.name, resolved.first_positional())?;
+    reject_command_moved_to_etcdutl(resolved.command.name, resolved.first_positional())?;
     let line = resolved.parse_args()?;
     let Some(action) = resolved.command.action.filter(|_| !line.bool_flag("help")) else {
         print_text(&resolved.help_text());
@@ -60,7 +60,10 @@ fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
 
 /// Rejects the `snapshot` subcommands that moved to etcdutl. For them, etcdctl 3.7 prints its help and exits
 /// with 0, which a script mistakes for success.
-fn reject_moved_command(command: &str, subcommand: Option<&[u8]>) -> Result<(), CommandError> {
+fn reject_command_moved_to_etcdutl(
+    command: &str,
+    subcommand: Option<&[u8]>,
+) -> Result<(), CommandError> {
     let moved = match (command, subcommand) {
         ("snapshot", Some(b"restore")) => "snapshot restore",
         ("snapshot", Some(b"status")) => "snapshot status",

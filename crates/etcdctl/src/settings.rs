@@ -41,7 +41,7 @@ impl GlobalSettings {
         line: &mut ParsedArgs,
         is_watch: bool,
     ) -> Result<Self, CommandError> {
-        apply_env_vars(line, is_watch)?;
+        set_flags_from_env_vars(line, is_watch)?;
         if line.bool_flag("debug") {
             print_global_flags(line);
         }
@@ -138,7 +138,7 @@ fn env_var_name(flag: &str) -> String {
     ENV_PREFIX.to_owned() + &flag.to_uppercase().replace('-', "_")
 }
 
-fn apply_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), CommandError> {
+fn set_flags_from_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), CommandError> {
     let mut known: Vec<String> = Vec::new();
     let mut shadowed = Vec::new();
     for flag in line.known_flags().to_vec() {
@@ -182,7 +182,7 @@ fn apply_env_vars(line: &mut ParsedArgs, is_watch: bool) -> Result<(), CommandEr
             return Err(CommandError::silent(ERROR));
         }
         if !(is_watch && WATCH_ENV_VARS.contains(&&*name)) {
-            let variable = redacted_setting(&name, &value);
+            let variable = format_env_var_redacting_secrets(&name, &value);
             log_json(
                 "warn",
                 "unrecognized environment variable",
@@ -211,12 +211,15 @@ fn print_global_flags(line: &ParsedArgs) {
             FlagValue::Uint(value) => value.to_string(),
             FlagValue::Duration(value) => go::format_duration(value),
         };
-        eprintln!("{}", redacted_setting(&env_var_name(flag.name), &value));
+        eprintln!(
+            "{}",
+            format_env_var_redacting_secrets(&env_var_name(flag.name), &value)
+        );
     }
 }
 
 /// Returns `VARIABLE=value` without passwords and tokens, which would end up in CI logs and bug reports.
-fn redacted_setting(variable: &str, value: &str) -> String {
+fn format_env_var_redacting_secrets(variable: &str, value: &str) -> String {
     let is_secret = variable.contains("PASS")
         || variable.contains("TOKEN")
         || variable.contains("USER") && value.contains(':');

@@ -138,5 +138,5 @@ pub(crate) fn peer_stream_seeds() -> Vec<Vec<u8>> {
         }],
         ..Message::default()
     };
-    kvorum_runtime::peer::fuzzing::valid_streams(&[append(4), append(5), append(6)])
+    kvorum_runtime::peer::fuzzing::encode_valid_raft_streams(&[append(4), append(5), append(6)])
 }

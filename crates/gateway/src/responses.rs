@@ -58,7 +58,10 @@ impl<I: Iterator<Item = Bytes> + Send + 'static> BodyChunkSource for ChunkedRepl
 }
 
 /// Encodes one streamed reply as a JSON line.
-pub(crate) fn result_line(message: &'static Message, reply: &[u8]) -> Result<Bytes, Status> {
+pub(crate) fn encode_stream_reply_as_json_line(
+    message: &'static Message,
+    reply: &[u8],
+) -> Result<Bytes, Status> {
     let mut line = br#"{"result":"#.to_vec();
     json::encode(message, reply, &mut line).map_err(internal_error)?;
     line.extend_from_slice(b"}\n");

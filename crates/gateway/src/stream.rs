@@ -76,7 +76,11 @@ impl JsonStreamingCall {
             };
             match event {
                 StreamEvent::Reply(reply) => {
-                    return responses::result_line(self.route.response, &reply).map(Some);
+                    return responses::encode_stream_reply_as_json_line(
+                        self.route.response,
+                        &reply,
+                    )
+                    .map(Some);
                 }
                 StreamEvent::Ready => self.accepts_requests = true,
                 StreamEvent::End(result) => return result.map(|()| None),

@@ -85,7 +85,7 @@ pub enum LogError {
 ///
 /// # Errors
 /// The level is unknown.
-pub fn check_level(text: &str) -> Result<LogLevel, LogError> {
+pub fn parse_level_flag(text: &str) -> Result<LogLevel, LogError> {
     LogLevel::parse(text).ok_or_else(|| LogError::Level(text.to_owned()))
 }
 
@@ -161,7 +161,7 @@ struct Logger {
 
 impl Logger {
     fn open(settings: &LogSettings) -> Result<Self, LogError> {
-        let min_level = check_level(&settings.level)?;
+        let min_level = parse_level_flag(&settings.level)?;
         let format = LogFormat::parse(&settings.format)
             .ok_or_else(|| LogError::Format(settings.format.clone()))?;
         let rotation = settings

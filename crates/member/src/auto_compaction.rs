@@ -96,7 +96,7 @@ impl AutoCompaction {
             last_compaction_at: now,
             delay: pause,
         };
-        machine.sample_and_reschedule(now, revision);
+        machine.sample_revision_and_schedule_check(now, revision);
         machine
     }
 
@@ -120,11 +120,11 @@ impl AutoCompaction {
             return None;
         }
         let target = is_leader
-            .then(|| self.due_revision(now, revision))
+            .then(|| self.target_revision_if_due(now, revision))
             .flatten();
         match target {
             Some(_) => self.next_check = None,
-            None => self.sample_and_reschedule(now, revision),
+            None => self.sample_revision_and_schedule_check(now, revision),
         }
         target
     }
@@ -142,10 +142,10 @@ impl AutoCompaction {
             self.compacted = compacted;
             self.last_compaction_at = now;
         }
-        self.sample_and_reschedule(now, revision);
+        self.sample_revision_and_schedule_check(now, revision);
     }
 
-    fn due_revision(&mut self, now: Moment, revision: i64) -> Option<i64> {
+    fn target_revision_if_due(&mut self, now: Moment, revision: i64) -> Option<i64> {
         let target = match self.retention {
             Retention::Time(_) => self.sampled_revisions.front().copied().unwrap_or_default(),
             Retention::Revisions(kept) => revision.saturating_sub_unsigned(kept).max(0),
@@ -160,7 +160,7 @@ impl AutoCompaction {
         Some(target)
     }
 
-    fn sample_and_reschedule(&mut self, now: Moment, revision: i64) {
+    fn sample_revision_and_schedule_check(&mut self, now: Moment, revision: i64) {
         self.sampled_revisions.push_back(revision);
         if self.sampled_revisions.len() > self.retention.samples_per_period() {
             self.sampled_revisions.pop_front();

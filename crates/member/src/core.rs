@@ -311,7 +311,7 @@ impl Core {
                     .and_then(|it| it.metadata.as_ref());
                 let index = state.applied_index();
                 if metadata.map(raftpb::SnapshotMetadata::index) != Some(index.0) {
-                    return self.report_snapshot_done(index, false);
+                    return self.emit_received_snapshot_outcome(index, false);
                 }
                 self.received.entry(index).or_insert(state);
                 consensus::ConsensusInput::Snapshot(message)
@@ -400,7 +400,7 @@ impl Core {
             StateMachineKind::Checkpoint => {
                 !queues.state_done.is_empty() || self.checkpoint_is_due(now)
             }
-            StateMachineKind::Lease => !queues.lease.is_empty() || self.lease_is_due(now),
+            StateMachineKind::Lease => !queues.lease.is_empty() || self.lease_tick_is_due(now),
             StateMachineKind::Compaction => self.apply.compaction_pending(),
         }
     }
@@ -426,14 +426,14 @@ impl Core {
 
     /// Steps all state machines until they are idle, with at most one compaction step.
     pub fn run_until_idle(&mut self, now: Moment) {
-        self.run_foreground(now);
+        self.step_until_idle_without_compaction(now);
         if self.apply.compaction_pending() {
             self.step(StateMachineKind::Compaction, now);
-            self.run_foreground(now);
+            self.step_until_idle_without_compaction(now);
         }
     }
 
-    fn run_foreground(&mut self, now: Moment) {
+    fn step_until_idle_without_compaction(&mut self, now: Moment) {
         loop {
             let foreground = |machine: &StateMachineKind| *machine != StateMachineKind::Compaction;
             let Some(machine) = self.ready_machines(now).find(foreground) else {
@@ -453,11 +453,11 @@ impl Core {
         if self.apply.compaction_pending() {
             return Some(Moment::default());
         }
-        self.foreground_deadline()
+        self.deadline_ignoring_compaction()
     }
 
     /// Like [`Self::deadline`], but ignores compaction, for a shell that paces it separately.
-    pub fn foreground_deadline(&self) -> Option<Moment> {
+    pub fn deadline_ignoring_compaction(&self) -> Option<Moment> {
         let checkpoint = self.checkpoint_deadline();
         [self.lease.next_deadline(), checkpoint]
             .into_iter()

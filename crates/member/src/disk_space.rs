@@ -218,7 +218,7 @@ impl DiskSpaceTracker {
     }
 
     /// Handles a measurement of free space, not counting the reserve.
-    pub fn update_free_space(
+    pub fn on_free_space_measured(
         &mut self,
         free: FreeSpace,
         needs: SpaceRequirements,
@@ -290,7 +290,7 @@ mod tests {
         let (mut left, mut space) = (free_mebibytes(start), DiskSpaceTracker::new(false));
         let poll = |change: &i64| {
             left.bytes = left.bytes.saturating_add_signed(change * MIB as i64);
-            let step = space.update_free_space(left, NEEDS);
+            let step = space.on_free_space_measured(left, NEEDS);
             match step {
                 Some(ReserveAction::Reserve(bytes)) => left.bytes -= bytes,
                 Some(ReserveAction::Release) => left.bytes += NEEDS.reserve_bytes,
@@ -329,12 +329,15 @@ mod tests {
         assert_eq!(simulate_polls(10, &[0]), [(None, true)]);
         let mut restarted = DiskSpaceTracker::new(true);
         assert_eq!(
-            restarted.update_free_space(free_mebibytes(0), NEEDS),
+            restarted.on_free_space_measured(free_mebibytes(0), NEEDS),
             Some(ReserveAction::Release)
         );
         assert!(restarted.is_low());
         let mut between = DiskSpaceTracker::new(false);
-        assert_eq!(between.update_free_space(free_mebibytes(100), NEEDS), None);
+        assert_eq!(
+            between.on_free_space_measured(free_mebibytes(100), NEEDS),
+            None
+        );
         assert!(
             !between.is_low(),
             "enough free space, though not for a reserve"
@@ -349,14 +352,14 @@ mod tests {
             ..free_mebibytes(100_000)
         };
         assert_eq!(
-            space.update_free_space(left(63), NEEDS),
+            space.on_free_space_measured(left(63), NEEDS),
             Some(ReserveAction::Release)
         );
         assert!(space.is_low());
-        assert_eq!(space.update_free_space(left(71), NEEDS), None);
+        assert_eq!(space.on_free_space_measured(left(71), NEEDS), None);
         assert!(space.is_low());
         let taken = Some(ReserveAction::Reserve(NEEDS.reserve_bytes));
-        assert_eq!(space.update_free_space(left(72), NEEDS), taken);
+        assert_eq!(space.on_free_space_measured(left(72), NEEDS), taken);
         assert!(!space.is_low());
     }
 
@@ -376,7 +379,7 @@ mod tests {
         let (mut space, mut taken) = (DiskSpaceTracker::new(false), Vec::new());
         for stored in 0..100 {
             let needs = SpaceRequirements::new(free_mebibytes(1 << 20), stored * MIB);
-            if let Some(step) = space.update_free_space(free_mebibytes(1 << 20), needs) {
+            if let Some(step) = space.on_free_space_measured(free_mebibytes(1 << 20), needs) {
                 taken.push((stored, step));
             }
         }
@@ -388,9 +391,12 @@ mod tests {
         // The reserve is kept if there is no space to grow it.
         let needs = SpaceRequirements::new(free_mebibytes(1 << 20), 0);
         let mut space = DiskSpaceTracker::new(false);
-        space.update_free_space(free_mebibytes(1000), needs);
+        space.on_free_space_measured(free_mebibytes(1000), needs);
         let grown = SpaceRequirements::new(free_mebibytes(1 << 20), 100 * MIB);
-        assert_eq!(space.update_free_space(free_mebibytes(300), grown), None);
+        assert_eq!(
+            space.on_free_space_measured(free_mebibytes(300), grown),
+            None
+        );
         assert_eq!((space.reserve_bytes(), space.is_low()), (32 * MIB, false));
     }
 
@@ -418,10 +424,10 @@ mod tests {
     #[test]
     fn reserve_fails_if_space_was_taken_meanwhile() {
         let mut space = DiskSpaceTracker::new(false);
-        space.update_free_space(free_mebibytes(1000), NEEDS);
+        space.on_free_space_measured(free_mebibytes(1000), NEEDS);
         space.on_reserve_result(false);
         assert!(space.is_low());
-        let again = space.update_free_space(free_mebibytes(500), NEEDS);
+        let again = space.on_free_space_measured(free_mebibytes(500), NEEDS);
         assert_eq!(again, Some(ReserveAction::Reserve(128 * MIB)));
         assert!(!space.is_low());
     }

@@ -104,7 +104,9 @@ impl Store {
                     self.invalidate_hashes_step(&mut pass, left)?
                 }
                 CompactionStage::Hash { .. } => self.hash_step(&mut pass, left)?,
-                CompactionStage::Remove { .. } => self.remove_step(&mut pass, left, &mut done)?,
+                CompactionStage::Remove { .. } => {
+                    self.remove_compacted_changes_step(&mut pass, left, &mut done)?
+                }
             };
         }
         let removed = pass.removed - removed_before;
@@ -210,7 +212,7 @@ impl Store {
         let Some((id, first, last)) =
             run.map(|s| (s.id(), s.first_revision().into(), s.last_revision().into()))
         else {
-            return self.hash_recent_records(pass, budget);
+            return self.hash_records_without_caching(pass, budget);
         };
         let past_end = next_sub_revision(last);
         if *next <= first {
@@ -249,7 +251,7 @@ impl Store {
     }
 
     /// Adds the records after the last cacheable segment to the compaction's HashKV.
-    fn hash_recent_records(
+    fn hash_records_without_caching(
         &mut self,
         pass: &mut CompactionPass,
         budget: usize,
@@ -277,7 +279,7 @@ impl Store {
 
     /// Runs one step of a compaction's removal stage: drops superseded changes from the index, and sets
     /// `done` at the end. Returns the number of records visited.
-    fn remove_step(
+    fn remove_compacted_changes_step(
         &mut self,
         pass: &mut CompactionPass,
         budget: usize,
@@ -328,7 +330,7 @@ impl Store {
         let passed = view
             .log
             .bytes_freed_by_compacting(view.compacted + 1..=revision)?;
-        let lingering = lingering_tombstone_bytes(view, revision)?;
+        let lingering = tombstone_bytes_at_revision(view, revision)?;
         view.sizes
             .shrink(passed + self.lingering_tombstone_bytes - lingering);
         self.lingering_tombstone_bytes = lingering;
@@ -370,7 +372,7 @@ fn next_sub_revision(at: Revision) -> Revision {
 }
 
 /// Bytes of the tombstones exactly at `revision`, which survive a compaction there.
-fn lingering_tombstone_bytes(view: &View, revision: i64) -> Result<u64, SegmentDamage> {
+fn tombstone_bytes_at_revision(view: &View, revision: i64) -> Result<u64, SegmentDamage> {
     let mut bytes = 0;
     for record in view.log.iter_from(Revision::start_of(revision)) {
         let record = record?;

@@ -15,7 +15,7 @@ const ONE: u32 = 1 << 31;
 const BYTE: u32 = ONE >> 8;
 
 /// Returns the CRC-32C of a concatenation, given the CRCs of both parts and the length of the second.
-pub(crate) fn combine(front: u32, back: u32, back_bytes: u64) -> u32 {
+pub(crate) fn crc_of_concatenation(front: u32, back: u32, back_bytes: u64) -> u32 {
     multiply_polynomials(front, byte_shift_factor(back_bytes)) ^ back
 }
 
@@ -61,7 +61,10 @@ mod tests {
             for middle in [0, 1, 7, 255, 999, 3000] {
                 let (front, back) = message[..end].split_at(middle.min(end));
                 let parts = (crc32c::crc32c(front), crc32c::crc32c(back));
-                assert_eq!(combine(parts.0, parts.1, back.len() as u64), whole);
+                assert_eq!(
+                    crc_of_concatenation(parts.0, parts.1, back.len() as u64),
+                    whole
+                );
             }
         }
     }

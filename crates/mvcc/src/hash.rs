@@ -196,7 +196,7 @@ impl SegmentHash {
 
     /// Extends the CRC `before` with this segment's bytes.
     fn extend_crc(&self, before: u32) -> u32 {
-        crc::combine(before, self.hash, self.bytes)
+        crc::crc_of_concatenation(before, self.hash, self.bytes)
     }
 
     pub(crate) fn concat(&self, next: &SegmentHash) -> SegmentHash {

@@ -125,7 +125,7 @@ impl Store {
     ///
     /// [`StoreRestoreError`] if they do not match or a segment is corrupt.
     pub fn restore(image: &StoreImage, segments: Vec<Segment>) -> Result<Self, StoreRestoreError> {
-        check_segment_ids_match(image, &segments)?;
+        check_segments_match_checkpoint_list(image, &segments)?;
         check_segment_order(image, &segments)?;
         let mut rows = KeyHistoryRebuilder::new(image.compact_revision, &segments)?;
         let mut keys = IndexLoader::default();
@@ -182,7 +182,7 @@ impl View {
     }
 }
 
-fn check_segment_ids_match(
+fn check_segments_match_checkpoint_list(
     image: &StoreImage,
     segments: &[Segment],
 ) -> Result<(), StoreRestoreError> {
@@ -249,7 +249,7 @@ impl KeyHistoryRebuilder {
     fn next_key_history(&mut self) -> Result<Option<KeyHistory>, SegmentDamage> {
         while self.next_row.is_some() {
             self.read_next_key_changes()?;
-            if let Some(history) = self.build_history() {
+            if let Some(history) = self.build_history_and_tally_sizes() {
                 return Ok(Some(history));
             }
         }
@@ -277,7 +277,7 @@ impl KeyHistoryRebuilder {
     }
 
     /// Builds the current key's history, if any, and adds its changes to the size totals.
-    fn build_history(&mut self) -> Option<KeyHistory> {
+    fn build_history_and_tally_sizes(&mut self) -> Option<KeyHistory> {
         let mut history: Option<KeyHistory> = None;
         for (change, source) in &self.changes {
             self.live[*source].add(change);

@@ -101,7 +101,7 @@ impl SegmentEncoder {
         }
     }
 
-    fn renumbering_segment(id: SegmentId, segment: &Segment) -> Self {
+    fn copying_segment_with_new_id(id: SegmentId, segment: &Segment) -> Self {
         SegmentEncoder {
             id,
             source: SegmentSource::File {
@@ -116,7 +116,7 @@ impl SegmentEncoder {
         let ids = (first.0..).map(SegmentId);
         let images = ids.zip(log.runs()).map(|(id, run)| match run {
             RunRecords::Memory(records) => SegmentEncoder::from_run(id, records),
-            RunRecords::File(segment) => SegmentEncoder::renumbering_segment(id, &segment),
+            RunRecords::File(segment) => SegmentEncoder::copying_segment_with_new_id(id, &segment),
         });
         images.collect()
     }
@@ -154,7 +154,7 @@ impl SegmentEncoder {
 impl LiveRecordMerge {
     fn next_chunk(&mut self, budget_bytes: usize) -> Result<SegmentChunk, SegmentDamage> {
         if !self.marking_done {
-            self.mark_live_changes(budget_bytes)?;
+            self.mark_changes_to_keep(budget_bytes)?;
             return Ok(SegmentChunk::Chunk(Bytes::new()));
         }
         let (kept, copied) = (&self.kept, &mut self.copied);
@@ -165,7 +165,7 @@ impl LiveRecordMerge {
     }
 
     /// Marks the changes that the merge keeps: live ones, and compacted tombstones that are still needed.
-    fn mark_live_changes(&mut self, budget_bytes: usize) -> Result<(), SegmentDamage> {
+    fn mark_changes_to_keep(&mut self, budget_bytes: usize) -> Result<(), SegmentDamage> {
         let sources = self.merge.sources();
         let mut rows = match self.rows.take() {
             Some(rows) => rows,
@@ -197,9 +197,9 @@ fn encode_run_chunk(
     let building = builder
         .as_mut()
         .expect("segment encoder called after its last chunk");
-    let end = building.frame_bytes() + budget_bytes.max(1) as u64;
+    let end = building.file_bytes_before_tables() + budget_bytes.max(1) as u64;
     for (at, logged) in records.iter_ascending(Bound::Included(next)) {
-        if building.frame_bytes() >= end {
+        if building.file_bytes_before_tables() >= end {
             *next = *at;
             return SegmentChunk::Chunk(building.take_chunk());
         }

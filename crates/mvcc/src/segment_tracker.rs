@@ -104,7 +104,11 @@ impl SegmentTracker {
         SegmentId(self.next_id - 1)
     }
 
-    pub(crate) fn count_appended_record(&mut self, change: &ChangeMeta, encoded_bytes: usize) {
+    pub(crate) fn add_record_to_active_run_size(
+        &mut self,
+        change: &ChangeMeta,
+        encoded_bytes: usize,
+    ) {
         self.active_bytes += encoded_bytes as u64;
         self.active_live.add(change);
     }

@@ -238,8 +238,8 @@ impl Store {
         };
         let seal_bytes = self.segments.seal_bytes.unwrap_or(HISTORY_SEGMENT_BYTES);
         let small = |candidate: &MergeCandidate<'_>| candidate.needed_bytes < seal_bytes / 2;
-        let group = first_matching_group(&candidates, mostly_dead, 1)
-            .or_else(|| first_matching_group(&candidates, small, SMALL_SEGMENTS_MIN))?;
+        let group = find_adjacent_merge_candidates(&candidates, mostly_dead, 1)
+            .or_else(|| find_adjacent_merge_candidates(&candidates, small, SMALL_SEGMENTS_MIN))?;
         Some(
             group
                 .iter()
@@ -256,7 +256,7 @@ struct MergeCandidate<'a> {
 }
 
 /// Finds the first group of at least `min_len` adjacent candidates that match `predicate`.
-fn first_matching_group<'a, 'b>(
+fn find_adjacent_merge_candidates<'a, 'b>(
     candidates: &'a [MergeCandidate<'b>],
     predicate: impl Fn(&MergeCandidate<'_>) -> bool,
     min_len: usize,

@@ -100,7 +100,7 @@ impl Store {
         }
         view.sizes.grow(change.quota_bytes());
         self.segments
-            .count_appended_record(&change, record.encoded().len());
+            .add_record_to_active_run_size(&change, record.encoded().len());
         view.log.append(record, frees_bytes);
     }
 
@@ -109,15 +109,15 @@ impl Store {
     pub fn check_invariants(&self) {
         self.view.index.check_invariants();
         self.view.log.check_invariants();
-        self.check_revisions();
+        self.check_nothing_exceeds_current_revision();
         self.check_index_entries_have_records();
         self.check_log_is_indexed();
         self.check_compacted_changes_removed();
-        self.check_sizes();
-        self.check_live_bytes();
+        self.check_db_size_matches_index();
+        self.check_run_live_sizes_match_index();
     }
 
-    fn check_revisions(&self) {
+    fn check_nothing_exceeds_current_revision(&self) {
         let View {
             current, compacted, ..
         } = &self.view;
@@ -162,7 +162,7 @@ impl Store {
     }
 
     /// All changes in the index, each with whether it survives the last compaction.
-    fn changes_with_liveness(&self) -> impl Iterator<Item = (ChangeMeta, bool)> {
+    fn changes_with_compaction_survival(&self) -> impl Iterator<Item = (ChangeMeta, bool)> {
         let compacted = self.view.compacted;
         self.view.index.iter().flat_map(move |(_, history)| {
             let changes = history.changes().into_iter();
@@ -178,14 +178,19 @@ impl Store {
 
     fn check_compacted_changes_removed(&self) {
         assert!(
-            !self.passes.is_empty() || self.changes_with_liveness().all(|(_, exists)| exists),
+            !self.passes.is_empty()
+                || self
+                    .changes_with_compaction_survival()
+                    .all(|(_, exists)| exists),
             "nothing compacted is left after the last pass"
         );
     }
 
-    fn check_sizes(&self) {
+    fn check_db_size_matches_index(&self) {
         let sizes = self.view.sizes();
-        let existing = self.changes_with_liveness().filter(|(_, exists)| *exists);
+        let existing = self
+            .changes_with_compaction_survival()
+            .filter(|(_, exists)| *exists);
         let existing: Vec<ChangeMeta> = existing.map(|(change, _)| change).collect();
         let kept: u64 = existing.iter().map(|change| change.quota_bytes()).sum();
         assert_eq!(
@@ -208,13 +213,13 @@ impl Store {
         );
     }
 
-    fn check_live_bytes(&self) {
+    fn check_run_live_sizes_match_index(&self) {
         let mut live: BTreeMap<Option<SegmentId>, LiveDataSize> = BTreeMap::new();
         live.insert(None, LiveDataSize::default());
         for (id, _) in self.view.log.segments() {
             live.insert(Some(id), LiveDataSize::default());
         }
-        for (change, _) in self.changes_with_liveness() {
+        for (change, _) in self.changes_with_compaction_survival() {
             let run = self.view.log.segment_containing(change.mod_revision());
             live.entry(run).or_default().add(&change);
         }

@@ -131,7 +131,7 @@ impl View {
     /// # Errors
     ///
     /// [`StoreReadError`] when the revision is below the compacted or above the current one.
-    pub fn check_txn_revision(&self, asked: i64) -> Result<(), StoreReadError> {
+    pub fn check_txn_range_revision(&self, asked: i64) -> Result<(), StoreReadError> {
         if asked == 0 {
             return Ok(());
         }

@@ -48,7 +48,7 @@ impl WriteTxn<'_> {
 
     /// Writes a pair and returns its record. A `lease` of 0 means no lease.
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> KvRecord {
-        let at = self.next_revision();
+        let at = self.allocate_change_revision();
         let before = self.store.newest_change(key);
         let (create, version) = match &before {
             Some(before) if !before.is_tombstone() => {
@@ -68,7 +68,7 @@ impl WriteTxn<'_> {
         self.operations += 1;
         self.store.counts.puts += 1;
         self.store.counts.put_bytes += (key.len() + value.len()) as u64;
-        self.append_record(record.clone(), before);
+        self.append_record_and_event(record.clone(), before);
         record
     }
 
@@ -82,9 +82,9 @@ impl WriteTxn<'_> {
             .map(|(key, change)| (key.to_bytes(), change))
             .collect();
         for (key, before) in &deleted {
-            let at = self.next_revision();
+            let at = self.allocate_change_revision();
             let tombstone = KvRecord::tombstone(key, at, &mut self.store.record_arena);
-            self.append_record(tombstone, Some(*before));
+            self.append_record_and_event(tombstone, Some(*before));
         }
         deleted
     }
@@ -94,7 +94,7 @@ impl WriteTxn<'_> {
     /// # Errors
     ///
     /// [`StoreReadError`] when the requested revision cannot be read. To fail a whole transaction before it
-    /// writes, check with [`View::check_txn_revision`] first.
+    /// writes, check with [`View::check_txn_range_revision`] first.
     pub fn range(&mut self, request: &RangeRequest) -> Result<RangeReply, StoreReadError> {
         self.operations += 1;
         self.store.counts.ranges += 1;
@@ -120,7 +120,7 @@ impl WriteTxn<'_> {
 
     /// Returns the revision for the transaction's next change. Its first change increments the store
     /// revision.
-    fn next_revision(&mut self) -> Revision {
+    fn allocate_change_revision(&mut self) -> Revision {
         if self.events.is_empty() {
             self.store.view.current += 1;
         }
@@ -130,7 +130,7 @@ impl WriteTxn<'_> {
         }
     }
 
-    fn append_record(&mut self, record: KvRecord, before: Option<ChangeMeta>) {
+    fn append_record_and_event(&mut self, record: KvRecord, before: Option<ChangeMeta>) {
         self.store.append_record(record.clone(), before);
         self.events.push(KeyEvent { record });
     }

@@ -43,7 +43,11 @@ impl RangeCache {
             )
         };
         if let Some(response) = cached
-            && cluster.check_read_permission(caller, range).await?.revision == revision
+            && cluster
+                .check_read_permission_and_get_header(caller, range)
+                .await?
+                .revision
+                == revision
         {
             cluster.metrics.proxy_cache_hits.add(1.0);
             return Ok(response);

@@ -86,7 +86,7 @@ async fn verify_endpoint(endpoint: &str, tls: &Tls) -> Result<()> {
 }
 
 /// Replaces the endpoints with the client URLs of the voting members, once per `interval`.
-pub(crate) async fn follow_member_list(
+pub(crate) async fn sync_endpoints_periodically(
     cluster: Arc<UpstreamCluster>,
     interval: Duration,
     listen_address: SocketAddr,

@@ -7,15 +7,19 @@ use tracing::info;
 use crate::namespace::KeyNamespace;
 
 #[derive(Clone)]
-pub(crate) struct MessageFilter {
+pub(crate) struct NamespaceAndLogFilter {
     pub(crate) namespace: Option<KeyNamespace>,
     /// Whether to log each message's method and size. Contents are never logged, because they include
     /// passwords and tokens.
     pub(crate) logs_messages: bool,
 }
 
-impl MessageFilter {
-    pub(crate) fn filter_request(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
+impl NamespaceAndLogFilter {
+    pub(crate) fn log_request_and_add_namespace(
+        &self,
+        path: &str,
+        request: Bytes,
+    ) -> Result<Bytes, Status> {
         if self.logs_messages {
             info!(method = path, size = request.len(), "request received");
         }
@@ -25,7 +29,7 @@ impl MessageFilter {
         }
     }
 
-    pub(crate) fn filter_response(
+    pub(crate) fn log_response_and_strip_namespace(
         &self,
         path: &str,
         result: Result<Bytes, Status>,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvorum_transport::{Metadata, ReplyBody, ReplySink, Status};
 
 use crate::cache::RangeCache;
-use crate::filter::MessageFilter;
+use crate::filter::NamespaceAndLogFilter;
 use crate::ordering::RevisionFloor;
 use crate::registry::ProxyRegistry;
 use crate::upstream::{ForwardedHeaders, MEMBER_LIST, RANGE, TXN, UpstreamCluster};
@@ -17,14 +17,14 @@ const ARENA_REPLY_BYTES_MAX: usize = 512;
 pub(crate) struct UnaryCall {
     pub(crate) path: &'static str,
     pub(crate) metadata: Metadata,
-    /// The encoded request, to which the [`MessageFilter`] has already added the namespace.
+    /// The encoded request, to which the [`NamespaceAndLogFilter`] has already added the namespace.
     pub(crate) request: Bytes,
     pub(crate) reply: ReplySink,
 }
 
 pub(crate) struct Forwarder {
     pub(crate) cluster: Arc<UpstreamCluster>,
-    pub(crate) filter: MessageFilter,
+    pub(crate) filter: NamespaceAndLogFilter,
     pub(crate) cache: RangeCache,
     pub(crate) registry: ProxyRegistry,
     pub(crate) ordering: Option<RevisionFloor>,
@@ -39,7 +39,7 @@ impl Forwarder {
             tokio::select! {
                 biased;
                 () = closed => {}
-                result = forwarder.forward_in_order(&caller, path, &request) => forwarder.send_reply(call, result),
+                result = forwarder.forward_with_stale_read_retries(&caller, path, &request) => forwarder.send_reply(call, result),
             }
         });
     }
@@ -47,7 +47,7 @@ impl Forwarder {
     pub(crate) fn send_reply(&self, call: UnaryCall, result: Result<Bytes, Status>) {
         call.reply.send(
             self.filter
-                .filter_response(call.path, result)
+                .log_response_and_strip_namespace(call.path, result)
                 .map(|message| {
                     if message.len() > ARENA_REPLY_BYTES_MAX {
                         return ReplyBody::from_encoded(message);
@@ -59,13 +59,13 @@ impl Forwarder {
         );
     }
 
-    async fn forward_in_order(
+    async fn forward_with_stale_read_retries(
         &self,
         caller: &ForwardedHeaders,
         path: &'static str,
         request: &Bytes,
     ) -> Result<Bytes, Status> {
-        let forward = self.forward(caller, path, request);
+        let forward = self.answer_from_cache_registry_or_cluster(caller, path, request);
         match (&self.ordering, path) {
             (Some(floor), RANGE | TXN) => {
                 floor
@@ -76,7 +76,7 @@ impl Forwarder {
         }
     }
 
-    async fn forward(
+    async fn answer_from_cache_registry_or_cluster(
         &self,
         caller: &ForwardedHeaders,
         path: &'static str,

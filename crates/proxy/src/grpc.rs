@@ -12,7 +12,7 @@ use kvorum_transport::{SocketAddress, TransportServer, TransportSettings};
 use tracing::{info, warn};
 
 use crate::cache::RangeCache;
-use crate::filter::MessageFilter;
+use crate::filter::NamespaceAndLogFilter;
 use crate::forwarder::Forwarder;
 use crate::namespace::KeyNamespace;
 use crate::ordering::RevisionFloor;
@@ -30,7 +30,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// A flag is invalid, or an address or a certificate cannot be used.
 pub async fn start(args: &ParsedArgs) -> Result<TransportServer> {
-    check_flags(args)?;
+    check_resolver_and_leasing_flags(args)?;
     let address = endpoints::listen_address_flag(args);
     let listener_tls = tls::listener_tls(args, &address)?;
     let mut listener =
@@ -74,7 +74,7 @@ pub async fn start(args: &ParsedArgs) -> Result<TransportServer> {
         info!(address = metrics_url, "gRPC proxy listening for metrics");
     }
     if let Some(interval) = nonzero_duration_flag(args, "endpoints-auto-sync-interval") {
-        tokio::spawn(endpoints::follow_member_list(
+        tokio::spawn(endpoints::sync_endpoints_periodically(
             Arc::clone(&cluster),
             interval,
             own,
@@ -90,7 +90,7 @@ pub async fn start(args: &ParsedArgs) -> Result<TransportServer> {
     Ok(TransportServer::start(listeners, settings))
 }
 
-fn check_flags(args: &ParsedArgs) -> Result<()> {
+fn check_resolver_and_leasing_flags(args: &ParsedArgs) -> Result<()> {
     let has_prefix = !args.bytes_flag("resolver-prefix").is_empty();
     let ttl = args.int_flag("resolver-ttl");
     ensure!(!has_prefix || ttl >= 1, "invalid resolver-ttl {ttl}");
@@ -177,7 +177,7 @@ fn new_forwarder(
             key_prefix: (!resolver_prefix.is_empty())
                 .then(|| [&namespace[..], &resolver_prefix, b"/"].concat().into()),
         },
-        filter: MessageFilter {
+        filter: NamespaceAndLogFilter {
             namespace: (!namespace.is_empty()).then(|| KeyNamespace {
                 prefix: namespace.into(),
             }),

@@ -20,7 +20,7 @@ pub(crate) struct RevisionFloor(AtomicI64);
 
 /// Decodes only the header of a response, which all response types have as field 1.
 #[derive(prost::Message)]
-struct AnyResponse {
+struct HeaderOnlyResponse {
     #[prost(message, optional, tag = "1")]
     header: Option<ResponseHeader>,
 }
@@ -45,11 +45,14 @@ impl RevisionFloor {
                 serializable: false,
                 ..range.clone()
             };
-            floor = cluster.check_read_permission(caller, range).await?.revision;
+            floor = cluster
+                .check_read_permission_and_get_header(caller, range)
+                .await?
+                .revision;
         }
         let mut response = first_attempt.await?;
         for _ in 0..STALE_READ_ATTEMPTS_MAX {
-            let revision = decode::<AnyResponse>(response.clone())?
+            let revision = decode::<HeaderOnlyResponse>(response.clone())?
                 .header
                 .unwrap_or_default()
                 .revision;

@@ -11,7 +11,7 @@ use kvorum_transport::{
     HttpHandler, HttpRequest, HttpResponse, HttpResponseFuture, Status, http_responses,
 };
 
-use crate::process_pages::process_pages;
+use crate::process_pages::new_metrics_and_pprof_handler;
 use crate::upstream::{ForwardedHeaders, UpstreamCluster};
 use crate::watch::SharedWatches;
 
@@ -34,7 +34,7 @@ impl ProxyHttpHandler {
             ..Config::defaults()
         };
         Self {
-            process_pages: process_pages(&config, Arc::clone(&cluster.metrics)),
+            process_pages: new_metrics_and_pprof_handler(&config, Arc::clone(&cluster.metrics)),
             cluster,
             watches,
         }
@@ -42,7 +42,7 @@ impl ProxyHttpHandler {
 
     /// Updates the gauge of coalesced watchers. Keeps the previous value while a shared watch is being
     /// opened.
-    fn count_coalesced_watchers(&self) {
+    fn update_coalesced_watchers_gauge(&self) {
         if let Ok(watches) = self.watches.try_lock() {
             let joined = watches
                 .values()
@@ -60,7 +60,7 @@ impl HttpHandler for ProxyHttpHandler {
         if request.path.starts_with("/debug/pprof") {
             return self.process_pages.handle(request);
         }
-        self.count_coalesced_watchers();
+        self.update_coalesced_watchers_gauge();
         let cluster = Arc::clone(&self.cluster);
         Box::pin(async move {
             match request.path.as_str() {
@@ -85,7 +85,7 @@ async fn check_cluster_health(cluster: &UpstreamCluster) -> HttpResponse {
     };
     let read = tokio::time::timeout(
         HEALTH_TIMEOUT,
-        cluster.check_read_permission(&ForwardedHeaders::default(), range),
+        cluster.check_read_permission_and_get_header(&ForwardedHeaders::default(), range),
     )
     .await;
     match read.unwrap_or(Err(Status::deadline_exceeded())) {

@@ -9,7 +9,10 @@ use kvorum_api::http::{
 use kvorum_config::{Config, version};
 use kvorum_metrics::Metrics;
 
-pub(crate) fn process_pages(config: &Config, metrics: Arc<Metrics>) -> StatusPagesHandler {
+pub(crate) fn new_metrics_and_pprof_handler(
+    config: &Config,
+    metrics: Arc<Metrics>,
+) -> StatusPagesHandler {
     let options = HttpOptions {
         cors: config.cors.iter().cloned().collect(),
         host_whitelist: config.host_whitelist.iter().cloned().collect(),
@@ -17,12 +20,17 @@ pub(crate) fn process_pages(config: &Config, metrics: Arc<Metrics>) -> StatusPag
         kvorum_version: version::KVORUM,
         serves_profiles: config.enable_pprof,
     };
-    StatusPagesHandler::new(HttpPortKind::Client, options, Arc::new(NoMember), metrics)
+    StatusPagesHandler::new(
+        HttpPortKind::Client,
+        options,
+        Arc::new(StubHealthSource),
+        metrics,
+    )
 }
 
-struct NoMember;
+struct StubHealthSource;
 
-impl HealthSource for NoMember {
+impl HealthSource for StubHealthSource {
     fn alarms(&self) -> Vec<ActiveAlarm> {
         Vec::new()
     }

@@ -51,7 +51,11 @@ impl Service for GrpcProxyService {
 
     fn handle_unary(&self, turn: &mut Turn, call: Call, message: Bytes, reply: ReplySink) {
         let path = call.method.path;
-        let call = match self.forwarder.filter.filter_request(path, message) {
+        let call = match self
+            .forwarder
+            .filter
+            .log_request_and_add_namespace(path, message)
+        {
             Ok(request) => UnaryCall {
                 path,
                 metadata: call.metadata,

@@ -8,7 +8,7 @@ use kvorum_transport::{ReplyBody, RequestPermit, RequestStream, Status, StreamSi
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
-use crate::filter::MessageFilter;
+use crate::filter::NamespaceAndLogFilter;
 use crate::upstream::to_server_status;
 
 /// Receives the requests of a client's stream. The channel is bounded in practice by the transport's request
@@ -18,7 +18,7 @@ type FilteredRequest = (Result<Bytes, Status>, RequestPermit);
 
 pub(crate) struct ReplySender {
     path: &'static str,
-    filter: MessageFilter,
+    filter: NamespaceAndLogFilter,
     sink: StreamSink,
     space: Arc<Notify>,
 }
@@ -26,7 +26,10 @@ pub(crate) struct ReplySender {
 impl ReplySender {
     /// Queues a reply once the stream has space for it.
     pub(crate) async fn send(&self, message: Bytes) {
-        let body = match self.filter.filter_response(self.path, Ok(message)) {
+        let body = match self
+            .filter
+            .log_response_and_strip_namespace(self.path, Ok(message))
+        {
             Ok(message) => ReplyBody::from_encoded(message),
             Err(status) => return self.sink.clone().finish(Err(status)),
         };
@@ -42,7 +45,7 @@ impl ReplySender {
 
 struct StreamTaskHandle {
     path: &'static str,
-    filter: MessageFilter,
+    filter: NamespaceAndLogFilter,
     requests: Option<mpsc::UnboundedSender<FilteredRequest>>,
     space: Arc<Notify>,
     task: AbortHandle,
@@ -51,7 +54,11 @@ struct StreamTaskHandle {
 impl RequestStream for StreamTaskHandle {
     fn on_message(&mut self, _: &mut Turn, message: Bytes, credit: RequestPermit) {
         if let Some(requests) = &self.requests {
-            let _ = requests.send((self.filter.filter_request(self.path, message), credit));
+            let _ = requests.send((
+                self.filter
+                    .log_request_and_add_namespace(self.path, message),
+                credit,
+            ));
         }
     }
 
@@ -70,7 +77,7 @@ impl RequestStream for StreamTaskHandle {
 
 pub(crate) fn spawn_stream_task<F>(
     path: &'static str,
-    filter: &MessageFilter,
+    filter: &NamespaceAndLogFilter,
     sink: StreamSink,
     serve: impl FnOnce(RequestReceiver, ReplySender) -> F,
 ) -> Box<dyn RequestStream>

@@ -105,7 +105,7 @@ impl UpstreamCluster {
 
     /// Asks whether the caller may read a range, and for the current revision. Members check both branches of a
     /// transaction, so a range in the branch that never runs is checked without being read.
-    pub(crate) async fn check_read_permission(
+    pub(crate) async fn check_read_permission_and_get_header(
         &self,
         caller: &ForwardedHeaders,
         range: RangeRequest,

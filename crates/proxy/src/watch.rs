@@ -180,7 +180,7 @@ impl ClientWatchStream {
         };
         let header = self
             .cluster
-            .check_read_permission(&self.caller, range)
+            .check_read_permission_and_get_header(&self.caller, range)
             .await
             .ok()?;
         Some((

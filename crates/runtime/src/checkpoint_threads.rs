@@ -81,7 +81,8 @@ impl CheckpointThreads {
         let mut throttle = IoThrottle::new(latency.clone(), MERGE_BYTES_PER_SECOND_MAX);
         let metrics = Arc::clone(metrics);
         let pace = move |bytes: usize| {
-            let pause = throttle.delay_after(bytes.max(MERGE_STEP_BYTES_MIN) as u64);
+            let pause =
+                throttle.adjust_rate_and_compute_delay(bytes.max(MERGE_STEP_BYTES_MIN) as u64);
             metrics.copied_bytes.add(bytes as u64);
             metrics.copier_speed.set(throttle.bytes_per_second() as f64);
             std::thread::sleep(pause);

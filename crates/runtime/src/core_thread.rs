@@ -239,7 +239,7 @@ impl CoreThread {
             .compaction_pending()
             .then_some(self.compaction.next_slice_at());
         let deadlines = [
-            self.core.foreground_deadline(),
+            self.core.deadline_ignoring_compaction(),
             compaction,
             self.waiters.next_deadline(),
             self.reads.next_deadline(),
@@ -294,7 +294,7 @@ impl CoreThread {
             }
             CoreCommand::Removed => self.schedule_stop_after_removal(),
             CoreCommand::Read(waiter) => {
-                let token = ReadToken(self.allocate_token());
+                let token = ReadToken(self.next_read_or_lease_token());
                 self.reads
                     .add(token, waiter, now + self.settings.request_timeout);
                 self.core.input(core::CoreInput::Read(token));
@@ -304,7 +304,7 @@ impl CoreThread {
                 make_input,
                 waiter,
             } => {
-                let token = lease::LeaseRequestToken(self.allocate_token());
+                let token = lease::LeaseRequestToken(self.next_read_or_lease_token());
                 self.leases.insert(token, waiter);
                 self.core.input(make_input(token, id));
             }
@@ -324,7 +324,7 @@ impl CoreThread {
         }
     }
 
-    fn allocate_token(&mut self) -> u64 {
+    fn next_read_or_lease_token(&mut self) -> u64 {
         self.next_token += 1;
         self.next_token
     }
@@ -343,7 +343,7 @@ impl CoreThread {
             }
             let started = Instant::now();
             self.core.step(machine, now);
-            self.finish_machine_step(machine, started, started.elapsed());
+            self.dispatch_step_outputs_and_record_latency(machine, started, started.elapsed());
         }
         self.sync_peers_with_membership();
         self.time_out_expired_requests(now);
@@ -357,7 +357,11 @@ impl CoreThread {
         self.core.step(StateMachineKind::Compaction, now);
         let elapsed = started.elapsed();
         self.compacting_since.get_or_insert(started);
-        self.finish_machine_step(StateMachineKind::Compaction, started, elapsed);
+        self.dispatch_step_outputs_and_record_latency(
+            StateMachineKind::Compaction,
+            started,
+            elapsed,
+        );
         measure::record_compaction_step(self.published.metrics(), elapsed);
         let removed = self.core.applied_state().store_counters().compacted_records - before;
         self.compaction
@@ -367,32 +371,43 @@ impl CoreThread {
     fn update_metrics(&mut self) {
         let metrics = self.published.metrics();
         measure::update_raft_and_store_gauges(metrics, &self.core, self.waiters.len());
-        self.report_cluster_changes();
+        self.log_cluster_changes_and_update_gauges();
         let metrics = self.published.metrics();
         self.baseline = self
             .baseline
             .or_else(|| measure::CounterBaseline::capture_after_replay(&self.core));
         if let Some(baseline) = &self.baseline {
-            measure::update_operation_counters(metrics, &self.core, baseline);
+            measure::update_write_and_lease_counters(metrics, &self.core, baseline);
         }
         let now = self.clock.now();
         if self.next_file_metrics_at <= now {
             self.next_file_metrics_at = now + FILE_METRICS_INTERVAL;
-            measure::update_segment_gauges(metrics, &self.core, now.since(self.last_checkpoint_at));
+            measure::update_segment_and_checkpoint_gauges(
+                metrics,
+                &self.core,
+                now.since(self.last_checkpoint_at),
+            );
         }
     }
 
     /// Exports and logs changes to the version, alarms and membership. Skipped during replay, whose states
     /// are outdated.
-    fn report_cluster_changes(&mut self) {
+    fn log_cluster_changes_and_update_gauges(&mut self) {
         let cluster = self.core.applied_state().read_view().cluster;
         let known = self.last_reported_cluster.as_ref();
         if self.core.replay_progress().is_none()
             && !known.is_some_and(|known| Arc::ptr_eq(known, &cluster))
         {
             let local = self.published.identity().member;
-            measure::update_cluster_gauges(self.published.metrics(), local, &cluster);
-            cluster_log::log_cluster_state_change(self.last_reported_cluster.as_deref(), &cluster);
+            measure::update_version_auth_alarm_and_peer_gauges(
+                self.published.metrics(),
+                local,
+                &cluster,
+            );
+            cluster_log::log_downgrade_readiness_and_corrupt_alarms(
+                self.last_reported_cluster.as_deref(),
+                &cluster,
+            );
             self.last_reported_cluster = Some(cluster);
         }
     }

@@ -114,7 +114,7 @@ impl DiskSpaceMonitor {
 
     fn measure_and_adjust_reserve(&mut self, stored_bytes: u64) -> io::Result<FreeSpaceSample> {
         let mut sample = self.measure_free_space(stored_bytes)?;
-        match self.space.update_free_space(sample.free, sample.needs) {
+        match self.space.on_free_space_measured(sample.free, sample.needs) {
             Some(ReserveAction::Release) => {
                 self.reserve.release()?;
                 sample = self.measure_free_space(stored_bytes)?;
@@ -161,7 +161,12 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
         let stored_bytes = member.with_read_view(|view| view.keys.sizes().total_bytes);
         let pause = match monitor.measure_and_adjust_reserve(stored_bytes) {
             Ok(sample) => {
-                publish_disk_space_status(member, &monitor.space, &sample, &mut reporter);
+                publish_disk_space_to_core_and_metrics(
+                    member,
+                    &monitor.space,
+                    &sample,
+                    &mut reporter,
+                );
                 reporter.log_space_status(&monitor, &sample);
                 monitor.next_poll_delay(&sample)
             }
@@ -179,7 +184,7 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
     }
 }
 
-fn publish_disk_space_status(
+fn publish_disk_space_to_core_and_metrics(
     member: &MemberHandle,
     space: &DiskSpaceTracker,
     sample: &FreeSpaceSample,

@@ -21,7 +21,7 @@ impl LateHeartbeatDetector {
     }
 
     /// Records a heartbeat and returns how late it is, if at all.
-    pub(super) fn record_and_check_delay(
+    pub(super) fn record_heartbeat_and_return_lateness(
         &mut self,
         to: MemberId,
         now: Moment,
@@ -45,7 +45,11 @@ mod tests {
         let mut heartbeats = LateHeartbeatDetector::default();
         let mut check = |to, at, late: Option<u64>| {
             let (to, now) = (MemberId(to), Moment(Duration::from_millis(at)));
-            let found = heartbeats.record_and_check_delay(to, now, Duration::from_millis(100));
+            let found = heartbeats.record_heartbeat_and_return_lateness(
+                to,
+                now,
+                Duration::from_millis(100),
+            );
             assert_eq!(found, late.map(Duration::from_millis), "{to} {at}");
         };
         check(1, 1000, None);
@@ -56,7 +60,7 @@ mod tests {
         heartbeats.reset();
         let now = Moment(Duration::from_secs(60));
         assert_eq!(
-            heartbeats.record_and_check_delay(MemberId(1), now, Duration::ZERO),
+            heartbeats.record_heartbeat_and_return_lateness(MemberId(1), now, Duration::ZERO),
             None
         );
     }

@@ -123,7 +123,7 @@ impl IoThrottle {
     }
 
     /// Adjusts the I/O rate limit and returns how long to wait after transferring `bytes`.
-    pub(super) fn delay_after(&mut self, bytes: u64) -> Duration {
+    pub(super) fn adjust_rate_and_compute_delay(&mut self, bytes: u64) -> Duration {
         self.adjust_rate();
         self.transfer_time(bytes)
     }
@@ -177,7 +177,7 @@ mod tests {
             write_latency
                 .into_iter()
                 .for_each(|took| pace.latency.record_write(took));
-            pace.delay_after(1 << 20);
+            pace.adjust_rate_and_compute_delay(1 << 20);
         }
         pace.bytes_per_second()
     }
@@ -238,6 +238,9 @@ mod tests {
         assert_eq!(transfer_time(0, 1), Duration::ZERO);
         let mut pace = IoThrottle::new(WalLatency::default(), MAX);
         rate_after_steps(&mut pace, 50, None);
-        assert_eq!(pace.delay_after(MAX), Duration::from_secs(1));
+        assert_eq!(
+            pace.adjust_rate_and_compute_delay(MAX),
+            Duration::from_secs(1)
+        );
     }
 }

@@ -122,7 +122,7 @@ struct RoundTripTimer {
 impl LeaderLatency {
     /// Each follower's append round trips since this member became leader.
     #[must_use]
-    pub fn append_totals(&self) -> BTreeMap<MemberId, LatencySummary> {
+    pub fn append_latency_by_follower(&self) -> BTreeMap<MemberId, LatencySummary> {
         self.lock().map_followers(|follower| follower.append.total)
     }
 
@@ -185,16 +185,19 @@ impl LeaderLatency {
         match message.r#type() {
             MessageType::MsgAppResp if !message.reject() => {
                 let covers = |index| index <= message.index();
-                follower
-                    .append
-                    .stop_if(covers, now, interval, &follower.append_histogram);
+                follower.append.record_sample_if_response_matches(
+                    covers,
+                    now,
+                    interval,
+                    &follower.append_histogram,
+                );
             }
             MessageType::MsgHeartbeatResp => {
                 // An overdue heartbeat may have been dropped, so any response ends its round-trip
                 // measurement.
                 let is_overdue = follower.heartbeat.in_flight_age(now) > interval;
                 let matches_sent = |sent| is_overdue || sent == heartbeat_tag(message);
-                follower.heartbeat.stop_if(
+                follower.heartbeat.record_sample_if_response_matches(
                     matches_sent,
                     now,
                     interval,
@@ -215,9 +218,12 @@ impl LeaderLatency {
     ) {
         let mut state = self.lock();
         let interval = state.heartbeat_interval;
-        state
-            .commit
-            .stop_if(|index| index <= committed.0, now, interval, &metrics.commit);
+        state.commit.record_sample_if_response_matches(
+            |index| index <= committed.0,
+            now,
+            interval,
+            &metrics.commit,
+        );
         // Only a new entry starts a commit latency sample: an older one has waited for an unknown time.
         if last > state.last_index.max(committed) {
             state.commit.start(last.0, now);
@@ -247,7 +253,7 @@ impl RoundTripTimer {
         self.in_flight.get_or_insert((awaited, now));
     }
 
-    fn stop_if(
+    fn record_sample_if_response_matches(
         &mut self,
         ends: impl FnOnce(u64) -> bool,
         now: Instant,
@@ -327,7 +333,7 @@ mod tests {
         latency.on_message_received(&test_message(MessageType::MsgAppResp, 6), at(3));
         latency.on_message_sent(&test_message(MessageType::MsgApp, 7), at(4), &metrics);
         latency.on_message_received(&test_message(MessageType::MsgAppResp, 7), at(5));
-        let total = latency.append_totals()[&FOLLOWER];
+        let total = latency.append_latency_by_follower()[&FOLLOWER];
         assert_eq!((total.count, total.min, total.max), (2, 1.0, 3.0));
         assert_eq!(total.standard_deviation(), Some(1.0));
     }

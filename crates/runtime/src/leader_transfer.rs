@@ -41,7 +41,7 @@ pub async fn transfer_leadership_on_shutdown(member: &MemberHandle) {
     if !member.is_leader() {
         return info!("skipped leadership transfer; local server is not leader");
     }
-    let Some(to) = pick_successor(member).await else {
+    let Some(to) = pick_leadership_successor(member).await else {
         return info!("skipped leadership transfer for single voting member cluster");
     };
     if timeout(SHUTDOWN_TRANSFER_TIMEOUT, transfer_leadership(member, to))
@@ -53,7 +53,7 @@ pub async fn transfer_leadership_on_shutdown(member: &MemberHandle) {
 }
 
 /// Returns the connected voter with the most up-to-date log.
-async fn pick_successor(member: &MemberHandle) -> Option<MemberId> {
+async fn pick_leadership_successor(member: &MemberHandle) -> Option<MemberId> {
     let progress = reconfigure::replication_progress(member).await.ok()?;
     let local = member.identity().member;
     let voters = progress

@@ -115,7 +115,7 @@ fn remote_leader_urls(member: &MemberHandle) -> Vec<String> {
     if member.is_leader() {
         return Vec::new();
     }
-    reconfigure::leader_urls(member)
+    reconfigure::leader_peer_urls(member)
 }
 
 async fn with_request_timeout<T>(

@@ -55,7 +55,11 @@ pub(super) fn update_raft_and_store_gauges(
         .set(view.count(&Interval::all(), 0).unwrap_or_default() as f64);
 }
 
-pub(super) fn update_segment_gauges(metrics: &Metrics, core: &Core, checkpoint_age: Duration) {
+pub(super) fn update_segment_and_checkpoint_gauges(
+    metrics: &Metrics,
+    core: &Core,
+    checkpoint_age: Duration,
+) {
     let counts = core.applied_state().segment_counts();
     metrics.segments.set(counts.segments as f64);
     metrics.segment_bytes.set(counts.stored_bytes as f64);
@@ -72,7 +76,7 @@ pub(super) fn update_segment_gauges(metrics: &Metrics, core: &Core, checkpoint_a
         .set(core.last_checkpoint().0 as f64);
 }
 
-pub(super) fn update_operation_counters(
+pub(super) fn update_write_and_lease_counters(
     metrics: &Metrics,
     core: &Core,
     baseline: &CounterBaseline,
@@ -290,7 +294,7 @@ pub(super) fn update_leader_gauges(metrics: &Metrics, is_leader: bool, leader: M
         .set(f64::from(u8::from(leader != MemberId(0))));
 }
 
-pub(super) fn record_apply_effect(metrics: &Metrics, effect: &ApplyEffect) {
+pub(super) fn record_time_if_compaction_finished(metrics: &Metrics, effect: &ApplyEffect) {
     if let ApplyEffect::CompactionFinished { .. } = effect {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         metrics
@@ -313,7 +317,11 @@ fn milliseconds(elapsed: Duration) -> f64 {
     elapsed.as_secs_f64() * 1000.0
 }
 
-pub(super) fn update_cluster_gauges(metrics: &Metrics, local: MemberId, cluster: &ClusterState) {
+pub(super) fn update_version_auth_alarm_and_peer_gauges(
+    metrics: &Metrics,
+    local: MemberId,
+    cluster: &ClusterState,
+) {
     metrics.cluster_version.clear();
     if let Some(version) = cluster.version {
         metrics

@@ -143,7 +143,7 @@ async fn handle_log_entry_request(member: &MemberHandle, request: &HttpRequest) 
         );
     };
     match member
-        .query_core(move |core| core.committed_entry(up_to))
+        .query_core(move |core| core.last_committed_entry_up_to(up_to))
         .await
     {
         Some(Some(entry)) => with_cluster_id_header(member.identity(), protobuf_response(&entry)),

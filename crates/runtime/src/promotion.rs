@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ENTRIES_BEHIND_MAX: u64 = 1000;
 
 /// Promotes learners until the member stops.
-pub async fn promote_learners(member: MemberHandle) {
+pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
     let mut ready = BTreeSet::new();
     while !member.is_stopping() {
         sleep(CHECK_INTERVAL).await;

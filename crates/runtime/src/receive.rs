@@ -62,13 +62,19 @@ impl InstallSnapshot for SnapshotInstaller {
             self.local,
             HISTORY_SEGMENT_BYTES,
         );
-        let Some(mut state) = state.map_err(|error| self.handle_receive_error(&error))? else {
+        let Some(mut state) =
+            state.map_err(|error| self.reject_snapshot_and_stop_if_disk_failed(&error))?
+        else {
             return Ok(false);
         };
         fix_stale_membership(&mut state, &message);
         if let Some(snapshot) = &message.snapshot {
-            official::receive_v2_data(&mut state, snapshot, self.member.settings().serves_v2)
-                .map_err(|error| SnapshotRejection::Other(error.to_string()))?;
+            official::load_v2_store_from_snapshot(
+                &mut state,
+                snapshot,
+                self.member.settings().serves_v2,
+            )
+            .map_err(|error| SnapshotRejection::Other(error.to_string()))?;
         }
         self.persist_and_send_to_core(state, message)
     }
@@ -79,7 +85,8 @@ impl InstallSnapshot for SnapshotInstaller {
         message: Box<raftpb::Message>,
     ) -> Result<bool, SnapshotRejection> {
         let receiving = SnapshotStreamDecoder::begin(&self.executor, snapshot_index(&message));
-        let Some(mut receiving) = receiving.map_err(|error| self.handle_receive_error(&error))?
+        let Some(mut receiving) =
+            receiving.map_err(|error| self.reject_snapshot_and_stop_if_disk_failed(&error))?
         else {
             // Drain the unneeded snapshot, or the sender would never see the response.
             while chunks.blocking_recv().flatten().is_some() {}
@@ -89,7 +96,7 @@ impl InstallSnapshot for SnapshotInstaller {
             match chunks.blocking_recv() {
                 Some(Some(bytes)) => match receiving.push_bytes(&bytes) {
                     Ok(()) => {}
-                    Err(error) => break Err(self.handle_receive_error(&error)),
+                    Err(error) => break Err(self.reject_snapshot_and_stop_if_disk_failed(&error)),
                 },
                 Some(None) => break Ok(()),
                 None => break Err("incoming snapshot transfer aborted".to_owned().into()),
@@ -97,12 +104,12 @@ impl InstallSnapshot for SnapshotInstaller {
         };
         if let Err(rejection) = result {
             let cleanup = receiving.abort();
-            cleanup.map_err(|error| self.handle_receive_error(&error))?;
+            cleanup.map_err(|error| self.reject_snapshot_and_stop_if_disk_failed(&error))?;
             return Err(rejection);
         }
         let state = receiving.finish(self.local);
         self.persist_and_send_to_core(
-            state.map_err(|error| self.handle_receive_error(&error))?,
+            state.map_err(|error| self.reject_snapshot_and_stop_if_disk_failed(&error))?,
             message,
         )
     }
@@ -117,7 +124,7 @@ impl SnapshotInstaller {
     ) -> Result<bool, SnapshotRejection> {
         let started = Instant::now();
         let received = checkpoint::persist_snapshot(&self.executor, &mut state);
-        if !received.map_err(|error| self.handle_receive_error(&error))? {
+        if !received.map_err(|error| self.reject_snapshot_and_stop_if_disk_failed(&error))? {
             return Ok(false);
         }
         let metrics = self.member.metrics();
@@ -132,7 +139,10 @@ impl SnapshotInstaller {
     }
 
     /// Converts the error into a rejection, and stops the member if the local disk failed.
-    fn handle_receive_error(&self, error: &checkpoint::ReceiveError) -> SnapshotRejection {
+    fn reject_snapshot_and_stop_if_disk_failed(
+        &self,
+        error: &checkpoint::ReceiveError,
+    ) -> SnapshotRejection {
         let text = format_error_chain(error);
         if error.is_out_of_space() {
             return SnapshotRejection::NoSpace(text);
@@ -151,7 +161,7 @@ fn fix_stale_membership(state: &mut Apply, message: &raftpb::Message) {
     let Some(snapshot) = &message.snapshot else {
         return;
     };
-    match official::corrected_members(&state.cluster().membership, snapshot) {
+    match official::correct_membership_from_snapshot(&state.cluster().membership, snapshot) {
         Ok(None) => {}
         Ok(Some(members)) => {
             warn!(

@@ -275,7 +275,7 @@ async fn forward_promotion_to_leader(
     let dialer = member.dialer();
     let attempts = async {
         loop {
-            for url in leader_urls(member) {
+            for url in leader_peer_urls(member) {
                 if let Some(outcome) =
                     rpc::forward_promotion(&dialer, &url, id, token, FORWARD_TIMEOUT).await
                 {
@@ -293,7 +293,7 @@ async fn forward_promotion_to_leader(
 }
 
 /// Returns the leader's peer URLs, or an empty list if there is no leader.
-pub(crate) fn leader_urls(member: &MemberHandle) -> Vec<String> {
+pub(crate) fn leader_peer_urls(member: &MemberHandle) -> Vec<String> {
     let view = member.read_view();
     let leader = view.cluster.membership.member(member.leader());
     leader

@@ -59,7 +59,7 @@ impl Scrubber {
             drop(io_guard);
             match step {
                 Ok(step) if step.pass_complete => {
-                    self.check_manifest(&directory);
+                    self.request_checkpoint_if_manifest_damaged(&directory);
                     let now = SystemTime::now().duration_since(UNIX_EPOCH);
                     metrics.scrub_rounds.increment();
                     metrics
@@ -70,7 +70,9 @@ impl Scrubber {
                 }
                 Ok(step) => {
                     metrics.scrub_bytes.add(step.bytes as u64);
-                    self.sleep_unless_stopping(pace.delay_after(step.bytes as u64));
+                    self.sleep_unless_stopping(
+                        pace.adjust_rate_and_compute_delay(step.bytes as u64),
+                    );
                 }
                 Err(damage) => {
                     metrics.scrub_damages.increment();
@@ -82,7 +84,7 @@ impl Scrubber {
         }
     }
 
-    fn check_manifest(&self, directory: &CheckpointDir<OsVfs>) {
+    fn request_checkpoint_if_manifest_damaged(&self, directory: &CheckpointDir<OsVfs>) {
         if let Err(damage) = directory.load_manifest() {
             self.member.metrics().scrub_damages.increment();
             let damage = format_error_chain(&damage);

@@ -29,9 +29,9 @@ const IDLE_PAUSE: Duration = Duration::from_secs(4);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps the cluster version up to date while this member leads, until it stops.
-pub async fn monitor_cluster_version(member: MemberHandle) {
+pub async fn keep_cluster_version_updated(member: MemberHandle) {
     while !member.is_stopping() {
-        let (current, target) = version_and_target(&member);
+        let (current, target) = cluster_version_and_downgrade_target(&member);
         let is_pending = current != target.or(Some(CLUSTER_VERSION));
         if is_pending && member.is_leader() {
             update_cluster_version(&member).await;
@@ -47,9 +47,9 @@ pub async fn monitor_cluster_version(member: MemberHandle) {
 
 /// Logs the members that a running downgrade still waits for (`--downgrade-check-time`). This member is always one of
 /// them, so the downgrade is ended by a leader of the older release.
-pub async fn monitor_downgrade(member: MemberHandle, interval: Duration) {
+pub async fn log_members_awaiting_downgrade_periodically(member: MemberHandle, interval: Duration) {
     while member.wait_for_interval_as_leader(interval).await {
-        let (_, Some(target)) = version_and_target(&member) else {
+        let (_, Some(target)) = cluster_version_and_downgrade_target(&member) else {
             continue;
         };
         for (id, version) in fetch_server_versions(&member).await {
@@ -66,9 +66,12 @@ pub async fn monitor_downgrade(member: MemberHandle, interval: Duration) {
 }
 
 /// The version of the release that is expected to replace this member, once a downgrade has lowered the cluster version.
-pub async fn downgrade_target(member: &MemberHandle) -> Option<Version> {
-    let target = member
-        .with_read_view(|view| view.cluster.downgrade.reached_target(view.cluster.version))?;
+pub async fn downgrade_target_if_reached(member: &MemberHandle) -> Option<Version> {
+    let target = member.with_read_view(|view| {
+        view.cluster
+            .downgrade
+            .target_if_cluster_reached_it(view.cluster.version)
+    })?;
     // WAL replay may be passing through a downgrade that was canceled long ago.
     let current = member.query_core(move |core| {
         core.replay_progress().is_none()
@@ -78,7 +81,9 @@ pub async fn downgrade_target(member: &MemberHandle) -> Option<Version> {
 }
 
 /// The cluster version, and the target of the running downgrade.
-fn version_and_target(member: &MemberHandle) -> (Option<Version>, Option<Version>) {
+fn cluster_version_and_downgrade_target(
+    member: &MemberHandle,
+) -> (Option<Version>, Option<Version>) {
     member.with_read_view(|view| {
         (
             view.cluster.version,
@@ -95,8 +100,8 @@ async fn update_cluster_version(member: &MemberHandle) {
     let servers = fetch_server_versions(member).await;
     // `None` sorts first, so one unreachable member leaves the lowest version unknown.
     let lowest = servers.iter().map(|(_, version)| *version).min().flatten();
-    let (current, target) = version_and_target(member);
-    let Some(next) = next_version(current, target, lowest) else {
+    let (current, target) = cluster_version_and_downgrade_target(member);
+    let Some(next) = next_cluster_version(current, target, lowest) else {
         return;
     };
     if let Some(current) = current {
@@ -115,7 +120,7 @@ async fn update_cluster_version(member: &MemberHandle) {
 }
 
 /// The version that the cluster should change to, if any. `lowest` is that of the oldest server.
-fn next_version(
+fn next_cluster_version(
     current: Option<Version>,
     target: Option<Version>,
     lowest: Option<Version>,
@@ -168,7 +173,7 @@ async fn fetch_server_version(member: &MemberHandle, other: &ClusterMember) -> O
 
 #[cfg(test)]
 mod tests {
-    use super::next_version;
+    use super::next_cluster_version;
 
     #[test]
     fn cluster_version_follows_oldest_server_or_downgrade_target() {
@@ -187,7 +192,11 @@ mod tests {
             ["3.6", "3.5", "3.7", ""],
         ] {
             let [current, target, lowest, next] = case.map(|it| format!("{it}.0").parse().ok());
-            assert_eq!(next_version(current, target, lowest), next, "{case:?}");
+            assert_eq!(
+                next_cluster_version(current, target, lowest),
+                next,
+                "{case:?}"
+            );
         }
     }
 }

@@ -254,7 +254,7 @@ impl WatchThread {
     fn run_command_loop(&mut self, commands: &Receiver<WatchCommand>) {
         loop {
             let sleep = match self.hub.next_deadline() {
-                _ if self.hub.has_work() => Duration::ZERO,
+                _ if self.hub.has_catch_up_work() => Duration::ZERO,
                 Some(deadline) => self.clock.duration_until(deadline).min(SLEEP_MAX),
                 None => SLEEP_MAX,
             };
@@ -345,7 +345,9 @@ impl WatchThread {
                     credit,
                 );
             }
-            WatchCommand::Permissions(store) => self.recheck_watchers(store),
+            WatchCommand::Permissions(store) => {
+                self.update_permissions_and_cancel_denied_watchers(store)
+            }
             WatchCommand::CapacityFreed { stream } => self.report_freed_capacity_to_hub(stream),
             WatchCommand::Close { stream } => {
                 self.streams.remove(&stream);

@@ -24,14 +24,14 @@ const CONVERT: &str = "kvorum-convert-for-downgrade";
 const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// Replaces this process with one that converts the data directory. Returns only if that fails.
-pub(crate) fn exec_conversion(config: &Config, target: Version) -> ExitCode {
+pub(crate) fn exec_data_directory_conversion(config: &Config, target: Version) -> ExitCode {
     let mut command = Command::new(THIS_PROGRAM);
     command.arg0("etcd").arg(CONVERT).arg(target.to_string());
     command.arg(&config.data_dir).arg(config.wal_directory());
     report_conversion_failure(&command.exec().into())
 }
 
-/// Converts the data directory if these are the arguments of [`exec_conversion`].
+/// Converts the data directory if these are the arguments of [`exec_data_directory_conversion`].
 pub(crate) fn convert_if_requested(arguments: &[OsString]) -> Option<ExitCode> {
     let [command, target, data, log] = arguments else {
         return None;

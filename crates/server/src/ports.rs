@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::anyhow;
 use tracing::info;
 
-use crate::security::ClientSecurity;
+use crate::security::ClientPortTlsConfigs;
 use kvorum_api::http::{
     GatewayHttpHandler, HttpOptions, HttpPortKind, StatusPagesHandler, V2HttpHandler,
 };
@@ -64,7 +64,7 @@ pub(crate) struct BoundListeners {
 pub(crate) fn bind_all_listeners(
     config: &Config,
     peer_tls: Option<&Arc<TlsServer>>,
-    security: &ClientSecurity,
+    security: &ClientPortTlsConfigs,
 ) -> anyhow::Result<BoundListeners> {
     let clients = if config.listen_client_http_urls.is_empty() {
         ListenerPurpose::Clients
@@ -182,7 +182,7 @@ pub(crate) struct ClientPortInfo {
 
 impl ClientFacingServer {
     /// Starts serving gRPC and the v2 API.
-    pub(crate) fn serve_clients(&self) {
+    pub(crate) fn start_serving_grpc_and_v2(&self) {
         self.gate.open();
         if let Some(v2) = &self.v2 {
             tokio::spawn(Arc::clone(v2).run_background_tasks());
@@ -199,7 +199,7 @@ impl ClientFacingServer {
 }
 
 /// Starts accepting on all non-peer listeners. Health and metrics are served immediately; gRPC and the JSON
-/// gateway only after [`ClientFacingServer::serve_clients`].
+/// gateway only after [`ClientFacingServer::start_serving_grpc_and_v2`].
 pub(crate) fn start_client_server(
     config: &Config,
     bound: BoundListeners,

@@ -12,7 +12,7 @@ use kvorum_proxy::v2::{self, V2ProxySecurity};
 use kvorum_runtime::bootstrap::{DiscoveryError, DiscoveryServiceError, MemberStartError};
 use kvorum_transport::TransportServer;
 
-use crate::security::{ClientSecurity, PeerSecurity};
+use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer};
 use crate::signals::{StopSignal, StopSignalListener};
 use crate::{limits, systemd};
 
@@ -65,7 +65,7 @@ pub(crate) fn run_v2_proxy(config: &Config) -> anyhow::Result<StopSignal> {
         listen_peer_urls: Vec::new(),
         ..config.clone()
     };
-    let peer_dialer = PeerSecurity::from_config(&dialing, false)?.dialer;
+    let peer_dialer = PeerTlsAndDialer::from_config(&dialing, false)?.dialer;
     // As in etcd, the peer settings also apply to the members' client URLs unless there are client settings.
     let tls = &config.client_tls;
     let files = [&tls.cert_file, &tls.client_cert_file, &tls.trusted_ca_file];
@@ -73,8 +73,8 @@ pub(crate) fn run_v2_proxy(config: &Config) -> anyhow::Result<StopSignal> {
         dialing.peer_tls = tls.clone();
     }
     let security = V2ProxySecurity {
-        listener: ClientSecurity::from_config(config)?.clients,
-        client_dialer: PeerSecurity::from_config(&dialing, true)?.dialer,
+        listener: ClientPortTlsConfigs::from_config(config)?.clients,
+        client_dialer: PeerTlsAndDialer::from_config(&dialing, true)?.dialer,
         peer_dialer,
     };
     serve_until_signal(async { v2::start(config, security).await.map(Some) })

@@ -50,7 +50,7 @@ pub fn run(
         // Re-raise the signal, as the parent process expects.
         Ok(ExitReason::Signal(signal)) => signal.reraise_and_exit(),
         Ok(ExitReason::Downgrade(target)) => {
-            return downgrade::exec_conversion(&parsed.config, target);
+            return downgrade::exec_data_directory_conversion(&parsed.config, target);
         }
         Ok(ExitReason::Stopped(StopReason::Requested | StopReason::Removed)) => {
             return ExitCode::SUCCESS;
@@ -70,7 +70,7 @@ fn run_member_or_v2_proxy(
     config: &config::Config,
     deferred_huge_pages: Option<DeferredHugePages>,
 ) -> anyhow::Result<ExitReason> {
-    if kvorum_proxy::v2::is_selected(config) {
+    if kvorum_proxy::v2::should_run_as_v2_proxy(config) {
         return proxies::run_v2_proxy(config).map(ExitReason::Signal);
     }
     if config.v2_proxy.is_enabled() {

@@ -15,8 +15,8 @@ use kvorum_transport::{
 };
 use tracing::{info, warn};
 
-pub(crate) use clients::ClientSecurity;
-pub(crate) use peers::PeerSecurity;
+pub(crate) use clients::ClientPortTlsConfigs;
+pub(crate) use peers::PeerTlsAndDialer;
 
 fn tls_options_from_flags(tls: &ServerTlsFlags) -> TransportTlsOptions {
     let path = |path: &OsString| (!path.is_empty()).then(|| PathBuf::from(path));

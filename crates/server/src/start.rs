@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use crate::ports;
-use crate::security::{ClientSecurity, PeerSecurity, expiry};
+use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, expiry};
 use crate::signals::{StopSignal, StopSignalListener};
 use crate::{limits, systemd, upkeep};
 use kvorum_api::v3::{GrpcApi, GrpcDispatcher, RequestLimits};
@@ -67,8 +67,8 @@ fn run_member(
     let mut directory = DataDirectory::open(data)?;
     let initialized = bootstrap::is_initialized(config)?;
     config.startup_log_line(initialized).write();
-    let security = PeerSecurity::from_config(config, initialized)?;
-    let client_security = ClientSecurity::from_config(config)?;
+    let security = PeerTlsAndDialer::from_config(config, initialized)?;
+    let client_security = ClientPortTlsConfigs::from_config(config)?;
     let connections_max = limits::client_connections_max(limits::raise_open_file_limit())?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.worker_threads())
@@ -121,7 +121,7 @@ fn bootstrap_and_start_member(
     (runtime, dialer): (&tokio::runtime::Handle, Dialer),
 ) -> anyhow::Result<RunningMember> {
     let authenticator = Arc::new(Authenticator::open(config, Arc::clone(metrics))?);
-    runtime.spawn(Arc::clone(&authenticator).watch_key_files());
+    runtime.spawn(Arc::clone(&authenticator).reload_jwt_keys_periodically());
     let mut request_ids = None;
     let bootstrapped =
         bootstrap::bootstrap_member(config, directory, runtime, &dialer, |member| {
@@ -196,7 +196,7 @@ async fn serve_until_shutdown(
     let mut signals = StopSignalListener::install_handlers()?;
     let member = running.member.clone();
     let peer_server = ports::start_peer_server(config, &mut bound, &running, &metrics);
-    upkeep::spawn_monitors(config, &member);
+    upkeep::spawn_version_and_corruption_monitors(config, &member);
     if let Some(retention) = config::auto_compaction_retention(config)? {
         tokio::spawn(auto_compaction::run_auto_compaction(
             member.clone(),
@@ -204,7 +204,9 @@ async fn serve_until_shutdown(
         ));
     }
     if config.kvorum_promote_learners {
-        tokio::spawn(promotion::promote_learners(member.clone()));
+        tokio::spawn(promotion::promote_caught_up_learners_periodically(
+            member.clone(),
+        ));
     }
     if config.initial_election_tick_advance {
         tokio::spawn(leader_transfer::fast_forward_first_election(member.clone()));
@@ -230,7 +232,7 @@ async fn serve_until_shutdown(
         if initialized {
             upkeep::run_startup_defrag_and_corruption_check(config, &member).await?;
         }
-        anyhow::Ok(publish_member_attributes(config, &member).await)
+        anyhow::Ok(publish_member_attributes_and_initial_version(config, &member).await)
     };
     let stopped = tokio::select! {
         published = joining => match published? {
@@ -247,7 +249,7 @@ async fn serve_until_shutdown(
     if let Some(reason) = stopped {
         return Ok(ExitReason::Stopped(reason));
     }
-    server.serve_clients();
+    server.start_serving_grpc_and_v2();
     info!("ready to serve client requests");
     for port in server.client_ports() {
         let (traffic, address) = (port.traffic, &*port.address);
@@ -283,7 +285,7 @@ async fn shut_down_gracefully(
     // This ends the streams that peers read, so their port has nothing left to wait for.
     running.close_links();
     peer_server.shutdown().await;
-    let downgrade = versions::downgrade_target(&member).await;
+    let downgrade = versions::downgrade_target_if_reached(&member).await;
     let stopped = tokio::task::spawn_blocking(move || running.stop()).await;
     if let Err(error) = stopped {
         warn!(%error, "the member did not stop cleanly");
@@ -302,7 +304,7 @@ fn api_limits(config: &Config) -> RequestLimits {
 
 /// Publishes this member's name and client URLs through the log. Once that is applied, the member has a
 /// leader and has replayed all earlier entries, so it can serve.
-async fn publish_member_attributes(
+async fn publish_member_attributes_and_initial_version(
     config: &Config,
     member: &MemberHandle,
 ) -> Result<(), StopReason> {

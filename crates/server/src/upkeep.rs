@@ -7,11 +7,14 @@ use tokio::sync::oneshot;
 use tracing::info;
 
 /// Starts the tasks that compare versions and data with the peers.
-pub(crate) fn spawn_monitors(config: &Config, member: &MemberHandle) {
-    tokio::spawn(versions::monitor_cluster_version(member.clone()));
+pub(crate) fn spawn_version_and_corruption_monitors(config: &Config, member: &MemberHandle) {
+    tokio::spawn(versions::keep_cluster_version_updated(member.clone()));
     let interval = config.downgrade_check_time.to_duration();
     if !interval.is_zero() {
-        tokio::spawn(versions::monitor_downgrade(member.clone(), interval));
+        tokio::spawn(versions::log_members_awaiting_downgrade_periodically(
+            member.clone(),
+            interval,
+        ));
     }
     let interval = config.corrupt_check_time.to_duration();
     if !interval.is_zero() {
@@ -28,7 +31,7 @@ pub(crate) fn spawn_monitors(config: &Config, member: &MemberHandle) {
         ));
     }
     if config.kvorum_digest {
-        tokio::spawn(corruption::compare_digests(member.clone()));
+        tokio::spawn(corruption::compare_digests_until_stopped(member.clone()));
     }
 }
 

@@ -178,14 +178,14 @@ fn make_directory(disk: &Disk, path: &Path) {
 }
 
 /// A disk with an empty data directory.
-fn empty_disk() -> Disk {
+fn disk_with_empty_data_directory() -> Disk {
     let disk = Disk::new(SimRng::new(7));
     make_directory(&disk, Path::new("/data"));
     disk
 }
 
 fn disk_with_etcd_directory() -> Disk {
-    let disk = empty_disk();
+    let disk = disk_with_empty_data_directory();
     make_directory(&disk, &member_directory());
     make_directory(&disk, &member_directory().join("snap"));
     write_synced_file(
@@ -373,7 +373,7 @@ fn failed_takeover_leaves_etcd_files_unchanged() {
 
 #[test]
 fn failed_snapshot_restore_leaves_no_files() {
-    let prepared = empty_disk();
+    let prepared = disk_with_empty_data_directory();
     write_synced_file(
         &prepared,
         Path::new("/saved"),
@@ -381,7 +381,7 @@ fn failed_snapshot_restore_leaves_no_files() {
     );
     let before = prepared.files();
     for log in [None, Some(Path::new("/log"))] {
-        let restore = |disk: &Disk| restore_with_log(disk, log);
+        let restore = |disk: &Disk| restore_snapshot_with_wal_directory(disk, log);
         fail_at_each_call(&prepared, restore, |disk, context| {
             assert_eq!(disk.files(), before, "{context}");
             restore(disk).unwrap_or_else(|error| panic!("{context}: {error}"));
@@ -406,10 +406,13 @@ fn failed_conversion_to_etcd_leaves_a_usable_directory() {
 }
 
 fn restore_snapshot(disk: &Disk) -> Result<(), Box<dyn std::error::Error>> {
-    restore_with_log(disk, None)
+    restore_snapshot_with_wal_directory(disk, None)
 }
 
-fn restore_with_log(disk: &Disk, log: Option<&Path>) -> Result<(), Box<dyn std::error::Error>> {
+fn restore_snapshot_with_wal_directory(
+    disk: &Disk,
+    log: Option<&Path>,
+) -> Result<(), Box<dyn std::error::Error>> {
     let path = Path::new("/saved");
     let file = disk.open(path, OpenMode::Read)?;
     let founding = RestoreClusterConfig {
@@ -436,7 +439,7 @@ fn restore_with_log(disk: &Disk, log: Option<&Path>) -> Result<(), Box<dyn std::
 
 #[test]
 fn snapshot_restore_is_atomic_across_power_loss() {
-    let prepared = empty_disk();
+    let prepared = disk_with_empty_data_directory();
     write_synced_file(
         &prepared,
         Path::new("/saved"),
@@ -502,7 +505,7 @@ const CHECKPOINT: usize = 6;
 const OWN_LOG: usize = 8;
 
 fn lagging_member_disk() -> Disk {
-    let disk = empty_disk();
+    let disk = disk_with_empty_data_directory();
     make_directory(&disk, &member_directory());
     make_directory(&disk, &member_directory().join("state"));
     create_committed_wal(&disk, sample_entries()[..OWN_LOG].to_vec(), None);

@@ -107,7 +107,7 @@ impl ReplyBody {
     ) -> Self {
         let mut prefix = BytesMut::with_capacity(PREFIX_BYTES);
         prefix.put_u8(0);
-        // Truncating the length to 32 bits is harmless: `check_size` rejects oversized replies.
+        // Truncating the length to 32 bits is harmless: `check_reply_size_limit` rejects oversized replies.
         prefix.put_u32(bytes as u32);
         Self {
             head: prefix.freeze(),
@@ -191,7 +191,7 @@ impl ReplyBody {
     }
 
     /// Refuses a reply that is too large to send.
-    pub(super) fn check_size(&self) -> Result<(), Status> {
+    pub(super) fn check_reply_size_limit(&self) -> Result<(), Status> {
         let length = self.wire_len() - PREFIX_BYTES;
         if length <= REPLY_BYTES_MAX {
             return Ok(());

@@ -12,7 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::completion::{Completion, CompletionQueue, ReplyObserver};
-use super::routes::Routes;
+use super::routes::GrpcRouteTable;
 use super::service::run_turn;
 use super::stream::{NextStreamOutput, StreamReplyReceiver};
 use super::{Call, Code, Metadata, MethodKind, RemoteClient, ReplyBody};
@@ -28,7 +28,7 @@ pub struct InProcessCaller(Arc<RoutedService>);
 
 struct RoutedService {
     service: Arc<dyn Service>,
-    routes: Routes,
+    routes: GrpcRouteTable,
     metrics: Arc<GrpcMetrics>,
 }
 
@@ -48,7 +48,7 @@ impl InProcessCaller {
     #[must_use]
     pub fn new(service: Arc<dyn Service>, metrics: &Metrics) -> Self {
         Self(Arc::new(RoutedService {
-            routes: Routes::new(&*service),
+            routes: GrpcRouteTable::new(&*service),
             metrics: metrics.get_or_init_grpc(service.methods()),
             service,
         }))
@@ -79,9 +79,10 @@ impl InProcessCaller {
         context: CallContext,
         message: Bytes,
     ) -> Result<ReplyBody, Status> {
-        let (index, call) = self.resolve_call(path, context, |kind| kind == MethodKind::Unary)?;
+        let (index, call) =
+            self.look_up_method_and_build_call(path, context, |kind| kind == MethodKind::Unary)?;
         let deadline = call.deadline;
-        let mut call_metrics = CallMetrics::new(&self.0.metrics, index);
+        let mut call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
         self.0.metrics.record_message_received(index, message.len());
         let mut reply = PendingReply::default();
         let sink = ReplySink::new(STREAM, Arc::clone(&reply.completions), deadline, true);
@@ -92,9 +93,9 @@ impl InProcessCaller {
         let result = tokio::select! {
             biased;
             result = poll_fn(|cx| reply.poll(cx)) => result,
-            () = wait_until(deadline) => Err(Status::deadline_exceeded()),
+            () = sleep_until_deadline(deadline) => Err(Status::deadline_exceeded()),
         };
-        let result = result.and_then(|body| body.check_size().map(|()| body));
+        let result = result.and_then(|body| body.check_reply_size_limit().map(|()| body));
         call_metrics.set_result(&result);
         for observer in reply.observers.drain(..) {
             observer(&result);
@@ -109,10 +110,11 @@ impl InProcessCaller {
     /// # Errors
     /// There is no such method.
     pub fn open_stream(&self, path: &str, context: CallContext) -> Result<StreamingCall, Status> {
-        let (index, call) = self.resolve_call(path, context, |kind| kind != MethodKind::Unary)?;
+        let (index, call) =
+            self.look_up_method_and_build_call(path, context, |kind| kind != MethodKind::Unary)?;
         let (kind, deadline) = (call.method.kind, call.deadline);
         let output = StreamReplyReceiver::new(deadline);
-        let call_metrics = CallMetrics::new(&self.0.metrics, index);
+        let call_metrics = CallMetricsGuard::new(&self.0.metrics, index);
         let replies = StreamSink::new(Arc::clone(&output.state));
         Ok(StreamingCall {
             handler: self.0.service.start_stream(call, replies),
@@ -127,7 +129,7 @@ impl InProcessCaller {
         })
     }
 
-    fn resolve_call(
+    fn look_up_method_and_build_call(
         &self,
         path: &str,
         context: CallContext,
@@ -158,7 +160,7 @@ impl std::fmt::Debug for InProcessCaller {
     }
 }
 
-async fn wait_until(deadline: Option<Instant>) {
+async fn sleep_until_deadline(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => pending().await,
@@ -166,14 +168,14 @@ async fn wait_until(deadline: Option<Instant>) {
 }
 
 /// Records a call in the metrics when dropped, as canceled unless its code was set.
-struct CallMetrics {
+struct CallMetricsGuard {
     metrics: Arc<GrpcMetrics>,
     index: usize,
     started: CallStartTime,
     code: Code,
 }
 
-impl CallMetrics {
+impl CallMetricsGuard {
     fn new(metrics: &Arc<GrpcMetrics>, index: usize) -> Self {
         Self {
             started: metrics.record_call_started(index),
@@ -188,7 +190,7 @@ impl CallMetrics {
     }
 }
 
-impl Drop for CallMetrics {
+impl Drop for CallMetricsGuard {
     fn drop(&mut self) {
         self.metrics
             .record_call_finished(self.index, self.code, self.started);
@@ -251,7 +253,7 @@ pub struct StreamingCall {
     half_close: HalfClose,
     /// An error detected outside the service (a missing request), which ends the streaming call.
     failure: Option<Status>,
-    call_metrics: CallMetrics,
+    call_metrics: CallMetricsGuard,
 }
 
 /// Whether the caller has finished sending requests.
@@ -298,7 +300,7 @@ impl StreamingCall {
         let event = tokio::select! {
             biased;
             event = poll_fn(|cx| self.poll(cx)) => event,
-            () = wait_until(deadline) => StreamEvent::End(Err(Status::deadline_exceeded())),
+            () = sleep_until_deadline(deadline) => StreamEvent::End(Err(Status::deadline_exceeded())),
         };
         if let StreamEvent::End(result) = &event {
             self.call_metrics.set_result(result);
@@ -324,7 +326,7 @@ impl StreamingCall {
             }
             match next {
                 NextStreamOutput::Message(body) => {
-                    if let Err(status) = body.check_size() {
+                    if let Err(status) = body.check_reply_size_limit() {
                         return Poll::Ready(StreamEvent::End(Err(status)));
                     }
                     let metrics = &self.callee.metrics;

@@ -27,9 +27,9 @@ use super::framing::MessageDecoder;
 use super::head::{self, HeaderRejection, ParsedHeaders};
 use super::http2::{Http2Event, Http2Session};
 use super::keepalive::KeepalivePinger;
-use super::page_call::{PageCall, PageTaskSpawner};
+use super::page_call::{HttpRequestTaskHandle, HttpRequestTaskSpawner};
 use super::pings::PingRateLimiter;
-use super::routes::Routes;
+use super::routes::GrpcRouteTable;
 use super::service::run_turn;
 use super::socket::AcceptedSocket;
 use super::stream::StreamState;
@@ -57,7 +57,7 @@ thread_local! {
 /// The gRPC state shared by all connections of a listener.
 pub(super) struct GrpcContext {
     pub(super) service: Arc<dyn Service>,
-    pub(super) routes: Routes,
+    pub(super) routes: GrpcRouteTable,
     pub(super) settings: TransportSettings,
     pub(super) metrics: Arc<GrpcMetrics>,
 }
@@ -72,7 +72,7 @@ pub(super) enum CallState {
     /// A streaming gRPC call is in progress on this HTTP/2 stream.
     Streaming(Box<Http2StreamingCall>),
     /// A task serves a request that is not gRPC.
-    Page(PageCall),
+    Page(HttpRequestTaskHandle),
 }
 
 enum SocketReadResult {
@@ -92,7 +92,7 @@ pub(super) struct Http2ServerConnection {
     shared: Arc<GrpcContext>,
     peer: Arc<RemoteClient>,
     /// Serves non-gRPC requests. If `None`, they are rejected.
-    pages: Option<PageTaskSpawner>,
+    pages: Option<HttpRequestTaskSpawner>,
     completions: Arc<CompletionQueue>,
     batch: VecDeque<Completion>,
     partial_frame: Vec<u8>,
@@ -125,7 +125,7 @@ impl Http2ServerConnection {
             http2: Http2Session::new(settings.max_concurrent_streams, pages.is_some()),
             socket,
             peer,
-            pages: pages.map(PageTaskSpawner::new),
+            pages: pages.map(HttpRequestTaskSpawner::new),
             completions: Arc::default(),
             batch: VecDeque::new(),
             partial_frame: Vec::new(),
@@ -143,7 +143,7 @@ impl Http2ServerConnection {
         let shared = Arc::clone(&connection.shared);
         let rest = &first[PREFACE.len().min(first.len())..];
         run_turn(&*shared.service, |turn| {
-            connection.receive_bytes(turn, rest);
+            connection.process_received_bytes(turn, rest);
         });
         connection
     }
@@ -175,7 +175,7 @@ impl Http2ServerConnection {
         self.http2.check_invariants();
     }
 
-    fn receive_bytes(&mut self, turn: &mut Turn, bytes: &[u8]) {
+    fn process_received_bytes(&mut self, turn: &mut Turn, bytes: &[u8]) {
         self.received_data |= !bytes.is_empty();
         if self.partial_frame.is_empty() {
             let rest = self.receive_frames(turn, bytes);
@@ -231,7 +231,7 @@ impl Http2ServerConnection {
                 }
                 if self
                     .pings
-                    .record_ping(Instant::now(), self.http2.has_streams())
+                    .record_ping_and_check_if_excessive(Instant::now(), self.http2.has_streams())
                 {
                     tracing::warn!(
                         "remote-addr" = self.peer.address,
@@ -318,7 +318,7 @@ impl Http2ServerConnection {
             return self.http2.refuse_stream(stream);
         }
         self.http2.accept_stream(stream, ended, CallState::Draining);
-        drop(self.http2.send_page(stream, response.clone()));
+        drop(self.http2.send_http_response(stream, response.clone()));
     }
 
     fn start_page_request(&mut self, stream: u32, head: Arc<ParsedHeaders>, ended: bool) {
@@ -342,14 +342,15 @@ impl Http2ServerConnection {
     fn handle_page_event(&mut self, stream: u32, event: PageEvent) {
         match event {
             PageEvent::Consumed(bytes) => self.http2.release_window(stream, bytes),
-            PageEvent::Whole(response) => drop(self.http2.send_page(stream, response)),
+            PageEvent::Whole(response) => drop(self.http2.send_http_response(stream, response)),
             PageEvent::Head { status, headers } => {
-                self.http2.send_page_headers(stream, status, &headers);
+                self.http2
+                    .send_http_response_headers(stream, status, &headers);
             }
             PageEvent::Chunk { data, unsent } => {
                 self.http2
                     .send_or_buffer(stream, ReplyBody::without_prefix(data));
-                if !self.http2.is_drained(stream)
+                if !self.http2.is_send_buffer_empty(stream)
                     && let Some(CallState::Page(page)) = self.http2.call_mut(stream)
                 {
                     page.unsent_chunk = Some(unsent);
@@ -394,7 +395,7 @@ impl Http2ServerConnection {
             }
             CallState::Streaming(streaming) => {
                 streaming.receive_data(data, ended);
-                self.poll_stream(turn, stream);
+                self.resume_stream(turn, stream);
             }
             CallState::Page(page) => {
                 if !page.receive_body_data(data, ended) {
@@ -445,7 +446,7 @@ impl Http2ServerConnection {
         self.http2.unsent_bytes() + self.completions.inline_reply_bytes() <= UNSENT_BYTES_MAX
     }
 
-    fn poll_stream(&mut self, turn: &mut Turn, stream: u32) {
+    fn resume_stream(&mut self, turn: &mut Turn, stream: u32) {
         let Some(call) = self.http2.call_mut(stream) else {
             return;
         };
@@ -479,12 +480,12 @@ impl Http2ServerConnection {
         started: kvorum_metrics::CallStartTime,
         result: Result<ReplyBody, Status>,
     ) {
-        let result = result.and_then(|body| body.check_size().map(|()| body));
+        let result = result.and_then(|body| body.check_reply_size_limit().map(|()| body));
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
         self.shared
             .metrics
             .record_call_finished(index, code, started);
-        self.warn_if_slow(index, started.elapsed(), &result);
+        self.record_and_log_if_slow(index, started.elapsed(), &result);
         if let Some(call) = self.http2.call_mut(stream) {
             if let CallState::AwaitingReply(awaiting) = call {
                 while let Some(observer) = awaiting.observers.pop() {
@@ -505,7 +506,12 @@ impl Http2ServerConnection {
     }
 
     /// Source: etcd v3.7.1 `server/etcdserver/api/v3rpc/interceptor.go`, `logExpensiveRequestStats`.
-    fn warn_if_slow(&self, index: usize, spent: Duration, result: &Result<ReplyBody, Status>) {
+    fn record_and_log_if_slow(
+        &self,
+        index: usize,
+        spent: Duration,
+        result: &Result<ReplyBody, Status>,
+    ) {
         let limit = self.shared.settings.warning_unary_duration;
         if limit.is_zero() || spent <= limit {
             return;
@@ -549,7 +555,7 @@ impl Http2ServerConnection {
                 }
             }
             Completion::Page { stream, event } => self.handle_page_event(stream, event),
-            Completion::Poll { stream } => self.poll_stream(turn, stream),
+            Completion::Poll { stream } => self.resume_stream(turn, stream),
         }
     }
 
@@ -603,7 +609,7 @@ impl Http2ServerConnection {
                 }
                 Some(CallState::Streaming(streaming)) => {
                     streaming.fail(status);
-                    self.poll_stream(turn, stream);
+                    self.resume_stream(turn, stream);
                 }
                 Some(CallState::Draining | CallState::Page(_)) | None => {}
             }
@@ -613,7 +619,7 @@ impl Http2ServerConnection {
     }
 
     /// Polls the deadline timer and fails the calls that have expired. Returns whether the timer has fired.
-    fn poll_deadlines(&mut self, cx: &mut Context<'_>) -> bool {
+    fn poll_timer_and_fail_expired_calls(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(deadline) = self.next_deadline else {
             return false;
         };
@@ -634,7 +640,7 @@ impl Http2ServerConnection {
     }
 
     /// Reads from the socket once and processes the received frames, unless backpressure applies.
-    fn poll_requests(&mut self, cx: &mut Context<'_>) -> SocketReadResult {
+    fn read_socket_and_process_frames(&mut self, cx: &mut Context<'_>) -> SocketReadResult {
         if !self.http2.outbox.has_capacity() || self.abandoned_calls > ABANDONED_MAX {
             return SocketReadResult::Paused;
         }
@@ -645,7 +651,7 @@ impl Http2ServerConnection {
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                     let shared = Arc::clone(&self.shared);
                     run_turn(&*shared.service, |turn| {
-                        self.receive_bytes(turn, buffer.filled());
+                        self.process_received_bytes(turn, buffer.filled());
                     });
                     SocketReadResult::Received
                 }
@@ -686,7 +692,7 @@ impl Http2ServerConnection {
                 let shared = Arc::clone(&self.shared);
                 run_turn(&*shared.service, |turn| {
                     for stream in drained {
-                        self.poll_stream(turn, stream);
+                        self.resume_stream(turn, stream);
                     }
                 });
             }
@@ -711,7 +717,7 @@ impl Http2ServerConnection {
         loop {
             let mut progressed = false;
             if !wakeup_registered {
-                match self.poll_requests(cx) {
+                match self.read_socket_and_process_frames(cx) {
                     SocketReadResult::Received if self.has_used_gzip => {
                         cx.waker().wake_by_ref();
                         wakeup_registered = true;
@@ -728,7 +734,7 @@ impl Http2ServerConnection {
             let (received_data, http2) = (std::mem::take(&mut self.received_data), &mut self.http2);
             if self
                 .keepalive
-                .poll_timeout(cx, received_data, || http2.send_keepalive_ping())
+                .poll_ping_or_timeout(cx, received_data, || http2.send_keepalive_ping())
                 .is_ready()
             {
                 tracing::debug!(
@@ -743,7 +749,7 @@ impl Http2ServerConnection {
                 self.run_and_reply(stream, work);
             }
             progressed |= self.process_completions(cx);
-            progressed |= self.poll_deadlines(cx);
+            progressed |= self.poll_timer_and_fail_expired_calls(cx);
             if self.http2.is_shutdown_complete() {
                 return Poll::Ready(());
             }

@@ -15,7 +15,7 @@ use crate::connection::{GrpcContext, Http2ServerConnection};
 use crate::frames::{self, FrameHeader, PAYLOAD_BYTES_MAX, PREFACE};
 use crate::framing::MessageDecoder;
 use crate::hpack::{self, HpackDecoder};
-use crate::routes::Routes;
+use crate::routes::GrpcRouteTable;
 use crate::socket::{AcceptedSocket, RewoundSocket};
 use crate::{
     Call, HttpBody, HttpHandler, HttpRequest, HttpResponseFuture, ReplyBody, RequestPermit,
@@ -37,7 +37,7 @@ static SHARED: LazyLock<Arc<GrpcContext>> = LazyLock::new(|| {
     let metrics = Arc::new(Metrics::new(false));
     Arc::new(GrpcContext {
         service: Arc::new(FuzzEchoService),
-        routes: Routes::new(&FuzzEchoService),
+        routes: GrpcRouteTable::new(&FuzzEchoService),
         metrics: metrics.get_or_init_grpc(FuzzEchoService.methods()),
         settings: TransportSettings::new(metrics),
     })

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::hpack::HeaderList;
 use super::metadata::{self, MalformedBinaryHeader};
-use super::routes::Routes;
+use super::routes::GrpcRouteTable;
 use super::{Code, GrpcMethod, HttpRequest, HttpResponse, Metadata, Status, http_responses};
 
 /// Maximum number of digits in a `grpc-timeout` value.
@@ -89,7 +89,11 @@ impl HeaderRejection {
 }
 
 /// Reads the headers of a request. With `has_pages`, requests that are not gRPC are accepted as pages.
-pub(super) fn parse_headers(fields: HeaderList, routes: &Routes, has_pages: bool) -> ParsedHeaders {
+pub(super) fn parse_headers(
+    fields: HeaderList,
+    routes: &GrpcRouteTable,
+    has_pages: bool,
+) -> ParsedHeaders {
     if fields.too_large {
         return ParsedHeaders::TooLarge;
     }
@@ -103,7 +107,7 @@ pub(super) fn parse_headers(fields: HeaderList, routes: &Routes, has_pages: bool
         let found = routes.find(&String::from_utf8_lossy(&parts.path));
         let (index, method) = found.map_err(HeaderRejection::from_status)?;
         Ok(GrpcCallHeaders {
-            uses_gzip: parse_gzip_encoding_header(&parts.metadata)?,
+            uses_gzip: check_encoding_and_detect_gzip(&parts.metadata)?,
             index,
             method,
             timeout,
@@ -141,10 +145,10 @@ pub(super) fn content_length(fields: &HeaderList) -> Option<u64> {
         .list
         .iter()
         .find(|(name, _)| name == "content-length")?;
-    parse_length(value)
+    parse_content_length_value(value)
 }
 
-fn parse_length(value: &[u8]) -> Option<u64> {
+fn parse_content_length_value(value: &[u8]) -> Option<u64> {
     let digits = std::str::from_utf8(value).ok()?;
     digits.parse().ok().filter(|_| !digits.starts_with('+'))
 }
@@ -180,7 +184,7 @@ impl RequestHeaders {
                 if !metadata::is_valid_header_name(name)
                     || CONNECTION_SPECIFIC_HEADERS.contains(&&name[..])
                     || (name == "te" && value != "trailers")
-                    || (name == "content-length" && parse_length(value)? != length?)
+                    || (name == "content-length" && parse_content_length_value(value)? != length?)
                 {
                     return None;
                 }
@@ -293,7 +297,7 @@ pub(super) fn deadline_from_timeout(timeout: Option<Duration>) -> Result<Option<
 ///
 /// # Errors
 /// The call uses an unsupported compression.
-fn parse_gzip_encoding_header(metadata: &Metadata) -> Result<bool, HeaderRejection> {
+fn check_encoding_and_detect_gzip(metadata: &Metadata) -> Result<bool, HeaderRejection> {
     let encoding = metadata.get_bytes("grpc-encoding").unwrap_or_default();
     if matches!(encoding, b"" | b"identity" | b"gzip") {
         return Ok(encoding == b"gzip");
@@ -394,7 +398,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::{
-        Code, HeaderRejection, Metadata, RequestHeaders, Status, parse_gzip_encoding_header,
+        Code, HeaderRejection, Metadata, RequestHeaders, Status, check_encoding_and_detect_gzip,
         parse_timeout, percent_encode, percent_encode_truncated, validate_grpc_headers,
     };
     use crate::hpack::HeaderList;
@@ -525,7 +529,7 @@ mod tests {
             let expected = expected
                 .map(|text| HeaderRejection::from_status(Status::new(Code::Unimplemented, text)));
             assert_eq!(
-                parse_gzip_encoding_header(&Metadata::from_pairs(&pairs)).err(),
+                check_encoding_and_detect_gzip(&Metadata::from_pairs(&pairs)).err(),
                 expected
             );
         }

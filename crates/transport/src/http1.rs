@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::http_body::HyperBodyAdapter;
 use super::socket::RewoundSocket;
-use super::stopping::stopped;
+use super::stopping::wait_for_stop_signal;
 use super::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, OutgoingHttpBody, StreamingHttpResponse,
 };
@@ -75,7 +75,7 @@ pub(super) async fn serve_connection(
         ended = connection.as_mut() => if ended.is_err() {
             return;
         },
-        () = stopped(&mut shutdown) => {
+        () = wait_for_stop_signal(&mut shutdown) => {
             connection.as_mut().graceful_shutdown();
             let _ = connection.await;
             return;

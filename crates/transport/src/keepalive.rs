@@ -51,7 +51,7 @@ impl KeepalivePinger {
     }
 
     /// `Ready` means that the client is dead. `received_data` covers the time since the last call.
-    pub(super) fn poll_timeout(
+    pub(super) fn poll_ping_or_timeout(
         &mut self,
         cx: &mut Context<'_>,
         received_data: bool,

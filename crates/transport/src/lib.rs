@@ -14,7 +14,7 @@
 //!    (`completion`), the first of them wakes its task.
 //! 4. The task takes the whole queue, writes headers, messages and trailers into one outbox, and flushes once.
 //!
-//! A linearizable range differs in step 3: the core thread calls [`ReplySink::send_deferred`], and the read runs in
+//! A linearizable range differs in step 3: the core thread calls [`ReplySink::compute_and_send_in_caller_task`], and the read runs in
 //! step 4. A streaming call sends replies through a [`StreamSink`] and receives requests through a
 //! [`RequestStream`].
 //!
@@ -97,7 +97,7 @@ pub use stream::{
 };
 pub use tcp::enable_tcp_keepalive;
 pub use tls::{
-    AllowedCertNames, CertKeyFiles, CertificateFile, TlsClient, TlsError, TlsServer, TlsVersions,
-    TransportTlsOptions,
+    AllowedCertNames, CertKeyFiles, CertificateExpiryTracker, TlsClient, TlsError, TlsServer,
+    TlsVersions, TransportTlsOptions,
 };
 pub use turn::Turn;

@@ -39,7 +39,7 @@ pub(super) struct OpenedConnection {
 impl ConnectionOpener {
     /// Sets up an accepted connection. Returns `None` if it was rejected, which is logged, or closed by the
     /// client.
-    pub(super) async fn open(
+    pub(super) async fn handshake_and_detect_protocol(
         &self,
         socket: AcceptedSocket,
         address: &str,

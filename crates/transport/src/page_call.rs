@@ -27,12 +27,12 @@ use super::{
 const PAGES_MAX: usize = 1000;
 
 /// Spawns the tasks that serve a connection's non-gRPC requests.
-pub(super) struct PageTaskSpawner {
+pub(super) struct HttpRequestTaskSpawner {
     handler: Arc<dyn HttpHandler>,
     permits: Arc<Semaphore>,
 }
 
-impl PageTaskSpawner {
+impl HttpRequestTaskSpawner {
     pub(super) fn new(handler: Arc<dyn HttpHandler>) -> Self {
         Self {
             handler,
@@ -47,9 +47,9 @@ impl PageTaskSpawner {
         request: HttpRequest,
         ended: bool,
         completions: &Arc<CompletionQueue>,
-    ) -> Option<PageCall> {
+    ) -> Option<HttpRequestTaskHandle> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
-        let shared = Arc::new(PageCallState {
+        let shared = Arc::new(HttpRequestTaskState {
             stream,
             completions: Arc::clone(completions),
             inbox: Mutex::new(RequestBodyBuffer {
@@ -64,9 +64,9 @@ impl PageTaskSpawner {
         let task = tokio::spawn(async move {
             let answer = exchange.await;
             drop(permit);
-            responder.respond(answer, is_head).await;
+            responder.send_response_to_connection(answer, is_head).await;
         });
-        Some(PageCall {
+        Some(HttpRequestTaskHandle {
             shared,
             task: task.abort_handle(),
             unsent_chunk: None,
@@ -75,14 +75,14 @@ impl PageTaskSpawner {
 }
 
 /// The connection's side of a non-gRPC HTTP request. Dropping it cancels the task.
-pub(super) struct PageCall {
-    shared: Arc<PageCallState>,
+pub(super) struct HttpRequestTaskHandle {
+    shared: Arc<HttpRequestTaskState>,
     task: AbortHandle,
     /// Held while a chunk of the response waits for flow control.
     pub(super) unsent_chunk: Option<oneshot::Sender<Infallible>>,
 }
 
-impl PageCall {
+impl HttpRequestTaskHandle {
     /// Passes request data to the handler. Returns `false` if the handler no longer reads it.
     pub(super) fn receive_body_data(&self, data: &[u8], ended: bool) -> bool {
         let mut inbox = self.shared.lock_inbox();
@@ -98,13 +98,13 @@ impl PageCall {
     }
 }
 
-impl Drop for PageCall {
+impl Drop for HttpRequestTaskHandle {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-struct PageCallState {
+struct HttpRequestTaskState {
     stream: u32,
     completions: Arc<CompletionQueue>,
     inbox: Mutex<RequestBodyBuffer>,
@@ -119,7 +119,7 @@ struct RequestBodyBuffer {
     waker: Option<Waker>,
 }
 
-impl PageCallState {
+impl HttpRequestTaskState {
     fn lock_inbox(&self) -> MutexGuard<'_, RequestBodyBuffer> {
         // Nothing that can panic runs under this lock.
         self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
@@ -130,7 +130,7 @@ impl PageCallState {
         self.completions.push(Completion::Page { stream, event });
     }
 
-    async fn respond(&self, response: StreamingHttpResponse, is_head: bool) {
+    async fn send_response_to_connection(&self, response: StreamingHttpResponse, is_head: bool) {
         let StreamingHttpResponse {
             status,
             mut headers,
@@ -168,7 +168,7 @@ impl PageCallState {
 }
 
 /// The handler's side of the [`RequestBodyBuffer`].
-struct RequestBody(Arc<PageCallState>);
+struct RequestBody(Arc<HttpRequestTaskState>);
 
 impl BodyChunkSource for RequestBody {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {

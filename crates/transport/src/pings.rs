@@ -35,7 +35,11 @@ impl PingRateLimiter {
     }
 
     /// Records a client ping. Returns whether the client must be disconnected.
-    pub(super) fn record_ping(&mut self, now: Instant, calls_open: bool) -> bool {
+    pub(super) fn record_ping_and_check_if_excessive(
+        &mut self,
+        now: Instant,
+        calls_open: bool,
+    ) -> bool {
         if self.min_time.is_zero() {
             return false;
         }
@@ -74,7 +78,10 @@ mod tests {
             if respond_before.contains(&index) {
                 guard.reset_strikes();
             }
-            guard.record_ping(start + Duration::from_secs(*second), calls_open)
+            guard.record_ping_and_check_if_excessive(
+                start + Duration::from_secs(*second),
+                calls_open,
+            )
         })
     }
 

@@ -51,7 +51,7 @@ impl ReplySink {
 
     /// Runs `work` in the caller's task and replies with its result. This moves a read off the core thread
     /// once its read index is confirmed. `work` is skipped if the call was canceled.
-    pub fn send_deferred(
+    pub fn compute_and_send_in_caller_task(
         mut self,
         work: impl FnOnce() -> Result<ReplyBody, Status> + Send + 'static,
     ) {
@@ -63,7 +63,7 @@ impl ReplySink {
         }
     }
 
-    /// Runs `work` now and replies with its result, or falls back to [`ReplySink::send_deferred`] if the client has too
+    /// Runs `work` now and replies with its result, or falls back to [`ReplySink::compute_and_send_in_caller_task`] if the client has too
     /// many unread replies. Use only for short work, directly in [`Service::unary`](super::Service::handle_unary).
     pub fn send_inline_or_defer(
         mut self,
@@ -76,7 +76,7 @@ impl ReplySink {
                 caller.completions.add_inline_reply_bytes(reply_bytes);
                 self.queue_reply(result);
             }
-            _ => self.send_deferred(work),
+            _ => self.compute_and_send_in_caller_task(work),
         }
     }
 

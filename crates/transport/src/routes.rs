@@ -6,12 +6,12 @@ use super::{Code, GrpcMethod, Service, Status};
 
 /// The gRPC methods of one service, by path.
 #[derive(Debug)]
-pub(super) struct Routes {
+pub(super) struct GrpcRouteTable {
     methods: HashMap<&'static str, (usize, GrpcMethod)>,
     services: HashSet<&'static str>,
 }
 
-impl Routes {
+impl GrpcRouteTable {
     pub(super) fn new(service: &dyn Service) -> Self {
         let methods = service.methods().iter().copied().enumerate();
         Self {

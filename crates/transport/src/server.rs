@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 
 use super::connection::{GrpcContext, Http2ServerConnection};
 use super::opening::{ConnectionOpener, OpenedConnection};
-use super::routes::Routes;
+use super::routes::GrpcRouteTable;
 use super::sniff::DetectedProtocol;
 use super::socket::{AcceptedSocket, RewoundSocket};
-use super::stopping::stopped;
+use super::stopping::wait_for_stop_signal;
 use super::{
     HttpHandler, Listener, ReadinessGate, RemoteClient, Service, TransportSettings, http1,
 };
@@ -49,7 +49,7 @@ struct ListenerContext {
 impl ListenerContext {
     /// Chooses what serves a new HTTP/2 connection. gRPC clients wait for the readiness gate; plain HTTP
     /// requests do not.
-    async fn select_grpc_context<'a>(
+    async fn wait_for_gate_and_select_context<'a>(
         &'a self,
         open: &'a Arc<GrpcContext>,
         offers_http1: bool,
@@ -71,7 +71,7 @@ impl TransportServer {
         for listener in listeners {
             let share = |service: Arc<dyn Service>| {
                 Arc::new(GrpcContext {
-                    routes: Routes::new(&*service),
+                    routes: GrpcRouteTable::new(&*service),
                     settings: settings.clone(),
                     metrics: settings.metrics.get_or_init_grpc(service.methods()),
                     service,
@@ -136,7 +136,7 @@ async fn accept_loop(listener: Listener, endpoint: Arc<ListenerContext>) {
         };
         tokio::select! {
             biased;
-            () = stopped(&mut stop) => break,
+            () = wait_for_stop_signal(&mut stop) => break,
             Some(_) = connections.join_next() => {}
             (permit, accepted) = accepted => match accepted {
                 Ok((socket, address)) => {
@@ -164,8 +164,8 @@ async fn detect_protocol_and_serve(
 ) {
     let mut stop = endpoint.stop.clone();
     let opened = tokio::select! {
-        opened = endpoint.opener.open(socket, &address) => opened,
-        () = stopped(&mut stop) => return,
+        opened = endpoint.opener.handshake_and_detect_protocol(socket, &address) => opened,
+        () = wait_for_stop_signal(&mut stop) => return,
     };
     let Some(OpenedConnection {
         protocol,
@@ -186,8 +186,8 @@ async fn detect_protocol_and_serve(
     match (protocol, &endpoint.grpc, &endpoint.http) {
         (DetectedProtocol::Http2, Some(shared), pages) => {
             let shared = tokio::select! {
-                shared = endpoint.select_grpc_context(shared, offers_http1) => shared,
-                () = stopped(&mut stop) => return,
+                shared = endpoint.wait_for_gate_and_select_context(shared, offers_http1) => shared,
+                () = wait_for_stop_signal(&mut stop) => return,
             };
             // Without TLS, clients have no way to learn that non-gRPC requests are served over HTTP/2.
             let pages = pages.clone().filter(|_| is_secure);
@@ -235,7 +235,11 @@ async fn serve_http2(
         (&mut connection).await;
     }
     // Closing a socket with unread input sends a TCP reset, which could discard our final frames.
-    let _ = tokio::time::timeout(LINGER, shut_down_and_drain(connection.cancel_all_calls())).await;
+    let _ = tokio::time::timeout(
+        LINGER,
+        close_write_half_and_discard_input(connection.cancel_all_calls()),
+    )
+    .await;
 }
 
 /// Returns `true` if the server is stopping, `false` if the connection has ended.
@@ -245,7 +249,9 @@ async fn serve_until_stopped(
 ) -> bool {
     let mut receiver = stop.clone();
     // The stop signal is polled only once, so an exhausted tokio budget must not skip the waker registration.
-    let mut stop_signal = std::pin::pin!(tokio::task::unconstrained(stopped(&mut receiver)));
+    let mut stop_signal = std::pin::pin!(tokio::task::unconstrained(wait_for_stop_signal(
+        &mut receiver
+    )));
     let mut waker_registered = false;
     poll_fn(|cx| {
         if Pin::new(&mut *connection).poll(cx).is_ready() {
@@ -262,7 +268,7 @@ async fn serve_until_stopped(
     .await
 }
 
-async fn shut_down_and_drain(socket: &mut AcceptedSocket) -> io::Result<()> {
+async fn close_write_half_and_discard_input(socket: &mut AcceptedSocket) -> io::Result<()> {
     poll_fn(|cx| socket.poll_shutdown(cx)).await?;
     let mut rest = [0; 1024];
     loop {

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
-use crate::tls::RevocationCheck;
+use crate::tls::PeriodicRevocationCheck;
 
 /// An accepted connection.
 pub(super) enum AcceptedSocket {
@@ -24,7 +24,7 @@ pub(super) struct TlsSocket {
     pub(super) stream: TlsStream<RewoundSocket>,
     /// Rechecks the client's certificate against the CRL. `None` without a revocation list or a client
     /// certificate.
-    pub(super) revocation: Option<RevocationCheck>,
+    pub(super) revocation: Option<PeriodicRevocationCheck>,
 }
 
 impl TlsSocket {

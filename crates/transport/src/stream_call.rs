@@ -174,10 +174,10 @@ impl Http2StreamingCall {
         if let Some(status) = self.failure.take() {
             return Some(self.send_final_status(http2, Err(status)));
         }
-        while http2.is_drained(self.stream) {
+        while http2.is_send_buffer_empty(self.stream) {
             match self.state.pop_output() {
                 NextStreamOutput::Message(body) => {
-                    if let Err(status) = body.check_size() {
+                    if let Err(status) = body.check_reply_size_limit() {
                         return Some(self.send_final_status(http2, Err(status)));
                     }
                     self.metrics

@@ -98,7 +98,7 @@ pub(super) async fn run_session(io: Upgraded, session: WebSocketSession) {
     let mut reading = pin!(forward_client_messages(stream, sender));
     let (code, is_reading) = tokio::select! {
         code = &mut reading => (code, false),
-        _ = async { writer.send_body(response.await).await } => (CloseCode::Normal, true),
+        _ = async { writer.send_body_lines_as_messages(response.await).await } => (CloseCode::Normal, true),
     };
     let close = async {
         let reason = "".into();
@@ -148,7 +148,7 @@ struct WebSocketWriter {
 impl WebSocketWriter {
     /// Sends each line of a response body as a WebSocket text message. Line feeds may occur only at the end
     /// of a chunk.
-    async fn send_body(&mut self, body: OutgoingHttpBody) -> Result<(), Error> {
+    async fn send_body_lines_as_messages(&mut self, body: OutgoingHttpBody) -> Result<(), Error> {
         match body {
             OutgoingHttpBody::Whole(text) => self.send_text_fragments(text, true).await,
             OutgoingHttpBody::Chunked(mut chunks) => {

@@ -56,7 +56,7 @@ impl<'a, T: V2Tree> V2WriteBatch<'a, T> {
     /// Runs a v2 write whose path is normalized. Returns `None` if it has to wait for the next batch, which
     /// never happens to the first write.
     pub fn try_write(&mut self, write: &V2Write) -> Option<Result<V2Event, Error>> {
-        self.can_accept(write).then(|| {
+        self.can_add_write_to_batch(write).then(|| {
             self.execute_write(write)
                 .map_err(|error| error.with_index(self.index))
         })
@@ -83,7 +83,7 @@ impl<'a, T: V2Tree> V2WriteBatch<'a, T> {
         changes
     }
 
-    fn can_accept(&self, write: &V2Write) -> bool {
+    fn can_add_write_to_batch(&self, write: &V2Write) -> bool {
         let is_full = self.events.len() >= EVENTS_MAX || self.bytes >= BYTES_MAX;
         let mut directories = path::ancestors(&write.path).chain([&write.path[..]]);
         if is_full || directories.any(|path| self.removed_directories.contains(path)) {
@@ -143,7 +143,7 @@ impl<'a, T: V2Tree> V2WriteBatch<'a, T> {
             is_refresh,
             time: write.time,
         };
-        self.record_event(&event);
+        self.apply_event_and_add_to_history(&event);
         Ok(event)
     }
 
@@ -171,7 +171,7 @@ impl<'a, T: V2Tree> V2WriteBatch<'a, T> {
         Err(code.with_path(path))
     }
 
-    fn record_event(&mut self, event: &V2Event) {
+    fn apply_event_and_add_to_history(&mut self, event: &V2Event) {
         self.index = event.index();
         if event.previous.is_none() {
             for ancestor in path::ancestors(&event.path) {

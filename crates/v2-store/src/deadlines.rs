@@ -39,7 +39,12 @@ impl NodeExpiries {
 
     /// Returns up to `limit` writes that remove the nodes due at `time`, oldest first. `tree` must contain all observed
     /// events.
-    pub fn due_removals(&mut self, tree: &impl V2Tree, time: i64, limit: usize) -> Vec<V2Write> {
+    pub fn writes_to_remove_expired_nodes(
+        &mut self,
+        tree: &impl V2Tree,
+        time: i64,
+        limit: usize,
+    ) -> Vec<V2Write> {
         let (mut writes, mut stale) = (Vec::new(), Vec::new());
         for (expiry, path) in &self.0 {
             if *expiry > time || writes.len() == limit {

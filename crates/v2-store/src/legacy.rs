@@ -54,7 +54,7 @@ impl LegacyStore {
     }
 
     /// Whether the store has any data or events from clients.
-    pub fn was_used(&self) -> bool {
+    pub fn has_client_data_or_events(&self) -> bool {
         self.has_data() || !self.pairs.scan(layout::EVENTS.into(), 1).is_empty()
     }
 
@@ -74,7 +74,10 @@ impl LegacyStore {
 
     /// Removes the nodes that have expired by `time`.
     pub fn expire(&mut self, time: i64) {
-        for write in self.deadlines.due_removals(&self.pairs, time, usize::MAX) {
+        for write in self
+            .deadlines
+            .writes_to_remove_expired_nodes(&self.pairs, time, usize::MAX)
+        {
             self.apply(write);
         }
     }

@@ -105,7 +105,7 @@ fn decode_event(saved: &Value) -> Option<V2Event> {
 }
 
 /// Adds clients' v2 data to the JSON of a store that has only the membership.
-pub fn encode_into(store: &mut Value, tree: &impl V2Tree) {
+pub fn add_client_data_to_store_json(store: &mut Value, tree: &impl V2Tree) {
     let top = &mut store["Root"]["Children"];
     top["1"]["Children"] = encode_children(tree, path::KEYS).into();
     for (name, node) in encode_children(tree, b"") {

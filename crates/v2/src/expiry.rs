@@ -22,10 +22,11 @@ pub(crate) async fn remove_expired_nodes(state: &V2State) {
     };
     let time = clock::now() - delay;
     loop {
-        let due =
-            state
-                .deadlines()
-                .due_removals(&state.member.keys_view(), time, writer::WAITING_MAX);
+        let due = state.deadlines().writes_to_remove_expired_nodes(
+            &state.member.keys_view(),
+            time,
+            writer::WAITING_MAX,
+        );
         let mut outcomes = Vec::new();
         for write in due {
             outcomes.push(state.writer.enqueue(write).await);

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether the cluster may have members with a v2 store of their own.
-pub(crate) fn has_old_members(view: &ReadView) -> bool {
+pub(crate) fn may_have_etcd_3_4_or_3_5_members(view: &ReadView) -> bool {
     view.cluster
         .version
         .is_some_and(|version| matches!((version.major, version.minor), (3, 4 | 5)))
@@ -31,7 +31,7 @@ pub(crate) fn has_old_members(view: &ReadView) -> bool {
 
 /// Whether the cluster's v2 data has yet to move into the reserved v3 keys.
 pub(crate) fn is_pending(view: &ReadView) -> bool {
-    has_old_members(view) || view.unimported_v2().is_some()
+    may_have_etcd_3_4_or_3_5_members(view) || view.unimported_v2().is_some()
 }
 
 /// Waits until all etcd 3.4 and 3.5 members are gone and their v2 data is imported.
@@ -60,7 +60,7 @@ async fn import_store(
     store: &LegacyStore,
     id: Bytes,
 ) -> Result<(), RequestError> {
-    txn::commit(member, start_import_txn(id)).await?;
+    txn::commit(member, build_clear_stale_v2_keys_txn(id)).await?;
     let (mut chunk, mut bytes) = (Vec::new(), 0);
     for (key, value) in store.pairs() {
         if bytes >= CHUNK_BYTES {
@@ -85,7 +85,7 @@ async fn import_store(
 
 /// Builds the transaction that clears v2 keys left by an earlier export, unless this import has already
 /// begun.
-fn start_import_txn(id: Bytes) -> TxnRequest {
+fn build_clear_stale_v2_keys_txn(id: Bytes) -> TxnRequest {
     let clear = [
         KeyChange::Delete(layout::INDEX.into()),
         KeyChange::DeletePrefix(layout::NODES.into()),

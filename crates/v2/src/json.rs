@@ -23,8 +23,8 @@ pub(crate) fn encode_event(event: &V2Event) -> Bytes {
     ] {
         if let Some(node) = node {
             out.write_field_name(name);
-            out.open_node(&event.path, node, now);
-            out.close_node(node);
+            out.write_node_start(&event.path, node, now);
+            out.write_node_end(node);
         }
     }
     out.finish()
@@ -40,9 +40,9 @@ pub(crate) fn encode_listing(view: &View, path: &[u8], node: V2Node, is_recursiv
     let now = clock::now();
     let mut out = JsonLineWriter::for_action("get");
     out.write_field_name("node");
-    out.open_node(path, &node, now);
+    out.write_node_start(path, &node, now);
     if !node.is_directory {
-        out.close_node(&node);
+        out.write_node_end(&node);
         return out.finish();
     }
     let mut path = path.to_vec();
@@ -53,7 +53,7 @@ pub(crate) fn encode_listing(view: &View, path: &[u8], node: V2Node, is_recursiv
             if directory.has_listed_any {
                 out.0.push(b']');
             }
-            out.close_node(&directory.node);
+            out.write_node_end(&directory.node);
             stack.pop();
             continue;
         };
@@ -62,11 +62,11 @@ pub(crate) fn encode_listing(view: &View, path: &[u8], node: V2Node, is_recursiv
         path.truncate(directory.path_length);
         path.push(b'/');
         path.extend_from_slice(&name);
-        out.open_node(&path, &child, now);
+        out.write_node_start(&path, &child, now);
         if child.is_directory && is_recursive {
             stack.push(DirectoryCursor::new(view, &path, child));
         } else {
-            out.close_node(&child);
+            out.write_node_end(&child);
         }
     }
     out.finish()
@@ -124,7 +124,7 @@ impl JsonLineWriter {
     }
 
     /// Starts a v2 node's JSON object, with the fields that come before a directory's children.
-    fn open_node(&mut self, path: &[u8], node: &V2Node, now: i64) {
+    fn write_node_start(&mut self, path: &[u8], node: &V2Node, now: i64) {
         self.write_raw("{");
         if path != path::KEYS {
             self.write_string_field("key", path::to_client_path(path));
@@ -145,7 +145,7 @@ impl JsonLineWriter {
         }
     }
 
-    fn close_node(&mut self, node: &V2Node) {
+    fn write_node_end(&mut self, node: &V2Node) {
         if node.modified != 0 {
             self.write_literal_field("modifiedIndex", node.modified);
             self.write_literal_field("createdIndex", node.created);

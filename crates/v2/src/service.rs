@@ -13,13 +13,13 @@ use tokio::time::sleep;
 use crate::feed::V2EventFeed;
 use crate::responses::{key_error_response, require_method};
 use crate::state::{ServicePhase, V2State};
-use crate::stats::Stats;
+use crate::stats::V2StatsHandler;
 use crate::{auth, compaction, expiry, form, import, keys, members};
 
 /// The v2 API of one member.
 pub struct V2Service {
     state: V2State,
-    stats: Stats,
+    stats: V2StatsHandler,
     request_bytes_max: usize,
     needs_own_compaction: bool,
 }
@@ -30,7 +30,7 @@ impl V2Service {
     pub fn new(member: MemberHandle, config: &Config) -> Self {
         Self {
             state: V2State::new(member),
-            stats: Stats::new(config.name.clone()),
+            stats: V2StatsHandler::new(config.name.clone()),
             request_bytes_max: config.max_request_bytes as usize,
             needs_own_compaction: matches!(
                 kvorum_config::auto_compaction_retention(config),
@@ -70,7 +70,7 @@ impl V2Service {
 
     async fn expire_nodes_until_downgrade(&self) {
         while !self.state.member.with_read_view(import::is_pending) {
-            self.stats.observe_leader(&self.state.member);
+            self.stats.track_leader_and_start_time(&self.state.member);
             expiry::remove_expired_nodes(&self.state).await;
             sleep(expiry::INTERVAL).await;
         }

@@ -74,7 +74,7 @@ impl V2State {
             if self.member.has_diverged() || view.cluster.alarms.is_raised(AlarmType::Corrupt) {
                 return Err(internal_key_error(RequestError::Corrupt));
             }
-            if import::has_old_members(view) {
+            if import::may_have_etcd_3_4_or_3_5_members(view) {
                 return Err(V2ErrorCode::Internal.with_cause(
                     "v2 data is unavailable on this member until no member of etcd 3.4 or 3.5 is left",
                 ));

@@ -14,14 +14,14 @@ use crate::clock;
 use crate::responses::{HandlerResult, error_response, json_response, require_method};
 use crate::state::V2State;
 
-pub(crate) struct Stats {
+pub(crate) struct V2StatsHandler {
     name: String,
     started: i64,
     /// The leader, and when this member first saw it lead.
     leader: Mutex<(MemberId, i64)>,
 }
 
-impl Stats {
+impl V2StatsHandler {
     pub(crate) fn new(name: String) -> Self {
         let started = clock::now();
         Self {
@@ -31,7 +31,7 @@ impl Stats {
         }
     }
 
-    pub(crate) fn observe_leader(&self, member: &MemberHandle) -> (MemberId, i64) {
+    pub(crate) fn track_leader_and_start_time(&self, member: &MemberHandle) -> (MemberId, i64) {
         let mut known = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         if known.0 != member.leader() {
             *known = (member.leader(), clock::now());
@@ -58,7 +58,7 @@ impl Stats {
     }
 
     fn self_stats(&self, member: &MemberHandle) -> Value {
-        let (leader, since) = self.observe_leader(member);
+        let (leader, since) = self.track_leader_and_start_time(member);
         let uptime = Duration::from_nanos(u64::try_from(clock::now() - since).unwrap_or(0));
         json!({
             "name": self.name,
@@ -79,7 +79,7 @@ impl Stats {
 fn leader_stats(member: &MemberHandle) -> Value {
     const MILLIS_PER_SECOND: f64 = 1000.0;
     let mut followers = Map::new();
-    for (id, appends) in member.leader_latency().append_totals() {
+    for (id, appends) in member.leader_latency().append_latency_by_follower() {
         let id = id.to_string();
         let failures = member
             .metrics()

@@ -85,7 +85,7 @@ impl V2Writer {
         while !waiting.is_empty() || requests.recv_many(&mut waiting, WAITING_MAX).await > 0 {
             // Yield, so that connections with a v2 write already in their socket can join this batch.
             tokio::task::yield_now().await;
-            let claims = self.wait_for_older_claims().await;
+            let claims = self.wait_for_members_queued_ahead().await;
             let capacity = WAITING_MAX - waiting.len();
             waiting.extend(std::iter::from_fn(|| requests.try_recv().ok()).take(capacity));
             waiting.retain(|pending| !pending.reply.is_closed());
@@ -95,12 +95,12 @@ impl V2Writer {
 
     /// Waits until no other member has an older claim to the next v2 write. Returns the claims to delete:
     /// ours, and those that timed out.
-    async fn wait_for_older_claims(&self) -> Vec<Bytes> {
+    async fn wait_for_members_queued_ahead(&self) -> Vec<Bytes> {
         let mut finished = Vec::new();
         let (mut waiting_for, mut since) = (0, Instant::now());
         while let Some((revision, claim)) = self
             .member
-            .with_read_view(|view| oldest_claim(&view.keys, &finished))
+            .with_read_view(|view| oldest_write_queue_claim(&view.keys, &finished))
         {
             if claim == self.claim {
                 finished.push(claim);
@@ -165,7 +165,7 @@ impl V2Writer {
     }
 }
 
-fn oldest_claim(view: &View, ignored: &[Bytes]) -> Option<(i64, Bytes)> {
+fn oldest_write_queue_claim(view: &View, ignored: &[Bytes]) -> Option<(i64, Bytes)> {
     let interval = Interval::from_wire(layout::CLAIMS.into(), layout::prefix_end(layout::CLAIMS));
     let claims = view
         .live_keys(&interval)

@@ -17,7 +17,7 @@ pub(super) struct Route {
 }
 
 /// All gRPC methods that have an HTTP path, grouped by `.proto` file.
-pub(super) fn routes(pool: &DescriptorPool) -> Vec<Route> {
+pub(super) fn gateway_routes(pool: &DescriptorPool) -> Vec<Route> {
     let mut routes = Vec::new();
     for service in pool.services() {
         for method in service.methods() {

@@ -49,11 +49,14 @@ fn generate(tree: &Path) -> Result<()> {
     let (types, gateway) = (tree.join(TYPES), tree.join(GATEWAY));
     fs::create_dir_all(&types)?;
     fs::create_dir_all(&gateway)?;
-    let routes = api::routes(&DescriptorPool::from_file_descriptor_set(
+    let routes = api::gateway_routes(&DescriptorPool::from_file_descriptor_set(
         descriptors.clone(),
     )?);
-    fs::write(gateway.join("schema.rs"), tables::render(&routes)?)?;
-    for (name, document) in openapi::documents(&routes)? {
+    fs::write(
+        gateway.join("schema.rs"),
+        tables::render_route_and_message_tables(&routes)?,
+    )?;
+    for (name, document) in openapi::openapi_documents(&routes)? {
         fs::write(gateway.join(name), format!("{document:#}\n"))?;
     }
     prost_build::Config::new()

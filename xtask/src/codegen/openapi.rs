@@ -10,22 +10,25 @@ use serde_json::{Value, json};
 use super::api::{self, Route};
 
 /// Returns the file name and content of each OpenAPI document.
-pub(super) fn documents(routes: &[Route]) -> Result<Vec<(String, Value)>> {
+pub(super) fn openapi_documents(routes: &[Route]) -> Result<Vec<(String, Value)>> {
     let file = |route: &Route| route.method.parent_file();
     let groups = routes.chunk_by(|a, b| file(a) == file(b));
     groups
         .map(|routes| {
             let name = file(&routes[0]).name().replace(".proto", "");
-            Ok((format!("{name}.swagger.json"), document(&name, routes)?))
+            Ok((
+                format!("{name}.swagger.json"),
+                openapi_document(&name, routes)?,
+            ))
         })
         .collect()
 }
 
-fn document(name: &str, routes: &[Route]) -> Result<Value> {
+fn openapi_document(name: &str, routes: &[Route]) -> Result<Value> {
     let mut paths = json!({});
     for route in routes {
         for (index, path) in route.paths.iter().enumerate() {
-            paths[path] = json!({ "post": operation(route, index) });
+            paths[path] = json!({ "post": openapi_operation(route, index) });
         }
     }
     Ok(json!({
@@ -43,12 +46,12 @@ fn document(name: &str, routes: &[Route]) -> Result<Value> {
         },
         "security": [{ "ApiKey": [] }, {}],
         "paths": paths,
-        "definitions": definitions(routes)?,
+        "definitions": schema_definitions(routes)?,
     }))
 }
 
 /// The OpenAPI operation for the route's path number `index`.
-fn operation(route: &Route, index: usize) -> Value {
+fn openapi_operation(route: &Route, index: usize) -> Value {
     let (method, service) = (&route.method, route.method.parent_service().name());
     let mut id = format!("{service}_{}", method.name());
     if index > 0 {
@@ -80,7 +83,7 @@ fn operation(route: &Route, index: usize) -> Value {
     })
 }
 
-fn definitions(routes: &[Route]) -> Result<Value> {
+fn schema_definitions(routes: &[Route]) -> Result<Value> {
     let mut definitions = json!({
         "rpcStatus": {
             "type": "object",

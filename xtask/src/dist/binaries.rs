@@ -29,7 +29,7 @@ pub(super) fn build(target: &str) -> Result<PathBuf> {
     };
     let c_flags = remap("-ffile-prefix-map").map(|flag| format!("\"{flag}\""));
     run_verbose(
-        Command::new(tools::cargo_auditable()?)
+        Command::new(tools::ensure_cargo_auditable()?)
             .current_dir(root())
             .args([
                 "auditable",
@@ -54,7 +54,7 @@ pub(super) fn build(target: &str) -> Result<PathBuf> {
 }
 
 /// Stages stripped binaries, and writes their debug information to the output directory.
-pub(super) fn strip(release: &Release, built: &Path) -> Result<()> {
+pub(super) fn strip_and_save_debug_info(release: &Release, built: &Path) -> Result<()> {
     for name in BINARIES {
         let binary = built.join(name);
         let debug = release.platform_artifact_path(&format!("-{name}.debug"));

@@ -8,7 +8,7 @@ use anyhow::Result;
 use sha2::{Digest, Sha256};
 
 /// Writes the checksums of all artifacts in `directory`, and returns the file's text.
-pub(super) fn write(directory: &Path) -> Result<String> {
+pub(super) fn write_sha256sums(directory: &Path) -> Result<String> {
     let mut lines = BTreeMap::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

@@ -75,7 +75,10 @@ pub(super) struct PackageFile {
 }
 
 /// Returns the files of one package format.
-pub(super) fn list(release: &Release, format: Format) -> impl Iterator<Item = PackageFile> {
+pub(super) fn files_for_format(
+    release: &Release,
+    format: Format,
+) -> impl Iterator<Item = PackageFile> {
     FILES
         .iter()
         .filter_map(move |(origin, mode, destinations)| {

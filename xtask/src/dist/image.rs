@@ -19,7 +19,7 @@ const REPOSITORY: &str = "localhost/kvorum/etcd";
 
 /// Writes the minimal image and its variant with a shell.
 pub(super) fn write_images(release: &Release) -> Result<()> {
-    let debian = tools::image_packages()?;
+    let debian = tools::ensure_unpacked_image_packages()?;
     let minimal = minimal_file_system(release, &debian)?;
     let with_shell = [minimal.clone(), busybox_entries(&debian)?].concat();
     for (variant, entries) in [("", minimal), ("-shell", with_shell)] {
@@ -71,7 +71,7 @@ fn minimal_file_system(release: &Release, debian: &Path) -> Result<Vec<Entry>> {
         copyright_notice(debian, "ca-certificates"),
     ];
     entries.extend(
-        files::list(release, Format::Image)
+        files::files_for_format(release, Format::Image)
             .map(|file| Entry::file(file.path, file.source, file.mode)),
     );
     let libraries = binaries::shared_libraries(release)?;

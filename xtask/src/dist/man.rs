@@ -18,7 +18,7 @@ pub(super) const PAGES: [(&str, &str); 3] = [
     ),
 ];
 
-pub(super) fn render(release: &Release, name: &str, summary: &str) -> Result<String> {
+pub(super) fn render_man_page(release: &Release, name: &str, summary: &str) -> Result<String> {
     let mut page = ManPage {
         binary: release.staged_path(name),
         roff: Roff::new(),
@@ -56,7 +56,7 @@ struct ManPage {
 
 /// A heading of a help text, and the non-empty lines below it. Text before the first heading has an empty title.
 #[derive(Default)]
-struct Section {
+struct HelpSection {
     title: String,
     lines: Vec<String>,
 }
@@ -68,7 +68,7 @@ impl ManPage {
                 "Usage" => self.add_heading("Synopsis"),
                 title => self.add_heading(title),
             };
-            self.add_definitions(&section.lines);
+            self.add_flag_list(&section.lines);
         }
         self.add_heading("Commands");
         self.add_command(&["gateway"], "Runs a TCP proxy")?;
@@ -81,10 +81,10 @@ impl ManPage {
         self.add_heading("Options");
         let help = self.read_help(&["--help"])?;
         match help.iter().find(|section| section.title == "Flags") {
-            Some(flags) => self.add_definitions(&flags.lines),
+            Some(flags) => self.add_flag_list(&flags.lines),
             None => {
                 for section in self.read_help(&["options"])? {
-                    self.add_definitions(&section.lines);
+                    self.add_flag_list(&section.lines);
                 }
             }
         }
@@ -101,11 +101,11 @@ impl ManPage {
         }
         for section in &help {
             match section.title.as_str() {
-                "Flags" => self.add_definitions(&section.lines),
+                "Flags" => self.add_flag_list(&section.lines),
                 // The command-line tools list global flags once under OPTIONS, but the server has no such
                 // section for its proxies.
                 "Global Flags" if self.binary.ends_with("etcd") && path.len() > 1 => {
-                    self.add_definitions(&section.lines);
+                    self.add_flag_list(&section.lines);
                 }
                 "Global Flags" => {}
                 _ if section.lists_commands() => {}
@@ -115,7 +115,7 @@ impl ManPage {
         self.add_subcommands(path, &help)
     }
 
-    fn add_subcommands(&mut self, parent: &[&str], help: &[Section]) -> Result<()> {
+    fn add_subcommands(&mut self, parent: &[&str], help: &[HelpSection]) -> Result<()> {
         let lists = help.iter().filter(|section| section.lists_commands());
         for line in lists.flat_map(|section| &section.lines) {
             if let Some((name, summary)) = line.trim().split_once(' ') {
@@ -126,7 +126,7 @@ impl ManPage {
     }
 
     /// Keeps the line breaks, because descriptions contain examples and lists.
-    fn add_paragraph(&mut self, section: &Section) {
+    fn add_paragraph(&mut self, section: &HelpSection) {
         if !section.title.is_empty() {
             self.roff
                 .control("PP", [])
@@ -142,7 +142,7 @@ impl ManPage {
     }
 
     /// Adds flags or usage lines. Their descriptions follow after a gap, or on the next lines.
-    fn add_definitions(&mut self, lines: &[String]) {
+    fn add_flag_list(&mut self, lines: &[String]) {
         let indentation = |line: &str| line.len() - line.trim_start().len();
         for (index, line) in lines.iter().enumerate() {
             let text = line.trim();
@@ -172,7 +172,7 @@ impl ManPage {
         self.roff.control("SH", [title.to_uppercase().as_str()])
     }
 
-    fn read_help(&self, arguments: &[&str]) -> Result<Vec<Section>> {
+    fn read_help(&self, arguments: &[&str]) -> Result<Vec<HelpSection>> {
         let output = Command::new(&self.binary)
             .env_clear()
             .args(arguments)
@@ -185,7 +185,7 @@ impl ManPage {
             self.binary.display()
         );
         let mut sections = Vec::new();
-        let mut current = Section::default();
+        let mut current = HelpSection::default();
         let mut lines = text.lines().peekable();
         while let Some(line) = lines.next() {
             // The headings of etcdctl's command groups have no colon.
@@ -206,7 +206,7 @@ impl ManPage {
     }
 }
 
-impl Section {
+impl HelpSection {
     fn lists_commands(&self) -> bool {
         self.title.to_lowercase().ends_with("commands")
     }

@@ -34,9 +34,9 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     if options.merge.is_empty() {
         write_artifacts(&options)?;
     } else {
-        oci::merge(&options.merge, &options.output)?;
+        oci::merge_into_multiarch_image(&options.merge, &options.output)?;
     }
-    print!("{}", checksums::write(&options.output)?);
+    print!("{}", checksums::write_sha256sums(&options.output)?);
     Ok(())
 }
 
@@ -46,11 +46,11 @@ fn write_artifacts(options: &Options) -> Result<()> {
         None => binaries::build(&options.target)?,
     };
     let release = Release::new(options, &built)?;
-    staging::populate(&release, &built)?;
+    staging::generate_staged_files(&release, &built)?;
     write_tarball(&release)?;
     nfpm::write_packages(&release)?;
     image::write_images(&release)?;
-    write_chart(&release)?;
+    write_helm_chart(&release)?;
     fs::copy(
         root().join("deploy/kubernetes/kvorum.yaml"),
         release.artifact_path("-kubernetes.yaml"),
@@ -65,7 +65,7 @@ fn write_artifacts(options: &Options) -> Result<()> {
 fn write_tarball(release: &Release) -> Result<()> {
     // Installers such as kubespray expect the directory name of the official tarball.
     let directory = format!("etcd-v{}-linux-{}", release.etcd_version, release.arch);
-    let entries = files::list(release, Format::Tarball)
+    let entries = files::files_for_format(release, Format::Tarball)
         .map(|file| Entry::file(format!("{directory}/{}", file.path), file.source, file.mode));
     let path = release.platform_artifact_path(".tar.gz");
     archive::write_tar_gz(
@@ -77,7 +77,7 @@ fn write_tarball(release: &Release) -> Result<()> {
 }
 
 /// Writes the same layout as `helm package`, with reproducible timestamps.
-fn write_chart(release: &Release) -> Result<()> {
+fn write_helm_chart(release: &Release) -> Result<()> {
     let entries = source::read_project_files("")?
         .into_iter()
         .filter_map(|file| {

@@ -54,7 +54,7 @@ pub(super) fn write_packages(release: &Release) -> Result<()> {
 }
 
 fn package_contents(release: &Release, format: Format) -> Value {
-    let files = files::list(release, format).map(|file| {
+    let files = files::files_for_format(release, format).map(|file| {
         json!({
             "src": file.source,
             "dst": format!("/{}", file.path),

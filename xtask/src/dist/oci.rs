@@ -34,7 +34,7 @@ impl Image {
             .name
             .rsplit_once(':')
             .context("container image name has no tag")?;
-        let mut layout = Layout::default();
+        let mut layout = OciImageLayout::default();
         let layer = layout.add_blob(LAYER, self.layer);
         self.config["rootfs"] = json!({ "type": "layers", "diff_ids": [layer["digest"]] });
         let config = layout.add_blob(CONFIG, self.config.to_string());
@@ -52,15 +52,15 @@ impl Image {
 /// Merges single-platform images into `<first input>-multiarch.tar` in `output`.
 ///
 /// `manifest.json` cannot describe several platforms under one tag, so it stays that of the first input.
-pub(super) fn merge(inputs: &[PathBuf], output: &Path) -> Result<()> {
-    let mut merged = Layout::default();
+pub(super) fn merge_into_multiarch_image(inputs: &[PathBuf], output: &Path) -> Result<()> {
+    let mut merged = OciImageLayout::default();
     let mut manifests: Vec<Value> = Vec::new();
     let mut annotations = None;
     for input in inputs {
         let name = input.display();
-        let layout = Layout::read(input).with_context(|| format!("cannot read {name}"))?;
+        let layout = OciImageLayout::read(input).with_context(|| format!("cannot read {name}"))?;
         let (descriptor, names) = layout
-            .single_image()
+            .single_image_descriptor_and_annotations()
             .with_context(|| format!("cannot read {name}"))?;
         let tag = &names[TAG_ANNOTATION];
         let expected = &annotations.get_or_insert_with(|| names.clone())[TAG_ANNOTATION];
@@ -90,11 +90,11 @@ pub(super) fn merge(inputs: &[PathBuf], output: &Path) -> Result<()> {
 }
 
 #[derive(Default)]
-struct Layout {
+struct OciImageLayout {
     files: BTreeMap<String, Vec<u8>>,
 }
 
-impl Layout {
+impl OciImageLayout {
     fn read(path: &Path) -> Result<Self> {
         let mut layout = Self::default();
         for entry in tar::Archive::new(File::open(path)?).entries()? {
@@ -116,7 +116,7 @@ impl Layout {
     }
 
     /// Returns the descriptor of the only image, and separately the annotations that name it.
-    fn single_image(&self) -> Result<(Value, Value)> {
+    fn single_image_descriptor_and_annotations(&self) -> Result<(Value, Value)> {
         let index = self.parse_json("index.json")?;
         let image = &index["manifests"][0];
         ensure!(

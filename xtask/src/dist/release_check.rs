@@ -12,7 +12,7 @@ use crate::process::{output, run_verbose};
 use crate::root;
 
 /// Runs `cargo install --git` (the last commit) and `--path` (the working tree) from outside the checkout.
-pub(crate) fn cargo_install(cargo_flags: &[&str]) -> Result<()> {
+pub(crate) fn check_cargo_install(cargo_flags: &[&str]) -> Result<()> {
     let url = format!("file://{}", root().display());
     let server = root().join("crates/server").display().to_string();
     check_install(

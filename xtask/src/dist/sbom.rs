@@ -17,7 +17,7 @@ use crate::root;
 
 const PRODUCT: &str = "kvorum";
 
-pub(super) fn generate(release: &Release) -> Result<Value> {
+pub(super) fn generate_cyclonedx_sbom(release: &Release) -> Result<Value> {
     let mut graph = DependencyGraph::default();
     graph.add_crates(&release.options.target)?;
     graph.add_dashboard_packages()?;

@@ -14,7 +14,7 @@ use super::{binaries, man, sbom};
 use crate::process::output;
 use crate::root;
 
-pub(super) fn populate(release: &Release, built: &Path) -> Result<()> {
+pub(super) fn generate_staged_files(release: &Release, built: &Path) -> Result<()> {
     let stage = |name: &str, text: &str| fs::write(release.staged_path(name), text);
     let stage_gzipped = |name: &str, text: &str| {
         let mut encoder = GzEncoder::new(
@@ -24,11 +24,11 @@ pub(super) fn populate(release: &Release, built: &Path) -> Result<()> {
         encoder.write_all(text.as_bytes())?;
         encoder.try_finish()
     };
-    binaries::strip(release, built)?;
+    binaries::strip_and_save_debug_info(release, built)?;
     for (name, summary) in man::PAGES {
         stage_gzipped(
             &format!("{name}.1.gz"),
-            &man::render(release, name, summary)?,
+            &man::render_man_page(release, name, summary)?,
         )?;
     }
     for tool in ["etcdctl", "etcdutl"] {
@@ -48,7 +48,7 @@ pub(super) fn populate(release: &Release, built: &Path) -> Result<()> {
     )?;
     stage(
         "sbom.cdx.json",
-        &format!("{:#}\n", sbom::generate(release)?),
+        &format!("{:#}\n", sbom::generate_cyclonedx_sbom(release)?),
     )?;
     stage_gzipped(
         "changelog.gz",

@@ -34,7 +34,7 @@ const INDEX: &str = "/debug/pprof/profile?seconds=30  CPU profile, for `go tool 
 pub(super) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse {
     match request.path.trim_start_matches("/debug/") {
         "pprof" | "pprof/" => http_responses::ok_text(INDEX),
-        "pprof/profile" => cpu_profile(&request.query).await,
+        "pprof/profile" => record_cpu_profile_and_respond(&request.query).await,
         "pprof/cmdline" => {
             let arguments: Vec<_> = std::env::args_os().map(OsStringExt::into_vec).collect();
             http_responses::ok_text(arguments.join(&0))
@@ -54,7 +54,7 @@ pub(super) async fn handle_pprof_request(request: &HttpRequest) -> HttpResponse 
     }
 }
 
-async fn cpu_profile(query: &str) -> HttpResponse {
+async fn record_cpu_profile_and_respond(query: &str) -> HttpResponse {
     let seconds = match query::non_empty_values(query, "seconds")
         .first()
         .map(|text| text.parse())

@@ -41,7 +41,7 @@ pub(super) fn range(
     let since = Instant::now();
     let run = move || {
         let result = member.with_read_view(|view| {
-            authorize_range(&member, &call, view, &mut request)?;
+            exclude_reserved_keys_and_authorize_range(&member, &call, view, &mut request)?;
             execute_range(&member, &view.keys, &request)
         });
         member.record_range_latency(since);
@@ -50,7 +50,7 @@ pub(super) fn range(
     // The read runs in the connection's task, not on the core thread, once there is buffer space for its
     // response.
     if serializable {
-        return reply.send_deferred(run);
+        return reply.compute_and_send_in_caller_task(run);
     }
     // A single key is read immediately. A range is deferred to the end of the turn, so that it delays no put.
     if is_single_key && api.member.can_skip_read_index() {
@@ -58,19 +58,19 @@ pub(super) fn range(
     }
     api.member
         .read_index(turn, move |confirmed| match confirmed {
-            Ok(()) => reply.send_deferred(run),
+            Ok(()) => reply.compute_and_send_in_caller_task(run),
             Err(error) => reply.send(Err(to_grpc_status(error))),
         });
 }
 
-fn authorize_range(
+fn exclude_reserved_keys_and_authorize_range(
     member: &MemberHandle,
     call: &Call,
     view: &ReadView,
     request: &mut RangeRequest,
 ) -> Result<(), Status> {
     let RangeRequest { key, range_end, .. } = request;
-    reserved::exclude_from_range(member, key, range_end).map_err(to_grpc_status)?;
+    reserved::exclude_reserved_keys_from_range(member, key, range_end).map_err(to_grpc_status)?;
     access::authorize_read(member, call, view, |it| it.check_read(key, range_end))
         .map_err(to_grpc_status)
 }
@@ -208,11 +208,11 @@ pub(super) fn txn(
         Ok(member.encode_response(&ApplyResponse::Txn(result.map_err(to_grpc_status)?)))
     };
     if route == RequestRoute::Serializable {
-        return reply.send_deferred(run);
+        return reply.compute_and_send_in_caller_task(run);
     }
     api.member
         .read_index(turn, move |confirmed| match confirmed {
-            Ok(()) => reply.send_deferred(run),
+            Ok(()) => reply.compute_and_send_in_caller_task(run),
             Err(error) => reply.send(Err(to_grpc_status(error))),
         });
 }
@@ -311,7 +311,12 @@ impl RangeStreamSender {
 
     fn authorize_and_start_sending(self: &Arc<Self>, mut request: RangeRequest) {
         let view = self.api.member.read_view();
-        if let Err(denied) = authorize_range(&self.api.member, &self.call, &view, &mut request) {
+        if let Err(denied) = exclude_reserved_keys_and_authorize_range(
+            &self.api.member,
+            &self.call,
+            &view,
+            &mut request,
+        ) {
             return self.replies.finish(Err(denied));
         }
         let revision = view.keys.current_revision();

@@ -89,14 +89,14 @@ pub(super) fn time_to_live(
     let make_input = |token, id| CoreInput::TimeToLive { token, id };
     let callback = move |ttl| {
         if !request.keys {
-            return reply.send_deferred(move || respond(ttl, Vec::new()));
+            return reply.compute_and_send_in_caller_task(move || respond(ttl, Vec::new()));
         }
         member.inspect_core(move |core, _| {
             let grant = core.applied_state().grants().lease(id);
             let keys = grant
                 .map(|grant| grant.keys().cloned().collect())
                 .unwrap_or_default();
-            reply.send_deferred(move || respond(ttl, keys));
+            reply.compute_and_send_in_caller_task(move || respond(ttl, keys));
         });
     };
     let waiter = LeaseWaiter::Callback(Box::new(callback));
@@ -142,7 +142,7 @@ pub(super) fn list_leases(api: &Arc<GrpcApi>, call: Call, message: Bytes, reply:
         let leases = core.leases().lease_ids_by_expiry();
         let header =
             member.response_header(core.applied_state().read_view().keys.current_revision());
-        reply.send_deferred(move || {
+        reply.compute_and_send_in_caller_task(move || {
             let leases = leases.iter().map(|id| LeaseStatus { id: id.0 }).collect();
             ok_response(&LeaseLeasesResponse {
                 header: Some(header),
@@ -187,7 +187,7 @@ struct KeepAliveQueue {
 
 impl KeepAliveQueue {
     /// A follower forwards only one keep-alive request to the leader at a time.
-    fn start_next_renewal(&mut self, is_leader: bool) -> Option<PendingRenewal> {
+    fn dequeue_next_renewal(&mut self, is_leader: bool) -> Option<PendingRenewal> {
         if self.failed || !is_leader && !self.in_flight.is_empty() {
             return None;
         }
@@ -238,11 +238,11 @@ impl KeepAliveProcessor {
         let is_leader = self.api.member.is_leader();
         loop {
             let mut state = self.lock();
-            let next = state.start_next_renewal(is_leader);
+            let next = state.dequeue_next_renewal(is_leader);
             let is_over = state.finished && !state.failed && state.in_flight.is_empty();
             drop(state);
             match next {
-                Some(renewal) => self.renew_if_allowed(turn, renewal),
+                Some(renewal) => self.renew_lease_if_authorized(turn, renewal),
                 None if is_over => return self.replies.finish(Ok(())),
                 None => return,
             }
@@ -250,7 +250,7 @@ impl KeepAliveProcessor {
     }
 
     /// Renews a lease if the caller is root or may write all its keys. Only the core thread knows those keys.
-    fn renew_if_allowed(self: &Arc<Self>, turn: &mut Turn, renewal: PendingRenewal) {
+    fn renew_lease_if_authorized(self: &Arc<Self>, turn: &mut Turn, renewal: PendingRenewal) {
         let member = &self.api.member;
         let mut is_root = false;
         let user = access::authorize(member, &self.call, |access| {
@@ -258,7 +258,7 @@ impl KeepAliveProcessor {
             access.check_identified()
         });
         if is_root && user.is_ok() {
-            return self.renew(turn, renewal);
+            return self.renew_locally_or_forward_to_leader(turn, renewal);
         }
         let shared = Arc::clone(self);
         member.inspect_core(move |core, _| {
@@ -271,16 +271,15 @@ impl KeepAliveProcessor {
                 access.check_lease_access(renewal.id, core.applied_state().grants())
             });
             match allowed {
-                Ok(()) => shared
-                    .api
-                    .member
-                    .run_in_new_turn(|turn| shared.renew(turn, renewal)),
+                Ok(()) => shared.api.member.run_in_new_turn(|turn| {
+                    shared.renew_locally_or_forward_to_leader(turn, renewal)
+                }),
                 Err(denied) => shared.on_lease_result(renewal.number, Err(denied)),
             }
         });
     }
 
-    fn renew(
+    fn renew_locally_or_forward_to_leader(
         self: &Arc<Self>,
         turn: &mut Turn,
         PendingRenewal { id, credit, number }: PendingRenewal,

@@ -97,7 +97,7 @@ pub(super) fn defragment(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
 pub(super) fn hash(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     let _request: HashRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    reply.send_deferred(move || {
+    reply.compute_and_send_in_caller_task(move || {
         let started = Instant::now();
         let view = member.keys_view();
         let hash = view.hash_kv(0).map_err(|error| to_status(error.into()))?;
@@ -112,7 +112,7 @@ pub(super) fn hash(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
 pub(super) fn hash_kv(api: &Arc<GrpcApi>, message: Bytes, reply: ReplySink) {
     let request: HashKvRequest = decode_or_reject!(message, reply);
     let member = api.member.clone();
-    reply.send_deferred(move || {
+    reply.compute_and_send_in_caller_task(move || {
         let started = Instant::now();
         let view = member.keys_view();
         let hash = view

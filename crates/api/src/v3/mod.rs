@@ -241,7 +241,7 @@ impl GrpcApi {
                 to_grpc_status(kvorum_member::apply::RequestError::InvalidClientApiVersion)
             })?,
         };
-        self.count_call(version, kind);
+        self.increment_client_request_counter(version, kind);
         quarantine::reject_if_diverged(&self.member, call)?;
         if requires_leader(&call.metadata) && !self.member.has_leader() {
             return Err(to_grpc_status(kvorum_member::apply::RequestError::NoLeader));
@@ -249,7 +249,7 @@ impl GrpcApi {
         Ok(())
     }
 
-    fn count_call(&self, version: &str, kind: &'static str) {
+    fn increment_client_request_counter(&self, version: &str, kind: &'static str) {
         let look_up = || self.metrics.client_requests.with_labels(&[version, kind]);
         if kind == UNARY {
             let first = || (version.to_owned(), look_up());
@@ -308,7 +308,7 @@ impl GrpcApi {
                 biased;
                 () = canceled => {}
                 result = build_response => match result {
-                    Ok(build_response) => reply.send_deferred(build_response),
+                    Ok(build_response) => reply.compute_and_send_in_caller_task(build_response),
                     Err(refused) => reply.send(Err(refused)),
                 },
             }

@@ -16,7 +16,7 @@ type RestrictionResult = Result<bool, RequestError>;
 
 /// Rejects a reserved key, or clips a range to end before the reserved keys. For a read, call this after
 /// taking the view.
-pub(super) fn exclude_from_range(
+pub(super) fn exclude_reserved_keys_from_range(
     member: &MemberHandle,
     key: &[u8],
     range_end: &mut Bytes,
@@ -40,9 +40,9 @@ pub(super) fn exclude_from_write(
     payload: &mut Payload,
 ) -> RestrictionResult {
     match payload {
-        Payload::Put(put) => exclude_from_range(member, &put.key, &mut Bytes::new()),
+        Payload::Put(put) => exclude_reserved_keys_from_range(member, &put.key, &mut Bytes::new()),
         Payload::DeleteRange(delete) => {
-            exclude_from_range(member, &delete.key, &mut delete.range_end)
+            exclude_reserved_keys_from_range(member, &delete.key, &mut delete.range_end)
         }
         Payload::Txn(txn) => exclude_from_txn(member, txn),
         _ => Ok(false),
@@ -52,18 +52,18 @@ pub(super) fn exclude_from_write(
 pub(super) fn exclude_from_txn(member: &MemberHandle, txn: &mut TxnRequest) -> RestrictionResult {
     let mut changed = false;
     for compare in &mut txn.compare {
-        changed |= exclude_from_range(member, &compare.key, &mut compare.range_end)?;
+        changed |= exclude_reserved_keys_from_range(member, &compare.key, &mut compare.range_end)?;
     }
     for operation in txn.success.iter_mut().chain(&mut txn.failure) {
         changed |= match &mut operation.request {
             Some(Request::RequestRange(range)) => {
-                exclude_from_range(member, &range.key, &mut range.range_end)?
+                exclude_reserved_keys_from_range(member, &range.key, &mut range.range_end)?
             }
             Some(Request::RequestPut(put)) => {
-                exclude_from_range(member, &put.key, &mut Bytes::new())?
+                exclude_reserved_keys_from_range(member, &put.key, &mut Bytes::new())?
             }
             Some(Request::RequestDeleteRange(delete)) => {
-                exclude_from_range(member, &delete.key, &mut delete.range_end)?
+                exclude_reserved_keys_from_range(member, &delete.key, &mut delete.range_end)?
             }
             Some(Request::RequestTxn(nested)) => exclude_from_txn(member, nested)?,
             None => false,

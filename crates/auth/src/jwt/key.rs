@@ -18,12 +18,12 @@ use crate::options::{AuthConfigError, JwtOptions};
 
 /// The contents of the JWT key files; empty for a file that is not configured.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct KeyFiles {
+pub(super) struct JwtKeyFileContents {
     private: Vec<u8>,
     public: Vec<u8>,
 }
 
-impl KeyFiles {
+impl JwtKeyFileContents {
     pub(super) fn read(options: &JwtOptions) -> Result<Self, AuthConfigError> {
         let read = |path: Option<&Path>| match path.map(|path| (path, std::fs::read(path))) {
             None => Ok(Vec::new()),
@@ -64,7 +64,7 @@ enum AsymmetricSigningMethod {
 }
 
 impl JwtKey {
-    pub(super) fn parse(name: &str, files: &KeyFiles) -> Result<Self, AuthConfigError> {
+    pub(super) fn parse(name: &str, files: &JwtKeyFileContents) -> Result<Self, AuthConfigError> {
         use algorithms as a;
         let secret = |algorithm| match &files.private[..] {
             [] => Err(AuthConfigError::MissingKey),
@@ -109,7 +109,7 @@ impl JwtKey {
     fn parse_pair(
         name: &str,
         method: AsymmetricSigningMethod,
-        files: &KeyFiles,
+        files: &JwtKeyFileContents,
     ) -> Result<Self, AuthConfigError> {
         let unusable = |option: &str| {
             let size = match method {

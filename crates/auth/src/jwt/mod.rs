@@ -23,7 +23,7 @@ use tracing::{info, warn};
 
 use crate::options::{AuthConfigError, JwtOptions};
 use crate::user::CallUser;
-use key::{JwtKey, KeyFiles};
+use key::{JwtKey, JwtKeyFileContents};
 
 /// Maximum number of cached JWT verifications. A full cache is emptied.
 const CACHED_TOKENS_MAX: usize = 32_768;
@@ -32,7 +32,7 @@ const CACHED_TOKENS_MAX: usize = 32_768;
 const CACHE_SECONDS: f64 = 5.0;
 
 /// Signs and verifies JWTs.
-pub struct JwtTokens {
+pub struct JwtIssuerAndVerifier {
     options: JwtOptions,
     keys: Mutex<JwtKeyRing>,
     /// The user of each token and until when it needs no new check. A signature check costs as much as ten puts.
@@ -41,7 +41,7 @@ pub struct JwtTokens {
 
 struct JwtKeyRing {
     /// The outcome of the last read of the JWT key files, so that each change is handled and logged once.
-    files: Result<KeyFiles, AuthConfigError>,
+    files: Result<JwtKeyFileContents, AuthConfigError>,
     current: Arc<JwtKey>,
     /// Replaced JWT keys, each with the Unix time until which it still verifies tokens.
     retired: Vec<(Arc<JwtKey>, f64)>,
@@ -60,9 +60,9 @@ struct Claims {
     nbf: Option<f64>,
 }
 
-impl JwtTokens {
+impl JwtIssuerAndVerifier {
     pub(crate) fn open(options: JwtOptions) -> Result<Self, AuthConfigError> {
-        let files = KeyFiles::read(&options)?;
+        let files = JwtKeyFileContents::read(&options)?;
         let keys = JwtKeyRing {
             current: Arc::new(JwtKey::parse(&options.method, &files)?),
             files: Ok(files),
@@ -128,7 +128,7 @@ impl JwtTokens {
     /// Switches to the JWT keys in the files if they have changed and can be used.
     pub(crate) fn reload_keys(&self, now: SystemTime) {
         let mut keys = self.lock_keys();
-        let files = KeyFiles::read(&self.options);
+        let files = JwtKeyFileContents::read(&self.options);
         if files == keys.files {
             return;
         }

@@ -8,7 +8,7 @@ use super::*;
 
 const ANN: &str = r#""username":"ann","revision":3"#;
 
-fn hs256_tokens_with_secret(secret: &str) -> (JwtTokens, NamedTempFile) {
+fn hs256_tokens_with_secret(secret: &str) -> (JwtIssuerAndVerifier, NamedTempFile) {
     let file = NamedTempFile::new().unwrap();
     fs::write(&file, secret).unwrap();
     let options = JwtOptions {
@@ -17,7 +17,7 @@ fn hs256_tokens_with_secret(secret: &str) -> (JwtTokens, NamedTempFile) {
         public_key: None,
         ttl: Duration::from_secs(100),
     };
-    (JwtTokens::open(options).unwrap(), file)
+    (JwtIssuerAndVerifier::open(options).unwrap(), file)
 }
 
 fn unix_time(seconds: u64) -> SystemTime {

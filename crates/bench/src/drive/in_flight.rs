@@ -42,7 +42,7 @@ impl InFlightRequests {
         }
     }
 
-    pub(super) fn is_in_order(&self) -> bool {
+    pub(super) fn is_streaming_call(&self) -> bool {
         self.first.is_none()
     }
 

@@ -83,10 +83,12 @@ impl LoadConnection {
         state: &mut DriverState,
     ) -> Result<()> {
         let outbox = &mut self.connection.outbox;
-        let is_stream = self.in_flight.is_in_order();
+        let is_stream = self.in_flight.is_streaming_call();
         while self.in_flight.len() < self.in_flight_max
             && let Some(wanted) = self.queued.front().copied()
-            && (!state.is_closed_loop || wanted.follows.is_some() || state.should_send_more())
+            && (!state.is_closed_loop
+                || wanted.follows.is_some()
+                || state.should_start_more_operations())
             && outbox.can_send(self.request_bytes_max)
         {
             self.queued.pop_front();
@@ -122,7 +124,7 @@ impl LoadConnection {
             in_flight: waiting,
             ..
         } = self;
-        let in_order = waiting.is_in_order();
+        let in_order = waiting.is_streaming_call();
         connection.receive_events(|event, _| {
             let ended = match event {
                 ConnectionEvent::Message { stream, message } => {

@@ -154,7 +154,7 @@ impl LoadDriver {
     }
 
     fn is_done(&self, state: &DriverState) -> bool {
-        if state.should_send_more() {
+        if state.should_start_more_operations() {
             return false;
         }
         let idle = |connection: &LoadConnection| {
@@ -192,7 +192,7 @@ impl DriverState {
         }
     }
 
-    fn should_send_more(&self) -> bool {
+    fn should_start_more_operations(&self) -> bool {
         match self.stop {
             StopCondition::Time(window) => self.now < window.until,
             StopCondition::Count(count) => self.operations_started < count,

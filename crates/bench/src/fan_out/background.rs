@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::stream::{WatchConnections, WatchResponseSummary, all_keys};
+use super::stream::{WatchConnections, WatchResponseSummary, benchmark_key_range};
 use crate::tally::{MeasurementWindow, RunStats};
 use crate::target::TargetServers;
 
@@ -17,7 +17,7 @@ pub(crate) struct BackgroundWatchers(WatchConnections);
 impl BackgroundWatchers {
     /// Spreads `watchers` watchers on all keys evenly over `streams` connections.
     pub(crate) fn open(target: &TargetServers, streams: usize, watchers: usize) -> Result<Self> {
-        Self::open_for_range(target, streams, watchers, all_keys())
+        Self::open_for_range(target, streams, watchers, benchmark_key_range())
     }
 
     /// Like `open`, for a half-open key range.

@@ -21,7 +21,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) type WatchedRange = (Vec<u8>, Vec<u8>);
 
 /// The key range that covers all benchmark keys.
-pub(super) fn all_keys() -> WatchedRange {
+pub(super) fn benchmark_key_range() -> WatchedRange {
     (keys::PREFIX.as_bytes().to_vec(), keys::range_end())
 }
 

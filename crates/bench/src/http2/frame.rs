@@ -39,7 +39,7 @@ pub(super) const SETTING_MAX_CONCURRENT_STREAMS: u16 = 3;
 pub(super) const SETTING_INITIAL_WINDOW_SIZE: u16 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ReceivedFrameHeader {
+pub(super) struct Http2FrameHeader {
     pub(super) payload_bytes: usize,
     pub(super) kind: u8,
     pub(super) flags: u8,
@@ -47,7 +47,7 @@ pub(super) struct ReceivedFrameHeader {
     pub(super) stream: u32,
 }
 
-impl ReceivedFrameHeader {
+impl Http2FrameHeader {
     /// Parses the header at the start of `bytes`, or returns `None` if it is incomplete.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let header: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
@@ -71,11 +71,11 @@ impl ReceivedFrameHeader {
 
 #[cfg(test)]
 mod tests {
-    use super::{DATA, END_STREAM, ReceivedFrameHeader};
+    use super::{DATA, END_STREAM, Http2FrameHeader};
 
     #[test]
     fn frame_header_round_trips() {
-        let header = ReceivedFrameHeader {
+        let header = Http2FrameHeader {
             payload_bytes: 0x01_0203,
             kind: DATA,
             flags: END_STREAM,
@@ -84,7 +84,7 @@ mod tests {
         let mut bytes = Vec::new();
         header.write(&mut bytes);
         assert_eq!(bytes, [1, 2, 3, 0, 1, 0x7f, 0xff, 0xff, 0xfd]);
-        assert_eq!(ReceivedFrameHeader::read(&bytes), Some(header));
-        assert_eq!(ReceivedFrameHeader::read(&bytes[..8]), None);
+        assert_eq!(Http2FrameHeader::read(&bytes), Some(header));
+        assert_eq!(Http2FrameHeader::read(&bytes[..8]), None);
     }
 }

@@ -155,7 +155,7 @@ impl GrpcConnection {
         mut on_event: impl FnMut(ConnectionEvent<'_>, &mut FrameWriter) -> Result<()>,
     ) -> Result<()> {
         loop {
-            match self.wire.read(self.inbox.free_space()) {
+            match self.wire.read(self.inbox.compact_and_get_read_buffer()) {
                 Ok(0) => anyhow::bail!("the server closed the connection"),
                 Ok(read) => self.inbox.mark_filled(read),
                 Err(error)

@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::frame::{self, ReceivedFrameHeader};
+use super::frame::{self, Http2FrameHeader};
 use super::hpack::{self, ResponseHeaderDecoder, ResponseStatus};
 use super::writer::FrameWriter;
 
@@ -64,7 +64,7 @@ pub(super) struct FrameReader {
 
 impl FrameReader {
     /// Returns the buffer for the next read.
-    pub(super) fn free_space(&mut self) -> &mut [u8] {
+    pub(super) fn compact_and_get_read_buffer(&mut self) -> &mut [u8] {
         self.bytes.resize(READ_BYTES, 0);
         self.bytes.copy_within(self.start..self.end, 0);
         self.end -= self.start;
@@ -100,7 +100,7 @@ impl FrameReader {
         outbox: &mut FrameWriter,
         on_event: &mut impl FnMut(ConnectionEvent<'_>, &mut FrameWriter) -> Result<()>,
     ) -> Result<()> {
-        while let Some(header) = ReceivedFrameHeader::read(&bytes[self.start..self.end]) {
+        while let Some(header) = Http2FrameHeader::read(&bytes[self.start..self.end]) {
             ensure!(
                 header.payload_bytes <= frame::PAYLOAD_BYTES_MAX,
                 "HTTP/2 frame of {} bytes exceeds the limit of {}",
@@ -120,7 +120,7 @@ impl FrameReader {
 
     fn handle_frame(
         &mut self,
-        header: ReceivedFrameHeader,
+        header: Http2FrameHeader,
         payload: &[u8],
         outbox: &mut FrameWriter,
         on_event: &mut impl FnMut(ConnectionEvent<'_>, &mut FrameWriter) -> Result<()>,
@@ -293,12 +293,12 @@ fn read_u32(payload: &[u8]) -> Result<u32> {
 mod tests {
     use std::net::SocketAddr;
 
-    use super::super::frame::{self, ReceivedFrameHeader};
+    use super::super::frame::{self, Http2FrameHeader};
     use super::super::writer::FrameWriter;
     use super::{ConnectionEvent, FrameReader};
 
     fn write_frame(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Vec<u8>) {
-        let header = ReceivedFrameHeader {
+        let header = Http2FrameHeader {
             payload_bytes: payload.len(),
             kind,
             flags,
@@ -313,7 +313,7 @@ mod tests {
         let mut outbox = FrameWriter::new(&["/p"], &SocketAddr::from(([127, 0, 0, 1], 1)).into());
         let mut seen = Vec::new();
         for part in bytes.chunks(chunk_bytes) {
-            inbox.free_space()[..part.len()].copy_from_slice(part);
+            inbox.compact_and_get_read_buffer()[..part.len()].copy_from_slice(part);
             inbox.mark_filled(part.len());
             inbox.process_frames(&mut outbox, |event, _| {
                 seen.push(match event {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::frame::{self, ReceivedFrameHeader};
+use super::frame::{self, Http2FrameHeader};
 use super::hpack::RequestHeaderEncoder;
 use crate::endpoint::ServerEndpoint;
 
@@ -76,7 +76,7 @@ impl FrameWriter {
     /// Calls the method with index `path` and returns the stream ID. Large messages are sent as the windows
     /// open.
     pub(crate) fn start_unary_call(&mut self, path: usize, message: &[u8]) -> u32 {
-        let stream = self.write_headers(path);
+        let stream = self.open_stream_with_headers(path);
         if self.pending.is_empty() && self.fits_window(message.len(), self.initial_window) {
             self.write_data_frames(stream, message, frame::END_STREAM);
             return stream;
@@ -96,7 +96,7 @@ impl FrameWriter {
 
     /// Starts a streaming call and returns its stream ID. A connection has at most one.
     pub(crate) fn start_streaming_call(&mut self) -> u32 {
-        let stream = self.write_headers(0);
+        let stream = self.open_stream_with_headers(0);
         self.streaming_call = Some((stream, self.initial_window));
         stream
     }
@@ -140,7 +140,7 @@ impl FrameWriter {
                     break;
                 }
                 let is_last = part.len() == rest.len();
-                let header = ReceivedFrameHeader {
+                let header = Http2FrameHeader {
                     payload_bytes: part.len(),
                     kind: frame::DATA,
                     flags: if is_last { frame::END_STREAM } else { 0 },
@@ -170,12 +170,12 @@ impl FrameWriter {
         }
     }
 
-    fn write_headers(&mut self, path: usize) -> u32 {
+    fn open_stream_with_headers(&mut self, path: usize) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
         self.open_streams += 1;
         let start = self.bytes.len();
-        let mut header = ReceivedFrameHeader {
+        let mut header = Http2FrameHeader {
             payload_bytes: 0,
             kind: frame::HEADERS,
             flags: frame::END_HEADERS,
@@ -197,7 +197,7 @@ impl FrameWriter {
         let first = message.len().min(frame::PAYLOAD_BYTES_MAX - PREFIX_BYTES);
         let (head, mut rest) = message.split_at(first);
         let flags = |rest: &[u8]| if rest.is_empty() { last_flags } else { 0 };
-        let header = |payload_bytes, flags| ReceivedFrameHeader {
+        let header = |payload_bytes, flags| Http2FrameHeader {
             payload_bytes,
             kind: frame::DATA,
             flags,
@@ -215,7 +215,7 @@ impl FrameWriter {
     }
 
     fn write_settings(&mut self, settings: &[(u16, u32)]) {
-        let header = ReceivedFrameHeader {
+        let header = Http2FrameHeader {
             payload_bytes: settings.len() * 6,
             kind: frame::SETTINGS,
             flags: 0,
@@ -229,7 +229,7 @@ impl FrameWriter {
     }
 
     fn write_window_update(&mut self, stream: u32, bytes: i64) {
-        let header = ReceivedFrameHeader {
+        let header = Http2FrameHeader {
             payload_bytes: 4,
             kind: frame::WINDOW_UPDATE,
             flags: 0,
@@ -240,7 +240,7 @@ impl FrameWriter {
     }
 
     pub(super) fn write_ack(&mut self, kind: u8, payload: &[u8]) {
-        let header = ReceivedFrameHeader {
+        let header = Http2FrameHeader {
             payload_bytes: payload.len(),
             kind,
             flags: frame::ACK,
@@ -324,14 +324,14 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::FrameWriter;
-    use crate::http2::frame::{self, ReceivedFrameHeader};
+    use crate::http2::frame::{self, Http2FrameHeader};
 
     /// Returns the stream and size of each DATA frame, and the streams that ended.
     fn drain_data_frames(outbox: &mut FrameWriter) -> (Vec<(u32, usize)>, Vec<u32>) {
         let (mut data, mut ended) = (Vec::new(), Vec::new());
         let bytes = outbox.unsent_bytes().to_vec();
         let mut rest = &bytes[..];
-        while let Some(header) = ReceivedFrameHeader::read(rest) {
+        while let Some(header) = Http2FrameHeader::read(rest) {
             rest = &rest[frame::HEADER_BYTES + header.payload_bytes..];
             if header.kind == frame::DATA {
                 data.push((header.stream, header.payload_bytes));

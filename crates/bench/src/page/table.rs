@@ -324,7 +324,7 @@ fn write_figures_table(results: &BenchmarkResults, page: &mut MarkdownBuilder) {
                 figure.unit.clone(),
             ];
             line.extend(metric_cells(results, RATIO, |side| {
-                results.median_figure(&scenario.name, &figure.name, side)
+                results.median_scenario_metric(&scenario.name, &figure.name, side)
             }));
             page.add_table_row(&line);
         }

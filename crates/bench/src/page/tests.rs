@@ -7,7 +7,7 @@ use crate::latency::Percentiles;
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure::{CpuSteal, RunResult, ServerUsage, TimeSlice};
 use crate::results::{
-    BenchmarkResults, ComparedServer, FigureInfo, RoundOutcome, RoundRecord, ScenarioInfo,
+    BenchmarkResults, ComparedServer, RoundOutcome, RoundRecord, ScenarioInfo, ScenarioMetricInfo,
     TimeSeries,
 };
 use crate::usage::{MachineInfo, MemoryUsage};
@@ -92,7 +92,7 @@ fn sample_results() -> BenchmarkResults {
         is_fresh: true,
         written_before: "nothing".to_owned(),
         load,
-        figures: vec![FigureInfo {
+        figures: vec![ScenarioMetricInfo {
             name: "end".to_owned(),
             what: "until its end".to_owned(),
             unit: "s".to_owned(),

@@ -177,7 +177,7 @@ impl LocalCluster {
     }
 
     /// Restarts a stopped member and returns the time until its first linearizable read.
-    pub(crate) fn restart(&mut self, index: usize) -> Result<Duration> {
+    pub(crate) fn restart_and_time_first_read(&mut self, index: usize) -> Result<Duration> {
         let cluster = self.initial_cluster();
         let started = Instant::now();
         let member = &mut self.members[index];
@@ -187,7 +187,7 @@ impl LocalCluster {
     }
 
     /// Adds and starts a member. Returns its index and the time it took to catch up.
-    pub(crate) fn add_member(&mut self) -> Result<(usize, Duration)> {
+    pub(crate) fn add_member_and_time_catch_up(&mut self) -> Result<(usize, Duration)> {
         let leader = self.members[self.wait_for_leader()?].client.clone();
         let member = self.new_member()?;
         let first_attempt = Instant::now();

@@ -121,7 +121,7 @@ impl ChurnConfig {
                     compacted = revision - self.retained;
                     api::compact(endpoint, compacted, false)?;
                 }
-                let mut sample = take_sample(endpoint, &pids, &data)?;
+                let mut sample = sample_disk_and_memory_usage(endpoint, &pids, &data)?;
                 let at = Instant::now().saturating_duration_since(window.from);
                 sample.seconds = at.as_secs_f64();
                 sample.kept = self.retained_megabytes(live, revision - compacted);
@@ -145,7 +145,11 @@ impl ChurnConfig {
     }
 }
 
-fn take_sample(endpoint: &ServerEndpoint, pids: &[u32], data: &Path) -> Result<ChurnSample> {
+fn sample_disk_and_memory_usage(
+    endpoint: &ServerEndpoint,
+    pids: &[u32],
+    data: &Path,
+) -> Result<ChurnSample> {
     const TIMEOUT: Duration = Duration::from_secs(10);
     let status = api::status(endpoint, TIMEOUT)?;
     let state = data.join("state");

@@ -100,7 +100,7 @@ fn leader_kill_scenario(size: SuiteSize) -> ScenarioSpec {
             let probe = failover::RecoveryProbe::open(&survivors)?;
             context.servers.kill(leader)?;
             gaps.push(probe.time_to_first_put()?.as_secs_f64() * 1e3);
-            context.servers.restart(leader)?;
+            context.servers.restart_and_time_first_read(leader)?;
         }
         Ok(with_distribution(RoundOutcome::default(), "gap", &gaps))
     };
@@ -130,7 +130,7 @@ fn leader_sigterm_scenario(size: SuiteSize) -> ScenarioSpec {
             gaps.push(impact.longest_gap.as_secs_f64() * 1e3);
             errors += impact.errors;
             context.servers.stop_gracefully(leader)?;
-            context.servers.restart(leader)?;
+            context.servers.restart_and_time_first_read(leader)?;
         }
         let outcome = with_distribution(RoundOutcome::default(), "gap", &gaps);
         Ok(outcome.with_figure("errors", errors as f64))
@@ -194,7 +194,7 @@ fn member_join_group(name: &str, keys: u64, rate: f64) -> ScenarioGroup {
         let quiet = ensure_no_failed_calls(measure::measure_load(&puts, &leader, times)?)?;
         let servers = &mut *context.servers;
         let (run, took) = measure::measure_load_during(&puts, &leader, times, move |_| {
-            let (index, took) = servers.add_member()?;
+            let (index, took) = servers.add_member_and_time_catch_up()?;
             let memory = MemoryUsage::for_processes(&servers.target_member(index).pids)?;
             Ok((took, memory))
         })?;

@@ -22,7 +22,7 @@ use clap::ValueEnum;
 use crate::keys::KeySpace;
 use crate::load::{self, LoadConfig, LoadKind};
 use crate::measure::{self, RunDurations, RunResult};
-use crate::results::{FigureInfo, RoundOutcome};
+use crate::results::{RoundOutcome, ScenarioMetricInfo};
 use crate::servers::LocalCluster;
 use crate::target::TargetServers;
 
@@ -105,7 +105,7 @@ pub(crate) struct ScenarioSpec {
     pub(crate) load: Option<LoadConfig>,
     /// Describes the data the scenario itself preloads.
     pub(crate) written_before: String,
-    pub(crate) figures: Vec<FigureInfo>,
+    pub(crate) figures: Vec<ScenarioMetricInfo>,
     /// Whether the scenario runs only one round because it takes too long to repeat.
     pub(crate) is_single_round: bool,
     pub(crate) run_round: RunRoundFn,
@@ -208,7 +208,7 @@ impl ScenarioSpec {
     }
 
     fn with_figure(mut self, name: &str, description: &str, unit: &str) -> Self {
-        self.figures.push(FigureInfo {
+        self.figures.push(ScenarioMetricInfo {
             name: name.to_owned(),
             what: description.to_owned(),
             unit: unit.to_owned(),

@@ -40,7 +40,7 @@ fn tls_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
         ScenarioSpec::from_load(
             name,
             description,
-            scale_to_size(LoadConfig::new(kind), size),
+            scale_load_to_suite_size(LoadConfig::new(kind), size),
         )
     };
     vec![
@@ -64,10 +64,10 @@ fn authenticated_put_scenario(size: SuiteSize) -> ScenarioSpec {
     ScenarioSpec::from_load_with_target(
         "put-user",
         description,
-        scale_to_size(LoadConfig::new(LoadKind::Put), size),
+        scale_load_to_suite_size(LoadConfig::new(LoadKind::Put), size),
         |context| {
             let mut target = context.servers.target_all_members();
-            let token = api::enable_auth(target.first_endpoint()?)?;
+            let token = api::enable_auth_with_bench_user(target.first_endpoint()?)?;
             target.endpoints[0].token = Some(token);
             Ok(target)
         },
@@ -75,8 +75,8 @@ fn authenticated_put_scenario(size: SuiteSize) -> ScenarioSpec {
 }
 
 fn kv_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
-    let many = |kind| scale_to_size(LoadConfig::new(kind), size);
-    let one = |kind| scale_to_size(LoadConfig::sequential(kind), size);
+    let many = |kind| scale_load_to_suite_size(LoadConfig::new(kind), size);
+    let one = |kind| scale_load_to_suite_size(LoadConfig::sequential(kind), size);
     let steady = LoadConfig {
         rate: Some(size.pick(200.0, 2000.0, 2000.0)),
         connections: 10,
@@ -133,7 +133,7 @@ fn kv_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
 }
 
 /// Sets a load's number of keys by suite size, and limits its connections in a smoke test.
-fn scale_to_size(load: LoadConfig, size: SuiteSize) -> LoadConfig {
+fn scale_load_to_suite_size(load: LoadConfig, size: SuiteSize) -> LoadConfig {
     LoadConfig {
         connections: load.connections.min(size.pick(4, usize::MAX, usize::MAX)),
         keys: KeySpace::with_short_keys(size.pick(100, 10_000, 10_000), 256),
@@ -209,7 +209,7 @@ fn measure_watcher_memory(
 }
 
 fn lease_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
-    let many = |kind| scale_to_size(LoadConfig::new(kind), size);
+    let many = |kind| scale_load_to_suite_size(LoadConfig::new(kind), size);
     vec![
         ScenarioSpec::from_load(
             "lease-grant",

@@ -100,8 +100,9 @@ fn record_memory_figures(outcome: RoundOutcome, memory: MemoryUsage) -> RoundOut
 fn snapshot_scenario(description: &str) -> ScenarioSpec {
     let run_round = |context: &mut ScenarioContext<'_>| {
         let began = Instant::now();
-        let bytes =
-            api::download_snapshot(context.servers.target_all_members().first_endpoint()?)? as f64;
+        let bytes = api::download_snapshot_and_count_bytes(
+            context.servers.target_all_members().first_endpoint()?,
+        )? as f64;
         let seconds = began.elapsed().as_secs_f64();
         Ok(RoundOutcome::default()
             .with_figure("rate", bytes / seconds / MEGABYTE)
@@ -119,7 +120,7 @@ fn restart_scenario(name: &str, description: &str) -> ScenarioSpec {
         let began = Instant::now();
         context.servers.stop_gracefully(0)?;
         let ended = began.elapsed();
-        let started = context.servers.restart(0)?;
+        let started = context.servers.restart_and_time_first_read(0)?;
         let target = context.servers.target_all_members();
         let memory = MemoryUsage::for_processes(&target.pids)?;
         let after = api::key_count_and_revision(target.first_endpoint()?)?;
@@ -170,7 +171,7 @@ fn maintenance_group(size: SuiteSize) -> ScenarioGroup {
             measure_before_and_during(context, &puts(), "snapshot", |address, window| {
                 let (began, mut bytes) = (Instant::now(), 0);
                 while Instant::now() < window.until {
-                    bytes += api::download_snapshot(address)?;
+                    bytes += api::download_snapshot_and_count_bytes(address)?;
                 }
                 Ok(Some(
                     bytes as f64 / began.elapsed().as_secs_f64() / MEGABYTE,

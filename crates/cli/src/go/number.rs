@@ -14,7 +14,7 @@ pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, String> {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] | digits => (false, digits),
     };
-    let magnitude = parse_magnitude(digits, base).map_err(|error| fail(error.text()))?;
+    let magnitude = parse_unsigned_digits(digits, base).map_err(|error| fail(error.text()))?;
     let value = i128::from(magnitude) * if negative { -1 } else { 1 };
     i64::try_from(value).map_err(|_| fail(ParseNumberError::Range.text()))
 }
@@ -25,7 +25,7 @@ pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, String> {
 /// Invalid input. The message matches Go's.
 pub fn parse_uint(text: impl AsRef<[u8]>, base: u32) -> Result<u64, String> {
     let text = text.as_ref();
-    parse_magnitude(text, base).map_err(|error| {
+    parse_unsigned_digits(text, base).map_err(|error| {
         let (text, error) = (super::quote(text), error.text());
         format!("strconv.ParseUint: parsing {text}: {error}")
     })
@@ -45,7 +45,7 @@ impl ParseNumberError {
     }
 }
 
-fn parse_magnitude(digits: &[u8], base: u32) -> Result<u64, ParseNumberError> {
+fn parse_unsigned_digits(digits: &[u8], base: u32) -> Result<u64, ParseNumberError> {
     let lower = str::from_utf8(digits).map_err(|_| ParseNumberError::Syntax)?;
     let lower = lower.to_ascii_lowercase();
     let (digits, base) = match (base, lower.as_bytes()) {

@@ -82,12 +82,14 @@ pub fn scan_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
                 b'v' => bytes.push(11),
                 b'\\' => bytes.push(b'\\'),
                 b'"' => bytes.push(b'"'),
-                b'x' => bytes.push(u8::try_from(take_digits(&mut rest, 2, 16)?).ok()?),
-                b'u' => push_code_point(&mut bytes, take_digits(&mut rest, 4, 16)?)?,
-                b'U' => push_code_point(&mut bytes, take_digits(&mut rest, 8, 16)?)?,
+                b'x' => bytes.push(u8::try_from(take_fixed_width_number(&mut rest, 2, 16)?).ok()?),
+                b'u' => push_code_point(&mut bytes, take_fixed_width_number(&mut rest, 4, 16)?)?,
+                b'U' => push_code_point(&mut bytes, take_fixed_width_number(&mut rest, 8, 16)?)?,
                 first @ b'0'..=b'7' => {
                     let high = u32::from(first - b'0');
-                    bytes.push(u8::try_from(high * 64 + take_digits(&mut rest, 2, 8)?).ok()?);
+                    bytes.push(
+                        u8::try_from(high * 64 + take_fixed_width_number(&mut rest, 2, 8)?).ok()?,
+                    );
                 }
                 _ => return None,
             },
@@ -108,7 +110,7 @@ fn push_code_point(bytes: &mut Vec<u8>, number: u32) -> Option<()> {
     Some(())
 }
 
-fn take_digits(rest: &mut &[u8], count: u32, base: u32) -> Option<u32> {
+fn take_fixed_width_number(rest: &mut &[u8], count: u32, base: u32) -> Option<u32> {
     (0..count).try_fold(0, |value: u32, _| {
         let digit = char::from(take_byte(rest)?).to_digit(base)?;
         value.checked_mul(base)?.checked_add(digit)

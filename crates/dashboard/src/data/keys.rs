@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::encoding::{Base64Bytes, LIST_BYTES_MAX, to_base64};
 use super::workers::SCAN_STEP;
 use crate::span::{KeyInterval, KeySpanSet};
-use crate::viewer::{Viewer, to_dashboard_status};
+use crate::viewer::{DashboardUserContext, to_dashboard_status};
 
 const PAGE_CHILDREN_MAX: usize = 200;
 
@@ -72,7 +72,10 @@ impl KeyListPage {
 }
 
 /// Returns one page of the keys and subfolders in a folder.
-pub(crate) fn list_folder(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
+pub(crate) fn list_folder(
+    viewer: &DashboardUserContext,
+    query: &KeyListQuery,
+) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
         viewer.readable_key_spans(&KeyInterval::prefix(&query.prefix.0))?,
@@ -97,7 +100,7 @@ pub(crate) fn list_folder(viewer: &Viewer, query: &KeyListQuery) -> Result<Value
 }
 
 /// One step of a search for keys that contain a text.
-pub(crate) fn search(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
+pub(crate) fn search(viewer: &DashboardUserContext, query: &KeyListQuery) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
         viewer.readable_key_spans(&KeyInterval::prefix(&query.prefix.0))?,
@@ -121,7 +124,10 @@ pub(crate) fn search(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Sta
 }
 
 /// The largest folders at the first level where the tree branches, such as below `/registry/`.
-pub(crate) fn largest_folders(viewer: &Viewer, query: &KeyListQuery) -> Result<Value, Status> {
+pub(crate) fn largest_folders(
+    viewer: &DashboardUserContext,
+    query: &KeyListQuery,
+) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
         viewer.readable_key_spans(&KeyInterval::prefix(b""))?,
@@ -152,7 +158,7 @@ pub(crate) fn largest_folders(viewer: &Viewer, query: &KeyListQuery) -> Result<V
         let inside = spans.intersect(&KeyInterval::prefix(&folder));
         let keys = count_keys(view, &inside);
         sized.push((
-            Reverse(keys * mean_pair_bytes(view, &inside)?),
+            Reverse(keys * estimate_mean_key_value_bytes(view, &inside)?),
             keys,
             folder,
         ));
@@ -165,7 +171,7 @@ pub(crate) fn largest_folders(viewer: &Viewer, query: &KeyListQuery) -> Result<V
     Ok(json!({ "folders": rows.collect::<Value>() }))
 }
 
-fn mean_pair_bytes(view: &View, spans: &KeySpanSet) -> Result<i64, Status> {
+fn estimate_mean_key_value_bytes(view: &View, spans: &KeySpanSet) -> Result<i64, Status> {
     let (mut pairs, mut bytes) = (0, 0);
     for child in folder_children(view, spans.clone(), 0, b"").take(SAMPLED_VALUES_MAX) {
         let record = view.get_at(&child.key, 0).map_err(to_dashboard_status)?;

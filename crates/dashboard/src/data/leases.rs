@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::encoding::{Base64Bytes, EXCERPT_BYTES_MAX, format_lease_id, record_to_json, to_base64};
 use super::workers::SerialReadWorker;
 use crate::span::KeyInterval;
-use crate::viewer::{LEADER_TIMEOUT, Viewer, to_dashboard_status};
+use crate::viewer::{DashboardUserContext, LEADER_TIMEOUT, to_dashboard_status};
 
 const PAGE_LEASES_MAX: usize = 100;
 
@@ -40,7 +40,10 @@ pub(crate) struct LeaseQuery {
     name: Base64Bytes,
 }
 
-pub(crate) async fn list(viewer: &Viewer, query: LeaseQuery) -> Result<Value, Status> {
+pub(crate) async fn list(
+    viewer: &DashboardUserContext,
+    query: LeaseQuery,
+) -> Result<Value, Status> {
     let all: LeaseLeasesResponse = viewer
         .call_grpc("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {})
         .await?;
@@ -53,7 +56,7 @@ pub(crate) async fn list(viewer: &Viewer, query: LeaseQuery) -> Result<Value, St
         .take(PAGE_LEASES_MAX)
         .collect();
     let remaining = fetch_remaining_ttls(viewer, page.clone()).await;
-    let grants: Vec<_> = read_grants_on_core_thread(viewer, move |grants| {
+    let grants: Vec<_> = read_lease_table_on_core_thread(viewer, move |grants| {
         let found = page.into_iter().filter_map(|id| {
             let grant = grants.lease(id)?;
             let keys: Vec<Bytes> = grant.keys().take(LEASE_KEYS_MAX + 1).cloned().collect();
@@ -80,17 +83,18 @@ pub(crate) async fn list(viewer: &Viewer, query: LeaseQuery) -> Result<Value, St
 
 /// Finds locks by their keys, `NAME/LEASE`. The oldest key holds the lock and the others wait.
 pub(crate) async fn list_locks(
-    viewer: &Viewer,
+    viewer: &DashboardUserContext,
     worker: &SerialReadWorker,
     query: LeaseQuery,
 ) -> Result<Value, Status> {
     viewer.check_identified()?;
     let name = &query.name.0[..];
     let prefixes = if name.is_empty() {
-        let leased = read_grants_on_core_thread(viewer, leased_keys).await?;
+        let leased =
+            read_lease_table_on_core_thread(viewer, leased_keys_up_to_search_limit).await?;
         leased
             .iter()
-            .filter_map(|(lease, key)| lock_prefix(key, *lease))
+            .filter_map(|(lease, key)| prefix_if_lock_key(key, *lease))
             .map(<[u8]>::to_vec)
             .collect()
     } else {
@@ -107,7 +111,7 @@ pub(crate) async fn list_locks(
     Ok(json!({ "locks": rows.collect::<Value>() }))
 }
 
-fn leased_keys(grants: &LeaseTable) -> Vec<(LeaseId, Bytes)> {
+fn leased_keys_up_to_search_limit(grants: &LeaseTable) -> Vec<(LeaseId, Bytes)> {
     grants
         .iter()
         .take(LOCK_SEARCH_MAX)
@@ -120,14 +124,14 @@ fn leased_keys(grants: &LeaseTable) -> Vec<(LeaseId, Bytes)> {
         .collect()
 }
 
-fn lock_prefix(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
+fn prefix_if_lock_key(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
     key.strip_suffix(format_lease_id(lease).as_bytes())
         .filter(|prefix| lease.0 != 0 && prefix.ends_with(b"/"))
 }
 
 /// Returns each lock's queue as JSON, with the lease of its holder.
 fn read_lock_queues(
-    viewer: &Viewer,
+    viewer: &DashboardUserContext,
     prefixes: &BTreeSet<Vec<u8>>,
 ) -> Result<Vec<(LeaseId, Value)>, Status> {
     let (view, readable) = (
@@ -147,7 +151,7 @@ fn read_lock_queues(
             .by_ref()
             .take(LOCK_SEARCH_MAX)
             .filter(|(key, change)| {
-                lock_prefix(&key.to_slice(), change.lease()) == Some(&span.start[..])
+                prefix_if_lock_key(&key.to_slice(), change.lease()) == Some(&span.start[..])
             })
             .collect();
         queue.sort_by_key(|(_, change)| change.create_revision());
@@ -171,7 +175,10 @@ fn read_lock_queues(
 }
 
 /// Only the leader knows the remaining TTLs. Leases whose request times out are omitted.
-async fn fetch_remaining_ttls(viewer: &Viewer, leases: Vec<LeaseId>) -> BTreeMap<LeaseId, i64> {
+async fn fetch_remaining_ttls(
+    viewer: &DashboardUserContext,
+    leases: Vec<LeaseId>,
+) -> BTreeMap<LeaseId, i64> {
     if !viewer.member.has_leader() {
         return BTreeMap::new();
     }
@@ -196,8 +203,8 @@ async fn fetch_remaining_ttls(viewer: &Viewer, leases: Vec<LeaseId>) -> BTreeMap
 }
 
 /// Views have no leases, so `read` runs on the core thread and must be short.
-async fn read_grants_on_core_thread<T: Send + 'static>(
-    viewer: &Viewer,
+async fn read_lease_table_on_core_thread<T: Send + 'static>(
+    viewer: &DashboardUserContext,
     read: impl FnOnce(&LeaseTable) -> T + Send + 'static,
 ) -> Result<T, Status> {
     let (sender, receiver) = oneshot::channel();

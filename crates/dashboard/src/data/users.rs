@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::encoding::to_base64;
-use crate::viewer::{Viewer, readable_by};
+use crate::viewer::{DashboardUserContext, key_spans_readable_by};
 
 #[derive(Deserialize)]
 pub(crate) struct LoginRequest {
@@ -17,7 +17,7 @@ pub(crate) struct LoginRequest {
 }
 
 pub(crate) async fn log_in(
-    viewer: &Viewer,
+    viewer: &DashboardUserContext,
     LoginRequest { name, password }: LoginRequest,
 ) -> Result<Value, Status> {
     let reply: AuthenticateResponse = viewer
@@ -31,7 +31,7 @@ pub(crate) async fn log_in(
 
 /// Lists users and roles from the local view, because the RPCs for users and roles write a log entry each and
 /// need a quorum.
-pub(crate) fn list_users_and_roles(viewer: &Viewer) -> Result<Value, Status> {
+pub(crate) fn list_users_and_roles(viewer: &DashboardUserContext) -> Result<Value, Status> {
     viewer.check_root()?;
     let store = &viewer.view.cluster.auth;
     let user = |name: Bytes| {
@@ -42,7 +42,7 @@ pub(crate) fn list_users_and_roles(viewer: &Viewer) -> Result<Value, Status> {
             .flat_map(|user| &user.roles)
             .map(to_base64)
             .collect();
-        let readable = readable_by(store, Principal::valid_at_any_revision(&text));
+        let readable = key_spans_readable_by(store, Principal::valid_at_any_revision(&text));
         let ranges = readable.ranges().iter().map(
             |span| json!({ "key": to_base64(&span.start), "end": to_base64(span.range_end()) }),
         );

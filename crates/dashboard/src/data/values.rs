@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::encoding::{Base64Bytes, EXCERPT_BYTES_MAX, LIST_BYTES_MAX, record_to_json};
 use super::workers::SCAN_STEP;
 use crate::span::KeyInterval;
-use crate::viewer::{Viewer, to_dashboard_status};
+use crate::viewer::{DashboardUserContext, to_dashboard_status};
 
 /// Value previews are truncated to this size; downloads are not.
 const PREVIEW_BYTES_MAX: usize = 64 << 10;
@@ -36,7 +36,10 @@ pub(crate) struct ValueQuery {
     whole: bool,
 }
 
-pub(crate) fn read_value(viewer: &Viewer, query: &ValueQuery) -> Result<Value, Status> {
+pub(crate) fn read_value(
+    viewer: &DashboardUserContext,
+    query: &ValueQuery,
+) -> Result<Value, Status> {
     viewer.readable_key_spans(&KeyInterval::single_key(&query.key.0))?;
     let (view, key) = (&viewer.view.keys, &query.key.0);
     // A compaction keeps the value that was current then, although the revision that wrote it can no longer be read.
@@ -56,7 +59,10 @@ pub(crate) fn read_value(viewer: &Viewer, query: &ValueQuery) -> Result<Value, S
 }
 
 /// One page of a key's changes, from a revision backwards.
-pub(crate) fn key_history(viewer: &Viewer, query: &ValueQuery) -> Result<Value, Status> {
+pub(crate) fn key_history(
+    viewer: &DashboardUserContext,
+    query: &ValueQuery,
+) -> Result<Value, Status> {
     viewer.readable_key_spans(&KeyInterval::single_key(&query.key.0))?;
     let view = &viewer.view.keys;
     let up_to = view
@@ -80,7 +86,10 @@ pub(crate) fn key_history(viewer: &Viewer, query: &ValueQuery) -> Result<Value, 
 ///
 /// The browser keeps the cursor and polls. Unlike a stream, this leaves no state on the member, checks permissions every
 /// time, and does not occupy one of the six connections that a browser opens to a host.
-pub(crate) fn poll_events(viewer: &Viewer, query: &ValueQuery) -> Result<Value, Status> {
+pub(crate) fn poll_events(
+    viewer: &DashboardUserContext,
+    query: &ValueQuery,
+) -> Result<Value, Status> {
     let (view, spans) = (
         &viewer.view.keys,
         viewer.readable_key_spans(&KeyInterval::prefix(&query.key.0))?,

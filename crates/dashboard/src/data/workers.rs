@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvorum_transport::Status;
 use tokio::sync::Mutex;
 
-use crate::viewer::Viewer;
+use crate::viewer::DashboardUserContext;
 
 /// A dashboard key scan returns after this time and says where to continue.
 pub(super) const SCAN_STEP: Duration = Duration::from_millis(100);
@@ -24,8 +24,8 @@ pub(crate) struct SerialReadWorker(Arc<Mutex<()>>);
 impl SerialReadWorker {
     pub(crate) async fn run<Q: Send + 'static, R: Send + 'static>(
         &self,
-        read: fn(&Viewer, &Q) -> Result<R, Status>,
-        viewer: &Viewer,
+        read: fn(&DashboardUserContext, &Q) -> Result<R, Status>,
+        viewer: &DashboardUserContext,
         query: Q,
     ) -> Result<R, Status> {
         let guard = Arc::clone(&self.0).lock_owned().await;

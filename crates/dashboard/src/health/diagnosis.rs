@@ -80,7 +80,7 @@ pub(super) enum Diagnosis {
 impl ClusterObservations {
     /// Backdates member failures using link and heartbeat data from before the dashboard was opened, and adds
     /// followers that only the leader cannot reach.
-    pub(super) fn add_raft_failures(&mut self) {
+    pub(super) fn update_failures_from_raft_heartbeats(&mut self) {
         let silences = self
             .leader_report()
             .map(|live| live.silences.clone())
@@ -282,7 +282,7 @@ mod tests {
         member_report_mut(&mut facts, 0)
             .silences
             .insert(ids[2], 5.0);
-        facts.add_raft_failures();
+        facts.update_failures_from_raft_heartbeats();
         assert_eq!(
             facts.diagnose(),
             Diagnosis::Unreachable {

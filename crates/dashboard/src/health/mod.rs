@@ -19,11 +19,11 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::viewer::Viewer;
+use crate::viewer::DashboardUserContext;
 use diagnosis::{ClusterObservations, MemberContactFailure, ObservedMemberStatus};
 use report::{HexMemberId, LatencyHistory, MemberStatusReport, SlowRequest, VersionReport};
 use report_collector::{MemberReportResult, PeerReportCollector};
-use sampler::Sampler;
+use sampler::MemberMetricsSampler;
 
 /// How often peers' reports may be fetched: just under the intervals at which the dashboard polls the
 /// overview and the chart.
@@ -36,7 +36,7 @@ const CORE_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) struct ClusterHealthMonitor {
     member: MemberHandle,
     config: Config,
-    sampler: Mutex<Sampler>,
+    sampler: Mutex<MemberMetricsSampler>,
     live: PeerReportCollector<MemberStatusReport>,
     versions: PeerReportCollector<VersionReport>,
     history: PeerReportCollector<LatencyHistory>,
@@ -64,7 +64,7 @@ impl ClusterHealthMonitor {
         let task = Arc::clone(&health);
         tokio::spawn(async move {
             while !task.member.is_stopping() {
-                task.sampler().sample_metrics(&task.member);
+                task.lock_sampler().sample_metrics(&task.member);
                 sleep(sampler::TICK).await;
             }
         });
@@ -83,7 +83,7 @@ impl ClusterHealthMonitor {
         json.ok()
     }
 
-    pub(crate) async fn overview(&self, viewer: &Viewer) -> Value {
+    pub(crate) async fn overview(&self, viewer: &DashboardUserContext) -> Value {
         let own = VersionReport {
             etcdserver: version::ETCD.to_owned(),
             kvorum: Some(version::KVORUM.to_owned()),
@@ -145,23 +145,31 @@ impl ClusterHealthMonitor {
         Value::Array(samples)
     }
 
-    pub(crate) async fn slow_requests(&self, viewer: &Viewer) -> Result<Value, Status> {
+    pub(crate) async fn slow_requests(
+        &self,
+        viewer: &DashboardUserContext,
+    ) -> Result<Value, Status> {
         viewer.check_root()?;
         let results = self
             .slow
             .collect_reports(&self.member, self.local_slow_requests())
             .await;
         let threshold = self.config.warning_unary_request_duration.to_duration();
-        Ok(json!({ "members": current_reports(&results), "threshold": threshold.as_secs_f64() }))
+        Ok(
+            json!({ "members": reports_of_reachable_members(&results), "threshold": threshold.as_secs_f64() }),
+        )
     }
 
-    pub(crate) async fn changed_flags_by_member(&self, viewer: &Viewer) -> Result<Value, Status> {
+    pub(crate) async fn changed_flags_by_member(
+        &self,
+        viewer: &DashboardUserContext,
+    ) -> Result<Value, Status> {
         viewer.check_root()?;
         let results = self
             .flags
             .collect_reports(&self.member, self.config.changed_flags())
             .await;
-        Ok(json!({ "members": current_reports(&results) }))
+        Ok(json!({ "members": reports_of_reachable_members(&results) }))
     }
 
     async fn collect_observations(&self) -> ClusterObservations {
@@ -193,7 +201,7 @@ impl ClusterHealthMonitor {
             corrupt: alarmed(AlarmType::Corrupt),
             no_space: alarmed(AlarmType::Nospace),
         };
-        facts.add_raft_failures();
+        facts.update_failures_from_raft_heartbeats();
         facts
     }
 
@@ -209,12 +217,12 @@ impl ClusterHealthMonitor {
             leases,
             heartbeat_interval: self.config.heartbeat_interval_ms as f32 / 1000.0,
             election_timeout: self.config.election_timeout_ms as f32 / 1000.0,
-            ..self.sampler().status_report(&self.member)
+            ..self.lock_sampler().status_report(&self.member)
         }
     }
 
     fn local_latency_history(&self) -> LatencyHistory {
-        self.sampler().history()
+        self.lock_sampler().latency_history()
     }
 
     fn local_slow_requests(&self) -> Vec<SlowRequest> {
@@ -231,12 +239,12 @@ impl ClusterHealthMonitor {
             .collect()
     }
 
-    fn sampler(&self) -> MutexGuard<'_, Sampler> {
+    fn lock_sampler(&self) -> MutexGuard<'_, MemberMetricsSampler> {
         self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn current_reports<T>(
+fn reports_of_reachable_members<T>(
     results: &BTreeMap<HexMemberId, MemberReportResult<T>>,
 ) -> BTreeMap<HexMemberId, Option<&T>> {
     results

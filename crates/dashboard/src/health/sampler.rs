@@ -23,7 +23,7 @@ const HISTORY_BYTES_MAX: usize = 256 << 10;
 const FORECAST_SAMPLES_MIN: usize = 120;
 
 #[derive(Default)]
-pub(super) struct Sampler {
+pub(super) struct MemberMetricsSampler {
     tick_count: usize,
     /// Samples of the last five seconds, plus one earlier tick as the baseline for totals.
     ticks: VecDeque<PerSecondSample>,
@@ -53,7 +53,7 @@ struct HistogramTotals {
     sum: f64,
 }
 
-impl Sampler {
+impl MemberMetricsSampler {
     pub(super) fn sample_metrics(&mut self, member: &MemberHandle) {
         let (now, metrics, leader) = (Instant::now(), member.metrics(), member.leader());
         if self.ticks.len() > TICKS_PER_SAMPLE {
@@ -137,7 +137,7 @@ impl Sampler {
         }
     }
 
-    pub(super) fn history(&self) -> LatencyHistory {
+    pub(super) fn latency_history(&self) -> LatencyHistory {
         self.samples
             .iter()
             .map(|sample| (seconds_since(sample.at), sample.latency.clone()))
@@ -254,8 +254,8 @@ fn seconds_since(since: Instant) -> f32 {
 mod tests {
     use super::*;
 
-    fn sampler_with_history(seconds: u32, size_at: fn(u32) -> u32) -> Sampler {
-        let (mut sampler, start) = (Sampler::default(), Instant::now());
+    fn sampler_with_history(seconds: u32, size_at: fn(u32) -> u32) -> MemberMetricsSampler {
+        let (mut sampler, start) = (MemberMetricsSampler::default(), Instant::now());
         for second in (0..seconds).step_by(TICKS_PER_SAMPLE) {
             sampler.append_to_history(HistorySample {
                 at: start + second * TICK,
@@ -284,6 +284,9 @@ mod tests {
 
     #[test]
     fn dashboard_sample_history_is_limited_to_one_hour() {
-        assert_eq!(sampler_with_history(10_000, |_| 0).history().len(), 720);
+        assert_eq!(
+            sampler_with_history(10_000, |_| 0).latency_history().len(),
+            720
+        );
     }
 }

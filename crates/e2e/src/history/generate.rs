@@ -43,7 +43,7 @@ pub fn generate_history(seed: u64, length: usize) -> Vec<HistoryRequest> {
         estimated_revision: 1,
         compacted: 0,
     };
-    (0..length).map(|_| generator.random_step()).collect()
+    (0..length).map(|_| generator.random_request()).collect()
 }
 
 struct RequestGenerator {
@@ -54,7 +54,7 @@ struct RequestGenerator {
 }
 
 impl RequestGenerator {
-    fn random_step(&mut self) -> HistoryRequest {
+    fn random_request(&mut self) -> HistoryRequest {
         match self.rng.random_below(100) {
             0..30 => {
                 self.estimated_revision += 1;

@@ -160,10 +160,15 @@ fn compare_on_fresh_servers(
     let [Some(first), Some(second)] = sides.map(|side| side.start()) else {
         return Ok(None);
     };
-    block_on(compare_on_ports(first.port(), second.port(), steps)).map(Some)
+    block_on(compare_responses_and_events(
+        first.port(),
+        second.port(),
+        steps,
+    ))
+    .map(Some)
 }
 
-async fn compare_on_ports(
+async fn compare_responses_and_events(
     first: u16,
     second: u16,
     steps: &[HistoryRequest],
@@ -171,8 +176,8 @@ async fn compare_on_ports(
     let first = RawGrpcConnection::open(first).await?;
     let second = RawGrpcConnection::open(second).await?;
     for (number, step) in steps.iter().enumerate() {
-        let left = responses::execute_step(&first, step).await;
-        let right = responses::execute_step(&second, step).await;
+        let left = responses::send_and_normalize_response(&first, step).await;
+        let right = responses::send_and_normalize_response(&second, step).await;
         if left != right {
             let [left, right] = [left, right].map(|seen| seen.to_string());
             let steps = steps[..=number].to_vec();

@@ -62,7 +62,7 @@ impl fmt::Display for NormalizedResponse {
     }
 }
 
-pub(super) async fn execute_step(
+pub(super) async fn send_and_normalize_response(
     connection: &RawGrpcConnection,
     step: &HistoryRequest,
 ) -> NormalizedResponse {

@@ -47,7 +47,7 @@ pub(super) fn find_lease_violations(
             ));
         }
     }
-    let attached = check_lease_events(evidence, history, unsent, &known, &mut found);
+    let attached = replay_history_checking_leases(evidence, history, unsent, &known, &mut found);
     found.extend(check_final_leases(evidence, &known, &attached));
     found
 }
@@ -100,7 +100,7 @@ fn summarize_leases(evidence: &RecordedHistory) -> BTreeMap<i64, ObservedLease> 
 
 /// Replays the history to find early lease expiries, keys that outlive a revoke and writes that no worker
 /// sent. Returns the keys attached to each lease at the end.
-fn check_lease_events(
+fn replay_history_checking_leases(
     evidence: &RecordedHistory,
     history: &ChangesByRevision<'_>,
     unsent: &BTreeSet<i64>,
@@ -126,7 +126,7 @@ fn check_lease_events(
     for (revision, changes) in history {
         attachments.check_revoked_keys_deleted(&mut revokes, *revision, found);
         if unsent.contains(revision) {
-            let Some(lease) = attachments.lease_ended_by(changes) else {
+            let Some(lease) = attachments.lease_whose_keys_are_all_deleted(changes) else {
                 found.push(format!(
                     "sent: the watcher saw {changes:?} at revision {revision}, but no worker wrote that"
                 ));
@@ -197,7 +197,7 @@ impl AttachedKeyIndex {
     }
 
     /// Returns the lease whose attached keys are exactly those that `changes` delete, if any.
-    fn lease_ended_by(&self, changes: &BTreeSet<&PutOrDelete>) -> Option<i64> {
+    fn lease_whose_keys_are_all_deleted(&self, changes: &BTreeSet<&PutOrDelete>) -> Option<i64> {
         let lease = *self.lease_by_key.get(&changes.first()?.key)?;
         let all_deleted = changes.iter().all(|change| change.value.is_none());
         let keys: BTreeSet<String> = changes.iter().map(|change| change.key.clone()).collect();

@@ -130,7 +130,7 @@ impl SharedWorkloadState {
         all.min().unwrap_or_default()
     }
 
-    pub(super) fn is_behind_rate(&self) -> bool {
+    pub(super) fn is_below_target_write_rate(&self) -> bool {
         let due = self.writes_per_second * self.elapsed().as_millis() as u64 / 1000;
         self.acknowledged.load(Ordering::Relaxed) < due
     }
@@ -277,7 +277,7 @@ async fn run_workload(
             .push(worker.await.expect("worker panicked"));
     }
     let last_start = shared.elapsed();
-    match read_final_state(&shared).await {
+    match read_final_state_with_failover(&shared).await {
         Ok((read, leases)) => {
             if let RecordedOperation::Read { revision, .. } = read {
                 shared.final_revision.store(revision, Ordering::Relaxed);
@@ -317,13 +317,13 @@ async fn run_workload(
 type KeysByLease = BTreeMap<i64, BTreeSet<String>>;
 
 /// Waits until all short leases have expired or are overdue, then reads all keys and leases.
-async fn read_final_state(
+async fn read_final_state_with_failover(
     shared: &SharedWorkloadState,
 ) -> Result<(RecordedOperation, KeysByLease), RawGrpcError> {
     let limit = shared.elapsed() + END_LIMIT;
     let mut index = 0;
     loop {
-        match read_final_state_from(shared.member_address(index), shared).await {
+        match await_expiry_and_read_final_state(shared.member_address(index), shared).await {
             Err(_) if shared.elapsed() < limit => index += 1,
             ended => return ended,
         }
@@ -331,7 +331,7 @@ async fn read_final_state(
     }
 }
 
-async fn read_final_state_from(
+async fn await_expiry_and_read_final_state(
     member: SocketAddr,
     shared: &SharedWorkloadState,
 ) -> Result<(RecordedOperation, KeysByLease), RawGrpcError> {

@@ -94,7 +94,7 @@ impl RecordingWorker {
         while let Some(connection) = connect_to_any_member(&mut index, &shared).await {
             let mut ticker = shared.request_ticker();
             while !shared.stop.load(Ordering::Relaxed) {
-                if !shared.is_behind_rate() {
+                if !shared.is_below_target_write_rate() {
                     ticker.tick().await;
                 }
                 // If the request fails or times out, its outcome stays unknown. Continue on the next member.
@@ -119,14 +119,14 @@ impl RecordingWorker {
     ) -> Result<(), RawGrpcError> {
         self.count += 1;
         if self.id >= self.shared.workers {
-            return self.write_large_value(connection).await;
+            return self.put_and_maybe_delete_large_value(connection).await;
         }
         match self.rng.random_below(24) {
             19..23 if self.shared.uses_leases.load(Ordering::Relaxed) => {
                 self.send_random_lease_request(connection).await
             }
             0..12 | 19..23 => {
-                let change = self.random_change();
+                let change = self.generate_random_put();
                 self.send_put(connection, change).await.map(|_| ())
             }
             12..14 => self.send_put_and_delete_txns(connection).await,
@@ -150,10 +150,10 @@ impl RecordingWorker {
     }
 
     /// Generates a put of a unique value to a private, shared or leased key.
-    fn random_change(&mut self) -> PutOrDelete {
+    fn generate_random_put(&mut self) -> PutOrDelete {
         let value = Some(self.unique_value());
         if let Some(lease) = self.pick_lease().filter(|_| self.rng.once_in(3)) {
-            return self.random_leased_change(lease, value);
+            return self.generate_put_for_lease(lease, value);
         }
         let number = self.rng.random_below(KEYS + 2);
         let owner = if number < KEYS {
@@ -170,7 +170,11 @@ impl RecordingWorker {
 
     /// Generates a put to one of a lease's keys. Short leases have dedicated keys, which would otherwise be
     /// reassigned before they expire. Keys of long leases move between leases and are sometimes detached.
-    fn random_leased_change(&mut self, lease: GrantedLease, value: Option<String>) -> PutOrDelete {
+    fn generate_put_for_lease(
+        &mut self,
+        lease: GrantedLease,
+        value: Option<String>,
+    ) -> PutOrDelete {
         let number = self.rng.random_below(LEASED_KEYS);
         let GrantedLease { id, short } = lease;
         let (key, lease) = match short {
@@ -245,7 +249,7 @@ impl RecordingWorker {
         &mut self,
         connection: &RawGrpcConnection,
     ) -> Result<(), RawGrpcError> {
-        let first = self.random_change();
+        let first = self.generate_random_put();
         let pair = PutOrDelete {
             key: format!("{}/pair-{}", self.id, self.count),
             value: first.value.clone(),
@@ -253,7 +257,7 @@ impl RecordingWorker {
         };
         if self.send_txn(connection, vec![first, pair.clone()]).await? {
             self.count += 1;
-            let changes = vec![self.random_change(), delete_same_key(&pair)];
+            let changes = vec![self.generate_random_put(), delete_same_key(&pair)];
             self.send_txn(connection, changes).await?;
         }
         Ok(())
@@ -341,7 +345,7 @@ impl RecordingWorker {
     }
 
     /// Overwrites the worker's large value, and sometimes deletes it in a transaction with a small put.
-    async fn write_large_value(
+    async fn put_and_maybe_delete_large_value(
         &mut self,
         connection: &RawGrpcConnection,
     ) -> Result<(), RawGrpcError> {
@@ -353,7 +357,7 @@ impl RecordingWorker {
         self.send_put(connection, large.clone()).await?;
         if self.rng.once_in(4) {
             self.count += 1;
-            let changes = vec![self.random_change(), delete_same_key(&large)];
+            let changes = vec![self.generate_random_put(), delete_same_key(&large)];
             self.send_txn(connection, changes).await?;
         }
         Ok(())

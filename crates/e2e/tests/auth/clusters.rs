@@ -53,17 +53,17 @@ fn assert_permissions_enforced(port: u16) {
 
 #[test]
 fn mixed_cluster_led_by_kvorum_agrees_on_permissions() {
-    check_mixed_cluster([Kvorum, Kvorum, Official371]);
+    check_mixed_cluster_enforces_permissions([Kvorum, Kvorum, Official371]);
 }
 
 #[test]
 fn mixed_cluster_led_by_etcd_agrees_on_permissions() {
-    check_mixed_cluster([Official371, Official371, Kvorum]);
+    check_mixed_cluster_enforces_permissions([Official371, Official371, Kvorum]);
 }
 
 /// Checks that all members of a mixed cluster enforce the same permissions. The last member learns of all
 /// users from a snapshot.
-fn check_mixed_cluster(subjects: [ServerUnderTest; 3]) {
+fn check_mixed_cluster_enforces_permissions(subjects: [ServerUnderTest; 3]) {
     let flags = [
         FAST_HASHES,
         LONG_ELECTION_TIMEOUT,

@@ -132,7 +132,7 @@ fn call_every_rpc_as_every_user(
     }
     let mut outcomes = Vec::new();
     for (name, client) in callers {
-        reset_keys(&root);
+        reset_keys_and_leases(&root);
         for request in requests_for_every_rpc(name) {
             outcomes.push((
                 format!("{name:?}: {}", request.description),
@@ -144,7 +144,7 @@ fn call_every_rpc_as_every_user(
     Some(outcomes)
 }
 
-fn reset_keys(root: &AuthClient) {
+fn reset_keys_and_leases(root: &AuthClient) {
     root.assert_ok(rpc("KV/DeleteRange", delete_request("\0", "\0", false)));
     for lease in LEASES {
         // Granting the lease again fails if the previous caller was not allowed to revoke it.
@@ -161,7 +161,7 @@ fn requests_for_every_rpc(caller: &str) -> Vec<RpcUnderTest> {
         key_requests(),
         lock_and_election_requests(),
         lease_requests(),
-        cluster_requests(),
+        cluster_maintenance_and_health_requests(),
         auth_requests(caller),
     ]
     .into_iter()
@@ -277,7 +277,7 @@ fn lease_requests() -> Vec<RpcUnderTest> {
     all
 }
 
-fn cluster_requests() -> Vec<RpcUnderTest> {
+fn cluster_maintenance_and_health_requests() -> Vec<RpcUnderTest> {
     // The URL that the member advertises, so it cannot be added again.
     let peer_ur_ls = vec!["http://localhost:2380".to_owned()];
     let disarm = pb::AlarmRequest {

@@ -119,18 +119,18 @@ const REPEATED_VARIABLES: &str = "
     --initial-cluster-token=${ETCD_INITIAL_CLUSTER} --initial-cluster-state=new";
 
 fn systemd_units_start_three_members(subject: ServerUnderTest) {
-    check_systemd_units(subject, EXEC_START);
+    check_cluster_starts_from_systemd_units(subject, EXEC_START);
 }
 
 #[test]
 fn systemd_units_may_repeat_environment_variables_as_flags() {
-    check_systemd_units(
+    check_cluster_starts_from_systemd_units(
         ServerUnderTest::Kvorum,
         &format!("{REPEATED_VARIABLES} {EXEC_START}"),
     );
 }
 
-fn check_systemd_units(subject: ServerUnderTest, exec_start: &str) {
+fn check_cluster_starts_from_systemd_units(subject: ServerUnderTest, exec_start: &str) {
     let (Some(etcd), Some(mut cluster)) = (
         subject.etcd_binary(),
         TestCluster::new_unstarted(&[subject; 3], &[]),

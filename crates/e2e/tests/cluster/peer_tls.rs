@@ -76,7 +76,7 @@ fn prepare_tls_cluster(
 }
 
 /// Puts through each member, and reads it through the next.
-fn put_through_each_member(cluster: &TestCluster, round: &str) {
+fn check_puts_replicate_from_each_member(cluster: &TestCluster, round: &str) {
     for member in 0..cluster.size() {
         let key = format!("{round}by{member}");
         cluster.etcdctl_ok_on(member, &["put", &key, "v"]);
@@ -91,7 +91,7 @@ fn put_through_each_member(cluster: &TestCluster, round: &str) {
 fn exercise_peer_traffic(cluster: &mut TestCluster) {
     for leader in [0, 1, 2] {
         cluster.move_leader_to(leader);
-        put_through_each_member(cluster, &format!("leader{leader}"));
+        check_puts_replicate_from_each_member(cluster, &format!("leader{leader}"));
     }
     let granted = cluster.etcdctl_ok_on(1, &["lease", "grant", "300"]);
     let id = granted.split_whitespace().nth(1).expect("an ID").to_owned();
@@ -111,7 +111,7 @@ fn exercise_peer_traffic(cluster: &mut TestCluster) {
     cluster.kill(leader);
     cluster.put("after", "death");
     cluster.restart(leader);
-    put_through_each_member(cluster, "again");
+    check_puts_replicate_from_each_member(cluster, "again");
     for member in 0..3 {
         let page = http::get(cluster.client_port(member), "/version").expect("an HTTP response");
         assert!(page.body.contains("\"etcdcluster\":\"3."), "{}", page.body);
@@ -136,7 +136,7 @@ fn tls_cluster_elects_replicates_and_restarts(subject: ServerUnderTest) {
         .map(|_| TcpStream::connect(("127.0.0.1", port)).expect("an open port"))
         .collect();
     cluster.restart(1);
-    put_through_each_member(&cluster, "beside");
+    check_puts_replicate_from_each_member(&cluster, "beside");
     drop(silent);
 }
 
@@ -190,7 +190,7 @@ fn check_snapshot_catch_up(cluster: &mut TestCluster) {
     cluster.launch(0);
     assert!(cluster.wait_for_log_line(leader, "sent database snapshot", TIMEOUT));
     cluster.wait_ready(0);
-    put_through_each_member(cluster, "after");
+    check_puts_replicate_from_each_member(cluster, "after");
     let count = cluster.etcdctl_ok_on(0, &["get", "k", "--prefix", "--keys-only"]);
     assert_eq!(count.split_whitespace().count(), 60, "{count}");
 }
@@ -216,7 +216,7 @@ fn peer_certificate_from_unknown_ca_is_rejected(subject: ServerUnderTest) {
     // The member rejoins as soon as it has a valid certificate.
     authority.issue_certificate("n2", "n2", &["127.0.0.1"]);
     cluster.wait_ready(2);
-    put_through_each_member(&cluster, "again");
+    check_puts_replicate_from_each_member(&cluster, "again");
 }
 
 fn certificates_are_replaced_without_a_restart(subject: ServerUnderTest) {
@@ -241,9 +241,9 @@ fn certificates_are_replaced_without_a_restart(subject: ServerUnderTest) {
     cluster.launch(2);
     cluster.wait_ready(2);
     cluster.move_leader_to(2);
-    put_through_each_member(&cluster, "new");
+    check_puts_replicate_from_each_member(&cluster, "new");
     assert_eq!(
-        count_rejections(&cluster, 2, ""),
+        count_logged_tls_rejections(&cluster, 2, ""),
         0,
         "{}",
         cluster.log_lines(2).join("\n")
@@ -259,18 +259,18 @@ fn restart_and_expect_rejection(
 ) {
     let other = (member + 1) % 3;
     cluster.kill(member);
-    let earlier = count_rejections(cluster, other, text);
+    let earlier = count_logged_tls_rejections(cluster, other, text);
     cluster.add_flags(member, flags);
     cluster.launch(member);
     cluster.poll_until(text, || {
-        (count_rejections(cluster, other, text) > earlier).then_some(())
+        (count_logged_tls_rejections(cluster, other, text) > earlier).then_some(())
     });
     cluster.put("beside", "it");
 }
 
 /// Counts logged rejections that contain `text`. Ignores peers that disconnected because they were killed or
 /// timed out.
-fn count_rejections(cluster: &TestCluster, member: usize, text: &str) -> usize {
+fn count_logged_tls_rejections(cluster: &TestCluster, member: usize, text: &str) -> usize {
     let log = cluster.log_lines(member);
     let lines = log.iter();
     let lines = lines.filter(|line| line.contains(REJECTION_LOG_LINE) && line.contains(text));
@@ -281,12 +281,12 @@ fn count_rejections(cluster: &TestCluster, member: usize, text: &str) -> usize {
 fn restart_and_expect_rejoin(cluster: &mut TestCluster, member: usize, flags: &[&str]) {
     let other = (member + 1) % 3;
     cluster.kill(member);
-    let earlier = count_rejections(cluster, other, "");
+    let earlier = count_logged_tls_rejections(cluster, other, "");
     cluster.add_flags(member, flags);
     cluster.launch(member);
     cluster.wait_ready(member);
-    put_through_each_member(cluster, "again");
-    assert_eq!(count_rejections(cluster, other, ""), earlier);
+    check_puts_replicate_from_each_member(cluster, "again");
+    assert_eq!(count_logged_tls_rejections(cluster, other, ""), earlier);
 }
 
 fn peer_auto_tls_generates_and_keeps_certificates(subject: ServerUnderTest) {
@@ -307,7 +307,7 @@ fn peer_auto_tls_generates_and_keeps_certificates(subject: ServerUnderTest) {
     assert_eq!(mode & 0o777, 0o600);
     // A restart reuses the generated certificate files.
     cluster.restart(1);
-    put_through_each_member(&cluster, "stay");
+    check_puts_replicate_from_each_member(&cluster, "stay");
     for (path, bytes) in files {
         assert_eq!(
             fs::read(&path).expect("a file"),
@@ -328,7 +328,7 @@ fn auto_tls_certificates_are_interchangeable_with_etcd() {
     };
     cluster.enable_peer_tls();
     cluster.launch_all();
-    put_through_each_member(&cluster, "mixed");
+    check_puts_replicate_from_each_member(&cluster, "mixed");
     let file = |member| {
         cluster
             .data_directory(member)
@@ -342,7 +342,7 @@ fn auto_tls_certificates_are_interchangeable_with_etcd() {
         .expect("the binary is installed");
     cluster.launch(1);
     cluster.wait_ready(1);
-    put_through_each_member(&cluster, "taken over");
+    check_puts_replicate_from_each_member(&cluster, "taken over");
     assert_eq!(fs::read(&official).expect("a certificate"), original);
     // An official member uses a certificate generated by Kvorum.
     cluster.kill(0);
@@ -352,7 +352,7 @@ fn auto_tls_certificates_are_interchangeable_with_etcd() {
     }
     cluster.launch(0);
     cluster.wait_ready(0);
-    put_through_each_member(&cluster, "taken back");
+    check_puts_replicate_from_each_member(&cluster, "taken back");
 }
 
 fn revoked_peer_certificate_is_rejected(subject: ServerUnderTest) {
@@ -366,7 +366,7 @@ fn revoked_peer_certificate_is_rejected(subject: ServerUnderTest) {
         cluster.add_flags(member, &["--peer-crl-file", &list]);
     }
     cluster.launch_all();
-    put_through_each_member(&cluster, "all good");
+    check_puts_replicate_from_each_member(&cluster, "all good");
     // The CRL is reloaded at runtime.
     authority.write_revocation_list("revoked.crl", &["n2"]);
     let number = format!("transport: certificate serial {:x} revoked", 202);
@@ -378,7 +378,7 @@ fn revoked_peer_certificate_is_rejected(subject: ServerUnderTest) {
     fs::write(&list, "rubbish").expect("a file");
     if subject == ServerUnderTest::Kvorum {
         assert!(cluster.wait_for_log_line(0, "x509: malformed crl", TIMEOUT));
-        put_through_each_member(&cluster, "malformed");
+        check_puts_replicate_from_each_member(&cluster, "malformed");
     } else {
         restart_and_expect_rejection(&mut cluster, 2, &[], "x509: malformed crl");
     }
@@ -404,7 +404,7 @@ fn peer_with_disallowed_cn_or_hostname_is_rejected(subject: ServerUnderTest) {
             authority.issue_certificate(&name, &name, &hosts);
         }
         cluster.launch_all();
-        put_through_each_member(&cluster, "all good");
+        check_puts_replicate_from_each_member(&cluster, "all good");
         authority.issue_certificate("n2", bad_name, bad_hosts);
         let text = "client certificate authentication failed";
         restart_and_expect_rejection(&mut cluster, 2, &[], text);
@@ -464,7 +464,7 @@ fn peers_need_common_tls_version_and_cipher_suite(subject: ServerUnderTest) {
     );
     cluster.add_flags(0, &["--tls-max-version=TLS1.2", "--cipher-suites", small]);
     cluster.launch_all();
-    put_through_each_member(&cluster, "all good");
+    check_puts_replicate_from_each_member(&cluster, "all good");
     // Members 0 and 2 share no cipher suite.
     let old = ["--tls-max-version=TLS1.2", "--cipher-suites", large];
     cluster.move_leader_to(1);
@@ -472,7 +472,7 @@ fn peers_need_common_tls_version_and_cipher_suite(subject: ServerUnderTest) {
     cluster.add_flags(2, &old);
     cluster.launch(2);
     cluster.poll_until("a rejection", || {
-        (count_rejections(&cluster, 0, "") > 0).then_some(())
+        (count_logged_tls_rejections(&cluster, 0, "") > 0).then_some(())
     });
     restart_and_expect_rejoin(&mut cluster, 2, &["--cipher-suites", small]);
     // Members restricted to TLS 1.3 reject one restricted to TLS 1.2.

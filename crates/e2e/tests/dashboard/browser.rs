@@ -18,7 +18,7 @@ pub(crate) struct Browser(BackgroundProcess);
 
 impl Browser {
     /// Starts a browser and prepares three members. The long election timeout tolerates a busy machine.
-    pub(crate) fn launch_with_cluster(flags: &[&str]) -> Option<(Self, TestCluster)> {
+    pub(crate) fn launch_with_unstarted_cluster(flags: &[&str]) -> Option<(Self, TestCluster)> {
         let chromium = third_party_file("browser", "chromium")?;
         let modules = chromium.with_file_name("node_modules");
         let cluster = TestCluster::new_unstarted(

@@ -13,7 +13,7 @@ use crate::browser::Browser;
 #[test]
 fn dashboard_diagnosis_reports_most_severe_of_several_faults() {
     let Some((mut browser, mut cluster)) =
-        Browser::launch_with_cluster(&["--quota-backend-bytes=1000000"])
+        Browser::launch_with_unstarted_cluster(&["--quota-backend-bytes=1000000"])
     else {
         return;
     };
@@ -86,7 +86,8 @@ fn dashboard_shows_leader_election() {
         "--election-timeout=50000",
         "--initial-election-tick-advance=false",
     ];
-    let Some((mut browser, mut cluster)) = Browser::launch_with_cluster(&slow_election) else {
+    let Some((mut browser, mut cluster)) = Browser::launch_with_unstarted_cluster(&slow_election)
+    else {
         return;
     };
     // One at a time: initial members that start together wait an election timeout for each other.
@@ -105,7 +106,7 @@ fn dashboard_shows_leader_election() {
 #[test]
 fn dashboard_identifies_member_with_slow_disk() {
     let Some((mut browser, mut cluster)) =
-        Browser::launch_with_cluster(&["--warning-unary-request-duration=100ms"])
+        Browser::launch_with_unstarted_cluster(&["--warning-unary-request-duration=100ms"])
     else {
         return;
     };

@@ -4,7 +4,7 @@ use crate::browser::Browser;
 
 #[test]
 fn dashboard_pages_show_what_the_user_may_read() {
-    let Some((mut browser, mut cluster)) = Browser::launch_with_cluster(&[]) else {
+    let Some((mut browser, mut cluster)) = Browser::launch_with_unstarted_cluster(&[]) else {
         return;
     };
     cluster.launch_all();

@@ -77,8 +77,8 @@ fn check_config_discovery_and_heartbeat(language: Option<Language>) {
         node.process.signal(signal);
         let state = format!("backends {backends} and node {liveness}");
         runner.cluster.poll_until(&state, || {
-            let listed = balancer.printed("backends: ").pop()?;
-            let reported = monitor.printed("n is ").pop()?;
+            let listed = balancer.output_after_prefix("backends: ").pop()?;
+            let reported = monitor.output_after_prefix("n is ").pop()?;
             (listed == backends && reported == liveness).then_some(())
         });
     }
@@ -98,14 +98,14 @@ fn only_the_oldest_candidate_with_a_lease_leads() {
     });
     a.expect("a leads");
     runner.kill_leader();
-    runner.revoke_lease("election/", 1);
-    assert!(c.printed("c leads").is_empty());
-    runner.revoke_lease("election/", 0);
+    runner.revoke_lease_of_nth_oldest_key("election/", 1);
+    assert!(c.output_after_prefix("c leads").is_empty());
+    runner.revoke_lease_of_nth_oldest_key("election/", 0);
     c.expect("c leads");
     a.expect("lost the leadership");
     b.expect("retrying");
     runner.wait_for_key_count("election/", 3);
-    assert!(b.printed("b leads").is_empty());
+    assert!(b.output_after_prefix("b leads").is_empty());
 }
 
 #[test]
@@ -123,9 +123,9 @@ fn lock_is_fair_and_fences_off_a_former_holder() {
     runner.kill_leader();
     first.process.write_stdin("one\n");
     first.expect("wrote one");
-    assert!(second.printed(LOCKED).is_empty());
+    assert!(second.output_after_prefix(LOCKED).is_empty());
 
-    runner.revoke_lease("lock/", 0);
+    runner.revoke_lease_of_nth_oldest_key("lock/", 0);
     let second_token = second.expect_number_after(LOCKED);
     assert!(second_token > first_token);
     second.process.write_stdin("two\n");
@@ -136,7 +136,7 @@ fn lock_is_fair_and_fences_off_a_former_holder() {
     let value = block_on(runner.client().get("resource/value").value());
     assert_eq!(value, Ok(Some("two".into())));
 
-    assert!(third.printed(LOCKED).is_empty());
+    assert!(third.output_after_prefix(LOCKED).is_empty());
     second.process.close_input();
     second.expect_exit(0);
     assert!(third.expect_number_after(LOCKED) > second_token);
@@ -156,7 +156,10 @@ fn queue_delivers_each_item_once_and_in_order() {
     producer.expect_exit(0);
     runner.wait_for_key_count("queue/items/", 0);
     let shares = runner.cluster.poll_until("all items to be popped", || {
-        let shares = [first.printed("popped "), second.printed("popped ")];
+        let shares = [
+            first.output_after_prefix("popped "),
+            second.output_after_prefix("popped "),
+        ];
         (shares.concat().len() >= items.len()).then_some(shares)
     });
     assert!(shares.iter().all(|share| share.is_sorted()), "{shares:?}");
@@ -174,10 +177,10 @@ fn gated_queue_starts_when_enough_items_are_queued() {
     runner.spawn("queue push z x", LONG_TTL).expect_exit(0);
     consumer.expect("waiting: 2 of 3");
     runner.kill_leader();
-    assert!(consumer.printed("popped ").is_empty());
+    assert!(consumer.output_after_prefix("popped ").is_empty());
     runner.spawn("queue push y", LONG_TTL).expect_exit(0);
     consumer.expect_exit(0);
-    assert_eq!(consumer.printed("popped "), ["z", "x", "y"]);
+    assert_eq!(consumer.output_after_prefix("popped "), ["z", "x", "y"]);
 }
 
 #[test]
@@ -197,10 +200,10 @@ fn task_is_resumed_by_another_worker_after_a_lost_claim() {
     let mut second = runner.spawn("tasks work", LONG_TTL);
     runner.kill_leader();
     while long.expect_number_after("long: ") < 3 {}
-    assert!(second.printed("running").is_empty());
+    assert!(second.output_after_prefix("running").is_empty());
 
     first.process.signal(Signal::STOP);
-    runner.revoke_lease("tasks/claims/", 0);
+    runner.revoke_lease_of_nth_oldest_key("tasks/claims/", 0);
     let resumed_after = second.expect_number_after("running long after step ");
     assert!(resumed_after >= 3);
     first.process.signal(Signal::CONT);

@@ -100,7 +100,7 @@ impl ExampleRunner {
     }
 
     /// Revokes the lease of the `rank`th oldest key under `prefix`, counting from 0, unless it has expired.
-    pub(crate) fn revoke_lease(&self, prefix: &str, rank: usize) {
+    pub(crate) fn revoke_lease_of_nth_oldest_key(&self, prefix: &str, rank: usize) {
         let client = self.client();
         block_on(async {
             let mut kvs = client.get(prefix).prefix().await.expect("a range").kvs;
@@ -149,7 +149,7 @@ impl RunningExample {
     }
 
     /// Returns the rest of each line so far that begins with `prefix`.
-    pub(crate) fn printed(&self, prefix: &str) -> Vec<String> {
+    pub(crate) fn output_after_prefix(&self, prefix: &str) -> Vec<String> {
         let lines = self.process.output_lines();
         lines
             .iter()

@@ -95,7 +95,7 @@ impl ClusterUnderLoad {
     ) -> Option<Self> {
         let hosts = NamespaceHosts::new(members)?;
         let mut cluster = TestCluster::new_unstarted(&vec![subject; members], flags)?;
-        cluster.assign_hosts(&hosts);
+        cluster.assign_network_namespaces(&hosts);
         cluster.launch_all();
         let mut trial = Self::from_running_cluster(name, subject, cluster);
         trial.hosts = Some(hosts);
@@ -168,7 +168,7 @@ impl ClusterUnderLoad {
         self.check_etcdctl_during_fault(faulty);
         let with_tools = self.request_rate_since(from, before);
         let minimum = REQUESTS_PER_SECOND.min(self.baseline_rate / SLOWDOWN_MAX);
-        let best = self.best_request_rate(minimum);
+        let best = self.measure_rate_until_minimum_is_reached(minimum);
         eprintln!(
             "{}: {:?}: {description}: {with_tools:.0} requests/s during etcdctl checks, then {best:.0}; longest write gap {} ms",
             self.name,
@@ -188,7 +188,7 @@ impl ClusterUnderLoad {
 
     /// Measures until the rate reaches `minimum` or time runs out, because other processes can slow the
     /// machine temporarily.
-    fn best_request_rate(&self, minimum: f64) -> f64 {
+    fn measure_rate_until_minimum_is_reached(&self, minimum: f64) -> f64 {
         let started = Instant::now();
         let mut best = self.measure_request_rate();
         while best < minimum && started.elapsed() < HANG_TIMEOUT {

@@ -18,7 +18,7 @@ on_each_server!(
 );
 
 /// Turns authentication on and returns a token of root.
-fn enable_authentication(client: &GatewayClient) -> String {
+fn enable_auth_and_get_root_token(client: &GatewayClient) -> String {
     let root = r#"{"name":"root","password":"secret"}"#;
     client.post_expecting_ok("/v3/auth/user/add", root);
     client.post_expecting_ok("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#);
@@ -79,7 +79,7 @@ fn auth_rejects_client_certificates_with_common_name(subject: ServerUnderTest) {
         };
         let root = setup.client_with_certificate("root");
         root.post_expecting_ok("/v3/kv/put", KEY);
-        let token = enable_authentication(&setup.client);
+        let token = enable_auth_and_get_root_token(&setup.client);
         for (path, headers) in [
             ("/v3/kv/range", &[("Authorization", &*token)][..]),
             ("/v3beta/kv/range", &[]),
@@ -106,7 +106,7 @@ fn websockets_take_tokens_from_subprotocol_or_cookie(subject: ServerUnderTest) {
     else {
         return;
     };
-    let token = enable_authentication(&setup.client);
+    let token = enable_auth_and_get_root_token(&setup.client);
     let may_watch = |headers: Headers<'_>| {
         let mut socket = setup
             .client
@@ -145,7 +145,7 @@ fn gateway_never_identifies_users_by_client_certificate() {
     ] {
         let setup =
             GatewayFixture::start_kvorum(HttpProtocol::Http2Tls, &["--bcrypt-cost=4", flag]);
-        enable_authentication(&setup.client);
+        enable_auth_and_get_root_token(&setup.client);
         for path in ["/v3/kv/range", "/v3/cluster/member/list"] {
             let error = setup
                 .client_with_certificate(certificate)

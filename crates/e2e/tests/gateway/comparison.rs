@@ -17,7 +17,7 @@ use std::path::Path;
 use kvorum_e2e::peers::ServerUnderTest;
 use serde_json::Value;
 
-use crate::openapi::OpenApi;
+use crate::openapi::OpenApiDocuments;
 use crate::setup::{GatewayFixture, HttpProtocol};
 
 const COMPARED_HEADERS: [&str; 7] = [
@@ -55,7 +55,8 @@ fn gateway_responses_with_authentication_match_etcd() {
 fn gateway_test_scripts_cover_every_openapi_path() {
     let scripts = read_script("requests.txt") + &read_script("users.txt");
     let cases = parse_script(&scripts);
-    let openapi = OpenApi::fetch(&GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]).client);
+    let openapi =
+        OpenApiDocuments::fetch(&GatewayFixture::start_kvorum(HttpProtocol::Http1, &[]).client);
     assert_eq!(openapi.paths().count(), 52);
     for path in openapi.paths() {
         assert!(cases.iter().any(|case| case.path == path), "{path}");
@@ -88,10 +89,10 @@ fn compare_script_with_etcd(script: &str, protocol: HttpProtocol) {
     ) else {
         return;
     };
-    let openapi = OpenApi::fetch(&ours.setup.client);
+    let openapi = OpenApiDocuments::fetch(&ours.setup.client);
     let mut failures = Vec::new();
     for case in parse_script(&read_script(script)) {
-        let mut found = ours.send_request(&case);
+        let mut found = ours.send_request_and_save_variables(&case);
         let is_described = |(line, _): &(Value, bool)| openapi.is_valid_response(case.path, line);
         if found.status == 200 && !found.lines.iter().all(is_described) {
             failures.push(format!("{case:?}\n  violates its schema: {found}"));
@@ -99,11 +100,11 @@ fn compare_script_with_etcd(script: &str, protocol: HttpProtocol) {
         let (matches, expected) = if let Some(text) = case.option_values("ours").next() {
             (found.to_string().contains(text), text.to_owned())
         } else {
-            let mut expected = official.send_request(&case);
+            let mut expected = official.send_request_and_save_variables(&case);
             for (line, _) in expected.lines.iter_mut().chain(&mut found.lines) {
                 case.option_values("ignore")
                     .flat_map(str::split_whitespace)
-                    .for_each(|name| remove_field(line, name));
+                    .for_each(|name| remove_field_recursively(line, name));
             }
             (found == expected, expected.to_string())
         };
@@ -187,7 +188,7 @@ impl std::fmt::Display for RecordedResponse {
 }
 
 impl ScriptRunner {
-    fn send_request(&mut self, case: &ScriptedRequest<'_>) -> RecordedResponse {
+    fn send_request_and_save_variables(&mut self, case: &ScriptedRequest<'_>) -> RecordedResponse {
         let headers: Vec<_> = case
             .option_values("header")
             .map(|line| self.expand_variables(line))
@@ -247,15 +248,17 @@ impl ScriptRunner {
     }
 }
 
-fn remove_field(value: &mut Value, name: &str) {
+fn remove_field_recursively(value: &mut Value, name: &str) {
     match value {
         Value::Object(fields) => {
             fields.remove(name);
             fields
                 .values_mut()
-                .for_each(|field| remove_field(field, name));
+                .for_each(|field| remove_field_recursively(field, name));
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| remove_field(item, name)),
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| remove_field_recursively(item, name)),
         _ => {}
     }
 }

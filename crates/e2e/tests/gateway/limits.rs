@@ -9,7 +9,7 @@ use crate::setup::{GatewayFixture, HttpProtocol};
 use crate::streams::WATCH;
 
 /// Memory of the server that is not backed by files.
-fn heap_bytes(setup: &GatewayFixture) -> usize {
+fn server_anonymous_memory_bytes(setup: &GatewayFixture) -> usize {
     let status =
         std::fs::read_to_string(format!("/proc/{}/status", setup.server.pid())).expect("a process");
     let mut words = status
@@ -36,7 +36,7 @@ fn gateway_does_not_buffer_large_unread_range_responses() {
                 &format!(r#"{{"key":"{key}","value":"{value}"}}"#),
             );
         }
-        let before = heap_bytes(&setup);
+        let before = server_anonymous_memory_bytes(&setup);
         let list = || {
             setup
                 .client
@@ -44,7 +44,7 @@ fn gateway_does_not_buffer_large_unread_range_responses() {
         };
         let unread = [(); READERS].map(|()| list());
         let read = list().next_json();
-        let grown = heap_bytes(&setup).saturating_sub(before);
+        let grown = server_anonymous_memory_bytes(&setup).saturating_sub(before);
         assert!(
             grown < READERS * KEYS * value.len() / 2,
             "{protocol:?}: {grown} bytes"

@@ -4,9 +4,9 @@ use serde_json::Value;
 
 use crate::client::GatewayClient;
 
-pub(crate) struct OpenApi([Value; 3]);
+pub(crate) struct OpenApiDocuments([Value; 3]);
 
-impl OpenApi {
+impl OpenApiDocuments {
     pub(crate) fn fetch(client: &GatewayClient) -> Self {
         Self(["rpc", "v3lock", "v3election"].map(|name| {
             let response =

@@ -14,7 +14,10 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 on_each_server!(python_etcd3gw_client_works);
 
 /// Runs a script with the ports of new servers as arguments, and returns what it prints.
-fn run_script(script: &str, subjects: &[ServerUnderTest]) -> Option<String> {
+fn run_python_script_against_new_servers(
+    script: &str,
+    subjects: &[ServerUnderTest],
+) -> Option<String> {
     let mut command = Command::new(third_party_file("client-python-gateway", "bin/python")?);
     let start =
         |subject: &ServerUnderTest| SingleMemberServer::start(*subject, &["--bcrypt-cost=4"]);
@@ -39,7 +42,7 @@ fn run_script(script: &str, subjects: &[ServerUnderTest]) -> Option<String> {
 }
 
 fn python_etcd3gw_client_works(subject: ServerUnderTest) {
-    let Some(output) = run_script("with_etcd3gw.py", &[subject]) else {
+    let Some(output) = run_python_script_against_new_servers("with_etcd3gw.py", &[subject]) else {
         return;
     };
     assert_eq!(
@@ -62,7 +65,7 @@ fn python_etcd3gw_client_works(subject: ServerUnderTest) {
 #[test]
 fn schemathesis_finds_no_server_error_or_schema_violation() {
     let subjects = [ServerUnderTest::Kvorum, ServerUnderTest::Official371];
-    if let Some(output) = run_script("with_schemathesis.py", &subjects) {
+    if let Some(output) = run_python_script_against_new_servers("with_schemathesis.py", &subjects) {
         assert_eq!(
             output.lines().count(),
             52,

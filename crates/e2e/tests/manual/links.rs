@@ -16,22 +16,22 @@ pub(crate) fn find_broken(file: &Path) -> Vec<String> {
             }
             _ => None,
         })
-        .filter(|target| !target.contains([':', '@']) && !resolves(file, target))
+        .filter(|target| !target.contains([':', '@']) && !link_target_exists(file, target))
         .map(|target| format!("{}: {target}", file.display()))
         .collect()
 }
 
-fn resolves(source: &Path, target: &str) -> bool {
+fn link_target_exists(source: &Path, target: &str) -> bool {
     let (file, anchor) = match target.split_once('#') {
         None => return source.with_file_name(target).exists(),
         Some(("", anchor)) => (source.to_owned(), anchor),
         Some((path, anchor)) => (source.with_file_name(path), anchor),
     };
-    fs::read_to_string(file).is_ok_and(|text| anchors(&text).contains(anchor))
+    fs::read_to_string(file).is_ok_and(|text| heading_anchors(&text).contains(anchor))
 }
 
 /// Returns the anchors that GitHub derives from the headings.
-fn anchors(markdown: &str) -> BTreeSet<String> {
+fn heading_anchors(markdown: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     let mut heading = String::new();
     for event in Parser::new(markdown) {

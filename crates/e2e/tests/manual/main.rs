@@ -22,7 +22,7 @@ macro_rules! pages {
         $(#[test]
         fn $test() {
             if let Some(shell) = $prepare() {
-                shell.run(&transcript::parse(&read(concat!("docs/manual/", $file))));
+                shell.run_steps_and_check_output(&transcript::parse(&read_repository_file(concat!("docs/manual/", $file))));
             }
         })*
     };
@@ -42,14 +42,14 @@ pages! {
 
 #[test]
 fn every_page_with_commands_has_a_test() {
-    let mut pages: BTreeSet<_> = markdown_files(&root().join("docs/manual"))
+    let mut pages: BTreeSet<_> = markdown_files(&repository_root().join("docs/manual"))
         .into_iter()
         .collect();
     // The package tests run install.md.
     for tested in PAGES.iter().chain(&["install.md"]) {
-        pages.remove(&root().join("docs/manual").join(tested));
+        pages.remove(&repository_root().join("docs/manual").join(tested));
     }
-    pages.retain(|page| !transcript::parse(&read(page)).is_empty());
+    pages.retain(|page| !transcript::parse(&read_repository_file(page)).is_empty());
     assert!(pages.is_empty(), "add to `pages!`: {pages:?}");
 }
 
@@ -59,7 +59,7 @@ fn first_session_in_the_readme_works() {
 $ etcd 2> etcd.log &
 $ until etcdctl endpoint health &> /dev/null; do sleep 0.2; done
 ```";
-    let readme = read("README.md");
+    let readme = read_repository_file("README.md");
     let section = readme
         .split("\n## ")
         .find(|text| text.starts_with("A first session"));
@@ -68,14 +68,14 @@ $ until etcdctl endpoint health &> /dev/null; do sleep 0.2; done
     let mut steps = transcript::parse(START_SERVER);
     steps.extend(session);
     if let Some(shell) = Shell::new() {
-        shell.run(&steps);
+        shell.run_steps_and_check_output(&steps);
     }
 }
 
 #[test]
 fn relative_links_resolve() {
-    let files = markdown_files(root());
-    assert!(files.contains(&root().join("docs/manual/tls.md")));
+    let files = markdown_files(repository_root());
+    assert!(files.contains(&repository_root().join("docs/manual/tls.md")));
     let broken: Vec<_> = files
         .iter()
         .flat_map(|file| links::find_broken(file))
@@ -84,7 +84,7 @@ fn relative_links_resolve() {
 }
 
 fn shell_with_lab() -> Option<Shell> {
-    Some(Shell::new()?.with_file(root().join("docs/manual/lab.sh")))
+    Some(Shell::new()?.with_file(repository_root().join("docs/manual/lab.sh")))
 }
 
 fn shell_with_official_etcd() -> Option<Shell> {
@@ -94,10 +94,10 @@ fn shell_with_official_etcd() -> Option<Shell> {
 fn shell_with_promtool() -> Option<Shell> {
     let shell =
         shell_with_lab()?.with_program("promtool", &third_party_file("promtool", "promtool")?);
-    Some(shell.with_file(root().join("monitoring/alerts.yml")))
+    Some(shell.with_file(repository_root().join("monitoring/alerts.yml")))
 }
 
-fn root() -> &'static Path {
+fn repository_root() -> &'static Path {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     package
         .ancestors()
@@ -105,8 +105,8 @@ fn root() -> &'static Path {
         .expect("the package is in crates/")
 }
 
-fn read(file: impl AsRef<Path>) -> String {
-    fs::read_to_string(root().join(file)).expect("the page is readable")
+fn read_repository_file(file: impl AsRef<Path>) -> String {
+    fs::read_to_string(repository_root().join(file)).expect("the page is readable")
 }
 
 fn markdown_files(directory: &Path) -> Vec<PathBuf> {

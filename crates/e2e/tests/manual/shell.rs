@@ -13,7 +13,7 @@ use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::BackgroundProcess;
 use kvorum_e2e::server::create_temp_dir;
 
-use crate::transcript::Step;
+use crate::transcript::CommandWithExpectedOutput;
 
 const UNSHARE_FLAGS: [&str; 4] = ["--net", "--pid", "--mount-proc", "--kill-child"];
 /// The script's arguments are the files to copy into the working directory.
@@ -80,7 +80,7 @@ impl Shell {
     }
 
     /// Runs the steps, and panics at the first one that does not behave as the page says.
-    pub(crate) fn run(mut self, steps: &[Step]) {
+    pub(crate) fn run_steps_and_check_output(mut self, steps: &[CommandWithExpectedOutput]) {
         assert!(!steps.is_empty(), "the page has no commands");
         let script = SETUP.to_owned() + &steps.iter().map(script_for).collect::<String>();
         fs::write(self.directory.join("page.sh"), script).expect("the directory is writable");
@@ -90,7 +90,12 @@ impl Shell {
             let end = bash.wait_for_output_line(STATUS_MARKER, start, STEP_TIMEOUT);
             let lines = bash.output_lines();
             match end {
-                Some(end) if step.accepts(&lines[start..end], lines[end].ends_with(" 0")) => {
+                Some(end)
+                    if step.matches_output_and_status(
+                        &lines[start..end],
+                        lines[end].ends_with(" 0"),
+                    ) =>
+                {
                     start = end + 1;
                 }
                 _ => panic!(
@@ -98,14 +103,14 @@ impl Shell {
                     step.command,
                     step.expected.join("\n"),
                     lines[start..].join("\n"),
-                    self.log_tails(&bash),
+                    self.server_log_tails(&bash),
                 ),
             }
             bash.write_stdin("\n");
         }
     }
 
-    fn log_tails(&self, bash: &BackgroundProcess) -> String {
+    fn server_log_tails(&self, bash: &BackgroundProcess) -> String {
         let work = format!("/proc/{}/root{}/work", bash.pid(), self.directory.display());
         let tails = Command::new("sh")
             .args(["-c", r#"tail -n "$0" "$1"/*.log"#, LOG_LINES, &work])
@@ -121,7 +126,7 @@ impl Drop for Shell {
 }
 
 /// Runs the command, prints its status, and waits for a line of input before the next step.
-fn script_for(step: &Step) -> String {
+fn script_for(step: &CommandWithExpectedOutput) -> String {
     let mut command = step.command.clone();
     if step.is_interrupted {
         command = format!(

@@ -15,25 +15,29 @@ const DELIMITERS: [(&str, &str); 3] = [("; do", "done"), ("{", "}"), ("<<'END'",
 
 /// A command and the output that the page shows for it.
 #[derive(Default)]
-pub(crate) struct Step {
+pub(crate) struct CommandWithExpectedOutput {
     pub(crate) command: String,
     pub(crate) expected: Vec<String>,
     pub(crate) is_interrupted: bool,
 }
 
-impl Step {
+impl CommandWithExpectedOutput {
     /// Whether the command behaved as the page says.
-    pub(crate) fn accepts(&self, output: &[String], succeeded: bool) -> bool {
+    pub(crate) fn matches_output_and_status(&self, output: &[String], succeeded: bool) -> bool {
         let must_fail = self
             .expected
             .last()
             .is_some_and(|line| line.starts_with("Error:"));
-        succeeded != must_fail && lines_match(&normalize(&self.expected), &normalize(output))
+        succeeded != must_fail
+            && lines_match(
+                &collapse_whitespace_and_drop_blank_lines(&self.expected),
+                &collapse_whitespace_and_drop_blank_lines(output),
+            )
     }
 }
 
 /// Returns the steps of all `console` blocks, in order.
-pub(crate) fn parse(markdown: &str) -> Vec<Step> {
+pub(crate) fn parse(markdown: &str) -> Vec<CommandWithExpectedOutput> {
     let mut steps = Vec::new();
     let mut events = TextMergeStream::new(Parser::new(markdown));
     while let Some(event) = events.next() {
@@ -47,14 +51,14 @@ pub(crate) fn parse(markdown: &str) -> Vec<Step> {
     steps
 }
 
-fn parse_block(block: &str) -> Vec<Step> {
+fn parse_block(block: &str) -> Vec<CommandWithExpectedOutput> {
     let mut steps = Vec::new();
     let mut lines = block.lines();
     while let Some(line) = lines.next() {
         if let Some(first) = line.strip_prefix("$ ") {
-            steps.push(Step {
-                command: read_command(first, &mut lines),
-                ..Step::default()
+            steps.push(CommandWithExpectedOutput {
+                command: read_multiline_command(first, &mut lines),
+                ..CommandWithExpectedOutput::default()
             });
             continue;
         }
@@ -67,7 +71,7 @@ fn parse_block(block: &str) -> Vec<Step> {
     steps
 }
 
-fn read_command<'a>(first: &'a str, rest: &mut impl Iterator<Item = &'a str>) -> String {
+fn read_multiline_command<'a>(first: &'a str, rest: &mut impl Iterator<Item = &'a str>) -> String {
     let delimiters = DELIMITERS.iter().find(|(open, _)| first.ends_with(open));
     let (mut lines, mut last) = (vec![first], first);
     while last.ends_with('\\') || delimiters.is_some_and(|(_, close)| last != *close) {
@@ -79,7 +83,7 @@ fn read_command<'a>(first: &'a str, rest: &mut impl Iterator<Item = &'a str>) ->
     lines.join("\n")
 }
 
-fn normalize(lines: &[String]) -> Vec<String> {
+fn collapse_whitespace_and_drop_blank_lines(lines: &[String]) -> Vec<String> {
     lines
         .iter()
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -134,7 +138,7 @@ fn wrong_output_or_exit_status_is_rejected() {
         let steps = parse(&format!("```console\n$ command\n{expected}\n```"));
         let output: Vec<_> = actual.lines().map(str::to_owned).collect();
         assert_eq!(
-            steps[0].accepts(&output, succeeded),
+            steps[0].matches_output_and_status(&output, succeeded),
             accepted,
             "{expected:?}, {actual:?}"
         );

@@ -11,8 +11,8 @@ use kvorum_e2e::server::free_port;
 use kvorum_e2e::{http, on_each_server};
 
 use crate::harness::{
-    PROXY_KINDS, assert_etcdctl_prints, assert_next_value, etcdctl_output, kvorum_binary,
-    open_watch, proxy_command, start_member, start_proxy, wait_for_log,
+    PROXY_KINDS, assert_etcdctl_prints, assert_next_watch_event_has_value, etcdctl_output,
+    kvorum_binary, open_watch, proxy_command, start_member, start_proxy, wait_for_log,
 };
 
 /// Maps each flag to its line of help.
@@ -134,7 +134,7 @@ fn namespace_confines_keys_and_proxies_list_each_other(subject: ServerUnderTest)
     assert_etcdctl_prints(port, &format!("lease timetolive {lease} --keys"), "([k])");
     block_on(async {
         let connection = RawGrpcConnection::open(port).await.expect("connected");
-        assert_next_value(&mut open_watch(&connection, "", 1).await.0, "1").await;
+        assert_next_watch_event_has_value(&mut open_watch(&connection, "", 1).await.0, "1").await;
     });
     for (words, input, expected) in [
         ("put k 2 --prev-kv", "", "OK\nk\n1\n"),

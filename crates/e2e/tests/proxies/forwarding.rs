@@ -10,8 +10,8 @@ use rustix::process::Signal;
 use tokio::task::JoinSet;
 
 use crate::harness::{
-    PROXY_KINDS, assert_etcdctl_prints, assert_next_value, etcdctl_output, open_watch, read_metric,
-    start_member, start_proxy, wait_for_log,
+    PROXY_KINDS, assert_etcdctl_prints, assert_next_watch_event_has_value, etcdctl_output,
+    open_watch, read_metric, start_member, start_proxy, wait_for_log,
 };
 
 #[test]
@@ -136,7 +136,7 @@ fn shared_watch_fails_over_to_a_synced_endpoint() {
         ];
         assert_etcdctl_prints(port, "put k before", "OK");
         for stream in &mut streams {
-            assert_next_value(stream, "before").await;
+            assert_next_watch_event_has_value(stream, "before").await;
         }
         let failed = cluster.poll_until("a watcher", || {
             (0..3).find(|member| watchers(*member) == 1.0)
@@ -149,7 +149,7 @@ fn shared_watch_fails_over_to_a_synced_endpoint() {
                 .then_some(())
         });
         for stream in &mut streams {
-            assert_next_value(stream, "after").await;
+            assert_next_watch_event_has_value(stream, "after").await;
         }
         cluster.poll_until("one watcher", || {
             (watchers((failed + 1) % 3) + watchers((failed + 2) % 3) == 1.0).then_some(())

@@ -90,7 +90,7 @@ pub(crate) async fn next_watch_response(stream: &mut RawGrpcStream) -> WatchResp
 }
 
 /// Watches the key `k` on a new stream.
-pub(crate) async fn request_watch(
+pub(crate) async fn send_watch_request_on_new_stream(
     connection: &RawGrpcConnection,
     token: &str,
     start_revision: i64,
@@ -118,12 +118,12 @@ pub(crate) async fn open_watch(
     token: &str,
     start_revision: i64,
 ) -> (RawGrpcStream, WatchResponse) {
-    let mut stream = request_watch(connection, token, start_revision).await;
+    let mut stream = send_watch_request_on_new_stream(connection, token, start_revision).await;
     let created = next_watch_response(&mut stream).await;
     (stream, created)
 }
 
-pub(crate) async fn assert_next_value(stream: &mut RawGrpcStream, value: &str) {
+pub(crate) async fn assert_next_watch_event_has_value(stream: &mut RawGrpcStream, value: &str) {
     let response = next_watch_response(stream).await;
     let kvs = response.events.iter().flat_map(|event| &event.kv);
     let seen: Vec<_> = kvs.map(|kv| (&kv.key[..], &kv.value[..])).collect();

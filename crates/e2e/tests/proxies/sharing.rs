@@ -7,8 +7,8 @@ use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
 use crate::harness::{
-    assert_etcdctl_prints, assert_next_value, next_watch_response, open_watch, read_metric,
-    request_watch, start_member, start_proxy,
+    assert_etcdctl_prints, assert_next_watch_event_has_value, next_watch_response, open_watch,
+    read_metric, send_watch_request_on_new_stream, start_member, start_proxy,
 };
 
 fn wait_for_single_watcher(server: &SingleMemberServer) {
@@ -43,7 +43,7 @@ fn ten_thousand_identical_watches_cost_the_cluster_one() {
         for _ in 0..100 {
             let connection = RawGrpcConnection::open(port).await.expect("connected");
             for _ in 0..100 {
-                streams.push(request_watch(&connection, "", 0).await);
+                streams.push(send_watch_request_on_new_stream(&connection, "", 0).await);
             }
         }
         for stream in &mut streams {
@@ -51,7 +51,7 @@ fn ten_thousand_identical_watches_cost_the_cluster_one() {
         }
         assert_etcdctl_prints(port, "put k v", "OK");
         for stream in &mut streams {
-            assert_next_value(stream, "v").await;
+            assert_next_watch_event_has_value(stream, "v").await;
         }
         wait_for_single_watcher(&server);
         for kind in ["watchers", "events"] {
@@ -106,12 +106,12 @@ fn cache_and_shared_watches_follow_permissions(subject: ServerUnderTest) {
             assert!(open_watch(&connection, other, 0).await.1.canceled);
         }
         let (mut from_history, _) = open_watch(&connection, &token, 1).await;
-        assert_next_value(&mut from_history, "old").await;
+        assert_next_watch_event_has_value(&mut from_history, "old").await;
         streams.push(from_history);
         assert_etcdctl_prints(server.port(), "--user=root:p put k new", "OK");
         as_user("ann", get, "new");
         for stream in &mut streams {
-            assert_next_value(stream, "new").await;
+            assert_next_watch_event_has_value(stream, "new").await;
         }
         assert_etcdctl_prints(
             server.port(),

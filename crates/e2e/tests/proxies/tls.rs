@@ -30,7 +30,7 @@ fn start_tls_member(flags: &str) -> (SingleMemberServer, PathBuf) {
         ca.issue_certificate(name, "", &["127.0.0.1"]);
     }
     ca.write_revocation_list("crl", &["revoked"]);
-    let flags = in_folder(&folder, &[SERVER_FLAGS, flags].join(" "));
+    let flags = expand_folder_placeholder(&folder, &[SERVER_FLAGS, flags].join(" "));
     let server = SingleMemberServer::start_with_tls(
         ServerUnderTest::Kvorum,
         &Vec::from_iter(flags.split_whitespace()),
@@ -42,7 +42,7 @@ const SERVER_FLAGS: &str = "--cert-file={}/server.pem --key-file={}/server.key";
 const CLIENT_FLAGS: &str = "--cacert={}/ca.pem --cert={}/nameless.pem --key={}/nameless.key";
 const REQUIRE_CERTIFICATE: &str = "--trusted-ca-file={}/ca.pem";
 
-fn in_folder(folder: &Path, flags: &str) -> String {
+fn expand_folder_placeholder(folder: &Path, flags: &str) -> String {
     flags.replace("{}", &folder.display().to_string())
 }
 
@@ -73,8 +73,12 @@ fn proxies_use_mutual_tls_on_both_sides() {
     ]
     .join(" ");
     for (kind, flags) in [("gateway", ""), ("grpc-proxy", &grpc_flags)] {
-        let (_proxy, port) = start_proxy(kind, &server.endpoint(), &in_folder(&folder, flags));
-        let client = in_folder(&folder, CLIENT_FLAGS);
+        let (_proxy, port) = start_proxy(
+            kind,
+            &server.endpoint(),
+            &expand_folder_placeholder(&folder, flags),
+        );
+        let client = expand_folder_placeholder(&folder, CLIENT_FLAGS);
         assert_etcdctl_prints(port, &format!("{client} put k {kind}"), "OK");
         assert_etcdctl_prints(port, &format!("{client} get k --consistency=s"), kind);
         let served = [Some("nameless"), None, Some("revoked")]
@@ -100,14 +104,14 @@ fn grpc_proxy_checks_certificates_unless_told_otherwise() {
             .arg(folder.join("other-ca.pem")),
     );
     wait_for_log(&distrustful, "UnknownIssuer");
-    let flags = in_folder(
+    let flags = expand_folder_placeholder(
         &folder,
         "--insecure-skip-tls-verify --auto-tls --data-dir={}",
     );
     let (_proxy, port) = start_proxy("grpc-proxy", &server.endpoint(), &flags);
     assert_etcdctl_prints(
         port,
-        &in_folder(&folder, "--cacert={}/fixtures/proxy/cert.pem put k v"),
+        &expand_folder_placeholder(&folder, "--cacert={}/fixtures/proxy/cert.pem put k v"),
         "OK",
     );
     std::fs::remove_dir_all(folder).expect("removed");
@@ -172,7 +176,7 @@ fn proxies_discover_and_verify_srv_endpoints() {
         } else {
             "put k v"
         };
-        assert_etcdctl_prints(port, &in_folder(&folder, put), "OK");
+        assert_etcdctl_prints(port, &expand_folder_placeholder(&folder, put), "OK");
     }
     let port = free_port();
     let _v2 = spawn_until_ready(&mut etcd(format!(

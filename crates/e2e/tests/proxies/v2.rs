@@ -18,7 +18,10 @@ use crate::harness::{kvorum_binary, read_metric, wait_for_log};
 const ENDPOINTS_PAGE: &str = "/v2/config/local/proxy";
 
 /// Runs `check` with a new cluster, a command for the proxy and the proxy's port.
-fn on_both_proxies(members: usize, check: fn(&mut TestCluster, &dyn Fn() -> Command, u16)) {
+fn run_with_official_and_kvorum_proxy(
+    members: usize,
+    check: fn(&mut TestCluster, &dyn Fn() -> Command, u16),
+) {
     for subject in [ServerUnderTest::Official3423, ServerUnderTest::Kvorum] {
         let Some(binary) = subject.etcd_binary() else {
             continue;
@@ -58,7 +61,13 @@ fn start_v2_proxy(cluster: &TestCluster, command: &mut Command, port: u16) -> Ba
 
 /// Looks for the `expected` texts in the whole response, in lower case.
 #[track_caller]
-fn assert_response(port: u16, request: &str, form: &str, status: u16, expected: &[&str]) {
+fn send_request_and_assert_response(
+    port: u16,
+    request: &str,
+    form: &str,
+    status: u16,
+    expected: &[&str],
+) {
     let text = format!(
         "{request} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
         form.len()
@@ -77,7 +86,7 @@ fn assert_response(port: u16, request: &str, form: &str, status: u16, expected: 
 
 #[test]
 fn v2_proxy_forwards_requests_and_watches() {
-    on_both_proxies(1, |cluster, command, port| {
+    run_with_official_and_kvorum_proxy(1, |cluster, command, port| {
         let flags = [
             "--proxy=on",
             "--proxy-failure-wait=600000",
@@ -86,7 +95,7 @@ fn v2_proxy_forwards_requests_and_watches() {
             &cluster.initial_cluster_flag(),
         ];
         let _proxy = start_v2_proxy(cluster, command().args(flags), port);
-        assert_response(
+        send_request_and_assert_response(
             port,
             "PUT /v2/keys/a%20b",
             "value=1",
@@ -98,21 +107,21 @@ fn v2_proxy_forwards_requests_and_watches() {
                 "access-control-allow-origin: *",
             ],
         );
-        assert_response(
+        send_request_and_assert_response(
             port,
             "PUT /v2/keys/a%20b?prevExist=false",
             "",
             412,
             &["key already exists"],
         );
-        assert_response(
+        send_request_and_assert_response(
             port,
             "OPTIONS /v2/keys",
             "",
             200,
             &["access-control-allow-methods"],
         );
-        assert_response(
+        send_request_and_assert_response(
             port,
             &format!("PUT {ENDPOINTS_PAGE}"),
             "",
@@ -137,7 +146,7 @@ fn v2_proxy_forwards_requests_and_watches() {
             .write_all(b"GET /v2/keys/big?wait=true&waitIndex=1 HTTP/1.0\r\n\r\n")
             .expect("sent");
         let value = "v".repeat(300_000);
-        assert_response(
+        send_request_and_assert_response(
             port,
             "PUT /v2/keys/big",
             &format!("value={value}"),
@@ -151,14 +160,14 @@ fn v2_proxy_forwards_requests_and_watches() {
                 .any(|line| line.contains(&value))
         );
         cluster.kill(0);
-        assert_response(
+        send_request_and_assert_response(
             port,
             "GET /v2/keys",
             "",
             502,
             &[r#"{"message":"httpproxy: unable to get response from 1 endpoint(s)"}"#],
         );
-        assert_response(
+        send_request_and_assert_response(
             port,
             "GET /v2/keys",
             "",
@@ -170,22 +179,22 @@ fn v2_proxy_forwards_requests_and_watches() {
 
 #[test]
 fn v2_proxy_reads_variables_and_configuration_file() {
-    on_both_proxies(1, |cluster, command, port| {
+    run_with_official_and_kvorum_proxy(1, |cluster, command, port| {
         let members = cluster.initial_cluster_flag();
         let variables = [
             ("ETCD_PROXY", "readonly"),
             ("ETCD_INITIAL_CLUSTER", &members),
         ];
         let proxy = start_v2_proxy(cluster, command().envs(variables), port);
-        assert_response(port, "GET /v2/keys", "", 200, &[]);
-        assert_response(port, "PUT /v2/keys/a", "", 501, &[]);
+        send_request_and_assert_response(port, "GET /v2/keys", "", 200, &[]);
+        send_request_and_assert_response(port, "PUT /v2/keys/a", "", 501, &[]);
         drop(proxy);
         let file = format!(
             "proxy: 'on'\nproxy-read-timeout: 1000\ndata-dir: q\ninitial-cluster: {members}\nlisten-client-urls: http://127.0.0.1:{port}\n"
         );
         fs::write(cluster.folder().join("proxy.yml"), file).expect("written");
         let _proxy = start_v2_proxy(cluster, command().arg("--config-file=proxy.yml"), port);
-        assert_response(port, &format!("PUT {ENDPOINTS_PAGE}"), "", 405, &[]);
+        send_request_and_assert_response(port, &format!("PUT {ENDPOINTS_PAGE}"), "", 405, &[]);
         cluster.signal(0, Signal::STOP);
         cluster.poll_until("a read timeout", || {
             http::get(port, "/version")
@@ -197,7 +206,7 @@ fn v2_proxy_reads_variables_and_configuration_file() {
 
 #[test]
 fn v2_proxy_remembers_members_and_fails_over() {
-    on_both_proxies(3, |cluster, command, port| {
+    run_with_official_and_kvorum_proxy(3, |cluster, command, port| {
         let seed = format!("--initial-cluster=seed={}", cluster.peer_url(0));
         let flags = [&seed, "--proxy-refresh-interval=100"];
         drop(start_v2_proxy(
@@ -214,7 +223,7 @@ fn v2_proxy_remembers_members_and_fails_over() {
         let _proxy = start_v2_proxy(cluster, command().args(flags), port);
         cluster.kill(1);
         cluster.poll_until("a skipped endpoint", || {
-            assert_response(port, "GET /version", "", 200, &["etcdserver"]);
+            send_request_and_assert_response(port, "GET /version", "", 200, &["etcdserver"]);
             http::get(port, "/metrics")
                 .ok()
                 .filter(|page| page.body.contains("failed_sending_request"))
@@ -224,16 +233,16 @@ fn v2_proxy_remembers_members_and_fails_over() {
 
 #[test]
 fn member_falls_back_to_v2_proxy_if_the_cluster_is_full() {
-    on_both_proxies(1, |cluster, command, port| {
+    run_with_official_and_kvorum_proxy(1, |cluster, command, port| {
         let service = cluster.client_port(0);
-        assert_response(
+        send_request_and_assert_response(
             service,
             "PUT /v2/keys/token/_config/size",
             "value=1",
             201,
             &[],
         );
-        assert_response(
+        send_request_and_assert_response(
             service,
             "PUT /v2/keys/token/1",
             &format!("value=first%3D{}", cluster.peer_url(0)),

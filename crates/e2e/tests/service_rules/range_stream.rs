@@ -47,7 +47,7 @@ async fn next_chunk(stream: &mut RawGrpcStream) -> Result<Option<RangeResponse>,
 }
 
 /// Checks the key order, and that only the last chunk has a header, `more` and `count`.
-async fn read_all_chunks(
+async fn read_and_check_range_stream(
     connection: &RawGrpcConnection,
     request: &RangeRequest,
 ) -> Result<RangeStreamSummary, RawGrpcError> {
@@ -150,7 +150,7 @@ fn small_keys_come_in_growing_chunks(subject: ServerUnderTest) {
         let connection = connect(&server).await;
         put_numbered_keys(&connection, 100, 10).await;
         for (request, sizes, (more, count)) in cases {
-            let chunks = read_all_chunks(&connection, &request)
+            let chunks = read_and_check_range_stream(&connection, &request)
                 .await
                 .expect("chunks");
             assert_eq!(chunks.sizes, sizes, "{request:?}");
@@ -164,7 +164,9 @@ fn small_keys_come_in_growing_chunks(subject: ServerUnderTest) {
             keys_only: true,
             ..all_keys_request()
         };
-        let chunks = read_all_chunks(&connection, &bare).await.expect("chunks");
+        let chunks = read_and_check_range_stream(&connection, &bare)
+            .await
+            .expect("chunks");
         assert_eq!((chunks.sizes.len(), chunks.keys.len()), (4, 100));
         assert_eq!(chunks.value_bytes, 0);
     });
@@ -179,7 +181,7 @@ fn large_values_make_small_chunks(subject: ServerUnderTest) {
         let connection = connect(&server).await;
         // Ten values exceed twice the request limit, so the chunk size halves. It then stays at five.
         put_numbered_keys(&connection, 24, VALUE_BYTES).await;
-        let chunks = read_all_chunks(&connection, &all_keys_request())
+        let chunks = read_and_check_range_stream(&connection, &all_keys_request())
             .await
             .expect("chunks");
         assert_eq!(chunks.sizes, [10, 5, 5, 4]);
@@ -251,7 +253,9 @@ fn unsupported_range_stream_options_are_rejected(subject: ServerUnderTest) {
         let done = connection.call("etcdserverpb.KV/Compact", &compact).await;
         let _: CompactionResponse = done.expect("compact");
         for (request, expected) in cases {
-            let response = read_all_chunks(&connection, &request).await.map(drop);
+            let response = read_and_check_range_stream(&connection, &request)
+                .await
+                .map(drop);
             assert_eq!(response, expected, "{request:?}");
         }
     });

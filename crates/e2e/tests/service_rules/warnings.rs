@@ -18,7 +18,7 @@ const SLOW_CALL: &str = "request stats";
 const SLOW_APPLY: &str = "apply request took too long";
 
 /// Returns the lines that contain `message`. Stops the server first, to flush the log.
-fn log_lines_after_put(
+fn put_on_new_server_and_find_log_lines(
     subject: ServerUnderTest,
     flags: &[&str],
     message: &str,
@@ -37,7 +37,7 @@ fn log_lines_after_put(
 
 fn slow_call_logs_one_warning(subject: ServerUnderTest) {
     let flags = ["--warning-unary-request-duration=1us"];
-    let Some(lines) = log_lines_after_put(subject, &flags, SLOW_CALL) else {
+    let Some(lines) = put_on_new_server_and_find_log_lines(subject, &flags, SLOW_CALL) else {
         return;
     };
     let [line] = &lines[..] else {
@@ -54,7 +54,7 @@ fn slow_call_logs_one_warning(subject: ServerUnderTest) {
 
 fn slow_apply_logs_a_warning(subject: ServerUnderTest) {
     let flags = ["--warning-apply-duration=1ns"];
-    let Some(lines) = log_lines_after_put(subject, &flags, SLOW_APPLY) else {
+    let Some(lines) = put_on_new_server_and_find_log_lines(subject, &flags, SLOW_APPLY) else {
         return;
     };
     // Some startup entries are applied after the server is ready.
@@ -68,7 +68,7 @@ fn slow_apply_logs_a_warning(subject: ServerUnderTest) {
 
 fn zero_threshold_means_default_for_calls_but_not_applies(subject: ServerUnderTest) {
     let calls = ["--warning-unary-request-duration=0", "--log-level=info"];
-    let Some(slow_calls) = log_lines_after_put(subject, &calls, SLOW_CALL) else {
+    let Some(slow_calls) = put_on_new_server_and_find_log_lines(subject, &calls, SLOW_CALL) else {
         return;
     };
     // On a busy machine a put can really exceed the default slow-request threshold of 300 ms.
@@ -77,7 +77,8 @@ fn zero_threshold_means_default_for_calls_but_not_applies(subject: ServerUnderTe
         let short = spent.ends_with("µs") || spent.ends_with("ns");
         assert!(!short, "{spent}");
     }
-    let applies = log_lines_after_put(subject, &["--warning-apply-duration=0"], SLOW_APPLY);
+    let applies =
+        put_on_new_server_and_find_log_lines(subject, &["--warning-apply-duration=0"], SLOW_APPLY);
     let applies = applies.expect("the binary is installed");
     assert_eq!(applies.last().expect("a line")["expected-duration"], "0s");
 }

@@ -107,7 +107,7 @@ impl V2Client {
     }
 
     /// Returns the status, index and exact body, without TTL and expiration values.
-    pub(crate) fn normalized_response(self, request: &str) -> String {
+    pub(crate) fn send_and_normalize_response(self, request: &str) -> String {
         let mut response = self.send(request);
         let body = response.next_line();
         let fields = body.split(',').map(|field| match field.split_once(':') {

@@ -22,7 +22,7 @@ struct RecordedCall {
 }
 
 /// `newest` is the highest index that any client has seen.
-fn send_random_call(
+fn send_random_call_and_check_freshness(
     client: V2Client,
     rng: &mut TestRng,
     newest: &AtomicU64,
@@ -116,7 +116,7 @@ fn concurrent_v2_writes_on_two_members_are_linearizable() {
             let (client, mut rng) = (clients[seed % 2], TestRng::new(seed as u64));
             scope.spawn(move || {
                 (0..150)
-                    .filter_map(|_| send_random_call(client, &mut rng, newest))
+                    .filter_map(|_| send_random_call_and_check_freshness(client, &mut rng, newest))
                     .collect::<Vec<_>>()
             })
         });

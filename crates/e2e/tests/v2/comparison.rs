@@ -13,8 +13,8 @@ pub(crate) fn assert_same_responses(
     let differences = requests.into_iter().filter_map(|request| {
         let request = request.as_ref();
         let (found, expected) = (
-            ours.normalized_response(request),
-            official.normalized_response(request),
+            ours.send_and_normalize_response(request),
+            official.send_and_normalize_response(request),
         );
         (found != expected).then(|| format!("{request}\n  ours {found}\n  etcd {expected}"))
     });

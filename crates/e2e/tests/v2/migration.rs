@@ -20,7 +20,7 @@ fn read_v2_contents(client: V2Client) -> [String; 3] {
         "/first?wait=true&waitIndex=1",
     ]
     .map(|query| {
-        let transcript = client.normalized_response(&format!("GET /v2/keys{query}"));
+        let transcript = client.send_and_normalize_response(&format!("GET /v2/keys{query}"));
         transcript
             .split_once("\"action\"")
             .unwrap_or_default()
@@ -29,7 +29,7 @@ fn read_v2_contents(client: V2Client) -> [String; 3] {
     })
 }
 
-fn write_randomly(client: V2Client, rng: &mut TestRng) {
+fn send_random_v2_requests(client: V2Client, rng: &mut TestRng) {
     client.send("PUT /v2/keys/first");
     for _ in 0..100 {
         client.send(&random_request(rng));
@@ -61,7 +61,7 @@ fn check_v2_migration_round_trip(subject: ServerUnderTest, version: &str, snapsh
     });
     for next in [ServerUnderTest::Kvorum, subject, ServerUnderTest::Kvorum] {
         let client = V2Client::new(server.port());
-        write_randomly(client, &mut rng);
+        send_random_v2_requests(client, &mut rng);
         let expected = read_v2_contents(client);
         assert!(expected[0].contains("/first"));
         server.terminate();
@@ -119,7 +119,7 @@ fn v2_writes_during_a_rolling_upgrade_are_kept() {
     let (mut rng, mut expected) = (TestRng::new(3), Default::default());
     for member in 0..3 {
         cluster.wait_for_leader();
-        write_randomly(clients[2], &mut rng);
+        send_random_v2_requests(clients[2], &mut rng);
         expected = read(&cluster, clients[2]);
         cluster.terminate(member);
         cluster

@@ -49,7 +49,11 @@ fn compact_to_current_revision(cluster: &TestCluster) {
     });
 }
 
-fn count_checks(cluster: &TestCluster, check: &CorruptionCheck, result: &str) -> u64 {
+fn count_checks_on_first_member(
+    cluster: &TestCluster,
+    check: &CorruptionCheck,
+    result: &str,
+) -> u64 {
     let labels = format!(r#"check="{}",result="{result}""#, check.name);
     read_metric(
         cluster,
@@ -77,7 +81,7 @@ fn corrupt_member_and_wait_for_alarm(
     let passed_before = if culprit == 0 {
         0
     } else {
-        count_checks(&cluster, check, "match")
+        count_checks_on_first_member(&cluster, check, "match")
     };
     cluster.restart(culprit);
     if check.name == COMPACTION.name {
@@ -85,11 +89,11 @@ fn corrupt_member_and_wait_for_alarm(
     }
     keep_leader_until_logged(&cluster, 0, check.failed);
     if members[0] == Kvorum {
-        assert!(count_checks(&cluster, check, "mismatch") > 0);
+        assert!(count_checks_on_first_member(&cluster, check, "mismatch") > 0);
         // The first check that reaches all members finds the change. One may have got its hashes before the culprit stopped.
         let in_flight = u64::from(culprit != 0);
         assert!(
-            count_checks(&cluster, check, "match") <= passed_before + in_flight,
+            count_checks_on_first_member(&cluster, check, "match") <= passed_before + in_flight,
             "a {} check missed the change",
             check.name
         );

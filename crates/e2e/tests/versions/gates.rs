@@ -27,10 +27,10 @@ fn peers_are_dialed_from_the_advertised_address(subject: ServerUnderTest) {
     else {
         return;
     };
-    cluster.assign_hosts(&hosts);
+    cluster.assign_network_namespaces(&hosts);
     let peer = TcpListener::bind((hosts.test_process_address(), 0)).expect("a port");
     peer.set_nonblocking(true).expect("a socket");
-    let advertised = hosts.add_address(0);
+    let advertised = hosts.add_secondary_address(0);
     let url = format!("http://{advertised}:{}", cluster.peer_port(0));
     let list = format!(
         "n0={url},peer=http://{}",

@@ -46,7 +46,7 @@ impl RollingUpgrade {
             load,
             started: Instant::now(),
         };
-        rollout.wait_for_version(version);
+        rollout.wait_for_cluster_version(version);
         rollout.wait_for_writes(WRITES_PER_STEP);
         Some(rollout)
     }
@@ -60,7 +60,7 @@ impl RollingUpgrade {
         }
     }
 
-    fn wait_for_version(&self, version: &str) {
+    fn wait_for_cluster_version(&self, version: &str) {
         let field = format!(r#""etcdcluster":"{version}.0""#);
         let has_it = |member| {
             get_page(&self.cluster, member, "/version")
@@ -93,7 +93,12 @@ impl RollingUpgrade {
         }
     }
 
-    fn replace_member(&mut self, member: usize, convert_for: Option<&str>, next: ServerUnderTest) {
+    fn restart_member_with_binary(
+        &mut self,
+        member: usize,
+        convert_for: Option<&str>,
+        next: ServerUnderTest,
+    ) {
         self.stop_and_swap_binary(member, convert_for, next);
         self.cluster.restart(member);
         self.wait_for_writes(WRITES_PER_STEP);
@@ -127,7 +132,7 @@ impl RollingUpgrade {
                 .contains(r#""targetVersion":"3.6.0""#)
                 .then_some(())
         });
-        self.wait_for_version("3.6");
+        self.wait_for_cluster_version("3.6");
     }
 
     fn stop_and_check_history(self) {
@@ -156,22 +161,22 @@ fn rolling_upgrade_from_3_5_and_rollback_under_load() {
     };
     rollout.stop_and_swap_binary(0, None, Kvorum);
     rollout.restart_needing_snapshot(0, CATCH_UP_ENTRIES_3_5);
-    rollout.replace_member(1, None, Kvorum);
+    rollout.restart_member_with_binary(1, None, Kvorum);
     // Rollback is possible while an old member remains. 3.5 publishes itself with a v2 request, which Kvorum
     // must apply.
     rollout.cluster.move_leader_to(0);
-    rollout.replace_member(1, Some("3.5"), Official351);
-    rollout.replace_member(2, None, Kvorum);
-    rollout.wait_for_version("3.5");
-    rollout.replace_member(1, None, Kvorum);
-    rollout.wait_for_version("3.7");
+    rollout.restart_member_with_binary(1, Some("3.5"), Official351);
+    rollout.restart_member_with_binary(2, None, Kvorum);
+    rollout.wait_for_cluster_version("3.5");
+    rollout.restart_member_with_binary(1, None, Kvorum);
+    rollout.wait_for_cluster_version("3.7");
     rollout.load.use_leases();
 
     for (convert_for, next) in [(Some("3.7"), Official371), (None, Kvorum)] {
         rollout.stop_and_swap_binary(0, convert_for, next);
         rollout.restart_needing_snapshot(0, CATCH_UP_ENTRIES);
-        rollout.replace_member(1, convert_for, next);
-        rollout.replace_member(2, convert_for, next);
+        rollout.restart_member_with_binary(1, convert_for, next);
+        rollout.restart_member_with_binary(2, convert_for, next);
     }
     rollout.stop_and_check_history();
 }
@@ -181,19 +186,19 @@ fn rolling_upgrade_from_3_6_and_downgrade_under_load() {
     let Some(mut rollout) = RollingUpgrade::start(Official3614, "3.6") else {
         return;
     };
-    rollout.replace_member(0, None, Kvorum);
-    rollout.replace_member(0, Some("3.6"), Official3614);
+    rollout.restart_member_with_binary(0, None, Kvorum);
+    rollout.restart_member_with_binary(0, Some("3.6"), Official3614);
     for member in 0..3 {
-        rollout.wait_for_version("3.6");
-        rollout.replace_member(member, None, Kvorum);
+        rollout.wait_for_cluster_version("3.6");
+        rollout.restart_member_with_binary(member, None, Kvorum);
     }
-    rollout.wait_for_version("3.7");
+    rollout.wait_for_cluster_version("3.7");
 
     // A member that was stopped during a downgrade may restart with the same binary.
     rollout.enable_downgrade();
-    rollout.replace_member(0, None, Kvorum);
+    rollout.restart_member_with_binary(0, None, Kvorum);
     retry_etcdctl(&rollout.cluster, 0, &["downgrade", "cancel"]);
-    rollout.wait_for_version("3.7");
+    rollout.wait_for_cluster_version("3.7");
 
     rollout.enable_downgrade();
     keep_leader_until_logged(
@@ -209,7 +214,7 @@ fn rolling_upgrade_from_3_6_and_downgrade_under_load() {
                 .body
                 .contains(r#""storage":"3.6.0""#)
         );
-        rollout.replace_member(member, None, Official3614);
+        rollout.restart_member_with_binary(member, None, Official3614);
     }
     let has_ended =
         |member| has_logged(&rollout.cluster, member, "the cluster has been downgraded");

@@ -63,7 +63,7 @@ impl ServerWithCollector {
     }
 
     /// Waits for at least `count` spans.
-    fn wait_for_spans(&self, count: usize) -> Vec<Value> {
+    fn wait_for_spans_and_assert_no_secrets(&self, count: usize) -> Vec<Value> {
         self.server.poll_until("spans", || {
             let lines = self.collector.output_lines();
             assert!(!lines.concat().contains(SECRET), "{lines:?}");
@@ -144,7 +144,7 @@ fn traced_requests() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// Checks how the spans nest, then removes IDs, times and ports.
-fn collect_normalized_spans(subject: ServerUnderTest) -> Option<Vec<Value>> {
+fn send_requests_and_collect_normalized_spans(subject: ServerUnderTest) -> Option<Vec<Value>> {
     let flags = [
         "--distributed-tracing-service-name=store",
         "--distributed-tracing-instance-id=one",
@@ -159,7 +159,7 @@ fn collect_normalized_spans(subject: ServerUnderTest) -> Option<Vec<Value>> {
             &request,
         );
     }
-    let mut spans = traced.wait_for_spans(2 * traced_requests().len());
+    let mut spans = traced.wait_for_spans_and_assert_no_secrets(2 * traced_requests().len());
     spans.sort_by_key(|span| (span["trace"].to_string(), span["kind"] != "Server"));
     for [call, child] in spans.as_chunks_mut().0 {
         assert_eq!(call["parent"], CALLER_SPAN);
@@ -191,8 +191,8 @@ fn collect_normalized_spans(subject: ServerUnderTest) -> Option<Vec<Value>> {
 
 #[test]
 fn trace_spans_match_official_etcd() {
-    let [Some(official), Some(ours)] =
-        [ServerUnderTest::Official371, ServerUnderTest::Kvorum].map(collect_normalized_spans)
+    let [Some(official), Some(ours)] = [ServerUnderTest::Official371, ServerUnderTest::Kvorum]
+        .map(send_requests_and_collect_normalized_spans)
     else {
         return;
     };
@@ -223,7 +223,7 @@ fn trace_spans_omit_secrets_and_handle_binary_keys() {
     );
     let grant = pb::LeaseGrantRequest { id: 0, ttl: 60 };
     traced.send_request("Lease/LeaseGrant", &[], &grant.encode_to_vec());
-    let spans = traced.wait_for_spans(5);
+    let spans = traced.wait_for_spans_and_assert_no_secrets(5);
     let named = |name: &str| spans.iter().find(|span| span["name"] == name).unwrap();
     assert_eq!(named("etcdserverpb.Auth/Authenticate")["parent"], "");
     assert_eq!(named("put")["resource"], json!({"service.name": "etcd"}));

@@ -55,7 +55,7 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<
         PrintableReply::Alarms(response) => {
             fields.write_header(response.header.as_ref());
             for alarm in &response.alarms {
-                fields.write_id("MemberID", alarm.member_id);
+                fields.write_cluster_or_member_id("MemberID", alarm.member_id);
                 let name =
                     AlarmType::try_from(alarm.alarm).map(|alarm| alarm.as_str_name().to_owned());
                 fields.write_field(
@@ -140,7 +140,7 @@ impl FieldsWriter {
     }
 
     /// Writes the ID in hex with `--hex`, otherwise in decimal.
-    fn write_id(&mut self, name: &str, id: u64) {
+    fn write_cluster_or_member_id(&mut self, name: &str, id: u64) {
         if self.hex {
             self.write_field(name, format_args!("{id:x}"));
         } else {
@@ -158,8 +158,8 @@ impl FieldsWriter {
 
     fn write_header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
-        self.write_id("ClusterID", header.cluster_id);
-        self.write_id("MemberID", header.member_id);
+        self.write_cluster_or_member_id("ClusterID", header.cluster_id);
+        self.write_cluster_or_member_id("MemberID", header.member_id);
         // Non-KV responses have no revision.
         if header.revision > 0 {
             self.write_field("Revision", header.revision);
@@ -227,7 +227,7 @@ impl FieldsWriter {
     }
 
     fn write_member(&mut self, member: &Member) {
-        self.write_id("ID", member.id);
+        self.write_cluster_or_member_id("ID", member.id);
         self.write_quoted_field("Name", &member.name);
         for url in &member.peer_ur_ls {
             self.write_quoted_field("PeerURL", url);

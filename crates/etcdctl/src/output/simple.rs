@@ -131,9 +131,15 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Vec<u8>
                 }
             }
         }
-        PrintableReply::Members(response) => write_rows(&mut out, table::member_rows(response)),
-        PrintableReply::Status(endpoints) => write_rows(&mut out, table::status_rows(endpoints)),
-        PrintableReply::Hashes(endpoints) => write_rows(&mut out, table::hash_rows(endpoints)),
+        PrintableReply::Members(response) => {
+            write_comma_separated_rows(&mut out, table::member_rows(response))
+        }
+        PrintableReply::Status(endpoints) => {
+            write_comma_separated_rows(&mut out, table::status_rows(endpoints))
+        }
+        PrintableReply::Hashes(endpoints) => {
+            write_comma_separated_rows(&mut out, table::hash_rows(endpoints))
+        }
         PrintableReply::Confirmation(what, _) => {
             out.extend_from_slice(what);
             out.push(b'\n');
@@ -229,7 +235,7 @@ fn cluster_id(header: Option<&ResponseHeader>) -> u64 {
     header.map_or(0, |header| header.cluster_id)
 }
 
-fn write_rows(out: &mut Vec<u8>, rows: Vec<Vec<String>>) {
+fn write_comma_separated_rows(out: &mut Vec<u8>, rows: Vec<Vec<String>>) {
     for row in rows {
         line!(out, "{}", row.join(", "));
     }

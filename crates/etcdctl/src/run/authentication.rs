@@ -19,7 +19,7 @@ const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 const UNBOUNDED: &[u8] = &[0];
 
 /// Returns exactly `N` user or role names, or fails with `usage`.
-fn name_arguments<const N: usize>(
+fn exact_user_or_role_names<const N: usize>(
     line: &ParsedArgs,
     usage: &str,
 ) -> Result<[String; N], CommandError> {
@@ -51,7 +51,7 @@ async fn load_settings_and_connect(
 }
 
 pub(super) async fn auth_enable(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [] = name_arguments(&line, "auth enable command does not accept any arguments")?;
+    let [] = exact_user_or_role_names(&line, "auth enable command does not accept any arguments")?;
     let client = load_settings(&mut line)
         .await?
         .connect_with_timeout()
@@ -72,7 +72,7 @@ pub(super) async fn auth_enable(mut line: ParsedArgs) -> Result<(), CommandError
 }
 
 pub(super) async fn auth_disable(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [] = name_arguments(&line, "auth disable command does not accept any arguments")?;
+    let [] = exact_user_or_role_names(&line, "auth disable command does not accept any arguments")?;
     let client = load_settings(&mut line)
         .await?
         .connect_with_timeout()
@@ -83,7 +83,7 @@ pub(super) async fn auth_disable(mut line: ParsedArgs) -> Result<(), CommandErro
 }
 
 pub(super) async fn auth_status(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [] = name_arguments(&line, "auth status command does not accept any arguments")?;
+    let [] = exact_user_or_role_names(&line, "auth status command does not accept any arguments")?;
     let settings = load_settings(&mut line).await?;
     let response = settings.connect_with_timeout().await?.auth_status().await;
     let response = response.map_err(from_client_error)?;
@@ -125,7 +125,7 @@ pub(super) async fn user_add(mut line: ParsedArgs) -> Result<(), CommandError> {
 }
 
 pub(super) async fn user_delete(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [name] = name_arguments(
+    let [name] = exact_user_or_role_names(
         &line,
         "user delete command requires user name as its argument",
     )?;
@@ -136,7 +136,8 @@ pub(super) async fn user_delete(mut line: ParsedArgs) -> Result<(), CommandError
 }
 
 pub(super) async fn user_get(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [name] = name_arguments(&line, "user get command requires user name as its argument")?;
+    let [name] =
+        exact_user_or_role_names(&line, "user get command requires user name as its argument")?;
     let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_get(&name).await.map_err(from_client_error)?;
     if !line.bool_flag("detail") {
@@ -156,14 +157,14 @@ pub(super) async fn user_get(mut line: ParsedArgs) -> Result<(), CommandError> {
 }
 
 pub(super) async fn user_list(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [] = name_arguments(&line, "user list command requires no arguments")?;
+    let [] = exact_user_or_role_names(&line, "user list command requires no arguments")?;
     let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_list().await.map_err(from_client_error)?;
     settings.printer.print(&PrintableReply::Users(response))
 }
 
 pub(super) async fn user_passwd(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [name] = name_arguments(
+    let [name] = exact_user_or_role_names(
         &line,
         "user passwd command requires user name as its argument",
     )?;
@@ -177,7 +178,7 @@ pub(super) async fn user_passwd(mut line: ParsedArgs) -> Result<(), CommandError
 
 pub(super) async fn user_grant_role(mut line: ParsedArgs) -> Result<(), CommandError> {
     let usage = "user grant command requires user name and role name as its argument";
-    let [user, role] = name_arguments(&line, usage)?;
+    let [user, role] = exact_user_or_role_names(&line, usage)?;
     let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client
         .user_grant_role(&user, &role)
@@ -191,7 +192,7 @@ pub(super) async fn user_grant_role(mut line: ParsedArgs) -> Result<(), CommandE
 
 pub(super) async fn user_revoke_role(mut line: ParsedArgs) -> Result<(), CommandError> {
     let usage = "user revoke-role requires user name and role name as its argument";
-    let [user, role] = name_arguments(&line, usage)?;
+    let [user, role] = exact_user_or_role_names(&line, usage)?;
     let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.user_revoke_role(&user, &role).await;
     let response = response.map_err(from_client_error)?;
@@ -227,7 +228,8 @@ async fn read_new_password(line: &ParsedArgs, user: &str) -> Result<String, Comm
 }
 
 pub(super) async fn role_add(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [name] = name_arguments(&line, "role add command requires role name as its argument")?;
+    let [name] =
+        exact_user_or_role_names(&line, "role add command requires role name as its argument")?;
     let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_add(&name).await.map_err(from_client_error)?;
     let done = PrintableReply::confirmation(format!("Role {name} created"), response.header);
@@ -235,7 +237,7 @@ pub(super) async fn role_add(mut line: ParsedArgs) -> Result<(), CommandError> {
 }
 
 pub(super) async fn role_delete(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [name] = name_arguments(
+    let [name] = exact_user_or_role_names(
         &line,
         "role delete command requires role name as its argument",
     )?;
@@ -246,7 +248,8 @@ pub(super) async fn role_delete(mut line: ParsedArgs) -> Result<(), CommandError
 }
 
 pub(super) async fn role_get(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [name] = name_arguments(&line, "role get command requires role name as its argument")?;
+    let [name] =
+        exact_user_or_role_names(&line, "role get command requires role name as its argument")?;
     let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_get(&name).await.map_err(from_client_error)?;
     settings
@@ -255,7 +258,7 @@ pub(super) async fn role_get(mut line: ParsedArgs) -> Result<(), CommandError> {
 }
 
 pub(super) async fn role_list(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let [] = name_arguments(&line, "role list command requires no arguments")?;
+    let [] = exact_user_or_role_names(&line, "role list command requires no arguments")?;
     let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_list().await.map_err(from_client_error)?;
     settings.printer.print(&PrintableReply::Roles(response))
@@ -277,7 +280,7 @@ pub(super) async fn role_grant_permission(mut line: ParsedArgs) -> Result<(), Co
             return Err(CommandError::bad_arguments(text));
         }
     };
-    let range = permission_range(&line, keys)?;
+    let range = permission_range_from_args(&line, keys)?;
     let role = input::require_utf8("name", role)?;
     let (settings, client) = load_settings_and_connect(&mut line).await?;
     let response = client.role_grant_permission(&role, kind, range).await;
@@ -296,7 +299,7 @@ pub(super) async fn role_revoke_permission(mut line: ParsedArgs) -> Result<(), C
     let Some(key) = keys.first() else {
         return Err(CommandError::bad_arguments(REVOKE_USAGE));
     };
-    let range = permission_range(&line, keys)?;
+    let range = permission_range_from_args(&line, keys)?;
     let what = match range.range_end.as_ref() {
         [] => [b"key ", key.as_slice()].concat(),
         UNBOUNDED => [b"range [", key.as_slice(), b", <open ended>"].concat(),
@@ -318,7 +321,10 @@ const REVOKE_USAGE: &str =
 
 /// Builds a permission's key range. An empty key means the smallest key or, with `--prefix` or `--from-key`,
 /// all keys.
-fn permission_range(line: &ParsedArgs, keys: &[Vec<u8>]) -> Result<KeyRange, CommandError> {
+fn permission_range_from_args(
+    line: &ParsedArgs,
+    keys: &[Vec<u8>],
+) -> Result<KeyRange, CommandError> {
     let (prefix, from_key) = (line.bool_flag("prefix"), line.bool_flag("from-key"));
     let [key, rest @ ..] = keys else {
         return Err(CommandError::bad_arguments(REVOKE_USAGE));

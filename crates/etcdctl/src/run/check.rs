@@ -74,7 +74,7 @@ const LOADS: [LoadPreset; 4] = [
 ];
 
 /// State shared by `check perf` and `check datascale`.
-struct CheckContext {
+struct LoadTestContext {
     load: &'static LoadPreset,
     prefix: Vec<u8>,
     settings: GlobalSettings,
@@ -83,7 +83,7 @@ struct CheckContext {
     auto_defrag: bool,
 }
 
-impl CheckContext {
+impl LoadTestContext {
     async fn new(line: &mut ParsedArgs) -> Result<Self, CommandError> {
         let name = line.string_flag("load");
         let load = LOADS
@@ -106,7 +106,7 @@ impl CheckContext {
         })
     }
 
-    async fn ensure_prefix_is_empty(&self, quote: &str) -> Result<(), CommandError> {
+    async fn fail_if_prefix_has_keys(&self, quote: &str) -> Result<(), CommandError> {
         let range = KeyRange::prefix(self.prefix.clone());
         let request = RangeRequest {
             key: range.key,
@@ -176,7 +176,7 @@ impl CheckContext {
     }
 
     /// Spawns one task per client. The tasks execute puts from the returned channel.
-    fn start_writers(
+    fn spawn_put_workers(
         &self,
     ) -> (
         mpsc::Sender<PutRequest>,
@@ -313,8 +313,8 @@ impl PutStats {
 }
 
 pub(super) async fn check_perf(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let check = CheckContext::new(&mut line).await?;
-    check.ensure_prefix_is_empty("'").await?;
+    let check = LoadTestContext::new(&mut line).await?;
+    check.fail_if_prefix_has_keys("'").await?;
     let started = Instant::now();
     let report = run_perf_load(&check).await?;
     let seconds = started.elapsed().as_secs_f64();
@@ -340,9 +340,9 @@ pub(super) async fn check_perf(mut line: ParsedArgs) -> Result<(), CommandError>
 }
 
 /// Runs the `check perf` write load for a minute or until interrupted.
-async fn run_perf_load(check: &CheckContext) -> Result<PutStats, CommandError> {
+async fn run_perf_load(check: &LoadTestContext) -> Result<PutStats, CommandError> {
     let mut stop = ShutdownSignal::new()?;
-    let (requests, mut results) = check.start_writers();
+    let (requests, mut results) = check.spawn_put_workers();
     let source = PutGenerator::new(&check.prefix, PERFORMANCE_BYTES);
     let offer = queue_puts_at_rate(source, requests, check.load.per_second);
     let mut offering = Box::pin(async {
@@ -388,14 +388,14 @@ async fn queue_puts_at_rate(
 }
 
 pub(super) async fn check_datascale(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let check = CheckContext::new(&mut line).await?;
-    check.ensure_prefix_is_empty("").await?;
+    let check = LoadTestContext::new(&mut line).await?;
+    check.fail_if_prefix_has_keys("").await?;
     let before = fetch_resident_memory(&check.settings, "before").await?;
     let LoadPreset { pairs, clients, .. } = *check.load;
     print_text(&format!(
         "Start data scale check for work load [{pairs} key-value pairs, {PAIR_BYTES} bytes per key-value, {clients} concurrent clients].\n"
     ));
-    let (requests, mut results) = check.start_writers();
+    let (requests, mut results) = check.spawn_put_workers();
     let mut source = PutGenerator::new(&check.prefix, DATASCALE_BYTES);
     tokio::spawn(async move {
         for _ in 0..pairs {

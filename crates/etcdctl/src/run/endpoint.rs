@@ -20,7 +20,7 @@ use kvorum_cli::failure::{BAD_ARGS, BAD_CONNECTION, ERROR};
 use kvorum_cli::{go, print_stderr, print_text};
 
 /// The configured endpoints or, with `--cluster`, all members' client URLs.
-async fn target_endpoints(
+async fn configured_or_cluster_endpoints(
     line: &ParsedArgs,
     settings: &GlobalSettings,
 ) -> Result<Vec<String>, CommandError> {
@@ -47,10 +47,10 @@ async fn target_endpoints(
 pub(super) async fn endpoint_health(mut line: ParsedArgs) -> Result<(), CommandError> {
     let settings = load_settings(&mut line).await?;
     let mut checks = JoinSet::new();
-    for endpoint in target_endpoints(&line, &settings).await? {
+    for endpoint in configured_or_cluster_endpoints(&line, &settings).await? {
         let settings = settings.for_endpoint(&endpoint);
         // Health check results are listed in completion order.
-        checks.spawn(async move { check_health(&settings, endpoint).await });
+        checks.spawn(async move { check_endpoint_read_and_alarms(&settings, endpoint).await });
     }
     let mut results = Vec::new();
     while let Some(health) = checks.join_next().await {
@@ -64,7 +64,7 @@ pub(super) async fn endpoint_health(mut line: ParsedArgs) -> Result<(), CommandE
     Ok(())
 }
 
-async fn check_health(
+async fn check_endpoint_read_and_alarms(
     settings: &GlobalSettings,
     endpoint: String,
 ) -> Result<EndpointHealth, CommandError> {
@@ -132,7 +132,7 @@ pub(super) async fn endpoint_status(mut line: ParsedArgs) -> Result<(), CommandE
     let settings = load_settings(&mut line).await?;
     let mut results = Vec::new();
     let mut failed = false;
-    for endpoint in target_endpoints(&line, &settings).await? {
+    for endpoint in configured_or_cluster_endpoints(&line, &settings).await? {
         let action = "get the status of endpoint";
         let Some(client) = connect_or_report_invalid(&settings, &endpoint, action).await? else {
             failed = true;
@@ -162,7 +162,7 @@ pub(super) async fn endpoint_hashkv(mut line: ParsedArgs) -> Result<(), CommandE
     let settings = load_settings(&mut line).await?;
     let mut results = Vec::new();
     let mut last_error = None;
-    for endpoint in target_endpoints(&line, &settings).await? {
+    for endpoint in configured_or_cluster_endpoints(&line, &settings).await? {
         let action = "get the hash of endpoint";
         let Some(client) = connect_or_report_invalid(&settings, &endpoint, action).await? else {
             last_error = Some(format!("{endpoint} is not a valid address"));
@@ -207,7 +207,7 @@ async fn connect_or_report_invalid(
 pub(super) async fn defragment(mut line: ParsedArgs) -> Result<(), CommandError> {
     let settings = load_settings(&mut line).await?;
     let mut failed = false;
-    for endpoint in target_endpoints(&line, &settings).await? {
+    for endpoint in configured_or_cluster_endpoints(&line, &settings).await? {
         let Some(client) =
             connect_or_report_invalid(&settings, &endpoint, "defragment etcd member").await?
         else {

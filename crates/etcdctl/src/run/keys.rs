@@ -78,7 +78,7 @@ fn read_stdin() -> Option<Vec<u8>> {
 }
 
 pub(super) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let request = get_request(&line)?;
+    let request = range_request_from_args(&line)?;
     let mut settings = load_settings(&mut line).await?;
     let client = settings.connect_with_timeout().await?;
     let response = if line.bool_flag("stream") {
@@ -105,7 +105,7 @@ pub(super) async fn get(mut line: ParsedArgs) -> Result<(), CommandError> {
     settings.printer.print(&PrintableReply::Range(response))
 }
 
-pub(super) fn get_request(line: &ParsedArgs) -> Result<RangeRequest, CommandError> {
+pub(super) fn range_request_from_args(line: &ParsedArgs) -> Result<RangeRequest, CommandError> {
     if line.arguments.is_empty() {
         let text = "get command needs one argument as key and an optional argument as range_end";
         return Err(CommandError::bad_arguments(text));
@@ -211,7 +211,7 @@ fn revision_bounds_from_flags(
 }
 
 pub(super) async fn delete(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let request = delete_request(&line).await?;
+    let request = delete_request_with_range_warning(&line).await?;
     let settings = load_settings(&mut line).await?;
     let response = settings
         .connect_with_timeout()
@@ -222,7 +222,9 @@ pub(super) async fn delete(mut line: ParsedArgs) -> Result<(), CommandError> {
     settings.printer.print(&PrintableReply::Delete(response))
 }
 
-pub(super) async fn delete_request(line: &ParsedArgs) -> Result<DeleteRangeRequest, CommandError> {
+pub(super) async fn delete_request_with_range_warning(
+    line: &ParsedArgs,
+) -> Result<DeleteRangeRequest, CommandError> {
     if !(1..=2).contains(&line.arguments.len()) {
         let text = "del command needs one argument as key and an optional argument as range_end";
         return Err(CommandError::bad_arguments(text));

@@ -117,21 +117,21 @@ impl MirrorWriter {
             let bar = bar.get_or_insert_with(|| {
                 ProgressBar::new(ProgressUnit::Items("keys"), mirror.count())
             });
-            self.copy_page(page).await?;
+            self.put_page_to_destination(page).await?;
             bar.set_position(self.total.load(Ordering::Relaxed));
         }
         drop(bar);
         let mut changes = mirror.changes().await?;
         loop {
             match changes.next().await? {
-                Some(response) => self.apply_events(response).await?,
+                Some(response) => self.apply_events_to_destination(response).await?,
                 None => return Err(Error::Protocol("the watch ended without a reason")),
             }
         }
     }
 
     /// Writes a page of keys to the destination cluster. Order does not matter, so the puts run concurrently.
-    async fn copy_page(&self, page: Vec<KeyValue>) -> Result<(), Error> {
+    async fn put_page_to_destination(&self, page: Vec<KeyValue>) -> Result<(), Error> {
         let mut puts: JoinSet<Result<(), Error>> = JoinSet::new();
         for kv in page {
             while puts.len() >= PUTS_MAX {
@@ -160,7 +160,7 @@ impl MirrorWriter {
     }
 
     /// Applies each revision's events in one transaction, split at `max_operations`.
-    async fn apply_events(&self, response: WatchResponse) -> Result<(), Error> {
+    async fn apply_events_to_destination(&self, response: WatchResponse) -> Result<(), Error> {
         let mut operations = Vec::new();
         let mut revision = 0;
         for event in &response.events {

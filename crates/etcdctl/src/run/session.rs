@@ -156,12 +156,12 @@ pub(super) async fn elect(mut line: ParsedArgs) -> Result<(), CommandError> {
     let settings = load_settings(&mut line).await?;
     let client = settings.connect_without_timeout().await?;
     match proposal {
-        None => observe_election(&settings, &client, &name).await,
+        None => print_leader_changes(&settings, &client, &name).await,
         Some(proposal) => campaign_and_hold_leadership(&settings, &client, &name, proposal).await,
     }
 }
 
-async fn observe_election(
+async fn print_leader_changes(
     settings: &GlobalSettings,
     client: &Client,
     name: &[u8],

@@ -165,8 +165,8 @@ async fn parse_operation(text: &[u8]) -> Result<Operation, CommandError> {
     match command.name {
         // Stdin holds the transaction, so it cannot supply the put's value.
         "put" => Ok(keys::put_request(&line, || None)?.into()),
-        "get" => Ok(keys::get_request(&line)?.into()),
-        _ => Ok(keys::delete_request(&line).await?.into()),
+        "get" => Ok(keys::range_request_from_args(&line)?.into()),
+        _ => Ok(keys::delete_request_with_range_warning(&line).await?.into()),
     }
 }
 

@@ -132,7 +132,7 @@ async fn print_events_until_canceled(
 ) -> Result<(), CommandError> {
     let mut watcher = match watcher {
         Ok(watcher) => watcher,
-        Err(error) => return report_cancellation(&error, printer),
+        Err(error) => return print_watch_cancellation(&error, printer),
     };
     loop {
         let progress_requested = async {
@@ -144,19 +144,19 @@ async fn print_events_until_canceled(
         tokio::select! {
             Some(()) = progress_requested => {
                 if let Err(error) = watcher.request_progress().await {
-                    return report_cancellation(&error, printer);
+                    return print_watch_cancellation(&error, printer);
                 }
             }
             next = watcher.next() => match next {
                 Ok(Some(response)) => print_response_and_run_command(response, printer, command).await?,
                 Ok(None) => return Ok(()),
-                Err(error) => return report_cancellation(&error, printer),
+                Err(error) => return print_watch_cancellation(&error, printer),
             }
         }
     }
 }
 
-fn report_cancellation(error: &Error, printer: &Printer) -> Result<(), CommandError> {
+fn print_watch_cancellation(error: &Error, printer: &Printer) -> Result<(), CommandError> {
     print_stderr(&format!("watch was canceled ({error})"));
     let response = match error {
         // If creating the watch failed, only the `canceled` flag is printed.

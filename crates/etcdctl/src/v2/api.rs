@@ -61,15 +61,15 @@ impl V2HttpClient {
     /// Creates a v2 client and, unless `--no-sync` is set, replaces its endpoints with the cluster's client
     /// URLs.
     pub(super) async fn connect(line: &ParsedArgs) -> Result<Self, CommandError> {
-        let mut api = Self::with_given_endpoints(line).await?;
+        let mut api = Self::new_without_endpoint_sync(line).await?;
         if !line.bool_flag("no-sync") {
-            api.sync_endpoints().await?;
+            api.replace_endpoints_with_member_urls().await?;
         }
-        api.debug_endpoints();
+        api.print_endpoints_if_debug();
         Ok(api)
     }
 
-    pub(super) async fn with_given_endpoints(line: &ParsedArgs) -> Result<Self, CommandError> {
+    pub(super) async fn new_without_endpoint_sync(line: &ParsedArgs) -> Result<Self, CommandError> {
         let endpoints = settings::resolve_endpoints(line).await?;
         let options = settings::tls_options(line)?;
         let pair = options
@@ -84,13 +84,13 @@ impl V2HttpClient {
                 ..TransportTlsOptions::default()
             }),
             server_name: options.server_name,
-            login: settings::login(line).await?,
+            login: settings::read_or_prompt_credentials(line).await?,
             line: line.clone(),
         })
     }
 
-    pub(super) fn debug_endpoints(&self) {
-        self.debug(format_args!(
+    pub(super) fn print_endpoints_if_debug(&self) {
+        self.print_if_debug(format_args!(
             "Cluster-Endpoints: {}",
             self.endpoints.join(", ")
         ));
@@ -106,12 +106,12 @@ impl V2HttpClient {
         let attempts = async {
             let mut errors = Vec::new();
             for endpoint in &self.endpoints {
-                self.debug(format_args!(
+                self.print_if_debug(format_args!(
                     "cURL Command: curl -X {method} {}{path}{}",
                     endpoint.trim_end_matches('/'),
                     curl_data_option(method, path, body)
                 ));
-                let error = match self.send_to(endpoint, method, path, body).await {
+                let error = match self.send_to_endpoint(endpoint, method, path, body).await {
                     Ok(response) if response.status < 500 => return Ok(response),
                     Ok(response) => response.to_endpoint_error(endpoint),
                     Err(error) => error,
@@ -124,14 +124,14 @@ impl V2HttpClient {
             }
             Err(SendError::Unavailable(errors))
         };
-        timeout(self.time_limit("total-timeout", path), attempts)
+        timeout(self.timeout_unless_watch("total-timeout", path), attempts)
             .await
             .map_err(|_| SendError::DeadlineExceeded)?
     }
 
     /// Sends a v2 request about members, users or roles and returns the JSON body. Fails on an HTTP error
     /// status.
-    pub(super) async fn admin_request(
+    pub(super) async fn send_admin_request(
         &self,
         method: &'static str,
         path: &str,
@@ -149,7 +149,7 @@ impl V2HttpClient {
         }
     }
 
-    pub(super) async fn send_to(
+    pub(super) async fn send_to_endpoint(
         &self,
         endpoint: &str,
         method: &'static str,
@@ -176,7 +176,7 @@ impl V2HttpClient {
             body: OutgoingHttpBody::Whole(body.to_owned().into()),
         };
         let late = |stage: RequestStage| {
-            stage.error(format!(
+            stage.endpoint_error(format!(
                 "client: endpoint {endpoint} exceeded header timeout"
             ))
         };
@@ -185,10 +185,14 @@ impl V2HttpClient {
             .await
             .map_err(|_| late(RequestStage::Handshake))??;
         let sent = RequestStage::Sent;
-        let response = timeout(self.time_limit("timeout", path), connection.send(request)).await;
+        let response = timeout(
+            self.timeout_unless_watch("timeout", path),
+            connection.send(request),
+        )
+        .await;
         let response = response
             .map_err(|_| late(sent))?
-            .map_err(|error| sent.error(error))?;
+            .map_err(|error| sent.endpoint_error(error))?;
         let index = response
             .header("x-etcd-index")
             .and_then(|index| index.parse().ok())
@@ -197,10 +201,10 @@ impl V2HttpClient {
             .body
             .read_to_end(usize::MAX)
             .await
-            .map_err(|error| sent.error(error))?;
+            .map_err(|error| sent.endpoint_error(error))?;
         let body = match serde_json::from_slice(&bytes) {
             Err(_) if bytes.is_empty() || response.status >= 300 => Value::Null,
-            parsed => parsed.map_err(|error| sent.error(error))?,
+            parsed => parsed.map_err(|error| sent.endpoint_error(error))?,
         };
         Ok(V2JsonResponse {
             status: response.status,
@@ -217,7 +221,7 @@ impl V2HttpClient {
     }
 
     /// Returns the timeout that `flag` sets, except for watch requests, which have none.
-    fn time_limit(&self, flag: &str, path: &str) -> Duration {
+    fn timeout_unless_watch(&self, flag: &str, path: &str) -> Duration {
         if path.contains("&wait=true") {
             Duration::MAX
         } else {
@@ -227,8 +231,8 @@ impl V2HttpClient {
 
     /// Replaces the endpoints with the members' client URLs. Errors other than an unreachable cluster are
     /// left for the command's own request to report.
-    async fn sync_endpoints(&mut self) -> Result<(), CommandError> {
-        self.debug(format_args!(
+    async fn replace_endpoints_with_member_urls(&mut self) -> Result<(), CommandError> {
+        self.print_if_debug(format_args!(
             "start to sync cluster using endpoints({})",
             self.endpoints.join(",")
         ));
@@ -247,9 +251,9 @@ impl V2HttpClient {
                 if errors
                     .iter()
                     .any(|error| error.stage != RequestStage::Dialing) => {}
-            Err(error) => return Err(error.with_exit_code(BAD_CONNECTION)),
+            Err(error) => return Err(error.command_error_with_code(BAD_CONNECTION)),
         }
-        self.debug(format_args!(
+        self.print_if_debug(format_args!(
             "got endpoints({}) after sync",
             self.endpoints.join(",")
         ));
@@ -258,7 +262,7 @@ impl V2HttpClient {
 
     async fn dial(&self, endpoint: &str) -> Result<HttpConnection, EndpointError> {
         let url = Url::parse(endpoint.trim_end_matches('/'))
-            .map_err(|error| RequestStage::Dialing.error(error))?;
+            .map_err(|error| RequestStage::Dialing.endpoint_error(error))?;
         let host = url.address();
         let (network, address) = if url.is_unix() {
             ("unix", SocketAddress::Unix(host.clone().into()))
@@ -276,16 +280,16 @@ impl V2HttpClient {
                 | io::ErrorKind::Other
                     if url.is_tls() =>
                 {
-                    RequestStage::Handshake.error(format!("tls: {error}"))
+                    RequestStage::Handshake.endpoint_error(format!("tls: {error}"))
                 }
-                _ => RequestStage::Dialing.error(format!(
+                _ => RequestStage::Dialing.endpoint_error(format!(
                     "dial {network} {host}: connect: {}",
                     go::format_os_error(&error)
                 )),
             })
     }
 
-    fn debug(&self, message: fmt::Arguments<'_>) {
+    fn print_if_debug(&self, message: fmt::Arguments<'_>) {
         if self.line.bool_flag("debug") {
             print_stderr(&message.to_string());
         }
@@ -309,7 +313,7 @@ impl V2JsonResponse {
     /// etcdctl 3.4 blames every internal error on a missing leader, which would hide causes such as a full quota.
     fn to_endpoint_error(&self, endpoint: &str) -> EndpointError {
         let cause = self.error_message();
-        RequestStage::Sent.error(
+        RequestStage::Sent.endpoint_error(
             if self.status == 503 || cause.contains("timed out") || cause.contains("no leader") {
                 format!("client: etcd member {endpoint} has no leader")
             } else {
@@ -321,12 +325,13 @@ impl V2JsonResponse {
 
 impl SendError {
     /// Builds the command's error. It lists each endpoint's error twice, as etcdctl 3.4 does.
-    pub(super) fn with_exit_code(&self, code: u8) -> CommandError {
+    pub(super) fn command_error_with_code(&self, code: u8) -> CommandError {
         match self {
             Self::DeadlineExceeded => prefixed_error(code, self),
-            Self::Unavailable(errors) => {
-                prefixed_error(code, format!("{self}\n{}", numbered_lines(errors).concat()))
-            }
+            Self::Unavailable(errors) => prefixed_error(
+                code,
+                format!("{self}\n{}", numbered_error_lines(errors).concat()),
+            ),
         }
     }
 }
@@ -338,14 +343,14 @@ impl fmt::Display for SendError {
             Self::Unavailable(errors) => write!(
                 f,
                 "client: etcd cluster is unavailable or misconfigured; {}",
-                numbered_lines(errors).join("; ")
+                numbered_error_lines(errors).join("; ")
             ),
         }
     }
 }
 
 impl RequestStage {
-    fn error(self, message: impl fmt::Display) -> EndpointError {
+    fn endpoint_error(self, message: impl fmt::Display) -> EndpointError {
         EndpointError {
             message: message.to_string(),
             stage: self,
@@ -353,7 +358,7 @@ impl RequestStage {
     }
 }
 
-fn numbered_lines(errors: &[EndpointError]) -> Vec<String> {
+fn numbered_error_lines(errors: &[EndpointError]) -> Vec<String> {
     errors
         .iter()
         .enumerate()

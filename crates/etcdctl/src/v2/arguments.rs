@@ -17,14 +17,14 @@ pub(super) enum UsageError {
 }
 
 /// A command line, parsed up to its first error.
-pub(super) struct Invocation {
+pub(super) struct V2CommandLine {
     pub(super) path: CommandPath,
     pub(super) flags: Vec<(&'static FlagSpec, Vec<u8>)>,
     pub(super) error: Option<UsageError>,
     arguments: Vec<Vec<u8>>,
 }
 
-impl Invocation {
+impl V2CommandLine {
     pub(super) fn parse(words: &[Vec<u8>]) -> Self {
         let mut invocation = Self {
             path: vec![&ROOT],
@@ -106,7 +106,7 @@ impl Invocation {
             .flags
             .iter()
             .chain([&HELP])
-            .any(|flag| has_name(flag, name));
+            .any(|flag| matches_flag_name_or_shorthand(flag, name));
         is_own || ROOT.flags.iter().any(|flag| flag.name.as_bytes() == name)
     }
 
@@ -119,7 +119,9 @@ impl Invocation {
         if matches!(name, [] | [b'-', ..]) {
             return Err(format!("bad flag syntax: {}", input::display_bytes(word)));
         }
-        let flag = self.known_flags().find(|flag| has_name(flag, name));
+        let flag = self
+            .known_flags()
+            .find(|flag| matches_flag_name_or_shorthand(flag, name));
         let name = input::display_bytes(name);
         let flag = flag.ok_or_else(|| format!("flag provided but not defined: -{name}"))?;
         let value = match value {
@@ -152,7 +154,7 @@ fn split_flag(word: &[u8]) -> (&[u8], Option<&[u8]>) {
     (parts.next().unwrap_or_default(), parts.next())
 }
 
-fn has_name(flag: &FlagSpec, name: &[u8]) -> bool {
+fn matches_flag_name_or_shorthand(flag: &FlagSpec, name: &[u8]) -> bool {
     flag.name.as_bytes() == name
         || matches!(name, [letter] if flag.short == Some(char::from(*letter)))
 }

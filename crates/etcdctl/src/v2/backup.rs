@@ -57,9 +57,9 @@ pub(super) fn run_backup(line: &ParsedArgs) -> BackupResult {
         target_snap.join("db"),
     );
     let _lock = with_v3
-        .then(|| lock_database(&source_db))
+        .then(|| wait_for_shared_database_lock(&source_db))
         .transpose()
-        .map_err(cannot("lock", &source_db))?;
+        .map_err(path_error_formatter("lock", &source_db))?;
     let mut log = wal::read(&OsVfs::default(), &source_wal)?;
     for entry in &mut log.entries {
         if !belongs_in_backup(entry, with_v3) {
@@ -75,7 +75,7 @@ pub(super) fn run_backup(line: &ParsedArgs) -> BackupResult {
         .recursive(true)
         .mode(DIRECTORY_MODE)
         .create(&target_snap)
-        .map_err(cannot("create", &target_snap))?;
+        .map_err(path_error_formatter("create", &target_snap))?;
     if log.snapshot.index() > 0 {
         let name = format!(
             "{:016x}-{:016x}.snap",
@@ -84,23 +84,23 @@ pub(super) fn run_backup(line: &ParsedArgs) -> BackupResult {
         );
         let (from, to) = (source_snap.join(&name), target_snap.join(&name));
         fs::copy(&from, &to)
-            .and_then(|_| sync(&to))
-            .map_err(cannot("copy", &from))?;
+            .and_then(|_| fsync_path(&to))
+            .map_err(path_error_formatter("copy", &from))?;
     }
-    write_database(
+    write_database_without_members(
         &target_db,
         with_v3.then_some(&source_db),
         log.hard_state.commit(),
     )
-    .map_err(cannot("write", &target_db))?;
+    .map_err(path_error_formatter("write", &target_db))?;
     for directory in [&target_snap, &target, &target.join("..")] {
-        sync(directory).map_err(cannot("sync", directory))?;
+        fsync_path(directory).map_err(path_error_formatter("sync", directory))?;
     }
-    write_wal(&target_wal, log)
+    write_wal_with_new_ids(&target_wal, log)
 }
 
 /// Takes a shared lock on the database, waiting until no server has it open.
-fn lock_database(path: &Path) -> io::Result<File> {
+fn wait_for_shared_database_lock(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     if file.try_lock_shared().is_err() {
         print_stderr(&format!(
@@ -129,7 +129,11 @@ fn belongs_in_backup(entry: &Entry, with_v3: bool) -> bool {
 
 /// Writes the backup's database: a copy of `source` without its membership or, without a source, only the
 /// applied index.
-fn write_database(target: &Path, source: Option<&Path>, applied: u64) -> BackupResult {
+fn write_database_without_members(
+    target: &Path,
+    source: Option<&Path>,
+    applied: u64,
+) -> BackupResult {
     let file = File::options()
         .write(true)
         .create_new(true)
@@ -170,7 +174,7 @@ fn write_database(target: &Path, source: Option<&Path>, applied: u64) -> BackupR
 
 /// Writes the backup's WAL with random member and cluster IDs, which keep the copy from joining the old
 /// cluster.
-fn write_wal(directory: &Path, log: RecoveredRaftState) -> BackupResult {
+fn write_wal_with_new_ids(directory: &Path, log: RecoveredRaftState) -> BackupResult {
     let random_id = || RandomState::new().hash_one(()).max(1);
     let identity = WalMetadata {
         node: MemberId(random_id()),
@@ -208,10 +212,10 @@ fn write_wal(directory: &Path, log: RecoveredRaftState) -> BackupResult {
     Ok(())
 }
 
-fn sync(path: &Path) -> io::Result<()> {
+fn fsync_path(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-fn cannot<E: Display>(action: &str, path: &Path) -> impl FnOnce(E) -> String {
+fn path_error_formatter<E: Display>(action: &str, path: &Path) -> impl FnOnce(E) -> String {
     move |error| format!("cannot {action} {}: {error}", input::display_path(path))
 }

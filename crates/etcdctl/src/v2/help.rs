@@ -18,7 +18,7 @@ pub(super) fn render_help(path: &[&CommandSpec<()>]) -> String {
         .iter()
         .map(|child| (child.name.to_owned(), child.short.to_owned()))
         .collect();
-    let mut flags: Vec<_> = command.flags.iter().map(describe_flag).collect();
+    let mut flags: Vec<_> = command.flags.iter().map(flag_help_row).collect();
     let mut arguments = command.usage.trim_start_matches(command.name);
     if !commands.is_empty() {
         arguments = " command [command options] [arguments...]";
@@ -36,7 +36,7 @@ pub(super) fn render_help(path: &[&CommandSpec<()>]) -> String {
         + &render_section(if is_root { "GLOBAL OPTIONS" } else { "OPTIONS" }, &flags)
 }
 
-fn describe_flag(flag: &FlagSpec) -> (String, String) {
+fn flag_help_row(flag: &FlagSpec) -> (String, String) {
     let value = if flag.kind == FlagType::Bool {
         ""
     } else {

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::api::{SERVER_ERROR, SendError, V2HttpClient, V2JsonResponse};
 use super::text::{
-    canonical_path, encode_form_value, encode_path, json_array_items, json_str, plain_error,
-    prefixed_error, print_line,
+    canonical_path, encode_form_value, json_array_items, json_str, percent_encode_url_path,
+    plain_error, prefixed_error, print_line,
 };
 
 const NOT_A_V2_SERVER: &str =
@@ -42,7 +42,9 @@ pub(super) async fn run_key_command(
         return Err(prefixed_error(ERROR, "key required"));
     }
     let (method, query) = match verb {
-        "watch" | "exec-watch" => return watch_key(api, line, verb == "exec-watch").await,
+        "watch" | "exec-watch" => {
+            return watch_and_print_or_exec(api, line, verb == "exec-watch").await;
+        }
         "mk" if line.bool_flag("in-order") => ("POST", ""),
         "mk" => ("PUT", "prevExist=false"),
         "mkdir" => ("PUT", "dir=true&prevExist=false"),
@@ -78,7 +80,7 @@ pub(super) async fn run_key_command(
             )));
         }
         ("ls", false, true) => print_line(json_str(&node["key"])),
-        ("ls", true, true) => print_directory(node, line.bool_flag("p")),
+        ("ls", true, true) => print_keys_recursively(node, line.bool_flag("p")),
         (_, true, true) | ("updatedir", _, true) => {}
         _ => print_response(&response, line),
     }
@@ -104,7 +106,7 @@ async fn send_key_request(
     body: &str,
 ) -> Result<V2JsonResponse, CommandError> {
     let sent = api
-        .send_with_failover(method, &path_and_query(line, query), body)
+        .send_with_failover(method, &key_request_path_and_query(line, query), body)
         .await;
     let response = sent.map_err(|error| match &error {
         // etcdctl 3.4 reports only one attempt to create a key.
@@ -113,7 +115,7 @@ async fn send_key_request(
         {
             prefixed_error(SERVER_ERROR, &errors[0].message)
         }
-        _ => error.with_exit_code(SERVER_ERROR),
+        _ => error.command_error_with_code(SERVER_ERROR),
     })?;
     if response.status < 300 {
         return Ok(response);
@@ -129,7 +131,7 @@ async fn send_key_request(
 }
 
 /// Builds the URL path and query of a v2 key request. Flags override the query parameters in `defaults`.
-fn path_and_query(line: &ParsedArgs, defaults: &str) -> String {
+fn key_request_path_and_query(line: &ParsedArgs, defaults: &str) -> String {
     let defaults = defaults.split('&').filter_map(|pair| pair.split_once('='));
     let mut query: BTreeMap<_, _> = defaults
         .map(|(name, value)| (name, value.to_owned()))
@@ -154,12 +156,12 @@ fn path_and_query(line: &ParsedArgs, defaults: &str) -> String {
     let separator = if query.is_empty() { "" } else { "?" };
     format!(
         "/v2/keys{}{separator}{}",
-        encode_path(&key),
+        percent_encode_url_path(&key),
         query.join("&")
     )
 }
 
-async fn watch_key(
+async fn watch_and_print_or_exec(
     api: &V2HttpClient,
     line: &ParsedArgs,
     executes: bool,
@@ -213,7 +215,7 @@ async fn watch_key(
     }
 }
 
-fn print_directory(directory: &Value, marks_directories: bool) {
+fn print_keys_recursively(directory: &Value, marks_directories: bool) {
     for node in json_array_items(&directory["nodes"]) {
         let mark = if marks_directories && node["dir"] == true {
             "/"
@@ -221,7 +223,7 @@ fn print_directory(directory: &Value, marks_directories: bool) {
             ""
         };
         print_line(format!("{}{mark}", json_str(&node["key"])));
-        print_directory(node, marks_directories);
+        print_keys_recursively(node, marks_directories);
     }
 }
 
@@ -253,8 +255,8 @@ fn print_response(response: &V2JsonResponse, line: &ParsedArgs) {
         "json" => print_line(
             ObjectBuilder::new()
                 .raw_field("action", action)
-                .raw_field("node", to_json(node))
-                .raw_field("prevNode", to_json(previous))
+                .raw_field("node", render_node_json(node))
+                .raw_field("prevNode", render_node_json(previous))
                 .finish(),
         ),
         other => print_stderr(&format!("Unsupported output format: {other}")),
@@ -265,7 +267,7 @@ fn int_field(node: &Value, name: &str) -> i64 {
     node[name].as_i64().unwrap_or(0)
 }
 
-fn to_json(node: &Value) -> String {
+fn render_node_json(node: &Value) -> String {
     if node.is_null() {
         return "null".into();
     }

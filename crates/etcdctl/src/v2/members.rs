@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::api::{MEMBERS, SERVER_ERROR, SendError, V2HttpClient};
 use super::settings;
 use super::text::{
-    encode_path, exact_arguments, json_array_items, json_str, json_strings, plain_error,
-    prefixed_error, print_line,
+    exact_arguments, json_array_items, json_str, json_strings, percent_encode_url_path,
+    plain_error, prefixed_error, print_line,
 };
 
 const UNHEALTHY: u8 = 5;
@@ -30,13 +30,13 @@ async fn add_member(line: &ParsedArgs) -> Result<(), CommandError> {
     let [name, url] = exact_arguments(line, "Provide a name and a single member peerURL")?;
     let api = V2HttpClient::connect(line).await?;
     let added = api
-        .admin_request("POST", MEMBERS, Some(peer_urls_body(&[&url])?))
+        .send_admin_request("POST", MEMBERS, Some(peer_urls_body(&[&url])?))
         .await?;
     print_line(format!(
         "Added member named {name} with ID {} to cluster\n",
         json_str(&added["id"])
     ));
-    let list = api.admin_request("GET", MEMBERS, None).await?;
+    let list = api.send_admin_request("GET", MEMBERS, None).await?;
     let mut cluster = Vec::new();
     for member in json_array_items(&list["members"]) {
         let name = if member["id"] == added["id"] {
@@ -61,12 +61,12 @@ async fn add_member(line: &ParsedArgs) -> Result<(), CommandError> {
 async fn remove_member(line: &ParsedArgs) -> Result<(), CommandError> {
     let [id] = exact_arguments(line, "Provide a single member ID")?;
     let api = V2HttpClient::connect(line).await?;
-    let list = api
-        .admin_request("GET", MEMBERS, None)
-        .await
-        .map_err(with_prefix(
-            "Error while verifying ID against known members:",
-        ))?;
+    let list =
+        api.send_admin_request("GET", MEMBERS, None)
+            .await
+            .map_err(error_message_prefixer(
+                "Error while verifying ID against known members:",
+            ))?;
     let find_by =
         |field: &str| json_array_items(&list["members"]).find(|member| member[field] == id);
     if let Some(member) = find_by("name") {
@@ -83,9 +83,9 @@ async fn remove_member(line: &ParsedArgs) -> Result<(), CommandError> {
             "Couldn't find a member in the cluster with an ID of {id}."
         )));
     }
-    api.admin_request("DELETE", &format!("{MEMBERS}/{id}"), None)
+    api.send_admin_request("DELETE", &format!("{MEMBERS}/{id}"), None)
         .await
-        .map_err(with_prefix(&format!(
+        .map_err(error_message_prefixer(&format!(
             "Received an error trying to remove member {id}:"
         )))?;
     print_line(format!("Removed member {id} from cluster"));
@@ -97,9 +97,9 @@ async fn update_member(line: &ParsedArgs) -> Result<(), CommandError> {
     let [id, urls] = exact_arguments(line, usage)?;
     let api = V2HttpClient::connect(line).await?;
     let body = peer_urls_body(&kvorum_proto::list::items(&urls))?;
-    api.admin_request(
+    api.send_admin_request(
         "PUT",
-        &format!("{MEMBERS}/{}", encode_path(id.as_bytes())),
+        &format!("{MEMBERS}/{}", percent_encode_url_path(id.as_bytes())),
         Some(body),
     )
     .await?;
@@ -110,11 +110,11 @@ async fn update_member(line: &ParsedArgs) -> Result<(), CommandError> {
 async fn list_members(line: &ParsedArgs) -> Result<(), CommandError> {
     exact_arguments::<0>(line, "No arguments accepted")?;
     let api = V2HttpClient::connect(line).await?;
-    let list = api.admin_request("GET", MEMBERS, None).await?;
+    let list = api.send_admin_request("GET", MEMBERS, None).await?;
     let leader = api
-        .admin_request("GET", "/v2/members/leader", None)
+        .send_admin_request("GET", "/v2/members/leader", None)
         .await
-        .map_err(with_prefix("Failed to get leader: "))?;
+        .map_err(error_message_prefixer("Failed to get leader: "))?;
     for member in json_array_items(&list["members"]) {
         let id = json_str(&member["id"]);
         let [peers, clients] =
@@ -137,25 +137,25 @@ fn peer_urls_body(urls: &[&str]) -> Result<Value, CommandError> {
     Ok(json!({"peerURLs": urls}))
 }
 
-fn with_prefix(prefix: &str) -> impl FnOnce(CommandError) -> CommandError {
+fn error_message_prefixer(prefix: &str) -> impl FnOnce(CommandError) -> CommandError {
     move |error| plain_error(format!("{prefix} {}", error.text))
 }
 
 pub(super) async fn run_cluster_health(line: &ParsedArgs) -> Result<(), CommandError> {
-    let api = &V2HttpClient::with_given_endpoints(line).await?;
-    api.debug_endpoints();
+    let api = &V2HttpClient::new_without_endpoint_sync(line).await?;
+    api.print_endpoints_if_debug();
     let list = match api.send_with_failover("GET", MEMBERS, "").await {
         Ok(response) if response.status == 200 => Ok(response.body),
         Ok(response) if response.status == 404 => list_members_through_v3(api, line).await,
         Ok(response) => Err(prefixed_error(SERVER_ERROR, response.error_message())),
-        Err(error) => Err(error.with_exit_code(SERVER_ERROR)),
+        Err(error) => Err(error.command_error_with_code(SERVER_ERROR)),
     };
     let list =
         list.inspect_err(|_| print_line("cluster may be unhealthy: failed to list members"))?;
     loop {
         let mut verdicts = Vec::new();
         for member in json_array_items(&list["members"]) {
-            verdicts.push(print_member_health(api, member).await);
+            verdicts.push(check_and_print_member_health(api, member).await);
         }
         let is_healthy = !verdicts.contains(&false);
         print_line(match (is_healthy, verdicts.contains(&true)) {
@@ -199,17 +199,17 @@ async fn list_members_through_v3(
     )
     .await;
     let list = list
-        .map_err(|_| SendError::DeadlineExceeded.with_exit_code(SERVER_ERROR))?
+        .map_err(|_| SendError::DeadlineExceeded.command_error_with_code(SERVER_ERROR))?
         .map_err(failed)?;
     let to_json = |member: &Member| json!({"id": format!("{:x}", member.id), "clientURLs": member.client_ur_ls});
     Ok(json!({"members": list.members.iter().map(to_json).collect::<Value>()}))
 }
 
 /// Queries a member's `/health` page, prints the result and returns whether the member is healthy.
-async fn print_member_health(api: &V2HttpClient, member: &Value) -> bool {
+async fn check_and_print_member_health(api: &V2HttpClient, member: &Value) -> bool {
     let (id, urls) = (json_str(&member["id"]), json_strings(&member["clientURLs"]));
     for &url in &urls {
-        match api.send_to(url, "GET", "/health", "").await {
+        match api.send_to_endpoint(url, "GET", "/health", "").await {
             Ok(response) => {
                 let is_healthy = response.body["health"] == "true";
                 let word = if is_healthy { "healthy" } else { "unhealthy" };

@@ -16,7 +16,7 @@ use kvorum_cli::{CommandError, ParsedArgs, input, line, print_text};
 use crate::commands::TOOL as V3_TOOL;
 use crate::run::VERSION;
 use api::V2HttpClient;
-use arguments::{Invocation, UsageError};
+use arguments::{UsageError, V2CommandLine};
 use text::plain_error;
 
 const UNKNOWN_COMMAND: u8 = 3;
@@ -24,7 +24,10 @@ const UNKNOWN_COMMAND: u8 = 3;
 /// Whether `ETCDCTL_API` is 2, or is unset and the arguments have a command or flag that only v2 has.
 pub(crate) fn is_v2_mode(arguments: &[Vec<u8>]) -> bool {
     match &input::env_var("ETCDCTL_API")[..] {
-        [] => !is_valid_v3_command(arguments) && has_v2_only_name(&Invocation::parse(arguments)),
+        [] => {
+            !is_valid_v3_command(arguments)
+                && has_v2_only_command_or_flag(&V2CommandLine::parse(arguments))
+        }
         version => version == b"2",
     }
 }
@@ -36,7 +39,7 @@ fn is_valid_v3_command(arguments: &[Vec<u8>]) -> bool {
 
 /// Whether the command or one of its flags exists only in v2. A typo in a v3 command must not select v2 mode,
 /// which has a separate keyspace.
-fn has_v2_only_name(invocation: &Invocation) -> bool {
+fn has_v2_only_command_or_flag(invocation: &V2CommandLine) -> bool {
     if invocation.command().action.is_none() {
         return false;
     }
@@ -61,7 +64,7 @@ fn has_v2_only_name(invocation: &Invocation) -> bool {
 }
 
 pub(crate) fn run_v2_command(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
-    let invocation = Invocation::parse(arguments);
+    let invocation = V2CommandLine::parse(arguments);
     let (path, is_group) = (&invocation.path, invocation.command().action.is_none());
     let line = match &invocation.error {
         None => invocation.to_parsed_args().map_err(plain_error)?,

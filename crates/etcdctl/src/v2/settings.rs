@@ -11,10 +11,10 @@ use crate::settings::discover_allowed_endpoints;
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:2379,127.0.0.1:4001";
 
 pub(super) async fn resolve_endpoints(line: &ParsedArgs) -> Result<Vec<String>, CommandError> {
-    if let Some(domain) = text_setting(line, "discovery-srv")? {
+    if let Some(domain) = string_from_flag_or_env(line, "discovery-srv")? {
         let service = input::require_utf8(
             "ETCDCTL_DISCOVERY_SRV_NAME",
-            &variable_for("discovery-srv-name"),
+            &env_value_for_flag("discovery-srv-name"),
         )?;
         let found = discover_allowed_endpoints(&domain, &service, is_discovery_insecure(line))
             .await
@@ -25,7 +25,7 @@ pub(super) async fn resolve_endpoints(line: &ParsedArgs) -> Result<Vec<String>, 
     }
     let given = ["endpoints", "endpoint", "peers"]
         .into_iter()
-        .find_map(|name| text_setting(line, name).transpose())
+        .find_map(|name| string_from_flag_or_env(line, name).transpose())
         .transpose()?;
     let urls = kvorum_proto::list::items(given.as_deref().unwrap_or(DEFAULT_ENDPOINTS));
     let with_scheme = |url: &str| {
@@ -40,7 +40,7 @@ pub(super) async fn resolve_endpoints(line: &ParsedArgs) -> Result<Vec<String>, 
 
 pub(super) fn tls_options(line: &ParsedArgs) -> Result<TlsOptions, CommandError> {
     let [ca_file, cert_file, key_file] =
-        ["ca-file", "cert-file", "key-file"].map(|name| path_setting(line, name));
+        ["ca-file", "cert-file", "key-file"].map(|name| path_from_flag_or_env(line, name));
     if cert_file.is_some() != key_file.is_some() {
         let [key, cert] = [key_file, cert_file].map(Option::unwrap_or_default);
         let (key, cert) = (input::display_path(&key), input::display_path(&cert));
@@ -58,7 +58,8 @@ pub(super) fn tls_options(line: &ParsedArgs) -> Result<TlsOptions, CommandError>
         })?;
     }
     // SRV records are not authenticated, so the certificate must name the domain instead of the host.
-    let server_name = text_setting(line, "discovery-srv")?.filter(|_| !is_discovery_insecure(line));
+    let server_name =
+        string_from_flag_or_env(line, "discovery-srv")?.filter(|_| !is_discovery_insecure(line));
     Ok(TlsOptions {
         ca_file,
         cert_file,
@@ -69,8 +70,10 @@ pub(super) fn tls_options(line: &ParsedArgs) -> Result<TlsOptions, CommandError>
 }
 
 /// Returns the user name and password if a user is given, prompting for a missing password.
-pub(super) async fn login(line: &ParsedArgs) -> Result<Option<(String, String)>, CommandError> {
-    let Some(user) = text_setting(line, "username")? else {
+pub(super) async fn read_or_prompt_credentials(
+    line: &ParsedArgs,
+) -> Result<Option<(String, String)>, CommandError> {
+    let Some(user) = string_from_flag_or_env(line, "username")? else {
         return Ok(None);
     };
     let (user, password) = split_or_prompt_password(&user, "Password: ").await?;
@@ -78,13 +81,13 @@ pub(super) async fn login(line: &ParsedArgs) -> Result<Option<(String, String)>,
 }
 
 fn is_discovery_insecure(line: &ParsedArgs) -> bool {
-    line.bool_flag("insecure-discovery") || !variable_for("insecure-discovery").is_empty()
+    line.bool_flag("insecure-discovery") || !env_value_for_flag("insecure-discovery").is_empty()
 }
 
-fn text_setting(line: &ParsedArgs, flag: &str) -> Result<Option<String>, CommandError> {
+fn string_from_flag_or_env(line: &ParsedArgs, flag: &str) -> Result<Option<String>, CommandError> {
     let mut value = line.string_flag(flag);
     if value.is_empty() {
-        value = String::from_utf8(variable_for(flag)).map_err(|_| {
+        value = String::from_utf8(env_value_for_flag(flag)).map_err(|_| {
             plain_error(format!(
                 "the environment variable for --{flag} is not valid UTF-8"
             ))
@@ -93,14 +96,14 @@ fn text_setting(line: &ParsedArgs, flag: &str) -> Result<Option<String>, Command
     Ok(Some(value).filter(|value| !value.is_empty()))
 }
 
-fn path_setting(line: &ParsedArgs, flag: &str) -> Option<PathBuf> {
-    let path = [line.bytes_flag(flag), variable_for(flag)]
+fn path_from_flag_or_env(line: &ParsedArgs, flag: &str) -> Option<PathBuf> {
+    let path = [line.bytes_flag(flag), env_value_for_flag(flag)]
         .into_iter()
         .find(|path| !path.is_empty())?;
     Some(input::bytes_to_path(&path).to_owned())
 }
 
-fn variable_for(flag: &str) -> Vec<u8> {
+fn env_value_for_flag(flag: &str) -> Vec<u8> {
     input::env_var(&format!(
         "ETCDCTL_{}",
         flag.to_uppercase().replace('-', "_")

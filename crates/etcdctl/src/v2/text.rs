@@ -51,7 +51,7 @@ pub(super) fn canonical_path(path: &[u8]) -> Vec<u8> {
     [b"/", &names.join(&b'/')[..]].concat()
 }
 
-pub(super) fn encode_path(path: &[u8]) -> String {
+pub(super) fn percent_encode_url_path(path: &[u8]) -> String {
     percent_encode(path, b"-_.~$&+,/:;=@")
 }
 

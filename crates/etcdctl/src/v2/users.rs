@@ -5,19 +5,20 @@ use serde_json::{Value, json};
 
 use super::api::V2HttpClient;
 use super::text::{
-    canonical_path, encode_path, exact_arguments, json_array_items, json_str, json_strings,
-    plain_error, print_line, split_or_prompt_password,
+    canonical_path, exact_arguments, json_array_items, json_str, json_strings,
+    percent_encode_url_path, plain_error, print_line, split_or_prompt_password,
 };
 
 pub(super) async fn set_auth_enabled(enable: bool, line: &ParsedArgs) -> Result<(), CommandError> {
     exact_arguments::<0>(line, "No arguments accepted")?;
-    let api = connect(line).await?;
+    let api = connect_for_auth_command(line).await?;
     let (method, state) = if enable {
         ("PUT", "Enabled")
     } else {
         ("DELETE", "Disabled")
     };
-    api.admin_request(method, "/v2/auth/enable", None).await?;
+    api.send_admin_request(method, "/v2/auth/enable", None)
+        .await?;
     print_line(format!("Authentication {state}"));
     Ok(())
 }
@@ -30,9 +31,9 @@ pub(super) async fn run_user_or_role_command(
 ) -> Result<(), CommandError> {
     if verb == "list" {
         exact_arguments::<0>(line, "No arguments accepted")?;
-        let list = connect(line)
+        let list = connect_for_auth_command(line)
             .await?
-            .admin_request("GET", &format!("/v2/auth/{kind}s"), None)
+            .send_admin_request("GET", &format!("/v2/auth/{kind}s"), None)
             .await?;
         json_array_items(&list[format!("{kind}s")])
             .for_each(|item| print_line(json_str(&item[kind])));
@@ -59,13 +60,16 @@ pub(super) async fn run_user_or_role_command(
         _ => json!({kind: name}),
     };
     let name = json_str(&body[kind]).to_owned();
-    let path = format!("/v2/auth/{kind}s/{}", encode_path(name.as_bytes()));
-    let api = connect(line).await?;
+    let path = format!(
+        "/v2/auth/{kind}s/{}",
+        percent_encode_url_path(name.as_bytes())
+    );
+    let api = connect_for_auth_command(line).await?;
     let before = match (kind, verb) {
-        ("role", "grant" | "revoke") => Some(api.admin_request("GET", &path, None).await?),
+        ("role", "grant" | "revoke") => Some(api.send_admin_request("GET", &path, None).await?),
         _ => None,
     };
-    if (kind, verb) == ("role", "add") && api.admin_request("GET", &path, None).await.is_ok() {
+    if (kind, verb) == ("role", "add") && api.send_admin_request("GET", &path, None).await.is_ok() {
         return Err(plain_error(format!("Role {name} already exists")));
     }
     let method = match verb {
@@ -74,7 +78,7 @@ pub(super) async fn run_user_or_role_command(
         _ => "PUT",
     };
     let response = api
-        .admin_request(method, &path, (method == "PUT").then_some(body))
+        .send_admin_request(method, &path, (method == "PUT").then_some(body))
         .await?;
     print_line(match verb {
         "get" if kind == "user" => describe_user(&name, &response),
@@ -92,10 +96,10 @@ pub(super) async fn run_user_or_role_command(
 }
 
 /// Connects for an auth command. With `--debug`, prints the endpoints a second time, as etcdctl 3.4 does.
-async fn connect(line: &ParsedArgs) -> Result<V2HttpClient, CommandError> {
+async fn connect_for_auth_command(line: &ParsedArgs) -> Result<V2HttpClient, CommandError> {
     V2HttpClient::connect(line)
         .await
-        .inspect(V2HttpClient::debug_endpoints)
+        .inspect(V2HttpClient::print_endpoints_if_debug)
 }
 
 fn describe_user(name: &str, response: &Value) -> String {

@@ -23,7 +23,7 @@ pub(super) fn run_hashkv(path: &Path, line: &ParsedArgs) -> Result<(), CommandEr
     let file = files::open_database(path)?;
     let failed = |error: BackendImportError| files::file_error(path, &error);
     let imported = BackendMetadata::read(&file).map_err(failed)?;
-    let newest = last_changes_up_to(&file, i64::MAX).map_err(failed)?;
+    let newest = last_change_per_key_up_to(&file, i64::MAX).map_err(failed)?;
     let last = newest.values().map(|(revision, _)| revision.main).max();
     let (current, compacted) = (
         imported.current_revision(last.unwrap_or(0)),
@@ -48,7 +48,7 @@ pub(super) fn run_hashkv(path: &Path, line: &ParsedArgs) -> Result<(), CommandEr
 /// Maps each key to the revision of its last change, and whether that was a delete.
 type LastChangeByKey = BTreeMap<Bytes, (Revision, bool)>;
 
-fn last_changes_up_to<S: ReadAt>(
+fn last_change_per_key_up_to<S: ReadAt>(
     file: &BoltReader<S>,
     revision: i64,
 ) -> Result<LastChangeByKey, BackendImportError> {
@@ -69,7 +69,7 @@ fn hash_at_revision<S: ReadAt>(
     revision: i64,
     compacted: i64,
 ) -> Result<HashKv, BackendImportError> {
-    let newest = last_changes_up_to(file, revision)?;
+    let newest = last_change_per_key_up_to(file, revision)?;
     let is_visible = |change: &ImportedRecord| {
         let last = newest.get(&change.pair.key);
         last == Some(&(change.revision, false))

@@ -43,7 +43,7 @@ pub(super) fn run_migrate(line: &ParsedArgs) -> Result<(), CommandError> {
     let directory = &line.path_flag("data-dir");
     let database = etcd_database_path(directory);
     if !database.exists() && files::is_kvorum_data_dir(directory) {
-        return check_target_for_kvorum_dir(directory, target);
+        return require_newest_target_for_kvorum_dir(directory, target);
     }
     files::require_exists(&database)?;
     let (file, _lock) = files::open_locked_database(&database, line)?;
@@ -92,7 +92,10 @@ pub(super) fn run_migrate(line: &ParsedArgs) -> Result<(), CommandError> {
 }
 
 /// Kvorum's format has no storage version, so only the newest target is accepted, as a no-op.
-fn check_target_for_kvorum_dir(directory: &Path, target: Version) -> Result<(), CommandError> {
+fn require_newest_target_for_kvorum_dir(
+    directory: &Path,
+    target: Version,
+) -> Result<(), CommandError> {
     if target == NEWEST {
         log_up_to_date(target);
         return Ok(());

@@ -44,7 +44,7 @@ pub(super) fn run_restore(line: &ParsedArgs) -> Result<(), CommandError> {
     let cluster = members::parse_initial_cluster(&line.string_flag("initial-cluster"))
         .map_err(CommandError::error)?;
     members::validate_initial_cluster(&name, &cluster, &own_urls).map_err(CommandError::error)?;
-    let founding = new_cluster_config(
+    let founding = restored_cluster_config(
         &name,
         &cluster,
         &line.string_flag("initial-cluster-token"),
@@ -160,7 +160,7 @@ fn log_added_members(members: &[ClusterMember]) {
     }
 }
 
-fn new_cluster_config(
+fn restored_cluster_config(
     name: &str,
     cluster: &PeerUrlsByName,
     token: &str,

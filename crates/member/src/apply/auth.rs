@@ -30,7 +30,8 @@ pub(super) fn apply_auth_request(
         Payload::AuthRoleList(_) => AuthResult::Names(store.role_names()),
         Payload::Authenticate(login) => apply_login(state, login, early_effects)?,
         change => {
-            early_effects.extend(apply_change(state, change)?.map(ApplyEffect::Tokens));
+            early_effects
+                .extend(apply_user_or_role_change(state, change)?.map(ApplyEffect::Tokens));
             AuthResult::Changed
         }
     };
@@ -60,7 +61,7 @@ fn apply_login(
     Ok(AuthResult::LoggedIn(index))
 }
 
-fn apply_change(
+fn apply_user_or_role_change(
     state: &mut ReplicatedState,
     change: Payload,
 ) -> Result<Option<TokenChange>, NoResponse> {

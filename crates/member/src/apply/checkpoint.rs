@@ -28,7 +28,7 @@ impl Apply {
     ) -> Self {
         let mut apply = Apply::new(local);
         apply.compactions.pending = store.is_compacting();
-        let grants = restore_lease_grants(&imported, &store);
+        let grants = rebuild_lease_table(&imported, &store);
         let cluster = Arc::new(imported.cluster);
         apply.state =
             ReplicatedState::restore(store, grants, cluster, imported.applied, imported.term);
@@ -96,7 +96,7 @@ impl BackendExport {
     }
 }
 
-fn restore_lease_grants(imported: &BackendMetadata, store: &Store) -> LeaseTable {
+fn rebuild_lease_table(imported: &BackendMetadata, store: &Store) -> LeaseTable {
     let mut grants = LeaseTable::new();
     for lease in &imported.leases {
         let id = LeaseId(lease.id);

@@ -68,7 +68,7 @@ pub(super) fn set_member_attributes(
     Ok(empty_response(state))
 }
 
-pub(super) fn set_version(
+pub(super) fn set_cluster_version(
     state: &mut ReplicatedState,
     request: &ClusterVersionSetRequest,
     effects: &mut Vec<ApplyEffect>,
@@ -83,7 +83,7 @@ pub(super) fn set_version(
         )));
     }
     let from = state.cluster_mut().version.replace(version);
-    super::v2::seal_if_upgraded(state);
+    super::v2::seal_legacy_store_after_upgrade(state);
     effects.push(ApplyEffect::ClusterVersionChanged { from, to: version });
     Ok(empty_response(state))
 }

@@ -76,7 +76,7 @@ impl ReplicatedState {
             .into_iter()
             .fold(0, mix_hash);
         let mut state = log;
-        if let Some(outcome) = self.subject_state(subject) {
+        if let Some(outcome) = self.hash_affected_state(subject) {
             state = mix_hash(
                 mix_hash(state, outcome),
                 self.store.current_revision() as u64,
@@ -97,7 +97,7 @@ impl ReplicatedState {
 
     /// Hashes the state that a log entry affects, after applying it. Whether the entry *changed* it does not
     /// count: revoking a lease that only one member still had makes the members equal.
-    fn subject_state(&self, subject: EntrySubject) -> Option<u64> {
+    fn hash_affected_state(&self, subject: EntrySubject) -> Option<u64> {
         Some(match subject {
             EntrySubject::Empty => return None,
             EntrySubject::KeysOnly => 0,

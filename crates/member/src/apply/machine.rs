@@ -253,7 +253,7 @@ impl Apply {
             ApplyEffect::CompactionScheduled { revision },
         ]);
         self.effects.extend(compactions.into_replies());
-        self.release_reads();
+        self.release_reads_up_to_applied_index();
         self.effects
             .push_back(ApplyEffect::Applied(self.state.applied));
     }
@@ -277,7 +277,7 @@ impl Apply {
             .push_back(ApplyEffect::Published(self.state.read_view()));
         self.effects.extend(effects.drain(..));
         self.spare_effects.put_back(effects);
-        self.release_reads();
+        self.release_reads_up_to_applied_index();
         self.effects
             .push_back(ApplyEffect::Applied(self.state.applied));
         if let Some(reason) = fatal_error {
@@ -286,7 +286,7 @@ impl Apply {
     }
 
     /// Releases linearizable reads whose read index is applied. Their view must already be published.
-    fn release_reads(&mut self) {
+    fn release_reads_up_to_applied_index(&mut self) {
         while let Some(first) = self.reads.first_entry() {
             if *first.key() > self.state.applied {
                 break;
@@ -351,7 +351,7 @@ impl Apply {
             }
         };
         if let Some(result) = result {
-            self.emit_reply(id, result, effects)?;
+            self.emit_reply_if_own_proposal(id, result, effects)?;
         }
         self.state.applied = LogIndex(index);
         self.state.term = term;
@@ -360,7 +360,7 @@ impl Apply {
         Ok(())
     }
 
-    fn emit_reply(
+    fn emit_reply_if_own_proposal(
         &mut self,
         id: RequestId,
         result: Result<ApplyResponse, NoResponse>,
@@ -419,7 +419,9 @@ impl Apply {
             Payload::ClusterMemberAttrSet(request) => {
                 cluster::set_member_attributes(state, request, effects)
             }
-            Payload::ClusterVersionSet(request) => cluster::set_version(state, &request, effects),
+            Payload::ClusterVersionSet(request) => {
+                cluster::set_cluster_version(state, &request, effects)
+            }
             Payload::DowngradeInfoSet(request) => Ok(cluster::set_downgrade(state, request)),
             Payload::DowngradeVersionTest(_) => Ok(cluster::empty_response(state)),
             Payload::V2(request) => v2::apply_v2_request(state, request, effects),

@@ -34,7 +34,7 @@ impl<'a> PrecedingWrites<'a> {
         }
     }
 
-    pub(super) fn key_exists(&self, view: &View, put: &PutRequest) -> bool {
+    pub(super) fn key_exists_after_writes(&self, view: &View, put: &PutRequest) -> bool {
         let is_deleted = self.deletes.contains(&put.key)
             || self
                 .deleted_from

@@ -212,7 +212,7 @@ fn validate_operation(
         Request::RequestRange(range) => check_range_revision(view, range),
         Request::RequestPut(put) => {
             put::check_lease(grants, put)?;
-            if put::requires_existing_key(put) && !earlier.key_exists(view, put) {
+            if put::requires_existing_key(put) && !earlier.key_exists_after_writes(view, put) {
                 return Err(RequestError::KeyNotFound);
             }
             Ok(())

@@ -57,12 +57,14 @@ pub(super) fn apply_to_legacy_store(state: &mut ReplicatedState, entry: &Entry) 
 }
 
 /// Releases the legacy v2 store for import once the last old etcd member is gone. An unused store is dropped.
-pub(super) fn seal_if_upgraded(state: &mut ReplicatedState) {
+pub(super) fn seal_legacy_store_after_upgrade(state: &mut ReplicatedState) {
     let (log_index, cluster) = (state.applied.0 + 1, state.cluster_mut());
     if has_v2_store(cluster.version) {
         return;
     }
-    cluster.legacy_v2.take_if(|store| !store.was_used());
+    cluster
+        .legacy_v2
+        .take_if(|store| !store.has_client_data_or_events());
     if let Some(store) = &mut cluster.legacy_v2
         && store.import_id().is_none()
     {
@@ -104,7 +106,7 @@ pub(super) fn apply_v2_request(
         }
         ("PUT", None) if request.path == CLUSTER_VERSION => {
             let request = ClusterVersionSetRequest { ver: request.val };
-            cluster::set_version(state, &request, effects)
+            cluster::set_cluster_version(state, &request, effects)
         }
         (method, _) => Err(NoResponse::fatal(&format_args!(
             "{method} of {:?} is a request of the version 2 API; to keep v2 data, start with --enable-v2 on the data \

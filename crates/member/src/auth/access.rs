@@ -103,19 +103,19 @@ impl PermissionChecker<'_> {
 
     /// Requires read permission on a key or range, in the form that requests use.
     pub fn check_read(self, key: &[u8], range_end: &[u8]) -> CheckResult {
-        self.check_range(AccessKind::Read, key, range_end)
+        self.check_permission_on_range(AccessKind::Read, key, range_end)
     }
 
     /// Requires READ on each key, or the root role.
     pub fn check_read_each(self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> CheckResult {
-        self.check_each_key(AccessKind::Read, keys)
+        self.check_permission_on_each_key(AccessKind::Read, keys)
     }
 
     /// Requires WRITE on each key of a lease, or the root role: a lease controls the lifetime of its keys.
     pub fn check_lease_access(self, id: LeaseId, grants: &LeaseTable) -> CheckResult {
         let grant = grants.lease(id);
         grant.map_or(Ok(()), |grant| {
-            self.check_each_key(AccessKind::Write, grant.keys())
+            self.check_permission_on_each_key(AccessKind::Write, grant.keys())
         })
     }
 
@@ -182,7 +182,7 @@ impl PermissionChecker<'_> {
     }
 
     fn check_put(self, put: &PutRequest, grants: Option<&LeaseTable>) -> CheckResult {
-        self.check_range(AccessKind::Write, &put.key, &[])?;
+        self.check_permission_on_range(AccessKind::Write, &put.key, &[])?;
         if let Some(grants) = grants {
             self.check_lease_access(LeaseId(put.lease), grants)?;
         }
@@ -193,24 +193,30 @@ impl PermissionChecker<'_> {
     }
 
     fn check_delete(self, delete: &DeleteRangeRequest) -> CheckResult {
-        self.check_range(AccessKind::Write, &delete.key, &delete.range_end)?;
+        self.check_permission_on_range(AccessKind::Write, &delete.key, &delete.range_end)?;
         if delete.prev_kv {
             self.check_read(&delete.key, &delete.range_end)?;
         }
         Ok(())
     }
 
-    fn check_each_key(
+    fn check_permission_on_each_key(
         self,
         right: AccessKind,
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> CheckResult {
         let mut keys = keys.into_iter();
-        self.check_root()
-            .or_else(|_| keys.try_for_each(|key| self.check_range(right, key.as_ref(), &[])))
+        self.check_root().or_else(|_| {
+            keys.try_for_each(|key| self.check_permission_on_range(right, key.as_ref(), &[]))
+        })
     }
 
-    fn check_range(self, right: AccessKind, key: &[u8], range_end: &[u8]) -> CheckResult {
+    fn check_permission_on_range(
+        self,
+        right: AccessKind,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> CheckResult {
         if !self.store.status.enabled {
             return Ok(());
         }
@@ -244,7 +250,7 @@ impl PermissionChecker<'_> {
         let is_bounded = range_end != UNBOUNDED;
         if is_bounded && !range_end.is_empty() && range_end < key {
             let ranges = roles().flat_map(|role| role.granted_ranges(right));
-            return inverted_range::is_allowed(ranges, key, range_end);
+            return inverted_range::is_inverted_range_permitted(ranges, key, range_end);
         }
         let mut next = key;
         loop {

@@ -53,13 +53,13 @@ impl AuthStore {
             options: Some(request.options.unwrap_or_default()),
             ..StoredUser::default()
         };
-        self.save_with_password(name, user, &request.password, &request.hashed_password)?;
+        self.save_user_with_password(name, user, &request.password, &request.hashed_password)?;
         info!(user_name = name, "added a user");
         Ok(())
     }
 
     pub(crate) fn delete_user(&mut self, name: &str) -> ChangeResult {
-        self.protect_root(name == ROOT)?;
+        self.reject_root_removal_if_auth_enabled(name == ROOT)?;
         let removed = self.users.remove(name.as_bytes());
         removed.ok_or(RequestError::UserNotFound)?;
         self.status.revision += 1;
@@ -73,7 +73,7 @@ impl AuthStore {
     ) -> ChangeResult {
         let name = request.name.as_str();
         let user = self.copy_user(name)?;
-        self.save_with_password(name, user, &request.password, &request.hashed_password)?;
+        self.save_user_with_password(name, user, &request.password, &request.hashed_password)?;
         info!(user_name = name, "changed a password of a user");
         Ok(())
     }
@@ -97,7 +97,7 @@ impl AuthStore {
     }
 
     pub(crate) fn revoke_role(&mut self, name: &str, role: &str) -> ChangeResult {
-        self.protect_root(name == ROOT && role == ROOT)?;
+        self.reject_root_removal_if_auth_enabled(name == ROOT && role == ROOT)?;
         let mut user = self.copy_user(name)?;
         if !user.has_role(role) {
             return Err(RequestError::RoleNotGranted);
@@ -125,7 +125,7 @@ impl AuthStore {
     }
 
     pub(crate) fn delete_role(&mut self, name: &str) -> ChangeResult {
-        self.protect_root(name == ROOT)?;
+        self.reject_root_removal_if_auth_enabled(name == ROOT)?;
         let removed = self.roles.remove(name.as_bytes());
         removed.ok_or(RequestError::RoleNotFound)?;
         for user in self.users.values_mut().filter(|user| user.has_role(name)) {
@@ -182,7 +182,7 @@ impl AuthStore {
     }
 
     /// Rejects removal of the root user or role while authentication is enabled.
-    fn protect_root(&self, removes_root: bool) -> ChangeResult {
+    fn reject_root_removal_if_auth_enabled(&self, removes_root: bool) -> ChangeResult {
         if self.status.enabled && removes_root {
             return Err(RequestError::InvalidAuthManagement);
         }
@@ -193,7 +193,7 @@ impl AuthStore {
         self.user(name).cloned().ok_or(RequestError::UserNotFound)
     }
 
-    fn save_with_password(
+    fn save_user_with_password(
         &mut self,
         name: &str,
         mut user: StoredUser,
@@ -202,7 +202,7 @@ impl AuthStore {
     ) -> ChangeResult {
         user.password_hash = match user.is_passwordless() {
             true => Bytes::new(),
-            false => password::hash_from_log_entry(
+            false => password::password_hash_from_log_entry(
                 plaintext,
                 encoded_hash,
                 (name, self.status.revision),

@@ -10,7 +10,7 @@
 use super::role::GrantedRange;
 
 /// Whether etcd permits the inverted range `start..end`, given the user's granted ranges in stored order.
-pub(super) fn is_allowed(
+pub(super) fn is_inverted_range_permitted(
     ranges: impl Iterator<Item = GrantedRange>,
     start: &[u8],
     end: &[u8],

@@ -43,7 +43,7 @@ pub fn verify(password: &[u8], stored_hash: &[u8]) -> bool {
 ///
 /// Entries of etcd 3.4 carry the plaintext. Its salt comes from the user and the auth revision, because apply has to
 /// give the same result on every member.
-pub(super) fn hash_from_log_entry(
+pub(super) fn password_hash_from_log_entry(
     plaintext: &str,
     encoded_hash: &str,
     (user, revision): (&str, u64),

@@ -204,14 +204,16 @@ impl BackendExport {
     /// The Raft snapshot that etcd stores and sends along with the database. It holds the membership as a v2
     /// store and, for 3.4 and 3.5, clients' v2 data.
     pub fn raft_snapshot(&self) -> raftpb::Snapshot {
-        let mut store =
-            v2_store::encode_membership(&self.view.cluster.membership, self.cluster_version());
+        let mut store = v2_store::encode_membership(
+            &self.view.cluster.membership,
+            self.cluster_version_capped_to_format(),
+        );
         if let Some(legacy) = self.legacy_v2() {
-            snapshot::encode_into(&mut store, legacy.pairs());
+            snapshot::add_client_data_to_store_json(&mut store, legacy.pairs());
         } else if has_v2_store(Some(self.version))
             && self.keys().key_metadata(layout::INDEX).is_some()
         {
-            snapshot::encode_into(&mut store, self.keys());
+            snapshot::add_client_data_to_store_json(&mut store, self.keys());
         }
         raftpb::Snapshot {
             data: Some(store.to_string().into()),
@@ -255,7 +257,7 @@ impl BackendExport {
     }
 
     /// All items except the `key` bucket.
-    pub fn items_without_keys(&self) -> impl Iterator<Item = BackendItem> {
+    pub fn items_except_key_bucket(&self) -> impl Iterator<Item = BackendItem> {
         self.items_before_key_bucket()
             .chain(self.items_after_key_bucket())
     }
@@ -266,11 +268,11 @@ impl BackendExport {
             .chain(bucket_items(schema::AUTH, self.auth_bucket()))
             .chain(bucket_items(
                 schema::AUTH_ROLES,
-                sorted_items(auth.export_roles()),
+                sort_pairs_into_items(auth.export_roles()),
             ))
             .chain(bucket_items(
                 schema::AUTH_USERS,
-                sorted_items(auth.export_users()),
+                sort_pairs_into_items(auth.export_users()),
             ))
             .chain(bucket_items(schema::CLUSTER, self.cluster_bucket()))
     }
@@ -287,7 +289,7 @@ impl BackendExport {
 
     fn alarm_bucket(&self) -> Vec<BackendItem> {
         let raised = self.view.cluster.alarms.list(AlarmType::None as i32);
-        sorted_items(raised.iter().map(|alarm| (alarm.encode_to_vec(), vec![])))
+        sort_pairs_into_items(raised.iter().map(|alarm| (alarm.encode_to_vec(), vec![])))
     }
 
     /// etcd stores only the auth revision in this bucket until authentication is enabled.
@@ -300,18 +302,18 @@ impl BackendExport {
             .then(|| (schema::auth::ENABLED.to_vec(), schema::auth::ON.to_vec()));
         let revision = schema::encode_number(status.revision).to_vec();
         let revision = (schema::auth::REVISION.to_vec(), revision);
-        sorted_items(enabled.into_iter().chain([revision]))
+        sort_pairs_into_items(enabled.into_iter().chain([revision]))
     }
 
     /// The cluster version to export. Capped, because a server rejects a cluster version newer than its own.
-    fn cluster_version(&self) -> Option<Version> {
+    fn cluster_version_capped_to_format(&self) -> Option<Version> {
         let version = self.view.cluster.version;
         version.map(|version| version.min(self.version))
     }
 
     fn cluster_bucket(&self) -> Vec<BackendItem> {
         let cluster = &self.view.cluster;
-        let version = self.cluster_version().map(|version| {
+        let version = self.cluster_version_capped_to_format().map(|version| {
             let key = schema::cluster::CLUSTER_VERSION.to_vec();
             (key, version.to_string().into_bytes())
         });
@@ -324,7 +326,7 @@ impl BackendExport {
             };
             (schema::cluster::DOWNGRADE.to_vec(), to_json(&running))
         });
-        sorted_items(version.into_iter().chain(downgrade))
+        sort_pairs_into_items(version.into_iter().chain(downgrade))
     }
 
     /// A server older than the target of a running downgrade refuses to start.
@@ -345,7 +347,7 @@ impl BackendExport {
 
     fn members_bucket(&self) -> Vec<BackendItem> {
         let members = self.view.cluster.membership.members();
-        sorted_items(members.map(|member| {
+        sort_pairs_into_items(members.map(|member| {
             let key = schema::member_key(member.id());
             (key.into_bytes(), member.to_json())
         }))
@@ -353,7 +355,7 @@ impl BackendExport {
 
     fn members_removed_bucket(&self) -> Vec<BackendItem> {
         let removed = self.view.cluster.membership.removed_ids();
-        sorted_items(removed.map(|id| {
+        sort_pairs_into_items(removed.map(|id| {
             let key = schema::member_key(id);
             (key.into_bytes(), schema::REMOVED.to_vec())
         }))
@@ -386,7 +388,7 @@ impl BackendExport {
             pairs.push((meta::SCHEDULED_COMPACT, compacted.encode()));
             pairs.push((meta::FINISHED_COMPACT, compacted.encode()));
         }
-        sorted_items(pairs.into_iter().map(|(key, value)| (key.to_vec(), value)))
+        sort_pairs_into_items(pairs.into_iter().map(|(key, value)| (key.to_vec(), value)))
     }
 
     /// The Raft configuration as JSON. Derived from the membership, which changes in the same log entry.
@@ -463,7 +465,7 @@ fn bucket_items(
     std::iter::once(BackendItem::Bucket(name)).chain(pairs)
 }
 
-fn sorted_items(pairs: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Vec<BackendItem> {
+fn sort_pairs_into_items(pairs: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Vec<BackendItem> {
     let mut pairs: Vec<_> = pairs.collect();
     pairs.sort_unstable();
     let item = |(key, value): (Vec<u8>, Vec<u8>)| BackendItem::Pair {

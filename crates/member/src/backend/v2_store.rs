@@ -35,11 +35,13 @@ pub(crate) fn encode_membership(membership: &Membership, version: Option<Version
         }
         member_nodes.insert(
             format!("{:x}", member.id().0),
-            store_node(&path, json!(leaves)),
+            build_node_json(&path, json!(leaves)),
         );
     }
-    let mut cluster_nodes =
-        BTreeMap::from([("members", store_node("/0/members", json!(member_nodes)))]);
+    let mut cluster_nodes = BTreeMap::from([(
+        "members",
+        build_node_json("/0/members", json!(member_nodes)),
+    )]);
     if let Some(version) = version {
         let version = text_leaf("/0/version", version.to_string());
         cluster_nodes.insert("version", version);
@@ -53,13 +55,12 @@ pub(crate) fn encode_membership(membership: &Membership, version: Option<Version
     if !removed.is_empty() {
         cluster_nodes.insert(
             "removed_members",
-            store_node("/0/removed_members", json!(removed)),
+            build_node_json("/0/removed_members", json!(removed)),
         );
     }
-    let root =
-        json!({ "0": store_node("/0", json!(cluster_nodes)), "1": store_node("/1", json!({})) });
+    let root = json!({ "0": build_node_json("/0", json!(cluster_nodes)), "1": build_node_json("/1", json!({})) });
     json!({
-        "Root": store_node("/", root),
+        "Root": build_node_json("/", root),
         "WatcherHub": { "EventHistory": {
             "Queue": { "Events": vec![(); EVENT_HISTORY_CAPACITY], "Size": 0, "Front": 0, "Back": 0, "Capacity": EVENT_HISTORY_CAPACITY },
             "StartIndex": 0, "LastIndex": 0,
@@ -116,12 +117,12 @@ fn json_leaf(parent: &str, name: &str, value: Value) -> Value {
 }
 
 fn text_leaf(path: &str, value: String) -> Value {
-    let mut leaf = store_node(path, Value::Null);
+    let mut leaf = build_node_json(path, Value::Null);
     leaf["Value"] = value.into();
     leaf
 }
 
-fn store_node(path: &str, children: Value) -> Value {
+fn build_node_json(path: &str, children: Value) -> Value {
     json!({
         "Path": path, "CreatedIndex": 0, "ModifiedIndex": 0, "ExpireTime": NEVER, "Value": "",
         "Children": children,

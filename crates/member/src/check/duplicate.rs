@@ -23,7 +23,7 @@ use crate::request_error::RequestError;
 pub(super) fn check_duplicate_keys(txn: &TxnRequest) -> Result<(), RequestError> {
     for branch in [&txn.success, &txn.failure] {
         if may_have_duplicates(branch) {
-            collect_writes(branch)?;
+            collect_writes_rejecting_duplicates(branch)?;
         }
     }
     Ok(())
@@ -46,7 +46,7 @@ struct WriteSet<'a> {
 }
 
 impl<'a> WriteSet<'a> {
-    fn add_put(&mut self, key: &'a Bytes) -> Result<(), RequestError> {
+    fn add_put_rejecting_duplicate(&mut self, key: &'a Bytes) -> Result<(), RequestError> {
         if self.deletes.contains(key) || !self.puts.insert(key) {
             return Err(RequestError::DuplicateKey);
         }
@@ -54,7 +54,9 @@ impl<'a> WriteSet<'a> {
     }
 }
 
-fn collect_writes(operations: &[RequestOp]) -> Result<WriteSet<'_>, RequestError> {
+fn collect_writes_rejecting_duplicates(
+    operations: &[RequestOp],
+) -> Result<WriteSet<'_>, RequestError> {
     let mut all = WriteSet::default();
     let requests = || {
         operations
@@ -68,10 +70,10 @@ fn collect_writes(operations: &[RequestOp]) -> Result<WriteSet<'_>, RequestError
     }
     for request in requests() {
         if let Request::RequestTxn(nested) = request {
-            let success = collect_writes(&nested.success)?;
-            let failure = collect_writes(&nested.failure)?;
+            let success = collect_writes_rejecting_duplicates(&nested.success)?;
+            let failure = collect_writes_rejecting_duplicates(&nested.failure)?;
             for key in success.puts.union(&failure.puts) {
-                all.add_put(key)?;
+                all.add_put_rejecting_duplicate(key)?;
             }
             all.deletes.extend(success.deletes);
             all.deletes.extend(failure.deletes);
@@ -79,7 +81,7 @@ fn collect_writes(operations: &[RequestOp]) -> Result<WriteSet<'_>, RequestError
     }
     for request in requests() {
         if let Request::RequestPut(put) = request {
-            all.add_put(&put.key)?;
+            all.add_put_rejecting_duplicate(&put.key)?;
         }
     }
     Ok(all)

@@ -44,9 +44,9 @@ pub enum ManifestBodyError {
 
 pub(super) fn encode_body(backend: &BackendExport, image: &StoreImage) -> Bytes {
     let mut out = BytesMut::new();
-    encode_store_image(image, &mut out);
+    encode_store_metadata(image, &mut out);
     let mut number = 0;
-    for item in backend.items_without_keys() {
+    for item in backend.items_except_key_bucket() {
         match item {
             BackendItem::Bucket(name) => {
                 let found = schema::BUCKETS.iter().position(|bucket| *bucket == name);
@@ -78,13 +78,14 @@ pub(super) fn decode_body(
     manifest: &Manifest,
 ) -> Result<(StoreImage, BackendMetadata), ManifestBodyError> {
     let mut body = manifest.body.clone();
-    let mut image = decode_store_image(manifest, &mut body).ok_or(ManifestBodyError::Truncated)?;
+    let mut image =
+        decode_store_metadata(manifest, &mut body).ok_or(ManifestBodyError::Truncated)?;
     let mut imported = BackendMetadata::default();
     let mut legacy_v2 = BTreeMap::new();
     while body.has_remaining() {
         let number = body.get_u8();
         if number == SECTION_TAG {
-            let kept = decode_section(&mut body).ok_or(ManifestBodyError::Truncated)?;
+            let kept = decode_cached_segment_hash(&mut body).ok_or(ManifestBodyError::Truncated)?;
             image.segment_hashes.push(kept);
             continue;
         }
@@ -109,7 +110,7 @@ pub(super) fn decode_body(
     Ok((image, imported))
 }
 
-fn encode_store_image(image: &StoreImage, out: &mut BytesMut) {
+fn encode_store_metadata(image: &StoreImage, out: &mut BytesMut) {
     out.put_i64_le(image.current_revision);
     out.put_i64_le(image.compact_revision);
     out.put_u64_le(image.sizes.total_bytes);
@@ -122,7 +123,7 @@ fn encode_store_image(image: &StoreImage, out: &mut BytesMut) {
     }
 }
 
-fn decode_store_image(manifest: &Manifest, body: &mut Bytes) -> Option<StoreImage> {
+fn decode_store_metadata(manifest: &Manifest, body: &mut Bytes) -> Option<StoreImage> {
     let current_revision = body.try_get_i64_le().ok()?;
     let compact_revision = body.try_get_i64_le().ok()?;
     let sizes = DbSize {
@@ -149,7 +150,7 @@ fn decode_store_image(manifest: &Manifest, body: &mut Bytes) -> Option<StoreImag
     })
 }
 
-fn decode_section(body: &mut Bytes) -> Option<CachedSegmentHash> {
+fn decode_cached_segment_hash(body: &mut Bytes) -> Option<CachedSegmentHash> {
     let mut segment = take_length_prefixed(body)?;
     let mut section = take_length_prefixed(body)?;
     Some(CachedSegmentHash {

@@ -139,7 +139,9 @@ impl<V: Vfs> StateJobExecutor<V> {
                 }
             },
             StateJob::Manifest(manifest) => {
-                retry_until_file_created(observer, || self.directory.replace_manifest(&manifest))?;
+                retry_create_while_disk_full(observer, || {
+                    self.directory.replace_manifest(&manifest)
+                })?;
                 Ok(StateJobDone::Manifest(manifest.index))
             }
             StateJob::AdoptSnapshot => {
@@ -165,8 +167,8 @@ impl<V: Vfs> StateJobExecutor<V> {
                 SegmentChunk::Empty => return Ok(StateJobDone::Written { id, segment: None }),
             };
             for chunk in bytes.chunks(STEP_BYTES) {
-                retry_until_file_created(observer, || {
-                    self.directory.write_segment(id, offset, chunk)
+                retry_create_while_disk_full(observer, || {
+                    self.directory.write_segment_chunk(id, offset, chunk)
                 })?;
                 offset += chunk.len() as u64;
                 unsynced += chunk.len();
@@ -183,7 +185,7 @@ impl<V: Vfs> StateJobExecutor<V> {
                 break;
             }
         }
-        let segment = self.directory.finish_segment(id)?;
+        let segment = self.directory.sync_and_open_segment(id)?;
         self.directory.sync_directory()?;
         Ok(StateJobDone::Written {
             id,
@@ -192,7 +194,7 @@ impl<V: Vfs> StateJobExecutor<V> {
     }
 }
 
-fn retry_until_file_created(
+fn retry_create_while_disk_full(
     observer: &mut impl JobObserver,
     mut write: impl FnMut() -> Result<(), CheckpointFileError>,
 ) -> Result<(), CheckpointFileError> {

@@ -144,7 +144,7 @@ impl Checkpointer {
     }
 
     /// Returns the checkpoint's manifest once all its segments are written.
-    pub(crate) fn take_manifest(&mut self) -> Option<Manifest> {
+    pub(crate) fn take_manifest_if_segments_written(&mut self) -> Option<Manifest> {
         let CheckpointPhase::WritingSegments(sealed) = &mut self.phase else {
             return None;
         };

@@ -92,7 +92,7 @@ pub fn import_snapshot<V: Vfs, S: ReadAt>(
             bytes,
         )?)
     };
-    let result = import_into_segments(
+    let result = import_database_into_segments(
         executor,
         &reader,
         local,
@@ -156,13 +156,13 @@ fn remove_segments<V: Vfs>(
 /// # Errors
 ///
 /// [`ReceiveError`].
-pub fn import_database<V: Vfs, S: ReadAt>(
+pub fn import_etcd_database_file<V: Vfs, S: ReadAt>(
     executor: &StateJobExecutor<V>,
     file: &BoltReader<S>,
     local: LocalIdentity,
 ) -> Result<Apply, ReceiveError> {
     let check_space = &mut |_| Ok(());
-    import_into_segments(
+    import_database_into_segments(
         executor,
         file,
         local,
@@ -173,7 +173,7 @@ pub fn import_database<V: Vfs, S: ReadAt>(
 }
 
 /// `files` collects the written segments, even on failure. `check_space` runs before each segment.
-fn import_into_segments<V: Vfs, S: ReadAt>(
+fn import_database_into_segments<V: Vfs, S: ReadAt>(
     executor: &StateJobExecutor<V>,
     file: &BoltReader<S>,
     local: LocalIdentity,

@@ -115,7 +115,7 @@ impl DowngradeStatus {
 
     /// The downgrade target, once the cluster has that version. From then on members may be replaced by the
     /// older release.
-    pub fn reached_target(&self, cluster: Option<Version>) -> Option<Version> {
+    pub fn target_if_cluster_reached_it(&self, cluster: Option<Version>) -> Option<Version> {
         self.target_version()
             .filter(|target| Some(*target) == cluster)
     }

@@ -232,7 +232,7 @@ pub(crate) fn message_from_wire(
         reject_hint: message.reject_hint(),
         ..Default::default()
     };
-    check_entries(kind, number, &message)?;
+    check_entry_count_and_order(kind, number, &message)?;
     let entries: Vec<_> = message
         .entries
         .into_iter()
@@ -265,7 +265,7 @@ pub(crate) fn snapshot_message_from_wire(
     if metadata.index() == 0 || metadata.term() == 0 || metadata.term() > message.term() {
         return Err(ConvertError::Snapshot);
     }
-    check_configuration(&conf_state)?;
+    validate_snapshot_conf_state(&conf_state)?;
     let mut converted = eraftpb::SnapshotMetadata {
         index: metadata.index(),
         term: metadata.term(),
@@ -286,7 +286,7 @@ pub(crate) fn snapshot_message_from_wire(
 }
 
 /// Requires at least one voter, unique nonzero IDs, and no joint configuration.
-fn check_configuration(state: &raftpb::ConfState) -> Result<(), ConvertError> {
+fn validate_snapshot_conf_state(state: &raftpb::ConfState) -> Result<(), ConvertError> {
     let mut members: Vec<u64> = [&state.voters[..], &state.learners[..]].concat();
     members.sort_unstable();
     let is_simple = state.voters_outgoing.is_empty() && state.learners_next.is_empty();
@@ -299,7 +299,7 @@ fn check_configuration(state: &raftpb::ConfState) -> Result<(), ConvertError> {
 }
 
 /// Checks number and order of the entries of a message.
-fn check_entries(
+fn check_entry_count_and_order(
     kind: eraftpb::MessageType,
     number: i32,
     message: &raftpb::Message,

@@ -315,10 +315,12 @@ impl Consensus {
             ConsensusInput::AdvanceElection => self.fast_forward_election_timer(),
             ConsensusInput::TransferLeader(to) => self.node.transfer_leader(to.0),
             ConsensusInput::Campaign => self.campaign(),
-            ConsensusInput::PeerRecord(peer, record) => self.on_peer_record(peer, record),
+            ConsensusInput::PeerRecord(peer, record) => {
+                self.on_start_status_from_peer(peer, record)
+            }
             ConsensusInput::History(history) => self.on_history_check(history),
         }
-        self.update_first_start();
+        self.end_first_start_if_new_term_is_durable();
         self.set_seeded_election_timeout();
     }
 
@@ -328,12 +330,12 @@ impl Consensus {
         if self.bootstrap_ticket.is_some() || self.halted {
             return;
         }
-        self.finish_startup();
-        self.update_first_start();
+        self.finish_startup_once_replayed();
+        self.end_first_start_if_new_term_is_durable();
         self.report_leadership_change();
         loop {
             self.flush_proposals();
-            self.start_read_round();
+            self.request_read_index_for_pending_reads();
             self.set_seeded_election_timeout();
             if !self.node.has_ready() {
                 break;
@@ -561,7 +563,7 @@ impl Consensus {
     }
 
     /// Only a durable entry proves after a restart that the first start is over.
-    fn update_first_start(&mut self) {
+    fn end_first_start_if_new_term_is_durable(&mut self) {
         let log = &self.node.raft.raft_log;
         if self.first_start.is_some() && log.term(log.persisted).is_ok_and(FirstStartGuard::is_over)
         {

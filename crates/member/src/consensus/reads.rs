@@ -83,7 +83,7 @@ impl PendingReads {
 
     /// Starts a read index request unless one is in flight or no reads are pending. This member must not have
     /// voted after `term`.
-    pub(super) fn start_round(&mut self, now: u64, term: Term) -> Option<ReadContext> {
+    pub(super) fn start_read_index_round(&mut self, now: u64, term: Term) -> Option<ReadContext> {
         if self.round.is_some() || self.waiting.is_empty() {
             return None;
         }
@@ -102,7 +102,7 @@ impl PendingReads {
     }
 
     /// Returns the confirmed reads, or nothing if `context` is not that of the current read index request.
-    pub(super) fn finish_round(&mut self, context: &[u8]) -> Vec<ReadToken> {
+    pub(super) fn take_confirmed_reads(&mut self, context: &[u8]) -> Vec<ReadToken> {
         match &self.round {
             Some(round) if round.context == context => {
                 let count = round.read_count;
@@ -117,7 +117,7 @@ impl PendingReads {
     }
 
     /// Abandons the current read index request. Its reads join the next one.
-    pub(super) fn abandon_round(&mut self) {
+    pub(super) fn abandon_read_index_round(&mut self) {
         self.round = None;
     }
 
@@ -165,23 +165,34 @@ mod tests {
         let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
         push(&mut reads, 0, 2);
-        let first = reads.start_round(0, Term(3)).expect("reads are pending");
+        let first = reads
+            .start_read_index_round(0, Term(3))
+            .expect("reads are pending");
         push(&mut reads, 0, 3);
-        assert_eq!(reads.start_round(0, Term(3)), None, "one round at a time");
-        assert_eq!(reads.finish_round(&first), [ReadToken(1), ReadToken(2)]);
-        assert_eq!(reads.finish_round(&first), [], "answered once");
+        assert_eq!(
+            reads.start_read_index_round(0, Term(3)),
+            None,
+            "one round at a time"
+        );
+        assert_eq!(
+            reads.take_confirmed_reads(&first),
+            [ReadToken(1), ReadToken(2)]
+        );
+        assert_eq!(reads.take_confirmed_reads(&first), [], "answered once");
         let second = reads
-            .start_round(0, Term(3))
+            .start_read_index_round(0, Term(3))
             .expect("one read is still pending");
         assert_ne!(first, second);
-        assert_eq!(reads.finish_round(&second), [ReadToken(3)]);
+        assert_eq!(reads.take_confirmed_reads(&second), [ReadToken(3)]);
     }
 
     #[test]
     fn read_context_encodes_requester_and_term() {
         let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
-        let context = reads.start_round(0, Term(3)).expect("a read is pending");
+        let context = reads
+            .start_read_index_round(0, Term(3))
+            .expect("a read is pending");
         assert_eq!(
             parse_requester_and_term(&context),
             Some((MemberId(1), Term(3)))
@@ -197,13 +208,15 @@ mod tests {
     fn response_to_abandoned_read_index_request_is_ignored() {
         let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
-        let old = reads.start_round(0, Term(3)).expect("reads are pending");
+        let old = reads
+            .start_read_index_round(0, Term(3))
+            .expect("reads are pending");
         assert_eq!(reads.expire_reads(ROUND_TICKS_MAX, 0), []);
         let new = reads
-            .start_round(ROUND_TICKS_MAX, Term(3))
+            .start_read_index_round(ROUND_TICKS_MAX, Term(3))
             .expect("the round is retried");
-        assert_eq!(reads.finish_round(&old), []);
-        assert_eq!(reads.finish_round(&new), [ReadToken(1)]);
+        assert_eq!(reads.take_confirmed_reads(&old), []);
+        assert_eq!(reads.take_confirmed_reads(&new), [ReadToken(1)]);
     }
 
     #[test]
@@ -221,9 +234,11 @@ mod tests {
         let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
         push(&mut reads, 4, 2);
-        let round = reads.start_round(4, Term(3)).expect("reads are pending");
+        let round = reads
+            .start_read_index_round(4, Term(3))
+            .expect("reads are pending");
         assert_eq!(reads.expire_reads(5, 3), [ReadToken(1)]);
         assert!(reads.is_consistent());
-        assert_eq!(reads.finish_round(&round), [ReadToken(2)]);
+        assert_eq!(reads.take_confirmed_reads(&round), [ReadToken(2)]);
     }
 }

@@ -28,7 +28,7 @@ impl Core {
     }
 
     /// The last committed entry at or before `up_to`, if it is still in memory.
-    pub fn committed_entry(&self, up_to: LogIndex) -> Option<raftpb::Entry> {
+    pub fn last_committed_entry_up_to(&self, up_to: LogIndex) -> Option<raftpb::Entry> {
         self.entry(up_to.min(self.status().committed))
     }
 

@@ -53,7 +53,7 @@ impl Core {
             let sealed = checkpoint::capture_checkpoint(&mut self.apply);
             self.checkpoints.start_checkpoint(sealed, now);
         }
-        if let Some(manifest) = self.checkpoints.take_manifest() {
+        if let Some(manifest) = self.checkpoints.take_manifest_if_segments_written() {
             self.submit_state_job(StateJob::Manifest(Box::new(manifest)));
         }
         self.schedule_segment_merge();
@@ -81,7 +81,7 @@ impl Core {
             }
             StateJobDone::Adopted => {
                 if let Some(index) = self.adopting.pop_front() {
-                    self.report_snapshot_done(index, true);
+                    self.emit_received_snapshot_outcome(index, true);
                 }
             }
             StateJobDone::Removed => {}

@@ -124,7 +124,7 @@ impl Router {
                 RoutedOutput::Shell(CoreOutput::AnswersLost)
             }
             From::ReadRefused { token, .. } if token.0 >= CONFIRM_TOKENS => RoutedOutput::Lease(
-                lease::LeaseInput::Unconfirmed(lease_round_from_token(token)),
+                lease::LeaseInput::Unconfirmed(leadership_check_id_from_token(token)),
             ),
             From::ReadRefused { token, reason } => RoutedOutput::Shell(CoreOutput::ReadRefused {
                 token,
@@ -235,12 +235,14 @@ impl Router {
                 let token = ReadToken(CONFIRM_TOKENS | round.0);
                 RoutedOutput::Consensus(consensus::ConsensusInput::Read(token))
             }
-            lease::LeaseOutput::Revoke(id) => leader_proposal(lease_revoke_request(id)),
+            lease::LeaseOutput::Revoke(id) => {
+                route_as_leader_only_proposal(lease_revoke_request(id))
+            }
             lease::LeaseOutput::ClearCheckpoint(id) => {
-                leader_proposal(lease_checkpoint_request(&[(id, 0)]))
+                route_as_leader_only_proposal(lease_checkpoint_request(&[(id, 0)]))
             }
             lease::LeaseOutput::CheckpointTtls(ttls) => {
-                leader_proposal(lease_checkpoint_request(&ttls))
+                route_as_leader_only_proposal(lease_checkpoint_request(&ttls))
             }
             response => RoutedOutput::Shell(CoreOutput::Lease(response)),
         }
@@ -252,12 +254,12 @@ fn to_watch_hub(input: watch::WatchHubInput) -> RoutedOutput {
 }
 
 /// The lease leadership check that this read token stands for.
-pub(crate) fn lease_round_from_token(token: ReadToken) -> lease::LeadershipCheckId {
+pub(crate) fn leadership_check_id_from_token(token: ReadToken) -> lease::LeadershipCheckId {
     lease::LeadershipCheckId(token.0 - CONFIRM_TOKENS)
 }
 
 /// An internal proposal, which is dropped if this member is no longer the leader. Its originator retries.
-fn leader_proposal(payload: Payload) -> RoutedOutput {
+fn route_as_leader_only_proposal(payload: Payload) -> RoutedOutput {
     let request = InternalRaftRequest {
         header: Some(Principal::SERVER.to_header(RequestId(0))),
         payload: Some(payload),

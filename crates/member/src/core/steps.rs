@@ -121,20 +121,22 @@ impl Core {
                     continue;
                 }
                 // Watchers must get changes before they learn that these are compacted.
-                ApplyEffect::CompactionScheduled { .. } => self.deliver_events(&mut batches),
+                ApplyEffect::CompactionScheduled { .. } => {
+                    self.send_events_to_watch_hub(&mut batches)
+                }
                 _ => {}
             }
             if let Some(delivery) = self.router.route_apply(effect, replayed) {
                 self.dispatch_routed_output(delivery);
             }
         }
-        self.deliver_events(&mut batches);
+        self.send_events_to_watch_hub(&mut batches);
         self.submit_store_jobs();
         let freed = std::iter::from_fn(|| self.apply.store_mut().take_replaced_runs());
         self.outputs.extend(freed.map(CoreOutput::Free));
     }
 
-    fn deliver_events(&mut self, batches: &mut Vec<EventBatch>) {
+    fn send_events_to_watch_hub(&mut self, batches: &mut Vec<EventBatch>) {
         if !batches.is_empty() {
             let delivery = self.router.route_events(std::mem::take(batches));
             self.dispatch_routed_output(delivery);
@@ -148,7 +150,7 @@ impl Core {
                 self.outputs.push_back(CoreOutput::AnswersLost);
                 continue;
             }
-            let round = router::lease_round_from_token(token);
+            let round = router::leadership_check_id_from_token(token);
             self.queues
                 .lease
                 .push_back(lease::LeaseInput::Confirmed(round));
@@ -162,7 +164,7 @@ impl Core {
         while let Some(input) = self.queues.lease.pop_front() {
             self.lease.input(now, input);
         }
-        if self.lease_is_due(now) {
+        if self.lease_tick_is_due(now) {
             self.lease_ticked = Some(now);
             self.lease.input(now, lease::LeaseInput::Tick);
         }
@@ -173,7 +175,7 @@ impl Core {
     }
 
     /// Whether the lease deadlines have work because time has passed. True once per moment, so that [`Core::run_until_idle`] ends.
-    pub(super) fn lease_is_due(&self, now: Moment) -> bool {
+    pub(super) fn lease_tick_is_due(&self, now: Moment) -> bool {
         let due = self
             .lease
             .next_deadline()
@@ -182,12 +184,12 @@ impl Core {
     }
 
     /// Passes a received snapshot to apply and discards older ones.
-    fn install_snapshot(&mut self, index: LogIndex) {
+    fn queue_snapshot_for_install(&mut self, index: LogIndex) {
         let newer = self.received.split_off(&LogIndex(index.0 + 1));
         let mut older = std::mem::replace(&mut self.received, newer);
         let state = older.remove(&index);
         for index in older.into_keys() {
-            self.report_snapshot_done(index, false);
+            self.emit_received_snapshot_outcome(index, false);
         }
         match state {
             Some(state) => {
@@ -204,13 +206,17 @@ impl Core {
         }
     }
 
-    pub(super) fn report_snapshot_done(&mut self, index: LogIndex, installed: bool) {
+    pub(super) fn emit_received_snapshot_outcome(&mut self, index: LogIndex, installed: bool) {
         self.outputs
             .push_back(CoreOutput::SnapshotDone { index, installed });
     }
 
     /// Sends a snapshot with the state's own index and term, which may be newer than Raft's applied index.
-    fn send_snapshot(&mut self, number: SnapshotNumber, mut message: Box<raftpb::Message>) {
+    fn attach_state_and_send_snapshot(
+        &mut self,
+        number: SnapshotNumber,
+        mut message: Box<raftpb::Message>,
+    ) {
         let state = BackendExport::new(&self.apply);
         message.snapshot = Some(raftpb::Snapshot {
             data: None,
@@ -235,13 +241,15 @@ impl Core {
             }
             RoutedOutput::Consensus(input) => queues.consensus.push_back(input),
             RoutedOutput::Append(append) => queues.appends.push_back(append),
-            RoutedOutput::Install(index) => self.install_snapshot(index),
+            RoutedOutput::Install(index) => self.queue_snapshot_for_install(index),
             RoutedOutput::DiscardSnapshot(index) => {
                 if self.received.remove(&index).is_some() {
-                    self.report_snapshot_done(index, false);
+                    self.emit_received_snapshot_outcome(index, false);
                 }
             }
-            RoutedOutput::SendSnapshot(number, message) => self.send_snapshot(number, message),
+            RoutedOutput::SendSnapshot(number, message) => {
+                self.attach_state_and_send_snapshot(number, message)
+            }
             RoutedOutput::Apply(input) => {
                 if let apply::ApplyInput::Committed(entries) = &input {
                     self.checkpoints.count_entry_bytes(entries);

@@ -573,7 +573,7 @@ fn compaction_runs_in_the_background() {
     );
     assert_eq!(fixture.core.deadline(), Some(Moment::default()));
     assert_eq!(
-        fixture.core.foreground_deadline(),
+        fixture.core.deadline_ignoring_compaction(),
         None,
         "a shell may pause between two steps"
     );

@@ -110,7 +110,7 @@ impl DivergenceAudit {
         history: &DigestHistory,
         membership: &Membership,
     ) -> Vec<(MemberId, EntrySpan)> {
-        self.reset_after_snapshot(history);
+        self.drop_dispute_if_state_was_replaced(history);
         self.peers.retain(|id, _| membership.member(*id).is_some());
         let disputed = self.dispute.as_ref().map(|it| EntrySpan::single(it.index));
         let last = history.last_index();
@@ -119,7 +119,7 @@ impl DivergenceAudit {
         for peer in membership.members().filter(|peer| peer.id() != self.local) {
             let progress = self.peers.entry(peer.id()).or_default();
             let first = LogIndex(progress.checked.0.max(too_old) + 1);
-            let unchecked = history.digest(EntrySpan { first, last });
+            let unchecked = history.digest_of_retained_entries(EntrySpan { first, last });
             progress.differs_by = None;
             progress.requested = disputed.or(unchecked.map(|digest| digest.span));
             requests.extend(progress.requested.map(|span| (peer.id(), span)));
@@ -135,7 +135,7 @@ impl DivergenceAudit {
         peer: MemberId,
         response: DigestResponse,
     ) -> Option<EntrySpan> {
-        self.reset_after_snapshot(history);
+        self.drop_dispute_if_state_was_replaced(history);
         let progress = self.peers.get_mut(&peer)?;
         let requested = progress.requested.take()?;
         let DigestResponse::Digest(SpanDigest { span, sums: theirs }) = response else {
@@ -153,7 +153,10 @@ impl DivergenceAudit {
             dispute.digests.insert(peer, theirs.state);
             return None;
         }
-        let ours = history.digest(span).filter(|ours| ours.span == span)?.sums;
+        let ours = history
+            .digest_of_retained_entries(span)
+            .filter(|ours| ours.span == span)?
+            .sums;
         if ours.log != theirs.log {
             // The peer was restored or forced into a new cluster, and has kept its IDs.
             progress.checked = span.last;
@@ -190,7 +193,7 @@ impl DivergenceAudit {
         membership: &Membership,
         now: Moment,
     ) -> Option<(DisputeOutcome, DisputedEntry)> {
-        self.reset_after_snapshot(history);
+        self.drop_dispute_if_state_was_replaced(history);
         let dispute = self.dispute.as_mut()?;
         let age = now.since(*dispute.since.get_or_insert(now));
         let dispute = dispute.clone();
@@ -232,8 +235,10 @@ impl DivergenceAudit {
     }
 
     /// Drops a digest mismatch about a state that a snapshot has replaced.
-    fn reset_after_snapshot(&mut self, history: &DigestHistory) {
-        if std::mem::replace(&mut self.origin, history.origin_index()) != history.origin_index() {
+    fn drop_dispute_if_state_was_replaced(&mut self, history: &DigestHistory) {
+        if std::mem::replace(&mut self.origin, history.applied_index_at_load())
+            != history.applied_index_at_load()
+        {
             self.dispute = None;
         }
     }

@@ -95,7 +95,7 @@ impl DigestHistory {
     }
 
     /// The digest of those entries in `wanted` that are still in the history, if any.
-    pub fn digest(&self, wanted: EntrySpan) -> Option<SpanDigest> {
+    pub fn digest_of_retained_entries(&self, wanted: EntrySpan) -> Option<SpanDigest> {
         let span = wanted.intersection(EntrySpan {
             first: LogIndex(self.base.0 + 1),
             last: self.last_index(),
@@ -109,7 +109,7 @@ impl DigestHistory {
         Some(SpanDigest { span, sums })
     }
 
-    pub(super) fn origin_index(&self) -> LogIndex {
+    pub(super) fn applied_index_at_load(&self) -> LogIndex {
         self.origin
     }
 

@@ -86,7 +86,7 @@ impl LeaseTimer {
     }
 
     /// The lease TTL that a new leader would start from.
-    fn effective_ttl_seconds(&self) -> i64 {
+    fn checkpointed_or_granted_ttl_seconds(&self) -> i64 {
         match self.remaining_seconds {
             0 => self.ttl_seconds,
             remaining => remaining,
@@ -193,8 +193,10 @@ impl LeaseDeadlines {
             LeaseInput::Restored(leases) => self.replace_all_leases(leases),
             LeaseInput::Promoted => self.on_became_leader(now),
             LeaseInput::Demoted => self.on_lost_leadership(),
-            LeaseInput::KeepAlive { token, id } => self.keep_alive(now, token, id),
-            LeaseInput::TimeToLive { token, id } => self.time_to_live(now, token, id),
+            LeaseInput::KeepAlive { token, id } => {
+                self.queue_keep_alive_for_leadership_check(now, token, id)
+            }
+            LeaseInput::TimeToLive { token, id } => self.respond_with_remaining_ttl(now, token, id),
             LeaseInput::Confirmed(round) => self.on_leadership_confirmed(now, round),
             LeaseInput::Unconfirmed(round) => self.reject_unconfirmed_keep_alives(round),
             LeaseInput::Cancel(token) => {
@@ -335,7 +337,7 @@ impl LeaseDeadlines {
         self.clearing.remove(&id);
         self.checkpoint_schedule
             .remove(&(lease.next_checkpoint, id));
-        self.complete_keep_alives(id, 0);
+        self.respond_to_waiting_keep_alives(id, 0);
         self.propose_revokes(now);
     }
 
@@ -421,7 +423,12 @@ impl LeaseDeadlines {
         self.expiries = self.leases.keys().map(|id| (NEVER, *id)).collect();
     }
 
-    fn keep_alive(&mut self, now: Moment, token: LeaseRequestToken, id: LeaseId) {
+    fn queue_keep_alive_for_leadership_check(
+        &mut self,
+        now: Moment,
+        token: LeaseRequestToken,
+        id: LeaseId,
+    ) {
         if !self.is_primary {
             self.outputs.push_back(LeaseOutput::NotPrimary(token));
             return;
@@ -478,7 +485,7 @@ impl LeaseDeadlines {
         }
     }
 
-    fn time_to_live(&mut self, now: Moment, token: LeaseRequestToken, id: LeaseId) {
+    fn respond_with_remaining_ttl(&mut self, now: Moment, token: LeaseRequestToken, id: LeaseId) {
         let output = match self.leases.get(&id) {
             _ if !self.is_primary => LeaseOutput::NotPrimary(token),
             None => LeaseOutput::TimeToLive {
@@ -537,7 +544,7 @@ impl LeaseDeadlines {
         else {
             return;
         };
-        if seconds_to_duration(lease.effective_ttl_seconds()) > interval {
+        if seconds_to_duration(lease.checkpointed_or_granted_ttl_seconds()) > interval {
             self.checkpoint_schedule
                 .remove(&(lease.next_checkpoint, id));
             lease.next_checkpoint = now + interval;
@@ -618,10 +625,10 @@ impl LeaseDeadlines {
         }
         self.expiries.remove(&(old, id));
         self.expiries.insert((end, id));
-        self.complete_keep_alives(id, ttl_seconds);
+        self.respond_to_waiting_keep_alives(id, ttl_seconds);
     }
 
-    fn complete_keep_alives(&mut self, id: LeaseId, ttl_seconds: i64) {
+    fn respond_to_waiting_keep_alives(&mut self, id: LeaseId, ttl_seconds: i64) {
         let all = (id, LeaseRequestToken(0))..=(id, LeaseRequestToken(u64::MAX));
         while let Some((_, token)) = self.waiting.range(all.clone()).next().copied() {
             self.waiting.remove(&(id, token));

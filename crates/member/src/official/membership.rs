@@ -51,7 +51,7 @@ pub(super) fn reconcile_with_v2_store(database: &Membership, store: &Membership)
 /// # Errors
 ///
 /// [`V2StoreError`] if a correction is needed and the snapshot's v2 store is corrupt.
-pub fn corrected_members(
+pub fn correct_membership_from_snapshot(
     database: &Membership,
     snapshot: &Snapshot,
 ) -> Result<Option<Membership>, V2StoreError> {
@@ -122,12 +122,13 @@ mod tests {
         let mut database = membership_with(&[(1, false), (2, true), (3, false)]);
         database.set_attributes(MemberId(2), "two".to_owned(), Vec::new());
         let store = membership_with(&[(1, false), (2, false)]);
-        let right = corrected_members(&database, &snapshot_with_members(&store)).unwrap();
+        let right =
+            correct_membership_from_snapshot(&database, &snapshot_with_members(&store)).unwrap();
         let mut expected = store.clone();
         expected.set_attributes(MemberId(2), "two".to_owned(), Vec::new());
         assert_eq!(right, Some(expected));
         assert_eq!(
-            corrected_members(&store, &snapshot_with_members(&store)).unwrap(),
+            correct_membership_from_snapshot(&store, &snapshot_with_members(&store)).unwrap(),
             None
         );
     }

@@ -47,12 +47,12 @@ use kvorum_storage::wal::WalError;
 use crate::backend::import::BackendImportError;
 use crate::cluster::Version;
 
-pub use membership::corrected_members;
+pub use membership::correct_membership_from_snapshot;
 pub use restore::{RestoreClusterConfig, RestorePaths, is_empty_for_restore, restore_member};
 pub use snap::SnapFileError;
 pub use take_over::{TakeoverOutcome, TakeoverReport, clean_up_interrupted_conversion, take_over};
 pub use to_etcd::{MigrationReport, migrate_to_etcd};
-pub use v2_data::{V2DataPolicy, receive_v2_data};
+pub use v2_data::{V2DataPolicy, load_v2_store_from_snapshot};
 
 /// Reasons a data directory cannot be converted. Nothing is changed unless the disk itself failed.
 #[derive(Debug, thiserror::Error)]

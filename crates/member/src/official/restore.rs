@@ -162,7 +162,7 @@ fn staging_path(path: &Path) -> PathBuf {
     name.into()
 }
 
-struct InitialLog {
+struct FoundingLogEntries {
     entries: Vec<Entry>,
     conf_state: ConfState,
 }
@@ -173,7 +173,7 @@ fn write_restored_checkpoint<V: Vfs>(
     reader: BoltReader<V::File>,
     config: &RestoreClusterConfig,
     state: &Path,
-) -> Result<InitialLog, ConversionError> {
+) -> Result<FoundingLogEntries, ConversionError> {
     recreate_directory(vfs, state)?;
     let mut database = EtcdDatabase::from_reader(path.to_owned(), reader)?;
     let mut writer =
@@ -203,7 +203,7 @@ fn write_restored_checkpoint<V: Vfs>(
     )?;
     sync_directory(vfs, state)?;
     let conf_state = apply.conf_state();
-    Ok(InitialLog {
+    Ok(FoundingLogEntries {
         entries,
         conf_state,
     })
@@ -228,7 +228,7 @@ fn write_initial_wal<V: Vfs>(
     vfs: &V,
     log: &Path,
     config: &RestoreClusterConfig,
-    initial: InitialLog,
+    initial: FoundingLogEntries,
 ) -> Result<(), ConversionError> {
     let ids = config.members.iter().map(ClusterMember::id);
     let metadata = WalMetadata {

@@ -113,9 +113,13 @@ pub fn take_over<V: Vfs>(
     let is_as_new = ours >= database.imported.applied && ours.0 >= recovered.snapshot.index();
     let legacy_v2 = match is_as_new && ours.0 > 0 {
         true => None,
-        false => {
-            v2_data::read_legacy_store(vfs, &member.join(SNAP), recovered, &database.imported, v2)?
-        }
+        false => v2_data::rebuild_v2_store_from_snap_and_wal(
+            vfs,
+            &member.join(SNAP),
+            recovered,
+            &database.imported,
+            v2,
+        )?,
     };
     if is_as_new {
         if legacy_v2.is_none() || recovered.hard_state.commit() == 0 {

@@ -27,7 +27,7 @@ pub enum V2DataPolicy {
 }
 
 /// Returns the v2 store as of the last committed entry, if it is to be kept.
-pub(super) fn read_legacy_store<V: Vfs>(
+pub(super) fn rebuild_v2_store_from_snap_and_wal<V: Vfs>(
     vfs: &V,
     directory: &Path,
     recovered: &RecoveredRaftState,
@@ -79,7 +79,7 @@ fn decode_snap_file(file: Bytes) -> Result<(Arc<LegacyStore>, Membership), SnapF
 /// # Errors
 ///
 /// [`V2StoreError`] if the store is damaged.
-pub fn receive_v2_data(
+pub fn load_v2_store_from_snapshot(
     state: &mut Apply,
     received: &Snapshot,
     serves_v2: bool,

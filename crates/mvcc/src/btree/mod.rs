@@ -126,7 +126,7 @@ impl<Ks: KeyList, V: Clone + Weighted> CowBTree<Ks, V> {
             self.root = Some(Arc::new(BTreeNode::single_entry_leaf(key, value)));
             return None;
         };
-        self.node_pool.reclaim_after_snapshot(root);
+        self.node_pool.reclaim_nodes_if_root_is_shared(root);
         let mut delta = CountAndWeight::default();
         let (old, split) = BTreeNode::insert(root, key, value, &mut delta, &mut self.node_pool);
         self.sum += delta;
@@ -145,7 +145,7 @@ impl<Ks: KeyList, V: Clone + Weighted> CowBTree<Ks, V> {
         change_value: impl FnOnce(&mut V) -> R,
     ) -> Option<R> {
         let root = self.root.as_mut()?;
-        self.node_pool.reclaim_after_snapshot(root);
+        self.node_pool.reclaim_nodes_if_root_is_shared(root);
         let mut delta = CountAndWeight::default();
         let result = BTreeNode::update(root, key, change_value, &mut delta, &mut self.node_pool);
         self.sum += delta;
@@ -156,7 +156,7 @@ impl<Ks: KeyList, V: Clone + Weighted> CowBTree<Ks, V> {
     pub(crate) fn remove(&mut self, key: &Ks::Key) -> Option<V> {
         self.get(key)?;
         let root = self.root.as_mut()?;
-        self.node_pool.reclaim_after_snapshot(root);
+        self.node_pool.reclaim_nodes_if_root_is_shared(root);
         let mut delta = CountAndWeight::default();
         let removed = BTreeNode::remove(root, key, &mut delta, &mut self.node_pool);
         self.sum += delta;

@@ -294,7 +294,7 @@ impl<Ks: KeyList, V: Clone + Weighted> BTreeNode<Ks, V> {
                 let child = &mut inner.children[at];
                 let removed = BTreeNode::remove(&mut child.node, key, delta, pool);
                 child.sum += *delta;
-                inner.rebalance_child(at, pool);
+                inner.remove_or_merge_small_child(at, pool);
                 removed
             }
         }
@@ -506,7 +506,7 @@ impl<Ks: KeyList, V: Clone + Weighted> InnerNode<Ks, V> {
     }
 
     /// Removes child `at` if it is empty, or merges it with a neighbour if it is small.
-    fn rebalance_child(&mut self, at: usize, pool: &mut NodePool<Ks, V>) {
+    fn remove_or_merge_small_child(&mut self, at: usize, pool: &mut NodePool<Ks, V>) {
         let length = self.children[at].node.len();
         if length == 0 {
             self.children.remove(at);

@@ -77,7 +77,7 @@ impl<Ks: KeyList, V> Default for PooledNodes<Ks, V> {
 impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
     /// Reclaims unshared nodes on the first write after a snapshot, when older snapshots are probably gone
     /// and new copies are needed.
-    pub(super) fn reclaim_after_snapshot(&mut self, root: &Arc<BTreeNode<Ks, V>>) {
+    pub(super) fn reclaim_nodes_if_root_is_shared(&mut self, root: &Arc<BTreeNode<Ks, V>>) {
         if let Some(nodes) = &mut self.0
             && Arc::strong_count(root) > 1
         {
@@ -95,7 +95,9 @@ impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
             let copy = self.copy_node(node, additional);
             let replaced = std::mem::replace(node, copy);
             if V::REUSES_NODES {
-                self.0.get_or_insert_default().track_replaced(replaced);
+                self.0
+                    .get_or_insert_default()
+                    .queue_replaced_node_for_reuse(replaced);
             }
         }
         Arc::get_mut(node).expect("a newly copied node is not shared yet")
@@ -117,7 +119,7 @@ impl<Ks: KeyList, V: Clone + Weighted> NodePool<Ks, V> {
 }
 
 impl<Ks: KeyList, V: Clone + Weighted> PooledNodes<Ks, V> {
-    fn track_replaced(&mut self, replaced: Arc<BTreeNode<Ks, V>>) {
+    fn queue_replaced_node_for_reuse(&mut self, replaced: Arc<BTreeNode<Ks, V>>) {
         if self.replaced.len() == REPLACED_MAX {
             self.replaced.pop_front();
         }

@@ -90,23 +90,23 @@ pub(crate) struct InlineDeltas {
 }
 
 impl InlineDeltas {
-    fn changes_after(self, base: ChangeMeta) -> impl Iterator<Item = ChangeMeta> {
+    fn decode_changes_after(self, base: ChangeMeta) -> impl Iterator<Item = ChangeMeta> {
         let rows = self.revision_deltas.into_iter().zip(self.stored_bytes);
         let rows = rows.take_while(|(_, stored_bytes)| *stored_bytes != 0);
         rows.scan(base, |before, (step, stored_bytes)| {
-            *before = apply_delta(before, step, stored_bytes);
+            *before = decode_overwrite_delta(before, step, stored_bytes);
             Some(*before)
         })
     }
 
     /// Returns the newest delta-encoded change, or `base` if there is none.
     fn newest(self, base: ChangeMeta) -> ChangeMeta {
-        self.changes_after(base).last().unwrap_or(base)
+        self.decode_changes_after(base).last().unwrap_or(base)
     }
 
     /// The key's newest change at or below revision `at`, among `base` and the inline deltas.
     fn floor(self, base: ChangeMeta, at: Revision) -> Option<ChangeMeta> {
-        let all = std::iter::once(base).chain(self.changes_after(base));
+        let all = std::iter::once(base).chain(self.decode_changes_after(base));
         all.take_while(|change| change.mod_revision() <= at).last()
     }
 
@@ -118,7 +118,7 @@ impl InlineDeltas {
     ) -> ([ChangeMeta; INLINE_DELTAS_MAX + 1], usize) {
         let mut all = [change; INLINE_DELTAS_MAX + 1];
         let mut count = 1;
-        for (index, expanded) in self.changes_after(base).enumerate() {
+        for (index, expanded) in self.decode_changes_after(base).enumerate() {
             all[index] = expanded;
             count += 1;
         }
@@ -137,13 +137,18 @@ impl InlineDeltas {
         let step = change.mod_revision().main - newest.mod_revision().main;
         let (step, stored_bytes) = (u32::try_from(step), u16::try_from(change.stored_bytes()));
         (self.revision_deltas[slot], self.stored_bytes[slot]) = (step.ok()?, stored_bytes.ok()?);
-        let written = apply_delta(newest, self.revision_deltas[slot], self.stored_bytes[slot]);
+        let written =
+            decode_overwrite_delta(newest, self.revision_deltas[slot], self.stored_bytes[slot]);
         let follows = written == *change && !newest.is_tombstone();
         (follows && self.stored_bytes[slot] != 0).then_some(self)
     }
 }
 
-fn apply_delta(before: &ChangeMeta, revision_delta: u32, stored_bytes: u16) -> ChangeMeta {
+fn decode_overwrite_delta(
+    before: &ChangeMeta,
+    revision_delta: u32,
+    stored_bytes: u16,
+) -> ChangeMeta {
     ChangeMeta::new(
         Revision::start_of(before.mod_revision().main + i64::from(revision_delta)),
         before.create_revision(),
@@ -445,7 +450,7 @@ impl KeyHistory {
         match self {
             KeyHistory::Inline { .. } => vec![self.newest()],
             KeyHistory::Array(changes, tail) => {
-                let newer = tail.changes_after(last_change(changes));
+                let newer = tail.decode_changes_after(last_change(changes));
                 changes.iter().copied().chain(newer).collect()
             }
             KeyHistory::Chunked {

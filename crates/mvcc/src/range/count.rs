@@ -26,7 +26,9 @@ pub(super) fn count_keys(
     if revision == view.current {
         return Ok(view.index.count_live(interval));
     }
-    if view.log.count_above(revision) < view.index.count_including_deleted(interval) {
+    if view.log.count_records_above_revision(revision)
+        < view.index.count_including_deleted(interval)
+    {
         return count_by_undoing_changes(view, interval, revision);
     }
     let live = view

@@ -265,7 +265,7 @@ impl<'a> RangePlan<'a> {
         })?;
         let fetched = found.len();
         if self.target == SortTarget::Value {
-            let records = self.sorted_by_value(view, &found)?;
+            let records = self.load_sorted_by_value_up_to_limit(view, &found)?;
             let lengths = records.iter().map(|record| record.encoded().len());
             let bytes = lengths.map(encoded_field_len).sum();
             return Ok(FetchedPairs {
@@ -372,7 +372,7 @@ impl<'a> RangePlan<'a> {
     }
 
     /// Sorts by value and applies the limit. Ties stay in key order.
-    fn sorted_by_value(
+    fn load_sorted_by_value_up_to_limit(
         &self,
         view: &View,
         found: &[KeyAndChange<'_>],

@@ -58,7 +58,7 @@ impl<'a> RecordLengthIter<'a> {
             return None;
         }
         if *row == self.block_end {
-            let (until, is_freeing) = segment.block_end_and_frees_any(*row);
+            let (until, is_freeing) = segment.block_end_row_and_whether_it_frees_bytes(*row);
             self.block_end = until;
             self.can_use_tables = !is_freeing && segment.revision_at(*row).main > self.compacted;
         }

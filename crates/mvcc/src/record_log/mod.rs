@@ -111,7 +111,7 @@ impl RecordLog {
     }
 
     /// Number of records above a store revision.
-    pub(crate) fn count_above(&self, revision: i64) -> i64 {
+    pub(crate) fn count_records_above_revision(&self, revision: i64) -> i64 {
         let start = Revision::end_of(revision);
         let sealed = self.sealed[self.run_index_for(start)..].iter();
         let sealed: i64 = sealed.map(|sealed| sealed.count_from(start)).sum();

@@ -84,7 +84,7 @@ impl SealedRun {
             RunRecords::Memory(records) => RunIter::from_records(records, start),
             RunRecords::File(segment) => RunIter::File {
                 segment,
-                row: segment.scan_start(start.into()),
+                row: segment.scan_start_row(start.into()),
                 read_ahead: ReadAhead::default(),
             },
         }

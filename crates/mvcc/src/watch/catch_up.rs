@@ -23,7 +23,7 @@ type WatchersByTarget = BTreeMap<SlabKey<WatchTarget>, Vec<SlabKey<WatcherState>
 
 impl WatchHub {
     /// Whether [`WatchHub::catch_up`] has anything to do.
-    pub fn has_work(&self) -> bool {
+    pub fn has_catch_up_work(&self) -> bool {
         !self.stopped && (self.has_missed_revisions() || !self.ready_streams.is_empty())
     }
 
@@ -34,7 +34,7 @@ impl WatchHub {
     /// round-robin, so a large backlog delays the others by only one step.
     pub fn catch_up(&mut self, budget: usize) -> bool {
         let mut spent = 0;
-        while self.has_work() {
+        while self.has_catch_up_work() {
             // A catch-up step that finds no event still counts against the budget.
             spent += 1 + if self.has_missed_revisions() {
                 self.replay_missed_revisions()
@@ -48,7 +48,7 @@ impl WatchHub {
         if self.ready_streams.is_empty() {
             self.cached_page = None;
         }
-        self.has_work()
+        self.has_catch_up_work()
     }
 
     /// Sends missed events to the next watch stream's lagging watchers. Returns the cost in events.
@@ -176,7 +176,7 @@ impl WatchHub {
                 if let Some(body) = body {
                     self.send_events(*slot, body);
                 }
-                self.set_cursor(*slot, page.next_revision());
+                self.set_watcher_next_revision(*slot, page.next_revision());
             }
         }
         Ok(())

@@ -194,7 +194,7 @@ impl WatchHub {
         let current = view.current_revision();
         let mut response = self.new_response(current, NO_WATCHER);
         response.created = true;
-        match self.validate_create_request(slot, &request, denied) {
+        match self.validate_create_and_allocate_watch_id(slot, &request, denied) {
             Ok((id, interval)) => {
                 response.watch_id = id;
                 self.send_response(slot, WatchResponseKind::Control, &response, None);
@@ -209,7 +209,7 @@ impl WatchHub {
     }
 
     /// Returns the new watcher's ID and keys, or the cancel reason. The checks are in etcd's order.
-    fn validate_create_request(
+    fn validate_create_and_allocate_watch_id(
         &mut self,
         stream: SlabKey<HubStream>,
         request: &WatchCreateRequest,
@@ -260,7 +260,7 @@ impl WatchHub {
         });
         self.streams[stream].watchers.insert(id, watcher);
         self.targets[target].synced.insert(watcher);
-        self.set_cursor(watcher, start);
+        self.set_watcher_next_revision(watcher, start);
         if request.progress_notify {
             self.start_progress_timer(stream);
         }
@@ -304,7 +304,7 @@ impl WatchHub {
 
     pub(super) fn remove_watcher(&mut self, slot: SlabKey<WatcherState>) {
         // Mark the watcher as synced first, which removes it from the stream's lagging set.
-        self.set_cursor(slot, i64::MAX);
+        self.set_watcher_next_revision(slot, i64::MAX);
         let watcher = self.watchers.remove(slot);
         self.targets[watcher.target].synced.remove(&slot);
         self.targets.release_for_watcher(watcher.target);
@@ -313,7 +313,7 @@ impl WatchHub {
 
     /// Sets the next revision that a watcher needs. It becomes lagging if `next` is at or below the live
     /// revision, and synced otherwise. All cursor changes go through here.
-    pub(super) fn set_cursor(&mut self, slot: SlabKey<WatcherState>, next: i64) {
+    pub(super) fn set_watcher_next_revision(&mut self, slot: SlabKey<WatcherState>, next: i64) {
         let watcher = &mut self.watchers[slot];
         let stream = &mut self.streams[watcher.stream];
         match watcher.position {
@@ -330,10 +330,10 @@ impl WatchHub {
             self.counts.slow_watchers += 1;
         }
         let stream = watcher.stream;
-        self.update_stream_readiness(stream);
+        self.update_stream_catch_up_eligibility(stream);
     }
 
-    fn update_stream_readiness(&mut self, slot: SlabKey<HubStream>) {
+    fn update_stream_catch_up_eligibility(&mut self, slot: SlabKey<HubStream>) {
         let stream = &self.streams[slot];
         if stream.is_window_open() && !stream.lagging.is_empty() {
             self.ready_streams.insert(slot);
@@ -347,7 +347,7 @@ impl WatchHub {
             return;
         };
         self.streams[slot].free_window(sent);
-        self.update_stream_readiness(slot);
+        self.update_stream_catch_up_eligibility(slot);
     }
 
     pub(super) fn update_view_if_newer(&mut self, view: View) {

@@ -17,14 +17,14 @@ impl WatchHub {
             "live revision must not exceed the view's"
         );
         self.targets.check_invariants();
-        self.check_watcher_cursors();
+        self.check_synced_and_lagging_sets();
         self.check_cross_references();
-        self.check_ready_streams();
+        self.check_streams_ready_for_catch_up();
         self.check_timers();
     }
 
     /// Checks that each watcher is either in its key range's synced set or in its stream's lagging set.
-    fn check_watcher_cursors(&self) {
+    fn check_synced_and_lagging_sets(&self) {
         let mut slow = 0;
         for (slot, watcher) in self.watchers.iter() {
             let synced = self.targets[watcher.target].synced.contains(&slot);
@@ -108,7 +108,7 @@ impl WatchHub {
         }
     }
 
-    fn check_ready_streams(&self) {
+    fn check_streams_ready_for_catch_up(&self) {
         let due = (self.streams.iter())
             .filter(|(_, stream)| stream.is_window_open() && !stream.lagging.is_empty())
             .map(|(slot, _)| slot);

@@ -82,7 +82,7 @@ impl WatchHub {
             .filter(|(_, next)| *next < compacted)
             .collect();
         for (slot, next) in &affected {
-            self.set_cursor(*slot, *next);
+            self.set_watcher_next_revision(*slot, *next);
         }
         affected.len()
     }
@@ -111,7 +111,7 @@ impl WatchHub {
             self.deliver_to_target(matched[0].0, &mut page, &event_indices, &mut blocked)?;
         }
         for watcher in blocked {
-            self.set_cursor(watcher, batch.revision);
+            self.set_watcher_next_revision(watcher, batch.revision);
         }
         Ok(())
     }

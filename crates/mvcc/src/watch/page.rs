@@ -26,7 +26,7 @@ impl EventFilter {
 }
 
 #[derive(Debug)]
-struct CachedEvent {
+struct EventWithCachedEncodings {
     revision: i64,
     event: KeyEvent,
     plain: Option<Bytes>,
@@ -40,7 +40,7 @@ struct CachedEvent {
 pub(super) struct EventPage {
     from: i64,
     next: i64,
-    entries: Vec<CachedEvent>,
+    entries: Vec<EventWithCachedEncodings>,
 }
 
 impl EventPage {
@@ -52,7 +52,7 @@ impl EventPage {
                 (from..next).contains(&batch.revision),
                 "batch is outside the page's revision range"
             );
-            entries.extend(batch.events.iter().map(|event| CachedEvent {
+            entries.extend(batch.events.iter().map(|event| EventWithCachedEncodings {
                 revision: batch.revision,
                 event: event.clone(),
                 plain: None,
@@ -108,7 +108,7 @@ impl EventPage {
     }
 }
 
-impl CachedEvent {
+impl EventWithCachedEncodings {
     fn encode_cached(&mut self, with_prev_kv: bool, view: &View) -> Result<Bytes, SegmentDamage> {
         let event = &self.event;
         // An event that creates a key has no previous pair, so its encoding is the same with and without

@@ -49,7 +49,7 @@ impl WatchHub {
             && deadline <= self.now
         {
             self.leader = LeaderPresence::Missing { deadline: None };
-            self.end_streams_without_leader();
+            self.end_streams_that_require_leader();
         }
     }
 
@@ -134,7 +134,7 @@ impl WatchHub {
         };
     }
 
-    fn end_streams_without_leader(&mut self) {
+    fn end_streams_that_require_leader(&mut self) {
         let streams = self.streams.iter().map(|(_, stream)| stream);
         let ended: Vec<_> = streams
             .filter(|stream| stream.requires_leader)

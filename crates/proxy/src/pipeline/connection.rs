@@ -55,7 +55,10 @@ impl EndpointPipeline {
         while !published.is_closed() {
             let dialed = timeout(self.config.dial_timeout, self.dial()).await;
             match dialed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                Ok(socket) => self.use_connection(socket, &published).await,
+                Ok(socket) => {
+                    self.forward_calls_until_disconnected(socket, &published)
+                        .await
+                }
                 Err(error) => {
                     debug!(endpoint = %self.endpoint, %error, "cannot connect to endpoint");
                 }
@@ -115,7 +118,7 @@ impl EndpointPipeline {
         ))
     }
 
-    async fn use_connection(
+    async fn forward_calls_until_disconnected(
         &self,
         socket: Box<dyn Socket>,
         published: &watch::Sender<PipelineQueue>,
@@ -183,7 +186,7 @@ impl EndpointPipeline {
                         timer.set(sleep(ping_interval));
                     }
                     let parsed = calls.session.receive_frames(&mut input);
-                    self.complete_calls(&mut calls.session);
+                    self.reply_to_or_retry_finished_calls(&mut calls.session);
                     parsed?;
                 }
                 Some(batch) = calls.batches.recv(), if calls.unsent.is_empty() => {
@@ -215,7 +218,7 @@ impl EndpointPipeline {
         (if self.uses_tls() { "https" } else { "http" }, authority)
     }
 
-    fn complete_calls(&self, session: &mut ClientSession<UnaryCall>) {
+    fn reply_to_or_retry_finished_calls(&self, session: &mut ClientSession<UnaryCall>) {
         with_deferred_wakeups(|| {
             for (call, outcome) in session.finished.drain(..) {
                 match outcome {
@@ -258,7 +261,7 @@ impl ConnectionCalls {
                 let stream = self.session.write_request(&call.request, |block| {
                     write_request_headers(scheme, authority, call.path, &call.metadata, block);
                 });
-                self.session.await_response(stream, call);
+                self.session.register_open_call(stream, call);
             } else {
                 return self.unsent.push_front(call);
             }

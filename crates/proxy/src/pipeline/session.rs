@@ -139,7 +139,7 @@ impl<C> ClientSession<C> {
     }
 
     /// Encodes a unary request as HTTP/2 frames. Requires [`Self::has_capacity`]. Returns the stream ID for
-    /// [`Self::await_response`].
+    /// [`Self::register_open_call`].
     pub(super) fn write_request(
         &mut self,
         request: &[u8],
@@ -168,7 +168,7 @@ impl<C> ClientSession<C> {
         stream
     }
 
-    pub(super) fn await_response(&mut self, stream: u32, call: C) {
+    pub(super) fn register_open_call(&mut self, stream: u32, call: C) {
         self.open_calls.insert(stream, (call, BytesMut::new()));
     }
 
@@ -205,7 +205,7 @@ impl<C> ClientSession<C> {
     ) -> Result<()> {
         let has = |flag| flags & flag != 0;
         if kind == DATA {
-            self.acknowledge_data(payload.len() as u32);
+            self.count_data_and_send_window_update(payload.len() as u32);
         }
         if matches!(kind, DATA | HEADERS) && has(PADDED) {
             let padding = payload.try_get_u8()?.into();
@@ -264,7 +264,7 @@ impl<C> ClientSession<C> {
         Ok(())
     }
 
-    fn acknowledge_data(&mut self, bytes: u32) {
+    fn count_data_and_send_window_update(&mut self, bytes: u32) {
         self.unacknowledged_bytes += bytes;
         if self.unacknowledged_bytes >= WINDOW_UPDATE_BYTES {
             let increment = std::mem::take(&mut self.unacknowledged_bytes);

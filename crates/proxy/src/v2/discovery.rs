@@ -23,7 +23,7 @@ pub(super) async fn initial_peer_urls(config: &Config) -> Result<Vec<String>> {
         "the v2 proxy cannot use --discovery-endpoints"
     );
     if !discovery.srv.is_empty() {
-        return look_up_peer_urls(discovery).await;
+        return look_up_peer_urls_in_dns_srv(discovery).await;
     }
     let members = if discovery.url.is_empty() {
         config.initial_cluster.clone()
@@ -37,7 +37,7 @@ pub(super) async fn initial_peer_urls(config: &Config) -> Result<Vec<String>> {
         .collect())
 }
 
-async fn look_up_peer_urls(
+async fn look_up_peer_urls_in_dns_srv(
     DiscoveryConfig { srv, srv_name, .. }: &DiscoveryConfig,
 ) -> Result<Vec<String>> {
     let dash = if srv_name.is_empty() { "" } else { "-" };

@@ -74,7 +74,7 @@ impl MemberEndpoint {
         };
     }
 
-    pub(super) async fn connect(
+    pub(super) async fn reuse_or_open_connection(
         &self,
         dialer: &Dialer,
         flags: &V2ProxyConfig,
@@ -89,7 +89,7 @@ impl MemberEndpoint {
         }
     }
 
-    pub(super) async fn exchange(
+    pub(super) async fn forward_request_to_member(
         self: Arc<Self>,
         mut connection: HttpConnection,
         mut request: OutgoingRequest,

@@ -45,7 +45,7 @@ pub(super) struct V2ProxyHandler(pub(super) Arc<V2Proxy>);
 
 impl HttpHandler for V2ProxyHandler {
     fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
-        let page = self.0.own_page(&request);
+        let page = self.0.serve_metrics_or_endpoints_page(&request);
         Box::pin(async { page.unwrap_or_else(http_responses::not_found) })
     }
 
@@ -72,7 +72,7 @@ impl HttpHandler for V2ProxyHandler {
             if preflight.status != 200 || request.method == "OPTIONS" {
                 return preflight.into();
             }
-            let mut response = match proxy.own_page(&request) {
+            let mut response = match proxy.serve_metrics_or_endpoints_page(&request) {
                 Some(page) => page.into(),
                 None => proxy.forward(&request, body).await,
             };
@@ -90,7 +90,7 @@ impl V2Proxy {
         endpoints
     }
 
-    fn own_page(&self, request: &HttpRequest) -> Option<HttpResponse> {
+    fn serve_metrics_or_endpoints_page(&self, request: &HttpRequest) -> Option<HttpResponse> {
         Some(match &*request.path {
             "/metrics" => http_responses::ok(
                 CONTENT_TYPE,
@@ -121,14 +121,16 @@ impl V2Proxy {
         let mut attempts = 0;
         for endpoint in self.available_endpoints() {
             attempts += 1;
-            let connected = endpoint.connect(&self.dialer, &self.flags).await;
+            let connected = endpoint
+                .reuse_or_open_connection(&self.dialer, &self.flags)
+                .await;
             // Retry on another endpoint only for reads and failed connects: a write that was sent may have
             // been executed.
             let may_retry = connected.is_err() || matches!(method, "GET" | "HEAD");
             let outgoing = outgoing_request(method, request, body.clone());
             let exchange = async {
                 Arc::clone(&endpoint)
-                    .exchange(connected?, outgoing, &self.flags)
+                    .forward_request_to_member(connected?, outgoing, &self.flags)
                     .await
             };
             match exchange.await {

@@ -20,7 +20,7 @@ use kvorum_transport::{TlsServer, TransportServer, TransportSettings};
 use tracing::info;
 
 use crate::listeners;
-use crate::process_pages::process_pages;
+use crate::process_pages::new_metrics_and_pprof_handler;
 
 /// The v2 proxy's TLS settings for its listeners, the members' client URLs and their peer URLs.
 pub struct V2ProxySecurity {
@@ -34,7 +34,7 @@ pub struct V2ProxySecurity {
 
 /// Whether this process is a v2 proxy. A data directory that is in use overrides the flag.
 #[must_use]
-pub fn is_selected(config: &Config) -> bool {
+pub fn should_run_as_v2_proxy(config: &Config) -> bool {
     !config.member_directory().exists()
         && (config.v2_proxy.is_enabled() || cluster_file(config).exists())
 }
@@ -59,7 +59,7 @@ pub async fn start(config: &Config, security: V2ProxySecurity) -> Result<Transpo
         endpoints: members::track_members(config, security.peer_dialer, own).await?,
         dialer: security.client_dialer,
         flags: config.v2_proxy.clone(),
-        pages: process_pages(config, Arc::clone(&metrics)),
+        pages: new_metrics_and_pprof_handler(config, Arc::clone(&metrics)),
         process_metrics: Arc::clone(&metrics),
         metrics: metrics::RequestMetrics::default(),
     };

@@ -179,7 +179,9 @@ pub(super) async fn discover_via_service(
 /// Returns the TLS settings for the discovery service, or `None` if no flag asks for TLS.
 ///
 /// Source: etcd v3.7.1 `client/v3/config.go`, `newTLSConfig`.
-fn service_tls(settings: &DiscoveryConfig) -> Result<Option<Tls>, kvorum_client::Error> {
+fn discovery_service_tls_settings(
+    settings: &DiscoveryConfig,
+) -> Result<Option<Tls>, kvorum_client::Error> {
     let file = |path: &OsString| (!path.is_empty()).then(|| path.into());
     let options = TlsOptions {
         ca_file: file(&settings.cacert),
@@ -221,7 +223,7 @@ impl DiscoveryRegistry {
             Some((name, password)) if settings.password.is_empty() => (name, password),
             _ => (settings.user.as_str(), settings.password.as_str()),
         };
-        let tls = service_tls(settings)?;
+        let tls = discovery_service_tls_settings(settings)?;
         for endpoint in &settings.endpoints {
             if !name.is_empty() && is_plaintext(endpoint, tls.is_some()) {
                 warn!(

@@ -28,8 +28,11 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const WATCH_PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns the discovered members as `--initial-cluster` would list them.
-pub(super) async fn find_members(config: &Config, own: MemberId) -> Result<String, DiscoveryError> {
-    let directory = DiscoveryDirectory::new(&config.discovery.url, &config.discovery.proxy)?;
+pub(super) async fn register_and_wait_for_members(
+    config: &Config,
+    own: MemberId,
+) -> Result<String, DiscoveryError> {
+    let directory = V2DiscoveryClient::new(&config.discovery.url, &config.discovery.proxy)?;
     let size = directory.fetch_cluster_size().await?;
     let urls = config.initial_advertise_peer_urls.iter();
     let entry = urls
@@ -86,7 +89,7 @@ fn format_initial_cluster(entries: &[&str]) -> Result<String, DiscoveryServiceEr
     Ok(entries.join(","))
 }
 
-struct DiscoveryDirectory {
+struct V2DiscoveryClient {
     /// The origin to connect to: the discovery service or its proxy.
     server: String,
     /// The HTTP request target: a path, or the absolute URL when using a proxy.
@@ -101,7 +104,7 @@ struct DiscoveryResponse {
     json: Value,
 }
 
-impl DiscoveryDirectory {
+impl V2DiscoveryClient {
     fn new(url: &str, proxy: &str) -> Result<Self, DiscoveryServiceError> {
         let (mut server, mut target) = split_origin_and_path("--discovery", url)?;
         if !proxy.is_empty() {

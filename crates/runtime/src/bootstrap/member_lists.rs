@@ -86,7 +86,7 @@ pub(crate) fn find_by_id_or_url<'a>(
 }
 
 /// Whether both lists hold the same URLs, either literally or after name resolution.
-pub(super) fn same_urls(one: &[String], other: &[String]) -> bool {
+pub(super) fn urls_equal_after_resolution(one: &[String], other: &[String]) -> bool {
     let sorted = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
     if sorted(one) == sorted(other) {
         return true;

@@ -161,7 +161,7 @@ fn bootstrap_new_member(
     });
     let mut core = build_initial_core(config, &plan, opened.log, apply)?;
     Ok(BootstrappedMember {
-        first_start: begin_first_start_check(config, identity, &mut core),
+        first_start: require_peer_confirmation_on_first_start(config, identity, &mut core),
         core,
         identity,
         initial_peers: plan.initial_peers(),
@@ -171,7 +171,7 @@ fn bootstrap_new_member(
     })
 }
 
-fn begin_first_start_check(
+fn require_peer_confirmation_on_first_start(
     config: &Config,
     identity: MemberIdentity,
     core: &mut Core,

@@ -19,7 +19,9 @@ use kvorum_member::cluster::{ClusterMember, ReplacementInstructions, SERVER_VERS
 use kvorum_proto::ids::{ClusterId, MemberId};
 use tracing::{info, warn};
 
-use super::member_lists::{MemberListRequests, find_by_id_or_url, has_started_before, same_urls};
+use super::member_lists::{
+    MemberListRequests, find_by_id_or_url, has_started_before, urls_equal_after_resolution,
+};
 use super::{MemberStartError, discovery, discovery_v2, election_timeout};
 use crate::MemberIdentity;
 use crate::peer::{Dialer, MIN_CLUSTER_VERSION, rpc};
@@ -102,7 +104,7 @@ pub(super) async fn plan_bootstrap(
     dialer: &Dialer,
 ) -> Result<BootstrapPlan, MemberStartError> {
     let config = &with_discovered_members(config).await?;
-    let configured = config.founding_members()?;
+    let configured = config.validated_founding_members()?;
     let timeout = Duration::from_secs(1) + election_timeout(config);
     let members: Vec<ClusterMember> = configured
         .iter()
@@ -157,7 +159,8 @@ async fn with_discovered_members(config: &Config) -> Result<Config, MemberStartE
             &config.initial_advertise_peer_urls,
             &config.discovery.url,
         );
-        config.initial_cluster = discovery_v2::find_members(&config, own.id()).await?;
+        config.initial_cluster =
+            discovery_v2::register_and_wait_for_members(&config, own.id()).await?;
     }
     Ok(config)
 }
@@ -326,7 +329,7 @@ fn match_members_by_peer_urls(
     for member in running {
         let index = unmatched
             .iter()
-            .position(|other| same_urls(&member.peer_urls, &other.peer_urls));
+            .position(|other| urls_equal_after_resolution(&member.peer_urls, &other.peer_urls));
         let Some(index) = index else {
             return Err(format!(
                 "PeerURLs: no match found for existing member ({}, [{}]), last resolver error (<nil>)",

@@ -18,8 +18,8 @@ use tracing::{info, warn};
 
 use super::settings::{configured_vfs, consensus_config, new_lease_deadlines, wal_options};
 use super::{
-    BootstrappedMember, MemberStartError, begin_first_start_check, build_initial_core,
-    checkpoint_directory, new_member,
+    BootstrappedMember, MemberStartError, build_initial_core, checkpoint_directory, new_member,
+    require_peer_confirmation_on_first_start,
 };
 use crate::MemberIdentity;
 use crate::data_directory::DataDirectory;
@@ -84,7 +84,7 @@ pub(super) fn restart_from_wal(
         runtime.block_on(check)?;
     }
     let changes = if config.force_new_cluster && !unfinished {
-        force_new_cluster(identity, &apply, &mut recovered, wal_commit)?
+        build_force_new_cluster_entries(identity, &apply, &mut recovered, wal_commit)?
     } else {
         info!(
             cluster_id = %cluster,
@@ -111,7 +111,7 @@ pub(super) fn restart_from_wal(
         (core, BTreeMap::new())
     };
     Ok(BootstrappedMember {
-        first_start: begin_first_start_check(config, identity, &mut core),
+        first_start: require_peer_confirmation_on_first_start(config, identity, &mut core),
         core,
         identity,
         initial_peers,
@@ -129,7 +129,7 @@ fn is_freshly_restored(apply: &Apply, recovered: &wal::RecoveredRaftState) -> bo
 }
 
 /// Returns the entries that make this member the cluster's only one; see [`rescue`].
-fn force_new_cluster(
+fn build_force_new_cluster_entries(
     identity: MemberIdentity,
     apply: &Apply,
     recovered: &mut wal::RecoveredRaftState,

@@ -31,8 +31,15 @@ pub(super) fn log_cluster_version_change(from: Option<Version>, to: Version) {
 
 /// Logs readiness for a downgrade and new CORRUPT alarms. `before` is `None` after startup. Not called during
 /// WAL replay.
-pub(super) fn log_cluster_state_change(before: Option<&ClusterState>, now: &ClusterState) {
-    let reached = |cluster: &ClusterState| cluster.downgrade.reached_target(cluster.version);
+pub(super) fn log_downgrade_readiness_and_corrupt_alarms(
+    before: Option<&ClusterState>,
+    now: &ClusterState,
+) {
+    let reached = |cluster: &ClusterState| {
+        cluster
+            .downgrade
+            .target_if_cluster_reached_it(cluster.version)
+    };
     if let Some(target) = reached(now)
         && before.and_then(reached) != Some(target)
     {

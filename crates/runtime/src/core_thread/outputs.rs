@@ -22,7 +22,7 @@ use crate::{elections, measure};
 
 impl CoreThread {
     /// Dispatches the outputs of one step and records its latency.
-    pub(super) fn finish_machine_step(
+    pub(super) fn dispatch_step_outputs_and_record_latency(
         &mut self,
         machine: StateMachineKind,
         started: Instant,
@@ -198,7 +198,7 @@ impl CoreThread {
     }
 
     fn handle_apply_effect(&mut self, effect: &ApplyEffect) {
-        measure::record_apply_effect(self.published.metrics(), effect);
+        measure::record_time_if_compaction_finished(self.published.metrics(), effect);
         match effect {
             ApplyEffect::Tokens(change) => self.published.authenticator().update_tokens(change),
             ApplyEffect::MembershipChanged => self.membership_changed = true,
@@ -242,7 +242,7 @@ impl CoreThread {
             self.published.metrics().appends_sent.increment();
         }
         if message.r#type() == raftpb::MessageType::MsgHeartbeat {
-            self.record_heartbeat_sent(to);
+            self.record_heartbeat_and_warn_if_late(to);
         }
         if self.published.is_leader() {
             self.published.leader_latency().on_message_sent(
@@ -258,11 +258,11 @@ impl CoreThread {
         }
     }
 
-    fn record_heartbeat_sent(&mut self, to: MemberId) {
+    fn record_heartbeat_and_warn_if_late(&mut self, to: MemberId) {
         let interval = self.settings.tick;
-        if let Some(late) = self
-            .heartbeats
-            .record_and_check_delay(to, self.clock.now(), interval)
+        if let Some(late) =
+            self.heartbeats
+                .record_heartbeat_and_return_lateness(to, self.clock.now(), interval)
         {
             self.published.metrics().heartbeat_failures.increment();
             warn!(

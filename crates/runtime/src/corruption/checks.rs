@@ -114,7 +114,7 @@ pub async fn check_compaction_hashes_periodically(member: MemberHandle, interval
         let mut checked = 0;
         for hash in hashes.into_iter().rev() {
             checked += 1;
-            match members_agree_on_compaction_hash(&member, hash).await {
+            match check_compaction_hash_and_raise_alarms(&member, hash).await {
                 Some(true) => agreed = hash.revision,
                 Some(false) => {}
                 None => continue,
@@ -129,7 +129,10 @@ pub async fn check_compaction_hashes_periodically(member: MemberHandle, interval
 }
 
 /// Compares the hash of one compaction, and raises alarms. Returns `None` if some members could not be compared.
-async fn members_agree_on_compaction_hash(member: &MemberHandle, hash: HashKv) -> Option<bool> {
+async fn check_compaction_hash_and_raise_alarms(
+    member: &MemberHandle,
+    hash: HashKv,
+) -> Option<bool> {
     let comparison =
         compare_hashes_and_record_result(member, "compaction", HashTarget::Compaction(hash))
             .await?;
@@ -171,7 +174,7 @@ async fn compare_hashes_and_record_result(
     check: &str,
     target: HashTarget,
 ) -> Option<HashComparison> {
-    let comparison = HashComparison::compare_and_confirm(member, target).await;
+    let comparison = HashComparison::compare_hashes_and_recheck_mismatch(member, target).await;
     let result = match &comparison {
         Some(comparison) if !comparison.corrupt_members().is_empty() => "mismatch",
         Some(comparison) if comparison.skipped == 0 => "match",

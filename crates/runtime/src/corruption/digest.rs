@@ -24,7 +24,7 @@ const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Compares digests with the peers until the member stops. If the member has diverged, takes it out of service.
-pub async fn compare_digests(member: MemberHandle) {
+pub async fn compare_digests_until_stopped(member: MemberHandle) {
     let auditor = DigestAuditor {
         audit: Arc::new(Mutex::new(DivergenceAudit::new(member.identity().member))),
         member: member.clone(),
@@ -68,7 +68,9 @@ impl DigestAuditor {
             let (found, verified) = ended.await?;
             self.member.metrics().digest_verified.set(verified.0 as f64);
             if let Some((finding, dispute)) = found
-                && self.handle_finding(finding, &dispute).await
+                && self
+                    .handle_dispute_and_check_if_outvoted(finding, &dispute)
+                    .await
             {
                 return Some(dispute);
             }
@@ -137,7 +139,11 @@ impl DigestAuditor {
     }
 
     /// Acts on the outcome of a digest mismatch, and returns whether this member is the one that diverged.
-    async fn handle_finding(&self, finding: DisputeOutcome, dispute: &DisputedEntry) -> bool {
+    async fn handle_dispute_and_check_if_outvoted(
+        &self,
+        finding: DisputeOutcome,
+        dispute: &DisputedEntry,
+    ) -> bool {
         let member = &self.member;
         let (index, digests) = (dispute.index.0, format_digests(dispute));
         let is_settled = match finding {
@@ -154,7 +160,11 @@ impl DigestAuditor {
                     digests,
                     "members' digests differ at a log entry and no digest has a majority; comparing hashes"
                 );
-                let survey = HashComparison::compare_and_confirm(member, HashTarget::Current).await;
+                let survey = HashComparison::compare_hashes_and_recheck_mismatch(
+                    member,
+                    HashTarget::Current,
+                )
+                .await;
                 let Some(VoteResult::Majority { outvoted }) = survey.map(|it| it.tally) else {
                     return false;
                 };

@@ -56,7 +56,7 @@ impl HashComparison {
     /// Compares hashes. A mismatch counts only if a second comparison blames the same members, so that
     /// neither a lost response nor a hash taken during an etcd member's compaction raises an alarm. Returns
     /// `None` if inconclusive.
-    pub(super) async fn compare_and_confirm(
+    pub(super) async fn compare_hashes_and_recheck_mismatch(
         member: &MemberHandle,
         target: HashTarget,
     ) -> Option<Self> {

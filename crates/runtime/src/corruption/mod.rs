@@ -12,4 +12,4 @@ pub use checks::{
     DataInconsistencyError, check_compaction_hashes_periodically, run_initial_corruption_check,
     run_periodic_corruption_checks,
 };
-pub use digest::compare_digests;
+pub use digest::compare_digests_until_stopped;

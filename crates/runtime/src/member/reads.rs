@@ -23,7 +23,10 @@ impl MemberHandle {
     }
 
     /// Like [`read_index`](Self::read_index), outside of a connection's turn.
-    pub fn read_index_now(&self, callback: impl FnOnce(Result<(), RequestError>) + Send + 'static) {
+    pub fn read_index_outside_turn(
+        &self,
+        callback: impl FnOnce(Result<(), RequestError>) + Send + 'static,
+    ) {
         self.run_in_new_turn(|turn| self.read_index(turn, callback));
     }
 
@@ -34,7 +37,7 @@ impl MemberHandle {
     /// The read index request failed or timed out.
     pub async fn wait_for_read_index(&self) -> Result<(), RequestError> {
         let (sender, receiver) = oneshot::channel();
-        self.read_index_now(move |confirmed| _ = sender.send(confirmed));
+        self.read_index_outside_turn(move |confirmed| _ = sender.send(confirmed));
         receiver.await.unwrap_or(Err(RequestError::Stopped))
     }
 }

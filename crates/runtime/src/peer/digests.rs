@@ -81,7 +81,7 @@ impl DigestClient {
 }
 
 /// Parses the digest scheme and the span of log entries from a digest request's query string.
-pub(crate) fn parse_query(query: &str) -> Option<(u64, EntrySpan)> {
+pub(crate) fn parse_digest_query(query: &str) -> Option<(u64, EntrySpan)> {
     let number = |name: &str| -> Option<u64> {
         let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
         pairs.find(|(key, _)| *key == name)?.1.parse().ok()

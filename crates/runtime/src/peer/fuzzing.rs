@@ -7,7 +7,7 @@ use super::wire::{Frame, RaftStreamDecoder, RaftStreamEncoder, StreamKind, WireE
 
 /// Encodes `messages` and a link heartbeat as a valid Raft stream of each kind.
 #[must_use]
-pub fn valid_streams(messages: &[raftpb::Message]) -> Vec<Vec<u8>> {
+pub fn encode_valid_raft_streams(messages: &[raftpb::Message]) -> Vec<Vec<u8>> {
     let encode = |kind: StreamKind| {
         let (mut encoder, mut bytes) = (RaftStreamEncoder::new(kind), BytesMut::new());
         for message in messages.iter().filter(|message| kind.can_carry(message)) {

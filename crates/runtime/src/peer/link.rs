@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use super::dialing::PeerUrlPicker;
 use super::outbox::{OutboundStreamBody, OutboxPushError, PeerOutbox};
-use super::status::PeerStatus;
+use super::status::PeerReachabilityTracker;
 use super::wire::StreamKind;
 use super::{LocalMemberContext, pipeline, probe, reader};
 use crate::command::CoreCommand;
@@ -42,7 +42,7 @@ type UnsentProposals = VecDeque<(Instant, Box<raftpb::Message>)>;
 pub(super) struct PeerLink {
     pub(super) id: MemberId,
     pub(super) urls: PeerUrlPicker,
-    pub(super) status: PeerStatus,
+    pub(super) status: PeerReachabilityTracker,
     /// Notified on any request or response from the peer.
     pub(super) peer_alive: Notify,
     /// Notified when the peer opens a stream.
@@ -74,7 +74,7 @@ impl PeerLink {
         let link = Arc::new(Self {
             id,
             urls: PeerUrlPicker::new(urls.clone()),
-            status: PeerStatus::new(local.identity.member, id, metrics),
+            status: PeerReachabilityTracker::new(local.identity.member, id, metrics),
             peer_alive: Notify::new(),
             stream_opened: Notify::new(),
             received_bytes: metrics.peer_received_bytes.with_labels(&[&label]),
@@ -216,7 +216,7 @@ impl PeerLink {
 
     /// Handles a message that found no connection. Raft does not retry proposals and a client is waiting, so
     /// they are held until the peer opens a stream. Returns false if the message was dropped.
-    pub(super) fn requeue_unsent_message(&self, message: Box<raftpb::Message>) -> bool {
+    pub(super) fn retry_on_stream_or_hold_proposal(&self, message: Box<raftpb::Message>) -> bool {
         // Hold the lock until the message is stored, so that a stream opening concurrently picks it up.
         let slot = self.lock_outbox(StreamKind::Messages);
         let pushed = match slot.as_ref() {

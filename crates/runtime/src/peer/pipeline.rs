@@ -53,7 +53,7 @@ pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQue
                 if let Some(error) = error {
                     link.status.mark_inactive("write", &error);
                 }
-                if !link.requeue_unsent_message(message) {
+                if !link.retry_on_stream_or_hold_proposal(message) {
                     link.sent_failures.increment();
                     link.report_unreachable();
                 }
@@ -101,14 +101,18 @@ async fn post_raft_message(
     let (status, text) = timeout(RESPONSE_TIMEOUT, exchange)
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    handle_post_response(link, status, &text)?;
+    check_post_status_and_stop_if_removed(link, status, &text)?;
     link.sent_bytes.add(length);
     Ok(connection)
 }
 
 /// Checks that the peer accepted a posted Raft message or snapshot. Stops this member if the peer reports
 /// that it was removed.
-pub(super) fn handle_post_response(link: &PeerLink, status: u16, text: &[u8]) -> io::Result<()> {
+pub(super) fn check_post_status_and_stop_if_removed(
+    link: &PeerLink,
+    status: u16,
+    text: &[u8],
+) -> io::Result<()> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim();
     match status {

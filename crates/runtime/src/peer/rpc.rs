@@ -22,10 +22,10 @@ use kvorum_transport::{IncomingResponse, OutgoingHttpBody, OutgoingRequest};
 /// Size limit of a peer's response: large enough for a member list or all keys of a lease.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The HTTP header that carries [`PeerMembership::founding_revision`].
+/// The HTTP header that carries [`PeerMemberListResponse::founding_revision`].
 pub(crate) const FOUNDING_REVISION_HEADER: &str = "x-kvorum-founding-revision";
 
-pub(super) struct PeerResponse {
+pub(super) struct PeerHttpResponse {
     pub(super) status: u16,
     pub(super) cluster: Option<ClusterId>,
     founding_revision: Option<i64>,
@@ -40,7 +40,7 @@ async fn send_protobuf_request(
     path: String,
     body: Vec<u8>,
     time_limit: Duration,
-) -> io::Result<PeerResponse> {
+) -> io::Result<PeerHttpResponse> {
     let mut headers = Vec::new();
     if !body.is_empty() {
         headers.push(("Content-Type", "application/protobuf".to_owned()));
@@ -60,7 +60,7 @@ pub(super) async fn send_peer_request(
     url: &str,
     request: OutgoingRequest,
     time_limit: Duration,
-) -> io::Result<PeerResponse> {
+) -> io::Result<PeerHttpResponse> {
     let exchange = async {
         let mut connection = dialer.dial(url, time_limit.min(DIAL_TIMEOUT)).await?;
         let response = connection.send(request).await?;
@@ -68,7 +68,7 @@ pub(super) async fn send_peer_request(
         let founding_revision = response.header(FOUNDING_REVISION_HEADER);
         let founding_revision = founding_revision.and_then(|it| it.parse().ok());
         let body = response.body.read_to_end(RESPONSE_BYTES_MAX).await;
-        Ok(PeerResponse {
+        Ok(PeerHttpResponse {
             status,
             cluster,
             founding_revision,
@@ -84,7 +84,7 @@ fn parse_cluster_id_header(response: &IncomingResponse) -> Option<ClusterId> {
     u64::from_str_radix(id, 16).ok().map(ClusterId)
 }
 
-pub(super) fn unexpected_status_error(response: &PeerResponse) -> io::Error {
+pub(super) fn unexpected_status_error(response: &PeerHttpResponse) -> io::Error {
     let text = String::from_utf8_lossy(&response.body);
     io::Error::other(format!(
         "peer returned unexpected HTTP status {}: {}",
@@ -93,7 +93,7 @@ pub(super) fn unexpected_status_error(response: &PeerResponse) -> io::Error {
     ))
 }
 
-pub(crate) struct PeerMembership {
+pub(crate) struct PeerMemberListResponse {
     pub(crate) cluster: ClusterId,
     pub(crate) members: Vec<ClusterMember>,
     /// The peer's initial revision, if its log has only the founding entries. etcd members do not report it.
@@ -108,7 +108,7 @@ pub(crate) async fn fetch_members(
     dialer: &Dialer,
     url: &str,
     time_limit: Duration,
-) -> io::Result<PeerMembership> {
+) -> io::Result<PeerMemberListResponse> {
     let response = send_protobuf_request(
         dialer,
         url,
@@ -119,7 +119,7 @@ pub(crate) async fn fetch_members(
     )
     .await?;
     match (response.status, response.cluster) {
-        (200, Some(cluster)) => Ok(PeerMembership {
+        (200, Some(cluster)) => Ok(PeerMemberListResponse {
             cluster,
             members: serde_json::from_slice(&response.body)?,
             founding_revision: response.founding_revision,

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 use kvorum_metrics::{Counter, Gauge, Metrics};
 
 #[derive(Debug)]
-pub(super) struct PeerStatus {
+pub(super) struct PeerReachabilityTracker {
     peer: MemberId,
     reachability: Mutex<PeerReachability>,
     active: Arc<Gauge>,
@@ -24,7 +24,7 @@ struct PeerReachability {
     is_removed: bool,
 }
 
-impl PeerStatus {
+impl PeerReachabilityTracker {
     pub(super) fn new(local: MemberId, peer: MemberId, metrics: &Metrics) -> Self {
         let labels = [local.to_string(), peer.to_string()];
         let labels = labels.each_ref().map(String::as_str);

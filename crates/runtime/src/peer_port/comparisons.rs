@@ -60,7 +60,7 @@ pub(super) async fn handle_digest_request(
     if let Some(rejection) = reject_wrong_method_or_recipient(member, request) {
         return rejection;
     }
-    let Some((scheme, span)) = digests::parse_query(&request.query) else {
+    let Some((scheme, span)) = digests::parse_digest_query(&request.query) else {
         return http_responses::error(
             400,
             "digest query parameters scheme, from and to must be numbers",
@@ -75,7 +75,11 @@ pub(super) async fn handle_digest_request(
             "this member has diverged from the majority",
         );
     }
-    let digest = member.query_core(move |core| core.applied_state().digest_history().digest(span));
+    let digest = member.query_core(move |core| {
+        core.applied_state()
+            .digest_history()
+            .digest_of_retained_entries(span)
+    });
     match digest.await.flatten() {
         Some(digest) => http_responses::ok("application/json", digests::encode_digest_json(digest)),
         None => http_responses::error(404, "no digests for the requested log entries"),

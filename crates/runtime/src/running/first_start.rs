@@ -51,7 +51,7 @@ pub(super) async fn verify_first_start_with_peers(
         let cluster = member.read_view().cluster;
         for peer in cluster.membership.members() {
             if peer.id() != own.id() && known.insert(peer.id()) {
-                tasks.spawn(poll_peer_for_own_record(
+                tasks.spawn(poll_peer_for_own_start_status(
                     member.clone(),
                     own.clone(),
                     revision,
@@ -64,7 +64,7 @@ pub(super) async fn verify_first_start_with_peers(
     }
 }
 
-async fn poll_peer_for_own_record(
+async fn poll_peer_for_own_start_status(
     member: MemberHandle,
     own: ClusterMember,
     revision: i64,
@@ -79,7 +79,7 @@ async fn poll_peer_for_own_record(
     let grace_deadline = Instant::now() + grace_period;
     loop {
         for url in &peer.peer_urls {
-            let Some(record) = fetch_own_record_from_peer(&member, &own, revision, url).await
+            let Some(record) = fetch_own_start_status_from_peer(&member, &own, revision, url).await
             else {
                 continue;
             };
@@ -98,7 +98,7 @@ async fn poll_peer_for_own_record(
 
 /// Asks a peer whether this member has started before. Returns `None` if this member has been replaced, in
 /// which case it is stopped.
-async fn fetch_own_record_from_peer(
+async fn fetch_own_start_status_from_peer(
     member: &MemberHandle,
     own: &ClusterMember,
     revision: i64,

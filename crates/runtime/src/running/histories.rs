@@ -45,7 +45,7 @@ pub(super) async fn compare_log_with_all_peers(member: MemberHandle) {
 
 async fn compare_log_with_peer(member: MemberHandle, peer: ClusterMember) -> HistoryCheck {
     let consistent = HistoryCheck::Matches(peer.id());
-    let last = committed_entry(&member, LogIndex(u64::MAX)).await;
+    let last = latest_committed_entry_up_to(&member, LogIndex(u64::MAX)).await;
     let Some(last) = last.map(|entry| LogIndex(entry.index())) else {
         return consistent;
     };
@@ -57,7 +57,7 @@ async fn compare_log_with_peer(member: MemberHandle, peer: ClusterMember) -> His
                 Err(_) => continue,
             };
         let index = LogIndex(theirs.index());
-        let ours = committed_entry(&member, index).await;
+        let ours = latest_committed_entry_up_to(&member, index).await;
         let Some(ours) = ours.filter(|ours| ours.index() == index.0) else {
             return consistent;
         };
@@ -88,8 +88,8 @@ fn entries_match(ours: &Entry, theirs: &Entry) -> bool {
     ours.term() == theirs.term() && (ours.term() <= 1 || ours.data() == theirs.data())
 }
 
-async fn committed_entry(member: &MemberHandle, up_to: LogIndex) -> Option<Entry> {
-    let entry = member.query_core(move |core| core.committed_entry(up_to));
+async fn latest_committed_entry_up_to(member: &MemberHandle, up_to: LogIndex) -> Option<Entry> {
+    let entry = member.query_core(move |core| core.last_committed_entry_up_to(up_to));
     entry.await.flatten()
 }
 

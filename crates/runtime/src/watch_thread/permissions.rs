@@ -37,7 +37,10 @@ impl WatchThread {
         Ok(())
     }
 
-    pub(super) fn recheck_watchers(&mut self, permissions: Arc<AuthStore>) {
+    pub(super) fn update_permissions_and_cancel_denied_watchers(
+        &mut self,
+        permissions: Arc<AuthStore>,
+    ) {
         for (id, stream) in &self.streams {
             let access = permissions.permission_checker(stream.user.principal());
             if access.check_root().is_err() {

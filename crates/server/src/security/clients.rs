@@ -12,19 +12,19 @@ use super::{
     with_versions_and_ciphers,
 };
 use kvorum_config::{Config, Url};
-use kvorum_transport::{CertificateFile, PortRole, TlsServer, TransportTlsOptions};
+use kvorum_transport::{CertificateExpiryTracker, PortRole, TlsServer, TransportTlsOptions};
 
 /// The TLS configurations of the client-facing ports.
-pub(crate) struct ClientSecurity {
+pub(crate) struct ClientPortTlsConfigs {
     /// TLS for client and HTTP URLs; `None` without an https URL among them.
     pub(crate) clients: Option<Arc<TlsServer>>,
     /// TLS for metrics URLs; `None` without an https URL among them.
     pub(crate) metrics: Option<Arc<TlsServer>>,
     /// The certificate files whose expiry is monitored.
-    pub(crate) certificates: Vec<CertificateFile>,
+    pub(crate) certificates: Vec<CertificateExpiryTracker>,
 }
 
-impl ClientSecurity {
+impl ClientPortTlsConfigs {
     /// Reads the TLS files named by the flags, or creates a certificate for `--auto-tls`.
     ///
     /// # Errors
@@ -55,7 +55,7 @@ impl ClientSecurity {
         let has_secure_metrics = config.listen_metrics_urls.iter().any(Url::is_tls);
         let mut certificates = Vec::new();
         if has_tls || has_secure_metrics {
-            certificates = CertificateFile::open_all(&options);
+            certificates = CertificateExpiryTracker::open_all(&options);
             log_tls_settings(PortRole::Client, config, tls, &options);
         }
         // Only metrics ports compare the client's address with its certificate.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kvorum_metrics::Metrics;
-use kvorum_transport::CertificateFile;
+use kvorum_transport::CertificateExpiryTracker;
 use tracing::warn;
 
 /// How often the certificate files are checked for changes.
@@ -15,7 +15,7 @@ const DAY_SECONDS: f64 = 86_400.0;
 
 /// Warns about expiring certificates for as long as the member runs.
 pub(crate) async fn monitor_certificate_expiry(
-    mut files: Vec<CertificateFile>,
+    mut files: Vec<CertificateExpiryTracker>,
     metrics: Arc<Metrics>,
 ) {
     if files.is_empty() {

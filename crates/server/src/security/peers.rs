@@ -14,19 +14,19 @@ use super::{
 use kvorum_config::{Config, Scheme};
 use kvorum_runtime::peer::Dialer;
 use kvorum_transport::{
-    CertificateFile, PortRole, TlsClient, TlsError, TlsServer, TransportTlsOptions,
+    CertificateExpiryTracker, PortRole, TlsClient, TlsError, TlsServer, TransportTlsOptions,
 };
 
-pub(crate) struct PeerSecurity {
+pub(crate) struct PeerTlsAndDialer {
     /// TLS for the peer listeners, or `None` without an https peer URL.
     pub(crate) server: Option<Arc<TlsServer>>,
     /// Uses TLS for peers with https URLs.
     pub(crate) dialer: Dialer,
     /// The certificate files whose expiry is monitored.
-    pub(crate) certificates: Vec<CertificateFile>,
+    pub(crate) certificates: Vec<CertificateExpiryTracker>,
 }
 
-impl PeerSecurity {
+impl PeerTlsAndDialer {
     /// Reads the peer TLS files named by the flags, or creates a certificate for `--peer-auto-tls`. If
     /// `initialized`, the member has a WAL and the discovery flags are ignored.
     ///
@@ -56,7 +56,7 @@ impl PeerSecurity {
         if is_used {
             log_tls_settings(PortRole::Peer, config, tls, &options);
         }
-        let certificates = CertificateFile::open_all(&options);
+        let certificates = CertificateExpiryTracker::open_all(&options);
         let client = TlsClient::new(options);
         if is_used {
             client.load_files()?;

@@ -39,7 +39,8 @@ impl SingleMemberFixture {
         let runtime = tokio::runtime::Runtime::new().expect("create runtime");
         let mut directory =
             DataDirectory::open(config.data_dir.as_ref()).expect("open data directory");
-        let security = PeerSecurity::from_config(&config, false).expect("load peer TLS settings");
+        let security =
+            PeerTlsAndDialer::from_config(&config, false).expect("load peer TLS settings");
         let networking = (runtime.handle(), security.dialer);
         let metrics = Arc::new(Metrics::new(false));
         let running = bootstrap_and_start_member(&config, &mut directory, &metrics, networking);

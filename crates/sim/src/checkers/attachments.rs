@@ -26,7 +26,7 @@ pub(super) fn check_keys_deleted_with_lease(history: &RunHistory) -> Result<(), 
     for (revision, (at, changes)) in &history.published {
         // First check the lease revokes that were acknowledged at earlier revisions.
         let later = revokes.split_off(revision);
-        attached.end_revoked_leases(std::mem::replace(&mut revokes, later))?;
+        attached.check_revoked_leases_have_no_keys(std::mem::replace(&mut revokes, later))?;
         let mut ended = BTreeSet::new();
         for change in changes {
             let key = change.key();
@@ -44,12 +44,14 @@ pub(super) fn check_keys_deleted_with_lease(history: &RunHistory) -> Result<(), 
             }
         }
         for lease in ended {
-            attached.end_lease(lease).map_err(|details| {
-                format!("keys outlived their lease at revision {revision}: {details}")
-            })?;
+            attached
+                .end_lease_and_check_no_keys(lease)
+                .map_err(|details| {
+                    format!("keys outlived their lease at revision {revision}: {details}")
+                })?;
         }
     }
-    attached.end_revoked_leases(revokes)
+    attached.check_revoked_leases_have_no_keys(revokes)
 }
 
 /// Returns the revoked leases, keyed by the revision in the response.
@@ -87,7 +89,7 @@ impl<'a> LeaseAttachments<'a> {
         Some(lease)
     }
 
-    fn end_lease(&mut self, lease: i64) -> Result<(), String> {
+    fn end_lease_and_check_no_keys(&mut self, lease: i64) -> Result<(), String> {
         self.ended.insert(lease);
         match self.keys_of.remove(&lease) {
             Some(left) if !left.is_empty() => Err(format!(
@@ -97,10 +99,13 @@ impl<'a> LeaseAttachments<'a> {
         }
     }
 
-    fn end_revoked_leases(&mut self, revokes: BTreeMap<i64, Vec<i64>>) -> Result<(), String> {
+    fn check_revoked_leases_have_no_keys(
+        &mut self,
+        revokes: BTreeMap<i64, Vec<i64>>,
+    ) -> Result<(), String> {
         for (revision, leases) in revokes {
             for lease in leases {
-                let ended = self.end_lease(lease);
+                let ended = self.end_lease_and_check_no_keys(lease);
                 ended.map_err(|details| format!("keys outlived a lease revoke acknowledged at revision {revision}: {details}"))?;
             }
         }

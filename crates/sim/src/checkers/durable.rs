@@ -70,7 +70,7 @@ pub(super) fn check_no_lost_writes(history: &RunHistory) -> Result<(), String> {
         let RequestOutcome::Replied(reply) = &operation.outcome else {
             continue;
         };
-        if !created_revision(&operation.request, reply) {
+        if !request_created_a_revision(&operation.request, reply) {
             continue;
         }
         let revision = reply.revision().unwrap_or_default();
@@ -131,7 +131,7 @@ fn written_pairs(request: &ClientRequest) -> Vec<(&Bytes, &Bytes)> {
     }
 }
 
-fn created_revision(request: &ClientRequest, reply: &ClientResponse) -> bool {
+fn request_created_a_revision(request: &ClientRequest, reply: &ClientResponse) -> bool {
     match (request, reply) {
         (ClientRequest::Put { .. }, _) => true,
         (ClientRequest::Txn(_), ClientResponse::Txn { succeeded, .. }) => *succeeded,

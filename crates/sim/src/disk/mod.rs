@@ -425,7 +425,7 @@ impl DiskFile {
     }
 
     /// If the sync failed, excludes its bytes from later syncs.
-    fn record_sync_result(&self, synced: io::Result<()>) -> io::Result<()> {
+    fn mark_sectors_if_sync_failed(&self, synced: io::Result<()>) -> io::Result<()> {
         if synced.is_err() {
             let mut state = self.disk.lock();
             if !state.crashed && state.boot == self.boot {
@@ -480,7 +480,7 @@ impl VfsFile for DiskFile {
             }
             Ok(())
         });
-        self.record_sync_result(synced)
+        self.mark_sectors_if_sync_failed(synced)
     }
 
     fn reserve(&mut self, length: u64) -> io::Result<()> {
@@ -509,7 +509,7 @@ impl VfsFile for DiskFile {
             }
             Ok(())
         });
-        self.record_sync_result(synced)
+        self.mark_sectors_if_sync_failed(synced)
     }
 
     fn try_lock(&mut self) -> io::Result<bool> {

@@ -46,7 +46,8 @@ impl ClientWorkload for CounterWorkload {
     fn record_outcome(&mut self, operation: &ClientOperation) {
         match &operation.outcome {
             RequestOutcome::Replied(ClientResponse::Pairs { pairs, .. }) => {
-                let (modified, number) = pairs.first().map_or((0, 0), revision_and_count);
+                let (modified, number) =
+                    pairs.first().map_or((0, 0), mod_revision_and_counter_value);
                 self.last_read = Some((self.counter_number, modified, number));
             }
             // Another client won. Retry with the value that the failed transaction read.
@@ -56,7 +57,7 @@ impl ClientWorkload for CounterWorkload {
                 ..
             }) => {
                 if let Some(Some(pair)) = found.first() {
-                    let (modified, number) = revision_and_count(pair);
+                    let (modified, number) = mod_revision_and_counter_value(pair);
                     self.last_read = Some((self.counter_number, modified, number));
                 }
             }
@@ -65,7 +66,7 @@ impl ClientWorkload for CounterWorkload {
     }
 }
 
-fn revision_and_count(pair: &KeyValuePair) -> (i64, u64) {
+fn mod_revision_and_counter_value(pair: &KeyValuePair) -> (i64, u64) {
     (pair.mod_revision, parse_counter(&pair.value))
 }
 

@@ -37,18 +37,22 @@ impl ClientWorkload for RegisterWorkload {
                     .get(&key)
                     .filter(|_| random.chance(1, 2));
                 let as_created = created.map(|created| ExpectedRevision::Created(*created));
-                let holds = as_created.unwrap_or_else(|| self.last_seen_revision(&key));
+                let holds = as_created.unwrap_or_else(|| self.expect_last_seen_mod_revision(&key));
                 put_if(key, holds, values.random_value(random), 0)
             }
             38..50 => self.two_key_txn(values, random),
             50..56 => ClientRequest::Delete(KeySpan::single_key(random_key(random))),
             56..60 => ClientRequest::Delete(random_key_range(random)),
             60..76 => linearizable_read(random_key_range(random)),
-            76..84 => self.read_at_revision(random, 0, true),
+            76..84 => self.random_range_read_at_revision(random, 0, true),
             84..90 => {
                 let behind = random.below(40) as i64;
                 let serializable = random.chance(1, 2);
-                self.read_at_revision(random, (self.revision - behind).max(1), serializable)
+                self.random_range_read_at_revision(
+                    random,
+                    (self.revision - behind).max(1),
+                    serializable,
+                )
             }
             90..96 => ClientRequest::Range {
                 keys: random_key_range(random),
@@ -108,7 +112,7 @@ impl ClientWorkload for RegisterWorkload {
 }
 
 impl RegisterWorkload {
-    fn last_seen_revision(&self, key: &Bytes) -> ExpectedRevision {
+    fn expect_last_seen_mod_revision(&self, key: &Bytes) -> ExpectedRevision {
         ExpectedRevision::Modified(self.mod_revisions.get(key).copied().unwrap_or_default())
     }
 
@@ -123,7 +127,7 @@ impl RegisterWorkload {
                 .iter()
                 .map(|key| TxnCondition {
                     key: key.clone(),
-                    expected: self.last_seen_revision(key),
+                    expected: self.expect_last_seen_mod_revision(key),
                 })
                 .collect(),
         };
@@ -136,7 +140,7 @@ impl RegisterWorkload {
         ClientRequest::Txn(ClientTxn { conditions, writes })
     }
 
-    fn read_at_revision(
+    fn random_range_read_at_revision(
         &self,
         random: &mut SimRng,
         revision: i64,

@@ -58,12 +58,12 @@ impl Simulation {
             return self.report_violation("members apply the same log", details);
         }
         if to.0.is_multiple_of(COMPARED_ONE_IN) {
-            self.compare_states(node_index);
+            self.check_state_digest_agrees(node_index);
         }
     }
 
     /// Members that applied the same entries are in the same state.
-    pub(super) fn compare_states(&mut self, node_index: NodeIndex) {
+    pub(super) fn check_state_digest_agrees(&mut self, node_index: NodeIndex) {
         let Some(process) = &self.nodes[node_index].process else {
             return;
         };
@@ -77,7 +77,11 @@ impl Simulation {
         self.count_event("states compared");
     }
 
-    pub(super) fn on_leadership_change(&mut self, node_index: NodeIndex, leadership: &Leadership) {
+    pub(super) fn record_and_check_new_leader(
+        &mut self,
+        node_index: NodeIndex,
+        leadership: &Leadership,
+    ) {
         if leadership.role != RaftRole::Leader {
             return;
         }

@@ -30,7 +30,7 @@ pub(super) fn backup_and_restore(apply: &Apply, crash_random: SimRng) -> Result<
 fn try_backup_and_restore(apply: &Apply, crash_random: SimRng) -> Result<Apply, Box<dyn Error>> {
     let disk = Disk::new(crash_random);
     let path = Path::new("/backup");
-    write_database(&disk, path, apply)?;
+    export_backup_file(&disk, path, apply)?;
     let founding = RestoreClusterConfig {
         members: vec![member_record(MEMBER, false)],
         local_id: MEMBER,
@@ -53,7 +53,7 @@ fn try_backup_and_restore(apply: &Apply, crash_random: SimRng) -> Result<Apply, 
     Ok(checkpoint::open(&state, recovered, local)?.apply)
 }
 
-fn write_database(disk: &Disk, path: &Path, apply: &Apply) -> Result<(), Box<dyn Error>> {
+fn export_backup_file(disk: &Disk, path: &Path, apply: &Apply) -> Result<(), Box<dyn Error>> {
     let backend = BackendExport::new(apply);
     let mut sizing = BackendSizer::new(&backend);
     while sizing.step(STEP)? {}

@@ -39,7 +39,7 @@ impl SimClient {
     }
 
     /// A put that tests whether the cluster accepts writes.
-    pub(super) fn probe_request(&mut self, random: &mut SimRng) -> ClientRequest {
+    pub(super) fn probe_put_request(&mut self, random: &mut SimRng) -> ClientRequest {
         ClientRequest::Put {
             key: "probe".into(),
             value: self.values.random_value(random),
@@ -62,7 +62,7 @@ pub(super) fn read_all(revision: i64) -> ClientRequest {
     }
 }
 
-pub(super) fn new_operation(
+pub(super) fn new_pending_operation(
     client: u32,
     invoked: Moment,
     request: ClientRequest,

@@ -40,22 +40,22 @@ enum ComebackStage {
     /// The first leader is isolated.
     Isolated,
     /// A second leader was elected, and the first is connected to a bare majority.
-    Reconnected(OtherParticipants),
+    Reconnected(SecondLeaderAndWitnesses),
     /// From this time on, the network delivers only the first leader's old log entries.
-    Replicating(OtherParticipants, Moment),
+    Replicating(SecondLeaderAndWitnesses, Moment),
     /// The second leader is connected to the same majority, so that it can overwrite the old entries.
-    Overwritten(OtherParticipants),
+    Overwritten(SecondLeaderAndWitnesses),
 }
 
 /// The members in the drill other than the first leader.
 #[derive(Clone)]
-struct OtherParticipants {
+struct SecondLeaderAndWitnesses {
     second: NodeIndex,
     /// Voters that form a bare majority with either leader.
     witnesses: Vec<NodeIndex>,
 }
 
-impl OtherParticipants {
+impl SecondLeaderAndWitnesses {
     fn majority_with(&self, leader: NodeIndex) -> Vec<NodeIndex> {
         [&[leader], &*self.witnesses].concat()
     }
@@ -96,7 +96,7 @@ impl Simulation {
         if self.voters().len() < 3 || !self.drill_state.random.chance(1, 20) {
             return;
         }
-        self.log_fault(first, "is isolated", "leaders isolated");
+        self.log_and_count_fault(first, "is isolated", "leaders isolated");
         self.partition(&[first], self.now + PARTITION_DURATION);
         self.drill_state.comeback = Some(LeaderComebackDrill {
             first,
@@ -120,7 +120,7 @@ impl Simulation {
         let first = comeback.first;
         match &comeback.stage {
             ComebackStage::Isolated if node_index != first => {
-                let others = self.pick_other_participants(first, node_index);
+                let others = self.pick_witnesses_for_second_leader(first, node_index);
                 let comeback = self.drill_state.comeback.take();
                 // Without uncommitted entries, the first leader cannot win again and there is nothing to
                 // test.
@@ -145,11 +145,11 @@ impl Simulation {
     }
 
     /// Picks the drill's other members. Returns `None` if too few voters are running.
-    fn pick_other_participants(
+    fn pick_witnesses_for_second_leader(
         &mut self,
         first: NodeIndex,
         second: NodeIndex,
-    ) -> Option<OtherParticipants> {
+    ) -> Option<SecondLeaderAndWitnesses> {
         let mut voters = self.voters();
         let witnesses_wanted = voters.len() / 2;
         voters.retain(|node_index| {
@@ -162,7 +162,8 @@ impl Simulation {
             voters.remove(one);
         }
         let witnesses = voters;
-        (witnesses.len() == witnesses_wanted).then_some(OtherParticipants { second, witnesses })
+        (witnesses.len() == witnesses_wanted)
+            .then_some(SecondLeaderAndWitnesses { second, witnesses })
     }
 
     fn voters(&self) -> Vec<NodeIndex> {
@@ -197,7 +198,7 @@ impl Simulation {
             ComebackStage::Reconnected(others) if from == comeback.first => {
                 comeback.stage = ComebackStage::Replicating(others.clone(), self.now);
                 let what = "leads again and replicates only its old entries";
-                self.log_fault(from, what, "leader comebacks");
+                self.log_and_count_fault(from, what, "leader comebacks");
             }
             ComebackStage::Replicating(..) if from == comeback.first => {}
             _ => return,

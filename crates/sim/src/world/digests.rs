@@ -31,7 +31,7 @@ impl Simulation {
         let trail = process.core.applied_state().digest_history();
         for index in (from.0 + 1..=to.0).map(LogIndex) {
             // Entries that a snapshot replaced have no digest.
-            if let Some(digest) = trail.digest(EntrySpan::single(index))
+            if let Some(digest) = trail.digest_of_retained_entries(EntrySpan::single(index))
                 && *self.digests.first_seen.entry(index).or_insert(digest.sums) != digest.sums
             {
                 let details = format!(
@@ -59,11 +59,15 @@ impl Simulation {
         for (peer, span) in audit.begin_round(trail, membership) {
             let other = self.nodes.iter().find(|other| other.id == peer);
             let other = other.and_then(|other| other.process.as_ref());
-            if let Some(digest) =
-                other.and_then(|other| other.core.applied_state().digest_history().digest(span))
-                && audit
-                    .on_response(trail, peer, DigestResponse::Digest(digest))
-                    .is_some()
+            if let Some(digest) = other.and_then(|other| {
+                other
+                    .core
+                    .applied_state()
+                    .digest_history()
+                    .digest_of_retained_entries(span)
+            }) && audit
+                .on_response(trail, peer, DigestResponse::Digest(digest))
+                .is_some()
             {
                 let details = format!(
                     "member {node_index} has a different digest than peer {peer} for log entries {span:?}"

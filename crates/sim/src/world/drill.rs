@@ -97,7 +97,7 @@ impl Simulation {
         self.schedule(pause, SimEvent::Drill);
     }
 
-    pub(super) fn end_drill(&mut self) {
+    pub(super) fn cancel_comeback_drill(&mut self) {
         self.drill_state.comeback = None;
     }
 
@@ -111,7 +111,7 @@ impl Simulation {
         }
         self.schedule_drill_step();
         match self.config.drill {
-            Some(FaultDrill::Links) => self.inject_link_lag(),
+            Some(FaultDrill::Links) => self.lag_link_or_isolate_leader(),
             Some(FaultDrill::Membership) => self.race_learner_removal_and_promotion(),
             Some(FaultDrill::Snapshots) => self.stall_member_across_membership_changes(),
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
@@ -123,7 +123,7 @@ impl Simulation {
         let to = self.drill_state.random.below(self.nodes.len() as u64) as NodeIndex;
         let length = self.drill_state.random_millis(2_500, 6_000);
         let what = "is isolated and asked to transfer leadership";
-        self.log_fault(leader, what, "leaders isolated");
+        self.log_and_count_fault(leader, what, "leaders isolated");
         self.partition(&[leader], self.now + length);
         let (node_index, to) = (leader, self.nodes[to].id);
         for attempt in 1..=LEADER_TRANSFER_ATTEMPTS {
@@ -135,7 +135,7 @@ impl Simulation {
     }
 
     /// Delays one link, usually from the leader. Sometimes isolates the leader instead.
-    fn inject_link_lag(&mut self) {
+    fn lag_link_or_isolate_leader(&mut self) {
         let places = self.nodes.len() as u64;
         let leader = self
             .leader()
@@ -152,7 +152,7 @@ impl Simulation {
         }
         let late = self.drill_state.random_millis(50, 1_800);
         let until = self.now + self.drill_state.random_millis(500, 5_000);
-        self.log_fault(from, "has a lagging link to one peer", "lagging links");
+        self.log_and_count_fault(from, "has a lagging link to one peer", "lagging links");
         self.log.write_line(self.now, || {
             format!(
                 "messages from member {from} to member {to} are delayed by {late:?} until {until:?}"
@@ -186,7 +186,7 @@ impl Simulation {
         }
         let late = *self.drill_state.random.pick(&others);
         let asks_in = self.drill_state.random_millis(100, 1_500);
-        self.log_fault(late, "stops applying entries for a while", "apply stalls");
+        self.log_and_count_fault(late, "stops applying entries for a while", "apply stalls");
         self.nodes[late].stalled_until = self.now + asks_in + Duration::from_millis(500);
         self.propose_membership_change(leader, &MembershipChange::Remove(id), "members removed");
         self.schedule(
@@ -205,7 +205,7 @@ impl Simulation {
         let connected = self.drill_state.random_millis(50, 500);
         let isolated = self.drill_state.random_millis(100, 2_000);
         let slack = self.drill_state.random_millis(200, 1_200);
-        self.log_fault(
+        self.log_and_count_fault(
             node_index,
             "stops applying entries for a while",
             "apply stalls",
@@ -293,7 +293,7 @@ impl Simulation {
 
     /// Cuts the links between the candidate and some of its peers.
     fn partition_candidate(&mut self, candidate: NodeIndex) {
-        self.log_fault(
+        self.log_and_count_fault(
             candidate,
             "campaigns while cut off from some peers",
             "elections disturbed",

@@ -60,7 +60,7 @@ impl Simulation {
         let number = self.disturbances;
         self.disturbances += 1;
         self.count_event("disturbances");
-        let is_too_much = self.exceeds_fault_budget(node_index);
+        let is_too_much = self.should_skip_fault_to_keep_quorum(node_index);
         if is_too_much {
             self.count_event("faults skipped to keep a quorum");
         }
@@ -69,7 +69,7 @@ impl Simulation {
 
     /// Rejects four in five faults that would cost the quorum, because a cluster without one exercises little
     /// code.
-    fn exceeds_fault_budget(&mut self, node_index: NodeIndex) -> bool {
+    fn should_skip_fault_to_keep_quorum(&mut self, node_index: NodeIndex) -> bool {
         let here = self.nodes.iter().filter(|node| !node.is_gone);
         let minority = (here.count().max(1) - 1) / 2;
         let now = self.now;
@@ -127,7 +127,7 @@ impl Simulation {
             14..17 => {
                 let leader = self.leader();
                 let isolated = leader.unwrap_or(node_index);
-                self.log_fault(isolated, "is isolated", "leaders isolated");
+                self.log_and_count_fault(isolated, "is isolated", "leaders isolated");
                 self.partition(&[isolated], until);
             }
             17 | 18 => {
@@ -136,36 +136,36 @@ impl Simulation {
                     .filter(|_| self.fault_rng.chance(1, 2))
                     .chain([node_index])
                     .collect();
-                self.log_fault(node_index, "and some others are cut off", "partitions");
+                self.log_and_count_fault(node_index, "and some others are cut off", "partitions");
                 self.partition(&side, until);
             }
             19 => {
-                self.log_fault(node_index, "cannot receive", "inbound partitions");
+                self.log_and_count_fault(node_index, "cannot receive", "inbound partitions");
                 for other in others {
                     self.cut_link(other, node_index, until);
                 }
             }
             20 => {
-                self.log_fault(node_index, "cannot send", "outbound partitions");
+                self.log_and_count_fault(node_index, "cannot send", "outbound partitions");
                 for other in others {
                     self.cut_link(node_index, other, until);
                 }
             }
             21 => {
                 let other = *self.fault_rng.pick(&others);
-                self.log_fault(node_index, "has a link that flaps", "flapping links");
+                self.log_and_count_fault(node_index, "has a link that flaps", "flapping links");
                 self.flap_link((node_index, other), 12);
             }
             22 => {
-                self.log_fault(node_index, "is slow", "slow members");
+                self.log_and_count_fault(node_index, "is slow", "slow members");
                 self.nodes[node_index].slow_until = until;
             }
             23 => {
-                self.log_fault(node_index, "loses its connections", "connections reset");
+                self.log_and_count_fault(node_index, "loses its connections", "connections reset");
                 self.close_connections(node_index);
             }
             _ => {
-                self.log_fault(node_index, "is paused", "process pauses");
+                self.log_and_count_fault(node_index, "is paused", "process pauses");
                 self.nodes[node_index].paused_until = until;
             }
         }
@@ -174,7 +174,7 @@ impl Simulation {
     /// Simulates a machine suspend during which the clock kept running.
     fn jump_clock_forward(&mut self, node_index: NodeIndex) {
         let jump = Duration::from_millis(self.fault_rng.between(10, 3_000));
-        self.log_fault(node_index, "has a clock that jumps", "forward clock jumps");
+        self.log_and_count_fault(node_index, "has a clock that jumps", "forward clock jumps");
         self.nodes[node_index].clock.jump_forward(jump);
         self.history.clock_jumps.push((self.now, jump));
     }
@@ -185,7 +185,7 @@ impl Simulation {
         let node = &mut self.nodes[node_index];
         if node.paused_until <= self.now && node.clock.pause_for(length) {
             node.paused_until = self.now + length;
-            self.log_fault(
+            self.log_and_count_fault(
                 node_index,
                 "is suspended with its clock stopped",
                 "stopped clocks",
@@ -193,7 +193,7 @@ impl Simulation {
         }
     }
 
-    pub(super) fn log_fault(
+    pub(super) fn log_and_count_fault(
         &mut self,
         node_index: NodeIndex,
         description: &str,
@@ -256,14 +256,14 @@ impl Simulation {
             && self.scheduler_rng.chance(1, STALL_ONE_IN)
         {
             let pause = Duration::from_millis(self.scheduler_rng.between(50, 6_000));
-            self.log_fault(node_index, "is paused", "process pauses");
+            self.log_and_count_fault(node_index, "is paused", "process pauses");
             self.nodes[node_index].paused_until = self.now + pause;
         }
     }
 
     pub(super) fn kill_with_reason(&mut self, node_index: NodeIndex, why: &'static str) {
         if self.nodes[node_index].process.is_some() {
-            self.log_fault(node_index, why, "kills");
+            self.log_and_count_fault(node_index, why, "kills");
             self.kill_process(node_index);
         }
     }
@@ -280,7 +280,7 @@ impl Simulation {
     pub(super) fn on_power_loss(&mut self, node_index: NodeIndex) {
         self.log
             .write_line(self.now, || format!("member {node_index}: power lost"));
-        self.record_disk_faults(node_index);
+        self.record_disk_fault_coverage(node_index);
         if self.nodes[node_index].disk.ignores_syncs() {
             self.nodes[node_index].is_gone = true;
             self.try_start_after_ignored_syncs(node_index);
@@ -319,7 +319,7 @@ impl Simulation {
         if self.nodes[node_index].is_gone {
             return;
         }
-        self.log_fault(
+        self.log_and_count_fault(
             node_index,
             "is removed and stops",
             "removed members stopped",
@@ -446,7 +446,7 @@ impl Simulation {
             | ProcessStartError::Restore(_) => false,
         };
         if is_the_disks_fault {
-            self.record_disk_faults(node_index);
+            self.record_disk_fault_coverage(node_index);
             self.nodes[node_index].disk.kill_process();
             self.schedule_restart(node_index);
         } else {

@@ -97,7 +97,7 @@ impl Simulation {
     }
 
     /// Records coverage for the disk faults since the previous call.
-    pub(super) fn record_disk_faults(&mut self, node_index: NodeIndex) {
+    pub(super) fn record_disk_fault_coverage(&mut self, node_index: NodeIndex) {
         let now = self.nodes[node_index].disk.fault_counts();
         let before = std::mem::replace(&mut self.nodes[node_index].recorded_faults, now);
         let kinds = [

@@ -138,7 +138,7 @@ impl Simulation {
                     self.log.write_line(self.now, || {
                         format!("member {node_index}: leadership changed to {leadership:?}")
                     });
-                    self.on_leadership_change(node_index, &leadership);
+                    self.record_and_check_new_leader(node_index, &leadership);
                     if leadership.settled {
                         self.check_leader_completeness(node_index, leadership.term);
                     }
@@ -217,7 +217,7 @@ impl Simulation {
         let Some(process) = &mut self.nodes[node_index].process else {
             return;
         };
-        for waiter in process.take_unanswered() {
+        for waiter in process.take_waiters_from_before_snapshot() {
             match waiter {
                 SimProposalWaiter::Client(operation) => {
                     self.count_event("responses lost to a snapshot");
@@ -423,7 +423,7 @@ impl Simulation {
             }
             Err(_) if self.nodes[node_index].disk.is_crashed() => self.on_power_loss(node_index),
             Err(_) => {
-                self.record_disk_faults(node_index);
+                self.record_disk_fault_coverage(node_index);
                 self.count_event("processes stopped by a failed job");
                 self.kill_process(node_index);
             }

@@ -561,7 +561,7 @@ impl Simulation {
             if ticks || !process.hub_inputs.is_empty() {
                 tasks.push(MemberTask::Hub);
             }
-            if hub.has_work() {
+            if hub.has_catch_up_work() {
                 tasks.push(MemberTask::HubPoll);
             }
         }
@@ -661,7 +661,7 @@ impl Simulation {
                 self.send_to_core(boot, CoreInput::PeerDisconnected(peer));
             }
             SimEvent::SnapshotChunk { transfer } => self.send_next_chunk(transfer),
-            SimEvent::LoadSnapshot { transfer } => self.load_received_snapshot(transfer),
+            SimEvent::LoadSnapshot { transfer } => self.load_or_persist_received_snapshot(transfer),
             SimEvent::TransferTimeout { boot, transfer } => {
                 self.abort_transfer_if_stalled(boot, transfer);
             }

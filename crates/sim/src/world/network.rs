@@ -69,7 +69,7 @@ impl Simulation {
             } else if is_lost {
                 self.count_fault("messages lost");
             }
-            return self.report_unreachable(from, peer);
+            return self.maybe_report_unreachable(from, peer);
         }
         self.cut_link_after_old_entries(from, to, &message);
         let again = self.config.duplicated_per_mille;
@@ -94,7 +94,7 @@ impl Simulation {
     }
 
     /// Like the real transport, reports only some of the failed sends.
-    fn report_unreachable(&mut self, from: NodeIndex, peer: MemberId) {
+    fn maybe_report_unreachable(&mut self, from: NodeIndex, peer: MemberId) {
         if !self.network_rng.chance(1, 4) {
             return;
         }

@@ -121,8 +121,8 @@ impl Simulation {
         else {
             return;
         };
-        self.reconcile_processes(&membership);
-        self.publish_names(&membership);
+        self.start_added_and_stop_removed_members(&membership);
+        self.publish_new_member_names(&membership);
         let Some(node_index) = self.pick_serving_member() else {
             return;
         };
@@ -173,7 +173,7 @@ impl Simulation {
     }
 
     /// Starts new members, and stops removed ones that are still running.
-    fn reconcile_processes(&mut self, membership: &Membership) {
+    fn start_added_and_stop_removed_members(&mut self, membership: &Membership) {
         for node_index in 0..self.nodes.len() {
             let node = &self.nodes[node_index];
             if membership.member(node.id).is_some() && !node.is_launched {
@@ -191,7 +191,7 @@ impl Simulation {
     }
 
     /// Has each newly started member propose its own name.
-    fn publish_names(&mut self, membership: &Membership) {
+    fn publish_new_member_names(&mut self, membership: &Membership) {
         let nameless: Vec<MemberId> = membership
             .members()
             .filter(|member| !member.is_started())
@@ -359,7 +359,7 @@ impl Simulation {
         let settled = membership.voters().count() == membership.members().count();
         if self.fault_rng.chance(1, 2) && settled && self.nodes[node_index].process.is_some() {
             // The power loss drops acknowledged writes, which is equivalent to losing the disk.
-            self.log_fault(
+            self.log_and_count_fault(
                 node_index,
                 "has a disk that ignores syncs",
                 "disks ignoring syncs",
@@ -368,7 +368,7 @@ impl Simulation {
             let delay = Duration::from_millis(self.fault_rng.between(20, 3_000));
             return self.schedule(delay, SimEvent::LosePower { node_index });
         }
-        self.log_fault(node_index, "loses its disk", "members wiped");
+        self.log_and_count_fault(node_index, "loses its disk", "members wiped");
         self.nodes[node_index].is_gone = true;
         self.kill_process(node_index);
     }

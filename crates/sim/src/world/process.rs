@@ -276,7 +276,7 @@ impl MemberProcess {
     }
 
     /// Removes and returns the waiters of proposals made before the last snapshot.
-    pub(super) fn take_unanswered(&mut self) -> Vec<SimProposalWaiter> {
+    pub(super) fn take_waiters_from_before_snapshot(&mut self) -> Vec<SimProposalWaiter> {
         let later = RequestId(self.last_request_before_snapshot.0 + 1);
         let later = self.proposed.split_off(&later);
         let lost = std::mem::replace(&mut self.proposed, later);
@@ -330,14 +330,14 @@ impl MemberProcess {
     }
 
     /// Starts receiving a snapshot stream. Returns `None` if the snapshot is not needed.
-    pub(super) fn begin_receiving_files(
+    pub(super) fn begin_snapshot_stream(
         &self,
         snapshot_index: LogIndex,
     ) -> Result<Option<SnapshotStreamDecoder<Disk>>, ReceiveError> {
         SnapshotStreamDecoder::begin(&self.state, snapshot_index)
     }
 
-    pub(super) fn finish_receiving_files(
+    pub(super) fn finish_snapshot_stream(
         &self,
         files: SnapshotStreamDecoder<Disk>,
     ) -> Result<Apply, ReceiveError> {

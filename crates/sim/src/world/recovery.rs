@@ -44,7 +44,7 @@ impl Simulation {
         self.disk_work = (self.nodes[0].disk.call_count(), self.jobs);
         self.cuts.clear();
         self.lags.clear();
-        self.end_drill();
+        self.cancel_comeback_drill();
         for node in &mut self.nodes {
             node.hang = None;
             node.slow_until = self.now;
@@ -60,7 +60,7 @@ impl Simulation {
                 self.cut_power(node_index);
             }
         }
-        self.measure_recovery_time();
+        self.await_leader_and_record_time();
         self.await_successful_write();
         self.run_until(self.now + SETTLE_TIME);
         let Some(before) = self.check_convergence() else {
@@ -99,7 +99,7 @@ impl Simulation {
         }
     }
 
-    fn measure_recovery_time(&mut self) {
+    fn await_leader_and_record_time(&mut self) {
         let from = self.now;
         self.await_leader();
         let millis = self.now.since(from).as_millis() as u64;
@@ -188,7 +188,7 @@ impl Simulation {
             return None;
         }
         for node_index in present {
-            self.compare_states(node_index);
+            self.check_state_digest_agrees(node_index);
         }
         let first = states.first().copied();
         if states.iter().any(|state| Some(state) != first.as_ref()) {
@@ -259,7 +259,7 @@ impl Simulation {
                 self.run_until(self.now + Duration::from_millis(100));
                 continue;
             };
-            let request = self.clients[0].probe_request(&mut self.traffic_rng);
+            let request = self.clients[0].probe_put_request(&mut self.traffic_rng);
             let operation = self.send_request(0, boot, request);
             self.run_until(self.now + Duration::from_millis(500));
             if matches!(
@@ -356,7 +356,7 @@ impl Simulation {
     /// A flipped bit must be harmless or cause an error that names the file.
     fn check_bit_flip(&mut self, node_index: NodeIndex, file: &Path, byte: u64, bit: u8) {
         if file.starts_with(STATE_DIRECTORY) {
-            return self.check_state_bit_flip(node_index, file, byte, bit);
+            return self.check_checkpoint_bit_flip(node_index, file, byte, bit);
         }
         let directory = Path::new(LOG_DIRECTORY);
         let disk = self.nodes[node_index].disk.deep_copy();
@@ -394,9 +394,15 @@ impl Simulation {
     }
 
     /// Corrupt state must never be served: opening or reading it must fail with the file's name.
-    fn check_state_bit_flip(&mut self, node_index: NodeIndex, file: &Path, byte: u64, bit: u8) {
+    fn check_checkpoint_bit_flip(
+        &mut self,
+        node_index: NodeIndex,
+        file: &Path,
+        byte: u64,
+        bit: u8,
+    ) {
         let disk = self.nodes[node_index].disk.deep_copy();
-        let Ok(intact) = open_state(&disk.deep_copy()) else {
+        let Ok(intact) = open_checkpoint(&disk.deep_copy()) else {
             return self
                 .report_violation("the undamaged checkpoint opens", file.display().to_string());
         };
@@ -404,7 +410,7 @@ impl Simulation {
         disk.flip_bit(file, byte, bit);
         self.count_event("bits flipped");
         self.count_event("bits flipped in the state");
-        let outcome = match open_state(&disk) {
+        let outcome = match open_checkpoint(&disk) {
             Ok(opened) => match state_fingerprint(&opened) {
                 hash if hash.is_ok() && hash == intact => Ok("harmless bit flips"),
                 Ok(hash) => Err(format!(
@@ -459,7 +465,7 @@ fn pairs_at(view: &View, revision: i64) -> Result<Vec<KeyValuePair>, String> {
 }
 
 /// Opens the checkpoint as a starting member would.
-fn open_state(disk: &Disk) -> Result<Apply, OpenError> {
+fn open_checkpoint(disk: &Disk) -> Result<Apply, OpenError> {
     let recovered = wal::read(disk, Path::new(LOG_DIRECTORY)).expect("the WAL is undamaged");
     let directory = CheckpointDir::new(disk.clone(), STATE_DIRECTORY.into());
     let local = LocalIdentity {

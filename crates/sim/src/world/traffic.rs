@@ -76,9 +76,11 @@ impl Simulation {
             format!("client {client} sends request {operation}: {request:?}")
         });
         self.count_event("requests");
-        self.history
-            .operations
-            .push(client::new_operation(client as u32, self.now, request));
+        self.history.operations.push(client::new_pending_operation(
+            client as u32,
+            self.now,
+            request,
+        ));
         self.clients[client].pending_operation = Some(operation);
         self.clients[client].boot = boot;
         let delay = self.random_client_latency();

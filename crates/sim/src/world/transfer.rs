@@ -239,7 +239,7 @@ impl Simulation {
         }
         match receiver {
             None if !self.try_accept_transfer(id, receiver_boot) => self.end_transfer(id, false),
-            _ => self.write_chunk(id),
+            _ => self.deliver_next_chunk_to_receiver(id),
         }
     }
 
@@ -322,7 +322,7 @@ impl Simulation {
         match self.fault_rng.below(4) {
             3 => {
                 let until = self.now + Duration::from_millis(self.fault_rng.between(2_000, 9_000));
-                self.log_fault(to, "is cut off during a snapshot transfer", "partitions");
+                self.log_and_count_fault(to, "is cut off during a snapshot transfer", "partitions");
                 self.cut_link(from, to, until);
                 self.cut_link(to, from, until);
             }
@@ -336,7 +336,7 @@ impl Simulation {
         }
     }
 
-    fn write_chunk(&mut self, id: TransferId) {
+    fn deliver_next_chunk_to_receiver(&mut self, id: TransferId) {
         let bytes_max = self.config.chunk_bytes as usize;
         let transfer = self
             .transfers
@@ -416,7 +416,7 @@ impl Simulation {
     }
 
     /// Loads the snapshot on the first call, and persists it on the second.
-    pub(super) fn load_received_snapshot(&mut self, id: TransferId) {
+    pub(super) fn load_or_persist_received_snapshot(&mut self, id: TransferId) {
         let Some(transfer) = self.transfers.get(&id) else {
             return;
         };
@@ -432,7 +432,7 @@ impl Simulation {
                 return self.persist_and_install_snapshot(id, state);
             }
             Some(IncomingSnapshot::Arrived(ReceivedSnapshot::Files(files))) => {
-                process.finish_receiving_files(*files).map(Some)
+                process.finish_snapshot_stream(*files).map(Some)
             }
             other => {
                 process.incoming = other;
@@ -512,14 +512,14 @@ impl Simulation {
         self.log.write_line(self.now, || {
             format!("member {to} refuses snapshot {id}: {why}")
         });
-        self.record_disk_faults(to);
+        self.record_disk_fault_coverage(to);
         self.count_event("snapshots rejected");
         self.end_transfer(id, false);
         self.abort_incoming_snapshot(to);
     }
 
     fn stop_after_disk_error(&mut self, node_index: NodeIndex) {
-        self.record_disk_faults(node_index);
+        self.record_disk_fault_coverage(node_index);
         self.count_event("processes stopped by a failed job");
         self.kill_process(node_index);
     }
@@ -700,7 +700,7 @@ impl MemberProcess {
     ) -> Result<(), ChunkWriteError> {
         let begun = if begins {
             Some(
-                self.begin_receiving_files(snapshot_index)
+                self.begin_snapshot_stream(snapshot_index)
                     .map_err(ChunkWriteError::Failed)?,
             )
         } else {

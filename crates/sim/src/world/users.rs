@@ -68,7 +68,9 @@ impl AuthAdministrator {
             }),
             10..=15 => {
                 let enable = Payload::AuthEnable(pb::AuthEnableRequest {});
-                return add_user(ROOT, ROOT).chain([enable]).collect();
+                return add_user_with_role_requests(ROOT, ROOT)
+                    .chain([enable])
+                    .collect();
             }
             _ => {
                 let types = [Type::Read, Type::Write, Type::Readwrite, Type::Readwrite];
@@ -81,14 +83,16 @@ impl AuthAdministrator {
                         range_end,
                     }),
                 });
-                return add_user(&name, &role).chain([grant]).collect();
+                return add_user_with_role_requests(&name, &role)
+                    .chain([grant])
+                    .collect();
             }
         };
         vec![change]
     }
 }
 
-fn add_user(user: &str, role: &str) -> impl Iterator<Item = Payload> {
+fn add_user_with_role_requests(user: &str, role: &str) -> impl Iterator<Item = Payload> {
     let (user, role) = (user.to_owned(), role.to_owned());
     let add = pb::AuthUserAddRequest {
         name: user.clone(),

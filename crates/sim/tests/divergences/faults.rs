@@ -10,7 +10,7 @@ use kvorum_proto::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::replicas::{EntryContent, StateCorruption, add_member, member_id_at};
+use crate::replicas::{EntryContent, StateCorruption, add_member_entry, member_id_at};
 
 pub(crate) enum DivergenceCause {
     /// The faulty member applies this content instead of the committed entry.
@@ -36,14 +36,14 @@ pub(crate) fn divergence_cases() -> Vec<(&'static str, EntryContent, DivergenceC
         ("lease attached on one member", put("m", "w", 0), DivergenceCause::Misapplied(put("m", "w", 1))),
         ("other branch", put_if("k", "v"), DivergenceCause::Misapplied(put_if("k", "w"))),
         ("other compaction", compact(2), DivergenceCause::Misapplied(compact(1))),
-        ("learner added as voter", add_member(8, true), DivergenceCause::Misapplied(add_member(8, false))),
+        ("learner added as voter", add_member_entry(8, true), DivergenceCause::Misapplied(add_member_entry(8, false))),
         ("range delete misses a key", delete("k", "l"), key(|pair| pair.key = "j".into())),
         ("changed value", put_if("k", "v"), key(|pair| pair.value = "x".into())),
         ("changed version", put("k", "w", 0), key(|pair| pair.version += 1)),
         ("changed create revision", put("k", "w", 0), key(|pair| pair.create_revision -= 1)),
         ("detached key", revoke(1), key(|pair| pair.lease = 0)),
         ("lost lease", put("m", "w", 1), metadata(|state| state.leases.retain(|it| it.id != 1))),
-        ("stray removal", add_member(8, true), metadata(|state| state.cluster.membership.apply(MembershipChange::Remove(member_id_at(8))))),
+        ("stray removal", add_member_entry(8, true), metadata(|state| state.cluster.membership.apply(MembershipChange::Remove(member_id_at(8))))),
     ]
 }
 

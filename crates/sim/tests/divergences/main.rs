@@ -13,7 +13,7 @@ use kvorum_proto::ids::LogIndex;
 use kvorum_proto::leasepb::Lease;
 
 use faults::{DivergenceCause, alarm, compact, delete, grant, put, put_if, revoke};
-use replicas::{EntryContent, ROUND, ReplicaSet, StateCorruption, add_member, member_id_at};
+use replicas::{EntryContent, ROUND, ReplicaSet, StateCorruption, add_member_entry, member_id_at};
 
 const SEEDS_PER_FAULT: u64 = 10;
 
@@ -49,7 +49,7 @@ fn commit_divergent_put(cluster: &mut ReplicaSet, faulty: &[usize]) -> LogIndex 
 }
 
 fn assert_no_finding(cluster: &mut ReplicaSet) {
-    cluster.run_for(2 * MAJORITY_WAIT_MAX);
+    cluster.catch_up_and_audit_for(2 * MAJORITY_WAIT_MAX);
     for member in &cluster.members {
         assert_eq!(member.findings, []);
     }
@@ -83,10 +83,10 @@ fn every_divergence_is_detected_at_the_right_entry() {
                 DivergenceCause::Dormant(_) => cluster.commit(&step),
             };
             commit_random_requests(&mut cluster);
-            cluster.run_for(2 * ROUND);
+            cluster.catch_up_and_audit_for(2 * ROUND);
             let expected = [(faulty, index)].into();
             assert_eq!(cluster.outvoted_members(), expected, "{name}, seed {seed}");
-            cluster.run_for(2 * MAJORITY_WAIT_MAX);
+            cluster.catch_up_and_audit_for(2 * MAJORITY_WAIT_MAX);
             assert_eq!(cluster.outvoted_members(), expected, "{name}, seed {seed}");
             assert!(
                 cluster
@@ -106,7 +106,7 @@ fn entry_skipped_before_restart_is_detected_at_next_request() {
     cluster.members[1].apply_entries(usize::MAX);
     cluster.members[1].restart(StateCorruption::None);
     let index = cluster.commit(&grant(1));
-    cluster.run_for(ROUND);
+    cluster.catch_up_and_audit_for(ROUND);
     assert_eq!(cluster.outvoted_members(), [(1, index)].into());
 }
 
@@ -116,7 +116,7 @@ fn digest_vote_majority_counts_all_voters_but_no_learners() {
     cluster.members[3].has_digests = false;
     cluster.members[4].has_digests = false;
     let index = commit_divergent_put(&mut cluster, &[0, 1, 5]);
-    cluster.run_for(MAJORITY_WAIT_MAX);
+    cluster.catch_up_and_audit_for(MAJORITY_WAIT_MAX);
     assert_eq!(
         cluster.members_reporting(&DisputeOutcome::NeedsHashes),
         [0, 1, 2, 5].into()
@@ -126,7 +126,7 @@ fn digest_vote_majority_counts_all_voters_but_no_learners() {
             .members_reporting(&DisputeOutcome::NoMajority)
             .is_empty()
     );
-    cluster.run_for(2 * ROUND);
+    cluster.catch_up_and_audit_for(2 * ROUND);
     assert_eq!(
         cluster.members_reporting(&DisputeOutcome::NoMajority),
         [0, 1, 2, 5].into()
@@ -135,7 +135,7 @@ fn digest_vote_majority_counts_all_voters_but_no_learners() {
 
     cluster.members[3].has_digests = true;
     cluster.members[4].has_digests = true;
-    cluster.run_for(ROUND);
+    cluster.catch_up_and_audit_for(ROUND);
     assert_eq!(
         cluster.outvoted_members(),
         [(0, index), (1, index), (5, index)].into()
@@ -146,7 +146,7 @@ fn digest_vote_majority_counts_all_voters_but_no_learners() {
 fn digest_mismatch_ends_when_differing_peer_is_removed() {
     let mut cluster = ReplicaSet::new(2, 0, 0);
     commit_divergent_put(&mut cluster, &[1]);
-    cluster.run_for(ROUND);
+    cluster.catch_up_and_audit_for(ROUND);
     cluster.commit(&EntryContent::membership(MembershipChange::Remove(
         member_id_at(1),
     )));
@@ -158,7 +158,7 @@ fn divergence_repaired_by_snapshot_is_not_reported() {
     let mut cluster = ReplicaSet::new(3, 0, 0);
     cluster.members[2].has_digests = false;
     commit_divergent_put(&mut cluster, &[1]);
-    cluster.run_for(ROUND);
+    cluster.catch_up_and_audit_for(ROUND);
     cluster.commit(&grant(1));
     cluster.members[0].apply_entries(1);
     let snapshot = cluster.members[0].reload_state(
@@ -170,7 +170,7 @@ fn divergence_repaired_by_snapshot_is_not_reported() {
         .input(ApplyInput::InstallSnapshot(Box::new(snapshot)));
     cluster.members[2].has_digests = true;
     let last = cluster.commit(&put("k", "w", 1));
-    cluster.run_for(2 * MAJORITY_WAIT_MAX);
+    cluster.catch_up_and_audit_for(2 * MAJORITY_WAIT_MAX);
     assert_eq!(cluster.members[1].findings, []);
     assert_eq!(cluster.members[1].audit.verified_index(), last);
 }
@@ -180,7 +180,7 @@ fn divergence_audit_skips_members_with_unrelated_logs() {
     let mut cluster = ReplicaSet::new(3, 0, 0);
     cluster.members[0].request_id_offset = 1 << 20;
     cluster.commit_with_divergence(&put("k", "v", 0), &[0], &grant(1));
-    cluster.run_for(ROUND);
+    cluster.catch_up_and_audit_for(ROUND);
     cluster.commit(&EntryContent::Empty);
     assert_no_finding(&mut cluster);
 }
@@ -189,7 +189,7 @@ fn divergence_audit_skips_members_with_unrelated_logs() {
 fn harmless_differences_between_official_databases_raise_no_alarm() {
     let mut cluster = ReplicaSet::new(3, 0, 0);
     cluster.commit(&grant(1));
-    cluster.run_for(ROUND);
+    cluster.catch_up_and_audit_for(ROUND);
     cluster.members[0].restart(StateCorruption::Metadata(|state| {
         state.leases[0].ttl += 1;
         state.leases[0].remaining_ttl = 7;
@@ -208,7 +208,7 @@ fn harmless_differences_between_official_databases_raise_no_alarm() {
         grant(1),
         revoke(-2),
         revoke(1),
-        add_member(8, true),
+        add_member_entry(8, true),
     ] {
         cluster.commit(&step);
     }
@@ -224,9 +224,12 @@ fn divergence_is_detected_after_digest_history_overflows() {
     let index = commit_divergent_put(&mut cluster, &[2]);
     cluster.members[0].apply_entries(1_000);
     cluster.members[0].restart(StateCorruption::None);
-    cluster.run_for(ROUND);
+    cluster.catch_up_and_audit_for(ROUND);
     assert_eq!(cluster.outvoted_members(), [(2, index)].into());
-    let kept = cluster.members[1].apply.digest_history().digest(WHOLE_LOG);
+    let kept = cluster.members[1]
+        .apply
+        .digest_history()
+        .digest_of_retained_entries(WHOLE_LOG);
     let EntrySpan { first, last } = kept.expect("entries were applied").span;
     assert_eq!(
         (last, last.0 - first.0 + 1),
@@ -255,8 +258,11 @@ fn digest_values_are_pinned_to_the_scheme_version() {
     for step in [grant(1)].iter().chain(&keys).chain(&others) {
         cluster.commit(step);
     }
-    cluster.run_for(ROUND);
-    let digest = cluster.members[0].apply.digest_history().digest(WHOLE_LOG);
+    cluster.catch_up_and_audit_for(ROUND);
+    let digest = cluster.members[0]
+        .apply
+        .digest_history()
+        .digest_of_retained_entries(WHOLE_LOG);
     let sums = digest.expect("entries were applied").sums;
     assert_eq!(
         (DIGEST_SCHEME, sums.log, sums.state),

@@ -63,7 +63,7 @@ pub(crate) fn member_id_at(node_index: usize) -> MemberId {
     MemberId(node_index as u64 + 1)
 }
 
-pub(crate) fn add_member(node_index: usize, is_learner: bool) -> EntryContent {
+pub(crate) fn add_member_entry(node_index: usize, is_learner: bool) -> EntryContent {
     let urls = vec![format!("http://member-{node_index}")];
     EntryContent::membership(MembershipChange::Add(ClusterMember::new(
         member_id_at(node_index),
@@ -174,7 +174,7 @@ impl ReplicaSet {
         let places = 0..voters + learners;
         let log: Vec<_> = places
             .clone()
-            .map(|it| add_member(it, it >= voters))
+            .map(|it| add_member_entry(it, it >= voters))
             .collect();
         let replica = |member: MemberId| Replica {
             apply: Apply::new(LocalIdentity {
@@ -225,7 +225,7 @@ impl ReplicaSet {
     }
 
     /// Lets all members catch up, and runs audit rounds without message loss.
-    pub(crate) fn run_for(&mut self, time: Duration) {
+    pub(crate) fn catch_up_and_audit_for(&mut self, time: Duration) {
         for member in &mut self.members {
             member.apply_entries(usize::MAX);
         }
@@ -255,7 +255,7 @@ impl ReplicaSet {
                 Some(other) => other
                     .apply
                     .digest_history()
-                    .digest(span)
+                    .digest_of_retained_entries(span)
                     .map(DigestResponse::Digest),
                 None => None,
             };

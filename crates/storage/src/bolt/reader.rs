@@ -97,7 +97,7 @@ impl<S: ReadAt> BoltReader<S> {
         let first = read_meta(&source, 0)?;
         let second = match first {
             Ok(meta) => read_second_meta(&source, meta.page_bytes)?,
-            Err(_) => find_second_meta(&source, file_bytes)?,
+            Err(_) => probe_page_sizes_for_second_meta(&source, file_bytes)?,
         };
         let (meta, meta_page) = match (first, second) {
             (Ok(first), Ok(second)) if second.transaction > first.transaction => {
@@ -352,7 +352,7 @@ fn read_second_meta(
 }
 
 /// Searches for the second meta page by trying all page sizes, for when the first is invalid.
-fn find_second_meta(
+fn probe_page_sizes_for_second_meta(
     source: &impl ReadAt,
     file_bytes: u64,
 ) -> Result<Result<MetaPage, MetaDamage>, BoltReadError> {

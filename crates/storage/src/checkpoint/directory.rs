@@ -184,7 +184,7 @@ impl<V: Vfs> CheckpointDir<V> {
     /// # Errors
     ///
     /// [`CheckpointFileError`] on an I/O error.
-    pub fn write_segment(
+    pub fn write_segment_chunk(
         &self,
         id: SegmentId,
         offset: u64,
@@ -198,7 +198,7 @@ impl<V: Vfs> CheckpointDir<V> {
         self.open_and_write(&name, mode, offset, bytes).map(drop)
     }
 
-    /// Creates a segment file for [`CheckpointDir::append_segment`]. It must not exist.
+    /// Creates a segment file for [`CheckpointDir::write_segment_chunk_uncached`]. It must not exist.
     ///
     /// # Errors
     ///
@@ -212,12 +212,12 @@ impl<V: Vfs> CheckpointDir<V> {
     }
 
     /// Writes a chunk of a new segment, with direct I/O if possible. It is durable only after
-    /// [`CheckpointDir::finish_segment`].
+    /// [`CheckpointDir::sync_and_open_segment`].
     ///
     /// # Errors
     ///
     /// [`CheckpointFileError`] on an I/O error.
-    pub fn append_segment(
+    pub fn write_segment_chunk_uncached(
         &self,
         id: SegmentId,
         file: &mut V::File,
@@ -234,7 +234,7 @@ impl<V: Vfs> CheckpointDir<V> {
     /// # Errors
     ///
     /// [`CheckpointFileError`] on an I/O error, or if the file reads back corrupt.
-    pub fn finish_segment(&self, id: SegmentId) -> Result<Segment, CheckpointFileError> {
+    pub fn sync_and_open_segment(&self, id: SegmentId) -> Result<Segment, CheckpointFileError> {
         self.sync_segment(id)?;
         self.map_segment(id)
     }

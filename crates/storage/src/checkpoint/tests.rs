@@ -132,9 +132,9 @@ fn write_checkpoint(
     let write = |id, revision| {
         let image = one_record_segment(id, revision);
         let (front, back) = image.split_at(300);
-        directory.write_segment(SegmentId(id), 0, front)?;
-        directory.write_segment(SegmentId(id), 300, back)?;
-        directory.finish_segment(SegmentId(id))
+        directory.write_segment_chunk(SegmentId(id), 0, front)?;
+        directory.write_segment_chunk(SegmentId(id), 300, back)?;
+        directory.sync_and_open_segment(SegmentId(id))
     };
     let mut old = Vec::new();
     if number.is_multiple_of(3) {
@@ -243,7 +243,9 @@ fn missing_or_swapped_segment_error_names_the_file() {
     let error = directory.open_segment(&listed).unwrap_err().to_string();
     assert_eq!(error, "/state/000000000000000d.seg: opening failed");
     let replacement = one_record_segment(listed.id.0, 77);
-    directory.write_segment(listed.id, 0, &replacement).unwrap();
+    directory
+        .write_segment_chunk(listed.id, 0, &replacement)
+        .unwrap();
     let error = directory.open_segment(&listed).unwrap_err().to_string();
     assert!(
         error.starts_with("/state/000000000000000d.seg: not the segment that the manifest lists")

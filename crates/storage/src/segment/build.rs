@@ -46,8 +46,11 @@ impl SegmentBuilder {
     /// If revisions do not ascend, `encoded` does not start with the key, or the segment reaches 4 GiB.
     pub fn push(&mut self, entry: &SegmentEntry<'_>) {
         let encoded = entry.encoded;
-        self.rows
-            .push(entry.revision, self.frame_bytes(), entry.frees_bytes);
+        self.rows.push(
+            entry.revision,
+            self.file_bytes_before_tables(),
+            entry.frees_bytes,
+        );
         layout::put_frame(entry.revision, entry.frees_bytes, encoded, &mut self.buffer);
         let front = match entry.key.len() {
             0 => 0,
@@ -72,7 +75,7 @@ impl SegmentBuilder {
 
     /// Size of the segment file so far, without its tables.
     #[must_use]
-    pub fn frame_bytes(&self) -> u64 {
+    pub fn file_bytes_before_tables(&self) -> u64 {
         self.emitted_bytes + self.buffer.len() as u64
     }
 
@@ -104,7 +107,7 @@ impl SegmentBuilder {
         for entry in &self.keys {
             keys.push(key(entry), &entry.2);
         }
-        let frames_end = self.frame_bytes();
+        let frames_end = self.file_bytes_before_tables();
         let keys = keys.finish();
         let footer =
             layout::encode_footer(self.id, frames_end, self.rows, &keys, self.stored_bytes);

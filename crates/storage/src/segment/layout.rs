@@ -35,7 +35,7 @@ pub(super) fn encode_header(id: SegmentId) -> [u8; HEADER_BYTES] {
 }
 
 /// Number of running totals of freed bytes in a segment: one per block of rows, plus the grand total.
-pub(super) fn running_total_count(rows: usize) -> usize {
+pub(super) fn freed_bytes_table_len(rows: usize) -> usize {
     rows.div_ceil(ROWS_PER_SUM) + 1
 }
 

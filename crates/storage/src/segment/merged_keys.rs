@@ -39,7 +39,7 @@ impl MergedKeyTables {
         winners.extend(0..count);
         for node in (1..count).rev() {
             let (left, right) = (winners[2 * node], winners[2 * node + 1]);
-            let (winner, loser) = merged.order_cursors(left, right);
+            let (winner, loser) = merged.winner_and_loser(left, right);
             winners[node] = winner;
             merged.losers[node] = loser;
         }
@@ -85,7 +85,7 @@ impl MergedKeyTables {
         let mut winner = cursor;
         let mut node = (self.cursors.len() + cursor) / 2;
         while node > 0 {
-            let (better, worse) = self.order_cursors(winner, self.losers[node]);
+            let (better, worse) = self.winner_and_loser(winner, self.losers[node]);
             winner = better;
             self.losers[node] = worse;
             node /= 2;
@@ -94,7 +94,7 @@ impl MergedKeyTables {
     }
 
     /// Returns the smaller cursor first. An exhausted cursor sorts last.
-    fn order_cursors(&self, a: usize, b: usize) -> (usize, usize) {
+    fn winner_and_loser(&self, a: usize, b: usize) -> (usize, usize) {
         let (left, right) = (&self.cursors[a], &self.cursors[b]);
         let order = match (left.row(), right.row()) {
             (Some(l), Some(r)) => left

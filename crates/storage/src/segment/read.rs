@@ -9,7 +9,7 @@ use super::error::{SegmentDamage, SegmentDamageKind};
 use super::keys::KeyTableCursor;
 use super::layout::{
     CHECKSUM_BYTES, END_MAGIC, HEADER_BYTES, MAGIC, ROW_BYTES, ROWS_PER_SUM, SUM_BYTES,
-    TRAILER_BYTES, VERSION, frame_checksum, running_total_count,
+    TRAILER_BYTES, VERSION, frame_checksum, freed_bytes_table_len,
 };
 use super::{ChangeRevision, SegmentId, StoredChange};
 use crate::vfs::MappedFile;
@@ -80,7 +80,7 @@ impl Segment {
         let tables_end = rows
             .checked_mul(ROW_BYTES)
             .and_then(|rows| rows.checked_add(rows_offset))
-            .and_then(|end| end.checked_add(running_total_count(rows) * SUM_BYTES));
+            .and_then(|end| end.checked_add(freed_bytes_table_len(rows) * SUM_BYTES));
         let fits = rows > 0 && rows_offset >= HEADER_BYTES && keys_offset <= trailer;
         if !fits || tables_end != Some(keys_offset) {
             return Err(fail(trailer, SegmentDamageKind::Layout));
@@ -313,7 +313,7 @@ impl Segment {
     /// A corrupt table row could mislead the search into skipping changes. The search would then end just after
     /// that row, so the scan starts at the preceding row if it is corrupt, and fails there.
     #[must_use]
-    pub fn scan_start(&self, revision: ChangeRevision) -> usize {
+    pub fn scan_start_row(&self, revision: ChangeRevision) -> usize {
         let first = self.lower_bound(revision);
         first
             .checked_sub(1)
@@ -326,7 +326,7 @@ impl Segment {
         &self,
         revision: ChangeRevision,
     ) -> impl Iterator<Item = Result<StoredChange, SegmentDamage>> + '_ {
-        (self.scan_start(revision)..self.rows).map(|row| self.read_row(row))
+        (self.scan_start_row(revision)..self.rows).map(|row| self.read_row(row))
     }
 
     /// Logical bytes freed by compacting past these revisions.
@@ -362,7 +362,7 @@ impl Segment {
     ///
     /// If `row` is out of bounds.
     #[must_use]
-    pub fn block_end_and_frees_any(&self, row: usize) -> (usize, bool) {
+    pub fn block_end_row_and_whether_it_frees_bytes(&self, row: usize) -> (usize, bool) {
         assert!(row < self.rows, "row out of bounds");
         let sum = row / ROWS_PER_SUM;
         let until = self.rows.min((sum + 1) * ROWS_PER_SUM);

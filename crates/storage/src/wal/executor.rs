@@ -63,7 +63,7 @@ impl<V: Vfs> WalExecutor<V> {
                 segment,
                 offset,
                 bytes,
-            } => self.write_group(*segment, *offset, bytes),
+            } => self.write_records_durably(*segment, *offset, bytes),
             WalDiskOp::Rotate {
                 full,
                 used,
@@ -89,7 +89,7 @@ impl<V: Vfs> WalExecutor<V> {
         self.counts
     }
 
-    fn write_group(
+    fn write_records_durably(
         &mut self,
         segment: WalFileName,
         offset: u64,

@@ -278,7 +278,7 @@ pub(super) fn read_frame(file: &[u8], offset: usize) -> FrameReadResult<'_> {
     if padding.iter().any(|byte| *byte != 0) {
         return FrameReadResult::Damaged(WalDamage::Padding);
     }
-    match read_record(body, size) {
+    match parse_possibly_partial_record(body, size) {
         Ok(Some(record)) => FrameReadResult::Record {
             record,
             end: offset + frame,
@@ -295,7 +295,7 @@ pub(super) fn read_frame(file: &[u8], offset: usize) -> FrameReadResult<'_> {
 /// # Errors
 ///
 /// If `bytes` cannot be the start of a record of that size.
-pub(super) fn read_record(
+pub(super) fn parse_possibly_partial_record(
     bytes: &[u8],
     size: usize,
 ) -> Result<Option<RawWalRecord<'_>>, WalDamage> {

@@ -208,7 +208,7 @@ impl WriteAheadLog {
             must_sync |= self.hard_state_needs_sync(&state);
             self.append_hard_state(state);
         }
-        self.finish_append(ticket, must_sync);
+        self.acknowledge_or_schedule_append(ticket, must_sync);
     }
 
     /// Records that the state at an index is durable elsewhere, so replay may start there.
@@ -261,7 +261,7 @@ impl WriteAheadLog {
             snapshot.index.unwrap_or(0) <= self.hard_state.commit.unwrap_or(0),
             "snapshot index must not exceed the commit index"
         );
-        self.finish_append(ticket, true);
+        self.acknowledge_or_schedule_append(ticket, true);
     }
 
     /// Allows removing files that hold only entries up to `index`, subject to [`WalOptions::max_wals`]. A
@@ -400,7 +400,7 @@ impl WriteAheadLog {
         }
     }
 
-    fn finish_append(&mut self, ticket: AppendTicket, must_sync: bool) {
+    fn acknowledge_or_schedule_append(&mut self, ticket: AppendTicket, must_sync: bool) {
         self.group_ticket = Some(ticket);
         self.group_must_sync |= must_sync;
         if !self.group_must_sync && self.foreground.is_none() && self.sealed.is_none() {
@@ -448,7 +448,7 @@ impl WriteAheadLog {
             return;
         }
         if self.sealed.is_none() && self.pending_rotation.is_none() && self.group_must_sync {
-            self.seal_group();
+            self.seal_buffered_records_into_write();
         }
         if let Some((write, ticket)) = self.sealed.take() {
             if self.conflicts_with_running_zero_fill(&write) {
@@ -469,7 +469,7 @@ impl WriteAheadLog {
     }
 
     /// Turns the buffered records into a WAL write, followed by a rotation if it fills the file.
-    fn seal_group(&mut self) {
+    fn seal_buffered_records_into_write(&mut self) {
         let segment = self.current_file();
         let offset = self.offset;
         let bytes = self

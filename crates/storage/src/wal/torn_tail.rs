@@ -32,7 +32,7 @@ pub(super) fn check_is_torn_tail(
     if !looks_like_torn_write(file, offset) {
         return Err(damage);
     }
-    match find_later_write(file, offset, has_group_markers) {
+    match find_later_write_after_damage(file, offset, has_group_markers) {
         Some(behind) => Err(WalDamage::FollowedByRecords {
             cause: Box::new(damage),
             behind: behind as u64,
@@ -54,7 +54,7 @@ fn looks_like_torn_write(file: &[u8], offset: usize) -> bool {
         return false;
     };
     let in_sector = (sector_end - offset - LENGTH_BYTES).min(size);
-    if frame::read_record(&body[..in_sector], size).is_err() {
+    if frame::parse_possibly_partial_record(&body[..in_sector], size).is_err() {
         return false;
     }
     let record_end = offset.saturating_add(LENGTH_BYTES).saturating_add(size);
@@ -77,7 +77,11 @@ fn next_sector_boundary(offset: usize) -> usize {
 }
 
 /// Returns the offset of a record that proves that the one at `offset` was durable.
-fn find_later_write(file: &[u8], offset: usize, has_group_markers: bool) -> Option<usize> {
+fn find_later_write_after_damage(
+    file: &[u8],
+    offset: usize,
+    has_group_markers: bool,
+) -> Option<usize> {
     (offset + ALIGNMENT_BYTES..file.len())
         .step_by(ALIGNMENT_BYTES)
         .find(|at| {

@@ -73,12 +73,12 @@ impl HpackDecoder {
                 0 => {
                     let index = reader.read_integer(7)?;
                     let field = self.table_entry(index)?;
-                    self.append_field(&mut fields, field);
+                    self.append_field_within_size_limit(&mut fields, field);
                 }
                 // An HPACK literal field that is also added to the dynamic table.
                 1 => {
                     let field = self.read_literal(&mut reader, 6)?;
-                    self.append_field(&mut fields, field.clone());
+                    self.append_field_within_size_limit(&mut fields, field.clone());
                     self.insert_into_table(field);
                 }
                 // An HPACK dynamic table size update, allowed only at the start of a header block.
@@ -94,7 +94,7 @@ impl HpackDecoder {
                 // An HPACK literal field that is not added to the dynamic table.
                 _ => {
                     let field = self.read_literal(&mut reader, 4)?;
-                    self.append_field(&mut fields, field);
+                    self.append_field_within_size_limit(&mut fields, field);
                 }
             }
         }
@@ -126,7 +126,7 @@ impl HpackDecoder {
         Ok((name, reader.read_string()?))
     }
 
-    fn append_field(&self, fields: &mut HeaderList, field: HeaderField) {
+    fn append_field_within_size_limit(&self, fields: &mut HeaderList, field: HeaderField) {
         fields.bytes += entry_size(&field);
         fields.too_large |= fields.bytes > self.fields_bytes_max;
         if !fields.too_large {

@@ -79,18 +79,18 @@ impl HpackEncoder {
     pub(crate) fn write_grpc_headers(&mut self, block: &mut Vec<u8>) {
         self.write_pending_size_updates(block);
         write_integer(0x80, 7, STATUS_200, block);
-        self.write_indexed_field(0, block);
+        self.write_field_by_index_or_insert(0, block);
     }
 
     pub(crate) fn write_grpc_gzip_headers(&mut self, block: &mut Vec<u8>) {
         self.write_grpc_headers(block);
-        write_field("grpc-encoding", "gzip", block);
+        write_unindexed_field("grpc-encoding", "gzip", block);
     }
 
     pub(crate) fn write_ok_trailers(&mut self, block: &mut Vec<u8>) {
         self.write_pending_size_updates(block);
-        self.write_indexed_field(1, block);
-        self.write_indexed_field(2, block);
+        self.write_field_by_index_or_insert(1, block);
+        self.write_field_by_index_or_insert(2, block);
     }
 
     /// Encodes the trailers of a failed call. `message` must be percent-encoded.
@@ -109,7 +109,7 @@ impl HpackEncoder {
     ) {
         self.write_pending_size_updates(block);
         self.write_http_status(http_status, block);
-        self.write_indexed_field(0, block);
+        self.write_field_by_index_or_insert(0, block);
         self.write_grpc_status(code, message, block);
     }
 
@@ -118,7 +118,7 @@ impl HpackEncoder {
         self.write_http_status(http_status, block);
     }
 
-    pub(crate) fn write_page_headers(
+    pub(crate) fn write_http_response_headers(
         &mut self,
         http_status: u16,
         headers: &[(&'static str, String)],
@@ -129,7 +129,7 @@ impl HpackEncoder {
         for (name, value) in headers {
             // HTTP/2 does not allow the `connection` header.
             if !name.eq_ignore_ascii_case("connection") {
-                write_field(&name.to_ascii_lowercase(), value, block);
+                write_unindexed_field(&name.to_ascii_lowercase(), value, block);
             }
         }
     }
@@ -174,11 +174,11 @@ impl HpackEncoder {
             ("grpc-status", code.to_string().as_str()),
             ("grpc-message", message),
         ] {
-            write_field(name, value, block);
+            write_unindexed_field(name, value, block);
         }
     }
 
-    fn write_indexed_field(&mut self, field: usize, block: &mut Vec<u8>) {
+    fn write_field_by_index_or_insert(&mut self, field: usize, block: &mut Vec<u8>) {
         if let Some(inserted_at) = self.inserted_at[field] {
             return write_integer(0x80, 7, NEWEST + self.count - 1 - inserted_at, block);
         }
@@ -201,7 +201,7 @@ impl HpackEncoder {
 }
 
 /// Writes a header field without adding it to the dynamic table.
-fn write_field(name: &str, value: &str, block: &mut Vec<u8>) {
+fn write_unindexed_field(name: &str, value: &str, block: &mut Vec<u8>) {
     write_integer(0, 4, 0, block);
     write_string(name.as_bytes(), block);
     write_string(value.as_bytes(), block);

@@ -47,17 +47,17 @@ impl FrameOutbox {
         self.open_data = None;
         if self.sent == self.bytes.len() {
             self.sent = 0;
-            self.release_buffer();
+            self.recycle_buffer();
         }
     }
 
-    fn acquire_buffer(&mut self) {
+    fn take_spare_buffer_if_unallocated(&mut self) {
         if self.bytes.capacity() == 0 {
             self.bytes = SPARE_BUFFER.take();
         }
     }
 
-    fn release_buffer(&mut self) {
+    fn recycle_buffer(&mut self) {
         let mut buffer = std::mem::take(&mut self.bytes);
         buffer.clear();
         if buffer.capacity() <= OUTBOX_BYTES_KEPT {
@@ -72,7 +72,7 @@ impl FrameOutbox {
 
     pub(super) fn write(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.open_data = None;
-        self.acquire_buffer();
+        self.take_spare_buffer_if_unallocated();
         write(&mut self.bytes);
     }
 
@@ -94,7 +94,7 @@ impl FrameOutbox {
     /// Writes `data` in as few DATA frames as possible.
     pub(super) fn write_data(&mut self, stream: u32, mut data: &[u8]) {
         self.wrote_response = true;
-        self.acquire_buffer();
+        self.take_spare_buffer_if_unallocated();
         // More large chunks usually follow, so reserve once instead of doubling repeatedly.
         if data.len() >= PAYLOAD_BYTES_MAX && self.bytes.capacity() < OUTBOX_BYTES_MAX {
             self.bytes.reserve(OUTBOX_BYTES_MAX);

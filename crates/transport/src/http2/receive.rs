@@ -6,7 +6,7 @@ use super::super::frames::{
     self, ACK, END_HEADERS, END_STREAM, ErrorCode, FrameHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX,
 };
 use super::super::head::{self, ParsedHeaders};
-use super::super::routes::Routes;
+use super::super::routes::GrpcRouteTable;
 use super::{
     BLOCK_BYTES_MAX, CachedHeaders, ConnectionError, EMPTY_FRAMES_MAX, ERROR_HEADERS_BYTES,
     ERROR_RESETS_MAX, HEADER_CACHE_ENTRIES, Http2Event, Http2Session, PartialHeaderBlock,
@@ -40,7 +40,7 @@ impl<C> Http2Session<C> {
     pub(crate) fn next_event<'a>(
         &mut self,
         input: &mut &'a [u8],
-        routes: &Routes,
+        routes: &GrpcRouteTable,
     ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         while let Some((header, rest)) = input.split_first_chunk::<HEADER_BYTES>() {
             let header = FrameHeader::parse(*header);
@@ -62,7 +62,7 @@ impl<C> Http2Session<C> {
         &mut self,
         header: FrameHeader,
         payload: &'a [u8],
-        routes: &Routes,
+        routes: &GrpcRouteTable,
     ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         if !self.settings_received && header.kind != frames::SETTINGS {
             return Err(PROTOCOL);
@@ -130,10 +130,10 @@ impl<C> Http2Session<C> {
         state.received_bytes += data.len() as u64;
         if state.has_wrong_length() {
             self.release_connection_window(bytes);
-            return self.fail_stream(stream, ErrorCode::Protocol);
+            return self.reset_stream_for_client_error(stream, ErrorCode::Protocol);
         }
         if state.local_ended {
-            if !state.may_finish_request() {
+            if !state.may_keep_uploading_after_response() {
                 self.remove_stream(stream);
                 self.reset_if_client_still_sending(stream, ended);
             }
@@ -163,7 +163,7 @@ impl<C> Http2Session<C> {
         &mut self,
         header: FrameHeader,
         payload: &[u8],
-        routes: &Routes,
+        routes: &GrpcRouteTable,
     ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         // Client stream IDs are odd.
         if header.stream.is_multiple_of(2) {
@@ -193,7 +193,7 @@ impl<C> Http2Session<C> {
         &mut self,
         header: FrameHeader,
         payload: &[u8],
-        routes: &Routes,
+        routes: &GrpcRouteTable,
     ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         let Some(mut block) = self.block.take() else {
             return Err(PROTOCOL);
@@ -216,7 +216,7 @@ impl<C> Http2Session<C> {
         stream: u32,
         ended: bool,
         block: &[u8],
-        routes: &Routes,
+        routes: &GrpcRouteTable,
     ) -> Result<Option<Http2Event<'a, C>>, ConnectionError> {
         if stream <= self.last_stream {
             return self.handle_trailers(stream, ended, block);
@@ -227,13 +227,15 @@ impl<C> Http2Session<C> {
         }
         self.last_stream = stream;
         if self.streams.len() >= self.streams_max {
-            return self.fail_stream(stream, ErrorCode::RefusedStream);
+            return self.reset_stream_for_client_error(stream, ErrorCode::RefusedStream);
         }
         if ended && self.content_length.is_some_and(|length| length > 0) {
-            return self.fail_stream(stream, ErrorCode::Protocol);
+            return self.reset_stream_for_client_error(stream, ErrorCode::Protocol);
         }
         match &*head {
-            ParsedHeaders::Malformed => self.fail_stream(stream, ErrorCode::Protocol),
+            ParsedHeaders::Malformed => {
+                self.reset_stream_for_client_error(stream, ErrorCode::Protocol)
+            }
             ParsedHeaders::TooLarge => {
                 self.reject_oversized_headers(stream, ended);
                 Ok(None)
@@ -255,7 +257,7 @@ impl<C> Http2Session<C> {
     fn parse_headers_cached(
         &mut self,
         block: &[u8],
-        routes: &Routes,
+        routes: &GrpcRouteTable,
     ) -> Result<Arc<ParsedHeaders>, ConnectionError> {
         let table_version = self.decoder.table_version();
         let is_hit = |cached: &&CachedHeaders| {
@@ -308,7 +310,7 @@ impl<C> Http2Session<C> {
         }
         state.remote_ended = true;
         if state.has_wrong_length() || !head::are_valid_trailers(&fields) {
-            return self.fail_stream(stream, ErrorCode::Protocol);
+            return self.reset_stream_for_client_error(stream, ErrorCode::Protocol);
         }
         if state.local_ended {
             self.remove_stream(stream);
@@ -449,11 +451,11 @@ impl<C> Http2Session<C> {
                 return Ok(None);
             }
         };
-        self.fail_stream(header.stream, error)
+        self.reset_stream_for_client_error(header.stream, error)
     }
 
     /// Resets a stream because of a client error.
-    fn fail_stream<'a>(
+    fn reset_stream_for_client_error<'a>(
         &mut self,
         stream: u32,
         code: ErrorCode,

@@ -16,22 +16,22 @@ impl<C> Http2Session<C> {
         let body = self.start_response_and_compress(stream, body);
         if self.can_send_now(stream, body.wire_len()) {
             self.send_now(stream, body);
-            return self.close_stream(stream, &Ok(()));
+            return self.send_final_frame_and_remove_stream(stream, &Ok(()));
         }
         self.send_or_buffer(stream, body);
         self.finish_stream(stream, Ok(()))
     }
 
     /// Sends a complete HTTP response. Returns the call's state if the stream has closed.
-    pub(crate) fn send_page(&mut self, stream: u32, response: HttpResponse) -> Option<C> {
-        self.send_page_headers(stream, response.status, &response.headers);
+    pub(crate) fn send_http_response(&mut self, stream: u32, response: HttpResponse) -> Option<C> {
+        self.send_http_response_headers(stream, response.status, &response.headers);
         if !response.body.is_empty() {
             self.send_or_buffer(stream, ReplyBody::without_prefix(response.body));
         }
         self.finish_stream(stream, Ok(()))
     }
 
-    pub(crate) fn send_page_headers(
+    pub(crate) fn send_http_response_headers(
         &mut self,
         stream: u32,
         status: u16,
@@ -40,7 +40,7 @@ impl<C> Http2Session<C> {
         if let Some(state) = self.streams.get_mut(stream) {
             (state.is_page, state.headers_sent) = (true, true);
             self.write_header_block(stream, false, |encoder, block| {
-                encoder.write_page_headers(status, headers, block);
+                encoder.write_http_response_headers(status, headers, block);
             });
         }
     }
@@ -137,7 +137,7 @@ impl<C> Http2Session<C> {
     }
 
     /// Whether the stream's send buffer is empty.
-    pub(crate) fn is_drained(&self, stream: u32) -> bool {
+    pub(crate) fn is_send_buffer_empty(&self, stream: u32) -> bool {
         let state = self.streams.get(stream);
         state.is_none_or(|state| state.buffered_bytes() == 0)
     }
@@ -231,8 +231,8 @@ impl<C> Http2Session<C> {
     /// Ends the response. `None`: the stream stays until the client has finished its request.
     fn end_response(&mut self, stream: u32, result: &Result<(), Status>) -> Option<C> {
         let state = self.streams.get_mut(stream)?;
-        if !state.may_finish_request() {
-            return self.close_stream(stream, result);
+        if !state.may_keep_uploading_after_response() {
+            return self.send_final_frame_and_remove_stream(stream, result);
         }
         state.local_ended = true;
         self.outbox.write_end_stream(stream);
@@ -240,7 +240,11 @@ impl<C> Http2Session<C> {
     }
 
     /// Writes the final frame and removes the stream.
-    fn close_stream(&mut self, stream: u32, result: &Result<(), Status>) -> Option<C> {
+    fn send_final_frame_and_remove_stream(
+        &mut self,
+        stream: u32,
+        result: &Result<(), Status>,
+    ) -> Option<C> {
         let state = self.streams.remove(stream)?;
         if state.is_page {
             self.outbox.write_end_stream(stream);

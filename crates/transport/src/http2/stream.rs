@@ -100,7 +100,7 @@ impl<C> Http2Stream<C> {
 
     /// Whether the client may finish its request after the response, instead of being reset. Some HTTP clients discard
     /// a complete response when a reset interrupts their upload.
-    pub(super) fn may_finish_request(&self) -> bool {
+    pub(super) fn may_keep_uploading_after_response(&self) -> bool {
         self.is_page && !self.remote_ended && self.received_bytes <= DISCARDED_BYTES_MAX
     }
 

@@ -14,7 +14,7 @@ use super::super::frames::{
 };
 use super::super::head::ParsedHeaders;
 use super::super::hpack::HpackDecoder;
-use super::super::routes::Routes;
+use super::super::routes::GrpcRouteTable;
 use super::super::tests::echo::EchoService;
 use super::super::{Code, HttpResponse, ReplyBody, Status};
 use super::{ConnectionError, Http2Event, Http2Session, OUTBOX_BYTES_MAX};
@@ -52,7 +52,7 @@ fn rst_stream_frame(stream: u32, code: ErrorCode) -> Vec<u8> {
 /// An HTTP/2 session that has completed its handshake.
 struct Http2Fixture {
     http2: Http2Session<()>,
-    routes: Routes,
+    routes: GrpcRouteTable,
 }
 
 impl Http2Fixture {
@@ -67,7 +67,7 @@ impl Http2Fixture {
     fn with_options(streams_max: u32, has_pages: bool) -> Self {
         let mut fixture = Self {
             http2: Http2Session::new(streams_max, has_pages),
-            routes: Routes::new(&EchoService::new()),
+            routes: GrpcRouteTable::new(&EchoService::new()),
         };
         assert_eq!(
             fixture.send_from_client(&frame(SETTINGS, 0, 0, &[])),
@@ -308,7 +308,9 @@ fn oversized_reply_is_rejected_before_encoding() {
     let length = 10_000_000_000;
     let reply =
         ReplyBody::from_lazy_chunks(length, std::iter::from_fn(|| panic!("must not be encoded")));
-    let refused = reply.check_size().expect_err("the reply is too large");
+    let refused = reply
+        .check_reply_size_limit()
+        .expect_err("the reply is too large");
     assert_eq!(refused.code(), Code::ResourceExhausted);
     assert!(
         refused.message().contains("10000000000 vs. 2147483647"),
@@ -363,7 +365,7 @@ fn trailers_are_sent_after_buffered_data() {
     let failed = Status::new(Code::Aborted, "text");
     assert!(fixture.http2.finish_stream(1, Err(failed)).is_none());
     fixture.take_output();
-    assert!(!fixture.http2.is_drained(1));
+    assert!(!fixture.http2.is_send_buffer_empty(1));
     fixture
         .send_from_client(&[window_update_frame(1, 9_999), window_update_frame(0, 9_999)].concat())
         .unwrap();
@@ -612,7 +614,7 @@ fn http_responses_respect_client_flow_control_windows() {
     fixture
         .send_from_client(&page_request(1, END_STREAM))
         .unwrap();
-    assert!(fixture.http2.send_page(1, page(0)).is_some());
+    assert!(fixture.http2.send_http_response(1, page(0)).is_some());
     let kinds = |frames: Vec<FrameHeader>| -> Vec<(u8, bool)> {
         let kind = |frame: &FrameHeader| (frame.kind, frame.has_flag(END_STREAM));
         frames.iter().map(kind).collect()
@@ -625,7 +627,7 @@ fn http_responses_respect_client_flow_control_windows() {
     fixture
         .send_from_client(&page_request(3, END_STREAM))
         .unwrap();
-    assert!(fixture.http2.send_page(3, page(100_000)).is_none());
+    assert!(fixture.http2.send_http_response(3, page(100_000)).is_none());
     assert_eq!(fixture.take_data_len(), 65_535);
     let windows = [
         window_update_frame(0, 100_000),
@@ -637,7 +639,7 @@ fn http_responses_respect_client_flow_control_windows() {
     assert!(!fixture.http2.has_streams());
     // The rest of a request is discarded, up to a limit. A canceled request gets no answer.
     fixture.send_from_client(&page_request(5, 0)).unwrap();
-    assert!(fixture.http2.send_page(5, page(1)).is_none());
+    assert!(fixture.http2.send_http_response(5, page(1)).is_none());
     let full = frame(DATA, 0, 5, &[0; 16_384]);
     assert_eq!(fixture.send_from_client(&full.repeat(4)), Ok(vec![]));
     assert_eq!(kinds(fixture.take_frames()).pop(), Some((DATA, true)));
@@ -650,6 +652,6 @@ fn http_responses_respect_client_flow_control_windows() {
     fixture
         .send_from_client(&rst_stream_frame(7, ErrorCode::None))
         .unwrap();
-    assert!(fixture.http2.send_page(7, page(1)).is_none());
+    assert!(fixture.http2.send_http_response(7, page(1)).is_none());
     assert!(fixture.take_output().is_empty());
 }

@@ -97,7 +97,7 @@ fn deferred_reply_is_computed_in_the_callers_task() {
             let (_, reply) = recorded.held.lock().unwrap().pop().unwrap();
             let confirming = thread::spawn(move || {
                 let here = thread::current().id();
-                reply.send_deferred(move || {
+                reply.compute_and_send_in_caller_task(move || {
                     assert_ne!(thread::current().id(), here);
                     Ok(ReplyBody::from_encoded(Bytes::from_static(b"read")))
                 });

@@ -82,7 +82,7 @@ impl Service for EchoService {
             "Hold" => self.recorded.held.lock().unwrap().push((call, reply)),
             "Large" => {
                 let length: usize = std::str::from_utf8(&message).unwrap().parse().unwrap();
-                reply.send_deferred(move || {
+                reply.compute_and_send_in_caller_task(move || {
                     Ok(ReplyBody::encode(length, |buffer| {
                         buffer.put_bytes(7, length);
                     }))
@@ -97,7 +97,7 @@ impl Service for EchoService {
                     }))
                 };
                 if message == "queued" {
-                    reply.send_deferred(work);
+                    reply.compute_and_send_in_caller_task(work);
                 } else {
                     reply.send_inline_or_defer(work);
                 }

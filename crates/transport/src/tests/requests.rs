@@ -12,7 +12,7 @@ use super::encoder::{
 use crate::frames::{DATA, END_STREAM, PREFACE, SETTINGS};
 use crate::head::ParsedHeaders;
 use crate::http2::{Http2Event, Http2Session};
-use crate::routes::Routes;
+use crate::routes::GrpcRouteTable;
 
 /// `:authority` values that real clients send, and more extreme ones. Only the first three are valid in URIs.
 const AUTHORITIES: [&str; 9] = [
@@ -33,7 +33,7 @@ fn client_preface() -> Vec<u8> {
 
 /// Feeds `bytes`, split at `cuts`, and returns the metadata of each request.
 fn decode_request_metadata(bytes: &[u8], cuts: &[usize]) -> Vec<Vec<(String, String)>> {
-    let routes = Routes::new(&EchoService::new());
+    let routes = GrpcRouteTable::new(&EchoService::new());
     let mut http2 = Http2Session::new(u32::MAX, false);
     let mut requests = Vec::new();
     let mut buffered = Vec::new();
@@ -163,7 +163,7 @@ proptest! {
 
     #[test]
     fn random_frames_never_panic(rest in proptest::collection::vec(any::<u8>(), 0..500)) {
-        let routes = Routes::new(&EchoService::new());
+        let routes = GrpcRouteTable::new(&EchoService::new());
         let mut http2: Http2Session<()> = Http2Session::new(u32::MAX, false);
         let bytes = [frame(SETTINGS, 0, 0, &[]), rest].concat();
         let mut rest = &bytes[..];

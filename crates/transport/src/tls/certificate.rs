@@ -31,7 +31,7 @@ impl CertificateIdentity {
     pub(super) fn parse_der(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let mut identity = Self {
-            serial: normalize_serial(certificate.raw_serial()),
+            serial: strip_serial_leading_zeros(certificate.raw_serial()),
             common_name: common_name(certificate.subject())?,
             ..Self::default()
         };
@@ -59,12 +59,12 @@ pub(super) fn parse_revoked_serials(der: &[u8]) -> Option<BTreeSet<CertificateSe
     let revoked = list.iter_revoked_certificates();
     Some(
         revoked
-            .map(|it| normalize_serial(it.raw_serial()))
+            .map(|it| strip_serial_leading_zeros(it.raw_serial()))
             .collect(),
     )
 }
 
-fn normalize_serial(integer: &[u8]) -> CertificateSerial {
+fn strip_serial_leading_zeros(integer: &[u8]) -> CertificateSerial {
     let zeros = integer.iter().take_while(|byte| **byte == 0).count();
     integer[zeros..].to_vec()
 }

@@ -42,12 +42,12 @@ impl TlsClient {
     /// # Errors
     /// A file cannot be used.
     pub fn load_files(&self) -> Result<(), TlsError> {
-        self.config().map(drop)
+        self.get_or_load_rustls_config().map(drop)
     }
 
-    fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
+    fn get_or_load_rustls_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         if let Some(config) = self.config.get() {
-            return Ok(config.get());
+            return Ok(config.get_or_reload());
         }
         let files = self.options.ca_file.iter().cloned().collect();
         let options = self.options.clone();
@@ -58,7 +58,7 @@ impl TlsClient {
         let pair = pair.transpose()?;
         let loaded = Reloadable::new(files, move || build_client_config(&options, pair.clone()))?;
         // If another thread initialized the TLS configuration first, it has loaded the same files.
-        Ok(self.config.get_or_init(|| loaded).get())
+        Ok(self.config.get_or_init(|| loaded).get_or_reload())
     }
 
     /// Performs the handshake with the server at `host`, an IP address or DNS name.
@@ -69,7 +69,7 @@ impl TlsClient {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let config = self.config().map_err(io::Error::other)?;
+        let config = self.get_or_load_rustls_config().map_err(io::Error::other)?;
         let name = self.options.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(name.to_owned()).map_err(|_| {
             let text = format!("{name:?} is not a valid TLS server name");

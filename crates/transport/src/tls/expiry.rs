@@ -13,18 +13,21 @@ use super::{CertKeyFiles, TransportTlsOptions, pair};
 /// Tracks when a certificate chain or CA bundle expires. As for handshakes, a new certificate counts only
 /// once its key is in place.
 #[derive(Debug)]
-pub struct CertificateFile {
+pub struct CertificateExpiryTracker {
     path: PathBuf,
     not_after: Reloadable<Option<i64>>,
 }
 
-impl CertificateFile {
+impl CertificateExpiryTracker {
     /// Opens the usable certificate files of `options`.
     #[must_use]
     pub fn open_all(options: &TransportTlsOptions) -> Vec<Self> {
         let pairs = options.pair.iter().chain(&options.client_pair).cloned();
-        let bundle = options.ca_file.clone().and_then(Self::open_bundle);
-        pairs.filter_map(Self::open_pair).chain(bundle).collect()
+        let bundle = options.ca_file.clone().and_then(Self::for_ca_bundle);
+        pairs
+            .filter_map(Self::for_cert_and_key)
+            .chain(bundle)
+            .collect()
     }
 
     /// The certificate file's path as it was configured.
@@ -34,10 +37,10 @@ impl CertificateFile {
 
     /// Returns the Unix time, in seconds, at which the first of the file's certificates expires.
     pub fn not_after(&self) -> Option<i64> {
-        *self.not_after.get()
+        *self.not_after.get_or_reload()
     }
 
-    fn open_pair(files: CertKeyFiles) -> Option<Self> {
+    fn for_cert_and_key(files: CertKeyFiles) -> Option<Self> {
         let (path, key) = (files.cert.clone(), files.key.clone());
         let load = move || {
             Ok(earliest_expiry(
@@ -48,7 +51,7 @@ impl CertificateFile {
         Some(Self { path, not_after })
     }
 
-    fn open_bundle(file: PathBuf) -> Option<Self> {
+    fn for_ca_bundle(file: PathBuf) -> Option<Self> {
         let path = file.clone();
         let load = move || Ok(earliest_expiry(&trust::certificates(&file)?));
         let not_after = Reloadable::new(vec![path.clone()], load).ok()?;

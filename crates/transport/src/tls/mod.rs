@@ -24,12 +24,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use client::TlsClient;
-pub use expiry::CertificateFile;
+pub use expiry::CertificateExpiryTracker;
 pub use names::AllowedCertNames;
 pub use protocols::TlsVersions;
 pub use server::TlsServer;
 
-pub(super) use revocation::RevocationCheck;
+pub(super) use revocation::PeriodicRevocationCheck;
 pub(super) use server::HandshakeFailure;
 
 /// Timeout of a TLS handshake. Source: as above, `tlsHandshakeTimeout`.

@@ -67,13 +67,13 @@ pub(super) fn load_certified_key(
 
 impl ResolvesServerCert for ReloadingCertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.get())
+        Some(self.0.get_or_reload())
     }
 }
 
 impl ResolvesClientCert for ReloadingCertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.get())
+        Some(self.0.get_or_reload())
     }
 
     fn has_certs(&self) -> bool {

@@ -65,7 +65,7 @@ impl<T> Reloadable<T> {
 
     /// Returns the value, reloaded if its files have changed. If they are unusable, returns the last valid
     /// value.
-    pub(super) fn get(&self) -> Arc<T> {
+    pub(super) fn get_or_reload(&self) -> Arc<T> {
         // The value behind a poisoned lock is still a good one.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         // The TLS files are small and in the page cache, so this thread may read them. Others need the same
@@ -143,15 +143,15 @@ mod tests {
         assert!(Reloadable::new(vec![file.clone()], load.clone()).is_err());
         fs::write(&file, "1").expect("write file");
         let number = Reloadable::new(vec![file.clone()], load).expect("initial load");
-        assert_eq!(*number.get(), 1);
+        assert_eq!(*number.get_or_reload(), 1);
         fs::write(&file, "2").expect("write file");
-        assert_eq!(*number.get(), 2);
+        assert_eq!(*number.get_or_reload(), 2);
         fs::write(&file, "x").expect("write file");
-        assert_eq!(*number.get(), 2);
+        assert_eq!(*number.get_or_reload(), 2);
         fs::remove_file(&file).expect("remove file");
-        assert_eq!(*number.get(), 2);
+        assert_eq!(*number.get_or_reload(), 2);
         fs::write(&file, "3").expect("write file");
-        assert_eq!(*number.get(), 3);
+        assert_eq!(*number.get_or_reload(), 3);
         fs::remove_dir_all(directory).expect("remove directory");
     }
 }

@@ -25,7 +25,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct RevocationList(Arc<Reloadable<BTreeSet<CertificateSerial>>>);
 
 /// Ends a connection whose certificate is revoked after the handshake. gRPC clients stay connected for months.
-pub(crate) struct RevocationCheck {
+pub(crate) struct PeriodicRevocationCheck {
     list: RevocationList,
     serials: Vec<CertificateSerial>,
     address: String,
@@ -58,11 +58,11 @@ impl RevocationList {
         &self,
         serials: Vec<CertificateSerial>,
         address: &str,
-    ) -> Result<RevocationCheck, String> {
+    ) -> Result<PeriodicRevocationCheck, String> {
         self.ensure_not_revoked(&serials)?;
         let mut timer = interval_at(Instant::now() + RECHECK_INTERVAL, RECHECK_INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Ok(RevocationCheck {
+        Ok(PeriodicRevocationCheck {
             list: self.clone(),
             serials,
             address: address.to_owned(),
@@ -72,7 +72,7 @@ impl RevocationList {
     }
 
     fn ensure_not_revoked(&self, serials: &[CertificateSerial]) -> Result<(), String> {
-        let revoked = self.0.get();
+        let revoked = self.0.get_or_reload();
         let Some(serial) = serials.iter().find(|serial| revoked.contains(*serial)) else {
             return Ok(());
         };
@@ -81,7 +81,7 @@ impl RevocationList {
     }
 }
 
-impl RevocationCheck {
+impl PeriodicRevocationCheck {
     /// Repeats the certificate revocation check if it is due, and has the task woken for the next one.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ use super::names::check_san_matches_address;
 use super::pair::ReloadingCertResolver;
 use super::protocols::VersionsAndSuites;
 use super::reload::Reloadable;
-use super::revocation::{RevocationCheck, RevocationList};
+use super::revocation::{PeriodicRevocationCheck, RevocationList};
 use super::{HANDSHAKE_TIMEOUT, TlsError, TransportTlsOptions};
 
 /// TLS configuration of a listener.
@@ -41,7 +41,7 @@ struct AlpnServerConfigs {
 /// A connection after its TLS handshake.
 pub(crate) struct SecuredConnection<S> {
     pub(crate) stream: TlsStream<S>,
-    pub(crate) revocation: Option<RevocationCheck>,
+    pub(crate) revocation: Option<PeriodicRevocationCheck>,
     /// The common name in the client's certificate.
     pub(crate) common_name: Option<String>,
     /// The client offered HTTP/1, which no gRPC client does.
@@ -164,7 +164,7 @@ impl TlsServer {
             let mut offered = hello.alpn().into_iter().flatten();
             offered.any(|offered| offered == protocol)
         };
-        let configs = self.configs.get();
+        let configs = self.configs.get_or_reload();
         fields.offers_http1 = offers(b"http/1.1");
         let config = if !serves_http2 || fields.offers_http1 && !offers(b"h2") {
             &configs.http1
@@ -180,7 +180,7 @@ impl TlsServer {
         &self,
         chain: &[CertificateDer<'_>],
         address: &str,
-    ) -> Result<(CertificateIdentity, Option<RevocationCheck>), RejectedCertificate> {
+    ) -> Result<(CertificateIdentity, Option<PeriodicRevocationCheck>), RejectedCertificate> {
         let mut certificates = Vec::new();
         for certificate in chain {
             let read = CertificateIdentity::parse_der(certificate);

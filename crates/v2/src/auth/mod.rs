@@ -61,11 +61,11 @@ pub(crate) async fn handle_request(
         ("GET", ["roles", name]) => roles::get(&view, name),
         ("PUT", ["roles", name]) => roles::put(state, name, parse_json_body(body)?).await,
         (_, ["roles", name]) => roles::delete(state, name).await,
-        (method, _) => set_enabled(state, method == "PUT").await,
+        (method, _) => set_v2_auth_enabled(state, method == "PUT").await,
     }
 }
 
-async fn set_enabled(state: &V2State, enabled: bool) -> HandlerResult {
+async fn set_v2_auth_enabled(state: &V2State, enabled: bool) -> HandlerResult {
     let view = state.member.keys_view();
     if records::is_enabled(&view) == enabled {
         return Err(error_response(
@@ -86,11 +86,11 @@ async fn set_enabled(state: &V2State, enabled: bool) -> HandlerResult {
     if enabled && V2Role::load(&view, GUEST).is_none() {
         commit_write(
             state,
-            V2Role::unrestricted(GUEST).to_conditional_write(GUEST, &view),
+            V2Role::with_access_to_all_keys(GUEST).to_conditional_write(GUEST, &view),
         )
         .await?;
     }
-    commit_write(state, records::enabled_flag_write(enabled)).await
+    commit_write(state, records::build_auth_enabled_write(enabled)).await
 }
 
 fn parse_json_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpResponse> {

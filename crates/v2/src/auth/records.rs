@@ -27,7 +27,7 @@ pub(super) fn is_enabled(view: &View) -> bool {
         .is_some_and(|value| value == "true")
 }
 
-pub(super) fn enabled_flag_write(enabled: bool) -> V2Write {
+pub(super) fn build_auth_enabled_write(enabled: bool) -> V2Write {
     V2Write {
         value: enabled.to_string().into(),
         ..V2Write::new("PUT", ENABLED)
@@ -108,7 +108,7 @@ impl AuthRecord for V2Role {
 }
 
 impl V2Role {
-    pub(super) fn unrestricted(name: &str) -> Self {
+    pub(super) fn with_access_to_all_keys(name: &str) -> Self {
         let all = || Some(vec!["/*".to_owned()]);
         Self {
             role: name.to_owned(),
@@ -124,7 +124,7 @@ impl V2Role {
     /// Returns the stored v2 role with this name, or the built-in root role.
     pub(super) fn find(view: &View, name: &str) -> Option<Self> {
         if name == ROOT {
-            Some(Self::unrestricted(ROOT))
+            Some(Self::with_access_to_all_keys(ROOT))
         } else {
             Self::load(view, name)
         }

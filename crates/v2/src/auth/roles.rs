@@ -25,13 +25,13 @@ pub(super) struct RoleChange {
 
 pub(super) fn list(view: &View) -> HttpResponse {
     let mut roles = V2Role::load_all(view);
-    roles.push(V2Role::unrestricted(ROOT));
+    roles.push(V2Role::with_access_to_all_keys(ROOT));
     roles.sort_by(|a, b| a.role.cmp(&b.role));
     json_response(200, &BTreeMap::from([("roles", roles)]))
 }
 
 pub(super) fn get(view: &View, name: &str) -> HandlerResult {
-    Ok(json_response(200, &find(view, name)?))
+    Ok(json_response(200, &find_role_or_404(view, name)?))
 }
 
 pub(super) async fn put(state: &V2State, name: &str, change: RoleChange) -> HandlerResult {
@@ -60,7 +60,7 @@ pub(super) async fn put(state: &V2State, name: &str, change: RoleChange) -> Hand
                 "Role JSON contains both permissions and grant/revoke",
             ));
         }
-        let old = find(&view, name)?.permissions.kv;
+        let old = find_role_or_404(&view, name)?.permissions.kv;
         role.permissions.kv = KeyPatterns {
             read: apply_grants_and_revokes("read", &old.read, &grant.read, &revoke.read)?,
             write: apply_grants_and_revokes("write", &old.write, &grant.write, &revoke.write)?,
@@ -87,7 +87,7 @@ pub(super) async fn delete(state: &V2State, name: &str) -> HandlerResult {
     commit_write(state, V2Write::new("DELETE", V2Role::path(name))).await
 }
 
-fn find(view: &View, name: &str) -> Result<V2Role, HttpResponse> {
+fn find_role_or_404(view: &View, name: &str) -> Result<V2Role, HttpResponse> {
     V2Role::find(view, name)
         .ok_or_else(|| error_response(404, format!("auth: Role {name} does not exist.")))
 }

@@ -32,7 +32,7 @@ struct UserWithRoles {
     roles: Vec<V2Role>,
 }
 
-fn with_roles(view: &View, user: V2User) -> UserWithRoles {
+fn load_user_role_details(view: &View, user: V2User) -> UserWithRoles {
     UserWithRoles {
         roles: user.load_roles(view),
         user: user.user,
@@ -42,7 +42,7 @@ fn with_roles(view: &View, user: V2User) -> UserWithRoles {
 pub(super) fn list(view: &View) -> HttpResponse {
     let users: Vec<_> = V2User::load_all(view)
         .into_iter()
-        .map(|user| with_roles(view, user))
+        .map(|user| load_user_role_details(view, user))
         .collect();
     json_response(
         200,
@@ -52,7 +52,7 @@ pub(super) fn list(view: &View) -> HttpResponse {
 
 pub(super) fn get(view: &View, name: &str) -> HandlerResult {
     let user = V2User::load(view, name).ok_or_else(|| not_found(name))?;
-    Ok(json_response(200, &with_roles(view, user)))
+    Ok(json_response(200, &load_user_role_details(view, user)))
 }
 
 pub(super) async fn put(state: &V2State, name: &str, mut change: UserChange) -> HandlerResult {
@@ -132,11 +132,11 @@ fn validate_new_user(user: V2User) -> Result<V2User, HttpResponse> {
             ),
         ));
     }
-    Ok(with_root_role(user))
+    Ok(add_root_role_if_root_user(user))
 }
 
 /// The root user always has the root role.
-fn with_root_role(mut user: V2User) -> V2User {
+fn add_root_role_if_root_user(mut user: V2User) -> V2User {
     if user.user == ROOT && !user.is_root() {
         user.roles.get_or_insert_default().push(ROOT.to_owned());
     }
@@ -162,7 +162,7 @@ fn apply_user_change(old: &V2User, change: UserChange) -> Result<V2User, HttpRes
             ));
         }
     }
-    let user = with_root_role(V2User {
+    let user = add_root_role_if_root_user(V2User {
         user: name.clone(),
         password: change.user.password.or_else(|| old.password.clone()),
         roles: Some(roles.into_iter().collect()),

@@ -16,7 +16,7 @@ use kvorum_proto::v3electionpb::{
 };
 use tokio::sync::Notify;
 
-use super::queue::{LEASE_TTL_SECONDS, LockQueueEntry, queue_prefix, to_request_op};
+use super::queue::{LEASE_TTL_SECONDS, LockQueueEntry, lock_queue_key_prefix, to_request_op};
 use super::session::{self, RecipeCallContext};
 use crate::v3::{decode, decode_or_reject, ok_response};
 use kvorum_transport::{
@@ -41,7 +41,7 @@ pub(in crate::v3) fn campaign(session: RecipeCallContext, message: Bytes, reply:
                 header: Some(session.api.member.response_header(entry.enqueued_at)),
                 leader: Some(key),
             });
-            entry.keep_key();
+            entry.disable_key_deletion_on_drop();
             response
         })
     });
@@ -155,7 +155,8 @@ pub(in crate::v3) fn resign(session: RecipeCallContext, message: Bytes, reply: R
 pub(in crate::v3) fn leader(session: RecipeCallContext, message: Bytes, reply: ReplySink) {
     let request: LeaderRequest = decode_or_reject!(message, reply);
     Arc::clone(&session.api).respond_from_task(reply, async move {
-        let (header, pair) = read_current_leader(&session, &queue_prefix(&request.name)).await?;
+        let (header, pair) =
+            read_current_leader(&session, &lock_queue_key_prefix(&request.name)).await?;
         let kv = Some(pair.ok_or_else(|| Status::new(Code::Unknown, "election: no leader"))?);
         ok_response(&LeaderResponse {
             header: Some(header),
@@ -213,7 +214,7 @@ impl RequestStream for ObserveLeaderStream {
         self.task = Some(self.session.api.runtime.spawn(async move {
             if let Err(error) = stream_leader_changes(
                 &session,
-                &queue_prefix(&request.name),
+                &lock_queue_key_prefix(&request.name),
                 &replies,
                 &capacity_freed,
             )

@@ -26,7 +26,7 @@ pub(in crate::v3) fn lock(session: RecipeCallContext, message: Bytes, reply: Rep
                 ),
                 key: entry.key.clone(),
             });
-            entry.keep_key();
+            entry.disable_key_deletion_on_drop();
             response
         })
     });

@@ -36,7 +36,7 @@ pub(super) struct LockQueueEntry {
     delete_on_drop: bool,
 }
 
-pub(super) fn queue_prefix(name: &[u8]) -> Bytes {
+pub(super) fn lock_queue_key_prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
@@ -52,7 +52,8 @@ impl LockQueueEntry {
         value: Bytes,
     ) -> Result<Self, Status> {
         let (sender, receiver) = oneshot::channel();
-        let creation = Self::create_or_find_key(session.clone(), queue_prefix(name), lease, value);
+        let creation =
+            Self::create_or_find_key(session.clone(), lock_queue_key_prefix(name), lease, value);
         session
             .api
             .runtime
@@ -161,7 +162,7 @@ impl LockQueueEntry {
             .is_some_and(|pair| pair.create_revision == self.revision))
     }
 
-    pub(super) fn keep_key(mut self) {
+    pub(super) fn disable_key_deletion_on_drop(mut self) {
         self.delete_on_drop = false;
     }
 }

@@ -84,7 +84,7 @@ impl RecipeCallContext {
             .map_err(recipe_error_status)?;
         let view = member.read_view();
         let mut request = request.clone();
-        reserved::exclude_from_range(member, &request.key, &mut request.range_end)
+        reserved::exclude_reserved_keys_from_range(member, &request.key, &mut request.range_end)
             .map_err(recipe_error_status)?;
         let access = view.cluster.auth.permission_checker(self.principal()?);
         access

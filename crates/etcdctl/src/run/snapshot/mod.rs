@@ -33,7 +33,7 @@ pub(super) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
     let settings = load_settings(&mut line).await?;
     let [endpoint] = settings.endpoints() else {
         let endpoints = settings.endpoints().join(" ");
-        return Err(interrupted_error(format!(
+        return Err(snapshot_save_error(format!(
             "snapshot must be requested to one selected node, not multiple [{endpoints}]"
         )));
     };
@@ -45,9 +45,9 @@ pub(super) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
     let saved = tokio::select! {
         saved = saving => saved,
         () = tokio::time::sleep(limit), if has_timeout => {
-            Err(interrupted_error("could not write snapshot: context deadline exceeded"))
+            Err(snapshot_save_error("could not write snapshot: context deadline exceeded"))
         }
-        () = stop.wait_for_signal() => Err(interrupted_error("interrupted; no snapshot was saved")),
+        () = stop.wait_for_signal() => Err(snapshot_save_error("interrupted; no snapshot was saved")),
     };
     let version = saved?;
     let mut text = [b"Snapshot saved at ", name.as_slice(), b"\n"].concat();
@@ -62,7 +62,7 @@ pub(super) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn interrupted_error(text: impl Into<String>) -> CommandError {
+fn snapshot_save_error(text: impl Into<String>) -> CommandError {
     CommandError::new(INTERRUPTED, text)
 }
 
@@ -80,7 +80,7 @@ async fn save_to_target(
     endpoint: &str,
     target: &SnapshotDestination,
 ) -> Result<String, CommandError> {
-    if target.open_blocks_until_read() {
+    if target.open_waits_for_fifo_reader() {
         let path = target.display_path();
         log_progress(
             target,
@@ -137,7 +137,7 @@ async fn download_and_verify(
             Ok(Some(bytes)) => bytes,
             Ok(None) => break,
             Err(error) => {
-                return Err(interrupted_error(format!(
+                return Err(snapshot_save_error(format!(
                     "could not write snapshot: {error}"
                 )));
             }
@@ -149,7 +149,7 @@ async fn download_and_verify(
         }
     }
     drop(bar);
-    verifier.verify_checksum().map_err(interrupted_error)
+    verifier.verify_checksum().map_err(snapshot_save_error)
 }
 
 /// Verifies a stream against the SHA-256 in its last 32 bytes.

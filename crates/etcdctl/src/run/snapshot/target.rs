@@ -14,7 +14,7 @@ use kvorum_cli::{CommandError, go, input, process};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 
-use super::interrupted_error;
+use super::snapshot_save_error;
 
 /// File mode of a saved snapshot: owner only, because a snapshot contains all keys.
 const MODE: u32 = 0o600;
@@ -67,7 +67,7 @@ impl SnapshotDestination {
     }
 
     /// Whether the snapshot's destination is a FIFO, which blocks on opening until it has a reader.
-    pub(super) fn open_blocks_until_read(&self) -> bool {
+    pub(super) fn open_waits_for_fifo_reader(&self) -> bool {
         let Self::Stream(_, target) = self else {
             return false;
         };
@@ -132,7 +132,7 @@ fn is_proc_fd_path(path: &Path) -> bool {
 
 fn open_error(path: &Path, error: &io::Error) -> CommandError {
     let (path, error) = (input::display_path(path), go::format_os_error(error));
-    interrupted_error(format!("could not open {path} (open {path}: {error})"))
+    snapshot_save_error(format!("could not open {path} (open {path}: {error})"))
 }
 
 /// An open snapshot destination. Dropping it removes an unfinished file.
@@ -152,12 +152,12 @@ impl SnapshotFileWriter {
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         let written = self.file.write_all(bytes).await;
-        written.map_err(|error| self.handle_write_error(&error))
+        written.map_err(|error| self.write_error_or_sigpipe_exit(&error))
     }
 
     pub(super) async fn sync_and_rename(mut self) -> Result<(), CommandError> {
         let flushed = self.file.flush().await;
-        flushed.map_err(|error| self.handle_write_error(&error))?;
+        flushed.map_err(|error| self.write_error_or_sigpipe_exit(&error))?;
         let synced = match self.file.sync_all().await {
             // Pipes and terminals do not support fsync.
             Err(error) if self.target.is_none() && error.kind() == ErrorKind::InvalidInput => {
@@ -175,13 +175,13 @@ impl SnapshotFileWriter {
             // Let `drop` remove the temporary file.
             self.target = Some(target.clone());
             let target = input::display_path(&target);
-            interrupted_error(format!(
+            snapshot_save_error(format!(
                 "could not rename {path} to {target} (rename {path} {target}: {error})"
             ))
         })
     }
 
-    fn handle_write_error(&self, error: &io::Error) -> CommandError {
+    fn write_error_or_sigpipe_exit(&self, error: &io::Error) -> CommandError {
         if self.is_stdout && error.kind() == ErrorKind::BrokenPipe {
             process::exit_with_sigpipe();
         }
@@ -190,7 +190,7 @@ impl SnapshotFileWriter {
 
     fn io_error(&self, step: &str, error: &io::Error) -> CommandError {
         let (path, error) = (input::display_path(&self.path), go::format_os_error(error));
-        interrupted_error(format!("{step} {path}: {error}"))
+        snapshot_save_error(format!("{step} {path}: {error}"))
     }
 }
 

@@ -132,7 +132,12 @@ fn entry_digest_detects_diverging_user_changes() {
         fixture.apply_ok(add_user(existing, ""));
         fixture.apply_request(add_user("ann", ""));
         let last = EntrySpan::single(fixture.apply.applied_index());
-        fixture.apply.digest_history().digest(last).unwrap().sums
+        fixture
+            .apply
+            .digest_history()
+            .digest_of_retained_entries(last)
+            .unwrap()
+            .sums
     });
     assert_eq!(made.log, refused.log);
     assert_ne!(made.state, refused.state);

@@ -93,7 +93,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
             self.parse_header(&head)?;
         }
         while let Some((kind, chunk)) = self.next_chunk()? {
-            self.handle_chunk(kind, chunk)?;
+            self.store_segment_or_manifest_chunk(kind, chunk)?;
         }
         Ok(())
     }
@@ -110,7 +110,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
     ///
     /// As for [`SnapshotStreamDecoder::push_bytes`]. The files are removed unless the error is fatal.
     pub fn finish(mut self, local: LocalIdentity) -> Result<Apply, ReceiveError> {
-        let finished = self.build_state(local);
+        let finished = self.verify_manifest_and_restore_state(local);
         if matches!(&finished, Err(error) if !error.is_fatal_disk_error()) {
             self.abort()?;
         }
@@ -171,7 +171,11 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         Ok(Some((kind, bytes)))
     }
 
-    fn handle_chunk(&mut self, kind: ChunkKind, bytes: Bytes) -> Result<(), ReceiveError> {
+    fn store_segment_or_manifest_chunk(
+        &mut self,
+        kind: ChunkKind,
+        bytes: Bytes,
+    ) -> Result<(), ReceiveError> {
         match kind {
             ChunkKind::Segment | ChunkKind::SegmentEnd if !self.manifest.is_empty() => {
                 Err(SnapshotStreamError::Kind(kind as u8).into())
@@ -179,7 +183,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
             ChunkKind::Segment => self.append_to_segment(&bytes),
             ChunkKind::SegmentEnd => {
                 self.append_to_segment(&bytes)?;
-                self.end_segment()
+                self.finish_segment_file()
             }
             ChunkKind::Manifest | ChunkKind::ManifestEnd if self.is_in_segment() => {
                 Err(SnapshotStreamError::Kind(kind as u8).into())
@@ -234,14 +238,14 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
                 .map_err(SnapshotStreamError::Write)?,
         };
         let bytes = self.unwritten.split_to(length);
-        let written = directory.append_segment(id, &mut file, self.offset, &bytes);
+        let written = directory.write_segment_chunk_uncached(id, &mut file, self.offset, &bytes);
         written.map_err(SnapshotStreamError::Write)?;
         self.offset += bytes.len() as u64;
         self.file = Some(file);
         Ok(())
     }
 
-    fn end_segment(&mut self) -> Result<(), ReceiveError> {
+    fn finish_segment_file(&mut self) -> Result<(), ReceiveError> {
         if !self.is_in_segment() {
             return Err(SnapshotStreamError::Kind(ChunkKind::SegmentEnd as u8).into());
         }
@@ -252,7 +256,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         let id = self.current_segment_id()?;
         self.file = None;
         self.offset = 0;
-        match self.executor.directory().finish_segment(id) {
+        match self.executor.directory().sync_and_open_segment(id) {
             Ok(segment) => self.segments.push(segment),
             Err(CheckpointFileError::Segment { damage, .. }) => {
                 return Err(SnapshotStreamError::Segment { number, damage }.into());
@@ -267,7 +271,10 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         Ok(())
     }
 
-    fn build_state(&mut self, local: LocalIdentity) -> Result<Apply, ReceiveError> {
+    fn verify_manifest_and_restore_state(
+        &mut self,
+        local: LocalIdentity,
+    ) -> Result<Apply, ReceiveError> {
         if !self.has_ended {
             return Err(SnapshotStreamError::Truncated.into());
         }

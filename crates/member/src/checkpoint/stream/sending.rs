@@ -80,7 +80,7 @@ impl SnapshotStreamEncoder {
             return Ok(SendStep::Bytes(header.freeze()));
         }
         if self.pending.is_empty() && self.pending_end_kind.is_none() {
-            return self.refill_pending();
+            return self.buffer_next_segment_chunk_or_manifest();
         }
         let payload = self
             .pending
@@ -97,7 +97,7 @@ impl SnapshotStreamEncoder {
         Ok(SendStep::Bytes(self.frame_chunk(kind, &payload)))
     }
 
-    fn refill_pending(&mut self) -> Result<SendStep, SegmentDamage> {
+    fn buffer_next_segment_chunk_or_manifest(&mut self) -> Result<SendStep, SegmentDamage> {
         if self.has_ended {
             return Ok(SendStep::End);
         }

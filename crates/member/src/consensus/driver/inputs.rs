@@ -87,12 +87,12 @@ impl Consensus {
         entry: eraftpb::Entry,
         required_term: Option<u64>,
     ) {
-        self.queue_proposal_with_limit(PENDING_APPLY_ENTRIES_MAX, id, entry, required_term);
+        self.queue_proposal_unless_overloaded(PENDING_APPLY_ENTRIES_MAX, id, entry, required_term);
     }
 
     /// Rejects the proposal if more than `entries_max` entries wait for apply. Unpersisted entries do not
     /// count, so a follower with a slow disk is not treated as overloaded.
-    fn queue_proposal_with_limit(
+    fn queue_proposal_unless_overloaded(
         &mut self,
         entries_max: u64,
         id: RequestId,
@@ -226,11 +226,11 @@ impl Consensus {
             MessageVerdict::Accept => true,
             MessageVerdict::Drop => false,
             MessageVerdict::RequestWholeLog => {
-                self.request_whole_log(message);
+                self.reject_append_to_request_whole_log(message);
                 false
             }
             MessageVerdict::Stop(reason) => {
-                self.halt(reason);
+                self.halt_for_data_dir_mismatch(reason);
                 false
             }
         }
@@ -238,7 +238,7 @@ impl Consensus {
 
     /// Rejects an append as if the log were empty. Responds only once a heartbeat has identified the leader,
     /// which retries after the next heartbeat.
-    fn request_whole_log(&mut self, append: &eraftpb::Message) {
+    fn reject_append_to_request_whole_log(&mut self, append: &eraftpb::Message) {
         let raft = &self.node.raft;
         if (raft.term, raft.leader_id) != (append.term, append.from) {
             return;
@@ -279,7 +279,7 @@ impl Consensus {
                  this member catches up when another member leads (etcdctl move-leader)"
             );
         } else {
-            self.halt(DataDirMismatch::Outdated { acknowledged, last });
+            self.halt_for_data_dir_mismatch(DataDirMismatch::Outdated { acknowledged, last });
         }
         true
     }
@@ -308,7 +308,7 @@ impl Consensus {
         let Some((index, _)) = committed.find(differs) else {
             return false;
         };
-        self.halt(DataDirMismatch::OtherHistory { index });
+        self.halt_for_data_dir_mismatch(DataDirMismatch::OtherHistory { index });
         true
     }
 
@@ -326,25 +326,25 @@ impl Consensus {
                 }
             }
             HistoryCheck::Differs(index) => {
-                self.halt(DataDirMismatch::OtherHistory { index: index.0 });
+                self.halt_for_data_dir_mismatch(DataDirMismatch::OtherHistory { index: index.0 });
             }
             HistoryCheck::Compared => self.verified_peers = None,
         }
     }
 
-    pub(super) fn on_peer_record(&mut self, peer: MemberId, record: StartStatusAtPeer) {
+    pub(super) fn on_start_status_from_peer(&mut self, peer: MemberId, record: StartStatusAtPeer) {
         let Some(first) = &mut self.first_start else {
             // This member may have published its attributes since the peer was queried.
             return;
         };
         match record {
-            StartStatusAtPeer::Started => self.halt(DataDirMismatch::Lost),
+            StartStatusAtPeer::Started => self.halt_for_data_dir_mismatch(DataDirMismatch::Lost),
             record => first.set_peer_record(peer.0, record),
         }
     }
 
     /// Stops participating in Raft and discards unsent messages.
-    fn halt(&mut self, reason: DataDirMismatch) {
+    fn halt_for_data_dir_mismatch(&mut self, reason: DataDirMismatch) {
         self.halted = true;
         self.outputs.clear();
         self.outputs.push_back(ConsensusOutput::WrongDisk(reason));
@@ -376,7 +376,7 @@ impl Consensus {
         let entries: Vec<_> = message.take_entries().into();
         for mut entry in entries {
             (entry.index, entry.term) = (0, 0);
-            self.queue_proposal_with_limit(
+            self.queue_proposal_unless_overloaded(
                 FORWARDED_PENDING_APPLY_ENTRIES_MAX,
                 RequestId(0),
                 entry,
@@ -453,7 +453,10 @@ impl Consensus {
         first.is_none_or(|first| first.may_install_snapshot(from.0, index.0))
     }
 
-    pub(super) fn send_snapshot(&mut self, message: raftpb::Message) -> ConsensusOutput {
+    pub(super) fn register_outgoing_snapshot(
+        &mut self,
+        message: raftpb::Message,
+    ) -> ConsensusOutput {
         self.snapshots_sent += 1;
         let number = SnapshotNumber(self.snapshots_sent);
         self.snapshots_in_flight

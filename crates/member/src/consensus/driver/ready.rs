@@ -10,7 +10,7 @@ use super::{Consensus, READIES_PER_CREDIT, to_send_output};
 
 impl Consensus {
     /// Ends startup once the log is replayed. A single voter then campaigns without waiting for a timeout.
-    pub(super) fn finish_startup(&mut self) {
+    pub(super) fn finish_startup_once_replayed(&mut self) {
         let log = &self.node.raft.raft_log;
         if self.starting && log.applied == log.committed {
             self.starting = false;
@@ -71,12 +71,12 @@ impl Consensus {
         raft.step(message).map_err(|_| RejectReason::Removed)
     }
 
-    pub(super) fn start_read_round(&mut self) {
+    pub(super) fn request_read_index_for_pending_reads(&mut self) {
         if !self.may_request_read_index() {
             return;
         }
         let term = Term(self.node.raft.term);
-        if let Some(context) = self.reads.start_round(self.now, term) {
+        if let Some(context) = self.reads.start_read_index_round(self.now, term) {
             self.node.read_index(context.to_vec());
         }
     }
@@ -108,7 +108,7 @@ impl Consensus {
             let is_snapshot = message.msg_type == MessageType::MsgSnapshot;
             let message = convert::message_to_wire(message);
             let output = if is_snapshot {
-                self.send_snapshot(message)
+                self.register_outgoing_snapshot(message)
             } else {
                 to_send_output(message)
             };
@@ -116,7 +116,7 @@ impl Consensus {
         }
         for state in ready.take_read_states() {
             progress = true;
-            let tokens = self.reads.finish_round(&state.request_ctx);
+            let tokens = self.reads.take_confirmed_reads(&state.request_ctx);
             if !tokens.is_empty() {
                 self.outputs.push_back(ConsensusOutput::ReadReady {
                     tokens,
@@ -212,7 +212,7 @@ impl Consensus {
         }
         if (current.term, current.leader) != (before.term, before.leader) {
             // A read index request sent under another leader may never be answered.
-            self.reads.abandon_round();
+            self.reads.abandon_read_index_round();
         }
         tracing::info!(
             term = current.term.0,

@@ -445,7 +445,7 @@ impl WatchModelChecker {
                 self.consume_messages(stream, usize::MAX);
             }
             self.world.hub.catch_up(3);
-            if !self.drain_and_check_outputs() && !self.world.hub.has_work() {
+            if !self.drain_and_check_outputs() && !self.world.hub.has_catch_up_work() {
                 break;
             }
         }

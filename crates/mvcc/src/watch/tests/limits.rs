@@ -142,7 +142,7 @@ fn many_lagging_watchers_do_not_starve_other_streams() {
         "the other stream waits for one step at most"
     );
     assert!(
-        world.hub.has_work(),
+        world.hub.has_catch_up_work(),
         "the first stream must still be catching up"
     );
 }

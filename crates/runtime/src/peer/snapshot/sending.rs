@@ -177,8 +177,12 @@ async fn post_snapshot(
             bytes_sent: 0,
         };
         match format {
-            SnapshotFormat::Database => encode_database(&snapshot, head.freeze(), out),
-            SnapshotFormat::Files => encode_files(&snapshot, head.freeze(), out),
+            SnapshotFormat::Database => {
+                stream_snapshot_as_database_file(&snapshot, head.freeze(), out)
+            }
+            SnapshotFormat::Files => {
+                stream_snapshot_as_checkpoint_files(&snapshot, head.freeze(), out)
+            }
         }
     })?;
     // `None` if encoding failed. The peer then rejects the truncated body, so the transfer still fails.
@@ -212,7 +216,7 @@ async fn post_snapshot(
         let text = String::from_utf8_lossy(&text);
         return Err(io::Error::new(io::ErrorKind::StorageFull, text.trim()));
     }
-    pipeline::handle_post_response(link, status, &text)?;
+    pipeline::check_post_status_and_stop_if_removed(link, status, &text)?;
     let bytes = encoded.await.map_err(io::Error::other)??;
     link.sent_bytes.add(bytes);
     Ok((format, bytes))
@@ -273,7 +277,7 @@ impl ThrottledChunkSender {
 }
 
 /// Streams `head` and then the database file at the pace of the peer. Stops if the peer disconnects.
-fn encode_database(
+fn stream_snapshot_as_database_file(
     snapshot: &BackendExport,
     head: Bytes,
     mut out: ThrottledChunkSender,
@@ -298,7 +302,7 @@ fn encode_database(
 }
 
 /// Streams `head` and then the checkpoint files at the pace of the peer. Stops if the peer disconnects.
-fn encode_files(
+fn stream_snapshot_as_checkpoint_files(
     snapshot: &BackendExport,
     head: Bytes,
     mut out: ThrottledChunkSender,

@@ -244,7 +244,7 @@ fn http2_protocol_violations_close_the_connection() {
     }
     let mut unopened: Http2Session<()> = Http2Session::new(u32::MAX, false);
     let early = request_frame(1, 0);
-    let early = unopened.next_event(&mut &early[..], &Routes::new(&EchoService::new()));
+    let early = unopened.next_event(&mut &early[..], &GrpcRouteTable::new(&EchoService::new()));
     assert!(
         matches!(early, Err(ConnectionError(ErrorCode::Protocol))),
         "3.4"
