@@ -289,7 +289,7 @@ pub(super) const BUGS: &[Bug] = &[
         drill: None,
         change: (
             "CoreInput::Propose(proposals) => consensus::ConsensusInput::Propose(proposals),",
-            "CoreInput::Propose(proposals) => consensus::CoreInput::Propose(if BUG { [proposals.clone(), proposals].concat() } else { proposals }),",
+            "CoreInput::Propose(proposals) => consensus::ConsensusInput::Propose(if BUG { [proposals.clone(), proposals].concat() } else { proposals }),",
         ),
     },
     Bug {

@@ -34,7 +34,7 @@ pub use machine::CheckpointPolicy;
 pub use open::{
     OpenError, OpenedCheckpoint, PreloadedCheckpoint, open, open_preloaded, preload_checkpoint,
 };
-pub use receive::{ReceiveError, import_etcd_database_file, import_snapshot, persist_snapshot};
+pub use receive::{ReceiveError, import_snapshot, persist_snapshot};
 
 pub(crate) use machine::Checkpointer;
 #[cfg(test)]

@@ -151,27 +151,8 @@ fn remove_segments<V: Vfs>(
 }
 
 /// Imports an etcd database file. History is written to segments as it is read, so only the index and a few
-/// runs stay in memory. The result is durable only after `persist_snapshot` or a checkpoint.
+/// runs stay in memory.
 ///
-/// # Errors
-///
-/// [`ReceiveError`].
-pub fn import_etcd_database_file<V: Vfs, S: ReadAt>(
-    executor: &StateJobExecutor<V>,
-    file: &BoltReader<S>,
-    local: LocalIdentity,
-) -> Result<Apply, ReceiveError> {
-    let check_space = &mut |_| Ok(());
-    import_database_into_segments(
-        executor,
-        file,
-        local,
-        HISTORY_SEGMENT_BYTES,
-        &mut Vec::new(),
-        check_space,
-    )
-}
-
 /// `files` collects the written segments, even on failure. `check_space` runs before each segment.
 fn import_database_into_segments<V: Vfs, S: ReadAt>(
     executor: &StateJobExecutor<V>,

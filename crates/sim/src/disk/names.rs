@@ -123,13 +123,13 @@ impl DirectoryTree {
 
     /// Files that have a directory entry, or may have one after a crash.
     pub(super) fn linked_inodes(&self) -> BTreeSet<u64> {
-        let snapshot_index = self.current.values().chain(self.durable.values());
+        let directory_entries = self.current.values().chain(self.durable.values());
         let pending = self.pending.values().flatten();
         let pending = pending.filter_map(|change| match change {
             DirectoryChange::Set(_, node) | DirectoryChange::Rename(_, _, node) => Some(node),
             DirectoryChange::Remove(_) => None,
         });
-        let nodes = snapshot_index.chain(pending);
+        let nodes = directory_entries.chain(pending);
         let inodes = nodes.filter_map(|node| match node {
             DirectoryEntry::File(inode) => Some(*inode),
             DirectoryEntry::Directory => None,

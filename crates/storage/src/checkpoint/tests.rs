@@ -82,7 +82,7 @@ fn manifest_with_unordered_segments_is_rejected() {
 
 proptest! {
     #[test]
-    fn reading_corrupt_segment_never_panics(
+    fn reading_corrupt_manifest_never_panics(
         edits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
         length in any::<prop::sample::Index>(),
     ) {

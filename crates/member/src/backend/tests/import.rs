@@ -172,7 +172,11 @@ fn database_import_reports_position_of_invalid_pair() {
     };
     let key = |main| revision(main, false).encode();
     let (json, member) = (b"{".to_vec(), b"{\"id\":3}".to_vec());
-    check(schema::KEY, (b"short".to_vec(), vec![]), "no revision");
+    check(
+        schema::KEY,
+        (b"short".to_vec(), vec![]),
+        "invalid revision key",
+    );
     check(
         schema::KEY,
         (key(3), put(4).encode_to_vec()),
@@ -180,10 +184,10 @@ fn database_import_reports_position_of_invalid_pair() {
     );
     check(schema::KEY, (key(3), b"\xff".to_vec()), "pair 1 of bucket");
     let delete = (revision(3, true).encode(), Vec::new());
-    check(schema::KEY, delete, "without a key");
+    check(schema::KEY, delete, "has an empty key");
     let twice = (revision(2, true).encode(), put(2).encode_to_vec());
     check(schema::KEY, twice, "two changes at one revision");
-    check(schema::META, (b"term".to_vec(), vec![1]), "no number");
+    check(schema::META, (b"term".to_vec(), vec![1]), "invalid integer");
     check(schema::MEMBERS, (b"3".to_vec(), json), "EOF");
     check(
         schema::MEMBERS,
