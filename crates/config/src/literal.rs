@@ -52,9 +52,8 @@ pub(super) fn parse_go_uint(text: &str) -> Result<u64, IntegerError> {
         _ => (10, &lower[..]),
     };
     let plain = digits.replace('_', "");
-    // Single underscores may separate digits, but only after a base prefix.
-    let separators_legal = plain.len() == digits.len()
-        || (base != 10 && !digits.ends_with('_') && !digits.contains("__"));
+    // Single underscores may separate digits, or follow a base prefix.
+    let separators_legal = !text.starts_with('_') && !text.ends_with('_') && !text.contains("__");
     if plain.is_empty() || !separators_legal || !plain.chars().all(|c| c.is_digit(base)) {
         return Err(IntegerError::Syntax);
     }
@@ -82,6 +81,7 @@ mod tests {
         for (text, number) in [
             ("0", 0),
             ("10", 10),
+            ("1_000", 1000),
             ("0x1F", 31),
             ("0b101", 5),
             ("0o17", 15),
@@ -92,7 +92,9 @@ mod tests {
         assert_eq!(parse_go_uint("0x_1f"), Ok(31));
         assert_eq!(parse_go_int("-9223372036854775808"), Ok(i64::MIN));
         assert_eq!(parse_go_int("+5"), Ok(5));
-        for text in ["", "-1", "1_000", "08", "1.5", "ten", "0x", "1e3", " 1"] {
+        for text in [
+            "", "-1", "_1", "1_", "1__0", "08", "1.5", "ten", "0x", "1e3", " 1",
+        ] {
             assert_eq!(parse_go_uint(text), Err(IntegerError::Syntax), "{text:?}");
         }
         assert_eq!(
