@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::flags;
 use super::settings::Config;
 use super::value::FlagValueType;
+use super::{flags, secrets};
 
 impl Config {
     /// The flags that differ from their defaults, by name. Tokens and passwords are masked.
@@ -25,7 +25,7 @@ impl Config {
                 if is_secret {
                     "********".to_owned()
                 } else {
-                    value
+                    secrets::redact(flag.name, value.as_ref())
                 },
             ))
         });
@@ -60,4 +60,16 @@ fn join_with_commas(items: impl Iterator<Item: ToString>) -> String {
         .map(|item| item.to_string())
         .collect::<Vec<_>>()
         .join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Config;
+
+    #[test]
+    fn changed_flags_mask_the_password_in_discovery_user() {
+        let mut config = Config::defaults();
+        config.discovery.user = "ann:secret".to_owned();
+        assert_eq!(config.changed_flags()["discovery-user"], "ann:[redacted]");
+    }
 }
