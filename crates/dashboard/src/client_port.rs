@@ -131,6 +131,12 @@ impl DashboardRouter {
         mut viewer: DashboardUserContext,
     ) -> Result<Value, Status> {
         let is_current = viewer.refresh_view_and_check_if_current().await?;
+        if self.member.has_diverged() {
+            return Err(Status::new(
+                Code::Unavailable,
+                "this member has diverged from the majority; open another member's dashboard",
+            ));
+        }
         let ReadWorkers { lookups, scans } = &self.workers;
         let mut reply = match name {
             "keys" => {
