@@ -346,7 +346,7 @@ impl WatchThread {
                 );
             }
             WatchCommand::Permissions(store) => {
-                self.update_permissions_and_cancel_denied_watchers(store)
+                self.update_permissions_and_cancel_denied_watchers(store);
             }
             WatchCommand::CapacityFreed { stream } => self.report_freed_capacity_to_hub(stream),
             WatchCommand::Close { stream } => {

@@ -272,7 +272,7 @@ impl KeepAliveProcessor {
             });
             match allowed {
                 Ok(()) => shared.api.member.run_in_new_turn(|turn| {
-                    shared.renew_locally_or_forward_to_leader(turn, renewal)
+                    shared.renew_locally_or_forward_to_leader(turn, renewal);
                 }),
                 Err(denied) => shared.on_lease_result(renewal.number, Err(denied)),
             }

@@ -274,7 +274,7 @@ fn render_node_json(node: &Value) -> String {
     let children = if node["nodes"].is_null() {
         "null".into()
     } else {
-        json::array(json_array_items(&node["nodes"]).map(to_json))
+        json::array(json_array_items(&node["nodes"]).map(render_node_json))
     };
     ObjectBuilder::new()
         .raw_field("key", go::json_string(json_str(&node["key"])))

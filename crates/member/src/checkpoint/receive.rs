@@ -6,7 +6,7 @@ use kvorum_mvcc::{RecordImportError as StoreError, Store};
 use kvorum_proto::ids::LogIndex;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::checkpoint::{CheckpointFileError, ListedSegment, Manifest};
-use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentDamage, SegmentId};
+use kvorum_storage::segment::{SegmentDamage, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
 use super::executor::{StateJob, StateJobDone, StateJobExecutor};

@@ -316,7 +316,7 @@ impl Consensus {
             ConsensusInput::TransferLeader(to) => self.node.transfer_leader(to.0),
             ConsensusInput::Campaign => self.campaign(),
             ConsensusInput::PeerRecord(peer, record) => {
-                self.on_start_status_from_peer(peer, record)
+                self.on_start_status_from_peer(peer, record);
             }
             ConsensusInput::History(history) => self.on_history_check(history),
         }

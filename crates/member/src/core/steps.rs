@@ -122,7 +122,7 @@ impl Core {
                 }
                 // Watchers must get changes before they learn that these are compacted.
                 ApplyEffect::CompactionScheduled { .. } => {
-                    self.send_events_to_watch_hub(&mut batches)
+                    self.send_events_to_watch_hub(&mut batches);
                 }
                 _ => {}
             }
@@ -248,7 +248,7 @@ impl Core {
                 }
             }
             RoutedOutput::SendSnapshot(number, message) => {
-                self.attach_state_and_send_snapshot(number, message)
+                self.attach_state_and_send_snapshot(number, message);
             }
             RoutedOutput::Apply(input) => {
                 if let apply::ApplyInput::Committed(entries) = &input {

@@ -194,7 +194,7 @@ impl LeaseDeadlines {
             LeaseInput::Promoted => self.on_became_leader(now),
             LeaseInput::Demoted => self.on_lost_leadership(),
             LeaseInput::KeepAlive { token, id } => {
-                self.queue_keep_alive_for_leadership_check(now, token, id)
+                self.queue_keep_alive_for_leadership_check(now, token, id);
             }
             LeaseInput::TimeToLive { token, id } => self.respond_with_remaining_ttl(now, token, id),
             LeaseInput::Confirmed(round) => self.on_leadership_confirmed(now, round),

@@ -57,7 +57,7 @@ impl EndpointPipeline {
             match dialed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(socket) => {
                     self.forward_calls_until_disconnected(socket, &published)
-                        .await
+                        .await;
                 }
                 Err(error) => {
                     debug!(endpoint = %self.endpoint, %error, "cannot connect to endpoint");
