@@ -81,7 +81,7 @@ const EMPTY_REVISION: i64 = 1;
 
 /// Identifies one of a member's state machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StateMachineKind {
+pub enum MemberComponent {
     /// The state machine that orders requests through Raft.
     Consensus,
     /// The state machine that writes the WAL.
@@ -96,15 +96,15 @@ pub enum StateMachineKind {
     Checkpoint,
 }
 
-impl StateMachineKind {
+impl MemberComponent {
     /// All state machines in the server's stepping order, which starts disk writes first.
-    pub const ALL: [StateMachineKind; 6] = [
-        StateMachineKind::Consensus,
-        StateMachineKind::Log,
-        StateMachineKind::Apply,
-        StateMachineKind::Lease,
-        StateMachineKind::Checkpoint,
-        StateMachineKind::Compaction,
+    pub const ALL: [MemberComponent; 6] = [
+        MemberComponent::Consensus,
+        MemberComponent::Log,
+        MemberComponent::Apply,
+        MemberComponent::Lease,
+        MemberComponent::Checkpoint,
+        MemberComponent::Compaction,
     ];
 }
 
@@ -383,44 +383,44 @@ impl Core {
     }
 
     /// Whether a state machine has pending work.
-    pub fn is_ready(&self, machine: StateMachineKind, now: Moment) -> bool {
+    pub fn is_ready(&self, machine: MemberComponent, now: Moment) -> bool {
         let queues = &self.queues;
         match machine {
-            StateMachineKind::Consensus => {
+            MemberComponent::Consensus => {
                 !queues.consensus.is_empty()
                     || queues.persisted.is_some()
                     || queues.applied.is_some()
                     || self.consensus.has_work()
             }
-            StateMachineKind::Log => {
+            MemberComponent::Log => {
                 !queues.appends.is_empty() || !queues.jobs_done.is_empty() || queues.flush
             }
             // Backpressure: stop applying while segment writes lag behind.
-            StateMachineKind::Apply => !queues.apply.is_empty() && !self.apply.is_backlogged(),
-            StateMachineKind::Checkpoint => {
+            MemberComponent::Apply => !queues.apply.is_empty() && !self.apply.is_backlogged(),
+            MemberComponent::Checkpoint => {
                 !queues.state_done.is_empty() || self.checkpoint_is_due(now)
             }
-            StateMachineKind::Lease => !queues.lease.is_empty() || self.lease_tick_is_due(now),
-            StateMachineKind::Compaction => self.apply.compaction_pending(),
+            MemberComponent::Lease => !queues.lease.is_empty() || self.lease_tick_is_due(now),
+            MemberComponent::Compaction => self.apply.compaction_pending(),
         }
     }
 
     /// The state machines with pending work, in the server's stepping order.
-    pub fn ready_machines(&self, now: Moment) -> impl Iterator<Item = StateMachineKind> {
-        StateMachineKind::ALL
+    pub fn ready_machines(&self, now: Moment) -> impl Iterator<Item = MemberComponent> {
+        MemberComponent::ALL
             .into_iter()
             .filter(move |&machine| self.is_ready(machine, now))
     }
 
     /// Processes the queued inputs of one state machine. Apply handles only one input per step.
-    pub fn step(&mut self, machine: StateMachineKind, now: Moment) {
+    pub fn step(&mut self, machine: MemberComponent, now: Moment) {
         match machine {
-            StateMachineKind::Consensus => self.step_consensus(),
-            StateMachineKind::Log => self.step_log(),
-            StateMachineKind::Apply => self.step_apply(),
-            StateMachineKind::Lease => self.step_lease(now),
-            StateMachineKind::Compaction => self.step_compaction(),
-            StateMachineKind::Checkpoint => self.step_checkpoint(now),
+            MemberComponent::Consensus => self.step_consensus(),
+            MemberComponent::Log => self.step_log(),
+            MemberComponent::Apply => self.step_apply(),
+            MemberComponent::Lease => self.step_lease(now),
+            MemberComponent::Compaction => self.step_compaction(),
+            MemberComponent::Checkpoint => self.step_checkpoint(now),
         }
     }
 
@@ -428,14 +428,14 @@ impl Core {
     pub fn run_until_idle(&mut self, now: Moment) {
         self.step_until_idle_without_compaction(now);
         if self.apply.compaction_pending() {
-            self.step(StateMachineKind::Compaction, now);
+            self.step(MemberComponent::Compaction, now);
             self.step_until_idle_without_compaction(now);
         }
     }
 
     fn step_until_idle_without_compaction(&mut self, now: Moment) {
         loop {
-            let foreground = |machine: &StateMachineKind| *machine != StateMachineKind::Compaction;
+            let foreground = |machine: &MemberComponent| *machine != MemberComponent::Compaction;
             let Some(machine) = self.ready_machines(now).find(foreground) else {
                 return;
             };

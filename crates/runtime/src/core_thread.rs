@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use kvorum_member::apply::{ClusterState, RequestError};
 use kvorum_member::checkpoint;
 use kvorum_member::consensus::{Proposal, ReadToken};
-use kvorum_member::core::{self, Core, StateMachineKind};
+use kvorum_member::core::{self, Core, MemberComponent};
 use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, Moment, RequestId};
 use tracing::{error, warn};
@@ -337,7 +337,7 @@ impl CoreThread {
         }
         self.tick_if_due(now);
         while let Some(machine) = self.next_ready_machine(now) {
-            if machine == StateMachineKind::Compaction {
+            if machine == MemberComponent::Compaction {
                 self.run_compaction_step(now);
                 continue;
             }
@@ -354,11 +354,11 @@ impl CoreThread {
     fn run_compaction_step(&mut self, now: Moment) {
         let started = Instant::now();
         let before = self.core.applied_state().store_counters().compacted_records;
-        self.core.step(StateMachineKind::Compaction, now);
+        self.core.step(MemberComponent::Compaction, now);
         let elapsed = started.elapsed();
         self.compacting_since.get_or_insert(started);
         self.dispatch_step_outputs_and_record_latency(
-            StateMachineKind::Compaction,
+            MemberComponent::Compaction,
             started,
             elapsed,
         );
@@ -413,9 +413,9 @@ impl CoreThread {
     }
 
     /// Picks the next state machine to step. Compaction has the lowest priority and pauses after each step.
-    fn next_ready_machine(&self, now: Moment) -> Option<StateMachineKind> {
+    fn next_ready_machine(&self, now: Moment) -> Option<MemberComponent> {
         self.core.ready_machines(now).find(|machine| {
-            *machine != StateMachineKind::Compaction || self.compaction.next_slice_at() <= now
+            *machine != MemberComponent::Compaction || self.compaction.next_slice_at() <= now
         })
     }
 

@@ -60,7 +60,7 @@ pub enum LeaseWaiter {
 /// Receives the results for a keep-alive stream, without an allocation per request.
 pub trait LeaseResultSink: Send + Sync {
     /// Handles the result of the keep-alive request with this sequence number.
-    fn on_lease_result(self: Arc<Self>, number: u64, result: LeaseResult);
+    fn on_keep_alive_result(self: Arc<Self>, number: u64, result: LeaseResult);
 }
 
 impl LeaseWaiter {
@@ -72,7 +72,7 @@ impl LeaseWaiter {
                 credit,
             } => {
                 drop(credit);
-                stream.on_lease_result(number, result);
+                stream.on_keep_alive_result(number, result);
             }
             Self::Callback(callback) => callback(result),
         }

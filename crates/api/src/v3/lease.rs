@@ -274,7 +274,7 @@ impl KeepAliveProcessor {
                 Ok(()) => shared.api.member.run_in_new_turn(|turn| {
                     shared.renew_locally_or_forward_to_leader(turn, renewal);
                 }),
-                Err(denied) => shared.on_lease_result(renewal.number, Err(denied)),
+                Err(denied) => shared.on_keep_alive_result(renewal.number, Err(denied)),
             }
         });
     }
@@ -313,7 +313,7 @@ impl KeepAliveProcessor {
                 id,
                 ttl_seconds,
             });
-            shared.on_lease_result(number, result);
+            shared.on_keep_alive_result(number, result);
         });
     }
 
@@ -345,7 +345,7 @@ impl KeepAliveProcessor {
 }
 
 impl LeaseResultSink for KeepAliveProcessor {
-    fn on_lease_result(self: Arc<Self>, number: u64, result: LeaseResult) {
+    fn on_keep_alive_result(self: Arc<Self>, number: u64, result: LeaseResult) {
         let mut state = self.lock();
         state.store_result(number, result);
         // Send under the lock to keep the responses in order.

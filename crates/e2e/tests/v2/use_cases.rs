@@ -107,7 +107,7 @@ fn v2_streams_get_each_visible_event_once() {
 }
 
 #[test]
-fn deep_paths_semicolons_and_redirects_are_handled() {
+fn v2_limits_depth_keeps_semicolons_and_redirects_unclean_paths() {
     let (_server, client) = start_kvorum_v2();
     client.expect_status(201, &format!("PUT /v2/keys{}", "/a".repeat(1200)));
     let listing = client.send("GET /v2/keys?recursive=true").next_line();

@@ -49,7 +49,7 @@ pub enum ApplyInput {
     Defragment,
 }
 
-/// Identifies this member and its proposals. Affects only effects, never the replicated state.
+/// Identifies this member and its proposals. Influences only local outputs, never the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalIdentity {
     /// The local member's ID.

@@ -194,7 +194,7 @@ impl CoreFixture {
     fn run_without_wal_writes(&mut self) {
         let busy = |core: &Core, now| {
             core.ready_machines(now)
-                .any(|machine| machine != StateMachineKind::Compaction)
+                .any(|machine| machine != MemberComponent::Compaction)
         };
         loop {
             self.core.run_until_idle(self.now);
@@ -623,8 +623,8 @@ fn apply_backlog_rejects_proposals_with_too_many_requests() {
     }
     // Build a backlog: entries are committed, but never applied.
     while fixture.core.status().committed.0 < 5000 {
-        fixture.core.step(StateMachineKind::Consensus, fixture.now);
-        fixture.core.step(StateMachineKind::Log, fixture.now);
+        fixture.core.step(MemberComponent::Consensus, fixture.now);
+        fixture.core.step(MemberComponent::Log, fixture.now);
         fixture.drain_outputs();
         if let Some(job) = fixture.jobs.pop_front() {
             fixture.executor.run(&job).expect("the disk works");
@@ -679,7 +679,7 @@ fn run_random_schedule(seed: u64) -> CoreFixture {
             }
             _ => {
                 let machine =
-                    StateMachineKind::ALL[draw(StateMachineKind::ALL.len() as u64) as usize];
+                    MemberComponent::ALL[draw(MemberComponent::ALL.len() as u64) as usize];
                 fixture.core.step(machine, fixture.now);
             }
         }

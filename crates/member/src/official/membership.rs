@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_store_corrects_stale_members_and_missed_promotions() {
+    fn stale_database_membership_is_corrected_from_v2_store() {
         let mut database = membership_with(&[(1, false), (2, true), (3, false)]);
         database.set_attributes(MemberId(2), "two".to_owned(), Vec::new());
         let store = membership_with(&[(1, false), (2, false)]);

@@ -6,7 +6,7 @@ use kvorum_config::GoDuration;
 use kvorum_logging::format_error_chain;
 use kvorum_member::apply::{ApplyEffect, ApplyResponse, RequestError};
 use kvorum_member::consensus::{Leadership, RaftRole};
-use kvorum_member::core::{self, StateMachineKind};
+use kvorum_member::core::{self, MemberComponent};
 use kvorum_member::lease;
 use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_proto::raftpb;
@@ -24,12 +24,12 @@ impl CoreThread {
     /// Dispatches the outputs of one step and records its latency.
     pub(super) fn dispatch_step_outputs_and_record_latency(
         &mut self,
-        machine: StateMachineKind,
+        machine: MemberComponent,
         started: Instant,
         elapsed: Duration,
     ) {
         completion::with_deferred_wakeups(|| self.dispatch_outputs(started, elapsed));
-        if machine == StateMachineKind::Consensus && self.published.is_leader() {
+        if machine == MemberComponent::Consensus && self.published.is_leader() {
             let (log, metrics) = (self.core.status(), self.published.metrics());
             self.published.leader_latency().track_commit_latency(
                 log.last,
@@ -38,7 +38,7 @@ impl CoreThread {
                 metrics,
             );
         }
-        if machine == StateMachineKind::Apply {
+        if machine == MemberComponent::Apply {
             self.warn_if_apply_was_slow(elapsed);
         }
     }

@@ -43,7 +43,7 @@ pub async fn run_initial_corruption_check(
             None => sleep(RETRY_PAUSE).await,
         }
     };
-    for (peer, _, theirs) in comparison.mismatched_peers() {
+    for (peer, _, theirs) in comparison.peers_with_other_hash_or_revision() {
         warn!(
             local_member_id = %local,
             local_member_revision = comparison.local_hash.revision,
@@ -74,7 +74,7 @@ pub async fn run_periodic_corruption_checks(member: MemberHandle, interval: Dura
         else {
             continue;
         };
-        for (peer, vote, theirs) in comparison.mismatched_peers() {
+        for (peer, vote, theirs) in comparison.peers_with_other_hash_or_revision() {
             let rule = match vote {
                 HashVote::Hash(_) => "same compact revision then hashes must match",
                 HashVote::RevisionAhead => {
@@ -136,7 +136,7 @@ async fn check_compaction_hash_and_raise_alarms(
     let comparison =
         compare_hashes_and_record_result(member, "compaction", HashTarget::Compaction(hash))
             .await?;
-    for (peer, _, theirs) in comparison.mismatched_peers() {
+    for (peer, _, theirs) in comparison.peers_with_other_hash_or_revision() {
         error!(
             leader_id = %member.identity().member,
             leader_revision = hash.revision,

@@ -24,10 +24,10 @@ const MEMBER: MemberId = MemberId(1);
 
 /// Restores a backup of `apply` onto a new disk, cuts the power, and returns the recovered state.
 pub(super) fn backup_and_restore(apply: &Apply, crash_random: SimRng) -> Result<Apply, String> {
-    try_backup_and_restore(apply, crash_random).map_err(|error| error.to_string())
+    restore_backup_then_crash_and_recover(apply, crash_random).map_err(|error| error.to_string())
 }
 
-fn try_backup_and_restore(apply: &Apply, crash_random: SimRng) -> Result<Apply, Box<dyn Error>> {
+fn restore_backup_then_crash_and_recover(apply: &Apply, crash_random: SimRng) -> Result<Apply, Box<dyn Error>> {
     let disk = Disk::new(crash_random);
     let path = Path::new("/backup");
     export_backup_file(&disk, path, apply)?;

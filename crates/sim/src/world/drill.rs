@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use kvorum_member::cluster::{self, MembershipChange};
-use kvorum_member::core::StateMachineKind;
+use kvorum_member::core::MemberComponent;
 use kvorum_proto::ids::{MemberId, Moment, Term};
 use kvorum_proto::raftpb::{Message, MessageType};
 
@@ -255,8 +255,8 @@ impl Simulation {
     }
 
     /// Whether a drill currently prevents this state machine from running.
-    pub(super) fn is_stalled(&self, node_index: NodeIndex, machine: StateMachineKind) -> bool {
-        machine == StateMachineKind::Apply && self.nodes[node_index].stalled_until > self.now
+    pub(super) fn is_stalled(&self, node_index: NodeIndex, machine: MemberComponent) -> bool {
+        machine == MemberComponent::Apply && self.nodes[node_index].stalled_until > self.now
     }
 
     /// Called before each peer message is sent, to disrupt elections.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvorum_member::apply::{ApplyEffect, ApplyResponse, ReadView, RequestError};
 use kvorum_member::checkpoint;
-use kvorum_member::core::{CoreInput, CoreOutput, StateMachineKind};
+use kvorum_member::core::{CoreInput, CoreOutput, MemberComponent};
 use kvorum_member::lease;
 use kvorum_mvcc::{HistoryPageLimits, StoreJob, watch};
 use kvorum_proto::ids::{Moment, RequestId};
@@ -69,7 +69,7 @@ impl Simulation {
         };
         match task {
             MemberTask::Machine(machine) => {
-                if machine == StateMachineKind::Compaction {
+                if machine == MemberComponent::Compaction {
                     let pause = self
                         .scheduler_rng
                         .between(0, self.config.compact_pause_micros);
@@ -98,7 +98,7 @@ impl Simulation {
         let rarer = 1 + self.history.published.len() as u64 / INVARIANTS_REVISIONS;
         if self.config.checks_invariants
             && self.tasks_run.is_multiple_of(INVARIANTS_ONE_IN * rarer)
-            && !matches!(task, MemberTask::Machine(StateMachineKind::Compaction))
+            && !matches!(task, MemberTask::Machine(MemberComponent::Compaction))
         {
             process.check_invariants();
         }

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use kvorum_member::cluster::MembershipChange;
 use kvorum_member::consensus::SnapshotNumber;
-use kvorum_member::core::{CoreInput, StateMachineKind};
+use kvorum_member::core::{CoreInput, MemberComponent};
 use kvorum_mvcc::watch;
 use kvorum_proto::ids::{MemberId, Moment};
 use kvorum_proto::raftpb::Message;
@@ -256,7 +256,7 @@ enum SimEvent {
 /// Work that a member can do immediately.
 #[derive(Clone, Copy, Debug)]
 enum MemberTask {
-    Machine(StateMachineKind),
+    Machine(MemberComponent),
     /// The watch hub processes an input.
     Hub,
     /// The watch hub reads history for lagging watchers.
@@ -550,8 +550,8 @@ impl Simulation {
         };
         let now = node.clock.to_local_time(self.now);
         let ready = process.core.ready_machines(now);
-        let waits = |machine: &StateMachineKind| {
-            *machine == StateMachineKind::Compaction && process.compacts_at > now
+        let waits = |machine: &MemberComponent| {
+            *machine == MemberComponent::Compaction && process.compacts_at > now
         };
         let ready =
             ready.filter(|machine| !waits(machine) && !self.is_stalled(node_index, *machine));

@@ -198,7 +198,7 @@ impl Consensus {
         }
         if !self.enforce_first_start_rules(&message)
             || self.detect_lost_entries(&message)
-            || self.detect_conflicting_history(&message)
+            || self.halt_if_history_conflicts(&message)
         {
             return;
         }
@@ -287,7 +287,7 @@ impl Consensus {
     /// Halts if the leader's append contradicts a committed entry. A leader has all committed entries, so one
     /// side must have been restored from a snapshot without the other. raft-rs does not check entries below
     /// the commit index and would mix the two histories.
-    fn detect_conflicting_history(&mut self, message: &eraftpb::Message) -> bool {
+    fn halt_if_history_conflicts(&mut self, message: &eraftpb::Message) -> bool {
         let log = &self.node.raft.raft_log;
         let is_current = message.term >= self.node.raft.term;
         if message.msg_type != MessageType::MsgAppend

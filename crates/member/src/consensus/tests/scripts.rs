@@ -17,7 +17,7 @@ fn members_bootstrap_and_elect_a_leader() {
 }
 
 #[test]
-fn proposals_are_queued_committed_or_rejected() {
+fn proposals_await_leader_and_are_rejected_on_backlog() {
     assert_script_output(include_str!("../testdata/proposals.txt"));
 }
 
