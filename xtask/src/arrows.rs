@@ -262,7 +262,7 @@ pub(crate) fn forbidden_dependencies() -> Result<Vec<String>> {
     let metadata: Value = serde_json::from_slice(&output.stdout)?;
     let packages = metadata["packages"]
         .as_array()
-        .context("cargo metadata output has no packages")?;
+        .context("cargo metadata output has no `packages` array")?;
     let mut lines = Vec::new();
     for package in packages {
         let name = package["name"]

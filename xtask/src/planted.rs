@@ -143,7 +143,7 @@ fn read_sources() -> Result<Files> {
     replace_once(&mut files, Path::new("Cargo.toml"), members)?;
     let switched = files.get_mut(Path::new("crates/proto/src/lib.rs"));
     switched
-        .context("crates/proto/src/lib.rs is missing")?
+        .context("crates/proto/src/lib.rs is missing from the sources copied for planting bugs")?
         .extend_from_slice(SWITCH.as_bytes());
     Ok(files)
 }
@@ -196,9 +196,9 @@ fn sync_tree(files: &Files, tree: &Path) -> Result<()> {
         }
         let parent = path
             .parent()
-            .context("source file path has no parent directory")?;
+            .context("destination path in the planted-bug source tree has no parent directory")?;
         fs::create_dir_all(parent)?;
-        fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
+        fs::write(&path, bytes).with_context(|| format!("cannot write {} in the planted-bug source tree", path.display()))?;
     }
     Ok(())
 }
@@ -226,7 +226,7 @@ fn build_simulator(tree: &Path) -> Result<()> {
         .env("RUSTFLAGS", "-Awarnings")
         .current_dir(tree)
         .output()
-        .context("cannot build the simulator with planted bugs")?;
+        .context("cannot start cargo to build the simulator with planted bugs")?;
     ensure!(
         output.status.success(),
         "the source tree with planted bugs does not build:\n{}",
@@ -258,7 +258,7 @@ fn first_failing_seeds(bug: u32, seeds: u64, drill: Option<&str>) -> Result<Vec<
         };
         let seed = seed
             .parse::<u64>()
-            .context("invalid seed in simulator output")?
+            .context("seed in the simulator's output is not an unsigned 64-bit integer")?
             + 1;
         let property = message
             .split_once(": ")

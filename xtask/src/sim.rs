@@ -154,7 +154,7 @@ fn build_simulator() -> Result<()> {
         .args(["build", "--quiet", "--release", "--package=kvorum-sim"])
         .current_dir(root())
         .status()
-        .context("cannot build the simulator")?;
+        .context("cannot start cargo to build the simulator")?;
     ensure!(status.success(), "the simulator does not build");
     Ok(())
 }
@@ -171,7 +171,7 @@ fn spawn_simulator(arguments: &[&str]) -> Result<Child> {
 fn print_and_count_failed_seeds(mut child: Child, mut on_line: impl FnMut(&str)) -> Result<u64> {
     let commit = current_git_commit();
     let mut failed = BTreeSet::new();
-    let output = child.stdout.take().context("simulator has no stdout")?;
+    let output = child.stdout.take().context("the simulator's stdout is not piped")?;
     for line in BufReader::new(output).lines() {
         let line = line?;
         match line
@@ -187,7 +187,7 @@ fn print_and_count_failed_seeds(mut child: Child, mut on_line: impl FnMut(&str))
     }
     let status = child.wait()?;
     if !status.success() && failed.is_empty() {
-        bail!("the simulator exited with {status}");
+        bail!("the simulator failed ({status}) without reporting a failing seed");
     }
     Ok(failed.len() as u64)
 }

@@ -288,7 +288,7 @@ async fn shut_down_gracefully(
     let downgrade = versions::downgrade_target_if_reached(&member).await;
     let stopped = tokio::task::spawn_blocking(move || running.stop()).await;
     if let Err(error) = stopped {
-        warn!(%error, "the member did not stop cleanly");
+        warn!(%error, "the member's shutdown task panicked or was canceled");
     }
     info!("closed etcd server");
     downgrade.map_or(ExitReason::Signal(signal), ExitReason::Downgrade)

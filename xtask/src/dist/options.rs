@@ -42,7 +42,7 @@ impl Options {
                 "--binaries" => options.binaries = Some(absolute(value()?)?),
                 "--output" => options.output = absolute(value()?)?,
                 "--revision" => {
-                    options.revision = value()?.parse().context("invalid --revision")?;
+                    options.revision = value()?.parse().context("invalid --revision: expected an unsigned integer")?;
                 }
                 "--fast" => options.fast = true,
                 "--merge" => {

@@ -61,10 +61,10 @@ impl DependencyGraph {
         let mut ancestors = vec![PRODUCT.to_owned()];
         for line in tree.lines().filter(|line| !line.is_empty()) {
             let [depth, license, package] = line.splitn(3, '|').collect::<Vec<_>>()[..] else {
-                bail!("unexpected line from cargo tree: {line}");
+                bail!("cargo tree line lacks the depth, license or package field: {line}");
             };
             let [name, version, ..] = package.split(' ').collect::<Vec<_>>()[..] else {
-                bail!("unexpected package from cargo tree: {package}");
+                bail!("cargo tree printed a package without a version: {package}");
             };
             let depth: usize = depth.parse()?;
             ancestors.truncate(depth + 1);

@@ -142,6 +142,6 @@ fn install_cached(
     build_cached(&directory, inputs.as_bytes(), |directory| {
         install(directory, packages)
     })
-    .with_context(|| format!("cannot install {inputs}"))?;
+    .with_context(|| format!("cannot install {inputs} into target/package-tools"))?;
     Ok(directory)
 }

@@ -417,7 +417,7 @@ impl DiskFile {
         self.disk.call_with_faults(operation, &self.path, |state| {
             if state.boot != self.boot {
                 return Err(io::Error::other(
-                    "this file handle belongs to a dead process",
+                    "this file handle was opened before the last simulated process kill or restart",
                 ));
             }
             action(state, self)

@@ -373,7 +373,7 @@ impl Simulation {
             Ok(opened) => {
                 let (left, all) = (opened.recovered.entries.len(), intact.entries.len());
                 Err(format!(
-                    "the corrupted WAL opened without an error, with {left} of {all} entries"
+                    "the corrupted WAL opened without an error, with {left} of {all} entries, which differ from the original entries"
                 ))
             }
             Err(WalError::Damaged { file: blamed, .. }) if blamed == file => {

@@ -140,7 +140,7 @@ impl WatchClient {
         };
         if !message.fragment && message.events.is_empty() && !watcher.partial_events.is_empty() {
             return Err(format!(
-                "unexpected watch message between fragments: {message:?}"
+                "watch message without events arrived before the last fragment of a response: {message:?}"
             ));
         }
         if message.created == watcher.created {
