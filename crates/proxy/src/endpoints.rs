@@ -64,7 +64,9 @@ async fn discover_endpoints(args: &ParsedArgs, tls: &TlsOptions) -> Result<Vec<S
     for endpoint in discovered {
         match verify_endpoint(&endpoint, &tls).await {
             Ok(()) => verified.push(endpoint),
-            Err(error) => warn!(endpoint, %error, "ignoring a discovered endpoint"),
+            Err(error) => {
+                warn!(endpoint, %error, "ignoring a discovered endpoint: cannot verify it over HTTPS")
+            }
         }
     }
     ensure!(
@@ -94,7 +96,7 @@ pub(crate) async fn sync_endpoints_periodically(
     loop {
         tokio::time::sleep(interval).await;
         if let Err(error) = sync_endpoints(&cluster, listen_address).await {
-            warn!(%error, "failed to sync endpoints");
+            warn!(%error, "failed to sync endpoints with the cluster's member list");
         }
     }
 }

@@ -50,7 +50,7 @@ pub async fn start(line: &ParsedArgs) -> Result<()> {
     for endpoint in endpoints::find_endpoints(line, &tls, own).await? {
         let (host, port) = endpoint
             .host_and_port()
-            .context("the gateway needs TCP endpoints")?;
+            .context("the gateway needs TCP endpoints, but one is a Unix socket")?;
         targets.push(UpstreamEndpoint {
             host: host.to_owned(),
             port,

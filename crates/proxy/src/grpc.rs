@@ -140,7 +140,7 @@ fn transport_settings(args: &ParsedArgs, max_request_bytes: usize) -> Result<Tra
             0 => u32::MAX,
             streams => streams
                 .try_into()
-                .context("invalid --max-concurrent-streams")?,
+                .context("invalid --max-concurrent-streams: must be at most 4294967295")?,
         },
         keepalive_min_time: args.duration_flag("grpc-keepalive-min-time"),
         keepalive_interval: args.duration_flag("grpc-keepalive-interval"),

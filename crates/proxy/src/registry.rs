@@ -41,8 +41,8 @@ impl ProxyRegistry {
                 .register_until_expiry(cluster.client(), prefix, ttl_seconds)
                 .await
             {
-                Ok(()) => warn!("the proxy's registration expired"),
-                Err(error) => warn!(%error, "failed to register the proxy"),
+                Ok(()) => warn!("the proxy's registration under --resolver-prefix expired"),
+                Err(error) => warn!(%error, "failed to register the proxy under --resolver-prefix"),
             }
             tokio::time::sleep(REGISTER_RETRY_DELAY).await;
         }

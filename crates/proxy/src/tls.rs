@@ -90,8 +90,11 @@ pub(crate) fn cluster_tls_options(args: &ParsedArgs) -> Result<TlsOptions> {
     };
     if let Some(path) = &options.cert_file {
         let chain = trust::certificates(path)?;
-        let (_, leaf) =
-            x509_parser::parse_x509_certificate(chain.first().context("--cert is empty")?)?;
+        let (_, leaf) = x509_parser::parse_x509_certificate(
+            chain
+                .first()
+                .context("--cert file contains no certificate")?,
+        )?;
         ensure!(
             leaf.subject()
                 .iter_common_name()

@@ -64,7 +64,7 @@ pub enum InvalidPair {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     /// A string is not UTF-8 or cannot be parsed.
-    #[error("cannot parse database value {0:?}")]
+    #[error("cannot parse database value {0:?}: not UTF-8, or malformed text")]
     Text(String),
     /// A database record contradicts itself or another record.
     #[error("{0}")]

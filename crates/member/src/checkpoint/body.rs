@@ -27,7 +27,7 @@ const SECTION_BYTES: usize = 12;
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestBodyError {
     /// The manifest body ends unexpectedly.
-    #[error("manifest body is truncated")]
+    #[error("checkpoint manifest body is truncated")]
     Truncated,
     /// The manifest refers to a bucket that this release does not know.
     #[error("manifest body refers to unknown bucket {0}")]

@@ -35,7 +35,7 @@ pub enum ReceiveError {
     #[error(transparent)]
     History(#[from] StoreError),
     /// The snapshot's index differs from the announced one.
-    #[error("snapshot has index {found}, expected {named}")]
+    #[error("received snapshot has index {found}, but its raft message announced {named}")]
     IndexMismatch {
         /// The log index found in the snapshot.
         found: LogIndex,

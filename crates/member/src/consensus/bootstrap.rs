@@ -22,7 +22,7 @@ pub struct InitialMember {
 pub enum RaftRestoreError {
     /// The log has no hard state: the member stopped before its first write was durable. Nothing was
     /// acknowledged, so it is safe to bootstrap again.
-    #[error("the log ends before its bootstrap was finished")]
+    #[error("the write-ahead log has no raft hard state: bootstrap was interrupted")]
     BootstrapUnfinished,
     /// The commit index recorded in the WAL lies outside the range of its log entries.
     #[error("commit index {commit} is outside the log, which has entries {first} to {last}")]

@@ -181,7 +181,7 @@ impl EndpointPipeline {
                     needs_flush = false;
                 }
                 read = reader.read_buf(&mut input) => {
-                    ensure!(read? > 0, "closed by the member");
+                    ensure!(read? > 0, "connection closed by the member");
                     if std::mem::take(&mut awaits_response) {
                         timer.set(sleep(ping_interval));
                     }

@@ -186,7 +186,10 @@ impl<C> ClientSession<C> {
             let length = header.get_uint(3) as usize;
             let (kind, flags, stream) =
                 (header.get_u8(), header.get_u8(), header.get_u32() & U31_MAX);
-            ensure!(length <= PAYLOAD_BYTES_MAX, "the response is not HTTP/2");
+            ensure!(
+                length <= PAYLOAD_BYTES_MAX,
+                "the response is not HTTP/2, or one of its frames exceeds the size limit"
+            );
             if input.len() < FRAME_HEADER_BYTES + length {
                 break;
             }
@@ -230,7 +233,7 @@ impl<C> ClientSession<C> {
                     block.unsplit(payload);
                     ensure!(
                         block.len() <= TRAILER_BYTES_MAX,
-                        "the trailers are too large"
+                        "the member's HTTP/2 response trailers exceed the proxy's size limit"
                     );
                     self.receive_trailers(stream, block, has(END_HEADERS));
                 }
@@ -284,7 +287,7 @@ impl<C> ClientSession<C> {
                 (MAX_CONCURRENT_STREAMS, calls) => self.calls_max = calls.min(PIPELINED_CALLS_MAX),
                 (INITIAL_WINDOW_SIZE, bytes) => ensure!(
                     bytes >= PAYLOAD_BYTES_MAX,
-                    "the stream window of {bytes} bytes is too small"
+                    "the member's initial HTTP/2 stream window of {bytes} bytes is smaller than one full frame"
                 ),
                 _ => {}
             }

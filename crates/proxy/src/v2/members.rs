@@ -102,7 +102,10 @@ impl MemberTracker {
             urls
         };
         let peer_urls = urls_of("peerURLs");
-        ensure!(!peer_urls.is_empty(), "the response lists no members");
+        ensure!(
+            !peer_urls.is_empty(),
+            "the peer's member list has no peer URLs"
+        );
         if !self.is_saved || peer_urls != self.peer_urls {
             let written =
                 tokio::task::block_in_place(|| write_cluster_file(&self.file, &peer_urls));
