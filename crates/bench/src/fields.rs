@@ -66,7 +66,7 @@ impl<'a> ProtobufFields<'a> {
                 return Ok(value);
             }
         }
-        bail!("response has a truncated protobuf varint")
+        bail!("response has a truncated protobuf varint, or one longer than 10 bytes")
     }
 
     fn read_bytes(&mut self, bytes: usize) -> Result<&'a [u8]> {

@@ -156,7 +156,7 @@ impl JsonWorkload {
         let is_complete = body.matches('}').count() == 2 + self.pairs;
         ensure!(
             is_complete && body.len() > self.pairs * self.pair_bytes_min,
-            "expected {} key-value pairs in the JSON response, got {body:.200}",
+            "JSON response is too short or does not hold exactly {} key-value pairs: {body:.200}",
             self.pairs
         );
         Ok(())

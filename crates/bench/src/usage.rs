@@ -35,7 +35,7 @@ impl CpuTime {
         let path = format!("/proc/{process}/stat");
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
         Self::parse(&text, rustix::param::clock_ticks_per_second())
-            .with_context(|| format!("cannot parse {path}"))
+            .with_context(|| format!("cannot parse the CPU times in {path}"))
     }
 
     fn parse(text: &str, ticks_per_second: u64) -> Option<Self> {

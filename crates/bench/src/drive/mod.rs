@@ -83,7 +83,7 @@ impl LoadDriver {
 
     /// Also records latencies per time slice of this length.
     pub(crate) fn set_slice_length(&mut self, length: Duration) -> Result<()> {
-        ensure!(!length.is_zero(), "time slice length must be positive");
+        ensure!(!length.is_zero(), "--slice-seconds must be positive");
         self.slice = Some(length);
         Ok(())
     }

@@ -344,7 +344,7 @@ impl ResponseHeaderDecoder {
             let entry = self
                 .table
                 .get(place)
-                .context("HPACK header index is out of range")?;
+                .context("HPACK header index is past the end of the dynamic table")?;
             return head.apply_header(entry.name, &entry.value);
         }
         ensure!(index > 0, "HPACK header index 0 is invalid");
@@ -363,7 +363,7 @@ impl ResponseHeaderDecoder {
             let entry = self
                 .table
                 .get(place)
-                .context("HPACK header index is out of range")?;
+                .context("HPACK header index is past the end of the dynamic table")?;
             (entry.name, entry.name_bytes)
         } else {
             let name = STATIC_NAMES[index - 1];

@@ -136,7 +136,7 @@ impl FrameReader {
                 outbox.on_data_received(stream, payload.len());
                 self.handle_data(stream, payload, outbox, on_event)?;
                 if has(frame::END_STREAM) {
-                    bail!("call ended without a gRPC status");
+                    bail!("call ended with a DATA frame, without trailers carrying a gRPC status");
                 }
             }
             frame::HEADERS => {
@@ -285,7 +285,7 @@ fn prefixed_message_length(bytes: &[u8]) -> Result<Option<usize>> {
 fn read_u32(payload: &[u8]) -> Result<u32> {
     let bytes = payload
         .first_chunk()
-        .context("HTTP/2 frame payload is too short")?;
+        .context("HTTP/2 frame payload is too short for a 4-byte field")?;
     Ok(u32::from_be_bytes(*bytes))
 }
 

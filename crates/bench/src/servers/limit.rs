@@ -30,9 +30,14 @@ impl MemoryCgroup {
             .find(|(home, sign, _)| Path::new(home).join(sign).exists());
         let (home, _, limit) = home.context("no memory cgroup controller found")?;
         let group = Self(Path::new(home).join(name));
-        fs::create_dir(&group.0).with_context(|| format!("cannot create {}", group.0.display()))?;
-        fs::write(group.0.join(limit), bytes.to_string())
-            .with_context(|| format!("cannot set the memory limit of {}", group.0.display()))?;
+        fs::create_dir(&group.0)
+            .with_context(|| format!("cannot create cgroup {}", group.0.display()))?;
+        fs::write(group.0.join(limit), bytes.to_string()).with_context(|| {
+            format!(
+                "cannot set the memory limit of cgroup {}",
+                group.0.display()
+            )
+        })?;
         Ok(group)
     }
 

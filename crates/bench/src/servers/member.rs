@@ -33,7 +33,8 @@ pub(super) struct ServerProcess {
 impl ServerProcess {
     pub(super) fn new(parent: &Path, name: &str, tls: Option<&Tls>) -> Result<Self> {
         let folder = parent.join(name);
-        fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        fs::create_dir(&folder)
+            .with_context(|| format!("cannot create member directory {}", folder.display()))?;
         Ok(Self {
             name: name.to_owned(),
             folder,
@@ -96,7 +97,7 @@ impl ServerProcess {
             .stderr(log);
         let process = command.spawn();
         let process =
-            process.with_context(|| format!("cannot start {}", setup.binary.display()))?;
+            process.with_context(|| format!("cannot start server {}", setup.binary.display()))?;
         self.process = Some(process);
         Ok(())
     }

@@ -62,7 +62,8 @@ impl LocalCluster {
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("kvorum-bench-{}-{number}", std::process::id());
         let folder = setup.parent.join(&name);
-        fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        fs::create_dir(&folder)
+            .with_context(|| format!("cannot create cluster directory {}", folder.display()))?;
         let group = setup.memory_bytes;
         let group = group.map(|bytes| MemoryCgroup::new(&name, bytes));
         let mut servers = Self {
@@ -245,7 +246,7 @@ pub(crate) fn version_output(binary: &Path) -> Result<Vec<String>> {
     let output = Command::new(binary)
         .arg("--version")
         .output()
-        .with_context(|| format!("cannot run {}", binary.display()))?;
+        .with_context(|| format!("cannot run {} --version", binary.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     Ok(text.lines().map(str::to_owned).collect())
 }

@@ -173,7 +173,7 @@ fn summarize_samples(outcome: RoundOutcome, samples: &[ChurnSample]) -> Result<R
     let most = ratios.iter().copied().fold(0.0, f64::max);
     let last = samples
         .last()
-        .context("the churn scenario ended before the first size sample")?;
+        .context("the churn scenario ended before disk usage was first sampled")?;
     let series = |name: &str, number: fn(&ChurnSample) -> f64| TimeSeries {
         name: name.to_owned(),
         unit: "MB".to_owned(),

@@ -255,7 +255,7 @@ impl FailoverClient {
         let usable = self.connections.iter_mut().find(|lane| lane.is_usable());
         let Some(lane) = usable else {
             let tried: Vec<_> = self.connections.iter().map(|lane| lane.address).collect();
-            anyhow::bail!("no usable connection to any of {tried:?}");
+            anyhow::bail!("cannot send a put: no usable connection to any of {tried:?}");
         };
         lane.send_put(&mut self.put, now);
         Ok(())

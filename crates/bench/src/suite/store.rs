@@ -126,7 +126,7 @@ fn restart_scenario(name: &str, description: &str) -> ScenarioSpec {
         let after = api::key_count_and_revision(target.first_endpoint()?)?;
         ensure!(
             after == (before, revision),
-            "restart changed the store: {before} keys at revision {revision} before, {after:?} after"
+            "restart changed the store: {before} keys at revision {revision} before, (keys, revision) = {after:?} after"
         );
         let outcome = RoundOutcome::default()
             .with_figure("end", ended.as_secs_f64())

@@ -58,7 +58,7 @@ impl BenchWorkload for KeepAliveWorkload {
         let (id, ttl) = parse_id_and_ttl(response)?;
         ensure!(
             id == number && ttl == TTL_SECONDS as u64,
-            "unexpected response: keep-alive for lease {number:x} returned lease {id:x} with TTL {ttl} s"
+            "keep-alive for lease {number:x} returned lease {id:x} with TTL {ttl} s, expected the same lease with its granted TTL"
         );
         Ok(OperationProgress::Done)
     }
@@ -98,7 +98,7 @@ impl BenchWorkload for LeaseGrantWorkload {
         let (id, ttl) = parse_id_and_ttl(response)?;
         ensure!(
             id != 0 && ttl == TTL_SECONDS as u64,
-            "unexpected grant response: lease {id:x} with TTL {ttl} s"
+            "unexpected grant response: lease {id:x} with TTL {ttl} s, expected a nonzero ID and the requested TTL"
         );
         Ok(OperationProgress::Done)
     }

@@ -101,7 +101,7 @@ impl BenchWorkload for PutWorkload {
                 revision = header_revision(value)?;
             }
         }
-        ensure!(revision > 1, "put response has invalid revision {revision}");
+        ensure!(revision > 1, "put returned revision {revision} (below 2)");
         Ok(OperationProgress::Done)
     }
 }

@@ -142,7 +142,7 @@ impl BenchWorkload for StmWorkload {
         if !succeeded {
             ensure!(
                 responses == 0,
-                "failed transaction returned {responses} responses, expected 0"
+                "transaction whose comparison failed returned {responses} responses, expected 0"
             );
             return Ok(OperationProgress::Retry);
         }
