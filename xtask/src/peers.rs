@@ -181,7 +181,9 @@ pub(crate) fn install_third_party_programs() -> Result<()> {
             }
         }
     }
-    fs::write(peers_directory().join("skipped.tsv"), skipped).context("cannot write skipped.tsv, the list of third-party programs that were not installed")
+    fs::write(peers_directory().join("skipped.tsv"), skipped).context(
+        "cannot write skipped.tsv, the list of third-party programs that were not installed",
+    )
 }
 
 impl ThirdPartyProgram {
@@ -385,7 +387,8 @@ fn install_patroni(directory: &Path) -> Result<()> {
     if postgresql().is_none() || !Path::new(PYTHON).exists() {
         apt_install(&["postgresql", "python3"])?;
     }
-    let programs = postgresql().context("no /usr/lib/postgresql/*/bin/initdb after installing PostgreSQL")?;
+    let programs =
+        postgresql().context("no /usr/lib/postgresql/*/bin/initdb after installing PostgreSQL")?;
     std::os::unix::fs::symlink(programs, directory.join("postgresql"))?;
     let environment = directory.join("environment");
     create_venv(&environment)?;

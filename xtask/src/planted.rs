@@ -198,7 +198,12 @@ fn sync_tree(files: &Files, tree: &Path) -> Result<()> {
             .parent()
             .context("destination path in the planted-bug source tree has no parent directory")?;
         fs::create_dir_all(parent)?;
-        fs::write(&path, bytes).with_context(|| format!("cannot write {} in the planted-bug source tree", path.display()))?;
+        fs::write(&path, bytes).with_context(|| {
+            format!(
+                "cannot write {} in the planted-bug source tree",
+                path.display()
+            )
+        })?;
     }
     Ok(())
 }

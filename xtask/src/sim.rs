@@ -171,7 +171,10 @@ fn spawn_simulator(arguments: &[&str]) -> Result<Child> {
 fn print_and_count_failed_seeds(mut child: Child, mut on_line: impl FnMut(&str)) -> Result<u64> {
     let commit = current_git_commit();
     let mut failed = BTreeSet::new();
-    let output = child.stdout.take().context("the simulator's stdout is not piped")?;
+    let output = child
+        .stdout
+        .take()
+        .context("the simulator's stdout is not piped")?;
     for line in BufReader::new(output).lines() {
         let line = line?;
         match line

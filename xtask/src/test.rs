@@ -278,7 +278,13 @@ fn run_and_tally_tests(
         .process_group(0)
         .spawn()
         .with_context(|| format!("cannot start {name}"))?;
-    let lines = BufReader::new(child.stdout.take().context("the test program's stdout is not piped")?).lines();
+    let lines = BufReader::new(
+        child
+            .stdout
+            .take()
+            .context("the test program's stdout is not piped")?,
+    )
+    .lines();
     let watchdog = thread::spawn(move || wait_with_timeout(&mut child));
     let (mut failures, mut functions) = (0, 0);
     let mut failed_tests = FailedTests::default();

@@ -137,7 +137,10 @@ impl Exporter {
         // Under sustained overload, warn only once per queue's worth of dropped spans.
         if queue.dropped >= queue.spans.len().max(1) {
             let spans = std::mem::take(&mut queue.dropped);
-            tracing::warn!(spans, "dropped spans because the export queue was full; the collector is slow or unreachable");
+            tracing::warn!(
+                spans,
+                "dropped spans because the export queue was full; the collector is slow or unreachable"
+            );
         }
         let count = queue.spans.len().min(BATCH_SPANS_MAX);
         queue.spans.drain(..count).collect()

@@ -17,7 +17,9 @@ pub(super) fn render_route_and_message_tables(routes: &[Route]) -> Result<String
             (false, true) => "ServerStream",
             (true, true) => "Bidi",
             (true, false) => {
-                bail!("gRPC method {name}: the gateway does not support client streams with a single response")
+                bail!(
+                    "gRPC method {name}: the gateway does not support client streams with a single response"
+                )
             }
         };
         let (request, response) = (table_name(&method.input()), table_name(&method.output()));

@@ -139,7 +139,8 @@ impl OciImageLayout {
             .files
             .get(path)
             .with_context(|| format!("{path} is missing from the image archive"))?;
-        serde_json::from_slice(bytes).with_context(|| format!("cannot parse {path} in the image archive as JSON"))
+        serde_json::from_slice(bytes)
+            .with_context(|| format!("cannot parse {path} in the image archive as JSON"))
     }
 
     fn add_json(&mut self, path: &str, value: &Value) {

@@ -42,7 +42,9 @@ impl Options {
                 "--binaries" => options.binaries = Some(absolute(value()?)?),
                 "--output" => options.output = absolute(value()?)?,
                 "--revision" => {
-                    options.revision = value()?.parse().context("invalid --revision: expected an unsigned integer")?;
+                    options.revision = value()?
+                        .parse()
+                        .context("invalid --revision: expected an unsigned integer")?;
                 }
                 "--fast" => options.fast = true,
                 "--merge" => {

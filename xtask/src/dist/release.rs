@@ -87,7 +87,9 @@ impl Release {
 pub(super) fn source_date() -> Result<DateTime<Utc>> {
     let seconds = std::env::var("SOURCE_DATE_EPOCH").or_else(|_| last_commit("%ct"))?;
     let date = seconds.parse().ok().and_then(DateTime::from_timestamp_secs);
-    date.with_context(|| format!("SOURCE_DATE_EPOCH (or the last commit's time) {seconds:?} is not a Unix timestamp"))
+    date.with_context(|| {
+        format!("SOURCE_DATE_EPOCH (or the last commit's time) {seconds:?} is not a Unix timestamp")
+    })
 }
 
 /// Describes the last commit in a `git log` format.

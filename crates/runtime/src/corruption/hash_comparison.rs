@@ -86,7 +86,9 @@ impl HashComparison {
     }
 
     /// The peers whose hash or revision disagrees with this member's.
-    pub(super) fn peers_with_other_hash_or_revision(&self) -> impl Iterator<Item = (MemberId, HashVote, PeerHash)> {
+    pub(super) fn peers_with_other_hash_or_revision(
+        &self,
+    ) -> impl Iterator<Item = (MemberId, HashVote, PeerHash)> {
         let all = self
             .votes
             .iter()

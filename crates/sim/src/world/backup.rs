@@ -27,7 +27,10 @@ pub(super) fn backup_and_restore(apply: &Apply, crash_random: SimRng) -> Result<
     restore_backup_then_crash_and_recover(apply, crash_random).map_err(|error| error.to_string())
 }
 
-fn restore_backup_then_crash_and_recover(apply: &Apply, crash_random: SimRng) -> Result<Apply, Box<dyn Error>> {
+fn restore_backup_then_crash_and_recover(
+    apply: &Apply,
+    crash_random: SimRng,
+) -> Result<Apply, Box<dyn Error>> {
     let disk = Disk::new(crash_random);
     let path = Path::new("/backup");
     export_backup_file(&disk, path, apply)?;
