@@ -29,6 +29,27 @@ const HOSTS_FILE: &str = "/etc/hosts";
 /// # Errors
 /// [`Error::Discovery`] if both the TLS and the plaintext lookup fail.
 pub async fn discover(domain: &str, suffix: &str) -> Result<Vec<String>, Error> {
+    let endpoints = discover_with_preferences(domain, suffix).await?;
+    Ok(endpoints.into_iter().map(|(url, _)| url).collect())
+}
+
+/// How strongly an SRV record recommends its target (RFC 2782).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SrvPreference {
+    /// Targets with a lower priority value are tried first.
+    pub priority: u16,
+    /// The target's relative share of connections among targets of the same priority.
+    pub weight: u16,
+}
+
+/// Like [`discover`], but also returns each endpoint's SRV priority and weight.
+///
+/// # Errors
+/// [`Error::Discovery`] if both the TLS and the plaintext lookup fail.
+pub async fn discover_with_preferences(
+    domain: &str,
+    suffix: &str,
+) -> Result<Vec<(String, SrvPreference)>, Error> {
     discover_endpoints_with_config(&ResolverConfig::from_system(), domain, suffix).await
 }
 
@@ -97,7 +118,7 @@ async fn discover_endpoints_with_config(
     configuration: &ResolverConfig,
     domain: &str,
     suffix: &str,
-) -> Result<Vec<String>, Error> {
+) -> Result<Vec<(String, SrvPreference)>, Error> {
     let mut endpoints = Vec::new();
     let mut failures = Vec::new();
     for (service, scheme) in [("etcd-client-ssl", "https"), ("etcd-client", "http")] {
@@ -105,8 +126,16 @@ async fn discover_endpoints_with_config(
         let name = format!("_{service}{dash}{suffix}._tcp.{domain}");
         match look_up_srv_records(configuration, &name).await {
             Ok(services) => endpoints.extend(services.into_iter().map(|service| {
-                let SrvRecord { target, port, .. } = service;
-                format!("{scheme}://{target}:{port}")
+                let SrvRecord {
+                    target,
+                    port,
+                    priority,
+                    weight,
+                } = service;
+                (
+                    format!("{scheme}://{target}:{port}"),
+                    SrvPreference { priority, weight },
+                )
             })),
             Err(failure) => failures.push(failure),
         }
@@ -174,12 +203,15 @@ mod tests {
                 configuration.servers = vec![server];
                 let found =
                     discover_endpoints_with_config(&configuration, "example.com", "prod").await;
+                let endpoint = |url: &str, priority, weight| {
+                    (url.to_owned(), SrvPreference { priority, weight })
+                };
                 assert_eq!(
                     found,
                     Ok(vec![
-                        "http://a.:2".to_owned(),
-                        "http://b.:1".to_owned(),
-                        "http://late.:2379".to_owned(),
+                        endpoint("http://a.:2", 1, 9),
+                        endpoint("http://b.:1", 1, 1),
+                        endpoint("http://late.:2379", 2, 0),
                     ])
                 );
             };

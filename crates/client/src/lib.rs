@@ -55,7 +55,9 @@ mod x509_v1;
 pub use client::{Client, Config};
 #[expect(deprecated, reason = "released programs use these names")]
 pub use deprecated::{Observer, judged, look_up_address, look_up_service};
-pub use discovery::{discover, look_up_srv, reverse_lookup};
+pub use discovery::{
+    SrvPreference, discover, discover_with_preferences, look_up_srv, reverse_lookup,
+};
 pub use endpoint::Endpoint;
 pub use error::{Code, Error, Status};
 pub use fluent::{DeleteBuilder, FluentClient, GetBuilder, PutBuilder, TxnBuilder, WatchBuilder};

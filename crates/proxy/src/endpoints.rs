@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use kvorum_cli::ParsedArgs;
-use kvorum_client::{Config, Endpoint, Tls, TlsOptions};
+use kvorum_client::{Config, Endpoint, SrvPreference, Tls, TlsOptions};
 use tokio::net::lookup_host;
 use tracing::{info, warn};
 
@@ -26,32 +26,40 @@ pub(crate) async fn find_endpoints(
     args: &ParsedArgs,
     tls: &TlsOptions,
     listen_address: SocketAddr,
-) -> Result<Vec<Endpoint>> {
+) -> Result<Vec<(Endpoint, SrvPreference)>> {
     let mut urls = discover_endpoints(args, tls).await?;
     if urls.is_empty() {
-        urls = args.list_flag("endpoints");
+        let list = args.list_flag("endpoints").join(",");
+        for url in kvorum_proto::list::items(&list) {
+            urls.push((url.to_owned(), SrvPreference::default()));
+        }
     }
     let mut endpoints = Vec::new();
-    for url in kvorum_proto::list::items(&urls.join(",")) {
+    for (url, preference) in urls {
         ensure!(
-            !is_own_url(url, &[listen_address]).await,
+            !is_own_url(&url, &[listen_address]).await,
             "endpoint {url} is the proxy's own listen address"
         );
-        endpoints.push(url.parse()?);
+        endpoints.push((url.parse()?, preference));
     }
     ensure!(!endpoints.is_empty(), "no endpoints given");
     Ok(endpoints)
 }
 
 /// Source: etcd v3.7.1 `server/etcdmain/util.go`, `discoverEndpoints`.
-async fn discover_endpoints(args: &ParsedArgs, tls: &TlsOptions) -> Result<Vec<String>> {
+async fn discover_endpoints(
+    args: &ParsedArgs,
+    tls: &TlsOptions,
+) -> Result<Vec<(String, SrvPreference)>> {
     let domain = args.string_flag("discovery-srv");
     if domain.is_empty() {
         return Ok(Vec::new());
     }
     let discovered =
-        kvorum_client::discover(&domain, &args.string_flag("discovery-srv-name")).await?;
-    info!("srv-server" = domain, endpoints = ?discovered, "discovered cluster from SRV");
+        kvorum_client::discover_with_preferences(&domain, &args.string_flag("discovery-srv-name"))
+            .await?;
+    let urls: Vec<_> = discovered.iter().map(|(url, _)| url).collect();
+    info!("srv-server" = domain, endpoints = ?urls, "discovered cluster from SRV");
     if args.bool_flag("insecure-discovery") {
         return Ok(discovered);
     }
@@ -61,11 +69,11 @@ async fn discover_endpoints(args: &ParsedArgs, tls: &TlsOptions) -> Result<Vec<S
         ..tls.clone()
     })?;
     let mut verified = Vec::new();
-    for endpoint in discovered {
+    for (endpoint, preference) in discovered {
         match verify_endpoint(&endpoint, &tls).await {
-            Ok(()) => verified.push(endpoint),
+            Ok(()) => verified.push((endpoint, preference)),
             Err(error) => {
-                warn!(endpoint, %error, "ignoring a discovered endpoint: cannot verify it over HTTPS")
+                warn!(endpoint, %error, "ignoring a discovered endpoint: cannot verify it over HTTPS");
             }
         }
     }

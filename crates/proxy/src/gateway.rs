@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use kvorum_cli::ParsedArgs;
-use kvorum_client::TlsOptions;
+use kvorum_client::{SrvPreference, TlsOptions};
 use kvorum_transport::{PortRole, enable_tcp_keepalive};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::Mutex;
@@ -23,6 +23,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 struct UpstreamEndpoint {
     host: String,
     port: u16,
+    preference: SrvPreference,
     failed_at: Mutex<Option<Instant>>,
 }
 
@@ -47,13 +48,14 @@ pub async fn start(line: &ParsedArgs) -> Result<()> {
         ca_file: optional_path_flag(line, "trusted-ca-file"),
         ..TlsOptions::default()
     };
-    for endpoint in endpoints::find_endpoints(line, &tls, own).await? {
+    for (endpoint, preference) in endpoints::find_endpoints(line, &tls, own).await? {
         let (host, port) = endpoint
             .host_and_port()
             .context("the gateway needs TCP endpoints, but one is a Unix socket")?;
         targets.push(UpstreamEndpoint {
             host: host.to_owned(),
             port,
+            preference,
             failed_at: Mutex::default(),
         });
     }
@@ -84,12 +86,11 @@ impl TcpGateway {
         let mut order = Vec::new();
         for target in self.targets[first..].iter().chain(&self.targets[..first]) {
             let failed_at = *target.failed_at.lock().await;
-            order.push((
-                failed_at.is_some_and(|at| at.elapsed() < self.retry_delay),
-                target,
-            ));
+            let failed_recently = failed_at.is_some_and(|at| at.elapsed() < self.retry_delay);
+            let rank = srv_rank(target.preference, fastrand::f64());
+            order.push(((failed_recently, rank), target));
         }
-        order.sort_by_key(|(failed_recently, _)| *failed_recently);
+        order.sort_by_key(|(key, _)| *key);
         for (_, target) in order {
             let dialed = self.dial(target).await;
             *target.failed_at.lock().await = dialed.is_err().then(Instant::now);
@@ -117,5 +118,35 @@ impl TcpGateway {
             .filter(|it| !endpoints::points_to_own_listener(*it, self.listen_address))
             .collect();
         Ok(timeout(DIAL_TIMEOUT, TcpStream::connect(&others[..])).await??)
+    }
+}
+
+/// The sort key of an endpoint for one connection, given a `random` number in `0..1`.
+///
+/// Within a priority, each endpoint draws an exponentially distributed delay, so it comes first in proportion
+/// to its weight. Endpoints without a weight come last and keep their round-robin order.
+fn srv_rank(preference: SrvPreference, random: f64) -> (u16, Duration) {
+    let delay = -random.ln() / f64::from(preference.weight);
+    (
+        preference.priority,
+        Duration::try_from_secs_f64(delay).unwrap_or(Duration::MAX),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{SrvPreference, srv_rank};
+
+    #[test]
+    fn gateway_splits_best_srv_priority_by_weight() {
+        let records = [(2, 900), (1, 0), (1, 10), (1, 30)]
+            .map(|(priority, weight)| SrvPreference { priority, weight });
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut picks = [0; 4];
+        for _ in 0..4000 {
+            let first = (0..4).min_by_key(|&index| srv_rank(records[index], rng.f64()));
+            picks[first.unwrap()] += 1;
+        }
+        assert!(matches!(picks, [0, 0, 900..1100, 2900..3100]), "{picks:?}");
     }
 }

@@ -39,6 +39,10 @@ pub async fn start(args: &ParsedArgs) -> Result<TransportServer> {
     let own = listeners::tcp_address(&listener).context("--listen-addr is not a TCP address")?;
     let cluster_tls = tls::cluster_tls_options(args)?;
     let endpoints = endpoints::find_endpoints(args, &cluster_tls, own).await?;
+    let endpoints: Vec<_> = endpoints
+        .into_iter()
+        .map(|(endpoint, _)| endpoint)
+        .collect();
     let config = client_config(args, &endpoints, &cluster_tls)?;
     let settings = transport_settings(args, config.request_bytes_max)?;
     let cluster = Arc::new(UpstreamCluster::new(config, Arc::clone(&settings.metrics))?);

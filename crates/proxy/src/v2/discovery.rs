@@ -54,7 +54,7 @@ async fn look_up_peer_urls_in_dns_srv(
     }
     ensure!(
         !urls.is_empty(),
-        "error setting up initial cluster: {}",
+        "error setting up initial cluster: DNS SRV lookup found no peers: {}",
         errors.join("; ")
     );
     Ok(urls)
