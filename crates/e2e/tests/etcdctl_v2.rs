@@ -192,6 +192,29 @@ fn cluster_health_works_without_the_v2_api() {
 }
 
 #[test]
+fn v2_member_commands_add_update_and_remove_members() {
+    let flags = ["--enable-v2", "--strict-reconfig-check=false"];
+    let Some(cluster) = kvorum_e2e::cluster::TestCluster::start(&[Kvorum, Kvorum], &flags) else {
+        return;
+    };
+    let url = format!("http://127.0.0.1:{}", cluster.client_port(0));
+    let member = |words: &str| expect_v2_success(&url, &format!("--no-sync member {words}"));
+    let added = member(&format!("add c {}", closed_endpoint()));
+    let id = added
+        .strip_prefix("Added member named c with ID ")
+        .expect(&added);
+    let id = id.split(' ').next().unwrap();
+    let peer_url = closed_endpoint();
+    member(&format!("update {id} {peer_url},"));
+    assert!(member("list").contains(&format!("{id}[unstarted]: peerURLs={peer_url}\n")));
+    assert_eq!(
+        member(&format!("remove {id}")),
+        format!("Removed member {id} from cluster\n")
+    );
+    assert!(!member("list").contains(id));
+}
+
+#[test]
 fn exec_watch_takes_the_key_before_or_after_the_command() {
     let server = SingleMemberServer::start(Kvorum, &["--enable-v2"]).unwrap();
     expect_v2_success(&server.endpoint(), "set /a changed");

@@ -590,7 +590,7 @@ fn a_damaged_database_is_refused_with_file_and_offset() {
         bytes[at] ^= 0x55;
     }
     fs::write(&database, bytes).expect("the write succeeds");
-    assert_takeover_fails(&theirs, "member/snap/db: page ");
+    assert_takeover_fails(&theirs, "member/snap/db: corrupt database page ");
 }
 
 /// Asserts that the takeover fails with `expected` and leaves etcd's files unchanged.

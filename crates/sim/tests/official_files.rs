@@ -732,7 +732,7 @@ fn takeover_rejects_corrupt_database_and_leaves_it_untouched() {
     let error = start_and_digest(&disk)
         .expect_err("a damaged page")
         .to_string();
-    assert!(error.contains("snap/db: page"), "{error}");
+    assert!(error.contains("snap/db: corrupt database page"), "{error}");
     assert!(disk.exists(&path).expect("the path can be checked"));
     let opened = wal::open(&disk, &member_directory().join("wal"), wal_options())
         .expect("the WAL is intact");

@@ -219,7 +219,16 @@ impl RequestGenerator {
     fn random_streamed_range(&mut self) -> RangeRequest {
         let range = self.random_range();
         if self.rng.once_in(4) {
-            return range;
+            // Unlike etcd, Kvorum rejects a sort target without an order; see COMPAT.md.
+            let sort_target = if range.sort_order == 0 {
+                0
+            } else {
+                range.sort_target
+            };
+            return RangeRequest {
+                sort_target,
+                ..range
+            };
         }
         RangeRequest {
             sort_order: 0,
