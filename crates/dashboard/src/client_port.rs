@@ -130,7 +130,7 @@ impl DashboardRouter {
         body: &[u8],
         mut viewer: DashboardUserContext,
     ) -> Result<Value, Status> {
-        let is_current = viewer.refresh_view_and_check_if_current().await?;
+        let is_current = viewer.refresh_read_view_with_quorum_check().await?;
         if self.member.has_diverged() {
             return Err(Status::new(
                 Code::Unavailable,

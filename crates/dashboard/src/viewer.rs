@@ -59,7 +59,7 @@ impl DashboardUserContext {
     }
 
     /// Switches to the latest view. Returns whether a quorum has confirmed that it is current.
-    pub(crate) async fn refresh_view_and_check_if_current(&mut self) -> Result<bool, Status> {
+    pub(crate) async fn refresh_read_view_with_quorum_check(&mut self) -> Result<bool, Status> {
         self.permission_checker()?
             .check_identified()
             .map_err(to_dashboard_status)?;

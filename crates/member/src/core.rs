@@ -270,7 +270,7 @@ impl Core {
             let leases = core.apply.grants().to_restore_input();
             core.queues.lease.push_back(leases);
         }
-        core.set_segment_bytes(HISTORY_SEGMENT_BYTES);
+        core.set_flush_threshold_bytes(HISTORY_SEGMENT_BYTES);
         core.route_wal_outputs();
         core
     }

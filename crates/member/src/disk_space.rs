@@ -48,14 +48,14 @@ const CLEANUP_STEP_DIVISOR: u64 = 4;
 
 /// The free bytes and inodes of a file system, or the minimum over two file systems.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FreeSpace {
+pub struct FreeBytesAndInodes {
     /// Free bytes.
     pub bytes: u64,
     /// Free inodes.
     pub files: u64,
 }
 
-impl FreeSpace {
+impl FreeBytesAndInodes {
     /// Whether both bytes and inodes are at least those of `other`.
     #[must_use]
     pub fn is_at_least(self, other: Self) -> bool {
@@ -78,7 +78,7 @@ pub struct SpaceRequirements {
     /// The size of the disk space reserve.
     pub reserve_bytes: u64,
     /// The minimum free space, in addition to the reserve.
-    pub free: FreeSpace,
+    pub free: FreeBytesAndInodes,
 }
 
 impl SpaceRequirements {
@@ -97,13 +97,13 @@ impl SpaceRequirements {
 
     /// The space requirements for a disk of total size `disk`.
     #[must_use]
-    pub fn new(disk: FreeSpace, stored_bytes: u64) -> Self {
+    pub fn new(disk: FreeBytesAndInodes, stored_bytes: u64) -> Self {
         let grown = stored_bytes
             .saturating_mul(RESERVE_PER_STORED_BYTE)
             .saturating_add(RESERVE_BYTES_MIN);
         Self {
             reserve_bytes: grown.min(RESERVE_BYTES).min(disk.bytes / RESERVE_DIVISOR),
-            free: FreeSpace {
+            free: FreeBytesAndInodes {
                 bytes: free_bytes_min(disk.bytes),
                 files: FREE_FILES_MIN.min(disk.files / FREE_DIVISOR),
             },
@@ -112,16 +112,16 @@ impl SpaceRequirements {
 
     /// The free space at which a low disk counts as recovered.
     #[must_use]
-    pub fn recovery_threshold(self) -> FreeSpace {
+    pub fn recovery_threshold(self) -> FreeBytesAndInodes {
         // The margin keeps the disk above the minimum after the reserve is allocated.
-        FreeSpace {
+        FreeBytesAndInodes {
             bytes: self.reserve_bytes + self.free.bytes + self.free.bytes / RECOVERY_MARGIN_DIVISOR,
             files: self.free.files + self.free.files / RECOVERY_MARGIN_DIVISOR,
         }
     }
 
-    fn is_tight(self, free: FreeSpace) -> bool {
-        !free.is_at_least(FreeSpace {
+    fn is_tight(self, free: FreeBytesAndInodes) -> bool {
+        !free.is_at_least(FreeBytesAndInodes {
             bytes: 2 * self.free.bytes,
             files: 2 * self.free.files,
         })
@@ -220,7 +220,7 @@ impl DiskSpaceTracker {
     /// Handles a measurement of free space, not counting the reserve.
     pub fn on_free_space_measured(
         &mut self,
-        free: FreeSpace,
+        free: FreeBytesAndInodes,
         needs: SpaceRequirements,
     ) -> Option<ReserveAction> {
         if !free.is_at_least(needs.free) {
@@ -231,7 +231,7 @@ impl DiskSpaceTracker {
         // The disk space reserve grows only by doubling.
         let is_enough = self.reserve_bytes.is_some()
             && (needs.reserve_bytes < 2 * held || needs.reserve_bytes == held);
-        let with_held = FreeSpace {
+        let with_held = FreeBytesAndInodes {
             bytes: free.bytes.saturating_add(held),
             ..free
         };
@@ -252,7 +252,7 @@ impl DiskSpaceTracker {
     }
 
     /// Whether to take a checkpoint and remove optional files, because a tight disk has filled further.
-    pub fn is_cleanup_due(&mut self, free: FreeSpace, needs: SpaceRequirements) -> bool {
+    pub fn is_cleanup_due(&mut self, free: FreeBytesAndInodes, needs: SpaceRequirements) -> bool {
         if !needs.is_tight(free) {
             self.free_since_cleaning = None;
             return false;
@@ -272,14 +272,14 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const NEEDS: SpaceRequirements = SpaceRequirements {
         reserve_bytes: 128 * MIB,
-        free: FreeSpace {
+        free: FreeBytesAndInodes {
             bytes: 96 * MIB,
             files: 64,
         },
     };
 
-    fn free_mebibytes(mebibytes: u64) -> FreeSpace {
-        FreeSpace {
+    fn free_mebibytes(mebibytes: u64) -> FreeBytesAndInodes {
+        FreeBytesAndInodes {
             bytes: mebibytes * MIB,
             files: 10_000,
         }
@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn running_out_of_inodes_counts_as_low_space() {
         let mut space = DiskSpaceTracker::new(true);
-        let left = |files| FreeSpace {
+        let left = |files| FreeBytesAndInodes {
             files,
             ..free_mebibytes(100_000)
         };

@@ -30,7 +30,7 @@ fn main() {
         text.parse().expect("the argument must be a number of keys")
     });
     let mut store = Store::new();
-    store.set_segment_bytes(HISTORY_SEGMENT_BYTES);
+    store.set_flush_threshold_bytes(HISTORY_SEGMENT_BYTES);
     let mut segments: Vec<Segment> = Vec::new();
 
     let start = thread_cpu_time();

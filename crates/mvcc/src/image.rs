@@ -33,14 +33,14 @@ pub struct StoreImage {
     /// The segments, in revision order.
     pub segments: Vec<SegmentId>,
     /// Cached hashes, which save the next compaction from reading these segments.
-    pub segment_hashes: Vec<CachedSegmentHash>,
+    pub segment_hashes: Vec<SegmentCompactionHash>,
     /// The next unused segment ID.
     pub next_segment: SegmentId,
 }
 
 /// A segment's contribution to a compaction hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CachedSegmentHash {
+pub struct SegmentCompactionHash {
     /// The segment that was hashed.
     pub segment: SegmentId,
     /// CRC-32C of the hashed bytes.
@@ -49,10 +49,10 @@ pub struct CachedSegmentHash {
     pub bytes: u64,
 }
 
-impl CachedSegmentHash {
+impl SegmentCompactionHash {
     fn new((segment, section): (SegmentId, SegmentHash)) -> Self {
         let (hash, bytes) = section.crc_and_length();
-        CachedSegmentHash {
+        SegmentCompactionHash {
             segment,
             hash,
             bytes,
@@ -105,7 +105,7 @@ impl Store {
         } else {
             self.segments
                 .cached_hashes()
-                .map(CachedSegmentHash::new)
+                .map(SegmentCompactionHash::new)
                 .collect()
         };
         StoreImage {

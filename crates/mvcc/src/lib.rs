@@ -76,7 +76,7 @@ pub use counts::StoreCounters;
 pub use error::{CompactError, StoreReadError};
 pub use event::{EventBatch, KeyEvent};
 pub use hash::{HASHES_KEPT_MAX, HashKv};
-pub use image::{CachedSegmentHash, StoreImage, StoreRestoreError};
+pub use image::{SegmentCompactionHash, StoreImage, StoreRestoreError};
 pub use import::RecordImportError;
 pub use interval::{Interval, IntervalEnd};
 pub use range::{RangeReply, RangeSource};

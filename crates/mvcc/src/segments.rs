@@ -55,7 +55,7 @@ pub struct SegmentCounts {
 impl Store {
     /// Sets the size at which runs are sealed: [`HISTORY_SEGMENT_BYTES`], or less in tests. 0 counts as 1. By
     /// default the history stays in memory until [`Store::seal_active_run`].
-    pub fn set_segment_bytes(&mut self, bytes: u64) {
+    pub fn set_flush_threshold_bytes(&mut self, bytes: u64) {
         self.segments.seal_bytes = Some(bytes.max(1));
     }
 

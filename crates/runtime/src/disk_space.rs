@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_member::core;
 use kvorum_member::disk_space::{
-    DiskSpaceTracker, FreeSpace, POLL_INTERVAL_MIN, ReserveAction, SpaceRequirements,
+    DiskSpaceTracker, FreeBytesAndInodes, POLL_INTERVAL_MIN, ReserveAction, SpaceRequirements,
 };
 use kvorum_storage::reserve::DiskReserve;
 use kvorum_storage::vfs::{OsVfs, Vfs as _};
@@ -44,7 +44,7 @@ pub struct DiskSpaceMonitor {
 struct FreeSpaceSample {
     /// The WAL or state directory, whichever has less free disk space.
     path: PathBuf,
-    free: FreeSpace,
+    free: FreeBytesAndInodes,
     needs: SpaceRequirements,
     is_cleaning_due: bool,
 }
@@ -78,16 +78,16 @@ impl DiskSpaceMonitor {
     }
 
     fn measure_free_space(&self, stored_bytes: u64) -> io::Result<FreeSpaceSample> {
-        let disk = |path: &Path| -> io::Result<(FreeSpace, FreeSpace)> {
+        let disk = |path: &Path| -> io::Result<(FreeBytesAndInodes, FreeBytesAndInodes)> {
             let (space, inodes) = (
                 OsVfs::default().disk_space(path)?,
                 OsVfs::default().inode_counts(path)?,
             );
-            let free = FreeSpace {
+            let free = FreeBytesAndInodes {
                 bytes: space.free_bytes,
                 files: inodes.free,
             };
-            let total = FreeSpace {
+            let total = FreeBytesAndInodes {
                 bytes: space.total_bytes,
                 files: inodes.total,
             };

@@ -13,7 +13,7 @@ const TYPES: [Type; 3] = [Type::Read, Type::Write, Type::Readwrite];
 
 /// An Auth response without its header: names or encoded permissions.
 #[derive(PartialEq, prost::Message)]
-struct AuthListResponse {
+struct AuthResponseWithoutHeader {
     #[prost(bytes = "bytes", repeated, tag = "2")]
     items: Vec<Bytes>,
 }
@@ -47,7 +47,7 @@ fn random_changes_to_users_and_roles_match_etcd() {
                 true => root.call_status(&request),
                 false => format!(
                     "{:?}",
-                    next_response::<AuthListResponse>(&mut root.start_call(&request))
+                    next_response::<AuthResponseWithoutHeader>(&mut root.start_call(&request))
                 ),
             };
             let status: AuthStatusResponse = root.expect_response(rpc("Auth/AuthStatus", ()));
@@ -161,7 +161,9 @@ fn permissions_with_equal_keys_are_ordered_as_in_etcd() {
                 ));
                 record.push(format!(
                     "{:?}",
-                    root.expect_response::<AuthListResponse>(auth_rpc_with_name("RoleGet", &role))
+                    root.expect_response::<AuthResponseWithoutHeader>(auth_rpc_with_name(
+                        "RoleGet", &role
+                    ))
                 ));
             }
         }

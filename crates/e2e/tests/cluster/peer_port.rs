@@ -370,7 +370,7 @@ fn malformed_snapshots_are_rejected() {
         (b"KVORUMst\x01\0\0\0", "(snapshot stream is truncated)"),
         (
             b"KVORUMst\x01\0\0\0\x01\xff\xff\xff\xff\0\0\0\0",
-            "(snapshot part of length 4294967295 exceeds the limit of 262144)",
+            "(snapshot chunk or manifest of length 4294967295 exceeds the limit of 262144)",
         ),
         (
             b"KVORUMst\x01\0\0\0\x01\x01\0\0\0\0\0\0\0x",

@@ -132,13 +132,13 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Vec<u8>
             }
         }
         PrintableReply::Members(response) => {
-            write_comma_separated_rows(&mut out, table::member_rows(response))
+            write_comma_separated_rows(&mut out, table::member_rows(response));
         }
         PrintableReply::Status(endpoints) => {
-            write_comma_separated_rows(&mut out, table::status_rows(endpoints))
+            write_comma_separated_rows(&mut out, table::status_rows(endpoints));
         }
         PrintableReply::Hashes(endpoints) => {
-            write_comma_separated_rows(&mut out, table::hash_rows(endpoints))
+            write_comma_separated_rows(&mut out, table::hash_rows(endpoints));
         }
         PrintableReply::Confirmation(what, _) => {
             out.extend_from_slice(what);

@@ -90,7 +90,10 @@ fn parse_comparison(line: &[u8]) -> Result<Compare, String> {
         b">" => CompareResult::Greater,
         _ => {
             let operator = input::display_bytes(operator);
-            return Err(format!("{} (unknown result op {operator})", malformed()));
+            return Err(format!(
+                "{} (unknown result op {operator}; expected =, !=, < or >)",
+                malformed()
+            ));
         }
     };
     let key = key.clone();

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kvorum_mvcc::{CachedSegmentHash, DbSize, HashKv, StoreImage};
+use kvorum_mvcc::{DbSize, HashKv, SegmentCompactionHash, StoreImage};
 use kvorum_storage::bolt::schema;
 use kvorum_storage::checkpoint::Manifest;
 use kvorum_storage::segment::SegmentId;
@@ -16,7 +16,7 @@ use kvorum_v2_store::LegacyStore;
 use crate::backend::import::{BackendMetadata, InvalidPair};
 use crate::backend::{BackendExport, BackendItem};
 
-/// Used instead of a bucket number to mark a [`CachedSegmentHash`].
+/// Used instead of a bucket number to mark a [`SegmentCompactionHash`].
 const SECTION_TAG: u8 = u8::MAX;
 /// Used instead of a bucket number to mark a pair of the [`LegacyStore`].
 const LEGACY_V2_TAG: u8 = SECTION_TAG - 1;
@@ -150,10 +150,10 @@ fn decode_store_metadata(manifest: &Manifest, body: &mut Bytes) -> Option<StoreI
     })
 }
 
-fn decode_cached_segment_hash(body: &mut Bytes) -> Option<CachedSegmentHash> {
+fn decode_cached_segment_hash(body: &mut Bytes) -> Option<SegmentCompactionHash> {
     let mut segment = take_length_prefixed(body)?;
     let mut section = take_length_prefixed(body)?;
-    Some(CachedSegmentHash {
+    Some(SegmentCompactionHash {
         segment: SegmentId(segment.try_get_u64_le().ok()?),
         hash: section.try_get_u32_le().ok()?,
         bytes: section.try_get_u64_le().ok()?,

@@ -164,7 +164,7 @@ fn import_database_into_segments<V: Vfs, S: ReadAt>(
 ) -> Result<Apply, ReceiveError> {
     let imported = BackendMetadata::read(file)?;
     let mut store = Store::new();
-    store.set_segment_bytes(segment_bytes);
+    store.set_flush_threshold_bytes(segment_bytes);
     store.set_min_segment_id(first_snapshot_segment_id(imported.applied.0));
     let mut changes = KeyBucketReader::new(file)?;
     let mut last = 0;

@@ -16,9 +16,9 @@ impl Core {
     }
 
     /// Sets the size at which in-memory key changes are written as a segment.
-    pub fn set_segment_bytes(&mut self, bytes: u64) {
+    pub fn set_flush_threshold_bytes(&mut self, bytes: u64) {
         self.segment_bytes = bytes;
-        self.apply.store_mut().set_segment_bytes(bytes);
+        self.apply.store_mut().set_flush_threshold_bytes(bytes);
     }
 
     /// The index from which a restart would replay the log.
@@ -143,7 +143,9 @@ impl Core {
         if !old.is_empty() {
             self.submit_state_job(StateJob::Store(StoreJob::Remove(old)));
         }
-        self.apply.store_mut().set_segment_bytes(self.segment_bytes);
+        self.apply
+            .store_mut()
+            .set_flush_threshold_bytes(self.segment_bytes);
         self.route_wal_outputs();
         let token = ReadToken(INSTALLED_TOKENS | index.0);
         self.queues

@@ -139,7 +139,7 @@ impl CoreFixture {
         let view = apply.read_view();
         let mut core = start(recovered, log, apply, lease).expect("the log is intact");
         core.set_checkpoint_policy(POLICY);
-        core.set_segment_bytes(512);
+        core.set_flush_threshold_bytes(512);
         CoreFixture {
             disk,
             core,

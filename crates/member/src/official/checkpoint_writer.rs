@@ -30,7 +30,7 @@ impl<V: Vfs> OfflineCheckpointWriter<V> {
     /// Creates a store that writes its history to segments.
     pub(super) fn new_store() -> Store {
         let mut store = Store::new();
-        store.set_segment_bytes(HISTORY_SEGMENT_BYTES);
+        store.set_flush_threshold_bytes(HISTORY_SEGMENT_BYTES);
         store
     }
 

@@ -420,7 +420,7 @@ struct StoreHarness {
 impl StoreHarness {
     fn new(segment_bytes: u64) -> Self {
         let mut store = Store::new();
-        store.set_segment_bytes(segment_bytes);
+        store.set_flush_threshold_bytes(segment_bytes);
         StoreHarness {
             store,
             disk: FakeSegmentDisk::default(),
@@ -491,7 +491,7 @@ impl StoreHarness {
 
     fn crash_and_restore(&mut self) {
         self.store = self.disk.crash_and_restore();
-        self.store.set_segment_bytes(self.segment_bytes);
+        self.store.set_flush_threshold_bytes(self.segment_bytes);
         self.model = self.durable.clone();
     }
 }

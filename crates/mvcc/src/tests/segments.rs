@@ -34,7 +34,7 @@ fn delete(store: &mut Store, key: usize) {
 /// Puts every key six times, spread over several segments.
 fn store_with_written_segments(disk: &mut FakeSegmentDisk) -> Store {
     let mut store = Store::new();
-    store.set_segment_bytes(600);
+    store.set_flush_threshold_bytes(600);
     for round in 0..6 {
         (0..KEYS).for_each(|key| put(&mut store, key, round));
     }
@@ -478,7 +478,7 @@ fn importing_etcd_records_preserves_hashkv_and_contents() {
             compact(&mut store, compacted);
         }
         let mut imported = Store::new();
-        imported.set_segment_bytes(500);
+        imported.set_flush_threshold_bytes(500);
         for record in store.view().records() {
             let record = record.expect("undamaged");
             let (at, is_tombstone) = (record.mod_revision(), record.is_tombstone());

@@ -218,7 +218,7 @@ impl MemberProcess {
         };
         let mut core = core.map_err(|error| ProcessStartError::Restore(error.to_string()))?;
         core.set_checkpoint_policy(start.mix.state.policy);
-        core.set_segment_bytes(start.mix.state.segment_bytes);
+        core.set_flush_threshold_bytes(start.mix.state.segment_bytes);
         core.set_compaction_step_records(start.mix.compact_step);
         let process = Self {
             boot,

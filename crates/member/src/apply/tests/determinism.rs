@@ -212,7 +212,7 @@ proptest! {
         let (front, back) = log.split_at(1 + cut.index(log.len()));
         let mut files = Vec::new();
         let mut here = Apply::new(local_identity());
-        here.store_mut().set_segment_bytes(seal_bytes);
+        here.store_mut().set_flush_threshold_bytes(seal_bytes);
         for entry in front {
             here.input(ApplyInput::Committed(vec![entry.clone()]));
             here.input(ApplyInput::CompactStep { records_max });

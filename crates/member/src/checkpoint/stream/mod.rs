@@ -95,7 +95,7 @@ pub enum SnapshotStreamError {
     #[error("unexpected snapshot chunk of kind {0}")]
     Kind(u8),
     /// A chunk or a manifest is longer than allowed.
-    #[error("snapshot part of length {length} exceeds the limit of {limit}")]
+    #[error("snapshot chunk or manifest of length {length} exceeds the limit of {limit}")]
     Length {
         /// The length of the chunk or manifest, in bytes.
         length: usize,

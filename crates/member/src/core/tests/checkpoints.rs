@@ -85,7 +85,7 @@ fn checkpoint_writes_segments_then_manifest_then_wal_record() {
 fn checkpoint_writes_only_new_data() {
     let mut fixture = CoreFixture::single_leader();
     // Make segments too large to be merged.
-    fixture.core.set_segment_bytes(64 << 10);
+    fixture.core.set_flush_threshold_bytes(64 << 10);
     fixture.put_numbered_keys(0..400);
     fixture.take_checkpoint();
     let segments = |fixture: &CoreFixture| -> BTreeMap<String, u64> {
