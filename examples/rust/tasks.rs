@@ -96,7 +96,10 @@ async fn claim_and_run(
 /// Returns the number of completed steps, and the revision of the read.
 async fn read_progress(client: &FluentClient, key: &str) -> Result<(u64, i64)> {
     let response = client.get(key).await?;
-    let progress = response.kvs.first().context("the task's progress key does not exist")?;
+    let progress = response
+        .kvs
+        .first()
+        .context("the task's progress key does not exist")?;
     let revision = response.header.unwrap_or_default().revision;
     Ok((text(&progress.value).parse()?, revision))
 }

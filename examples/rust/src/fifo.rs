@@ -47,7 +47,10 @@ pub async fn pop(client: &FluentClient) -> Result<String> {
         }
         // Another consumer was faster, unless the receipt has expired.
         let remaining = client.lease_time_to_live(lease, false).await?;
-        ensure!(remaining.ttl > 0, "the receipt key's lease expired: cannot tell whether this consumer popped the item");
+        ensure!(
+            remaining.ttl > 0,
+            "the receipt key's lease expired: cannot tell whether this consumer popped the item"
+        );
     }
 }
 

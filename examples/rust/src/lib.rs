@@ -21,7 +21,9 @@ pub fn connect() -> Result<FluentClient> {
 /// Returns `LEASE_TTL`: how long a silent process counts as alive.
 pub fn lease_ttl_seconds() -> Result<i64> {
     let seconds = env::var("LEASE_TTL").unwrap_or("5".into());
-    seconds.parse().context("LEASE_TTL must be a whole number of seconds")
+    seconds
+        .parse()
+        .context("LEASE_TTL must be a whole number of seconds")
 }
 
 /// Runs `attempt` until it succeeds.
