@@ -254,7 +254,7 @@ fn etcdutl_rejects_damaged_database_with_path_and_offset() {
             assert!(stderr.contains(expected), "{stderr}");
         };
         refused(b"not a database", "invalid database");
-        refused(&whole[..whole.len() / 2], "cut off");
+        refused(&whole[..whole.len() / 2], "is truncated");
         let page = last_key_page_offset(&whole);
         let mut flipped = whole.clone();
         // Corrupt the page ID, which is the first field of a bbolt page.
