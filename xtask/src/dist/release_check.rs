@@ -16,18 +16,27 @@ pub(crate) fn check_cargo_install(cargo_flags: &[&str]) -> Result<()> {
     let url = format!("file://{}", root().display());
     let server = root().join("crates/server").display().to_string();
     check_install(
+        "git",
         &[cargo_flags, &["--git", &url], &PACKAGES].concat(),
         &BINARIES,
     )?;
-    check_install(&[cargo_flags, &["--path", &server]].concat(), &["etcd"])
+    check_install(
+        "path",
+        &[cargo_flags, &["--path", &server]].concat(),
+        &["etcd"],
+    )
 }
 
-fn check_install(arguments: &[&str], binaries: &[&str]) -> Result<()> {
+/// Each `source` gets its own build directory, because cargo would reuse crates that the other one built.
+fn check_install(source: &str, arguments: &[&str], binaries: &[&str]) -> Result<()> {
     let prefix = TempDir::new()?;
     run_verbose(
         Command::new(env!("CARGO"))
             .current_dir("/")
-            .env("CARGO_TARGET_DIR", root().join("target/install-check"))
+            .env(
+                "CARGO_TARGET_DIR",
+                root().join("target/install-check").join(source),
+            )
             .args(["install", "--locked", "--root"])
             .arg(prefix.path())
             .args(arguments),
