@@ -1,5 +1,6 @@
 //! The benchmark's command-line arguments.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use kvorum_proto::list;
 use crate::api;
 use crate::compare::ComparisonPlan;
 use crate::endpoint::ServerEndpoint;
+use crate::floor::Floor;
 use crate::keys::{KEY_BYTES_MIN, KeySpace};
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure::RunDurations;
@@ -58,6 +60,15 @@ pub(crate) enum BenchCommand {
     Suite(SuiteArguments),
     /// Run selected scenarios, alternating between two servers
     Compare(CompareArguments),
+    /// Measure a bare server that makes only the unavoidable system calls
+    Floor(FloorArguments),
+    /// The child process of `floor`
+    #[command(hide = true)]
+    FloorServer {
+        floor: Floor,
+        log: PathBuf,
+        followers: Vec<SocketAddr>,
+    },
     /// List all scenarios
     Scenarios,
     /// Merge raw results for the same two servers into one report
@@ -91,6 +102,8 @@ impl BenchCommand {
             Self::Expire(_)
             | Self::Suite(_)
             | Self::Compare(_)
+            | Self::Floor(_)
+            | Self::FloorServer { .. }
             | Self::Join(_)
             | Self::Scenarios
             | Self::Table { .. } => return None,
@@ -318,6 +331,34 @@ impl ExpireArguments {
 }
 
 #[derive(Args)]
+pub(crate) struct FloorArguments {
+    /// Floors to measure [default: all]
+    #[arg(value_enum)]
+    pub(crate) floors: Vec<Floor>,
+    /// Rounds per floor
+    #[arg(long, default_value_t = 5)]
+    pub(crate) rounds: usize,
+    /// Warm-up time in seconds
+    #[arg(long, default_value_t = 0.5)]
+    warm_up: f64,
+    /// Measurement time in seconds
+    #[arg(long, default_value_t = 2.0)]
+    seconds: f64,
+    /// Directory for the durable writes [default: the system's temporary directory]
+    #[arg(long)]
+    pub(crate) directory: Option<PathBuf>,
+}
+
+impl FloorArguments {
+    pub(crate) fn durations(&self) -> Result<RunDurations> {
+        Ok(RunDurations {
+            warm_up: Duration::try_from_secs_f64(self.warm_up)?,
+            window: Duration::try_from_secs_f64(self.seconds)?,
+        })
+    }
+}
+
+#[derive(Args)]
 pub(crate) struct JoinArguments {
     /// Raw results files, in report order; repeated scenarios add rounds
     #[arg(required = true)]
@@ -459,7 +500,7 @@ impl SuiteSize {
     }
 }
 
-fn value_name(value: impl ValueEnum) -> String {
+pub(crate) fn value_name(value: impl ValueEnum) -> String {
     let value = value.to_possible_value();
     value.map_or_else(String::new, |value| value.get_name().to_owned())
 }

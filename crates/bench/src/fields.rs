@@ -4,6 +4,12 @@
 
 use anyhow::{Context, Result, bail};
 
+/// Protobuf wire types.
+const VARINT: u64 = 0;
+const FIXED_64: u64 = 1;
+const BYTES: u64 = 2;
+const FIXED_32: u64 = 5;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldValue<'a> {
     /// A varint, or a fixed number of 4 or 8 bytes.
@@ -36,10 +42,6 @@ pub(crate) struct ProtobufFields<'a>(pub(crate) &'a [u8]);
 impl<'a> ProtobufFields<'a> {
     /// The next field with its number; `None` at the end.
     pub(crate) fn next(&mut self) -> Result<Option<(u64, FieldValue<'a>)>> {
-        const VARINT: u64 = 0;
-        const FIXED_64: u64 = 1;
-        const BYTES: u64 = 2;
-        const FIXED_32: u64 = 5;
         if self.0.is_empty() {
             return Ok(None);
         }
@@ -79,6 +81,56 @@ impl<'a> ProtobufFields<'a> {
     }
 }
 
+/// Iterates over the fields of a message that arrives in chunks and is too large to reassemble cheaply.
+#[derive(Default)]
+pub(crate) struct ChunkedFields {
+    /// The current field's key and the varint after it, as far as received.
+    varints: Vec<u8>,
+    /// The start of the current field's payload.
+    kept: Vec<u8>,
+    received_bytes: usize,
+}
+
+impl ChunkedFields {
+    const KEPT_BYTES_MAX: usize = 128;
+
+    /// Consumes `chunk` up to the end of the next field. Returns its number, its value truncated to
+    /// `KEPT_BYTES_MAX` and its full payload length, or `None` if another chunk is needed.
+    pub(crate) fn next(
+        &mut self,
+        chunk: &mut &[u8],
+    ) -> Result<Option<(u64, FieldValue<'_>, usize)>> {
+        while self.varints.iter().filter(|byte| **byte < 0x80).count() < 2 {
+            let Some(byte) = chunk.split_off_first() else {
+                return Ok(None);
+            };
+            self.varints.push(*byte);
+            self.kept.clear();
+            self.received_bytes = 0;
+        }
+        let mut varints = ProtobufFields(&self.varints);
+        let (key, number) = (varints.read_varint()?, varints.read_varint()?);
+        let (value, length) = match key & 7 {
+            VARINT => (FieldValue::Number(number), 0),
+            BYTES => {
+                let length = usize::try_from(number)?;
+                let bytes = chunk.len().min(length - self.received_bytes);
+                let keep = bytes.min(Self::KEPT_BYTES_MAX - self.kept.len());
+                self.kept.extend_from_slice(&chunk[..keep]);
+                self.received_bytes += bytes;
+                *chunk = &chunk[bytes..];
+                (FieldValue::Bytes(&self.kept), length)
+            }
+            kind => bail!("unsupported protobuf wire type {kind}"),
+        };
+        if self.received_bytes < length {
+            return Ok(None);
+        }
+        self.varints.clear();
+        Ok(Some((key >> 3, value, length)))
+    }
+}
+
 fn little_endian(bytes: &[u8]) -> u64 {
     bytes
         .iter()
@@ -103,7 +155,7 @@ mod tests {
     use kvorum_proto::mvccpb::KeyValue;
     use prost::Message;
 
-    use super::{ProtobufFields, header_revision};
+    use super::{ChunkedFields, ProtobufFields, header_revision};
 
     #[test]
     fn protobuf_reader_yields_all_fields_in_order() {
@@ -125,6 +177,28 @@ mod tests {
             numbers.push((number, value.as_number()));
         }
         assert_eq!(numbers, [(2, 0), (2, 0), (3, 1), (4, 7)]);
+    }
+
+    #[test]
+    fn chunked_fields_do_not_depend_on_chunk_size() {
+        let message = KeyValue {
+            key: vec![b'k'; 3].into(),
+            value: vec![b'v'; 500].into(),
+            lease: 300,
+            ..KeyValue::default()
+        }
+        .encode_to_vec();
+        for chunk_bytes in [1, 2, 7, 1000] {
+            let (mut fields, mut seen) = (ChunkedFields::default(), Vec::new());
+            for mut chunk in message.chunks(chunk_bytes) {
+                while let Some((number, value, bytes)) =
+                    fields.next(&mut chunk).expect("a valid message")
+                {
+                    seen.push((number, value.as_number(), value.as_bytes().len(), bytes));
+                }
+            }
+            assert_eq!(seen, [(1, 0, 3, 3), (5, 0, 128, 500), (6, 300, 0, 0)]);
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@
 //! - [`load`] describes a load, [`target`] lists its servers, and [`measure`] runs it once.
 //! - [`drive`] sends requests in a closed or open loop, and [`fan_out`] drives watchers.
 //! - [`suite`] defines scenarios, [`servers`] starts the servers, and [`compare`] runs the rounds.
+//! - [`floor`] measures a bare server, as a lower bound for the real ones.
 //! - [`latency`], [`tally`] and [`usage`] collect statistics, [`results`] stores them, and [`page`] renders
 //!   reports.
 
@@ -26,6 +27,7 @@ mod drive;
 mod endpoint;
 mod fan_out;
 mod fields;
+mod floor;
 mod http2;
 mod json_load;
 mod keys;
@@ -90,6 +92,12 @@ fn run_command(command: BenchCommand) -> Result<()> {
             compare_and_report(&args.sides, &name, &groups)
         }
         BenchCommand::Expire(args) => run_expire_command(&args),
+        BenchCommand::Floor(args) => print(&floor::measure_floors(&args)?),
+        BenchCommand::FloorServer {
+            floor,
+            log,
+            followers,
+        } => floor::server::run_bare_server(floor, &log, &followers),
         BenchCommand::Scenarios => list_scenarios(),
         BenchCommand::Join(args) => {
             let parts = args.results.iter().map(|path| read_results(path));

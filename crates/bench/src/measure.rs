@@ -10,7 +10,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use crate::latency::{LatencyHistogram, Percentiles};
-use crate::load::LoadConfig;
+use crate::load::{LoadConfig, LoadJob};
 use crate::tally::{MeasurementWindow, RunStats};
 use crate::target::TargetServers;
 use crate::usage::{CpuTime, MemoryUsage, cpu_steal_ms, load_average};
@@ -119,6 +119,17 @@ pub(crate) fn measure_load_during<T: Send>(
     background: impl FnOnce(MeasurementWindow) -> Result<T> + Send,
 ) -> Result<(RunResult, T)> {
     let jobs = load.connect_and_build_jobs(target)?;
+    measure_jobs(jobs, &target.pids, load.slice_seconds, times, background)
+}
+
+/// Runs each job and `background` on its own thread, and measures the server processes `pids` meanwhile.
+pub(crate) fn measure_jobs<T: Send>(
+    jobs: Vec<LoadJob>,
+    pids: &[u32],
+    slice_seconds: Option<f64>,
+    times: RunDurations,
+    background: impl FnOnce(MeasurementWindow) -> Result<T> + Send,
+) -> Result<(RunResult, T)> {
     let progress = AtomicU64::new(0);
     let from = Instant::now() + times.warm_up;
     let window = MeasurementWindow {
@@ -129,10 +140,10 @@ pub(crate) fn measure_load_during<T: Send>(
     let (tally, samples, other) = std::thread::scope(|scope| {
         let progress = &progress;
         let other = scope.spawn(move || background(window));
-        let spawn = |job: crate::load::LoadJob| scope.spawn(move || job(window, progress));
+        let spawn = |job: LoadJob| scope.spawn(move || job(window, progress));
         let threads: Vec<_> = jobs.into_iter().map(spawn).collect();
         let failed = || threads.iter().any(ScopedJoinHandle::is_finished);
-        let samples = sample_cpu_and_show_progress(window, &target.pids, progress, failed);
+        let samples = sample_cpu_and_show_progress(window, pids, progress, failed);
         let mut tally = RunStats::default();
         for thread in threads {
             tally.merge(thread.join().map_err(panicked)??);
@@ -140,7 +151,7 @@ pub(crate) fn measure_load_during<T: Send>(
         let other = other.join().map_err(panicked)??;
         anyhow::Ok((tally, samples?, other))
     })?;
-    let run = summarize_run(tally, &samples, &target.pids, load.slice_seconds)?;
+    let run = summarize_run(tally, &samples, pids, slice_seconds)?;
     Ok((run, other))
 }
 

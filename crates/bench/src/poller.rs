@@ -27,6 +27,15 @@ impl Poller {
         })
     }
 
+    /// Creates a poller with each socket registered under its index.
+    pub(crate) fn for_sockets(sockets: &[TcpStream]) -> Result<Self> {
+        let poller = Self::new()?;
+        for (index, socket) in sockets.iter().enumerate() {
+            poller.register(socket, index)?;
+        }
+        Ok(poller)
+    }
+
     /// [`Poller::wait`] reports `index` when the socket is readable.
     pub(crate) fn register(&self, socket: &TcpStream, index: usize) -> Result<()> {
         let data = epoll::EventData::new_u64(index as u64);

@@ -147,6 +147,17 @@ impl MemoryUsage {
     }
 }
 
+/// Returns the processes' anonymous memory. Unlike [`MemoryUsage`], it walks no page tables, so frequent
+/// sampling does not slow them down.
+pub(crate) fn approximate_anonymous_bytes(pids: &[u32]) -> Result<u64> {
+    let of_process = |pid| {
+        let path = format!("/proc/{pid}/status");
+        let status = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+        Ok(parse_memory_field(&status, "RssAnon:"))
+    };
+    pids.iter().map(of_process).sum()
+}
+
 /// The unit of `st_blocks`, in bytes.
 const BLOCK: u64 = 512;
 

@@ -343,3 +343,28 @@ fn bench_compare_command_runs_cluster_scenarios() {
         scenarios,
     );
 }
+
+#[test]
+fn bench_compare_command_runs_tls_cluster_lease_and_watch_cache_scenarios() {
+    smoke_test_scenarios(
+        ServerUnderTest::Kvorum,
+        Some(ServerUnderTest::Official371),
+        "cluster-tls-put-all,cluster-tls-put-sequential,leases-memory,watch-cache",
+    );
+}
+
+#[test]
+fn bench_floor_command_reports_every_floor_and_removes_its_files() {
+    let folder = create_temp_dir();
+    let mut command = Command::new(peers::kvorum_bench_binary());
+    command
+        .args(["floor", "--rounds=1", "--warm-up=0", "--seconds=0.1"])
+        .arg("--directory")
+        .arg(&folder);
+    let outcome = run_to_completion(&mut command, "", TIMEOUT);
+    assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
+    for name in ["echo-range", "echo-put", "durable", "replicated", "fan-out"] {
+        assert!(outcome.stdout.contains(&format!("| {name} |")), "{name}");
+    }
+    fs::remove_dir(&folder).expect("the directory is empty");
+}

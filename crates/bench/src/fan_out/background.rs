@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use kvorum_proto::etcdserverpb::WatchCreateRequest;
 
-use super::stream::{WatchConnections, WatchResponseSummary, benchmark_key_range};
+use super::stream::{WatchConnections, WatchResponseSummary, watch_all_keys};
 use crate::tally::{MeasurementWindow, RunStats};
 use crate::target::TargetServers;
 
@@ -17,19 +18,12 @@ pub(crate) struct BackgroundWatchers(WatchConnections);
 impl BackgroundWatchers {
     /// Spreads `watchers` watchers on all keys evenly over `streams` connections.
     pub(crate) fn open(target: &TargetServers, streams: usize, watchers: usize) -> Result<Self> {
-        Self::open_for_range(target, streams, watchers, benchmark_key_range())
+        WatchConnections::open(target, streams, watchers, watch_all_keys()).map(Self)
     }
 
-    /// Like `open`, for a half-open key range.
-    pub(crate) fn open_for_range(
-        target: &TargetServers,
-        streams: usize,
-        watchers: usize,
-        range: (Vec<u8>, Vec<u8>),
-    ) -> Result<Self> {
-        Ok(Self(WatchConnections::open(
-            target, streams, watchers, range,
-        )?))
+    /// Creates a single watcher.
+    pub(crate) fn open_one(target: &TargetServers, create: WatchCreateRequest) -> Result<Self> {
+        WatchConnections::open(target, 1, 1, create).map(Self)
     }
 
     /// Receives watch events until the measurement window ends, and counts those within it.

@@ -17,7 +17,7 @@ use crate::tally::{MeasurementWindow, RunStats};
 use crate::target::TargetServers;
 use crate::workload::{BenchWorkload, PutWorkload};
 pub(crate) use background::BackgroundWatchers;
-use stream::{IDLE_TIMEOUT, WatchConnections, WatchResponseSummary, benchmark_key_range};
+use stream::{IDLE_TIMEOUT, WatchConnections, WatchResponseSummary, watch_all_keys};
 
 /// The connections of the fan-out benchmark: watch streams, and one that sends the puts.
 pub(crate) struct WatchFanOut {
@@ -45,7 +45,7 @@ impl WatchFanOut {
         watchers: usize,
         put: PutWorkload,
     ) -> Result<Self> {
-        let streams = WatchConnections::open(target, streams, watchers, benchmark_key_range())?;
+        let streams = WatchConnections::open(target, streams, watchers, watch_all_keys())?;
         let writer = GrpcConnection::open(target.first_endpoint()?, put.method_paths())?;
         streams
             .poller

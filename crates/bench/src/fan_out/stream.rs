@@ -17,12 +17,13 @@ use crate::target::TargetServers;
 /// Maximum wait for the next create response or event.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Start key and exclusive end.
-pub(super) type WatchedRange = (Vec<u8>, Vec<u8>);
-
-/// The key range that covers all benchmark keys.
-pub(super) fn benchmark_key_range() -> WatchedRange {
-    (keys::PREFIX.as_bytes().to_vec(), keys::range_end())
+/// A request to watch all benchmark keys.
+pub(super) fn watch_all_keys() -> WatchCreateRequest {
+    WatchCreateRequest {
+        key: keys::PREFIX.into(),
+        range_end: keys::range_end().into(),
+        ..WatchCreateRequest::default()
+    }
 }
 
 /// The benchmark's watch connections. A stream's index is also its poller token.
@@ -41,12 +42,12 @@ pub(super) struct WatchConnection {
 }
 
 impl WatchConnections {
-    /// Spreads `watchers` watchers on `range` evenly over `streams` connections.
+    /// Spreads `watchers` identical watchers evenly over `streams` connections.
     pub(super) fn open(
         target: &TargetServers,
         streams: usize,
         watchers: usize,
-        range: WatchedRange,
+        create: WatchCreateRequest,
     ) -> Result<Self> {
         ensure!(
             streams > 0 && watchers >= streams,
@@ -68,16 +69,11 @@ impl WatchConnections {
             });
         }
         let mut opened = Self { poller, all };
-        opened.create_watchers(range)?;
+        opened.create_watchers(create)?;
         Ok(opened)
     }
 
-    fn create_watchers(&mut self, (key, range_end): WatchedRange) -> Result<()> {
-        let create = WatchCreateRequest {
-            key: key.into(),
-            range_end: range_end.into(),
-            ..WatchCreateRequest::default()
-        };
+    fn create_watchers(&mut self, create: WatchCreateRequest) -> Result<()> {
         let create = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };

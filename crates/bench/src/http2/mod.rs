@@ -85,17 +85,44 @@ impl GrpcConnection {
         path: &str,
         message: &[u8],
         timeout: Duration,
-        mut on_message: impl FnMut(&[u8]) -> Result<()>,
+        on_message: impl FnMut(&[u8]) -> Result<()>,
+    ) -> Result<()> {
+        Self::open(endpoint, &[path])?.call_blocking(path, message, timeout, on_message)
+    }
+
+    /// Like `call_unary`, but passes the response to `on_chunk` as it arrives, without copying it.
+    pub(crate) fn call_unary_in_chunks(
+        endpoint: &ServerEndpoint,
+        path: &str,
+        message: &[u8],
+        timeout: Duration,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
         let mut connection = Self::open(endpoint, &[path])?;
-        connection.wire.socket.set_nonblocking(false)?;
-        connection.wire.socket.set_read_timeout(Some(timeout))?;
-        connection.outbox.start_server_streaming_call(message);
-        connection.flush()?;
+        connection.inbox.emits_chunks = true;
+        let mut prefix_bytes = reader::PREFIX_BYTES;
+        connection.call_blocking(path, message, timeout, |chunk| {
+            let skipped = prefix_bytes.min(chunk.len());
+            prefix_bytes -= skipped;
+            on_chunk(&chunk[skipped..])
+        })
+    }
+
+    fn call_blocking(
+        mut self,
+        path: &str,
+        message: &[u8],
+        timeout: Duration,
+        mut on_message: impl FnMut(&[u8]) -> Result<()>,
+    ) -> Result<()> {
+        self.wire.socket.set_nonblocking(false)?;
+        self.wire.socket.set_read_timeout(Some(timeout))?;
+        self.outbox.start_server_streaming_call(message);
+        self.flush()?;
         let mut end: Option<CallStatus> = None;
         let mut last_message_at = Instant::now();
         while end.is_none() {
-            let read = connection.receive_events(|event, _| {
+            let read = self.receive_events(|event, _| {
                 match event {
                     ConnectionEvent::Message { message, .. } => {
                         last_message_at = Instant::now();
@@ -108,7 +135,7 @@ impl GrpcConnection {
             });
             read.with_context(|| path.to_owned())?;
             // Sends window updates and ping acknowledgements.
-            connection.flush()?;
+            self.flush()?;
             ensure!(
                 end.is_some() || last_message_at.elapsed() < timeout,
                 "gRPC call {path} got no response within {timeout:?}"

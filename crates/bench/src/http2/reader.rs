@@ -13,7 +13,7 @@ use super::writer::FrameWriter;
 const READ_BYTES: usize = 64 * 1024;
 
 /// The gRPC message prefix: compression flag and length.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// Maximum gRPC message size, which guards against a corrupt length prefix.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
@@ -60,6 +60,8 @@ pub(super) struct FrameReader {
     has_settings: bool,
     /// Incomplete messages by stream, including their prefix.
     partial: BTreeMap<u32, Vec<u8>>,
+    /// Whether each DATA payload is emitted as it is, instead of being reassembled into gRPC messages.
+    pub(super) emits_chunks: bool,
 }
 
 impl FrameReader {
@@ -184,6 +186,10 @@ impl FrameReader {
         outbox: &mut FrameWriter,
         on_event: &mut impl FnMut(ConnectionEvent<'_>, &mut FrameWriter) -> Result<()>,
     ) -> Result<()> {
+        if self.emits_chunks {
+            let message = payload;
+            return on_event(ConnectionEvent::Message { stream, message }, outbox);
+        }
         let mut rest = payload;
         if let Some(mut partial) = self.partial.remove(&stream) {
             partial.extend_from_slice(rest);

@@ -5,7 +5,9 @@ mod charts;
 mod table;
 
 pub(crate) use charts::all_charts as charts;
-pub(crate) use table::{format_run_summary, render_report as markdown, replace_results_section};
+pub(crate) use table::{
+    format_floor_table, format_run_summary, render_report as markdown, replace_results_section,
+};
 
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use crate::measure::{RunResult, ServerUsage};
 use crate::page;
-use crate::results::{BenchmarkResults, ScenarioInfo};
+use crate::results::{BenchmarkResults, ScenarioInfo, median};
 
 const GIBIBYTE: f64 = (1_u64 << 30) as f64;
 const MEGABYTE: f64 = 1e6;
@@ -423,6 +423,24 @@ fn write_scenarios_section(results: &BenchmarkResults, page: &mut MarkdownBuilde
             servers.to_owned(),
         ]);
     }
+}
+
+/// Renders one row per floor, with the medians of its runs.
+pub(crate) fn format_floor_table(floors: &[(String, Vec<RunResult>)]) -> String {
+    let mut page = MarkdownBuilder(String::new());
+    page.add_table_header(&["floor", "op/s", "CPU µs/op", "p50 µs"].map(str::to_owned));
+    for (name, runs) in floors {
+        let cell = |metric: fn(&RunResult) -> Option<f64>| {
+            format_cell(median(runs.iter().filter_map(metric).collect()))
+        };
+        page.add_table_row(&[
+            name.clone(),
+            cell(|run| Some(run.per_second)),
+            cell(|run| server_metric(run, |used| used.cpu_us)),
+            cell(|run| Some(run.latency_us.p50)),
+        ]);
+    }
+    page.0
 }
 
 pub(crate) fn format_run_summary(run: &RunResult) -> String {

@@ -16,10 +16,14 @@ pub(super) fn create_certificates(folder: &Path) -> Result<(Vec<String>, Tls)> {
     let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
     let key = KeyPair::generate()?;
     let leaf = CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &ca)?;
-    let mut flags = vec!["--client-cert-auth".to_owned()];
+    let mut flags = vec![
+        "--client-cert-auth".to_owned(),
+        "--peer-client-cert-auth".to_owned(),
+    ];
     let mut write = |flag: &str, pem: String| {
         let path = folder.join(flag);
         flags.push(format!("--{flag}={}", path.display()));
+        flags.push(format!("--peer-{flag}={}", path.display()));
         fs::write(&path, pem).map(|()| Some(path))
     };
     let tls = Tls::new(&TlsOptions {

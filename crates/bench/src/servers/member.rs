@@ -45,7 +45,16 @@ impl ServerProcess {
     }
 
     pub(super) fn peer_url(&self) -> String {
-        format!("http://{}", self.peer)
+        self.url(self.peer)
+    }
+
+    fn url(&self, address: SocketAddr) -> String {
+        let scheme = if self.client.is_secure() {
+            "https"
+        } else {
+            "http"
+        };
+        format!("{scheme}://{address}")
     }
 
     pub(super) fn initial_cluster_entry(&self) -> String {
@@ -71,12 +80,7 @@ impl ServerProcess {
             .create(true)
             .append(true)
             .open(self.log_path())?;
-        let scheme = if self.client.is_secure() {
-            "https"
-        } else {
-            "http"
-        };
-        let client_url = format!("{scheme}://{}", self.client.address);
+        let client_url = self.url(self.client.address);
         let mut command = match group {
             Some(group) => group.command_in_cgroup(&setup.binary),
             None => Command::new(&setup.binary),

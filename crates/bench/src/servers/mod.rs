@@ -39,7 +39,7 @@ pub(crate) struct LocalClusterConfig {
     pub(crate) flags: Vec<String>,
     /// Memory limit for all members together, including page cache.
     pub(crate) memory_bytes: Option<u64>,
-    /// Whether clients need TLS and a certificate.
+    /// Whether clients and peers need TLS and a certificate.
     pub(crate) has_tls: bool,
 }
 

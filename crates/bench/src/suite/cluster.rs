@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, ensure_no_failed_calls,
-    failover, fixed_rate_puts,
+    failover, fixed_rate_puts, scale_load_to_suite_size, with_authenticated_user,
 };
 use crate::endpoint::ServerEndpoint;
 use crate::keys::KeySpace;
@@ -22,6 +22,13 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
             scenarios: load_scenarios(size),
         },
         ScenarioGroup {
+            fixture: ServerFixture {
+                has_tls: true,
+                ..ServerFixture::empty_each_round(MEMBERS)
+            },
+            scenarios: tls_scenarios(size),
+        },
+        ScenarioGroup {
             fixture: ServerFixture::preloaded(MEMBERS, KeySpace::with_short_keys(100, 256)),
             scenarios: vec![leader_kill_scenario(size), leader_sigterm_scenario(size)],
         },
@@ -35,11 +42,7 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
 }
 
 fn load_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
-    let small = |load: LoadConfig| LoadConfig {
-        connections: load.connections.min(size.pick(4, usize::MAX, usize::MAX)),
-        keys: KeySpace::with_short_keys(size.pick(100, 10_000, 10_000), 256),
-        ..load
-    };
+    let small = |load| scale_load_to_suite_size(load, size);
     let leader = |context: &ScenarioContext<'_>| {
         Ok(context
             .servers
@@ -79,6 +82,26 @@ fn load_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
             "3 members: linearizable range through a follower, 100 × 10",
             small(LoadConfig::new(LoadKind::Range)),
             follower,
+        ),
+    ]
+}
+
+fn tls_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
+    vec![
+        ScenarioSpec::from_load_with_target(
+            "cluster-tls-put-sequential",
+            "3 members, TLS and a user: put through the leader, sequential",
+            scale_load_to_suite_size(LoadConfig::sequential(LoadKind::Put), size),
+            |context| {
+                let leader = context.servers.wait_for_leader()?;
+                with_authenticated_user(context.servers.target_member(leader))
+            },
+        ),
+        ScenarioSpec::from_load_with_target(
+            "cluster-tls-put-all",
+            "3 members, TLS and a user: put through all members, 100 × 10",
+            scale_load_to_suite_size(LoadConfig::new(LoadKind::Put), size),
+            |context| with_authenticated_user(context.servers.target_all_members()),
         ),
     ]
 }

@@ -1,12 +1,13 @@
-//! Measures put latency while many leases expire at once.
+//! Scenarios with many leases: their memory, and put latency while they all expire.
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kvorum_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use kvorum_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, WatchCreateRequest};
 use prost::Message;
 
+use super::store::{declare_memory_figures, record_memory_figures};
 use super::{ScenarioContext, ScenarioSpec, SuiteSize, ensure_no_failed_calls, fixed_rate_puts};
 use crate::api;
 use crate::drive::{LoadDriver, RequestPacing, StopCondition};
@@ -16,14 +17,33 @@ use crate::keys::{KEY_BYTES_MIN, KeySpace};
 use crate::measure::{self, RunDurations};
 use crate::results::RoundOutcome;
 use crate::target::TargetServers;
+use crate::usage::MemoryUsage;
 use crate::workload::{BenchWorkload, EncodedRequest, OperationProgress};
 
 /// Leased keys are padded, so that a watcher can select only them.
 const KEY_BYTES: usize = KEY_BYTES_MIN + 5;
-const IN_FLIGHT: usize = 100;
+/// Requests in flight while loading leases. etcd rejects requests once 5,000 are waiting to be applied.
+const IN_FLIGHT: usize = 2000;
 
 /// Time limit for deleting all keys after their leases expire.
 const GONE_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub(super) fn memory_scenario(size: SuiteSize) -> ScenarioSpec {
+    const TTL: Duration = Duration::from_secs(3600);
+    let leases = size.pick(50, 1_000_000, 1_000_000);
+    let what = format!("{} leases with a key each", size.pick("50", "1 M", "1 M"));
+    let run_round = move |context: &mut ScenarioContext<'_>| {
+        let target = context.servers.target_all_members();
+        grant_leases_with_keys(target.first_endpoint()?, leases, Instant::now() + TTL)?;
+        // Let the server flush the last writes.
+        std::thread::sleep(context.times.window);
+        let memory = MemoryUsage::for_processes(&target.pids)?;
+        Ok(record_memory_figures(RoundOutcome::default(), memory))
+    };
+    declare_memory_figures(ScenarioSpec::new("leases-memory", &what, run_round))
+        .with_preload_description(&what)
+        .single_round()
+}
 
 pub(super) fn mass_expiry_scenario(size: SuiteSize) -> ScenarioSpec {
     let leases = size.pick(50, 10_000, 100_000);
@@ -67,12 +87,12 @@ pub(crate) fn measure_mass_expiry(
     let quiet = ensure_no_failed_calls(measure::measure_load(&puts, target, times)?)?;
     let due = Instant::now() + lead;
     grant_leases_with_keys(target.first_endpoint()?, leases, due)?;
-    let mut watchers = BackgroundWatchers::open_for_range(
-        target,
-        1,
-        1,
-        (b"/bench/k".to_vec(), b"/bench/l".to_vec()),
-    )?;
+    let leased_keys = WatchCreateRequest {
+        key: "/bench/k".into(),
+        range_end: "/bench/l".into(),
+        ..WatchCreateRequest::default()
+    };
+    let mut watchers = BackgroundWatchers::open_one(target, leased_keys)?;
     let left = due.checked_duration_since(Instant::now());
     let times = RunDurations {
         warm_up: left.context("granting the leases took longer than their TTL")?,

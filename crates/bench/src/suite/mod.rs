@@ -13,12 +13,14 @@ mod matrix;
 mod single_member;
 mod store;
 mod v2;
+mod watch_cache;
 
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::ValueEnum;
 
+use crate::api;
 use crate::keys::KeySpace;
 use crate::load::{self, LoadConfig, LoadKind};
 use crate::measure::{self, RunDurations, RunResult};
@@ -95,7 +97,7 @@ pub(crate) struct ServerFixture {
     pub(crate) flags: Vec<String>,
     /// Memory limit for the servers of each compared binary.
     pub(crate) memory_bytes: Option<u64>,
-    /// Whether clients need TLS and a certificate.
+    /// Whether clients and peers need TLS and a certificate.
     pub(crate) has_tls: bool,
 }
 
@@ -247,6 +249,24 @@ pub(crate) fn ensure_no_failed_calls(run: RunResult) -> Result<RunResult> {
         );
     }
     Ok(run)
+}
+
+/// Enables authentication, and makes all connections to `target` use an unprivileged user.
+fn with_authenticated_user(mut target: TargetServers) -> Result<TargetServers> {
+    let token = api::enable_auth_with_bench_user(target.first_endpoint()?)?;
+    for endpoint in &mut target.endpoints {
+        endpoint.token = Some(token.clone());
+    }
+    Ok(target)
+}
+
+/// Sets a load's number of keys by suite size, and limits its connections in a smoke test.
+fn scale_load_to_suite_size(load: LoadConfig, size: SuiteSize) -> LoadConfig {
+    LoadConfig {
+        connections: load.connections.min(size.pick(4, usize::MAX, usize::MAX)),
+        keys: KeySpace::with_short_keys(size.pick(100, 10_000, 10_000), 256),
+        ..load
+    }
 }
 
 /// An open-loop put load. The fixed rate loads both servers equally, regardless of their capacity.

@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::{ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, lease};
-use crate::api;
+use super::{
+    ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, lease,
+    scale_load_to_suite_size, with_authenticated_user,
+};
 use crate::fan_out::BackgroundWatchers;
 use crate::keys::KeySpace;
 use crate::load::{LoadConfig, LoadKind};
@@ -65,12 +67,7 @@ fn authenticated_put_scenario(size: SuiteSize) -> ScenarioSpec {
         "put-user",
         description,
         scale_load_to_suite_size(LoadConfig::new(LoadKind::Put), size),
-        |context| {
-            let mut target = context.servers.target_all_members();
-            let token = api::enable_auth_with_bench_user(target.first_endpoint()?)?;
-            target.endpoints[0].token = Some(token);
-            Ok(target)
-        },
+        |context| with_authenticated_user(context.servers.target_all_members()),
     )
 }
 
@@ -130,15 +127,6 @@ fn kv_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
             page,
         ),
     ]
-}
-
-/// Sets a load's number of keys by suite size, and limits its connections in a smoke test.
-fn scale_load_to_suite_size(load: LoadConfig, size: SuiteSize) -> LoadConfig {
-    LoadConfig {
-        connections: load.connections.min(size.pick(4, usize::MAX, usize::MAX)),
-        keys: KeySpace::with_short_keys(size.pick(100, 10_000, 10_000), 256),
-        ..load
-    }
 }
 
 fn watch_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {

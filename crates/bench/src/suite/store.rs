@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::{
     ScenarioContext, ScenarioGroup, ScenarioSpec, ServerFixture, SuiteSize, churn,
-    ensure_no_failed_calls, fixed_rate_puts,
+    ensure_no_failed_calls, fixed_rate_puts, lease, watch_cache,
 };
 use crate::api;
 use crate::endpoint::ServerEndpoint;
@@ -25,6 +25,11 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
         many_keys_group(size),
         maintenance_group(size),
         churn::scenario_group(size),
+        watch_cache::scenario_group(size),
+        ScenarioGroup {
+            fixture: ServerFixture::empty_each_round(1),
+            scenarios: vec![lease::memory_scenario(size)],
+        },
     ];
     if size != SuiteSize::Quick {
         groups.extend([large_restart_group(size), larger_than_memory_group(size)]);
@@ -84,13 +89,13 @@ fn memory_scenario(description: &str) -> ScenarioSpec {
     declare_memory_figures(ScenarioSpec::new("memory", description, run_round)).single_round()
 }
 
-fn declare_memory_figures(spec: ScenarioSpec) -> ScenarioSpec {
+pub(super) fn declare_memory_figures(spec: ScenarioSpec) -> ScenarioSpec {
     spec.with_figure("anonymous", "memory, anonymous", "MB")
         .with_figure("resident", "memory, with mapped files", "MB")
         .with_figure("peak", "peak resident memory", "MB")
 }
 
-fn record_memory_figures(outcome: RoundOutcome, memory: MemoryUsage) -> RoundOutcome {
+pub(super) fn record_memory_figures(outcome: RoundOutcome, memory: MemoryUsage) -> RoundOutcome {
     outcome
         .with_figure("anonymous", memory.anonymous_bytes as f64 / MEGABYTE)
         .with_figure("resident", memory.resident_bytes as f64 / MEGABYTE)

@@ -1,0 +1,226 @@
+//! Floors: the cost of a load for a server that makes only the unavoidable system calls.
+//!
+//! The bare [`server`] runs in child processes, and the [`client`] paces it like the real load. Messages are
+//! filler of a fixed size, so neither side parses anything.
+
+mod client;
+pub(crate) mod server;
+
+use std::io::{self, Read};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+
+use crate::arguments::{FloorArguments, value_name};
+use crate::load::LoadJob;
+use crate::measure::{self, RunDurations, RunResult};
+use crate::page;
+
+/// Approximate sizes on the wire with 19 B keys and 256 B values, including HTTP/2 and gRPC framing.
+const PUT_REQUEST_BYTES: usize = 310;
+const PUT_RESPONSE_BYTES: usize = 66;
+const RANGE_REQUEST_BYTES: usize = 51;
+const RANGE_RESPONSE_BYTES: usize = 359;
+const EVENT_BYTES: usize = 338;
+
+const BUFFER_BYTES: usize = 64 << 10;
+/// The content of all messages. Not zero, because virtual disks can skip writing zeros.
+static FILLER: [u8; BUFFER_BYTES] = [b'x'; BUFFER_BYTES];
+
+/// Maximum wait for the next message.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Floor {
+    /// Echo with the message sizes of a range, 100 × 10
+    EchoRange,
+    /// Echo with the message sizes of a put, 100 × 10
+    EchoPut,
+    /// One durable write per batch of puts, 100 × 10
+    Durable,
+    /// Sequential puts, written durably by three processes and acknowledged by a majority
+    Replicated,
+    /// One durable write, then an event to each of 1,000 connections; counts events
+    FanOut,
+}
+
+#[derive(Clone, Copy)]
+struct FloorLoad {
+    connections: usize,
+    in_flight: usize,
+    request_bytes: usize,
+    response_bytes: usize,
+    is_durable: bool,
+    followers: usize,
+    /// Additional connections, each of which receives one event per request.
+    watchers: usize,
+}
+
+impl Floor {
+    fn load(self) -> FloorLoad {
+        let (connections, in_flight) = match self {
+            Self::Replicated | Self::FanOut => (1, 1),
+            _ => (100, 10),
+        };
+        let (request_bytes, response_bytes) = match self {
+            Self::EchoRange => (RANGE_REQUEST_BYTES, RANGE_RESPONSE_BYTES),
+            _ => (PUT_REQUEST_BYTES, PUT_RESPONSE_BYTES),
+        };
+        FloorLoad {
+            connections,
+            in_flight,
+            request_bytes,
+            response_bytes,
+            is_durable: !matches!(self, Self::EchoRange | Self::EchoPut),
+            followers: if self == Self::Replicated { 2 } else { 0 },
+            watchers: if self == Self::FanOut { 1000 } else { 0 },
+        }
+    }
+}
+
+/// Measures the selected floors and returns a Markdown table.
+pub(crate) fn measure_floors(args: &FloorArguments) -> Result<String> {
+    ensure!(args.rounds > 0, "--rounds must be at least 1");
+    let times = args.durations()?;
+    let directory = args.directory.clone().unwrap_or_else(std::env::temp_dir);
+    let mut rows = Vec::new();
+    for floor in Floor::value_variants() {
+        if args.floors.is_empty() || args.floors.contains(floor) {
+            let name = value_name(*floor);
+            let runs = (0..args.rounds).map(|_| measure_round(*floor, &directory, times));
+            let runs = runs
+                .collect::<Result<_>>()
+                .with_context(|| format!("cannot measure the bare server with the {name} load"))?;
+            rows.push((name, runs));
+        }
+    }
+    Ok(page::format_floor_table(&rows))
+}
+
+fn measure_round(floor: Floor, directory: &Path, times: RunDurations) -> Result<RunResult> {
+    let load = floor.load();
+    let followers = (0..load.followers).map(|_| BareProcess::spawn(floor, directory, &[]));
+    let followers = followers.collect::<Result<Vec<_>>>()?;
+    let leader = BareProcess::spawn(floor, directory, &followers)?;
+    let pids: Vec<u32> = followers
+        .iter()
+        .chain([&leader])
+        .map(|process| process.child.id())
+        .collect();
+    // The sockets outlive the job, so that the servers do not exit before their CPU time is read.
+    let sockets = (0..load.connections + load.watchers).map(|_| connect(leader.address));
+    let sockets = sockets.collect::<Result<Arc<[_]>>>()?;
+    let shared = Arc::clone(&sockets);
+    let job: LoadJob =
+        Box::new(move |window, progress| client::send_requests(load, &shared, window, progress));
+    let (run, ()) = measure::measure_jobs(vec![job], &pids, None, times, |_| Ok(()))?;
+    Ok(run)
+}
+
+/// A bare server. Dropping it kills the process and removes its log.
+struct BareProcess {
+    child: Child,
+    address: SocketAddr,
+    log: PathBuf,
+}
+
+impl BareProcess {
+    fn spawn(floor: Floor, directory: &Path, followers: &[Self]) -> Result<Self> {
+        let listener = TcpListener::bind(("127.0.0.1", 0))
+            .context("cannot listen on a free port of 127.0.0.1")?;
+        let address = listener.local_addr()?;
+        let log = directory.join(format!(
+            "kvorum-bench-{}-{}.wal",
+            std::process::id(),
+            address.port()
+        ));
+        let child = Command::new(std::env::current_exe()?)
+            .args(["floor-server", &value_name(floor)])
+            .arg(&log)
+            .args(
+                followers
+                    .iter()
+                    .map(|follower| follower.address.to_string()),
+            )
+            .stdin(OwnedFd::from(listener))
+            .spawn()
+            .context("cannot start the child process `bench floor-server`")?;
+        Ok(Self {
+            child,
+            address,
+            log,
+        })
+    }
+}
+
+impl Drop for BareProcess {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        let _ = std::fs::remove_file(&self.log);
+    }
+}
+
+/// Connects and waits for the byte that a bare server sends once it is ready.
+fn connect(address: SocketAddr) -> Result<TcpStream> {
+    let open = || -> io::Result<TcpStream> {
+        let mut socket = TcpStream::connect(address)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(IDLE_TIMEOUT))?;
+        socket.read_exact(&mut [0])?;
+        Ok(socket)
+    };
+    open().with_context(|| format!("cannot connect to the bare benchmark server at {address}"))
+}
+
+/// Counts the fixed-size messages that arrive on one socket.
+#[derive(Clone)]
+struct MessageCounter {
+    message_bytes: usize,
+    received_bytes: usize,
+}
+
+impl MessageCounter {
+    fn new(message_bytes: usize) -> Self {
+        Self {
+            message_bytes,
+            received_bytes: 0,
+        }
+    }
+
+    fn total(&self) -> usize {
+        self.received_bytes / self.message_bytes
+    }
+
+    /// Reads once and returns the number of newly completed messages.
+    fn read_messages(&mut self, mut socket: impl Read, buffer: &mut [u8]) -> io::Result<usize> {
+        let before = self.total();
+        match socket.read(buffer)? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            bytes => self.received_bytes += bytes,
+        }
+        Ok(self.total() - before)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::MessageCounter;
+
+    #[test]
+    fn messages_split_across_reads_are_counted_once() {
+        let mut counter = MessageCounter::new(4);
+        let counts = [3, 1, 9, 3, 0].map(|bytes| {
+            counter
+                .read_messages(&[0_u8; 9][..bytes], &mut [0; 16])
+                .ok()
+        });
+        assert_eq!(counts, [Some(0), Some(1), Some(2), Some(1), None]);
+    }
+}
