@@ -37,7 +37,8 @@ fn call_unary<M: Message + Default>(
     timeout: Duration,
 ) -> Result<M> {
     let response = GrpcConnection::call_unary(endpoint, path, &request.encode_to_vec(), timeout)?;
-    M::decode(&response[..]).with_context(|| format!("{path}: cannot decode the response"))
+    M::decode(&response[..])
+        .with_context(|| format!("cannot decode the response to gRPC call {path}"))
 }
 
 /// Reads one key, which need not exist, to test that the server is serving. Returns the number of keys found.
@@ -131,7 +132,7 @@ pub(crate) fn grant_lease(endpoint: &ServerEndpoint, ttl_seconds: i64) -> Result
     let response: LeaseGrantResponse = call_unary(endpoint, LEASE_GRANT, &request, CALL_TIMEOUT)?;
     ensure!(
         response.id != 0,
-        "lease grant returned no ID: {}",
+        "the LeaseGrant response has no lease ID; server error: {}",
         response.error
     );
     Ok(response.id)
@@ -178,7 +179,11 @@ pub(crate) fn download_snapshot_and_count_bytes(endpoint: &ServerEndpoint) -> Re
             Ok(())
         },
     )?;
-    ensure!(bytes > 0, "the downloaded snapshot is empty");
+    ensure!(
+        bytes > 0,
+        "the snapshot downloaded from {} is empty",
+        endpoint.address
+    );
     Ok(bytes)
 }
 
@@ -195,10 +200,9 @@ pub(crate) fn read_metric(endpoint: &ServerEndpoint, name: &str) -> Result<Optio
         .find(|(at, _)| *at == name);
     number
         .map(|(_, number)| {
-            number
-                .trim()
-                .parse()
-                .with_context(|| format!("cannot parse the value of metric {name}"))
+            number.trim().parse().with_context(|| {
+                format!("cannot parse the value {number:?} of server metric {name} as a number")
+            })
         })
         .transpose()
 }
@@ -213,7 +217,7 @@ pub(crate) fn member_add(endpoint: &ServerEndpoint, peer_url: &str) -> Result<u6
     let response: MemberAddResponse = call_unary(endpoint, path, &request, CALL_TIMEOUT)?;
     Ok(response
         .member
-        .context("MemberAdd response contains no member")?
+        .context("the server's MemberAdd response does not describe the added member")?
         .id)
 }
 

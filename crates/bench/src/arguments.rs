@@ -284,8 +284,8 @@ impl LoadArguments {
 
     pub(crate) fn durations(&self) -> Result<RunDurations> {
         Ok(RunDurations {
-            warm_up: Duration::try_from_secs_f64(self.warm_up)?,
-            window: Duration::try_from_secs_f64(self.seconds)?,
+            warm_up: parse_seconds("--warm-up", self.warm_up)?,
+            window: parse_seconds("--seconds", self.seconds)?,
         })
     }
 }
@@ -318,14 +318,14 @@ impl ExpireArguments {
 
     /// Time from the first lease grant until the leases expire.
     pub(crate) fn time_until_expiry(&self) -> Result<Duration> {
-        Ok(Duration::try_from_secs_f64(self.lead)?)
+        parse_seconds("--lead", self.lead)
     }
 
     /// The warm-up and measurement time, both before and during the lease expiry.
     pub(crate) fn durations(&self) -> Result<RunDurations> {
         Ok(RunDurations {
             warm_up: Duration::from_secs(1),
-            window: Duration::try_from_secs_f64(self.seconds)?,
+            window: parse_seconds("--seconds", self.seconds)?,
         })
     }
 }
@@ -352,8 +352,8 @@ pub(crate) struct FloorArguments {
 impl FloorArguments {
     pub(crate) fn durations(&self) -> Result<RunDurations> {
         Ok(RunDurations {
-            warm_up: Duration::try_from_secs_f64(self.warm_up)?,
-            window: Duration::try_from_secs_f64(self.seconds)?,
+            warm_up: parse_seconds("--warm-up", self.warm_up)?,
+            window: parse_seconds("--seconds", self.seconds)?,
         })
     }
 }
@@ -454,10 +454,10 @@ impl ComparisonOptions {
         let size = self.suite_size();
         let mut times = size.default_durations();
         if let Some(seconds) = self.warm_up {
-            times.warm_up = Duration::try_from_secs_f64(seconds)?;
+            times.warm_up = parse_seconds("--warm-up", seconds)?;
         }
         if let Some(seconds) = self.seconds {
-            times.window = Duration::try_from_secs_f64(seconds)?;
+            times.window = parse_seconds("--seconds", seconds)?;
         }
         let mut sides = Vec::new();
         for (binary, label) in [(&self.a, &self.a_name), (&self.b, &self.b_name)] {
@@ -498,6 +498,11 @@ impl SuiteSize {
     pub(crate) fn name(self) -> String {
         value_name(self)
     }
+}
+
+fn parse_seconds(flag: &str, seconds: f64) -> Result<Duration> {
+    Duration::try_from_secs_f64(seconds)
+        .with_context(|| format!("{flag}={seconds} is not a valid duration"))
 }
 
 pub(crate) fn value_name(value: impl ValueEnum) -> String {

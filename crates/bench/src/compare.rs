@@ -39,7 +39,7 @@ pub(crate) fn run_comparison(
     ensure!(plan.rounds > 0, "--rounds must be at least 1");
     ensure!(
         (1..=2).contains(&plan.sides.len()),
-        "expected one or two servers to compare, got {}",
+        "--a and --b must name one or two server binaries to benchmark, got {}",
         plan.sides.len()
     );
     let sides = plan.sides.iter().map(|(binary, name)| {
@@ -180,7 +180,10 @@ impl<'a> GroupRunner<'a> {
 fn print_round_result(scenario: &str, side: char, outcome: &RoundOutcome) -> Result<()> {
     let mut output = std::io::stderr();
     if let Some(failure) = &outcome.failure {
-        writeln!(output, "{scenario:<26} {side} failed: {failure}")?;
+        writeln!(
+            output,
+            "{scenario:<26} {side} benchmark round failed: {failure}"
+        )?;
     }
     for phase in &outcome.phases {
         let RunResult {

@@ -44,20 +44,24 @@ impl ServerEndpoint {
             "http" => None,
             "" => tls.cloned(),
             _ => {
-                bail!("endpoint {text}: expected host:port, http://host:port or https://host:port")
+                bail!(
+                    "endpoint {text} has the unsupported scheme {scheme}: expected host:port, http://host:port or https://host:port"
+                )
             }
         };
         let authority = rest.trim_end_matches('/');
         let parsed = Authority::parse(authority);
         let parsed = parsed.map_err(|reason| anyhow!("invalid endpoint {text}: {reason}"))?;
         let port = parsed.port.and_then(|port| port.parse::<u16>().ok());
-        let port = port.with_context(|| format!("endpoint {text} has no port"))?;
+        let port = port.with_context(|| format!("endpoint {text} has a missing or invalid port: expected host:port with a port number up to 65535"))?;
         let mut addresses = (parsed.host.resolvable(), port)
             .to_socket_addrs()
-            .with_context(|| format!("cannot resolve endpoint {text}"))?;
+            .with_context(|| format!("cannot resolve the host name of endpoint {text}"))?;
         let address = addresses.next();
         Ok(Self {
-            address: address.with_context(|| format!("endpoint {text} resolves to no address"))?,
+            address: address.with_context(|| {
+                format!("the host name of endpoint {text} resolves to no IP address")
+            })?,
             authority: authority.to_owned(),
             tls,
             token: None,
@@ -76,7 +80,9 @@ impl ServerEndpoint {
         };
         let host = self.authority.rsplit_once(':');
         let host = host.map_or(self.authority.as_str(), |(host, _)| host);
-        let name = tls.server_name(host).map_err(anyhow::Error::msg)?;
+        let name = tls
+            .server_name(host)
+            .map_err(|reason| anyhow!("cannot use {host} as TLS server name: {reason}"))?;
         // Like etcd's client, never resume a TLS session, so that every server does a full handshake.
         let mut config = ClientConfig::clone(&tls.config());
         config.resumption = Resumption::disabled();

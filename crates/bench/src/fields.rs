@@ -54,7 +54,9 @@ impl<'a> ProtobufFields<'a> {
             }
             FIXED_64 => FieldValue::Number(little_endian(self.read_bytes(8)?)),
             FIXED_32 => FieldValue::Number(little_endian(self.read_bytes(4)?)),
-            kind => bail!("unsupported protobuf wire type {kind}"),
+            kind => {
+                bail!("the server's response has a field of unsupported protobuf wire type {kind}")
+            }
         };
         Ok(Some((key >> 3, value)))
     }
@@ -68,14 +70,14 @@ impl<'a> ProtobufFields<'a> {
                 return Ok(value);
             }
         }
-        bail!("response has a truncated protobuf varint, or one longer than 10 bytes")
+        bail!("the server's response has a truncated protobuf varint, or one longer than 10 bytes")
     }
 
     fn read_bytes(&mut self, bytes: usize) -> Result<&'a [u8]> {
         let (taken, rest) = self
             .0
             .split_at_checked(bytes)
-            .context("response has a truncated protobuf field")?;
+            .context("the server's response has a truncated protobuf field")?;
         self.0 = rest;
         Ok(taken)
     }
@@ -121,7 +123,9 @@ impl ChunkedFields {
                 *chunk = &chunk[bytes..];
                 (FieldValue::Bytes(&self.kept), length)
             }
-            kind => bail!("unsupported protobuf wire type {kind}"),
+            kind => {
+                bail!("the server's response has a field of unsupported protobuf wire type {kind}")
+            }
         };
         if self.received_bytes < length {
             return Ok(None);

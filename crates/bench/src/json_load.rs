@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
@@ -156,7 +156,7 @@ impl JsonWorkload {
         let is_complete = body.matches('}').count() == 2 + self.pairs;
         ensure!(
             is_complete && body.len() > self.pairs * self.pair_bytes_min,
-            "JSON response is too short or does not hold exactly {} key-value pairs: {body:.200}",
+            "the server's JSON response is too short or does not hold exactly {} key-value pairs: {body:.200}",
             self.pairs
         );
         Ok(())
@@ -171,7 +171,9 @@ struct Http1Connection {
 
 impl Http1Connection {
     fn open(target: &TargetServers, index: usize) -> Result<Self> {
-        let socket = TcpStream::connect(target.endpoint_for_connection(index)?.address)?;
+        let address = target.endpoint_for_connection(index)?.address;
+        let socket =
+            TcpStream::connect(address).with_context(|| format!("cannot connect to {address}"))?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(READ_TIMEOUT))?;
         Ok(Self {
@@ -191,12 +193,16 @@ impl Http1Connection {
         let status = self.read_line()?;
         ensure!(
             matches!(status, "HTTP/1.1 200 OK" | "HTTP/1.1 201 Created"),
-            "unexpected HTTP status: {status:?}"
+            "the server answered a JSON API request with {status:?}, expected HTTP status 200 or 201"
         );
         let mut length = None;
         while let Some((name, value)) = self.read_line()?.split_once(": ") {
             if name.eq_ignore_ascii_case("content-length") {
-                length = Some(value.parse()?);
+                length = Some(
+                    value
+                        .parse()
+                        .context("the server's HTTP response has an invalid Content-Length")?,
+                );
             }
         }
         body.clear();
@@ -205,7 +211,8 @@ impl Http1Connection {
             return Ok(());
         }
         loop {
-            let length = u64::from_str_radix(self.read_line()?, 16)?;
+            let length = u64::from_str_radix(self.read_line()?, 16)
+                .context("the server's HTTP response has an invalid chunk size")?;
             (&mut self.reader).take(length).read_to_string(body)?;
             self.read_line()?;
             if length == 0 {
@@ -216,7 +223,9 @@ impl Http1Connection {
 
     fn read_line(&mut self) -> Result<&str> {
         self.line.clear();
-        self.reader.read_line(&mut self.line)?;
+        self.reader
+            .read_line(&mut self.line)
+            .context("cannot read the server's HTTP response")?;
         Ok(self.line.trim_end())
     }
 }

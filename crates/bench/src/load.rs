@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
@@ -207,7 +207,10 @@ impl LoadConfig {
             let mut driver =
                 LoadDriver::open(workloads?, self.in_flight, self.pacing_per_thread(threads)?)?;
             if let Some(seconds) = self.slice_seconds {
-                driver.set_slice_length(Duration::try_from_secs_f64(seconds)?)?;
+                driver.set_slice_length(
+                    Duration::try_from_secs_f64(seconds)
+                        .context("--slice-seconds is not a valid duration")?,
+                )?;
             }
             jobs.push(Box::new(move |window, progress| {
                 driver.run(StopCondition::Time(window), progress)
@@ -271,7 +274,9 @@ impl LoadConfig {
                 Box::new(KeepAliveWorkload::with_new_leases(endpoint, self.leases)?)
             }
             LoadKind::Stm => Box::new(StmWorkload::new(keys, seed)),
-            LoadKind::Connect => bail!("the connect load sends no requests"),
+            LoadKind::Connect => {
+                bail!("cannot build requests for the connect load, which only opens connections")
+            }
         })
     }
 }

@@ -129,7 +129,8 @@ fn run_single_load(kind: LoadKind, args: &LoadArguments) -> Result<()> {
     let load = args.to_load_config(kind)?;
     let target = args.resolve_target()?;
     if load.needs_preloaded_keys() && !args.no_fill {
-        load::preload_keys(load.keys, load.keys.count, &target).context("cannot preload keys")?;
+        load::preload_keys(load.keys, load.keys.count, &target)
+            .context("cannot write the keys that the benchmark will read")?;
     }
     let run = measure::measure_load(&load, &target, args.durations()?)?;
     if args.json {
@@ -140,7 +141,7 @@ fn run_single_load(kind: LoadKind, args: &LoadArguments) -> Result<()> {
     }
     ensure!(
         run.operations > 0 || run.refused.is_empty(),
-        "all requests failed: {}",
+        "all benchmark requests failed: {}",
         run.refusal.unwrap_or_default()
     );
     Ok(())
@@ -199,36 +200,45 @@ fn compare_and_report(
     let failed = results.turns.iter().filter(failed).count();
     ensure!(
         failed == 0,
-        "{failed} rounds failed; see the report for details"
+        "{failed} benchmark rounds failed; see \"Failed rounds\" in the report"
     );
     Ok(())
 }
 
 fn read_results(path: &Path) -> Result<BenchmarkResults> {
-    let raw = fs::read(path).with_context(|| path.display().to_string())?;
-    serde_json::from_slice(&raw).with_context(|| path.display().to_string())
+    let raw =
+        fs::read(path).with_context(|| format!("cannot read results file {}", path.display()))?;
+    serde_json::from_slice(&raw)
+        .with_context(|| format!("cannot parse {} as benchmark results", path.display()))
 }
 
 fn write_results_and_report(results: &BenchmarkResults, folder: &Path) -> Result<()> {
-    fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
+    fs::create_dir_all(folder)
+        .with_context(|| format!("cannot create output directory {}", folder.display()))?;
     let raw = folder.join(format!("{}.json", results.name));
     let text = serde_json::to_string_pretty(results)? + "\n";
-    fs::write(&raw, text).with_context(|| raw.display().to_string())?;
+    fs::write(&raw, text)
+        .with_context(|| format!("cannot write results file {}", raw.display()))?;
     write_report(results, folder)
 }
 
 /// Writes the Markdown benchmark report and its charts.
 fn write_report(results: &BenchmarkResults, folder: &Path) -> Result<()> {
     let page = folder.join(format!("{}.md", results.name));
-    fs::write(&page, page::markdown(results)).with_context(|| page.display().to_string())?;
+    fs::write(&page, page::markdown(results))
+        .with_context(|| format!("cannot write report {}", page.display()))?;
     write_charts(results, folder)
 }
 
 fn update_results_section_and_charts(results: &BenchmarkResults, path: &Path) -> Result<()> {
     let old =
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let new = page::replace_results_section(&old, results)
-        .with_context(|| format!("{} has no \"## Results\" heading", path.display()))?;
+    let new = page::replace_results_section(&old, results).with_context(|| {
+        format!(
+            "cannot insert the benchmark results: {} has no \"## Results\" heading",
+            path.display()
+        )
+    })?;
     fs::write(path, new).with_context(|| format!("cannot write {}", path.display()))?;
     write_charts(results, path.parent().unwrap_or(Path::new("")))
 }
@@ -236,7 +246,8 @@ fn update_results_section_and_charts(results: &BenchmarkResults, path: &Path) ->
 fn write_charts(results: &BenchmarkResults, folder: &Path) -> Result<()> {
     for chart in page::charts(results) {
         let path = folder.join(&chart.file);
-        fs::write(&path, chart.svg).with_context(|| path.display().to_string())?;
+        fs::write(&path, chart.svg)
+            .with_context(|| format!("cannot write chart {}", path.display()))?;
     }
     Ok(())
 }
@@ -265,5 +276,7 @@ fn raise_open_file_limit() {
 }
 
 fn print(text: &str) -> Result<()> {
-    Ok(std::io::stdout().write_all(text.as_bytes())?)
+    std::io::stdout()
+        .write_all(text.as_bytes())
+        .context("cannot write to standard output")
 }

@@ -136,7 +136,7 @@ impl BenchmarkResults {
             let same = part.sides == all.sides && part.flags == all.flags;
             ensure!(
                 same && part.commit == all.commit && part.machine == all.machine,
-                "cannot join {} with {}: servers, flags, commit or machine differ",
+                "cannot join benchmark results {} and {}: their servers, flags, commit or machine differ",
                 part.name,
                 all.name
             );

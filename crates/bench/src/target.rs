@@ -19,7 +19,10 @@ impl TargetServers {
     }
 
     pub(crate) fn endpoint_for_connection(&self, connection: usize) -> Result<&ServerEndpoint> {
-        ensure!(!self.endpoints.is_empty(), "no endpoints given");
+        ensure!(
+            !self.endpoints.is_empty(),
+            "no server to connect to: the list of endpoints is empty"
+        );
         Ok(&self.endpoints[connection % self.endpoints.len()])
     }
 }

@@ -154,7 +154,7 @@ fn every_workload_runs_with_tls_and_auth(subject: ServerUnderTest) {
         ),
         (
             &paths[..],
-            "all requests failed: etcdserver: permission denied",
+            "all benchmark requests failed: etcdserver: permission denied",
         ),
         (
             &[&paths[..], &["--user", "root:wrong"]].concat(),
@@ -216,8 +216,14 @@ fn unexpected_responses_fail_the_benchmark() {
     };
     for (name, expected_error) in [
         ("range", "expected one key, got 0 with count 0"),
-        ("list", "list returned 0 of 0 keys, expected 10 of 10"),
-        ("txn", "unexpected transaction result: succeeded false"),
+        (
+            "list",
+            "listing the benchmark keys returned 0 of 0 keys, expected 10 of 10",
+        ),
+        (
+            "txn",
+            "unexpected result of a compare-and-put transaction: succeeded false",
+        ),
     ] {
         let mut command = Command::new(peers::kvorum_bench_binary());
         command.args([

@@ -76,7 +76,11 @@ impl InFlightRequests {
     pub(super) fn request_for_stream(&mut self, stream: u32) -> Result<&mut InFlightRequest> {
         let index = self.queue_index(stream);
         let request = self.requests.get_mut(index).and_then(Option::as_mut);
-        request.context("received a response without a matching request")
+        request.with_context(|| {
+            format!(
+                "the server responded on HTTP/2 stream {stream}, which has no outstanding request"
+            )
+        })
     }
 
     pub(super) fn remove(&mut self, stream: u32) -> Result<InFlightRequest> {
@@ -87,7 +91,11 @@ impl InFlightRequests {
             self.requests.pop_front();
             self.first = self.first.map(|first| first + 2);
         }
-        request.context("received a response without a matching request")
+        request.with_context(|| {
+            format!(
+                "the server responded on HTTP/2 stream {stream}, which has no outstanding request"
+            )
+        })
     }
 }
 

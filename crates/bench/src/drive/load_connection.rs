@@ -133,18 +133,25 @@ impl LoadConnection {
                     in_order.then_some(stream)
                 }
                 ConnectionEvent::End { stream, end } if end.code != 0 => {
-                    ensure!(!in_order, "the workload's gRPC stream unexpectedly {end}");
+                    ensure!(
+                        !in_order,
+                        "the gRPC stream carrying the benchmark requests unexpectedly {end}"
+                    );
                     waiting.remove(stream)?;
                     record_failed_call(state, wanted, end);
                     None
                 }
                 ConnectionEvent::End { stream, .. } => Some(stream),
-                ConnectionEvent::GoAway { .. } => bail!("the server sent GOAWAY"),
+                ConnectionEvent::GoAway { .. } => bail!(
+                    "the server is closing the connection during the benchmark (HTTP/2 GOAWAY)"
+                ),
             };
             if let Some(stream) = ended {
                 let request = waiting.remove(stream)?;
                 match request.step {
-                    None => bail!("gRPC call succeeded without a response message"),
+                    None => bail!(
+                        "the server ended a gRPC call with status OK but sent no response message"
+                    ),
                     Some(OperationProgress::Done) => {
                         state.record_completion(request.since);
                         if state.is_closed_loop {

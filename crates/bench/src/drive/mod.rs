@@ -71,7 +71,7 @@ impl LoadDriver {
         }
         ensure!(
             !connections.is_empty(),
-            "at least one connection is needed to generate load"
+            "cannot generate load without connections: --connections and --keys must be at least 1"
         );
         Ok(Self {
             connections,
@@ -138,7 +138,7 @@ impl LoadDriver {
             let tally = &state.tally;
             ensure!(
                 tally.latencies.sample_count() == count,
-                "only {} of {count} requests succeeded; server error: {:?}",
+                "cannot load the benchmark data: only {} of {count} requests succeeded; server error: {:?}",
                 tally.latencies.sample_count(),
                 tally.refusal
             );

@@ -50,7 +50,7 @@ impl BackgroundWatchers {
                 let response = WatchResponseSummary::parse(event)?;
                 ensure!(
                     response.watch < watchers,
-                    "received an event for an unknown watcher"
+                    "the server sent an event for a watch ID that the benchmark did not create"
                 );
                 received += response.events as u64;
                 Ok(())

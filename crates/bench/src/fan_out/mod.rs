@@ -79,7 +79,7 @@ impl WatchFanOut {
                 self.streams.poller.wait(IDLE_TIMEOUT, &mut ready)?;
                 ensure!(
                     !ready.is_empty(),
-                    "put {number}: timed out after receiving {} of {} watch events",
+                    "timed out waiting for the response and watch events of put number {number}: received {} of {} events",
                     round.events,
                     self.watchers
                 );
@@ -101,7 +101,7 @@ impl WatchFanOut {
         let since = Instant::now();
         ensure!(
             self.writer.flush()?,
-            "cannot send a put: the socket buffer is full"
+            "cannot send the watch benchmark's put: the socket's send buffer is full; try a smaller --value-bytes"
         );
         Ok(PendingPut {
             number,
@@ -127,15 +127,15 @@ impl WatchFanOut {
             let response = WatchResponseSummary::parse(event)?;
             let last = rounds
                 .get_mut(response.watch)
-                .context("received an event for an unknown watcher")?;
+                .context("the server sent an event for a watch ID that the benchmark did not create")?;
             ensure!(
                 response.events == 1,
-                "expected one watch event per put, got {}",
+                "the server sent a watcher {} events for one put, expected 1",
                 response.events
             );
             ensure!(
                 *last + 1 == round.number,
-                "events out of order: watcher {} got the event of put {} after that of put {last}",
+                "missing or duplicated watch event: watcher {} got an event during put number {}, and its previous one during put number {last}",
                 response.watch,
                 round.number
             );
@@ -157,13 +157,15 @@ impl WatchFanOut {
                 Ok(())
             }
             ConnectionEvent::End { end, .. } if end.code != 0 => {
-                bail!("put failed: the call {end}")
+                bail!("the watch benchmark's put request {end}")
             }
             ConnectionEvent::End { .. } => {
                 round.put_answered = true;
                 Ok(())
             }
-            ConnectionEvent::GoAway { .. } => bail!("the server sent GOAWAY"),
+            ConnectionEvent::GoAway { .. } => {
+                bail!("the server is closing the connection during the benchmark (HTTP/2 GOAWAY)")
+            }
         })?;
         // Sends ping acknowledgements and the remainder of a large put.
         self.writer.flush()?;

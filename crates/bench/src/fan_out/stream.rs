@@ -51,7 +51,7 @@ impl WatchConnections {
     ) -> Result<Self> {
         ensure!(
             streams > 0 && watchers >= streams,
-            "at least one watcher per stream is needed"
+            "cannot spread {watchers} watchers over {streams} watch streams: at least one stream, and one watcher per stream, are needed"
         );
         let poller = Poller::new()?;
         let mut all = Vec::new();
@@ -90,7 +90,7 @@ impl WatchConnections {
             let now = Instant::now();
             ensure!(
                 !ready.is_empty() || now < last_activity + IDLE_TIMEOUT,
-                "timed out creating watchers"
+                "the server left {missing} watch create requests unanswered for {IDLE_TIMEOUT:?}"
             );
             last_activity = now;
             for index in &ready {
@@ -130,10 +130,10 @@ impl WatchConnection {
         let created = &mut self.created;
         self.connection.receive_events(|event, _| {
             let response = WatchResponseSummary::parse(event)?;
-            ensure!(response.created, "received a watch event before any put");
+            ensure!(response.created, "the server sent a watch event or progress notification while the benchmark was still creating its watchers");
             ensure!(
                 response.watch == *created,
-                "expected watch ID {} in the create response, got {}",
+                "expected watch ID {} in the server's response to a watch create request, got {}",
                 *created,
                 response.watch
             );
@@ -161,7 +161,9 @@ impl WatchResponseSummary {
         let message = match event {
             ConnectionEvent::Message { message, .. } => message,
             ConnectionEvent::End { end, .. } => bail!("watch stream unexpectedly {end}"),
-            ConnectionEvent::GoAway { .. } => bail!("the server sent GOAWAY"),
+            ConnectionEvent::GoAway { .. } => {
+                bail!("the server is closing the connection during the benchmark (HTTP/2 GOAWAY)")
+            }
         };
         let mut response = Self::default();
         let mut fields = ProtobufFields(message);

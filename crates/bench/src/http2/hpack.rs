@@ -253,7 +253,11 @@ impl ResponseStatus {
         match name {
             HeaderKind::HttpStatus => self.http_error = value != "200",
             HeaderKind::GrpcStatus => {
-                self.grpc_status = Some(value.parse().context("grpc-status is not a number")?);
+                self.grpc_status = Some(
+                    value
+                        .parse()
+                        .context("the server's grpc-status header is not a number")?,
+                );
             }
             HeaderKind::GrpcMessage => value.clone_into(&mut self.grpc_message),
             HeaderKind::Other => {}
@@ -327,7 +331,7 @@ impl ResponseHeaderDecoder {
                 let size = read_integer(&mut rest, 5)?;
                 ensure!(
                     size <= TABLE_BYTES,
-                    "HPACK header table size {size} exceeds {TABLE_BYTES} bytes"
+                    "the server's HPACK header table size {size} exceeds {TABLE_BYTES} bytes"
                 );
                 self.table_bytes_max = size;
                 self.evict_excess_entries();
@@ -344,10 +348,10 @@ impl ResponseHeaderDecoder {
             let entry = self
                 .table
                 .get(place)
-                .context("HPACK header index is past the end of the dynamic table")?;
+                .context("the server's HPACK header index is past the end of the dynamic table")?;
             return head.apply_header(entry.name, &entry.value);
         }
-        ensure!(index > 0, "HPACK header index 0 is invalid");
+        ensure!(index > 0, "the server's HPACK header index 0 is invalid");
         if STATIC_STATUS.contains(&index) {
             head.http_error = index != STATIC_STATUS_OK;
         }
@@ -363,7 +367,7 @@ impl ResponseHeaderDecoder {
             let entry = self
                 .table
                 .get(place)
-                .context("HPACK header index is past the end of the dynamic table")?;
+                .context("the server's HPACK header index is past the end of the dynamic table")?;
             (entry.name, entry.name_bytes)
         } else {
             let name = STATIC_NAMES[index - 1];
@@ -396,7 +400,7 @@ impl ResponseHeaderDecoder {
 fn read_integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
     /// No integer in a valid response has more continuation bytes.
     const CONTINUATION_BYTES_MAX: u32 = 4;
-    let cut = "header block has a truncated integer";
+    let cut = "the server's HPACK header block has a truncated integer";
     let (first, after) = rest.split_first().context(cut)?;
     *rest = after;
     let prefix_max = (1_usize << prefix_bits) - 1;
@@ -412,7 +416,7 @@ fn read_integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize> {
             return Ok(value);
         }
     }
-    anyhow::bail!("HPACK header block has an oversized integer")
+    anyhow::bail!("the server's HPACK header block has an oversized integer")
 }
 
 fn read_string(rest: &mut &[u8]) -> Result<String> {
@@ -420,10 +424,11 @@ fn read_string(rest: &mut &[u8]) -> Result<String> {
     let bytes = read_integer(rest, 7)?;
     let (text, after) = rest
         .split_at_checked(bytes)
-        .context("HPACK header block has a truncated string")?;
+        .context("the server's HPACK header block has a truncated string")?;
     *rest = after;
     if is_huffman {
-        huffman::decode(text).context("invalid or unsupported Huffman code in a header")
+        huffman::decode(text)
+            .context("invalid or unsupported Huffman code in an HTTP/2 response header")
     } else {
         Ok(String::from_utf8_lossy(text).into_owned())
     }

@@ -55,7 +55,7 @@ impl GrpcConnection {
         while !connection.inbox.has_settings() {
             connection
                 .receive_events(|event, _| {
-                    anyhow::bail!("received {event:?} before any call was made")
+                    anyhow::bail!("the server sent {event:?} before any gRPC call was made")
                 })
                 .with_context(|| format!("HTTP/2 handshake with {address} failed"))?;
         }
@@ -133,7 +133,7 @@ impl GrpcConnection {
                 }
                 Ok(())
             });
-            read.with_context(|| path.to_owned())?;
+            read.with_context(|| format!("cannot receive the response to gRPC call {path}"))?;
             // Sends window updates and ping acknowledgements.
             self.flush()?;
             ensure!(
@@ -183,7 +183,7 @@ impl GrpcConnection {
     ) -> Result<()> {
         loop {
             match self.wire.read(self.inbox.compact_and_get_read_buffer()) {
-                Ok(0) => anyhow::bail!("the server closed the connection"),
+                Ok(0) => anyhow::bail!("the server unexpectedly closed the gRPC connection"),
                 Ok(read) => self.inbox.mark_filled(read),
                 Err(error)
                     if matches!(
@@ -193,7 +193,9 @@ impl GrpcConnection {
                 {
                     return Ok(());
                 }
-                Err(error) => return Err(error).context("cannot read from the server"),
+                Err(error) => {
+                    return Err(error).context("cannot read from the gRPC connection to the server");
+                }
             }
             self.inbox.process_frames(&mut self.outbox, &mut on_event)?;
             if !self.wire.has_buffered_plaintext() {

@@ -45,7 +45,11 @@ pub(crate) struct CallStatus {
 
 impl fmt::Display for CallStatus {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "ended with code {}: {}", self.code, self.text)
+        write!(
+            formatter,
+            "ended with gRPC code {}: {}",
+            self.code, self.text
+        )
     }
 }
 
@@ -105,7 +109,7 @@ impl FrameReader {
         while let Some(header) = Http2FrameHeader::read(&bytes[self.start..self.end]) {
             ensure!(
                 header.payload_bytes <= frame::PAYLOAD_BYTES_MAX,
-                "HTTP/2 frame of {} bytes exceeds the limit of {}",
+                "the server sent an HTTP/2 frame of {} bytes, above the limit of {} bytes",
                 header.payload_bytes,
                 frame::PAYLOAD_BYTES_MAX
             );
@@ -133,21 +137,26 @@ impl FrameReader {
             frame::DATA => {
                 ensure!(
                     !has(frame::PADDED),
-                    "padded HTTP/2 DATA frames are not supported"
+                    "the server sent a padded HTTP/2 DATA frame, which bench does not support"
                 );
                 outbox.on_data_received(stream, payload.len());
                 self.handle_data(stream, payload, outbox, on_event)?;
                 if has(frame::END_STREAM) {
-                    bail!("call ended with a DATA frame, without trailers carrying a gRPC status");
+                    bail!(
+                        "the server ended a call with an HTTP/2 DATA frame, without trailers carrying a gRPC status"
+                    );
                 }
             }
             frame::HEADERS => {
                 ensure!(
                     has(frame::END_HEADERS) && !has(frame::PADDED) && !has(frame::PRIORITY),
-                    "HEADERS with continuation, padding or priority are not supported"
+                    "the server sent an HTTP/2 HEADERS frame with continuation, padding or priority, which bench does not support"
                 );
                 let head = self.decoder.decode(payload)?;
-                ensure!(!head.http_error, "the server responded with an HTTP error");
+                ensure!(
+                    !head.http_error,
+                    "the server answered a gRPC call with an HTTP status other than 200"
+                );
                 if has(frame::END_STREAM) {
                     self.handle_trailers(stream, head, outbox, on_event)?;
                 }
@@ -220,11 +229,11 @@ impl FrameReader {
     ) -> Result<()> {
         ensure!(
             !self.partial.contains_key(&stream),
-            "gRPC call ended in the middle of a message"
+            "the server ended a gRPC call in the middle of a response message"
         );
         let code = head
             .grpc_status
-            .context("response trailers have no grpc-status")?;
+            .context("the server ended a gRPC call without a grpc-status trailer")?;
         let end = CallStatus {
             code,
             text: head.grpc_message,
@@ -240,7 +249,7 @@ impl FrameReader {
             match name {
                 frame::SETTING_HEADER_TABLE_SIZE => ensure!(
                     value as usize >= hpack::TABLE_BYTES,
-                    "the server has an HPACK header table of {value} bytes; at least {} are needed",
+                    "the server has an HPACK header table of {value} bytes; bench needs at least {} bytes",
                     hpack::TABLE_BYTES
                 ),
                 frame::SETTING_MAX_CONCURRENT_STREAMS => outbox.set_streams_max(value),
@@ -278,20 +287,20 @@ fn prefixed_message_length(bytes: &[u8]) -> Result<Option<usize>> {
     };
     ensure!(
         *compressed == 0,
-        "compressed gRPC messages are not supported"
+        "the server sent a compressed gRPC message, which bench does not support"
     );
     let length = u32::from_be_bytes(*length) as usize;
     ensure!(
         length <= MESSAGE_BYTES_MAX,
-        "gRPC message of {length} bytes exceeds the limit of {MESSAGE_BYTES_MAX}"
+        "the server sent a gRPC message of {length} bytes, above the limit of {MESSAGE_BYTES_MAX} bytes"
     );
     Ok(Some(length + PREFIX_BYTES))
 }
 
 fn read_u32(payload: &[u8]) -> Result<u32> {
-    let bytes = payload
-        .first_chunk()
-        .context("HTTP/2 frame payload is too short for a 4-byte field")?;
+    let bytes = payload.first_chunk().context(
+        "the server sent an HTTP/2 control frame that is too short for its 4-byte field",
+    )?;
     Ok(u32::from_be_bytes(*bytes))
 }
 

@@ -29,7 +29,7 @@ impl MaybeTlsSocket {
         }
         ensure!(
             session.alpn_protocol() == Some(b"h2"),
-            "the server does not speak HTTP/2 over TLS"
+            "the server did not select HTTP/2 (ALPN h2) in the TLS handshake"
         );
         // Application data may have arrived together with the handshake.
         let unread_bytes = session.process_new_packets()?.plaintext_bytes_to_read();

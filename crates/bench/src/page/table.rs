@@ -463,7 +463,7 @@ pub(crate) fn format_run_summary(run: &RunResult) -> String {
         page.add_line(&format!("  {name:<6} {value:>12.1}"));
     }
     for (code, count) in &run.refused {
-        page.add_line(&format!("requests refused with code {code}: {count}"));
+        page.add_line(&format!("requests refused with gRPC code {code}: {count}"));
     }
     if let Some(text) = &run.refusal {
         page.add_line(&format!("server error: {text}"));

@@ -28,7 +28,7 @@ impl MemoryCgroup {
         let home = CGROUP_LAYOUTS
             .iter()
             .find(|(home, sign, _)| Path::new(home).join(sign).exists());
-        let (home, _, limit) = home.context("no memory cgroup controller found")?;
+        let (home, _, limit) = home.context("cannot limit the server's memory: no memory cgroup controller found under /sys/fs/cgroup")?;
         let group = Self(Path::new(home).join(name));
         fs::create_dir(&group.0)
             .with_context(|| format!("cannot create cgroup {}", group.0.display()))?;

@@ -122,16 +122,25 @@ impl ServerProcess {
             let Err(error) = response else {
                 return Ok(());
             };
-            let process = self
-                .process
-                .as_mut()
-                .context("the server was not started")?;
+            let process = self.process.as_mut().with_context(|| {
+                format!(
+                    "cannot wait for member {} to serve reads: its process is not running",
+                    self.name
+                )
+            })?;
             if let Some(status) = process.try_wait()? {
                 let log = fs::read_to_string(self.log_path()).unwrap_or_default();
-                bail!("the server exited with {status}:\n{}", last_log_lines(&log));
+                bail!(
+                    "member {} exited during startup ({status}); its log ends with:\n{}",
+                    self.name,
+                    last_log_lines(&log)
+                );
             }
             if started.elapsed() > timeout {
-                return Err(error.context("timed out waiting for the server to serve reads"));
+                return Err(error.context(format!(
+                    "member {} served no read within {timeout:?} of starting",
+                    self.name
+                )));
             }
             std::thread::sleep(POLL);
         }

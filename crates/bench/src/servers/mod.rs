@@ -58,7 +58,10 @@ impl LocalCluster {
     /// Starts all members with empty data directories and waits until each of them serves.
     pub(crate) fn start(setup: LocalClusterConfig) -> Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        ensure!(setup.members > 0, "a cluster needs at least one member");
+        ensure!(
+            setup.members > 0,
+            "cannot start a benchmark cluster with zero members"
+        );
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("kvorum-bench-{}-{number}", std::process::id());
         let folder = setup.parent.join(&name);
@@ -155,7 +158,9 @@ impl LocalCluster {
         let leader = self.wait_for_leader()?;
         let mut others = (0..self.members.len()).filter(|index| *index != leader);
         let runs = |index: &usize| self.members[*index].pid().is_some();
-        others.find(runs).context("no follower is running")
+        others
+            .find(runs)
+            .context("the benchmark cluster has no running follower to send requests to")
     }
 
     pub(crate) fn data_directory(&self, index: usize) -> PathBuf {
@@ -212,7 +217,7 @@ impl LocalCluster {
             }
             ensure!(
                 started.elapsed() < CATCH_UP_TIMEOUT,
-                "the new member did not catch up in time: applied index {applied}, commit index {committed}"
+                "the new member did not catch up with the leader within {CATCH_UP_TIMEOUT:?}: applied index {applied}, leader's commit index {committed}"
             );
             std::thread::sleep(POLL);
         }

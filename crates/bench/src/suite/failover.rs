@@ -151,7 +151,7 @@ impl RecoveryProbe {
             let now = Instant::now();
             ensure!(
                 now < started + TIMEOUT,
-                "no put was acknowledged within {TIMEOUT:?}"
+                "no surviving member acknowledged a put within {TIMEOUT:?} after the leader was killed"
             );
             if now >= due {
                 due = now + PROBE_EVERY;
@@ -171,7 +171,7 @@ impl RecoveryProbe {
                 self.connections
                     .iter()
                     .any(|lane| lane.connection.is_some()),
-                "lost the connections to all surviving members"
+                "lost the connections to all surviving members after the leader was killed"
             );
         }
     }

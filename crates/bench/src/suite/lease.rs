@@ -95,7 +95,9 @@ pub(crate) fn measure_mass_expiry(
     let mut watchers = BackgroundWatchers::open_one(target, leased_keys)?;
     let left = due.checked_duration_since(Instant::now());
     let times = RunDurations {
-        warm_up: left.context("granting the leases took longer than their TTL")?,
+        warm_up: left.context(
+            "cannot measure lease expiry: granting the leases took longer than their TTL",
+        )?,
         window: times.window.max(Duration::from_secs(1)),
     };
     let (run, gone) = measure::measure_load_during(&puts, target, times, move |_| {
@@ -104,7 +106,7 @@ pub(crate) fn measure_mass_expiry(
             events += watchers.poll_events()?;
             ensure!(
                 Instant::now() < due + GONE_TIMEOUT,
-                "timed out: only {events} of {leases} leased keys were deleted"
+                "the server deleted only {events} of {leases} leased keys within {GONE_TIMEOUT:?} after their leases expired"
             );
         }
         // TTLs are whole seconds, so the leases expire within the second before `due`.

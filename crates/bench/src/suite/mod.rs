@@ -308,7 +308,7 @@ pub(crate) fn select_scenarios(names: &[String], size: SuiteSize) -> Result<Vec<
     let is_unknown = |name: &&String| !known.iter().any(|known| is_match(name, known));
     if let Some(unknown) = names.iter().find(is_unknown) {
         bail!(
-            "unknown scenario {unknown}; available: {}",
+            "unknown benchmark scenario {unknown}; available: {}",
             known.join(", ")
         );
     }
@@ -365,7 +365,7 @@ mod tests {
             unknown
                 .unwrap_err()
                 .to_string()
-                .starts_with("unknown scenario pot; available: put")
+                .starts_with("unknown benchmark scenario pot; available: put")
         );
     }
 }

@@ -131,7 +131,7 @@ fn restart_scenario(name: &str, description: &str) -> ScenarioSpec {
         let after = api::key_count_and_revision(target.first_endpoint()?)?;
         ensure!(
             after == (before, revision),
-            "restart changed the store: {before} keys at revision {revision} before, (keys, revision) = {after:?} after"
+            "restarting the server changed its store: {before} keys at revision {revision} before, (keys, revision) = {after:?} after"
         );
         let outcome = RoundOutcome::default()
             .with_figure("end", ended.as_secs_f64())
@@ -240,7 +240,7 @@ fn reclaim_scenario(size: SuiteSize, puts: LoadConfig) -> ScenarioSpec {
             })?;
         ensure!(
             size == SuiteSize::Smoke || copied.is_none_or(|bytes| bytes > 0.0),
-            "no segment merge ran during the measurement window"
+            "cannot measure puts during disk space reclamation: the server merged no storage segments in the measurement window"
         );
         let mut outcome = RoundOutcome::default()
             .with_phase("quiet", quiet)

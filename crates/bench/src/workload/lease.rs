@@ -98,7 +98,7 @@ impl BenchWorkload for LeaseGrantWorkload {
         let (id, ttl) = parse_id_and_ttl(response)?;
         ensure!(
             id != 0 && ttl == TTL_SECONDS as u64,
-            "unexpected grant response: lease {id:x} with TTL {ttl} s, expected a nonzero ID and the requested TTL"
+            "unexpected LeaseGrant response: lease {id:x} with TTL {ttl} s, expected a nonzero ID and the requested TTL"
         );
         Ok(OperationProgress::Done)
     }

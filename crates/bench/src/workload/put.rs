@@ -101,7 +101,10 @@ impl BenchWorkload for PutWorkload {
                 revision = header_revision(value)?;
             }
         }
-        ensure!(revision > 1, "put returned revision {revision} (below 2)");
+        ensure!(
+            revision > 1,
+            "the server answered a put with revision {revision}, expected at least 2"
+        );
         Ok(OperationProgress::Done)
     }
 }

@@ -64,7 +64,7 @@ impl BenchWorkload for PointReadWorkload {
         let expected_key = self.expected.with_key_number(number);
         ensure!(
             key == expected_key && value_bytes == self.keys.value_bytes,
-            "wrong range response: expected key {} with a value of {} bytes, got {} with {value_bytes}",
+            "wrong range response: expected key {} with a value of {} bytes, got key {} with {value_bytes} bytes",
             String::from_utf8_lossy(expected_key),
             self.keys.value_bytes,
             String::from_utf8_lossy(key)
@@ -209,7 +209,7 @@ impl<'a> RangeResponseSummary<'a> {
     fn ensure_counts(&self, listed: u64, count: u64) -> Result<()> {
         ensure!(
             self.listed == listed && self.count == count,
-            "list returned {} of {} keys, expected {listed} of {count}",
+            "listing the benchmark keys returned {} of {} keys, expected {listed} of {count}",
             self.listed,
             self.count
         );

@@ -119,10 +119,9 @@ impl BenchWorkload for StmWorkload {
     fn check_response(&mut self, number: u64, response: &[u8]) -> Result<OperationProgress> {
         const MOD_REVISION: u64 = 3;
         let index = number as usize;
-        let attempt = self
-            .open
-            .get_mut(index)
-            .context("received a response for an unknown STM attempt")?;
+        let attempt = self.open.get_mut(index).context(
+            "received a response for a read-modify-write (STM) operation that is not in progress",
+        )?;
         if attempt.revision == 0 {
             let mut fields = ProtobufFields(RangeResponseSummary::parse(response)?.last);
             while let Some((field, value)) = fields.next()? {
@@ -132,7 +131,7 @@ impl BenchWorkload for StmWorkload {
             }
             ensure!(
                 attempt.revision > 0,
-                "STM read failed: key number {} does not exist",
+                "the read-modify-write (STM) load cannot read benchmark key number {}: it does not exist",
                 attempt.key
             );
             return Ok(OperationProgress::Continue);

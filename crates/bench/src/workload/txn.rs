@@ -67,7 +67,7 @@ impl BenchWorkload for CompareAndPutWorkload {
         let (succeeded, responses) = parse_txn_response(response)?;
         ensure!(
             succeeded && responses == 1,
-            "unexpected transaction result: succeeded {succeeded}, {responses} responses; expected success with 1 response"
+            "unexpected result of a compare-and-put transaction: succeeded {succeeded}, {responses} responses; expected success with 1 response"
         );
         Ok(OperationProgress::Done)
     }
