@@ -270,7 +270,7 @@ pub(crate) fn forbidden_dependencies() -> Result<Vec<String>> {
             .context("a package in cargo metadata has no name")?;
         let Some((_, internal)) = ALLOWED.iter().find(|(known, _)| *known == name) else {
             lines.push(format!(
-                "{name}: missing from the dependency allowlist (xtask/src/arrows.rs)"
+                "crate {name} is missing from the dependency allowlist (xtask/src/arrows.rs)"
             ));
             continue;
         };
@@ -289,12 +289,13 @@ pub(crate) fn forbidden_dependencies() -> Result<Vec<String>> {
             let is_internal = ALLOWED.iter().any(|(known, _)| *known == target);
             if is_internal && !internal.contains(&target) {
                 lines.push(format!(
-                    "{name} -> {target}: this dependency is not allowed"
+                    "crate {name} must not depend on {target} (see xtask/src/arrows.rs)"
                 ));
             }
             if !is_internal && external.is_some_and(|list| !list.contains(&target)) {
                 lines.push(format!(
-                    "{name} -> {target}: this external dependency is not allowed in a pure crate"
+                    "crate {name} must stay free of I/O, and its external dependency {target} is \
+                     not on the allowlist in xtask/src/arrows.rs"
                 ));
             }
         }

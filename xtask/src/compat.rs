@@ -43,13 +43,17 @@ fn match_rows_with_tests(page: &str, list: &str) -> Vec<String> {
         let subject = cells.next().unwrap_or_default();
         let problem = match (cells.next(), tests.remove(subject)) {
             (Some("state" | "missing"), _) | (Some("same" | "different"), Some(_)) => continue,
-            (Some("same" | "different"), None) => format!("no test in {TESTS_FILE}"),
-            _ => "unknown value in the state column".to_owned(),
+            (Some("same" | "different"), None) => {
+                format!("this row has no test listed in {TESTS_FILE}")
+            }
+            _ => "the state column must be same, different or missing".to_owned(),
         };
         findings.push(format!("COMPAT.md: {subject}: {problem}"));
     }
     for subject in tests.keys() {
-        findings.push(format!("{TESTS_FILE}: {subject}: no row in COMPAT.md"));
+        findings.push(format!(
+            "{TESTS_FILE}: {subject}: this entry has no row in COMPAT.md"
+        ));
     }
     findings
 }
@@ -106,9 +110,9 @@ mod tests {
         assert_eq!(
             match_rows_with_tests(page, list),
             [
-                "COMPAT.md: b: no test in xtask/compat-tests.txt",
-                "COMPAT.md: d: unknown value in the state column",
-                "xtask/compat-tests.txt: e: no row in COMPAT.md",
+                "COMPAT.md: b: this row has no test listed in xtask/compat-tests.txt",
+                "COMPAT.md: d: the state column must be same, different or missing",
+                "xtask/compat-tests.txt: e: this entry has no row in COMPAT.md",
             ]
         );
         assert_eq!(

@@ -88,6 +88,6 @@ fn main() -> ExitCode {
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
-        .expect("xtask is in the workspace root")
+        .expect("the xtask directory must have a parent, the workspace root")
         .to_owned()
 }

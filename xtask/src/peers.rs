@@ -176,7 +176,7 @@ pub(crate) fn install_third_party_programs() -> Result<()> {
             ),
             Err(error) => {
                 let reason = format!("{error:#}").replace(['\t', '\n'], " ");
-                eprintln!("{:<20} skipped: {reason}", peer.name);
+                eprintln!("{:<20} could not be installed: {reason}", peer.name);
                 skipped.push_str(&format!("{}\t{reason}\n", peer.name));
             }
         }
@@ -321,7 +321,7 @@ fn fetch_faketime(directory: &Path) -> Result<()> {
         .filter_map(|entry| Some(entry.ok()?.path().join("faketime").join(LIBRARY)))
         .find(|path| path.exists());
     fs::rename(
-        found.context("libfaketime not found in its package")?,
+        found.context("the unpacked Debian package contains no libfaketime library")?,
         directory.join(LIBRARY),
     )?;
     fs::remove_dir_all(unpacked)?;

@@ -23,7 +23,7 @@ const BASELINE_SEEDS: u64 = 5;
 /// One job per core of a CI machine.
 const PARALLEL_JOBS: usize = 2;
 /// The property that the simulator reports as violated after a panic.
-const PANIC: &str = "no machine panics";
+const PANIC: &str = "the simulation must not panic";
 /// The simulator and its dependencies.
 const CRATES: &[&str] = &["proto", "storage", "mvcc", "v2-store", "member", "sim"];
 /// Code added to the copied source tree to enable one planted bug through `PLANTED`.
@@ -83,7 +83,10 @@ pub(crate) fn run(name: &str) -> Result<()> {
             missed += usize::from(!is_found);
         }
     }
-    ensure!(missed == 0, "{missed} planted bugs went undetected");
+    ensure!(
+        missed == 0,
+        "the simulator failed to detect {missed} deliberately planted bugs"
+    );
     Ok(())
 }
 
@@ -179,7 +182,7 @@ fn replace_once(files: &mut Files, file: &Path, (from, to): (&str, &str)) -> Res
     let matches = text.matches(from).count();
     ensure!(
         matches == 1,
-        "source patch matches {matches} times in {}, expected once",
+        "the code to patch for planting bugs occurs {matches} times in {}, expected once",
         file.display()
     );
     *bytes = text.replace(from, to).into();

@@ -65,7 +65,10 @@ impl Programs {
             }
         }
         programs.tests.sort();
-        ensure!(!programs.tests.is_empty(), "no test program was built");
+        ensure!(
+            !programs.tests.is_empty(),
+            "cargo built no test executables"
+        );
         Ok(programs)
     }
 

@@ -65,7 +65,11 @@ fn check_file_style_rules(source: &Source, findings: &mut Vec<String>) {
     }
     for (number, line) in source.text.lines().enumerate() {
         for marker in MARKERS.iter().filter(|marker| line.contains(**marker)) {
-            findings.push(format!("{}:{}: leftover {marker}", source.path, number + 1));
+            findings.push(format!(
+                "{}:{}: leftover {marker} marker in the source",
+                source.path,
+                number + 1
+            ));
         }
     }
     let stem = source

@@ -171,7 +171,7 @@ impl TestCluster {
     pub fn forget_member(&mut self, index: usize) {
         assert!(
             self.nodes[index].process.is_none(),
-            "member is still running"
+            "stop the member before dropping it from the test cluster"
         );
         self.nodes.remove(index);
         let running = self.nodes.iter().enumerate();
@@ -306,7 +306,7 @@ impl TestCluster {
     pub fn wipe_data(&mut self, index: usize) {
         assert!(
             self.nodes[index].process.is_none(),
-            "member is still running"
+            "stop the member before wiping its data"
         );
         fs::remove_dir_all(self.data_directory(index)).expect("failed to remove data directory");
     }
@@ -345,7 +345,7 @@ impl TestCluster {
     pub fn launch(&mut self, index: usize) {
         assert!(
             self.nodes[index].process.is_none(),
-            "member is already running"
+            "cannot launch a member that is already running"
         );
         let process = BackgroundProcess::spawn(&mut self.build_launch_command(index));
         self.lock_member_pids().insert(index, process.pid());
@@ -372,7 +372,7 @@ impl TestCluster {
         let ready = self.wait_for_log_line(index, line, START_LIMIT);
         assert!(
             ready,
-            "member {index} is not ready:\n{}",
+            "member {index} did not become ready; its log:\n{}",
             self.log_lines(index).join("\n")
         );
     }

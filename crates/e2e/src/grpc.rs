@@ -332,7 +332,10 @@ impl RawGrpcStream {
                     self.response_state = match parse_grpc_status(&head.headers) {
                         Some(end) => RawResponseState::Finished(end),
                         None if head.status != http::StatusCode::OK => {
-                            let text = format!("http status {}", head.status.as_u16());
+                            let text = format!(
+                                "gRPC call got HTTP status {} instead of 200",
+                                head.status.as_u16()
+                            );
                             RawResponseState::Finished(Err(RawGrpcError::Transport(text)))
                         }
                         None => RawResponseState::Body(body),
@@ -405,7 +408,7 @@ fn decode_percent(text: &[u8]) -> String {
 }
 
 async fn with_response_timeout<T>(future: impl Future<Output = T>) -> Result<T, RawGrpcError> {
-    let late = || RawGrpcError::Transport("timed out waiting for a response".to_owned());
+    let late = || RawGrpcError::Transport("timed out waiting for a gRPC response".to_owned());
     timeout_ignoring_stalls(LIMIT, future)
         .await
         .ok_or_else(late)

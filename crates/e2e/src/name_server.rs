@@ -62,7 +62,10 @@ impl NameServer {
         let allowed = Command::new("unshare").args(["--mount", "true"]).status();
         let is_allowed = allowed.is_ok_and(|it| it.success());
         let Some((address, udp, tcp)) = bind_dns_port(address).filter(|_| is_allowed) else {
-            record_skip(test, "needs a mount namespace and port 53");
+            record_skip(
+                test,
+                "the test's DNS server needs a mount namespace and port 53",
+            );
             return None;
         };
         let file = folder.join("resolv.conf");

@@ -136,7 +136,9 @@ impl FaultInjectingProxy {
     ) -> u16 {
         let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0"));
         let listener = listener.expect("failed to bind the fault proxy's listener");
-        let proxy_address = listener.local_addr().expect("socket is bound");
+        let proxy_address = listener
+            .local_addr()
+            .expect("the fault proxy's listener must have a local address");
         let paths = self.paths.subscribe();
         let broken = Arc::clone(&self.broken);
         let identify_dialer = Arc::new(identify_dialer);

@@ -67,10 +67,14 @@ impl BackgroundProcess {
     /// # Panics
     /// If stdin is not open or the write fails.
     pub fn write_stdin(&mut self, text: &str) {
-        let input = self.child.stdin.as_mut().expect("stdin is not open");
+        let input = self
+            .child
+            .stdin
+            .as_mut()
+            .expect("the child process's stdin is not open");
         input
             .write_all(text.as_bytes())
-            .expect("failed to write to stdin");
+            .expect("failed to write to the child process's stdin");
     }
 
     /// Closes stdin.
@@ -169,11 +173,20 @@ fn collect_output_lines(reader: PipeReader, shared: &SharedOutput) {
     let mut line = Vec::new();
     while matches!(reader.read_until(b'\n', &mut line), Ok(length) if length > 0) {
         let text = String::from_utf8_lossy(&line).trim_end().to_owned();
-        shared.0.lock().expect("mutex poisoned").lines.push(text);
+        shared
+            .0
+            .lock()
+            .expect("process output mutex is poisoned")
+            .lines
+            .push(text);
         shared.1.notify_all();
         line.clear();
     }
-    shared.0.lock().expect("mutex poisoned").ended = true;
+    shared
+        .0
+        .lock()
+        .expect("process output mutex is poisoned")
+        .ended = true;
     shared.1.notify_all();
 }
 
@@ -204,8 +217,18 @@ pub fn run_to_completion(command: &mut Command, input: &str, limit: Duration) ->
         // The program may close stdin without reading it.
         let _ = stdin.write_all(input.as_bytes());
     }
-    let stdout = read_to_end_in_background(child.stdout.take().expect("stdout is piped"));
-    let stderr = read_to_end_in_background(child.stderr.take().expect("stderr is piped"));
+    let stdout = read_to_end_in_background(
+        child
+            .stdout
+            .take()
+            .expect("the child process's stdout must be piped"),
+    );
+    let stderr = read_to_end_in_background(
+        child
+            .stderr
+            .take()
+            .expect("the child process's stderr must be piped"),
+    );
     let texts = [stdout, stderr].map(|text| {
         let in_time = split_timeout(limit).find_map(|step| text.recv_timeout(step).ok());
         in_time.unwrap_or_else(|| {

@@ -80,7 +80,10 @@ impl SingleMemberServer {
     /// # Panics
     /// If the server is already running.
     pub fn launch(&mut self) {
-        assert!(self.process.is_none(), "server is already running");
+        assert!(
+            self.process.is_none(),
+            "cannot launch a server that is already running"
+        );
         self.process = Some(BackgroundProcess::spawn(
             &mut self.launch_command(self.port),
         ));

@@ -66,7 +66,10 @@ impl SmallDisk {
                 .is_some()
         };
         let Some(keeper) = keeper.filter(is_mounted) else {
-            record_skip(test, "needs a mount namespace and loop devices");
+            record_skip(
+                test,
+                "the test's small disk needs a mount namespace and loop devices",
+            );
             return None;
         };
         let pid = keeper.pid();
@@ -90,7 +93,7 @@ impl SmallDisk {
     /// # Panics
     /// If `statvfs` fails.
     pub fn free_bytes(&self) -> u64 {
-        let disk = statvfs(&self.data).expect("the disk is mounted");
+        let disk = statvfs(&self.data).expect("the test's small disk must be mounted");
         disk.f_bavail * disk.f_frsize
     }
 

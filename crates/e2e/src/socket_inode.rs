@@ -41,7 +41,7 @@ pub(crate) fn find_inode(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
         SocketFlags::CLOEXEC,
         Some(netlink::SOCK_DIAG),
     );
-    let kernel = kernel.expect("the kernel supports sock_diag");
+    let kernel = kernel.expect("cannot open a sock_diag netlink socket");
     rustix::io::write(&kernel, &request.concat()).expect("failed to send sock_diag request");
     let mut reply = [0; INODE.end];
     rustix::io::read(&kernel, &mut reply).expect("failed to read sock_diag reply");

@@ -106,7 +106,7 @@ impl EtcdctlScriptRunner {
         {
             let (major, minor) = release
                 .split_once('.')
-                .expect("release must be MAJOR.MINOR");
+                .expect("an etcd version in an etcdctl script must be MAJOR.MINOR");
             let least = (
                 major.parse().expect("invalid major version in script"),
                 minor.parse().expect("invalid minor version in script"),

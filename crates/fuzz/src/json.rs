@@ -46,7 +46,7 @@ pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
     };
     let sample = &SAMPLES[usize::from(*selector) % SAMPLES.len()];
     let message = Route::find(sample.path)
-        .expect("every sample path has a gateway route")
+        .expect("every sample path must have a gateway route")
         .request;
     let objects = split_json_objects(body);
     let reference = Deserializer::from_slice(body).into_iter::<Value>().next();
@@ -56,7 +56,7 @@ pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
             let is_syntax_error = !error.to_string().starts_with("proto:");
             assert!(
                 !is_syntax_error || !matches!(reference, Some(Ok(_))),
-                "valid JSON was refused: {error}"
+                "the gateway reported a syntax error in valid JSON: {error}"
             );
             return false;
         }
@@ -73,7 +73,7 @@ pub(crate) fn fuzz_json_request(input: &[u8]) -> bool {
     );
     let mut text = Vec::new();
     encode(message, &bytes, &mut text).expect("a decoded request must encode back to JSON");
-    serde_json::from_slice::<Value>(&text).expect("the encoder writes JSON");
+    serde_json::from_slice::<Value>(&text).expect("the gateway's encoder must write valid JSON");
     assert_eq!(
         decode(message, &text),
         Ok(bytes),

@@ -22,7 +22,10 @@ fn main() -> ExitCode {
     if let Some(path) = argument.strip_prefix('@') {
         return match std::fs::read(path) {
             Ok(bytes) => {
-                eprintln!("input accepted: {}", target.run(&bytes));
+                eprintln!(
+                    "the fuzz target accepted the input as valid: {}",
+                    target.run(&bytes)
+                );
                 ExitCode::SUCCESS
             }
             Err(error) => {
@@ -47,7 +50,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
         if number % INPUTS_PER_PROGRESS_LINE == 0 {
-            eprintln!("{number} of {inputs} inputs done");
+            eprintln!("{number} of {inputs} fuzz inputs done");
         }
     }
     ExitCode::SUCCESS

@@ -22,7 +22,11 @@ pub(crate) fn fuzz_grpc_call(bytes: &[u8]) -> bool {
     let mut is_accepted = false;
     for request in requests.filter(|request| check::txn(request, 128).is_ok()) {
         let again = TxnRequest::decode(&request.encode_to_vec()[..]);
-        assert_eq!(again, Ok(request), "an accepted request decodes again");
+        assert_eq!(
+            again,
+            Ok(request),
+            "an accepted txn request must survive a protobuf round trip"
+        );
         is_accepted = true;
     }
     is_accepted

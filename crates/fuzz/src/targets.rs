@@ -116,7 +116,10 @@ fn fuzz_segment(bytes: &[u8]) -> bool {
         .flatten()
         .map(|found| found.revision)
         .collect();
-    assert!(positions.is_sorted(), "changes must be sorted");
+    assert!(
+        positions.is_sorted(),
+        "a segment's changes must be sorted by revision"
+    );
     for position in &positions {
         let found = segment.find(*position);
         assert!(
@@ -164,7 +167,10 @@ fn fuzz_manifest(bytes: &[u8]) -> bool {
             // Older format versions are re-encoded in the newest one.
             let encoded = manifest.encode();
             if encoded[8..12] == bytes[8..12] {
-                assert_eq!(encoded, bytes, "the manifest must round-trip");
+                assert_eq!(
+                    encoded, bytes,
+                    "a decoded manifest must encode back to the same bytes"
+                );
             }
             true
         }
@@ -211,7 +217,7 @@ fn fuzz_bolt(bytes: &[u8]) -> bool {
             let read = source.read.get() - before;
             assert!(
                 read <= 2 * bytes.len() as u64,
-                "pages must not be read repeatedly"
+                "scanning a bbolt bucket must not read more than twice the file's size"
             );
         }
         Ok::<(), BoltReadError>(())

@@ -158,7 +158,10 @@ fn shrink_seed(options: &CliOptions) -> bool {
             visible[from..]
                 .iter()
                 .for_each(|line| print_line(&abbreviate_line(line)));
-            print_line(&format!("reduced options: {:?}", small.options));
+            print_line(&format!(
+                "smallest options found that still fail: {:?}",
+                small.options
+            ));
             show_violations(&report);
             false
         }

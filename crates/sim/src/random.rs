@@ -43,7 +43,10 @@ impl SimRng {
     ///
     /// If `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "bound must be positive");
+        assert!(
+            bound > 0,
+            "the upper bound for a random number must be positive"
+        );
         // The modulo bias is under 2^-32 for the small bounds used here.
         self.next_u64() % bound
     }
@@ -54,7 +57,10 @@ impl SimRng {
     ///
     /// When `high` is below `low`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "an interval needs low <= high");
+        assert!(
+            low <= high,
+            "the range for a random number needs low <= high"
+        );
         low + self.below(high - low + 1)
     }
 

@@ -7,7 +7,7 @@ use crate::checkers::{self, Violation};
 use crate::world::{EventCounts, FaultCoverage, RunOptions, Simulation};
 
 /// Property name under which panics are reported. `cargo xtask sim --planted` matches this text.
-pub const PANIC: &str = "no machine panics";
+pub const PANIC: &str = "the simulation must not panic";
 
 /// The result of one simulation run.
 #[derive(Debug)]

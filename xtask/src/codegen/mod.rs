@@ -31,7 +31,10 @@ pub(crate) fn check_up_to_date() -> Result<()> {
         for entry in fs::read_dir(fresh.join(folder))? {
             let path = Path::new(folder).join(entry?.file_name());
             if fs::read(fresh.join(&path))? != fs::read(root().join(&path)).unwrap_or_default() {
-                bail!("{} is stale: run `cargo xtask codegen`", path.display());
+                bail!(
+                    "generated file {} is stale: run `cargo xtask codegen`",
+                    path.display()
+                );
             }
         }
     }

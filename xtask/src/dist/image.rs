@@ -102,7 +102,7 @@ fn busybox_entries(debian: &Path) -> Result<Vec<Entry>> {
     let binary = candidates
         .iter()
         .find(|path| path.exists())
-        .context("busybox not found in its package")?;
+        .context("the unpacked Debian package contains no busybox binary")?;
     let applets = output(Command::new(binary).arg("--list"))?;
     let links = applets
         .lines()

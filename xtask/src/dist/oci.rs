@@ -58,20 +58,22 @@ pub(super) fn merge_into_multiarch_image(inputs: &[PathBuf], output: &Path) -> R
     let mut annotations = None;
     for input in inputs {
         let name = input.display();
-        let layout = OciImageLayout::read(input).with_context(|| format!("cannot read {name}"))?;
+        let layout = OciImageLayout::read(input)
+            .with_context(|| format!("cannot read image archive {name}"))?;
         let (descriptor, names) = layout
             .single_image_descriptor_and_annotations()
-            .with_context(|| format!("cannot read {name}"))?;
+            .with_context(|| format!("cannot find the image in archive {name}"))?;
         let tag = &names[TAG_ANNOTATION];
         let expected = &annotations.get_or_insert_with(|| names.clone())[TAG_ANNOTATION];
         ensure!(
             tag == expected,
-            "image {name} is tagged {tag}, expected {expected}"
+            "cannot merge container images with different tags: {name} has {tag}, but the first \
+             archive has {expected}"
         );
         let platform = &descriptor["platform"];
         ensure!(
             manifests.iter().all(|other| other["platform"] != *platform),
-            "cannot merge {name}: there is already an image for {}",
+            "cannot merge {name}: an earlier archive already has an image for architecture {}",
             platform["architecture"]
         );
         manifests.push(descriptor);
@@ -80,7 +82,7 @@ pub(super) fn merge_into_multiarch_image(inputs: &[PathBuf], output: &Path) -> R
         }
     }
     let mut descriptor = merged.add_blob(INDEX, image_index(&manifests).to_string());
-    descriptor["annotations"] = annotations.context("no images to merge")?;
+    descriptor["annotations"] = annotations.context("no container images to merge")?;
     let stem = inputs[0].file_stem().unwrap_or_default().display();
     merged.write(
         &output.join(format!("{stem}-multiarch.tar")),
@@ -121,7 +123,7 @@ impl OciImageLayout {
         let image = &index["manifests"][0];
         ensure!(
             image["mediaType"] == MANIFEST && index["manifests"][1].is_null(),
-            "expected a single-platform image"
+            "the archive must contain exactly one single-platform image"
         );
         let manifest = self.parse_json(&blob_path(image))?;
         let config = self.parse_json(&blob_path(&manifest["config"]))?;

@@ -234,7 +234,7 @@ impl TestCluster {
     /// # Panics
     /// If the members' hashes do not match in time.
     pub fn wait_for_equal_hashes(&self) -> (u64, i64) {
-        self.poll_until("agreement on the hash", || {
+        self.poll_until("equal KV hashes on all members", || {
             // If a member times out, the next poll retries.
             let reported = self.etcdctl(&["endpoint", "hashkv", "-w", "json"]);
             let parsed: serde_json::Value = serde_json::from_str(&reported.stdout).ok()?;

@@ -92,7 +92,11 @@ impl fmt::Display for ResponseMismatch {
         for step in &self.steps {
             writeln!(f, "  {step:?}")?;
         }
-        write!(f, "first:  {}\nsecond: {}", self.first, self.second)
+        write!(
+            f,
+            "first server: {}\nsecond server: {}",
+            self.first, self.second
+        )
     }
 }
 

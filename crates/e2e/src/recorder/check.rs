@@ -10,12 +10,12 @@ use super::{
 /// Revision of the empty store.
 const FIRST_REVISION: i64 = 1;
 
-/// Returns one line per violation, prefixed with the name of the violated property.
+/// Returns one line per violation, prefixed with the kind of violation.
 pub fn find_violations(evidence: &RecordedHistory) -> Vec<String> {
     let mut found: Vec<String> = evidence
         .errors
         .iter()
-        .map(|text| format!("trouble: the workload failed: {text}"))
+        .map(|text| format!("workload error: {text}"))
         .collect();
     let history = group_by_revision(&evidence.events);
     found.extend(find_event_gaps_and_duplicates(&evidence.events));
@@ -26,10 +26,9 @@ pub fn find_violations(evidence: &RecordedHistory) -> Vec<String> {
         evidence, &history, &unsent,
     ));
     for (worker, operations) in evidence.workers.iter().enumerate() {
-        found
-            .extend(find_revision_regressions(operations).map(|text| {
-                format!("forward: worker {worker} saw revisions out of order: {text}")
-            }));
+        found.extend(find_revision_regressions(operations).map(|text| {
+            format!("revision regression: worker {worker} saw revisions out of order: {text}")
+        }));
     }
     found.extend(evidence.all_operations().filter_map(find_stale_response));
     found.extend(find_reads_contradicting_history(evidence));
@@ -61,11 +60,11 @@ fn find_event_gaps_and_duplicates(events: &[RecordedEvent]) -> Vec<String> {
         }
         if *revision != last && *revision != last + 1 {
             found.push(format!(
-                "once: watch events jumped from revision {last} to {revision}"
+                "event gap or duplicate: watch events jumped from revision {last} to {revision}"
             ));
         } else if !keys.insert(&change.key) {
             found.push(format!(
-                "once: the watcher saw key {} twice at revision {revision}",
+                "event gap or duplicate: the watcher saw key {} twice at revision {revision}",
                 change.key
             ));
         }
@@ -82,12 +81,13 @@ fn find_watcher_disagreements(evidence: &RecordedHistory) -> Vec<String> {
         let differ = |(one, two): &(&RecordedEvent, &RecordedEvent)| bare(one) != bare(two);
         if let Some((one, two)) = pairs.clone().find(differ) {
             found.push(format!(
-                "alike: watcher {number} saw {two:?}, but the first watcher saw {one:?}"
+                "watcher mismatch: watcher {number} saw {two:?}, but the first watcher saw {one:?}"
             ));
         } else if other.len() != evidence.events.len() {
             let (seen, all) = (other.len(), evidence.events.len());
             found.push(format!(
-                "alike: watcher {number} saw {seen} events, but the first watcher saw {all}"
+                "watcher mismatch: watcher {number} saw {seen} events, but the first watcher saw \
+                 {all}"
             ));
         }
     }
@@ -113,8 +113,9 @@ fn find_stale_response(operation: &RecordedOperation) -> Option<String> {
         } => ("read", *revision, *floor),
         _ => return None,
     };
-    (revision < least)
-        .then(|| format!("fresh: {what} returned revision {revision}, expected at least {least}"))
+    (revision < least).then(|| {
+        format!("stale response: {what} returned revision {revision}, expected at least {least}")
+    })
 }
 
 fn find_wrong_cas_outcomes(evidence: &RecordedHistory) -> Vec<String> {
@@ -138,14 +139,16 @@ fn find_wrong_cas_outcomes(evidence: &RecordedHistory) -> Vec<String> {
             revision: Some(revision),
             ..
         } if !holds(condition, revision - 1) => Some(format!(
-            "condition: compare-and-swap wrongly succeeded at revision {revision}: {condition:?}"
+            "wrong comparison: compare-and-swap wrongly succeeded at revision {revision}: \
+             {condition:?}"
         )),
         RecordedOperation::FailedCas {
             condition,
             revision,
             ..
         } if holds(condition, *revision) => Some(format!(
-            "condition: compare-and-swap wrongly failed at revision {revision}: {condition:?}"
+            "wrong comparison: compare-and-swap wrongly failed at revision {revision}: \
+             {condition:?}"
         )),
         _ => None,
     };
@@ -166,7 +169,8 @@ fn find_lost_writes(evidence: &RecordedHistory, history: &ChangesByRevision<'_>)
         let actual = history.get(revision);
         if actual != Some(&changes.iter().collect()) {
             found.push(format!(
-                "kept: {changes:?} was acknowledged at revision {revision}, but the history has {actual:?}"
+                "lost write: {changes:?} was acknowledged at revision {revision}, but the \
+                 history has {actual:?}"
             ));
         }
     }
@@ -244,7 +248,7 @@ fn find_reads_contradicting_history(evidence: &RecordedHistory) -> Vec<String> {
     for (revision, seen) in reads {
         if revision > last {
             found.push(format!(
-                "state: read at revision {revision}, but the history ends at {last}"
+                "wrong read: read at revision {revision}, but the history ends at {last}"
             ));
         }
         while let Some(event) = events.next_if(|event| event.revision <= revision) {
@@ -256,7 +260,7 @@ fn find_reads_contradicting_history(evidence: &RecordedHistory) -> Vec<String> {
         }
         for wrong in seen.into_iter().filter(|seen| **seen != state) {
             found.push(format!(
-                "state: read at revision {revision} returned {wrong:?} instead of {state:?}"
+                "wrong read: read at revision {revision} returned {wrong:?} instead of {state:?}"
             ));
         }
     }

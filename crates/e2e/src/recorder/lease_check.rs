@@ -37,13 +37,14 @@ pub(super) fn find_lease_violations(
     for (lease, known) in &known {
         if known.alive_after_revoke {
             found.push(format!(
-                "revoked: lease {lease} was renewed after it was revoked"
+                "incomplete revoke: lease {lease} was renewed after it was revoked"
             ));
         }
         if let Some(at) = known.first_missing_at.filter(|at| *at < known.lives_until) {
             let until = known.lives_until;
             found.push(format!(
-                "early: lease {lease} was gone at {at:?} but should have lived until {until:?}"
+                "early expiry: lease {lease} was gone at {at:?} but should have lived until \
+                 {until:?}"
             ));
         }
     }
@@ -128,7 +129,8 @@ fn replay_history_checking_leases(
         if unsent.contains(revision) {
             let Some(lease) = attachments.lease_whose_keys_are_all_deleted(changes) else {
                 found.push(format!(
-                    "sent: the watcher saw {changes:?} at revision {revision}, but no worker wrote that"
+                    "phantom write: the watcher saw {changes:?} at revision {revision}, but no \
+                     worker wrote that"
                 ));
                 continue;
             };
@@ -138,7 +140,8 @@ fn replay_history_checking_leases(
             if !known.revoke_sent && at < known.lives_until {
                 let until = known.lives_until;
                 found.push(format!(
-                    "early: lease {lease} ended at {at:?} (revision {revision}) but should have lived until {until:?}"
+                    "early expiry: lease {lease} ended at {at:?} (revision {revision}) but \
+                     should have lived until {until:?}"
                 ));
             }
         }
@@ -147,7 +150,8 @@ fn replay_history_checking_leases(
             let revoked = known.get(&change.lease).and_then(|known| known.revoked_at);
             if ended.contains(&change.lease) || revoked.is_some_and(|at| at < *revision) {
                 found.push(format!(
-                    "revoked: {change:?} was applied at revision {revision}, after its lease had ended"
+                    "incomplete revoke: {change:?} was applied at revision {revision}, after its \
+                     lease had ended"
                 ));
             }
         }
@@ -190,7 +194,8 @@ impl AttachedKeyIndex {
             revokes.pop_first();
             if let Some(keys) = self.keys_by_lease.get(&lease) {
                 found.push(format!(
-                    "revoked: keys {keys:?} still exist after lease {lease} was revoked at revision {at}"
+                    "incomplete revoke: keys {keys:?} still exist after lease {lease} was \
+                     revoked at revision {at}"
                 ));
             }
         }
@@ -216,20 +221,21 @@ fn check_final_leases(
         let exists = ending.leases.contains_key(lease);
         if known.granted && !known.revoke_sent && !exists && known.lives_until > ending.at {
             found.push(format!(
-                "leases: lease {lease} is gone but should have lived until {:?}",
+                "wrong lease list: lease {lease} is gone but should have lived until {:?}",
                 known.lives_until
             ));
         }
         if known.revoked_at.is_some() && exists {
             found.push(format!(
-                "revoked: lease {lease} was revoked but still exists at the end"
+                "incomplete revoke: lease {lease} was revoked but still exists at the end"
             ));
         }
         let renewed = known.last_possible_renewal.max(ending.last_start);
         let limit = known.lives_until.max(renewed + known.ttl) + LEASE_EXPIRY_GRACE;
         if known.granted && exists && limit < ending.at {
             found.push(format!(
-                "late: lease {lease} still exists at {:?} but should have expired by {limit:?}",
+                "late expiry: lease {lease} still exists at {:?} but should have expired by \
+                 {limit:?}",
                 ending.at
             ));
         }
@@ -237,20 +243,21 @@ fn check_final_leases(
     for (lease, keys) in &ending.leases {
         if !known.contains_key(lease) {
             found.push(format!(
-                "leases: lease {lease} exists, but no worker requested it"
+                "wrong lease list: lease {lease} exists, but no worker requested it"
             ));
         }
         let expected = attached.get(lease).cloned().unwrap_or_default();
         if *keys != expected {
             found.push(format!(
-                "attached: lease {lease} has keys {keys:?} instead of {expected:?}"
+                "wrong lease keys: lease {lease} has keys {keys:?} instead of {expected:?}"
             ));
         }
     }
     for (lease, keys) in attached {
         if !ending.leases.contains_key(lease) {
             found.push(format!(
-                "attached: keys {keys:?} are attached to lease {lease}, which does not exist"
+                "wrong lease keys: keys {keys:?} are attached to lease {lease}, which does not \
+                 exist"
             ));
         }
     }

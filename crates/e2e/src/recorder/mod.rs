@@ -6,20 +6,25 @@
 //! checked. In a cluster there is one watcher per member, and workers and watchers fail over to the next
 //! member.
 //!
-//! - **kept**: every acknowledged write is in the history at its revision, complete and with its lease.
-//! - **sent**: every revision matches one write sent by a worker, or deletes exactly the keys of one lease.
-//! - **forward**: no worker sees the revision decrease.
-//! - **once**: the watcher sees each revision once, in order and without gaps.
-//! - **alike**: all watchers see the same events.
-//! - **fresh**: no write, swap or linearizable read returns a revision older than one observed before it was
-//!   sent. With **state** and **kept**, this implies linearizability.
-//! - **state**: every read, even a serializable one, matches the history at its revision.
-//! - **condition**: every swap succeeds or fails as the preceding history requires.
-//! - **early**: a lease lives for its full TTL after the last acknowledged keep-alive.
-//! - **revoked**: after an acknowledged revoke, the lease and its keys never reappear.
-//! - **late**: an abandoned lease expires within a bounded time, even across restarts.
-//! - **leases**: at the end, the server lists exactly the live leases.
-//! - **attached**: at the end, each lease has the keys that the history attached to it.
+//! Each violation is reported under one of these names:
+//!
+//! | violation | broken rule |
+//! |---|---|
+//! | lost write | every acknowledged write is in the history at its revision, complete and with its lease |
+//! | phantom write | every revision matches one write sent by a worker, or deletes exactly the keys of one lease |
+//! | revision regression | no worker sees the revision decrease |
+//! | event gap or duplicate | the watcher sees each revision once, in order and without gaps |
+//! | watcher mismatch | all watchers see the same events |
+//! | stale response | no write, swap or linearizable read returns a revision older than one observed before it was sent |
+//! | wrong read | every read, even a serializable one, matches the history at its revision |
+//! | wrong comparison | every swap succeeds or fails as the preceding history requires |
+//! | early expiry | a lease lives for its full TTL after the last acknowledged keep-alive |
+//! | incomplete revoke | after an acknowledged revoke, the lease and its keys never reappear |
+//! | late expiry | an abandoned lease expires within a bounded time, even across restarts |
+//! | wrong lease list | at the end, the server lists exactly the live leases |
+//! | wrong lease keys | at the end, each lease has the keys that the history attached to it |
+//!
+//! A history without stale responses, wrong reads and lost writes is linearizable.
 //!
 //! Timing is conservative: a TTL counts from when the keep-alive was *sent*, and an expiry from when its
 //! event *arrived*.

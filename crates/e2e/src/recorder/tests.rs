@@ -292,7 +292,7 @@ fn checker_accepts_valid_histories() {
 #[test]
 fn checker_reports_stale_linearizable_read() {
     // The same read is allowed if it is serializable.
-    assert_cluster_violation("fresh", |evidence| {
+    assert_cluster_violation("stale response", |evidence| {
         evidence.workers[1][1] = sent_after_revision(read_op(3, &[("a", "1"), ("c", "3")]), 4);
     });
     let mut evidence = valid_cluster_history();
@@ -302,28 +302,28 @@ fn checker_reports_stale_linearizable_read() {
 
 #[test]
 fn checker_reports_write_at_already_observed_revision() {
-    assert_cluster_violation("fresh", |evidence| {
+    assert_cluster_violation("stale response", |evidence| {
         evidence.workers[1][0] = sent_after_revision(write_op(&[unleased_change("c", "3")], 3), 3);
     });
 }
 
 #[test]
 fn checker_reports_failed_cas_at_stale_revision() {
-    assert_cluster_violation("fresh", |evidence| {
+    assert_cluster_violation("stale response", |evidence| {
         evidence.workers[0][2] = sent_after_revision(failed_cas_op("a", 2, 4), 5);
     });
 }
 
 #[test]
 fn checker_reports_serializable_read_of_nonexistent_state() {
-    assert_cluster_violation("state", |evidence| {
+    assert_cluster_violation("wrong read", |evidence| {
         evidence.workers[1][2] = into_serializable(read_op(2, &[("a", "4")]));
     });
 }
 
 #[test]
 fn checker_reports_read_beyond_last_revision() {
-    assert_cluster_violation("state", |evidence| {
+    assert_cluster_violation("wrong read", |evidence| {
         evidence.workers[1][2] = into_serializable(read_op(7, &[("a", "6"), ("c", "3")]));
     });
 }
@@ -332,33 +332,33 @@ fn checker_reports_read_beyond_last_revision() {
 fn checker_reports_cas_that_should_have_failed() {
     // Two compare-and-swaps that must fail: the key has been deleted meanwhile, or it exists although it must
     // not.
-    assert_cluster_violation("condition", |evidence| {
+    assert_cluster_violation("wrong comparison", |evidence| {
         evidence.workers[0][5] = successful_cas_op("a", 4, "6", 6);
     });
-    assert_cluster_violation("condition", |evidence| {
+    assert_cluster_violation("wrong comparison", |evidence| {
         evidence.workers[0][1] = successful_cas_op("a", 0, "4", 4);
     });
 }
 
 #[test]
 fn checker_reports_cas_that_should_have_succeeded() {
-    assert_cluster_violation("condition", |evidence| {
+    assert_cluster_violation("wrong comparison", |evidence| {
         evidence.workers[0][2] = failed_cas_op("a", 4, 4);
     });
-    assert_cluster_violation("condition", |evidence| {
+    assert_cluster_violation("wrong comparison", |evidence| {
         evidence.workers[0][4] = failed_cas_op("a", 0, 5);
     });
 }
 
 #[test]
 fn checker_reports_watchers_with_different_events() {
-    assert_cluster_violation("alike", |evidence| {
+    assert_cluster_violation("watcher mismatch", |evidence| {
         evidence.other_watchers[0].pop();
     });
-    assert_cluster_violation("alike", |evidence| {
+    assert_cluster_violation("watcher mismatch", |evidence| {
         evidence.other_watchers[0][1] = event(3, "c", "invented");
     });
-    assert_cluster_violation("alike", |evidence| {
+    assert_cluster_violation("watcher mismatch", |evidence| {
         let again = evidence.other_watchers[0][2].clone();
         evidence.other_watchers[0].insert(2, again);
     });
@@ -366,7 +366,7 @@ fn checker_reports_watchers_with_different_events() {
 
 #[test]
 fn checker_reports_early_lease_expiry_seen_by_second_watcher() {
-    assert_lease_violation("early", |evidence| {
+    assert_lease_violation("early expiry", |evidence| {
         evidence.other_watchers.push(evidence.events.clone());
         for event in &mut evidence.other_watchers[0][7..] {
             event.at = Duration::from_secs(13);
@@ -376,28 +376,28 @@ fn checker_reports_early_lease_expiry_seen_by_second_watcher() {
 
 #[test]
 fn checker_reports_lost_acknowledged_write() {
-    assert_violation("kept", |evidence| {
+    assert_violation("lost write", |evidence| {
         evidence.workers[1].push(write_op(&[unleased_change("d", "9")], 5));
     });
 }
 
 #[test]
 fn checker_reports_acknowledged_write_at_wrong_revision() {
-    assert_violation("kept", |evidence| {
+    assert_violation("lost write", |evidence| {
         evidence.workers[0][0] = write_op(&[unleased_change("a", "1")], 3);
     });
 }
 
 #[test]
 fn checker_reports_partially_applied_txn() {
-    assert_violation("kept", |evidence| {
+    assert_violation("lost write", |evidence| {
         evidence.events.pop();
     });
 }
 
 #[test]
 fn checker_reports_partially_applied_unacknowledged_txn() {
-    assert_violation("sent", |evidence| {
+    assert_violation("phantom write", |evidence| {
         let both = [unleased_change("c", "3"), unleased_change("d", "3")];
         evidence.workers[1][0] = write_op(&both, 0);
     });
@@ -405,90 +405,96 @@ fn checker_reports_partially_applied_unacknowledged_txn() {
 
 #[test]
 fn checker_reports_watch_event_with_unwritten_value() {
-    assert_violation("sent", |evidence| {
+    assert_violation("phantom write", |evidence| {
         evidence.events.push(event(5, "a", "invented"));
     });
 }
 
 #[test]
 fn checker_reports_write_applied_twice() {
-    assert_violation("sent", |evidence| evidence.events.push(event(5, "c", "3")));
+    assert_violation("phantom write", |evidence| {
+        evidence.events.push(event(5, "c", "3"))
+    });
 }
 
 #[test]
 fn checker_reports_decreasing_revision() {
-    assert_violation("forward", |evidence| {
+    assert_violation("revision regression", |evidence| {
         evidence.workers[0].push(read_op(3, &[("a", "1"), ("c", "3")]));
     });
 }
 
 #[test]
 fn checker_reports_two_writes_at_same_revision() {
-    assert_violation("forward", |evidence| {
+    assert_violation("revision regression", |evidence| {
         evidence.workers[0].insert(1, write_op(&[unleased_change("a", "1")], 2));
     });
 }
 
 #[test]
 fn checker_reports_missing_watch_event() {
-    assert_violation("once", |evidence| {
+    assert_violation("event gap or duplicate", |evidence| {
         evidence.events.remove(1);
     });
 }
 
 #[test]
 fn checker_reports_missing_first_watch_event() {
-    assert_violation("once", |evidence| {
+    assert_violation("event gap or duplicate", |evidence| {
         evidence.events.remove(0);
     });
 }
 
 #[test]
 fn checker_reports_duplicate_watch_event() {
-    assert_violation("once", |evidence| {
+    assert_violation("event gap or duplicate", |evidence| {
         evidence.events.insert(1, event(2, "a", "1"));
     });
 }
 
 #[test]
 fn checker_reports_out_of_order_events() {
-    assert_violation("once", |evidence| evidence.events.swap(0, 1));
+    assert_violation("event gap or duplicate", |evidence| {
+        evidence.events.swap(0, 1)
+    });
 }
 
 #[test]
 fn checker_reports_read_missing_an_earlier_write() {
-    assert_violation("state", |evidence| {
+    assert_violation("wrong read", |evidence| {
         evidence.workers[1][1] = read_op(3, &[("a", "1")]);
     });
 }
 
 #[test]
 fn checker_reports_lost_lease() {
-    assert_violation("leases", |evidence| evidence.final_state.leases.clear());
+    assert_violation("wrong lease list", |evidence| {
+        evidence.final_state.leases.clear()
+    });
 }
 
 #[test]
 fn checker_reports_watch_error() {
-    assert_violation("trouble", |evidence| {
+    assert_violation("workload error", |evidence| {
         evidence.errors.push("the watch was cancelled".to_owned());
     });
 }
 
 #[test]
 fn checker_reports_lease_that_was_never_granted() {
-    assert_lease_violation("leases", |evidence| {
+    assert_lease_violation("wrong lease list", |evidence| {
         evidence.final_state.leases.insert(99, BTreeSet::new());
     });
 }
 
 #[test]
 fn checker_reports_write_stored_without_its_lease() {
-    assert_lease_violation("kept", |evidence| evidence.events[3].change.lease = 0);
+    assert_lease_violation("lost write", |evidence| evidence.events[3].change.lease = 0);
 }
 
 #[test]
 fn checker_reports_read_missing_the_lease_id() {
-    assert_lease_violation("state", |evidence| {
+    assert_lease_violation("wrong read", |evidence| {
         let state = [("k", "3"), ("m", "5")];
         evidence.workers.push(vec![read_op(8, &state)]);
     });
@@ -496,42 +502,42 @@ fn checker_reports_read_missing_the_lease_id() {
 
 #[test]
 fn checker_reports_lease_missing_an_attached_key() {
-    assert_lease_violation("attached", |evidence| {
+    assert_lease_violation("wrong lease keys", |evidence| {
         evidence.final_state.leases.insert(40, BTreeSet::new());
     });
 }
 
 #[test]
 fn checker_reports_lease_listing_a_detached_key() {
-    assert_lease_violation("attached", |evidence| {
+    assert_lease_violation("wrong lease keys", |evidence| {
         evidence.final_state = final_leases(16, &[(40, &["k", "m"])]);
     });
 }
 
 #[test]
 fn checker_reports_key_outliving_expired_lease() {
-    assert_lease_violation("attached", |evidence| {
+    assert_lease_violation("wrong lease keys", |evidence| {
         evidence.events.truncate(7);
     });
 }
 
 #[test]
 fn checker_reports_lease_expiry_deleting_only_some_keys() {
-    assert_lease_violation("sent", |evidence| {
+    assert_lease_violation("phantom write", |evidence| {
         evidence.events.pop();
     });
 }
 
 #[test]
 fn checker_reports_expiry_deleting_a_detached_key() {
-    assert_lease_violation("sent", |evidence| {
+    assert_lease_violation("phantom write", |evidence| {
         evidence.events.push(delete_event_at(8, 14, "m"));
     });
 }
 
 #[test]
 fn checker_reports_lease_expiring_before_renewed_ttl_ends() {
-    assert_lease_violation("early", |evidence| {
+    assert_lease_violation("early expiry", |evidence| {
         for event in &mut evidence.events[7..] {
             event.at = Duration::from_secs(13);
         }
@@ -540,14 +546,14 @@ fn checker_reports_lease_expiring_before_renewed_ttl_ends() {
 
 #[test]
 fn checker_reports_successful_keep_alive_after_expiry() {
-    assert_lease_violation("early", |evidence| {
+    assert_lease_violation("early expiry", |evidence| {
         evidence.workers[0].push(keep_alive_op(20, 15, KeepAliveOutcome::Alive(TTL)));
     });
 }
 
 #[test]
 fn checker_reports_keep_alive_rejected_within_ttl() {
-    assert_lease_violation("early", |evidence| {
+    assert_lease_violation("early expiry", |evidence| {
         evidence.workers[0].push(keep_alive_op(40, 18, KeepAliveOutcome::Gone));
     });
 }
@@ -571,7 +577,7 @@ fn checker_accepts_either_outcome_of_unacknowledged_revoke() {
 
 #[test]
 fn checker_reports_key_outliving_revoked_lease() {
-    assert_lease_violation("revoked", |evidence| {
+    assert_lease_violation("incomplete revoke", |evidence| {
         evidence.events.remove(6);
         // Another change takes the revision, so that nothing else is wrong with the history.
         evidence.events.insert(6, event(7, "c", "6"));
@@ -583,7 +589,7 @@ fn checker_reports_key_outliving_revoked_lease() {
 
 #[test]
 fn checker_reports_key_attached_to_revoked_lease() {
-    assert_lease_violation("revoked", |evidence| {
+    assert_lease_violation("incomplete revoke", |evidence| {
         evidence.workers[0].push(write_op(&[leased_change("z", "9", 30)], 9));
         evidence
             .events
@@ -593,21 +599,21 @@ fn checker_reports_key_attached_to_revoked_lease() {
 
 #[test]
 fn checker_reports_revoked_lease_reappearing() {
-    assert_lease_violation("revoked", |evidence| {
+    assert_lease_violation("incomplete revoke", |evidence| {
         evidence.final_state.leases.insert(30, BTreeSet::new());
     });
 }
 
 #[test]
 fn checker_reports_successful_keep_alive_after_revoke() {
-    assert_lease_violation("revoked", |evidence| {
+    assert_lease_violation("incomplete revoke", |evidence| {
         evidence.workers[0].push(keep_alive_op(30, 9, KeepAliveOutcome::Alive(TTL)));
     });
 }
 
 #[test]
 fn checker_reports_lease_that_never_expires() {
-    assert_lease_violation("late", |evidence| {
+    assert_lease_violation("late expiry", |evidence| {
         evidence.final_state.at = Duration::from_secs(9 + 1) + TTL + LEASE_EXPIRY_GRACE;
     });
 }

@@ -14,7 +14,7 @@ pub(super) fn check_contiguous_revisions(history: &RunHistory) -> Result<(), Str
     for (expected, found) in (2..).zip(history.published.keys()) {
         if *found != expected {
             return Err(format!(
-                "gap in revisions: revision {found} was published, expected {expected}"
+                "gap in revisions: revision {found} became visible to readers, expected {expected}"
             ));
         }
     }
@@ -76,7 +76,7 @@ pub(super) fn check_no_lost_writes(history: &RunHistory) -> Result<(), String> {
         let revision = reply.revision().unwrap_or_default();
         let Some((_, changes)) = history.published.get(&revision) else {
             return Err(format!(
-                "acknowledged revision {revision} was never published: {operation:?}"
+                "acknowledged revision {revision} never became visible to readers: {operation:?}"
             ));
         };
         for (key, value) in written_pairs(&operation.request) {

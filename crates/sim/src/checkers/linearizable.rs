@@ -39,13 +39,15 @@ pub(super) fn check_real_time_order(history: &RunHistory) -> Result<(), String> 
         );
         if revision < before && !may_be_stale {
             return Err(format!(
-                "response revision {revision} is stale, revision {before} was published before the request: {operation:?}"
+                "response revision {revision} is stale, revision {before} was visible before the \
+                 request: {operation:?}"
             ));
         }
         let after = newest_at(returned, true);
         if revision > after {
             return Err(format!(
-                "response revision {revision} is ahead of the newest published revision {after}: {operation:?}"
+                "response revision {revision} is ahead of the newest revision visible on any \
+                 member, {after}: {operation:?}"
             ));
         }
     }

@@ -40,75 +40,84 @@ pub fn check_history(history: &RunHistory) -> Vec<Violation> {
         }
     };
     record(
-        "revisions have no gap",
+        "revisions must have no gap",
         durable::check_contiguous_revisions(history),
     );
     record(
-        "no phantom writes",
+        "every stored value must come from one client write",
         durable::check_no_phantom_writes(history),
     );
     record(
-        "no acknowledged write is lost",
+        "no acknowledged write may be lost",
         durable::check_no_lost_writes(history),
     );
     record("linearizable", linearizable::check_real_time_order(history));
     record(
-        "reads match their revision",
+        "reads must match their revision",
         linearizable::check_read_results(history),
     );
     record(
-        "transaction conditions are correct",
+        "transaction conditions must be evaluated correctly",
         linearizable::check_txn_conditions(history),
     );
     record(
-        "watch events are ordered, unique, complete, atomic",
+        "watch events must be ordered, unique, complete, atomic",
         watch::check_event_delivery(history),
     );
     record(
-        "progress notifications are correct",
+        "progress notifications must not overtake events",
         watch::check_progress_notifications(history),
     );
     record(
-        "watchers catch up",
+        "watchers must catch up",
         watch::check_watchers_caught_up(history),
     );
     record(
-        "only compaction cancels watches",
+        "only compaction may cancel watches",
         watch::check_cancellations_match_compactions(history),
     );
     record(
-        "leases never expire early",
+        "leases must not expire early",
         lease::check_no_early_expiry(history),
     );
     record(
-        "live leases are always found",
+        "live leases must be found",
         lease::check_live_leases_are_found(history),
     );
     record(
-        "keys are deleted with their lease",
+        "keys must be deleted with their lease",
         attachments::check_keys_deleted_with_lease(history),
     );
-    record("watch prev_kv is correct", watch::check_prev_kv(history));
     record(
-        "compaction retains later revisions",
+        "watch prev_kv must be correct",
+        watch::check_prev_kv(history),
+    );
+    record(
+        "compaction must retain later revisions",
         compaction::check_retained_history(history),
     );
-    record("counters go up by one", counters::check_increments(history));
     record(
-        "sets lose no elements",
+        "counters must go up by one",
+        counters::check_increments(history),
+    );
+    record(
+        "sets must not lose elements",
         sets::check_no_lost_elements(history),
     );
-    record("lists are append-only", appends::check_append_only(history));
     record(
-        "lock fencing tokens are valid",
+        "lists must be append-only",
+        appends::check_append_only(history),
+    );
+    record(
+        "lock fencing tokens must be valid",
         locks::check_fencing_tokens(history),
     );
     record(
-        "lock has one holder",
+        "a lock must have at most one holder",
         locks::check_mutual_exclusion(history),
     );
     record(
-        "the oldest candidate leads",
+        "the oldest election candidate must lead",
         elections::check_oldest_candidate_leads(history),
     );
     violations

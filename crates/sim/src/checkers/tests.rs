@@ -210,33 +210,36 @@ fn valid_history_passes_all_checkers() {
 fn checker_reports_lost_acknowledged_write() {
     assert_violates(
         |h| drop(h.published.remove(&3)),
-        "no acknowledged write is lost",
+        "no acknowledged write may be lost",
     );
 }
 
 #[test]
 fn checker_reports_write_that_no_client_requested() {
     let change = RecordedKeyChange::Put(pair("b", "nobody", 4, 4, 1));
-    assert_phantom_change_violates(change, "no phantom writes");
+    assert_phantom_change_violates(change, "every stored value must come from one client write");
 }
 
 #[test]
 fn checker_reports_write_applied_twice() {
     let change = RecordedKeyChange::Put(pair("a", "1", 2, 4, 3));
-    assert_phantom_change_violates(change, "no phantom writes");
+    assert_phantom_change_violates(change, "every stored value must come from one client write");
 }
 
 #[test]
 fn checker_reports_unrequested_delete() {
     assert_phantom_change_violates(
         RecordedKeyChange::Delete("a".into()),
-        "leases never expire early",
+        "leases must not expire early",
     );
 }
 
 #[test]
 fn checker_reports_revision_gap() {
-    assert_violates(|h| drop(h.published.remove(&2)), "revisions have no gap");
+    assert_violates(
+        |h| drop(h.published.remove(&2)),
+        "revisions must have no gap",
+    );
 }
 
 #[test]
@@ -251,7 +254,7 @@ fn checker_reports_stale_future_and_inconsistent_reads() {
     wrong(read_all_operation(3, 4, 3, vec![newer]), "linearizable");
     wrong(
         read_all_operation(9, 10, 3, vec![older]),
-        "reads match their revision",
+        "reads must match their revision",
     );
 }
 
@@ -264,14 +267,14 @@ fn checker_reports_watcher_that_never_catches_up() {
         check_history(&history)
     };
     assert_eq!(rested(3), []);
-    assert_eq!(rested(2)[0].property, "watchers catch up");
+    assert_eq!(rested(2)[0].property, "watchers must catch up");
 }
 
 #[test]
 fn checker_reports_watch_canceled_without_compaction() {
     assert_violates(
         |h| h.watchers[0].messages.push(WatchMessage::Compacted(3)),
-        "only compaction cancels watches",
+        "only compaction may cancel watches",
     );
 }
 
@@ -284,7 +287,7 @@ fn checker_reports_failed_keep_alive_of_live_lease() {
             .extend([grant_operation(), failed_keep_alive(asked, asked)]);
         violated_properties(&history)
     };
-    assert_eq!(denied_at(18), ["live leases are always found"]);
+    assert_eq!(denied_at(18), ["live leases must be found"]);
     assert_eq!(denied_at(20), Vec::<&str>::new());
 }
 
@@ -302,13 +305,13 @@ fn checker_reports_wrongly_evaluated_txn_condition() {
             h.operations
                 .push(operation(9, 10, request, successful_txn_reply(4)));
         },
-        "transaction conditions are correct",
+        "transaction conditions must be evaluated correctly",
     );
 }
 
 #[test]
 fn checker_reports_missing_duplicated_or_reordered_watch_events() {
-    let property = "watch events are ordered, unique, complete, atomic";
+    let property = "watch events must be ordered, unique, complete, atomic";
     assert_violates(|h| drop(h.watchers[0].messages.remove(0)), property);
     assert_violates(
         |h| {
@@ -330,7 +333,7 @@ fn checker_reports_revision_split_across_watch_messages() {
                 .messages
                 .push(WatchMessage::Events(vec![(3, other)]));
         },
-        "watch events are ordered, unique, complete, atomic",
+        "watch events must be ordered, unique, complete, atomic",
     );
 }
 
@@ -338,7 +341,7 @@ fn checker_reports_revision_split_across_watch_messages() {
 fn checker_reports_progress_notification_ahead_of_events() {
     assert_violates(
         |h| h.watchers[0].messages.insert(1, WatchMessage::Progress(3)),
-        "progress notifications are correct",
+        "progress notifications must not overtake events",
     );
 }
 
@@ -368,7 +371,7 @@ fn checker_reports_early_lease_expiry() {
         violated_properties(&history)
     };
     assert_eq!(deleted_at(19), Vec::<&str>::new());
-    assert_eq!(deleted_at(18)[0], "leases never expire early");
+    assert_eq!(deleted_at(18)[0], "leases must not expire early");
 }
 
 #[test]
@@ -384,7 +387,7 @@ fn checker_reports_keys_that_outlive_their_lease() {
         }
         let revoke = operation(30, 31, ClientRequest::Revoke { lease: 7 }, done_reply(5));
         history.operations.push(revoke);
-        violated_properties(&history).contains(&"keys are deleted with their lease")
+        violated_properties(&history).contains(&"keys must be deleted with their lease")
     };
     let gone = |key: &'static str| RecordedKeyChange::Delete(key.into());
     assert!(!run([vec![gone("k"), gone("l")], vec![]]));
@@ -426,7 +429,7 @@ fn checker_reports_broken_workload_invariants() {
     );
     assert_eq!(
         violations_after_two_writes(("c0", "1.1|1"), ("c0", "1.2|1")),
-        wrong("counters go up by one")
+        wrong("counters must go up by one")
     );
     assert_eq!(
         violations_after_two_writes(("a00", "1.1|x"), ("a00", "1.2|x,y")),
@@ -434,7 +437,7 @@ fn checker_reports_broken_workload_invariants() {
     );
     assert_eq!(
         violations_after_two_writes(("a00", "1.1|x"), ("a00", "1.2|x,y,z")),
-        wrong("lists are append-only")
+        wrong("lists must be append-only")
     );
     assert_eq!(
         violations_after_two_writes(("m/lock", "1.1|held"), ("m/fenced", "1.2|4")),
@@ -442,7 +445,7 @@ fn checker_reports_broken_workload_invariants() {
     );
     assert_eq!(
         violations_after_two_writes(("m/lock", "1.1|held"), ("m/fenced", "1.2|3")),
-        wrong("lock fencing tokens are valid")
+        wrong("lock fencing tokens must be valid")
     );
     assert_eq!(
         violations_after_two_writes(("e/1.1", "1.2|"), ("speech", "1.3|e/1.1")),
@@ -450,7 +453,7 @@ fn checker_reports_broken_workload_invariants() {
     );
     assert_eq!(
         violations_after_two_writes(("e/1.1", "1.2|"), ("speech", "1.3|e/1.9")),
-        wrong("the oldest candidate leads")
+        wrong("the oldest election candidate must lead")
     );
 }
 
@@ -469,7 +472,7 @@ fn checker_reports_set_element_missing_from_read() {
             );
             h.operations.extend([added, missed]);
         },
-        "sets lose no elements",
+        "sets must not lose elements",
     );
 }
 
@@ -498,7 +501,7 @@ fn checker_reports_lock_with_two_holders() {
         violated_properties(&history)
     };
     assert_eq!(taken_again_at(19), Vec::<&str>::new());
-    assert_eq!(taken_again_at(18), ["lock has one holder"]);
+    assert_eq!(taken_again_at(18), ["a lock must have at most one holder"]);
 }
 
 #[test]
@@ -509,7 +512,7 @@ fn checker_reports_compaction_that_removes_too_much() {
         revision: 2,
         pairs,
     };
-    let property = "compaction retains later revisions";
+    let property = "compaction must retain later revisions";
     assert_violates(|h| h.revision_samples.push(kept(Vec::new(), 0)), property);
     assert_violates(
         |h| {
@@ -530,7 +533,7 @@ fn checker_reports_watch_event_with_wrong_prev_kv() {
     assert_eq!(check_history(&history), []);
     assert_violates(
         |h| h.watchers[0].messages.push(before(None)),
-        "watch prev_kv is correct",
+        "watch prev_kv must be correct",
     );
 }
 
@@ -538,7 +541,7 @@ fn checker_reports_watch_event_with_wrong_prev_kv() {
 fn checker_reports_event_that_bypasses_watch_filter() {
     assert_violates(
         |h| h.watchers[0].filter = WatchFilter::NoPuts,
-        "watch events are ordered, unique, complete, atomic",
+        "watch events must be ordered, unique, complete, atomic",
     );
 }
 
@@ -548,10 +551,7 @@ fn clock_jump_forward_shortens_lease() {
     history
         .operations
         .extend([grant_operation(), failed_keep_alive(11, 12)]);
-    assert_eq!(
-        violated_properties(&history),
-        ["live leases are always found"]
-    );
+    assert_eq!(violated_properties(&history), ["live leases must be found"]);
     history
         .clock_jumps
         .push((at_second(10), Duration::from_secs(8)));

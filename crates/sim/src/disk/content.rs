@@ -47,13 +47,13 @@ impl InodeTable {
     pub(super) fn inode(&self, inode: u64) -> &Inode {
         self.inodes
             .get(&inode)
-            .expect("a named or open file has content")
+            .expect("a linked or open file on the simulated disk must have an inode")
     }
 
     pub(super) fn inode_mut(&mut self, inode: u64) -> &mut Inode {
         self.inodes
             .get_mut(&inode)
-            .expect("a named or open file has content")
+            .expect("a linked or open file on the simulated disk must have an inode")
     }
 
     /// Drops all handles and locks, as when the process exits.

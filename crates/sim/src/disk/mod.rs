@@ -215,7 +215,7 @@ impl Disk {
         let inode = state
             .names
             .lookup_inode(path)
-            .expect("the file to damage exists");
+            .expect("the file to damage must exist on the simulated disk");
         state.content.flip_bit(inode, byte as usize, bit);
         state.counts.bits_flipped += 1;
     }
@@ -227,7 +227,9 @@ impl Disk {
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskState> {
-        self.state.lock().expect("disk mutex is not poisoned")
+        self.state
+            .lock()
+            .expect("the simulated disk's mutex is poisoned")
     }
 }
 

@@ -197,7 +197,9 @@ fn apply_change(names: &mut BTreeMap<PathBuf, DirectoryEntry>, change: &Director
                 .collect();
             names.insert(to.clone(), *node);
             for path in inside {
-                let moved = names.remove(&path).expect("the name was just listed");
+                let moved = names
+                    .remove(&path)
+                    .expect("a path that was just listed must exist on the simulated disk");
                 if let Ok(rest) = path.strip_prefix(from)
                     && !rest.as_os_str().is_empty()
                 {

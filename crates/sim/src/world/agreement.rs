@@ -53,9 +53,12 @@ impl Simulation {
                     self.agreed.entries.push(entry);
                     continue;
                 }
-                None => format!("member {node_index} applied {entry:?} before its predecessor"),
+                None => format!(
+                    "member {node_index} applied {entry:?} before any member applied the \
+                     preceding entry"
+                ),
             };
-            return self.report_violation("members apply the same log", details);
+            return self.report_violation("members must apply the same log", details);
         }
         if to.0.is_multiple_of(COMPARED_ONE_IN) {
             self.check_state_digest_agrees(node_index);
@@ -71,8 +74,15 @@ impl Simulation {
         let (index, digest) = (apply.applied_index(), apply.digest());
         let known = *self.agreed.digests.entry(index).or_insert(digest);
         if known != digest {
-            let details = format!("state differs at index {} on member {node_index}", index.0);
-            return self.report_violation("the same state at each index", details);
+            let details = format!(
+                "state at log index {} on member {node_index} differs from the state first seen \
+                 at that index",
+                index.0
+            );
+            return self.report_violation(
+                "members must have the same state at each log index",
+                details,
+            );
         }
         self.count_event("states compared");
     }
@@ -95,7 +105,7 @@ impl Simulation {
                     "two leaders in {:?}: members {known} and {id}",
                     leadership.term
                 );
-                self.report_violation("one leader in each term", details);
+                self.report_violation("a term must have at most one leader", details);
             }
             Some(_) => {}
             None => {
@@ -115,9 +125,10 @@ impl Simulation {
         let current = process.map_or(0, |process| process.view.keys.current_revision());
         if current < published {
             let details = format!(
-                "revision {published} was published, the leader (member {node_index}) has only {current}"
+                "revision {published} was visible to readers, but the new leader (member \
+                 {node_index}) is only at revision {current}"
             );
-            self.report_violation("nothing published is lost", details);
+            self.report_violation("revisions visible to readers must not be lost", details);
         }
     }
 
@@ -142,7 +153,7 @@ impl Simulation {
             }
             if let Err(details) = check_membership_matches_raft(process) {
                 self.report_violation(
-                    "membership is consistent",
+                    "membership must be consistent",
                     format!("inconsistent membership on member {node_index}: {details}"),
                 );
             }

@@ -96,7 +96,7 @@ impl Simulation {
         if self.voters().len() < 3 || !self.drill_state.random.chance(1, 20) {
             return;
         }
-        self.log_and_count_fault(first, "is isolated", "leaders isolated");
+        self.log_and_count_fault(first, "is isolated from all peers", "leaders isolated");
         self.partition(&[first], self.now + PARTITION_DURATION);
         self.drill_state.comeback = Some(LeaderComebackDrill {
             first,

@@ -12,7 +12,7 @@ use super::node::NodeIndex;
 /// A member compares digests with its peers once per this many log entries.
 const ENTRIES_PER_AUDIT: u64 = 32;
 
-const NO_FALSE_ALARM: &str = "healthy members have equal digests";
+const NO_FALSE_ALARM: &str = "healthy members must have equal digests";
 
 #[derive(Default)]
 pub(super) struct DigestChecker {

@@ -127,7 +127,11 @@ impl Simulation {
             14..17 => {
                 let leader = self.leader();
                 let isolated = leader.unwrap_or(node_index);
-                self.log_and_count_fault(isolated, "is isolated", "leaders isolated");
+                self.log_and_count_fault(
+                    isolated,
+                    "is isolated from all peers",
+                    "leaders isolated",
+                );
                 self.partition(&[isolated], until);
             }
             17 | 18 => {
@@ -136,17 +140,29 @@ impl Simulation {
                     .filter(|_| self.fault_rng.chance(1, 2))
                     .chain([node_index])
                     .collect();
-                self.log_and_count_fault(node_index, "and some others are cut off", "partitions");
+                self.log_and_count_fault(
+                    node_index,
+                    "is partitioned from the cluster, together with a random set of peers",
+                    "partitions",
+                );
                 self.partition(&side, until);
             }
             19 => {
-                self.log_and_count_fault(node_index, "cannot receive", "inbound partitions");
+                self.log_and_count_fault(
+                    node_index,
+                    "cannot receive messages from peers",
+                    "inbound partitions",
+                );
                 for other in others {
                     self.cut_link(other, node_index, until);
                 }
             }
             20 => {
-                self.log_and_count_fault(node_index, "cannot send", "outbound partitions");
+                self.log_and_count_fault(
+                    node_index,
+                    "cannot send messages to peers",
+                    "outbound partitions",
+                );
                 for other in others {
                     self.cut_link(node_index, other, until);
                 }
@@ -174,7 +190,11 @@ impl Simulation {
     /// Simulates a machine suspend during which the clock kept running.
     fn jump_clock_forward(&mut self, node_index: NodeIndex) {
         let jump = Duration::from_millis(self.fault_rng.between(10, 3_000));
-        self.log_and_count_fault(node_index, "has a clock that jumps", "forward clock jumps");
+        self.log_and_count_fault(
+            node_index,
+            "has its clock jump forward",
+            "forward clock jumps",
+        );
         self.nodes[node_index].clock.jump_forward(jump);
         self.history.clock_jumps.push((self.now, jump));
     }
@@ -455,7 +475,7 @@ impl Simulation {
                 ProcessStartError::State(error) => error.to_string(),
                 ProcessStartError::Restore(reason) => reason.clone(),
             };
-            self.report_violation("log and state open after every crash", details);
+            self.report_violation("WAL and checkpoint must open after every crash", details);
         }
     }
 }

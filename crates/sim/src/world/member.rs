@@ -178,7 +178,7 @@ impl Simulation {
                     self.stop_removed_member(node_index);
                 }
                 CoreOutput::Stop { reason } => {
-                    self.report_violation("members do not stop unexpectedly", reason);
+                    self.report_violation("members must not stop unexpectedly", reason);
                 }
             }
         }
@@ -206,7 +206,7 @@ impl Simulation {
             Some(SimProposalWaiter::Alarm(counter)) if result.is_ok() => self.count_fault(counter),
             Some(SimProposalWaiter::Alarm(_) | SimProposalWaiter::Administrator) => {}
             None => self.report_violation(
-                "one response per request",
+                "a request must get at most one response",
                 format!("response to request {id}, which is not pending: {result:?}"),
             ),
         }
@@ -239,11 +239,11 @@ impl Simulation {
         let from = (process.published + 1).max(view.keys.compact_revision());
         if view.keys.current_revision() < process.published {
             let details = format!(
-                "store revision went back to {} after {} was published",
+                "store revision went back to {} after readers could see {}",
                 view.keys.current_revision(),
                 process.published
             );
-            return self.report_violation("the store revision never decreases", details);
+            return self.report_violation("the store revision must not decrease", details);
         }
         process.published = view.keys.current_revision();
         let applied = (process.view.applied, view.applied);
@@ -263,7 +263,7 @@ impl Simulation {
                 }
             }
             Err(error) => self.report_violation(
-                "history is readable from the compaction revision",
+                "history must be readable from the compaction revision",
                 error.to_string(),
             ),
         }
@@ -275,9 +275,11 @@ impl Simulation {
         match self.history.published.get(&revision) {
             // A compacted revision retains only some of its records.
             Some((_, before)) if !changes.iter().all(|change| before.contains(change)) => {
-                let details =
-                    format!("published revision {revision} changed from {before:?} to {changes:?}");
-                self.report_violation("published revisions never change", details);
+                let details = format!(
+                    "revision {revision}, already visible to readers, changed from \
+                         {before:?} to {changes:?}"
+                );
+                self.report_violation("revisions visible to readers must not change", details);
             }
             Some(_) => {}
             None => {
@@ -296,8 +298,10 @@ impl Simulation {
                         "revision {} is inconsistent: watchers saw {changes:?}, but readers saw {published:?}",
                         batch.revision
                     );
-                    return self
-                        .report_violation("watchers and readers see the same changes", details);
+                    return self.report_violation(
+                        "watchers and readers must see the same changes",
+                        details,
+                    );
                 }
             }
         }
@@ -324,7 +328,7 @@ impl Simulation {
                 self.respond_by_token(node_index, token.0, Err(refusal));
             }
             other => self.report_violation(
-                "lease responses match a request",
+                "lease responses must match a request",
                 format!("unexpected lease output: {other:?}"),
             ),
         }
@@ -343,7 +347,7 @@ impl Simulation {
         match operation {
             Some(operation) => self.send_response(operation, result),
             None => self.report_violation(
-                "one response per request",
+                "a request must get at most one response",
                 format!("response for request token {token}, which is not pending: {result:?}"),
             ),
         }
@@ -408,7 +412,7 @@ impl Simulation {
         let job = process.lanes[lane]
             .waiting
             .pop_front()
-            .expect("a busy lane has a queued job");
+            .expect("a busy simulated disk thread must have a queued job");
         let name = describe_disk_job(&job);
         let result = process.run_job(job);
         self.log.write_line(self.now, || match &result {
@@ -453,7 +457,10 @@ impl Simulation {
             match output {
                 Some(watch::WatchHubOutput::Message(message)) => self.send_watch_message(message),
                 Some(watch::WatchHubOutput::Damaged(damage)) => {
-                    self.report_violation("the history can be read", damage.to_string());
+                    self.report_violation(
+                        "the watch event history must be readable",
+                        damage.to_string(),
+                    );
                 }
                 Some(watch::WatchHubOutput::NoLeader { stream }) => {
                     self.cancel_leaderless_stream(stream);

@@ -54,7 +54,7 @@ impl Simulation {
         let peer = MemberId(message.to());
         let Some(to) = self.node_index_by_id(peer) else {
             return self.report_violation(
-                "messages are addressed to known members",
+                "messages must be addressed to known members",
                 format!("raft message has an unknown recipient: {message:?}"),
             );
         };

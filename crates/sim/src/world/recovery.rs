@@ -52,8 +52,9 @@ impl Simulation {
             node.disk.clear_scheduled_faults();
             node.disk.set_capacity(u64::MAX);
         }
-        self.log
-            .write_line(self.now, || "faults and workloads stop".to_owned());
+        self.log.write_line(self.now, || {
+            "stopping fault injection and client workloads".to_owned()
+        });
         for node_index in self.current_members() {
             // This disk has already dropped acknowledged writes.
             if self.nodes[node_index].disk.ignores_syncs() {
@@ -82,7 +83,7 @@ impl Simulation {
         let after = self.check_convergence();
         if after.as_ref() != Some(&before) {
             return self.report_violation(
-                "the same state after a restart",
+                "a restart must not change the store",
                 format!(
                     "store revision and hash changed across a restart: {before:?}, then {after:?}"
                 ),
@@ -114,8 +115,9 @@ impl Simulation {
         let from = self.now;
         while self.violations.is_empty() && !self.has_leader() {
             if self.now.since(from) > RECOVERY_MAX {
-                let details = format!("no leader {RECOVERY_MAX:?} after the last fault");
-                return self.report_violation("the cluster serves again when faults end", details);
+                let details = format!("still no leader {RECOVERY_MAX:?} after the last fault");
+                return self
+                    .report_violation("the cluster must serve again when faults end", details);
             }
             self.run_until(self.now + Duration::from_millis(100));
         }
@@ -170,7 +172,7 @@ impl Simulation {
         }
         if !self.has_leader() {
             let details = "the cluster has no leader after faults ended".to_owned();
-            self.report_violation("the member recovers when faults end", details);
+            self.report_violation("members must recover when faults end", details);
             return None;
         }
         let memberships = present.iter().filter_map(|node_index| {
@@ -182,7 +184,7 @@ impl Simulation {
         let memberships: Vec<_> = memberships.collect();
         if memberships.windows(2).any(|two| two[0] != two[1]) {
             self.report_violation(
-                "membership is consistent",
+                "membership must be consistent",
                 format!("members disagree on the membership: {memberships:?}"),
             );
             return None;
@@ -193,7 +195,7 @@ impl Simulation {
         let first = states.first().copied();
         if states.iter().any(|state| Some(state) != first.as_ref()) {
             self.report_violation(
-                "the same store on all members",
+                "all members must end with the same store",
                 format!("members have different store revisions or hashes: {states:?}"),
             );
             return None;
@@ -207,7 +209,7 @@ impl Simulation {
         node_index: NodeIndex,
         last: Option<LogIndex>,
     ) -> Result<(i64, HashKv), (&'static str, String)> {
-        let recovers = |details| ("the member recovers when faults end", details);
+        let recovers = |details| ("members must recover when faults end", details);
         let Some(process) = &self.nodes[node_index].process else {
             return Err(recovers("the member's process is still down".to_owned()));
         };
@@ -219,10 +221,10 @@ impl Simulation {
         }
         if !process.core.applied_state().grants().is_empty() {
             let details = "leases still exist long after their last keep-alive".to_owned();
-            return Err(("abandoned leases expire", details));
+            return Err(("abandoned leases must expire", details));
         }
         agreement::check_membership_matches_raft(process)
-            .map_err(|details| ("membership is consistent", details))?;
+            .map_err(|details| ("membership must be consistent", details))?;
         let view = &process.view.keys;
         match view.hash_kv(0) {
             Ok(hash) => Ok((view.current_revision(), hash)),
@@ -240,7 +242,7 @@ impl Simulation {
         let read = &self.history.operations[operation];
         if !matches!(read.outcome, RequestOutcome::Replied(_)) {
             let details = format!("the final read of all keys failed: {read:?}");
-            self.report_violation("everything can be read back", details);
+            self.report_violation("all keys must be readable when faults end", details);
         }
     }
 
@@ -249,8 +251,10 @@ impl Simulation {
         let from = self.now;
         while self.violations.is_empty() {
             if self.now.since(from) > WRITE_MAX {
-                let details = format!("no write was acknowledged {WRITE_MAX:?} after an election");
-                return self.report_violation("the cluster serves again when faults end", details);
+                let details =
+                    format!("no write was acknowledged within {WRITE_MAX:?} after an election");
+                return self
+                    .report_violation("the cluster must serve again when faults end", details);
             }
             let node_index = self.random_member();
             let serving = self.boot_if_serving(node_index);
@@ -289,7 +293,7 @@ impl Simulation {
                     }),
                     Err(details) => {
                         return self
-                            .report_violation("compaction retains later revisions", details);
+                            .report_violation("compaction must retain later revisions", details);
                     }
                 }
             }
@@ -330,7 +334,7 @@ impl Simulation {
         );
         self.count_event("restores from a backup");
         if let Err(details) = same {
-            self.report_violation("backups restore completely", details);
+            self.report_violation("backups must restore completely", details);
         }
     }
 
@@ -363,7 +367,8 @@ impl Simulation {
         let intact = match wal::read(&disk, directory) {
             Ok(recovered) => recovered,
             Err(error) => {
-                return self.report_violation("the undamaged WAL is readable", error.to_string());
+                return self
+                    .report_violation("an undamaged WAL must be readable", error.to_string());
             }
         };
         disk.flip_bit(file, byte, bit);
@@ -385,10 +390,11 @@ impl Simulation {
             Ok(what) => self.count_event(what),
             Err(details) => {
                 let details = format!(
-                    "mishandled flip of bit {bit} of byte {byte} in {}: {details}",
+                    "the injected corruption (bit {bit} of byte {byte} in {}) was not reported \
+                     correctly: {details}",
                     file.display()
                 );
-                self.report_violation("corruption on disk is detected", details);
+                self.report_violation("corruption on disk must be detected", details);
             }
         }
     }
@@ -403,8 +409,10 @@ impl Simulation {
     ) {
         let disk = self.nodes[node_index].disk.deep_copy();
         let Ok(intact) = open_checkpoint(&disk.deep_copy()) else {
-            return self
-                .report_violation("the undamaged checkpoint opens", file.display().to_string());
+            return self.report_violation(
+                "an undamaged checkpoint must open",
+                file.display().to_string(),
+            );
         };
         let intact = state_fingerprint(&intact);
         disk.flip_bit(file, byte, bit);
@@ -424,10 +432,11 @@ impl Simulation {
             Ok(what) => self.count_event(what),
             Err(details) => {
                 let details = format!(
-                    "mishandled flip of bit {bit} of byte {byte} in {}: {details}",
+                    "the injected corruption (bit {bit} of byte {byte} in {}) was not reported \
+                     correctly: {details}",
                     file.display()
                 );
-                self.report_violation("corruption on disk is detected", details);
+                self.report_violation("corruption on disk must be detected", details);
             }
         }
     }
@@ -466,7 +475,8 @@ fn pairs_at(view: &View, revision: i64) -> Result<Vec<KeyValuePair>, String> {
 
 /// Opens the checkpoint as a starting member would.
 fn open_checkpoint(disk: &Disk) -> Result<Apply, OpenError> {
-    let recovered = wal::read(disk, Path::new(LOG_DIRECTORY)).expect("the WAL is undamaged");
+    let recovered = wal::read(disk, Path::new(LOG_DIRECTORY))
+        .expect("the WAL must be readable, as no damage was injected into it");
     let directory = CheckpointDir::new(disk.clone(), STATE_DIRECTORY.into());
     let local = LocalIdentity {
         member: MemberId(1),

@@ -51,7 +51,7 @@ impl AuthModelHistory {
     pub(super) fn at_index(&self, index: LogIndex) -> &AuthModel {
         let newest = self.versions.range(..=index).next_back();
         newest
-            .expect("the auth model has an initial version at index 0")
+            .expect("the auth model must have an initial version at index 0")
             .1
     }
 

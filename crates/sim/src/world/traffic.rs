@@ -209,8 +209,8 @@ impl Simulation {
         let boot = process.boot;
         let Some(operation) = process.pending_by_token.remove(&token) else {
             return self.report_violation(
-                "one response per request",
-                format!("read {token} was confirmed but is not pending"),
+                "a request must get at most one response",
+                format!("read {token} got its read index but is not pending"),
             );
         };
         // In the server, the read runs later in another task, on the view published by then.
@@ -260,7 +260,9 @@ impl Simulation {
                     }),
                 );
             }
-            Ok(Err(error)) => self.report_violation("responses can be decoded", error.to_string()),
+            Ok(Err(error)) => {
+                self.report_violation("responses must be decodable", error.to_string())
+            }
             Err(error) => self.send_response(operation, Err(wire::refusal_reason(&error))),
         }
     }
@@ -273,7 +275,7 @@ impl Simulation {
         let request = &self.history.operations[operation].request;
         match result.map(|response| wire::round_trip_response(request, &response)) {
             Ok(Ok(reply)) => self.send_response(operation, Ok(reply)),
-            Ok(Err(details)) => self.report_violation("responses can be decoded", details),
+            Ok(Err(details)) => self.report_violation("responses must be decodable", details),
             Err(error) => self.send_response(operation, Err(wire::refusal_reason(&error))),
         }
     }
@@ -492,7 +494,7 @@ impl Simulation {
         match self.watch_clients[client].handle_message(&bytes, &mut self.history) {
             Ok(Some(again)) => self.create_watcher(client, id, again),
             Ok(None) => {}
-            Err(details) => self.report_violation("watch messages are valid", details),
+            Err(details) => self.report_violation("watch messages must be valid", details),
         }
     }
 
@@ -519,7 +521,7 @@ impl Simulation {
             let asked = client.requires_leader;
             if client.stream.take_if(|stream| stream.id == id).is_some() && !asked {
                 return self.report_violation(
-                    "only require-leader streams are canceled",
+                    "only require-leader streams may be canceled",
                     format!("watch stream {id} was canceled although it does not require a leader"),
                 );
             }

@@ -126,7 +126,7 @@ impl Simulation {
     ) {
         let Some(to) = self.node_index_by_id(MemberId(message.to())) else {
             return self.report_violation(
-                "messages are addressed to known members",
+                "messages must be addressed to known members",
                 format!("snapshot has an unknown recipient: {message:?}"),
             );
         };
@@ -154,7 +154,7 @@ impl Simulation {
         let mut file = match payload {
             Ok(file) => file,
             Err(error) => {
-                return self.report_violation("snapshots can be encoded", error.to_string());
+                return self.report_violation("snapshots must be encodable", error.to_string());
             }
         };
         if let (true, SnapshotPayload::Encoded(bytes)) = (is_corrupted, &mut file) {
@@ -248,7 +248,7 @@ impl Simulation {
         let transfer = self
             .transfers
             .get_mut(&id)
-            .expect("the caller checked that the transfer exists");
+            .expect("the snapshot transfer must exist, as the caller checked");
         transfer.receiver = boot;
         let (from, to) = (transfer.from, transfer.to);
         let term = Term(transfer.message.term());
@@ -289,7 +289,7 @@ impl Simulation {
         );
         if let Some(before) = before {
             self.log.write_line(self.now, || {
-                format!("member {to}: snapshot {before} is preempted by {id}")
+                format!("member {to}: incoming snapshot {before} is superseded by snapshot {id}")
             });
             self.count_fault("snapshots preempted");
             self.end_transfer(before, false);
@@ -341,13 +341,13 @@ impl Simulation {
         let transfer = self
             .transfers
             .get_mut(&id)
-            .expect("the caller checked that the transfer exists");
+            .expect("the snapshot transfer must exist, as the caller checked");
         let (from, to, offset) = (transfer.from, transfer.to, transfer.sent);
         let (form, snapshot_index) = (transfer.form, transfer.snapshot_index());
         let file = match transfer.encoded_bytes() {
             Ok(file) => file,
             Err(error) => {
-                return self.report_violation("snapshots can be encoded", error.to_string());
+                return self.report_violation("snapshots must be encodable", error.to_string());
             }
         };
         let bytes_max = bytes_max.max(file.len().div_ceil(CHUNKS_MAX));
@@ -443,13 +443,13 @@ impl Simulation {
             Ok(None) => self.discard_stale_snapshot(id),
             Ok(Some(_)) if self.transfers[&id].is_corrupted => {
                 let details = format!("member {to} accepted corrupted snapshot {id}");
-                self.report_violation("corrupted snapshots are rejected", details);
+                self.report_violation("corrupted snapshots must be rejected", details);
             }
             Ok(Some(state)) if digest.is_some_and(|sent| sent != state.digest()) => {
                 let details = format!(
                     "member {to} loaded a state that differs from the sender's snapshot at {snapshot_index:?}"
                 );
-                self.report_violation("snapshots match the sender's state", details);
+                self.report_violation("snapshots must match the sender's state", details);
             }
             Ok(Some(state)) => {
                 process.incoming = Some(IncomingSnapshot::Arrived(ReceivedSnapshot::Loaded(
@@ -501,7 +501,7 @@ impl Simulation {
             }
             error if disk_is_healthy => {
                 let details = format!("member {to} cannot load an intact snapshot: {error}");
-                self.report_violation("a snapshot that arrived can be read", details);
+                self.report_violation("a snapshot that arrived intact must load", details);
             }
             error => self.reject_snapshot(id, &error.to_string()),
         }

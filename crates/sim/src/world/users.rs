@@ -22,7 +22,7 @@ use super::{SimEvent, Simulation, wire};
 use crate::history::RecordedKeyChange;
 use crate::random::SimRng;
 
-const PROPERTY: &str = "access matches the permissions at each log index";
+const PROPERTY: &str = "access must match the permissions at each log index";
 const USERS: [&str; 2] = ["ann", "bob"];
 const ROLES: [&str; 2] = ["red", "blue"];
 /// Key ranges for permissions. They touch, overlap, and split the keys of some workloads.
@@ -224,7 +224,10 @@ impl Simulation {
             if let RecordedKeyChange::Put(pair) = change
                 && self.users.rights.denied_values.contains(&pair.value)
             {
-                self.report_violation(PROPERTY, format!("a denied put has written {pair:?}"));
+                self.report_violation(
+                    PROPERTY,
+                    format!("a put that should have been denied permission has written {pair:?}"),
+                );
             }
         }
     }

@@ -77,7 +77,7 @@ pub(super) fn proposal_payload(
             physical,
         }),
         ClientRequest::Range { .. } | ClientRequest::KeepAlive { .. } => {
-            panic!("reads and keep-alives do not go through the log")
+            panic!("reads and keep-alives must not be proposed to the raft log")
         }
     })
 }

@@ -32,7 +32,9 @@ async fn exercise_keys(client: &mut Client) -> Result<(), Error> {
         .await?;
     println!(
         "put over {}",
-        put.prev_key().expect("the put requested the previous value").value_str()?
+        put.prev_key()
+            .expect("a put with prev_kv must return the previous value")
+            .value_str()?
     );
     client.put("rust/b", "drei", None).await?;
     let got = client
@@ -74,9 +76,11 @@ async fn exercise_watch(client: &mut Client) -> Result<(), Error> {
         let message = stream
             .message()
             .await?
-            .expect("the server keeps the stream open");
+            .expect("the server must keep the watch stream open");
         for event in message.events() {
-            let pair = event.kv().expect("every watch event has a key-value pair");
+            let pair = event
+                .kv()
+                .expect("every watch event must have a key-value pair");
             let kind = match event.event_type() {
                 EventType::Put => "PUT",
                 EventType::Delete => "DELETE",
@@ -104,7 +108,7 @@ async fn exercise_lease(client: &mut Client) -> Result<(), Error> {
         answers
             .message()
             .await?
-            .expect("every keep-alive gets a response")
+            .expect("every lease keep-alive must get a response")
             .ttl()
     );
     client.lease_revoke(lease).await?;
@@ -112,7 +116,7 @@ async fn exercise_lease(client: &mut Client) -> Result<(), Error> {
     let missing = tokio::time::timeout(Duration::from_secs(5), client.lease_revoke(lease));
     match missing.await.expect("lease revoke timed out after 5 s") {
         Err(Error::GRpcStatus(status)) => println!("{:?}: {}", status.code(), status.message()),
-        other => println!("unexpected: {other:?}"),
+        other => println!("revoking a missing lease returned {other:?} instead of a gRPC error"),
     }
     Ok(())
 }
