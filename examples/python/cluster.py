@@ -32,7 +32,7 @@ async def hold_key(client: aetcd.Client, key: str, value: str) -> AsyncIterator[
     for renewal in itertools.count():
         response = await lease.refresh()
         if response is None or response.TTL <= 0:
-            raise aetcd.ClientError("lost the lease")
+            raise aetcd.ClientError("lost the lease: it expired or was revoked")
         yield renewal
         await asyncio.sleep(response.TTL / 3)
 

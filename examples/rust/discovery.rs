@@ -32,7 +32,7 @@ async fn serve(client: &FluentClient, name: &str) -> Result<()> {
         client.put(&key, &address).lease(session.lease()).await?;
         println!("registered");
         session.expired().await;
-        bail!("lost the lease")
+        bail!("lost the lease that keeps this service registered")
     });
     let answer = retry(async || {
         loop {

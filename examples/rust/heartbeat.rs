@@ -26,7 +26,7 @@ async fn beat(client: &FluentClient, name: &str, ttl_seconds: i64) -> Result<()>
     while keeper.next().await?.is_some() {
         println!("beat");
     }
-    bail!("lost the lease")
+    bail!("lost the heartbeat lease: it expired or was revoked")
 }
 
 async fn monitor(client: &FluentClient) {

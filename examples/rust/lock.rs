@@ -35,7 +35,10 @@ async fn write_resource(client: &FluentClient, token: i64, value: &str) -> Resul
         .or_else(client.put("resource/token", padded))
         .or_else(client.put("resource/value", value))
         .await?;
-    ensure!(!response.succeeded, "token {token} is stale");
+    ensure!(
+        !response.succeeded,
+        "write rejected: fencing token {token} is stale"
+    );
     println!("wrote {value}");
     Ok(())
 }

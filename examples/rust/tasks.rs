@@ -84,7 +84,10 @@ async fn claim_and_run(
     for step in done + 1..=steps {
         tokio::time::sleep(Duration::from_millis(200)).await; // The real work goes here.
         let report = if_owner().and_then(client.put(&progress, step.to_string()));
-        ensure!(report.await?.succeeded, "lost the claim on {name}");
+        ensure!(
+            report.await?.succeeded,
+            "this worker lost the claim on task {name}"
+        );
     }
     if_owner()
         .and_then(client.delete(task))

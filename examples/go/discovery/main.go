@@ -63,7 +63,7 @@ func register(ctx context.Context, client *clientv3.Client, name, address string
 	}
 	fmt.Println("registered")
 	<-session.Done()
-	return errors.New("lost the lease")
+	return errors.New("lost the lease that keeps this service registered")
 }
 
 func balance(client *clientv3.Client) {

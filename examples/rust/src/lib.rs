@@ -67,7 +67,7 @@ pub async fn follow(
             }
             on_change(&entries);
         }
-        bail!("the watch ended")
+        bail!("the watch on the key prefix ended unexpectedly")
     })
     .await
 }

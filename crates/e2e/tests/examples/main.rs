@@ -207,6 +207,6 @@ fn task_is_resumed_by_another_worker_after_a_lost_claim() {
     let resumed_after = second.expect_number_after("running long after step ");
     assert!(resumed_after >= 3);
     first.process.signal(Signal::CONT);
-    first.expect("lost the claim on long");
+    first.expect("lost the claim on task long");
     while long.expect_number_after("long: ") <= resumed_after {}
 }

@@ -78,6 +78,6 @@ func Follow(client *clientv3.Client, prefix string, onChange func(map[string]str
 			}
 			onChange(entries)
 		}
-		return errors.New("the watch ended")
+		return errors.New("the watch on the key prefix ended unexpectedly")
 	})
 }
